@@ -403,7 +403,7 @@ impl Engine {
             cache: self.sstables.blocks().stats(),
             open_tables: self.sstables.stats(),
             range_deletes: self.range_deletes.len() as u64,
-            flushed_range_deletes: self.durable.range_deletes.len() as u64,
+            flushed_range_deletes: self.durable.all_range_deletes().count() as u64,
             snapshots: self.snapshots.values().map(|&n| n as u64).sum(),
             oldest_snapshot: self.snapshots.keys().next().map(|s| s.0),
             flushes: self.counters.flushes,

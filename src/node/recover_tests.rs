@@ -163,7 +163,7 @@ fn sequence_numbers_of_what_was_lost_are_not_given_out_again() {
             driver.take_reply(origin).expect("an answer")
         };
         let Response::Value { seq, .. } = read(0) else { panic!("the last write of its log") };
-        assert!(seq.0 < 200 && newest > seq.0 + RECOVERED_SEQ_STEP, "{seq} {newest}");
+        assert!(seq.0 < 200 && newest >= seq.0 + RECOVERED_SEQ_STEP, "{seq} {newest}");
         assert!(matches!(read(newest), Response::Value { .. }));
         let lost = read(seq.0 + 1);
         let Response::Error(error) = &lost else { panic!("{lost:?}") };
@@ -187,7 +187,8 @@ fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
     recover(&disk, NEW).unwrap();
     for flushed in [false, true] {
         let (mut driver, sim) = open(&disk).unwrap();
-        assert_eq!(driver.node.cx.replica.rows().features() != 0, flushed, "what tables hold");
+        let features = driver.node.cx.replica.rows().features();
+        assert_eq!(features & crate::types::FEATURE_SEQ_STEP != 0, flushed, "what tables hold");
         driver.pass(1_100);
         drop(driver);
         sim.jobs.abandon();

@@ -597,8 +597,7 @@ fn pitfall_36_two_tries_in_the_log_at_once_are_applied_once() {
     let replies: Vec<Response> =
         tries.into_iter().map(|origin| world.driver().take_reply(origin).unwrap()).collect();
     assert!(replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
-    // One operation, one row that remembers it.
-    assert_eq!(world.driver().node.last_seq().0, before.0 + 2);
+    assert_eq!(world.driver().node.last_seq(), before.next());
 }
 
 /// Guarantee: S3

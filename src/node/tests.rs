@@ -107,6 +107,13 @@ impl World {
         world
     }
 
+    /// A ready node whose log an earlier version has begun. It has no history yet.
+    fn upgraded() -> Self {
+        let mut world = Self::over(1, MapMachine::new(), &[WriteBatch::no_op()], |_| {});
+        world.driver.settle();
+        world
+    }
+
     fn send(&mut self, request: Request<'_>, deadline_ms: u64) -> Origin {
         let origin = at(self.next_id);
         self.next_id += 1;
@@ -490,7 +497,7 @@ impl World {
     /// The first page of three keys was read, and the second key written since; and what asks for
     /// the next page of the same snapshot.
     fn in_mid_scan() -> (Self, ScanRequest<'static>) {
-        let mut world = Self::ready();
+        let mut world = Self::upgraded();
         for key in ["a", "b", "c"] {
             world.put(key, "1");
         }

@@ -231,7 +231,7 @@ fn txn_range_deletes_are_durable_together() {
         let changes = [range("0", "1"), range("x", ""), range("a", "c")];
         rig.engine.apply_txn(LogIndex(rig.next_index), Term(1), &changes, &[]);
         rig.sim.disk.crash_at(rig.sim.disk.op_count() + at);
-        rig.engine.freeze();
+        assert!(rig.engine.start_flush());
         while rig.sim.jobs.run_all() > 0 {
             let mut done = Vec::new();
             rig.env.jobs.poll(&mut done);

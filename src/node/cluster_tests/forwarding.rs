@@ -572,7 +572,9 @@ fn renewal_that_does_not_reach_the_leader_is_refused_in_time() {
 
 #[test]
 fn first_watch_on_a_follower_begins_the_history_and_misses_nothing() {
-    let (mut cluster, leader, follower) = three(|_| {});
+    let (mut cluster, leader) = Cluster::upgraded(3, |_| {});
+    cluster.pass(300);
+    let follower = cluster.another(leader);
     cluster.intercept(proposals);
     let from = SequenceNumber::ZERO;
     let origin = cluster.send(

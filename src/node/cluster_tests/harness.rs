@@ -98,6 +98,24 @@ impl Cluster {
         (cluster, leader)
     }
 
+    /// The same for a cluster that an earlier version has created. It has no history yet, and its
+    /// rows take sequence numbers.
+    pub fn upgraded(nodes: u64, change: fn(&mut NodeConfig)) -> (Self, u64) {
+        let link_all = |cluster: &mut Self, without: u64| {
+            for node in 1..=nodes {
+                for other in cluster.others(node) {
+                    let features = cluster.node(other).config().features();
+                    cluster.link(node, other, features & !without);
+                }
+            }
+        };
+        let mut cluster = Self::of(nodes, change);
+        link_all(&mut cluster, crate::types::FEATURE_REVISIONS);
+        let leader = cluster.elect();
+        link_all(&mut cluster, 0);
+        (cluster, leader)
+    }
+
     fn begin(&mut self, node: u64, life: u64, bootstrap: Bootstrap) {
         let (env, sim) = sim::env(1_000 * self.seed + node + 10 * life);
         let mut config = NodeConfig {

@@ -423,8 +423,7 @@ fn reads_below_the_floor_are_refused_alike_on_every_node() {
 
 #[test]
 fn history_ends_after_its_time_and_only_the_leader_begins_it() {
-    let (mut cluster, leader) =
-        Cluster::with_leader(3, |config| config.history_ns = 60_000_000_000);
+    let (mut cluster, leader) = Cluster::upgraded(3, |config| config.history_ns = 60_000_000_000);
     let follower = cluster.another(leader);
     let watch = |wait_ms| Request::Watch {
         from: SequenceNumber::ZERO,
@@ -486,7 +485,7 @@ fn history_ends_early_where_it_would_hold_up_range_deletes() {
 
 #[test]
 fn history_waits_until_every_member_supports_it() {
-    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let (mut cluster, leader) = Cluster::upgraded(3, |_| {});
     let follower = cluster.another(leader);
     cluster.link(leader, follower, LOG_FEATURES & !FEATURE_HISTORY);
     let refused = error(Some(cluster.ask(leader, all(SequenceNumber::ZERO, 0))));

@@ -278,10 +278,10 @@ fn trim_reports_the_floor_that_is_in_force() {
     }
 }
 
-/// The first watch of a cluster waits for the entry that begins the history.
+/// The first watch of an upgraded cluster waits for the entry that begins the history.
 #[test]
 fn first_watch_hears_what_is_written_before_the_history_begins() {
-    let mut world = World::ready();
+    let mut world = World::upgraded();
     let last = world.driver.node.last_seq().0;
     let key = Key::of("tide");
     let put = world.put("tide", "low");
@@ -353,8 +353,8 @@ fn large_write_under_many_watches_costs_little() {
     assert_eq!(found[0], format!("{} put job/99998= v1", last + 99_999));
 }
 
-/// A cluster whose clients use no history writes no entry for one. A page of a SCAN that comes too
-/// late is no use of it.
+/// An upgraded cluster whose clients use no history writes no entry for one. A page of a SCAN that
+/// comes too late is no use of it.
 #[test]
 fn without_a_watch_or_a_transaction_there_is_no_history() {
     let (mut world, next) = World::in_mid_scan();
@@ -367,7 +367,7 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
     assert_eq!(error(Some(world.answer(late))).code, ErrorCode::SnapshotTooOld);
     world.driver.pass(2_000);
     assert_eq!(world.driver.node.status(Nanos(0)).history_floor, None);
-    assert_eq!(world.driver.node.log().last().0, LogIndex(11), "the no-op and ten puts");
+    assert_eq!(world.driver.node.log().last().0, LogIndex(12), "two no-ops and ten puts");
     assert_eq!(world.driver.node.cx.replica.rows().features(), 0);
     let trim = Request::Admin(AdminRequest::TrimHistory(SequenceNumber(3)));
     let trim = world.send(trim, 10_000);

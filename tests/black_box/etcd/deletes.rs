@@ -31,12 +31,12 @@ fn etcd_deletes_large_ranges_in_one_revision() {
     let delete =
         |from, to| json!({"request_delete_range": {"key": b64(from), "range_end": b64(to)}});
     let done =
-        http.ok("/v3/kv/txn", &json!({"success": [delete("c", "d"), put("b"), delete("a", "b")]}));
+        http.ok("kv/txn", &json!({"success": [delete("c", "d"), put("b"), delete("a", "b")]}));
     assert_eq!(revision(&done), before + 1);
     for op in [0, 2] {
         assert_eq!(done["responses"][op]["response_delete_range"]["deleted"], keys.to_string());
     }
-    let left = http.ok("/v3/kv/range", &json!({"key": b64("a"), "range_end": b64("e")}));
+    let left = http.ok("kv/range", &json!({"key": b64("a"), "range_end": b64("e")}));
     assert_eq!(left["count"], "1");
 }
 
@@ -46,16 +46,16 @@ fn etcd_txn_has_full_lists_with_previous_values() {
     let puts =
         |list: usize, count| (0..count).map(|n| put(&format!("{list}/{n}"))).collect::<Vec<_>>();
     let full = json!({"success": puts(0, 128), "failure": puts(1, 128)});
-    http.ok("/v3/kv/txn", &full);
-    let again = http.ok("/v3/kv/txn", &full);
+    http.ok("kv/txn", &full);
+    let again = http.ok("kv/txn", &full);
     assert_eq!(again["responses"][127]["response_put"]["prev_kv"]["key"], b64("0/127"));
 }
 
 #[test]
 fn etcd_lease_compares_are_signed() {
     let (_dir, _daemon, mut http) = start();
-    http.ok("/v3/lease/grant", &json!({"ID": "-5", "TTL": "600"}));
-    http.ok("/v3/kv/put", &json!({"key": b64("k"), "lease": "-5"}));
+    http.ok("lease/grant", &json!({"ID": "-5", "TTL": "600"}));
+    http.ok("kv/put", &json!({"key": b64("k"), "lease": "-5"}));
     for (key, result, lease) in
         [("k", "LESS", "1"), ("k", "GREATER", "-6"), ("none", "GREATER", "-1")]
     {
@@ -64,7 +64,7 @@ fn etcd_lease_compares_are_signed() {
         range["range_end"] = b64(&format!("{key}z")).into();
         // With a change, the apply step judges the compares.
         for success in [Vec::new(), vec![put("a")]] {
-            let done = http.ok("/v3/kv/txn", &json!({"compare": [one, range], "success": success}));
+            let done = http.ok("kv/txn", &json!({"compare": [one, range], "success": success}));
             assert_eq!(done["succeeded"], true, "{key} {result} {lease}");
         }
     }
