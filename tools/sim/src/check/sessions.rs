@@ -64,6 +64,12 @@ impl Sessions {
             // The model judges what depends on the state: conditions, transactions, and leases.
             Expected::Written => match outcome {
                 EntryOutcome::Written { .. } | EntryOutcome::ConditionFailed(_) => true,
+                // A client may repeat a change of users that was already applied.
+                EntryOutcome::Refused(ErrorCode::BadRequest)
+                    if matches!(batch.internal(), Some(Op::Access(_))) =>
+                {
+                    true
+                }
                 EntryOutcome::Refused(_) => batch.is_txn() || batch.is_lease(),
                 EntryOutcome::Duplicate { .. } | EntryOutcome::Registered { .. } => false,
             },
