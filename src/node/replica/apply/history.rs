@@ -194,7 +194,7 @@ impl History {
                 "history: disk space is short, so this node drops its history before sequence={to}"
             );
         }
-        if !leads || now < self.next_try {
+        if !leads || space.log_is_full() || now < self.next_try {
             return None;
         }
         let next = match floor {
