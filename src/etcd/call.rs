@@ -131,6 +131,8 @@ impl Ask {
 pub(crate) struct Sent {
     pub task: TaskId,
     pub is_watch: bool,
+    /// The request has the rights of the server, so its success proves no login.
+    pub is_server: bool,
 }
 
 /// A request that waits to be sent.
@@ -162,6 +164,8 @@ pub(crate) struct CallState {
     pub writers: Vec<TaskId>,
     /// While a response is sent in pieces, the other responses of the call wait here.
     pub deferred: Option<Vec<Output>>,
+    /// Their size, which counts as memory of replies until they are output.
+    pub deferred_bytes: usize,
     pub has_sent: bool,
     /// The node has accepted one of its requests.
     pub is_served: bool,
@@ -254,7 +258,7 @@ impl Shared {
         }
     }
 
-    pub fn keep_reply(&mut self, id: TaskId, response: &Response) {
+    pub fn keep_reply(&mut self, id: TaskId, response: &Response, is_server: bool) {
         let Some(task) = self.tasks.get_mut(id) else { return };
         task.reply = Some(response.clone());
         task.watching = None;
@@ -263,7 +267,7 @@ impl Shared {
         self.held_bytes += bytes;
         self.reply_bytes += bytes;
         if let Some(call) = self.call(call) {
-            call.is_served |= !matches!(response, Response::Error(_));
+            call.is_served |= !is_server && !matches!(response, Response::Error(_));
         }
         self.ready.push_back(id);
     }
@@ -281,7 +285,8 @@ impl Shared {
     /// has already ended.
     pub fn cancel(&mut self, id: CallId) -> Option<Box<CallState>> {
         let call = self.calls.get_mut(id)?.take()?;
-        self.held_bytes -= call.input.len();
+        self.held_bytes -= call.input.len() + call.deferred_bytes;
+        self.reply_bytes -= call.deferred_bytes;
         self.ended.push(call.first_task);
         self.ended.extend(&call.further_tasks);
         Some(call)
@@ -297,6 +302,10 @@ impl Shared {
             // The complete response has already been sent.
             Code::Ok => {}
             _ if call.has_sent => {
+                // The error begins a new line, even after an incomplete response.
+                if call.deferred.is_some() {
+                    output(Output::Message("\n".into()));
+                }
                 output(Output::Message(error_json(&status, true)));
                 output(Output::End(status));
             }
@@ -564,10 +573,18 @@ impl Call {
         let shared = &mut *self.shared();
         if let Some(call) = shared.call(self.id) {
             if let Some(deferred) = &mut call.deferred {
-                return deferred.push(output);
+                let bytes = if let Output::Message(bytes) = &output { bytes.len() } else { 0 };
+                deferred.push(output);
+                call.deferred_bytes += bytes;
+                shared.held_bytes += bytes;
+                shared.reply_bytes += bytes;
+                return;
             }
+            let released = std::mem::take(&mut call.deferred_bytes);
             call.is_full = true;
             call.has_sent = true;
+            shared.held_bytes -= released;
+            shared.reply_bytes -= released;
             shared.outputs.push_back((self.id, output));
         }
     }

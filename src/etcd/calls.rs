@@ -16,7 +16,7 @@ use crate::{
     Code, Codec, LoginInputs, Opening, Refusal, Status, alarm, cluster, election, kv, lease, login,
     range, roles, snapshot, users, watch,
 };
-use beachdb_base::access::{Account, AccountKey, SlowSalt};
+use beachdb_base::access::{Account, AccountKey, SERVER_USER, SlowSalt};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::txn::Txn;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
@@ -192,9 +192,9 @@ impl Calls {
     /// Delivers the node's reply to a request.
     pub fn reply(&mut self, id: u64, response: &Response) {
         let shared = &mut *self.shared.borrow_mut();
-        let Some(Sent { task, is_watch }) = shared.sent.remove(&id) else { return };
+        let Some(Sent { task, is_watch, is_server }) = shared.sent.remove(&id) else { return };
         self.working -= usize::from(!is_watch);
-        shared.keep_reply(task, response);
+        shared.keep_reply(task, response, is_server);
     }
 
     /// Wakes the tasks that sleep before a retry or until a deadline.
@@ -250,7 +250,7 @@ impl Calls {
                 let id = shared.last_request;
                 let is_watch = matches!(ask, Ask::Watch { .. });
                 self.working += usize::from(!is_watch);
-                shared.sent.insert(id, Sent { task, is_watch });
+                shared.sent.insert(id, Sent { task, is_watch, is_server: user == SERVER_USER });
                 if is_watch {
                     shared.tasks[task].watching = Some(id);
                 }
@@ -436,8 +436,7 @@ async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
         Method::Put => call.unary(kv::put).await,
         Method::DeleteRange => call.unary_in_pieces(kv::serve_delete_range).await,
         Method::Txn => call.unary_in_pieces(kv::serve_txn).await,
-        // In etcd, every user may compact.
-        Method::Compact => Box::pin(async { call.as_server().unary(kv::compact).await }).await,
+        Method::Compact => call.unary(kv::compact).await,
         Method::Watch => Box::pin(watch::stream(call)).await,
         Method::LeaseGrant => call.unary(lease::grant).await,
         Method::LeaseRevoke => call.unary(lease::revoke).await,

@@ -58,8 +58,9 @@ pub(crate) struct Logins {
     acting: u64,
     /// The time of the last lookup, in seconds since 1970.
     unix_s: u64,
-    /// The tokens whose use was sent to the node since the last periodic lookup.
-    recorded: BTreeSet<TokenHash>,
+    /// The tokens whose use was sent to the node since the last periodic lookup, each with the time
+    /// that this use replaces.
+    recorded: BTreeSet<(TokenHash, Option<u64>)>,
     ticks: u32,
 }
 
@@ -132,7 +133,7 @@ impl Logins {
                 .used_s
                 .is_some_and(|used_s| unix_s.saturating_sub(used_s) >= TOKEN_USE_STEP_S)
                 && let hash = TokenHash::of(token)
-                && shared.logins.recorded.insert(hash)
+                && shared.logins.recorded.insert((hash, account.used_s))
             {
                 let change = AccessChange::TokenUse(token_use(account, hash, unix_s));
                 shared.send_detached(SERVER_USER, Ask::Access(change.encode()));

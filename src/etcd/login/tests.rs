@@ -121,6 +121,7 @@ fn unknown_token_waits_for_the_leader() {
         node.used_s = used_s;
         calls.reply(node.reads[0], reply);
         run(&mut calls, &mut node);
+        assert!(!calls.is_busy(), "the server's own read must not keep a connection open");
         assert_eq!(calls.take_output_of(id), status.map(Output::End));
     }
 }

@@ -131,6 +131,9 @@ fn etcd_roles_combine_and_users_see_their_own() {
     }
     assert_eq!(call(http, &root, "auth/user/grant", json!({"user": "a", "role": "b"})), 200);
     assert_eq!(["c", "c0"].map(|end| call(http, &a, "kv/range", range(end))), [200, 403]);
+    assert_eq!(put(http, &a, "a"), 200);
+    let compact = |header| call(http, header, "kv/compaction", json!({"revision": 2}));
+    assert_eq!(["", &a].map(compact), [400, 200]);
     assert_eq!(call(http, &root, "auth/user/grant", json!({"user": "b", "role": "root"})), 200);
     assert_eq!(call(http, &root, "auth/user/delete", json!({"name": "root"})), 400);
 }

@@ -85,6 +85,11 @@ var differentRights = []differentRight{
 		_, namesLease := part.(interface{ GetID() int64 })
 		return namesLease && !r.isLoggedIn[user]
 	}},
+	// etcd 3.5.16 lets anyone who can connect drop the history.
+	{"compaction without a login", func(r *round, part proto.Message, user string) bool {
+		_, isCompaction := part.(*pb.CompactionRequest)
+		return isCompaction && !r.isLoggedIn[user]
+	}},
 	// An empty range reveals and changes nothing, so BeachDB checks no right for it.
 	{"empty range", func(_ *round, part proto.Message, _ string) bool { return anyKey(part, isEmptyRange) }},
 	// BeachDB refuses a call without a login before it decodes the request, to bound its memory.

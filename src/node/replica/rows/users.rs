@@ -298,7 +298,7 @@ impl Users {
 
     /// The user of a login token, and the time of its recorded use.
     pub fn of_token(&self, hash: TokenHash) -> Option<(&Known, u64)> {
-        let (name, used_s) = self.tokens.get(hash)?;
+        let (name, used_s) = self.tokens.get_for_use(hash)?;
         Some((self.get(name)?, used_s))
     }
 

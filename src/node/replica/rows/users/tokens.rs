@@ -4,7 +4,9 @@
 //! - A token belongs to a user who exists, and whose password has not changed since the login.
 //! - A user has at most [`MAX_USER_TOKENS`].
 
-use beachdb_base::access::{AccessChange, TOKEN_IDLE_S, TokenHash, TokenUse, USER_ROWS};
+use beachdb_base::access::{
+    AccessChange, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash, TokenUse, USER_ROWS,
+};
 use beachdb_base::{InternalOp, LogIndex};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +26,18 @@ pub(super) struct Tokens {
 
 impl Tokens {
     /// The user of a token, and the time of its recorded use.
-    pub fn get(&self, hash: TokenHash) -> Option<(&str, u64)> {
+    fn get(&self, hash: TokenHash) -> Option<(&str, u64)> {
         self.by_hash.get(&hash).map(|(user, (used_s, _))| (&user[..], *used_s))
+    }
+
+    /// The same, but a token that the limit may soon end counts as one step older. Its
+    /// next use is then recorded, so that new logins do not displace a token that is in use.
+    pub fn get_for_use(&self, hash: TokenHash) -> Option<(&str, u64)> {
+        let (user, (used_s, index)) = self.by_hash.get(&hash)?;
+        let own = &self.by_user[user];
+        let (((_, first), _), ((_, last), _)) = own.first().zip(own.last())?;
+        let is_at_risk = own.len() > MAX_USER_TOKENS / 2 && index.0 <= first.0.midpoint(last.0);
+        Some((user, used_s.saturating_sub(if is_at_risk { TOKEN_USE_STEP_S } else { 0 })))
     }
 
     /// Adds a token or replaces its age, without a row.
@@ -103,6 +115,16 @@ mod tests {
         assert_eq!(record(&mut tokens, MAX_USER_TOKENS, 6, true), 2);
         assert_eq!((tokens.get(hash(0)), tokens.get(hash(1))), (Some(("app", 6)), None));
         assert_eq!(record(&mut tokens, 1, 7, false), 0, "a use does not revive a token");
+    }
+
+    #[test]
+    fn older_half_of_many_tokens_is_due() {
+        let mut tokens = Tokens::default();
+        record(&mut tokens, 0, 1_000, true);
+        assert_eq!(tokens.get_for_use(hash(0)), Some(("app", 1_000)));
+        (1..MAX_USER_TOKENS).for_each(|number| _ = record(&mut tokens, number, 1_000, true));
+        let times = [511, 512].map(|number| tokens.get_for_use(hash(number)).unwrap().1);
+        assert_eq!(times, [1_000 - TOKEN_USE_STEP_S, 1_000]);
     }
 
     #[test]

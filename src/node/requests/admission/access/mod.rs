@@ -108,11 +108,13 @@ impl ConnectionAuth {
         *login = Login::PerRequest { next: user, last };
     }
 
-    /// The user of this connection's certificate in etcd's API, where the common name counts first.
+    /// The user of this connection's certificate in etcd's API. The common name counts only if
+    /// no DNS name is assigned to a user.
     pub fn certified<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
         let names = &self.by_connection.get(&conn)?.certificate;
-        let common = names.iter().find_map(|name| users.get(name.strip_prefix(COMMON_NAME)?));
-        common.or_else(|| users.of_certificate(names))
+        users
+            .of_certificate(names)
+            .or_else(|| names.iter().find_map(|name| users.get(name.strip_prefix(COMMON_NAME)?)))
     }
 
     /// The connection with its last user, for reports and for the limits before a login.
