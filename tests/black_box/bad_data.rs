@@ -54,11 +54,13 @@ fn of_kind(data: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The file itself, or the first one of a kind.
+/// The file itself, or the first one of a kind. The first sstable is skipped, because it has the
+/// cluster's own rows, without which a node does not start.
 fn pick(data: &Path, what: &str) -> PathBuf {
     let named = [data.join(what), data.join("engine").join(what)].into_iter().find(|p| p.is_file());
     named.unwrap_or_else(|| {
-        of_kind(data, what).first().unwrap_or_else(|| panic!("no {what}")).clone()
+        let mut found = of_kind(data, what).into_iter();
+        found.nth(usize::from(what == "sst")).unwrap_or_else(|| panic!("no {what}"))
     })
 }
 
