@@ -147,7 +147,7 @@ fn account_of(node: &impl Backend, token: &str, unix_s: u64) -> Option<Account> 
     match SealedToken::parse(token) {
         Some(sealed) => node
             .account(AccountKey::Name(sealed.user()))
-            .filter(|account| sealed.is_valid(&account.verifier, unix_s)),
+            .filter(|account| sealed.verify(&account.verifier, unix_s)),
         None => node.account(AccountKey::Token(TokenHash::of(token))).filter(|account| {
             account.used_s.is_some_and(|used_s| unix_s.saturating_sub(used_s) < TOKEN_IDLE_S)
         }),

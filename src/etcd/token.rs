@@ -118,7 +118,7 @@ impl SealedToken {
     }
 
     /// Whether the token has not expired, and contains the password of this verifier.
-    pub fn is_valid(self, verifier: &Verifier, unix_s: u64) -> bool {
+    pub fn verify(self, verifier: &Verifier, unix_s: u64) -> bool {
         unix_s < self.expiry_s
             && verifier.fits(&self.masked.masked(verifier, self.expiry_s).password)
     }
@@ -141,7 +141,7 @@ mod tests {
 
     fn is_valid(bytes: &[u8], unix_s: u64) -> bool {
         let token = SealedToken::parse(&URL_SAFE_NO_PAD.encode(bytes));
-        token.is_some_and(|token| token.is_valid(&verifier(), unix_s))
+        token.is_some_and(|token| token.verify(&verifier(), unix_s))
     }
 
     #[test]

@@ -31,7 +31,9 @@ var allowedRefusals = []allowedRefusal{
 	}},
 	// BeachDB keeps its users, leases, and members under this prefix.
 	{"reserved prefix", "reserved", func(request proto.Message) bool {
-		return anyKey(request, func(key, _ []byte) bool { return bytes.HasPrefix(key, []byte(reservedPrefix)) })
+		return anyKey(request, func(key, end []byte) bool {
+			return bytes.HasPrefix(key, []byte(reservedPrefix)) || bytes.HasPrefix(end, []byte(reservedPrefix))
+		})
 	}},
 	// etcd means to refuse these too, but its check misses open ranges and some nested transactions.
 	{"key changed twice", "duplicate key", func(request proto.Message) bool {
