@@ -239,22 +239,20 @@ impl World {
 
     /// The state must be that of a prefix; what is behind it is lost for good.
     fn check(&mut self) {
+        // The read need not show writes that are acknowledged while it runs.
+        let before = self.kept;
         let state = self.read_all();
         let number: u64 =
             state.get(MARKER).map_or(0, |m| std::str::from_utf8(m).unwrap().parse().unwrap());
         let applied = self.writes.iter().position(|w| w.number == number).map_or(0, |at| at + 1);
         assert!(number == 0 || applied > 0, "write {number} was taken back");
-        assert!(
-            applied >= self.kept,
-            "{applied} of {} writes are there, {} must be",
-            self.writes.len(),
-            self.kept
-        );
+        let total = self.writes.len();
+        assert!(applied >= before, "{applied} of {total} writes are there, {before} must be");
         assert!(
             state == self.state_after(applied),
             "the state is not that of the first {applied} writes"
         );
-        self.kept = applied;
+        self.kept = self.kept.max(applied);
     }
 
     /// The node dies with its process or its machine, comes back, and is checked, twice.
