@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/golang/protobuf/proto"
+	"go.etcd.io/etcd/auth/authpb"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
 	"go.etcd.io/etcd/mvcc/mvccpb"
 )
@@ -87,6 +88,11 @@ var differentRights = []differentRight{
 		_, namesLease := part.(interface{ GetID() int64 })
 		return namesLease && !r.isLoggedIn[user]
 	}},
+	// A user who cannot attach a key needs no lease, and could only use up those of the others.
+	{"lease without a right to write", func(r *round, part proto.Message, user string) bool {
+		_, namesLease := part.(interface{ GetID() int64 })
+		return namesLease && !r.mayWrite(user)
+	}},
 	// etcd 3.5.16 lets anyone who can connect drop the history.
 	{"compaction without a login", func(r *round, part proto.Message, user string) bool {
 		_, isCompaction := part.(*pb.CompactionRequest)
@@ -111,6 +117,27 @@ var differentRights = []differentRight{
 		}
 		return false
 	}},
+}
+
+// mayWrite asks etcd whether a user has the right to write any key.
+func (r *round) mayWrite(user string) bool {
+	ask := func(c call) answer { return r.reference.ask(r.reference.nodes[0], c, route{user: "root"}) }
+	found := ask(call{"Auth/UserGet", "", &pb.AuthUserGetRequest{Name: user}, &pb.AuthUserGetResponse{}})
+	if !found.ok() {
+		return false
+	}
+	for _, name := range found.response.(*pb.AuthUserGetResponse).Roles {
+		role := ask(call{"Auth/RoleGet", "", &pb.AuthRoleGetRequest{Role: name}, &pb.AuthRoleGetResponse{}})
+		if !role.ok() {
+			continue
+		}
+		for _, permission := range role.response.(*pb.AuthRoleGetResponse).Perm {
+			if permission.PermType != authpb.READ && !isEmptyRange(permission.Key, permission.RangeEnd) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func isMalformed(part proto.Message) bool {
