@@ -22,6 +22,7 @@ pub mod structured;
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::dump;
 use beachdb_base::key_version::{self, KeyVersion};
+use beachdb_base::lease;
 use beachdb_base::limits::{
     MAX_FRAME_BYTES, MAX_HTTP_REQUEST_BYTES, MAX_INLINE_BYTES, MAX_SESSIONS,
 };
@@ -113,7 +114,13 @@ pub fn batch(data: &[u8]) {
         assert_eq!(membership.to_entry(), data, "one spelling");
     }
     if let Some(change) = batch.lease() {
-        assert_eq!(WriteBatch::lease(&change).as_bytes(), data, "one spelling of {change}");
+        let again = match (&change, lease::id_base(&batch)) {
+            (lease::LeaseChange::Grant { ttl_ms, owner, .. }, Some(base)) => {
+                lease::grant_with_base(base, *ttl_ms, owner.as_deref())
+            }
+            _ => WriteBatch::lease(&change),
+        };
+        assert_eq!(again.as_bytes(), data, "one spelling of {change}");
     }
     if let Some(change) = batch.keys() {
         assert_eq!(WriteBatch::keys(&change).as_bytes(), data, "one spelling of {change:?}");
@@ -122,7 +129,8 @@ pub fn batch(data: &[u8]) {
         return;
     }
     let mut again = batch.txn().map_or_else(WriteBatch::new, |txn| {
-        WriteBatch::txn(&txn).expect("what was in a batch fits in one")
+        let encode = if batch.is_large_txn() { WriteBatch::large_txn } else { WriteBatch::txn };
+        encode(&txn).expect("what was in a batch fits in one")
     });
     again.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
     for condition in batch.conditions() {
