@@ -297,7 +297,15 @@ async fn first_page(
     call: &Call,
     request: &RangeRequest,
 ) -> Result<(Option<Read>, RangePage, SequenceNumber), Status> {
-    check_kept(call, if request.serializable { request.revision } else { 0 })?;
+    if let Err(status) = check_kept(call, if request.serializable { request.revision } else { 0 }) {
+        // etcd checks the rights first.
+        if let Some(read) = Read::of(request)? {
+            let present =
+                Read { limit: 1, keys_only: true, ..Read::all(read.keys, SequenceNumber::ZERO) };
+            present.page(call, true).await?;
+        }
+        return Err(status);
+    }
     let Some(mut read) = Read::of(request)? else {
         let read = Read::of_empty(request, SequenceNumber(request.revision.max(0) as u64));
         let txn = Txn { then_ops: read.iter().map(Read::op).collect(), ..Txn::default() };

@@ -49,6 +49,10 @@ async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderRespo
     }
 }
 
+fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
+    !range_end.is_empty() && range_end != EDGE && range_end <= key
+}
+
 fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
     let (start, end) = match range_end {
         [] => (key, &[key, b"\0"].concat()[..]),
@@ -85,7 +89,7 @@ pub(crate) async fn assign(
     call: &Call,
     request: UserGrantRoleRequest,
 ) -> Result<HeaderResponse, Status> {
-    change(call, request.role, RoleStep::Assign(existing(request.user)?)).await
+    change(call, request.role, RoleStep::Assign(existing(call, request.user)?)).await
 }
 
 pub(crate) async fn unassign(
@@ -95,7 +99,7 @@ pub(crate) async fn unassign(
     if request.role == ADMIN_ROLE {
         users::protect_root(call, &request.name)?;
     }
-    change(call, request.role, RoleStep::Unassign(existing(request.name)?)).await
+    change(call, request.role, RoleStep::Unassign(existing(call, request.name)?)).await
 }
 
 pub(crate) async fn grant(
@@ -109,7 +113,7 @@ pub(crate) async fn grant(
     if key.is_empty() {
         return Err(Status::EMPTY_KEY);
     }
-    if !range_end.is_empty() && range_end != EDGE && range_end <= key {
+    if is_empty(&key, &range_end) {
         call.require_admin()?;
         return Err(Status::BAD_AUTH_CHANGE);
     }
@@ -120,12 +124,15 @@ pub(crate) async fn revoke(
     call: &Call,
     request: RoleRevokePermissionRequest,
 ) -> Result<HeaderResponse, Status> {
-    change(
-        call,
-        request.role,
-        RoleStep::Permit(range(&request.key, &request.range_end), Rights::default()),
-    )
-    .await
+    let RoleRevokePermissionRequest { role, key, range_end } = request;
+    if is_empty(&key, &range_end) {
+        // No role has this permission, and no change can name it.
+        call.require_admin()?;
+        let Users { roles, .. } = users::document(call).await?;
+        let exists = roles.iter().any(|known| known.name == role);
+        return Err(if exists { Status::PERMISSION_NOT_GRANTED } else { Status::ROLE_NOT_FOUND });
+    }
+    change(call, role, RoleStep::Permit(range(&key, &range_end), Rights::default())).await
 }
 
 pub(crate) async fn get(call: &Call, request: RoleRequest) -> Result<RoleGetResponse, Status> {

@@ -34,9 +34,9 @@ pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderRe
     Ok(response)
 }
 
-/// Refuses an empty name, which no user can have.
-pub(crate) fn existing(name: String) -> Result<String, Status> {
-    if name.is_empty() { Err(Status::USER_NOT_FOUND) } else { Ok(name) }
+/// Refuses an empty name, which no user can have. etcd checks the rights first.
+pub(crate) fn existing(call: &Call, name: String) -> Result<String, Status> {
+    if name.is_empty() { call.require_admin().and(Err(Status::USER_NOT_FOUND)) } else { Ok(name) }
 }
 
 pub(crate) async fn enable(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
@@ -121,14 +121,14 @@ pub(crate) async fn add(call: &Call, request: UserAddRequest) -> Result<HeaderRe
 
 pub(crate) async fn delete(call: &Call, request: NameRequest) -> Result<HeaderResponse, Status> {
     protect_root(call, &request.name)?;
-    change(call, AccessChange::Delete(existing(request.name)?)).await
+    change(call, AccessChange::Delete(existing(call, request.name)?)).await
 }
 
 pub(crate) async fn change_password(
     call: &Call,
     request: AuthenticateRequest,
 ) -> Result<HeaderResponse, Status> {
-    let user = existing(request.name)?;
+    let user = existing(call, request.name)?;
     let token = verifier(call, &user, &request.password).await?;
     change(call, AccessChange::Token { user, token }).await
 }

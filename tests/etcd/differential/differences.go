@@ -144,6 +144,8 @@ func isMalformed(part proto.Message) bool {
 	switch part := part.(type) {
 	case nil:
 		return true
+	case *pb.AuthUserGetRequest:
+		return part.Name == ""
 	case *pb.PutRequest:
 		if part.IgnoreValue && len(part.Value) > 0 || part.IgnoreLease && part.Lease != 0 {
 			return true
