@@ -52,7 +52,7 @@ fn lease_renewal_waits_for_no_timer() {
     let id = cluster.grant(leader, 60_000);
     for node in [leader, cluster.another(leader)] {
         let began = cluster.now();
-        (0..20).for_each(|_| _ = cluster.put(node, "k", "v"));
+        (0..20).for_each(|_| cluster.put(node, "k", "v"));
         let puts_ns = cluster.now().since(began);
         let began = cluster.now();
         (0..20).for_each(|_| assert_eq!(cluster.renew(node, id), 60_000));
