@@ -9,7 +9,7 @@
 //! A node that does not know the user yet may reply so, and clients try the next node. It must not
 //! reply that a valid token is wrong: [`super::check::fresh`] checks this.
 //!
-//! Only [`Tenants`](super::check::etcd::Tenants) make logins required. [`Callers`] then gives all
+//! Only [`Tenants`](super::check::etcd::Tenants) make logins required. `Callers` then gives all
 //! other clients an admin's rights, so that they are served as before.
 
 use super::slot::Item;
