@@ -23,7 +23,7 @@ use beachdb_etcd::messages::{
     Empty, Event, KeyValue, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Watches of a client.
 const WATCHES: usize = 2;
@@ -39,6 +39,8 @@ pub struct Watches {
     stream: Option<CallId>,
     /// By the id that the client has chosen.
     watches: BTreeMap<i64, Watch>,
+    /// The watches that have ended as compacted. As in etcd, a cancellation in flight is answered.
+    compacted: BTreeSet<i64>,
     last_id: i64,
 }
 
@@ -52,7 +54,13 @@ struct Watch {
 
 impl Watches {
     pub const fn new(random: SimRandom) -> Self {
-        Self { random, stream: None, watches: BTreeMap::new(), last_id: 0 }
+        Self {
+            random,
+            stream: None,
+            watches: BTreeMap::new(),
+            compacted: BTreeSet::new(),
+            last_id: 0,
+        }
     }
 
     /// The stream has ended.
@@ -119,6 +127,10 @@ impl Watches {
             let mut created = self.watches.values_mut().filter(|watch| watch.is_created);
             return created.try_for_each(|watch| watch.advance(through, &[], &history.model));
         }
+        let is_cancellation = response.canceled && response.compact_revision == 0;
+        if is_cancellation && self.compacted.remove(&response.watch_id) {
+            return Ok(());
+        }
         let watch = self.watches.get_mut(&response.watch_id);
         let watch = watch.filter(|watch| watch.is_created != response.created);
         let watch = watch.ok_or_else(|| unfit(response))?;
@@ -137,6 +149,7 @@ impl Watches {
         self.watches.remove(&response.watch_id);
         if response.compact_revision > 0 {
             history.marks.add(marks::ETCD_COMPACTED, 1);
+            self.compacted.insert(response.watch_id);
             return history.model.changes.check_too_old(next, &format!("{response:?}"));
         }
         if response.cancel_reason.is_empty() { Ok(()) } else { Err(unfit(response)) }
