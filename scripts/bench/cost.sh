@@ -4,7 +4,8 @@
 #   bash scripts/bench/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
 #                                         /metrics per round. Exit code 1 if the ratio is below 0.97
 #   bash scripts/bench/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
-#   bash scripts/bench/cost.sh history    the default history, beside the shortest one. With BASE=FILE the other server is that beachd, such as a release
+#   bash scripts/bench/cost.sh history    the default history, beside the shortest one.
+#                                         BASE=FILE compares with that beachd instead
 #   bash scripts/bench/cost.sh io-uring   batches of socket calls; they matter with CLIENTS=64 PIPELINE=1
 #   bash scripts/bench/cost.sh nothing    two equal servers, to see the noise of the machine
 #

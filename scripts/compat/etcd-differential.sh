@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# etcd-differential.sh: sends the same random requests to etcd 3.5 and to three beachd, and compares the answers (tests/etcd/differential).
+# etcd-differential.sh: sends the same random requests to etcd 3.5 and to three beachd, and compares
+# the answers (tests/etcd/differential).
 #
-#   bash scripts/compat/etcd-differential.sh                         for one minute
-#   bash scripts/compat/etcd-differential.sh --requests 1000000      or --seconds N
-#   bash scripts/compat/etcd-differential.sh --seed 7 --jobs 1       repeats the round that failed with this seed
-#   bash scripts/compat/etcd-differential.sh --failures 20           continues after a difference
-#   bash scripts/compat/etcd-differential.sh --control               compares etcd with a second etcd
+#   bash scripts/compat/etcd-differential.sh                      runs for one minute
+#   bash scripts/compat/etcd-differential.sh --requests 1000000   or --seconds N
+#   bash scripts/compat/etcd-differential.sh --seed 7 --jobs 1    repeats the round with this seed
+#   bash scripts/compat/etcd-differential.sh --failures 20        continues after a difference
+#   bash scripts/compat/etcd-differential.sh --control            compares etcd with a second etcd
 #
-# It needs the Debian packages golang-go and golang-etcd-server-dev, and it exits with 3 without them. Unless ETCD is set, it unpacks etcd-server of
-# Debian 13 in OUT. The servers' data is in memory if possible, and is kept after a failure.
+# It needs the Debian packages golang-go and golang-etcd-server-dev, and it exits with 3 without
+# them. Unless ETCD is set, it unpacks etcd-server of Debian 13 in OUT. The servers' data is in
+# memory if possible, and is kept after a failure.
 # Variables: BEACHD (target/release/beachd), ETCD, OUT (target/etcd-differential).
 set -euo pipefail
 . "$(dirname "$0")/../lib/script.sh"

@@ -87,7 +87,7 @@ pub trait Backend {
     fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
         None
     }
-    /// The next requests belong to the user with this id, or to nobody if it is 0.
+    /// The next requests belong to the user with this id. The id 0 means that they have no login.
     fn act_as(&mut self, _user: u64) {}
     /// The time in seconds since 1970.
     fn unix_s(&self) -> u64 {

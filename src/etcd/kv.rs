@@ -571,7 +571,7 @@ pub(crate) async fn compact(
     let is_compacted = || call.view().floor.map(|floor| revision <= floor);
     match is_compacted() {
         _ if request.revision < 0 => return Err(Status::COMPACTED),
-        // The history of a new cluster begins at this floor, but nobody has compacted it.
+        // The history of a new cluster begins at this floor, but no client has compacted it.
         Some(true) if call.view().floor == Some(FIRST_REVISION) => {}
         // Without a history, no older revision is kept.
         None => {}

@@ -87,7 +87,7 @@ async fn wait_until(call: &Call, wait_ns: u64, is_met: fn(NodeView) -> bool) -> 
     true
 }
 
-/// Makes the node apply all acknowledged changes if it can, for a call that also works without a
+/// Makes the node apply all acknowledged changes if it can. The call also works without a
 /// leader.
 pub(crate) async fn try_to_catch_up(call: &Call) {
     if call.view().has_leader {

@@ -28,9 +28,9 @@ const MAX_TEXT_BYTES: usize = 512;
 pub struct LoginInputs {
     /// Whether every member can store login tokens and slow hashes.
     pub has_login_tokens: bool,
-    /// Bits that nobody can predict, for a token.
+    /// The unpredictable bits of a new token.
     pub token_bits: [u64; 4],
-    /// Further random bits, for a salt.
+    /// The random bits of a new salt.
     pub salt_bits: [u64; 2],
 }
 

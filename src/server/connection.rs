@@ -116,7 +116,7 @@ pub trait Sink {
     fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
         None
     }
-    /// The next requests belong to the user with this id, or to nobody if it is 0.
+    /// The next requests belong to the user with this id. The id 0 means that they have no login.
     fn act_as(&mut self, _user: u64) {}
     /// Whether every member can store login tokens and slow hashes.
     fn has_login_tokens(&self) -> bool {

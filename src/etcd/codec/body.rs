@@ -284,7 +284,7 @@ impl Sender {
 }
 
 impl Call {
-    /// Like [`Call::unary`], for a response of any size.
+    /// Like [`Call::unary`], but the response may have any size.
     pub async fn unary_in_pieces<Q: Message, M: Message, P: Pages>(
         &self,
         serve: impl AsyncFnOnce(&Self, Q) -> Result<Reply<M, P>, Status>,

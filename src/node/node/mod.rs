@@ -526,8 +526,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         access::check(&mut self.cx, caller, request)
     }
 
-    /// The next requests of this connection belong to the user with this [id](Account::id), or to
-    /// nobody if it is 0. The driver has checked the login. Earlier requests keep their users.
+    /// The next requests of this connection belong to the user with this [id](Account::id). The id
+    /// 0 means no login. The driver has checked the login. Earlier requests keep their users.
     pub fn act_as(&mut self, conn: u64, user: u64) {
         self.cx.access.act_as(conn, UserId(user));
     }

@@ -40,7 +40,7 @@ const CHECKPOINT_NS: u64 = 1_000 * MS;
 /// In a young term, checkpoints are at most this fraction of its age apart. Frequent restarts
 /// therefore lose little time each.
 const CHECKPOINTS_PER_AGE: u64 = 16;
-/// The clock runs for this many heartbeats after the last message of a leader, who may have led
+/// The clock runs for this many heartbeats after a leader's last message. That leader may have led
 /// until its next heartbeat was due.
 const GRACE_HEARTBEATS: u64 = 2;
 /// The most log writes whose time is kept. An older entry counts as received later.
