@@ -49,8 +49,9 @@ async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderRespo
     }
 }
 
-fn is_empty(key: &[u8], range_end: &[u8]) -> bool {
-    !range_end.is_empty() && range_end != EDGE && range_end <= key
+/// No permission has an empty first key, or an empty range.
+fn is_invalid(key: &[u8], range_end: &[u8]) -> bool {
+    key.is_empty() || !range_end.is_empty() && range_end != EDGE && range_end <= key
 }
 
 fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
@@ -106,15 +107,12 @@ pub(crate) async fn grant(
     call: &Call,
     request: RoleGrantPermissionRequest,
 ) -> Result<HeaderResponse, Status> {
+    call.require_admin()?;
     let Permission { perm_type, key, range_end } = request.perm.ok_or(Status::NO_PERMISSION)?;
     let rights = RIGHTS
         .get(perm_type as usize)
         .ok_or_else(|| Status::own(Code::InvalidArgument, "unknown type of permission"))?;
-    if key.is_empty() {
-        return Err(Status::EMPTY_KEY);
-    }
-    if is_empty(&key, &range_end) {
-        call.require_admin()?;
+    if is_invalid(&key, &range_end) {
         return Err(Status::BAD_AUTH_CHANGE);
     }
     change(call, request.name, RoleStep::Permit(range(&key, &range_end), *rights)).await
@@ -125,7 +123,7 @@ pub(crate) async fn revoke(
     request: RoleRevokePermissionRequest,
 ) -> Result<HeaderResponse, Status> {
     let RoleRevokePermissionRequest { role, key, range_end } = request;
-    if is_empty(&key, &range_end) {
+    if is_invalid(&key, &range_end) {
         // No role has this permission, and no change can name it.
         call.require_admin()?;
         let Users { roles, .. } = users::document(call).await?;

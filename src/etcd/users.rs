@@ -106,7 +106,7 @@ pub(crate) fn require_admin_or(
 pub(crate) async fn add(call: &Call, request: UserAddRequest) -> Result<HeaderResponse, Status> {
     let UserAddRequest { name, password, options } = request;
     if name.is_empty() {
-        return Err(Status::NO_USER);
+        return call.require_admin().and(Err(Status::NO_USER));
     }
     let (token, certificate) = match options.is_some_and(|options| options.no_password) {
         true => (None, Some(name.to_ascii_lowercase())),
@@ -130,6 +130,11 @@ pub(crate) async fn change_password(
 ) -> Result<HeaderResponse, Status> {
     let user = existing(call, request.name)?;
     let token = verifier(call, &user, &request.password).await?;
+    let Users { users, .. } = document(call).await?;
+    if users.iter().any(|known| known.name == user && !known.token) {
+        // As in etcd, a user who was added without a password keeps needing the certificate.
+        return Ok(HeaderResponse { header: call.last_header() });
+    }
     change(call, AccessChange::Token { user, token }).await
 }
 
