@@ -4,6 +4,7 @@ package main
 
 import (
 	"bytes"
+	"net/http"
 	"sort"
 	"strings"
 
@@ -11,10 +12,12 @@ import (
 	"go.etcd.io/etcd/auth/authpb"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
 	"go.etcd.io/etcd/mvcc/mvccpb"
+	"google.golang.org/grpc/codes"
 )
 
 const (
 	maxKeyBytes    = 8 << 10
+	maxTxnOps      = 128
 	reservedPrefix = "\x00beach\x00"
 )
 
@@ -41,15 +44,18 @@ var allowedRefusals = []allowedRefusal{
 		txn, is := request.(*pb.TxnRequest)
 		return is && (changesKeyTwice(txn.Success) || changesKeyTwice(txn.Failure))
 	}},
+	// BeachDB counts the operations before it decodes them, so this fault is reported before others.
+	{"too many operations", "too many operations", func(request proto.Message) bool {
+		txn, is := request.(*pb.TxnRequest)
+		return is && hasTooManyOps(txn, maxTxnOps)
+	}},
 }
 
-func (a *allowedRefusal) matches(actual answer) bool {
-	return !actual.ok() && strings.Contains(actual.message, a.text)
-}
-
-func allowedRefusalOf(request proto.Message) *allowedRefusal {
-	for i := range allowedRefusals {
-		if allowedRefusals[i].applies(request) {
+// allowedRefusalOf returns the difference that explains a refusal. Without an answer, it returns any
+// difference that applies to the request.
+func allowedRefusalOf(request proto.Message, actual *answer) *allowedRefusal {
+	for i, allowed := range allowedRefusals {
+		if (actual == nil || !actual.ok() && strings.Contains(actual.message, allowed.text)) && allowed.applies(request) {
 			return &allowedRefusals[i]
 		}
 	}
@@ -152,7 +158,7 @@ func isMalformed(part proto.Message) bool {
 		}
 	case *pb.TxnRequest:
 		count := len(part.Compare) + len(bothBranches(part))
-		return count == 0 || count > 128 || changesKeyTwice(part.Success) || changesKeyTwice(part.Failure)
+		return count == 0 || count > maxTxnOps || changesKeyTwice(part.Success) || changesKeyTwice(part.Failure)
 	}
 	return anyKey(part, func(key, _ []byte) bool { return len(key) == 0 })
 }
@@ -181,6 +187,49 @@ func (r *round) avoidFirstCompaction(c call) {
 		totals.add("difference: compaction that drops nothing", 1)
 		request.Revision = 2
 	}
+}
+
+// avoidSecondSpelling changes the permission for [key, key+"\x00") to one for the key alone. BeachDB
+// stores the keys of a permission, and not how they were written.
+func avoidSecondSpelling(key []byte, end *[]byte) {
+	if string(*end) == string(key)+"\x00" {
+		totals.add("difference: two spellings of a permission", 1)
+		*end = nil
+	}
+}
+
+// avoidSecondGrant revokes a permission before it is granted again, if an earlier one has the same
+// first key. etcd would keep both the old and the new rights, and BeachDB replaces them.
+func (r *round) avoidSecondGrant(c call) {
+	grant, is := c.request.(*pb.AuthRoleGrantPermissionRequest)
+	if !is || grant.Perm == nil {
+		return
+	}
+	role := r.reference.ask(r.reference.nodes[0], roleCall(grant.Name), r.rootRoute())
+	found, _ := role.response.(*pb.AuthRoleGetResponse)
+	hasEarlier := false
+	for _, old := range found.GetPerm() {
+		if bytes.Equal(old.Key, grant.Perm.Key) {
+			if hasEarlier && bytes.Equal(old.RangeEnd, grant.Perm.RangeEnd) {
+				totals.add("difference: second grant", 1)
+				r.compare(revokePermissionCall(grant.Name, old), r.rootRoute())
+			}
+			hasEarlier = true
+		}
+	}
+}
+
+// hideMissingPassword replaces a refusal that tells a stranger that a user exists.
+func hideMissingPassword(a answer) answer {
+	if !strings.HasSuffix(a.message, "password was given for no password user") {
+		return a
+	}
+	totals.add("difference: login of a user without a password", 1)
+	a.code, a.message = codes.InvalidArgument, "etcdserver: authentication failed, invalid user ID or password"
+	if a.httpStatus != 0 {
+		a.httpStatus = http.StatusBadRequest
+	}
+	return a
 }
 
 // forReference returns the request with which etcd must give the subject's answer.
@@ -219,6 +268,11 @@ func normalize(request, response proto.Message) {
 		response.Token = ""
 	case *authStatusResponse: // BeachDB's tokens depend on no such counter, so it stores none.
 		response.AuthRevision = 0
+	case *pb.AuthRoleGetResponse: // The order of permissions with the same first key is unspecified.
+		sort.SliceStable(response.Perm, func(i, j int) bool {
+			a, b := response.Perm[i], response.Perm[j]
+			return bytes.Equal(a.Key, b.Key) && bytes.Compare(a.RangeEnd, b.RangeEnd) < 0
+		})
 	case *pb.LeaseLeasesResponse: // The order is unspecified.
 		sort.Slice(response.Leases, func(i, j int) bool { return response.Leases[i].ID < response.Leases[j].ID })
 	case *pb.LeaseTimeToLiveResponse: // The order is unspecified, and time passes.

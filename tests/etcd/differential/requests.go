@@ -22,7 +22,8 @@ var (
 type generator struct {
 	*rand.Rand
 	revision, floor int64
-	leases          []int64 // the latest grants, which may have ended
+	leases          []int64                            // the latest grants, which may have ended
+	granted         *pb.AuthRoleGrantPermissionRequest // the latest permission
 }
 
 func pick[T any](g *generator, choices ...T) T { return choices[g.Intn(len(choices))] }
@@ -201,6 +202,15 @@ func loginCall(name, password string) call {
 	return call{"Auth/Authenticate", "auth/authenticate", &pb.AuthenticateRequest{Name: name, Password: password}, &pb.AuthenticateResponse{}}
 }
 
+func roleCall(role string) call {
+	return call{"Auth/RoleGet", "auth/role/get", &pb.AuthRoleGetRequest{Role: role}, &pb.AuthRoleGetResponse{}}
+}
+
+func revokePermissionCall(role string, permission *authpb.Permission) call {
+	request := &pb.AuthRoleRevokePermissionRequest{Role: role, Key: permission.Key, RangeEnd: permission.RangeEnd}
+	return call{"Auth/RoleRevokePermission", "auth/role/revoke", request, &pb.AuthEnableResponse{}}
+}
+
 func (g *generator) compactCall() call {
 	request := &pb.CompactionRequest{Revision: g.someRevision(), Physical: g.oneIn(4)}
 	return call{"KV/Compact", "kv/compaction", request, &pb.CompactionResponse{}}
@@ -248,7 +258,12 @@ func (g *generator) authCall() call {
 		password, hash, options = pick(g, "shell", "späť"), rarely(g, 3, "not a hash"), rarely(g, 2, &authpb.UserAddOptions{NoPassword: true})
 	}
 	key, end := g.span()
+	if g.granted != nil && g.oneIn(4) {
+		role, key, end = g.granted.Name, g.granted.Perm.Key, g.granted.Perm.RangeEnd
+	}
+	avoidSecondSpelling(key, &end)
 	permission := &authpb.Permission{PermType: pick[authpb.Permission_Type](g, 0, 1, 2, 2), Key: key, RangeEnd: end}
+	revoke := revokePermissionCall(role, permission)
 	if g.oneIn(20) {
 		permission = nil
 	}
@@ -261,10 +276,10 @@ func (g *generator) authCall() call {
 		{"Auth/UserGrantRole", "auth/user/grant", &pb.AuthUserGrantRoleRequest{User: user, Role: role}, done},
 		{"Auth/RoleAdd", "auth/role/add", &pb.AuthRoleAddRequest{Name: role}, done},
 		{"Auth/RoleGrantPermission", "auth/role/grant", &pb.AuthRoleGrantPermissionRequest{Name: role, Perm: permission}, done},
-		{"Auth/RoleRevokePermission", "auth/role/revoke", &pb.AuthRoleRevokePermissionRequest{Role: role, Key: key, RangeEnd: end}, done},
+		revoke,
 		{"Auth/UserRevokeRole", "auth/user/revoke", &pb.AuthUserRevokeRoleRequest{Name: user, Role: role}, done},
 		{"Auth/UserGet", "auth/user/get", &pb.AuthUserGetRequest{Name: user}, &pb.AuthUserGetResponse{}},
-		{"Auth/RoleGet", "auth/role/get", &pb.AuthRoleGetRequest{Role: role}, &pb.AuthRoleGetResponse{}},
+		roleCall(role),
 	}
 	if !g.oneIn(7) {
 		return pick(g, often...)

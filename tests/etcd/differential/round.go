@@ -80,7 +80,7 @@ func runRound(seed int64, isOver func() bool) {
 			r.compare(r.compactCall(), r.someRoute())
 		case kind < 70:
 			r.compare(r.leaseCall(), r.someRoute())
-		case kind < 120 && usesAuth && r.sent%1_000 < 600: // The pauses let watches last.
+		case kind < 220 && usesAuth && r.sent%1_000 < 600: // The pauses let watches last.
 			r.compareEvents()
 			r.closeWatches() // See "lost right" in differences.go.
 			r.compare(r.authCall(), r.someRoute())
@@ -151,20 +151,23 @@ func (r *round) compare(c call, via route) answer {
 		r.catchUp(via.node)
 	}
 	r.avoidFirstCompaction(c)
+	r.avoidSecondGrant(c)
 	via.user = r.comparableUser(c, via.user)
-	allowed := allowedRefusalOf(c.request)
 	if *isControl {
-		if allowed != nil {
+		if allowedRefusalOf(c.request, nil) != nil {
 			return answer{} // Some of these requests crash etcd.
 		}
 		c = forReference(c, answer{})
 	}
 	actual := r.subject.ask(via.node, c, via)
-	if allowed != nil && allowed.matches(actual) {
+	if allowed := allowedRefusalOf(c.request, &actual); allowed != nil {
 		totals.add("difference: "+allowed.name, 1)
 		return actual
 	}
 	expected := r.reference.ask(r.reference.nodes[0], forReference(c, actual), via)
+	if !*isControl {
+		expected = hideMissingPassword(expected)
+	}
 	if expected.ok() {
 		r.count(c.method)
 	} else {
@@ -218,6 +221,8 @@ func (r *round) follow(c call, via route, a answer) {
 				r.owners[id] = "root" // A new user of the same name does not inherit it.
 			}
 		}
+	case *pb.AuthRoleGrantPermissionRequest:
+		r.granted = request
 	case *pb.LeaseRevokeRequest:
 		isWrite = true
 	case *pb.LeaseGrantRequest:

@@ -94,3 +94,19 @@ func changesKeyTwice(ops []*pb.RequestOp) (found bool) {
 	}
 	return found
 }
+
+// hasTooManyOps is true if a list exceeds the limit. A nested list has what its parent leaves.
+func hasTooManyOps(txn *pb.TxnRequest, limit int) bool {
+	longest := 0
+	for _, count := range []int{len(txn.Compare), len(txn.Success), len(txn.Failure)} {
+		if count > longest {
+			longest = count
+		}
+	}
+	for _, op := range bothBranches(txn) {
+		if nested := op.GetRequestTxn(); nested != nil && hasTooManyOps(nested, limit-longest) {
+			return true
+		}
+	}
+	return longest > limit
+}

@@ -191,7 +191,7 @@ func (r *round) stepWatches() {
 		return
 	}
 	request := r.watchRequest()
-	if allowedRefusalOf(request) != nil || request.WatchId == -1 {
+	if allowedRefusalOf(request, nil) != nil || request.WatchId == -1 {
 		return // The id -1 marks refusals and progress notifications.
 	}
 	if r.hasAuth && anyKey(request, isEmptyRange) {
