@@ -161,6 +161,7 @@ bugs! {
     KeepsLogForNobody: "a leader keeps the log that slow followers needed until its next flush",
     NeedsRoomForGarbage: "a compaction needs room for all of its input, even if nearly all of it is hidden",
     HeaderHasLastRevision: "the header of a write through etcd's API has the last applied revision, not the write's own",
+    LockSkipsQueue: "etcd's Lock returns although an older key is in the queue",
     SnapshotDuringSplit: "a snapshot of the parent from after a split is installed while the child is being created",
     RemovedReplicaRecreated: "the replay of a split creates a removed replica again",
     UnlistedReplicaSplits: "a replica that joined the parent after a split also creates a replica of the child",

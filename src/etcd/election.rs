@@ -178,11 +178,13 @@ async fn wait_until_first(
     let undo = call.undo_with(WriteBatch::txn(&withdrawal(place))?);
     loop {
         let waited = match predecessor(call, place).await {
-            Ok((None, revision)) => {
+            Ok((Some(key), revision)) if !beachdb_base::planted!(LockSkipsQueue) => {
+                next_change(call, only(&key), revision).await
+            }
+            Ok((_, revision)) => {
                 undo.dismiss();
                 return Ok(call.header(SequenceNumber(revision as u64)));
             }
-            Ok((Some(key), revision)) => next_change(call, only(&key), revision).await,
             Err(status) => Err(status),
         };
         if let Err(status) = waited {

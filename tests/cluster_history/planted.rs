@@ -196,7 +196,9 @@ fn unseen(bug: Bug) -> Option<&'static str> {
             "these clients send no transaction that must be refused"
         }
         _ if beach_sim::regions::BUGS.contains(&bug) => "these rounds do not split",
-        Bug::HeaderHasLastRevision => "the clients of these rounds do not use etcd's API",
+        Bug::HeaderHasLastRevision | Bug::LockSkipsQueue => {
+            "the clients of these rounds do not use etcd's API"
+        }
         Bug::ProposalOfOldTerm => {
             "no fault delays a message until its receiver has won another election"
         }
