@@ -10,13 +10,15 @@
 //! - Neither is ever shown: their `Debug` is a placeholder.
 //! - There is one spelling of each change.
 
+mod entry;
 mod login;
 mod refusal;
 mod role;
 
+pub use entry::AccessEntry;
 pub use login::{
-    Account, AccountKey, COMMON_NAME, SERVER_USER, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash,
-    TokenUse,
+    Account, AccountKey, COMMON_NAME, SEALED_TOKEN_S, SERVER_USER, TOKEN_IDLE_S, TOKEN_USE_STEP_S,
+    TokenHash, TokenUse,
 };
 pub use refusal::AccessRefusal;
 pub use role::{ADMIN_ROLE, RoleChange, RoleStep};
@@ -279,8 +281,6 @@ pub enum AccessChange {
         /// Whether the alarm is raised.
         on: bool,
     },
-    /// A login token of etcd's API was created or used.
-    TokenUse(TokenUse),
 }
 
 /// Why bytes are not a change of who may do what.
@@ -339,7 +339,6 @@ impl AccessChange {
             Self::Delete(user)
             | Self::Session(user)
             | Self::RequireFor(user)
-            | Self::TokenUse(TokenUse { user, .. })
             | Self::Grant { user, .. }
             | Self::Token { user, .. } => user,
             Self::Role(change) => change.user(),
@@ -350,12 +349,7 @@ impl AccessChange {
     /// Whether a [`Verifier`] is in it, behind the user's name.
     #[must_use]
     pub const fn has_verifier(&self) -> bool {
-        matches!(
-            self,
-            Self::Add(User { token: Some(_), .. })
-                | Self::Token { .. }
-                | Self::TokenUse(TokenUse { rehashed: Some(_), .. })
-        )
+        matches!(self, Self::Add(User { token: Some(_), .. }) | Self::Token { .. })
     }
 
     /// Its bytes. What is over the limits the decoder refuses.
@@ -389,7 +383,6 @@ impl AccessChange {
                 REQUIRE
             }
             Self::Role(change) => return change.encode(),
-            Self::TokenUse(change) => return change.encode(),
             Self::RequireFor(_) => REQUIRE_FOR,
             Self::Alarm { on, .. } => {
                 flags = u8::from(*on);
@@ -428,7 +421,6 @@ impl AccessChange {
             [VERSION, role::ROLE..=role::ASSIGN, ..] => {
                 Self::Role(RoleChange::read(fixed, &mut r)?)
             }
-            [VERSION, login::TOKEN_USE, ..] => Self::TokenUse(TokenUse::read(fixed, &mut r)?),
             [VERSION, ..] => Self::read(fixed, &mut r)?,
             [version, ..] => return Err(bad("version", "1", version.into())),
         };
@@ -543,7 +535,7 @@ pub fn row_text(key: &[u8], value: &[u8]) -> Option<String> {
     let Some((index, user)) = value.split_first_chunk::<ROW_INDEX_BYTES>() else {
         return Some(SECRET.to_owned());
     };
-    Some(match AccessChange::decode(user) {
+    Some(match AccessEntry::decode(user) {
         Ok(user) => format!("index {}: {user}", u64::from_be_bytes(*index)),
         Err(_) => SECRET.to_owned(),
     })
@@ -575,9 +567,6 @@ impl fmt::Display for AccessChange {
                 write!(f, "everybody {} log in", if *on { "must" } else { "need not" })
             }
             Self::Role(change) => change.fmt(f),
-            Self::TokenUse(TokenUse { user, used_s, .. }) => {
-                write!(f, "a login token of {user} is used at {used_s}")
-            }
             Self::RequireFor(user) => write!(f, "everybody must log in if {user} is an admin"),
             Self::Alarm { member, on } => {
                 write!(f, "{} the alarm of member {member}", if *on { "raise" } else { "clear" })

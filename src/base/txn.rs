@@ -30,7 +30,7 @@ mod refusal;
 mod result;
 
 pub use execution::{ExecutedOps, ExecutedRead, ReadPart};
-pub use plan::{Change, Plan, State, TxnSummary};
+pub use plan::{Change, DeletedRange, Plan, State, TxnSummary};
 pub use refusal::TxnRefusal;
 pub use result::{Entry, OpResult, TxnResult};
 

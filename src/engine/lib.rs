@@ -115,7 +115,7 @@ pub use superseded::HistorySample;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::internal_key::ValueKind;
 use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
-use beachdb_base::txn::Change as TxnChange;
+use beachdb_base::txn::{Change as TxnChange, DeletedRange};
 use beachdb_base::{InternalOp, KeyVersion, LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_env::{Completion, Env, JobId, JobOutput, Lane};
 use beachdb_sstable::TableCache;
@@ -388,9 +388,21 @@ impl Engine {
         changes: &[(Vec<u8>, TxnChange)],
         internal: &[InternalOp],
     ) -> Applied {
+        self.apply_txn_with_ranges(index, term, changes, &[], internal)
+    }
+
+    /// Like [`Engine::apply_txn`], with range deletes under the same sequence number.
+    pub fn apply_txn_with_ranges(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        changes: &[(Vec<u8>, TxnChange)],
+        ranges: &[DeletedRange],
+        internal: &[InternalOp],
+    ) -> Applied {
         self.begin_entry(index);
         self.applied = (index, term);
-        self.continue_entry(changes, internal)
+        self.change_together(changes, ranges, internal)
     }
 
     /// Makes further changes under the next sequence number, as [`Engine::apply_txn`] does. This is
@@ -401,14 +413,25 @@ impl Engine {
         changes: &[(Vec<u8>, TxnChange)],
         internal: &[InternalOp],
     ) -> Applied {
+        self.change_together(changes, &[], internal)
+    }
+
+    /// Makes all changes under one sequence number.
+    fn change_together(
+        &mut self,
+        changes: &[(Vec<u8>, TxnChange)],
+        ranges: &[DeletedRange],
+        internal: &[InternalOp],
+    ) -> Applied {
         let before = self.last_seq;
         let seq = before.next();
+        let changes_keys = !changes.is_empty() || !ranges.is_empty();
         let numbers_rows = self.numbers_rows || beachdb_base::planted!(RowTakesRevision);
-        if !changes.is_empty() || numbers_rows && !internal.is_empty() {
+        if changes_keys || numbers_rows && !internal.is_empty() {
             self.last_seq = seq;
         }
         let mut stored = Vec::new();
-        for ((key, change), position) in changes.iter().zip(changes::positions(changes)) {
+        for ((key, change), position) in changes.iter().zip(changes::positions(changes, ranges)) {
             self.counters.user_bytes += key.len() as u64;
             stored.clear();
             match change {
@@ -423,11 +446,14 @@ impl Engine {
                     beachdb_base::key_version::encode_position(position, &mut stored);
                     self.active.insert(key, seq, ValueKind::Delete, &stored);
                 }
-                TxnChange::DeleteRange { end } => self.delete_range(key, end),
             }
         }
+        for range in ranges {
+            self.counters.user_bytes += range.start.len() as u64;
+            self.delete_range(&range.start, &range.end);
+        }
         internal.iter().for_each(|op| self.set_row(op));
-        Applied { first_seq: seq, last_seq: if changes.is_empty() { before } else { seq } }
+        Applied { first_seq: seq, last_seq: if changes_keys { seq } else { before } }
     }
 
     fn begin_entry(&mut self, index: LogIndex) {

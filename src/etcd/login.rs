@@ -12,8 +12,8 @@ use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateRespo
 use crate::token::{Credentials, LoginInputs, SealedToken};
 use crate::{Backend, Code, Status};
 use beachdb_base::access::{
-    AccessChange, Account, AccountKey, SERVER_USER, SlowSalt, TOKEN_IDLE_S, TOKEN_USE_STEP_S,
-    TokenHash, TokenUse, Verifier,
+    Account, AccountKey, SERVER_USER, SlowSalt, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash,
+    TokenUse, Verifier,
 };
 use beachdb_base::txn::Txn;
 use beachdb_proto::Response;
@@ -135,7 +135,7 @@ impl Logins {
                 && let hash = TokenHash::of(token)
                 && shared.logins.recorded.insert((hash, account.used_s))
             {
-                let change = AccessChange::TokenUse(token_use(account, hash, unix_s));
+                let change = token_use(account, hash, unix_s);
                 shared.send_detached(SERVER_USER, Ask::Access(change.encode()));
             }
         }
@@ -147,7 +147,7 @@ fn account_of(node: &impl Backend, token: &str, unix_s: u64) -> Option<Account> 
     match SealedToken::parse(token) {
         Some(sealed) => node
             .account(AccountKey::Name(sealed.user()))
-            .filter(|account| sealed.verify(&account.verifier, unix_s)),
+            .filter(|account| sealed.verify(&account.replaced.unwrap_or(account.verifier), unix_s)),
         None => node.account(AccountKey::Token(TokenHash::of(token))).filter(|account| {
             account.used_s.is_some_and(|used_s| unix_s.saturating_sub(used_s) < TOKEN_IDLE_S)
         }),
@@ -294,7 +294,7 @@ pub(crate) async fn authenticate(
     let token = inputs.token();
     let change =
         TokenUse { is_new: true, rehashed, ..token_use(account, TokenHash::of(&token), unix_s) };
-    match server.ask(Ask::Access(AccessChange::TokenUse(change).encode())).await {
+    match server.ask(Ask::Access(change.encode())).await {
         Ok(_) => Ok(respond(call, token).await),
         // The password was changed in the meantime.
         Err(status) if status == Status::USER_NOT_FOUND => Err(Status::AUTH_FAILED),

@@ -15,11 +15,9 @@
 use crate::{Codec, Head};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use beachdb_base::access::{SlowSalt, Verifier};
+use beachdb_base::access::{SEALED_TOKEN_S, SlowSalt, Verifier};
 use beachdb_base::limits::{MAX_TOKEN_BYTES, MAX_USER_NAME_BYTES};
 
-/// How long a sealed token is valid.
-const LIFETIME_S: u64 = 3_600;
 /// No valid token is as long as this.
 const MAX_TEXT_BYTES: usize = 512;
 
@@ -95,7 +93,7 @@ pub(crate) struct SealedToken {
 impl SealedToken {
     /// The node must have accepted the credentials, so that a mask only ever hides one password.
     pub fn new(credentials: Credentials, verifier: &Verifier, unix_s: u64) -> Self {
-        let expiry_s = unix_s + LIFETIME_S;
+        let expiry_s = unix_s + SEALED_TOKEN_S;
         Self { expiry_s, masked: credentials.masked(verifier, expiry_s) }
     }
 

@@ -80,10 +80,6 @@ pub struct NodeConfig {
     pub request_memory: RequestMemory,
     /// The longest list of compares or operations in a transaction; see [`DEFAULT_TXN_OPS`].
     pub max_txn_ops: usize,
-    /// The most keys that a large transaction deletes with tombstones, at most
-    /// [`limits::MAX_TXN_RANGE_KEYS`]. It uses range deletes for the others. The number must be the
-    /// same on every node. `beachd` has no setting for it, but tests make it small.
-    pub max_tombstones: usize,
     /// The seed of the election timeouts. It must differ at every start.
     pub seed: u64,
     /// Who belongs to the cluster, if the data directory is new.
@@ -170,7 +166,6 @@ impl NodeConfig {
             max_queued_requests: MAX_QUEUED_REQUESTS,
             request_memory: RequestMemory::default(),
             max_txn_ops: DEFAULT_TXN_OPS,
-            max_tombstones: limits::MAX_TXN_RANGE_KEYS,
             seed: new_incarnation,
             bootstrap: Bootstrap::Alone,
             peer_address: String::new(),

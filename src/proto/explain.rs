@@ -20,7 +20,7 @@ use super::peer::{self, PeerOpcode};
 use super::request::Request;
 use super::response::Response;
 use super::{CONNECTION_OPCODE, Opcode, REPLY_BIT, layout, text};
-use beachdb_base::access::{AccessChange, SECRET, VERIFIER_BYTES};
+use beachdb_base::access::{AccessChange, AccessEntry, SECRET, VERIFIER_BYTES};
 use beachdb_base::batch::BatchRef;
 use bytes::Bytes;
 use serde_json::{Map, Value};
@@ -281,16 +281,16 @@ pub fn explain_batch(bytes: &[u8], full: bool) -> Explained {
 
 /// A change of who may do what, up to the end of the rows; what cannot be read stays unexplained.
 fn explain_access(rows: &mut Rows<'_>) {
-    let Ok(change) = AccessChange::decode(&rows.bytes[rows.at..]) else { return };
+    let Ok(change) = AccessEntry::decode(&rows.bytes[rows.at..]) else { return };
     rows.row(8, change.to_string());
     rows.data(change.user().len(), "user");
     if change.has_verifier() {
         rows.secret(VERIFIER_BYTES, "token verifier");
     }
     rows.rest(match change {
-        AccessChange::Role(_) => "role, keys",
-        AccessChange::Alarm { .. } => "member",
-        AccessChange::TokenUse(_) => "user id, time, hash",
-        _ => "certificate, grants",
+        AccessEntry::Change(AccessChange::Role(_)) => "role, keys",
+        AccessEntry::Change(AccessChange::Alarm { .. }) => "member",
+        AccessEntry::TokenUse(_) => "user id, time, hash",
+        AccessEntry::Change(_) => "certificate, grants",
     });
 }

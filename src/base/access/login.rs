@@ -18,6 +18,9 @@ pub const TOKEN_USE_STEP_S: u64 = 600;
 /// A login token ends this long after its recorded use, which is at least an hour after its last.
 pub const TOKEN_IDLE_S: u64 = 3_600 + TOKEN_USE_STEP_S;
 
+/// The lifetime of a token that is sealed with the user's fast verifier, and is not stored.
+pub const SEALED_TOKEN_S: u64 = 3_600;
+
 /// The SHA-256 of a login token. It does not reveal the token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TokenHash(pub [u8; 32]);
@@ -53,6 +56,8 @@ pub struct Account {
     pub is_admin: bool,
     /// The verifier of the password; [`Verifier::NOBODY`] if there is none.
     pub verifier: Verifier,
+    /// The fast verifier that `verifier` has replaced, while sealed tokens may still need it.
+    pub replaced: Option<Verifier>,
     /// The recorded use of the token that identified the user, in seconds since 1970.
     pub used_s: Option<u64>,
 }
@@ -75,7 +80,9 @@ pub struct TokenUse {
 }
 
 impl TokenUse {
-    pub(super) fn encode(&self) -> Vec<u8> {
+    /// Its bytes, which [`AccessEntry::decode`](super::AccessEntry::decode) reads.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
         let flags = u8::from(self.is_new) | self.rehashed.map_or(0, |_| FLAG_TOKEN);
         let name_len = u8::try_from(self.user.len()).unwrap_or(u8::MAX);
         let mut out = vec![VERSION, TOKEN_USE, flags, name_len, 0, 0, 0, 0];
@@ -88,15 +95,16 @@ impl TokenUse {
         out
     }
 
-    /// Reads what follows the fixed part.
-    pub(super) fn read(fixed: [u8; FIXED_BYTES], r: &mut Reader<'_>) -> Result<Self, AccessError> {
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, AccessError> {
+        let r = &mut Reader::new(bytes);
+        let fixed: [u8; FIXED_BYTES] = array(r, "header")?;
         let [_, _, flags @ 0..=3, name_len, 0, 0, 0, 0] = fixed else {
             return Err(bad("flags", "0 to 3, and 0 in the reserved bytes", fixed[2].into()));
         };
         if !(1..=MAX_USER_NAME_BYTES).contains(&name_len.into()) {
             return Err(bad("name length", "1 to 64", name_len.into()));
         }
-        Ok(Self {
+        let token = Self {
             user: text(r, name_len.into(), "name")?,
             rehashed: match flags & FLAG_TOKEN {
                 0 => None,
@@ -106,6 +114,10 @@ impl TokenUse {
             used_s: u64::from_be_bytes(array(r, "time")?),
             hash: TokenHash(array(r, "hash")?),
             is_new: flags & FLAG_ON != 0,
-        })
+        };
+        match r.remaining() {
+            0 => Ok(token),
+            extra => Err(bad("length", "nothing after the end", extra)),
+        }
     }
 }

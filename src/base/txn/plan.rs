@@ -53,12 +53,18 @@ pub enum Change {
     },
     /// Deletes it. It had a value.
     Delete,
-    /// Deletes all keys from this one on, with a range delete. At least one had a value. Only a
-    /// large transaction has this change, and none of its other changes is in the range.
-    DeleteRange {
-        /// The first key after the range; empty = there is none.
-        end: Vec<u8>,
-    },
+}
+
+/// A range that a large transaction deletes with a range delete. At least one of its keys had a
+/// value, and none of the transaction's other changes is in it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DeletedRange {
+    /// The first key.
+    pub start: Vec<u8>,
+    /// The first key after the range; empty = there is none.
+    pub end: Vec<u8>,
+    /// The number of [`Plan::changes`] that come before it.
+    pub follows: usize,
 }
 
 /// What a transaction comes to. It follows from the transaction and the state before it.
@@ -68,14 +74,16 @@ pub struct Plan {
     pub summary: TxnSummary,
     /// The changes in the order of the operations, at most one for each key.
     pub changes: Vec<(Vec<u8>, Change)>,
+    /// The range deletes, in the order of the operations.
+    pub ranges: Vec<DeletedRange>,
     /// The keys that lose their lease, with this lease: they are deleted, or put with another one
-    /// or with none. The keys of a [`Change::DeleteRange`] are not listed.
+    /// or with none. The keys in `ranges` are not listed.
     pub detached: Vec<(Vec<u8>, LeaseId)>,
     /// The keys among `changes` that are deleted.
     deleted: BTreeSet<Vec<u8>>,
     /// Of a large transaction: the keys that its deletes have named.
     covered: Covered,
-    /// The cost of the range deletes among `changes`.
+    /// The cost of `ranges`.
     range_deletes: usize,
     /// The first error of an executed operation.
     refusal: Option<TxnRefusal>,
@@ -127,7 +135,7 @@ impl Plan {
         let refusal = plan
             .refusal
             .or(plan.read_refusal)
-            .filter(|_| !crate::planted!(HalfATxn) || plan.changes.is_empty());
+            .filter(|_| !crate::planted!(HalfATxn) || !plan.has_changes());
         Ok(refusal.map_or(Ok(plan), Err))
     }
 
@@ -237,7 +245,7 @@ impl Plan {
             if self.range_deletes > MAX_RANGE_DELETES {
                 self.refuse(TxnRefusal::TooManyKeys);
             }
-            self.changes.push((start, Change::DeleteRange { end }));
+            self.ranges.push(DeletedRange { start, end, follows: self.changes.len() });
         }
         Ok(count)
     }
@@ -260,6 +268,12 @@ impl Plan {
         if lease != LeaseId::ZERO {
             self.detached.push((key.to_vec(), lease));
         }
+    }
+
+    /// Whether it changes a key, and so takes a sequence number.
+    #[must_use]
+    pub const fn has_changes(&self) -> bool {
+        !self.changes.is_empty() || !self.ranges.is_empty()
     }
 
     /// The keys that get a lease that they did not have, with this lease.

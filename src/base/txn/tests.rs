@@ -337,7 +337,6 @@ impl Model {
                     self.0.insert(key.clone(), (version, value.clone()));
                 }
                 Change::Delete => assert!(self.0.remove(key).is_some(), "it had a value"),
-                Change::DeleteRange { .. } => unreachable!("no transaction here is large"),
             }
         }
     }

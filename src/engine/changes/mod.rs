@@ -39,7 +39,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::limits::SCAN_SLICE_STEPS;
-use beachdb_base::txn::Change as TxnChange;
+use beachdb_base::txn::{Change as TxnChange, DeletedRange};
 use beachdb_sstable::Fetch;
 use smallest::Smallest;
 use std::sync::Arc;
@@ -52,14 +52,14 @@ const RANGE_POSITION_STEP: u32 = 1 << 20;
 ///
 /// A range delete stores no position. The k-th one of its sequence number, counted from 1, is at k
 /// steps of [`RANGE_POSITION_STEP`]. The positions of the later changes include these steps.
-pub(super) fn positions(changes: &[(Vec<u8>, TxnChange)]) -> impl Iterator<Item = u32> {
-    let is_range = |change: &TxnChange| matches!(change, TxnChange::DeleteRange { .. });
-    let is_sorted = changes.is_sorted_by_key(|(key, _)| key)
-        && !changes.iter().any(|(_, change)| is_range(change));
-    let mut steps = 0;
-    changes.iter().zip(0..).map(move |((_, change), n)| {
-        steps += u32::from(is_range(change)) * RANGE_POSITION_STEP;
-        if is_sorted { 0 } else { steps + n }
+pub(super) fn positions(
+    changes: &[(Vec<u8>, TxnChange)],
+    ranges: &[DeletedRange],
+) -> impl Iterator<Item = u32> {
+    let is_sorted = ranges.is_empty() && changes.is_sorted_by_key(|(key, _)| key);
+    (0..changes.len()).map(move |n| {
+        let steps = ranges.partition_point(|range| range.follows <= n) as u32;
+        if is_sorted { 0 } else { steps * RANGE_POSITION_STEP + steps + n as u32 }
     })
 }
 

@@ -490,7 +490,7 @@ impl Engine {
         if waits { "waiting for a pause" } else { self.compaction.state_name() }
     }
 
-    /// Whether no write was applied for a while.
+    /// Whether no sequence number was used for a while. Renewals of leases may use none.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
         let Writers { last_seq, quiet, .. } = self.compaction.writers;

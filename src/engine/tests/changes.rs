@@ -204,7 +204,7 @@ impl Run {
     /// Range deletes, puts, and deletes under one number. They are disjoint, in a random order.
     fn large_txn(&mut self, seq: SequenceNumber) {
         let mut starts: Vec<u64> = (0..KEYS).step_by(3).collect();
-        let mut changes = Vec::new();
+        let (mut changes, mut ranges) = (Vec::new(), Vec::new());
         for _ in 0..2 + self.random.below(4) {
             let first = starts.swap_remove(self.random.below(starts.len() as u64) as usize);
             let start = key(first);
@@ -225,12 +225,15 @@ impl Run {
                         &start,
                         ChangeKind::DeleteRange { end: end.clone().into() },
                     );
-                    TxnChange::DeleteRange { end: end.into() }
+                    let (start, end, follows) = (start.into(), end.into(), changes.len());
+                    ranges.push(beachdb_base::txn::DeletedRange { start, end, follows });
+                    continue;
                 }
             };
             changes.push((start.into_bytes(), change));
         }
-        self.rig.engine.apply_txn(LogIndex(self.rig.next_index), Term(1), &changes, &[]);
+        let index = LogIndex(self.rig.next_index);
+        self.rig.engine.apply_txn_with_ranges(index, Term(1), &changes, &ranges, &[]);
         self.rig.next_index += 1;
     }
 

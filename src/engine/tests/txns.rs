@@ -220,16 +220,18 @@ fn versions_that_were_read_ahead_yield_to_later_changes() {
 #[test]
 fn txn_range_deletes_are_durable_together() {
     use crate::snapshot::SnapshotBody;
+    use beachdb_base::txn::DeletedRange;
     use beachdb_env::sim::CrashKind;
-    let range = |start: &str, end: &str| (start.into(), TxnChange::DeleteRange { end: end.into() });
+    let range =
+        |start: &str, end: &str| DeletedRange { start: start.into(), end: end.into(), follows: 0 };
     let mut outcomes = std::collections::BTreeSet::new();
     for at in 0..40 {
         let mut rig = Rig::new(at);
         rig.write(&[("b", Some("1")), ("m", Some("1")), ("y", Some("1"))]);
         rig.flush();
         // No sstable needs the first one.
-        let changes = [range("0", "1"), range("x", ""), range("a", "c")];
-        rig.engine.apply_txn(LogIndex(rig.next_index), Term(1), &changes, &[]);
+        let ranges = [range("0", "1"), range("x", ""), range("a", "c")];
+        rig.engine.apply_txn_with_ranges(LogIndex(rig.next_index), Term(1), &[], &ranges, &[]);
         rig.sim.disk.crash_at(rig.sim.disk.op_count() + at);
         assert!(rig.engine.start_flush());
         while rig.sim.jobs.run_all() > 0 {

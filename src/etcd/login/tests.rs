@@ -3,6 +3,7 @@
 use super::*;
 use crate::{CallId, Calls, Head, NodeView, Output, route};
 use beachdb_base::Nanos;
+use beachdb_base::access::AccessEntry;
 use beachdb_base::txn::TxnResult;
 use beachdb_proto::{AdminRequest, Effect, ErrorCode, ErrorReply, Request};
 
@@ -47,7 +48,7 @@ impl Backend for Node {
         let Request::Admin(AdminRequest::Access(change)) = request else {
             return self.reads.push(id);
         };
-        let Ok(AccessChange::TokenUse(token)) = AccessChange::decode(change.0) else {
+        let Ok(AccessEntry::TokenUse(token)) = AccessEntry::decode(change.0) else {
             panic!("no use")
         };
         self.used_s = Some(token.used_s);
@@ -64,6 +65,7 @@ impl Backend for Node {
             name: "app".into(),
             is_admin: false,
             verifier: Verifier::NOBODY,
+            replaced: None,
             used_s,
         })
     }

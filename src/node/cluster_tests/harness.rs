@@ -142,7 +142,8 @@ impl Cluster {
         slot.sim.clock.advance_to(now);
         slot.config.seed = now.0 + node + (self.seed << 40);
         let opened = Node::open(slot.config.clone(), slot.env.clone());
-        let opened = opened.unwrap_or_else(|e| panic!("node {node} does not open: {e}"));
+        let mut opened = opened.unwrap_or_else(|e| panic!("node {node} does not open: {e}"));
+        opened.limit_tombstones(1);
         slot.driver = Some(SimDriver::new(opened, &slot.sim));
         slot.down = false;
         for other in self.others(node) {

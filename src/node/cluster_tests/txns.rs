@@ -86,12 +86,6 @@ fn small(config: &mut NodeConfig) {
     tiny(config);
     config.memtable_bytes = (4 << 10) << (config.node_id.0 % 3);
     config.cache_bytes = 0;
-    config.max_tombstones = 1;
-}
-
-pub(super) fn few_tombstones(config: &mut NodeConfig) {
-    tiny(config);
-    config.max_tombstones = 1;
 }
 
 /// Guarantee: W4, A3
@@ -125,7 +119,7 @@ fn txn_branches_are_the_same_on_every_node_and_after_restarts() {
 
 #[test]
 fn versions_come_with_a_snapshot() {
-    let (mut cluster, leader) = Cluster::with_leader(3, few_tombstones);
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
     let follower = cluster.another(leader);
     let mut source = TxnSource::new(7);
     let mut model = TxnModel::default();
@@ -190,7 +184,7 @@ fn deleted(counts: &[u64]) -> Vec<OpResult> {
 
 #[test]
 fn large_txn_counts_each_key_once() {
-    let (mut cluster, leader) = Cluster::with_leader(3, few_tombstones);
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
     let follower = cluster.another(leader);
     (0..9).for_each(|n| cluster.put(leader, &format!("txn-{n}"), "v"));
     let then_ops = vec![
@@ -222,7 +216,7 @@ fn large_txn_counts_each_key_once() {
 
 #[test]
 fn large_txn_is_plain_in_a_mixed_cluster() {
-    let (mut cluster, leader) = Cluster::with_leader(3, few_tombstones);
+    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
     let follower = cluster.another(leader);
     cluster.link(leader, follower, LOG_FEATURES & !FEATURE_LARGE_TXNS);
     let long = Txn { then_ops: vec![delete_each("a", "b"); 129], ..Txn::default() };

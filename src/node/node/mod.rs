@@ -105,6 +105,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
     }
 
+    /// Makes large transactions use range deletes above this number of keys, so that tests reach
+    /// them with little data. Call it before the first step, with the same number on every node.
+    pub const fn limit_tombstones(&mut self, most: usize) {
+        self.cx.replica.limit_tombstones(most);
+    }
+
     /// Handles one event, and appends its actions to `out`.
     pub fn step(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
         if self.cx.replica.phase() == Phase::Stopped {
@@ -546,6 +552,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             name: known.user.name.clone(),
             is_admin: known.user.admin,
             verifier: known.user.token.unwrap_or(Verifier::NOBODY),
+            replaced: users.replaced_verifier(&known.user.name),
             used_s,
         })
     }

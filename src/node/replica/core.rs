@@ -29,6 +29,9 @@ pub(crate) struct Core<L, S> {
     pub machine: S,
     /// Equal to the machine's rows under the reserved prefix.
     pub replicated: Replicated,
+    /// The most keys that a large transaction deletes with tombstones. It uses range deletes for
+    /// the others.
+    pub max_tombstones: usize,
     pub read_faults: ReadFaults,
     pub trace: TraceRing,
     pub tally: Tally,
@@ -56,7 +59,7 @@ impl<L, S: MachineState> Core<L, S> {
 
     /// The state at `at`. A transaction may read older states from `oldest` on.
     pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_, S> {
-        let max_tombstones = self.config.max_tombstones;
+        let max_tombstones = self.max_tombstones;
         Before {
             machine: &self.machine,
             leases: self.replicated.leases(),

@@ -150,6 +150,23 @@ impl StateMachine for EngineMachine {
         applied
     }
 
+    fn shares_range_deletes(&self) -> bool {
+        true
+    }
+
+    fn apply_plan(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        plan: &txn::Plan,
+        internal: &[InternalOp],
+    ) -> Applied {
+        let txn::Plan { changes, ranges, .. } = plan;
+        let applied = self.engine.apply_txn_with_ranges(index, term, changes, ranges, internal);
+        self.note_freeze();
+        applied
+    }
+
     fn continue_entry(
         &mut self,
         changes: &[(Vec<u8>, txn::Change)],

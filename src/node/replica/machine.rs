@@ -9,7 +9,7 @@ use crate::replica::state_machine::{
 };
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
-use beachdb_base::txn::Change;
+use beachdb_base::txn::{Change, Plan};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
@@ -58,6 +58,7 @@ derived! {
         fn last_seq(&self) -> SequenceNumber;
         fn oldest_readable_seq(&self) -> SequenceNumber;
         fn range_deletes(&self) -> usize;
+        fn shares_range_deletes(&self) -> bool;
         fn room(&self) -> WriteRoom;
         fn pressure(&self) -> Pressure;
         fn note_stall(&self, reason: StallReason, ns: u64);
@@ -98,6 +99,8 @@ derived! {
         fn apply_txn(
             &mut self, index: LogIndex, term: Term, keys: &[(Vec<u8>, Change)], rows: &[InternalOp]
         ) -> Applied;
+        fn apply_plan(&mut self, index: LogIndex, term: Term, plan: &Plan, rows: &[InternalOp])
+            -> Applied;
         fn continue_entry(&mut self, keys: &[(Vec<u8>, Change)], rows: &[InternalOp]) -> Applied;
         fn freeze(&mut self);
         fn skip_seqs(&mut self, last: SequenceNumber);
@@ -118,7 +121,6 @@ derived! {
 
     /// Work on the machine's files.
     trait Files: Writer {
-
         fn maintain(&mut self, now: Nanos, log_is_large: bool);
         fn compact(&mut self, start: &[u8], end: &[u8]) -> bool;
         fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork>;

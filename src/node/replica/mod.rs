@@ -140,6 +140,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             log,
             machine,
             replicated,
+            max_tombstones: beachdb_base::limits::MAX_TXN_RANGE_KEYS,
             read_faults: ReadFaults::default(),
             trace: TraceRing::new(TRACE_EVENTS),
             tally: Tally::default(),
@@ -925,6 +926,10 @@ impl<L, S> Replica<L, S> {
 
     pub const fn machine(&self) -> &S {
         &self.core.machine
+    }
+
+    pub const fn limit_tombstones(&mut self, most: usize) {
+        self.core.max_tombstones = most;
     }
 
     pub const fn machine_mut(&mut self) -> &mut S {

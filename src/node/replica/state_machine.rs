@@ -73,6 +73,25 @@ pub trait StateMachine {
         changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied;
+    /// Whether [`StateMachine::apply_plan`] accepts range deletes. If not, a transaction can only
+    /// delete a limited number of keys.
+    fn shares_range_deletes(&self) -> bool {
+        false
+    }
+    /// Like [`StateMachine::apply_txn`], for all changes of a plan.
+    fn apply_plan(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        plan: &txn::Plan,
+        internal: &[InternalOp],
+    ) -> Applied {
+        assert!(
+            plan.ranges.is_empty(),
+            "entry {index} has range deletes for a machine without them"
+        );
+        self.apply_txn(index, term, &plan.changes, internal)
+    }
     /// Makes further changes under the next sequence number, as a part of applying the last entry:
     /// nothing comes between the calls.
     fn continue_entry(

@@ -168,6 +168,51 @@ impl MapMachine {
     }
 
     /// A tombstone on every key of the range, all under the last sequence number.
+    fn begin_txn(&mut self, index: LogIndex, term: Term) {
+        assert_eq!(index, self.content.applied.0.next(), "entries are applied in order");
+        assert!(
+            self.installing.is_none(),
+            "entry {index} is applied while a snapshot is installed"
+        );
+        self.content.applied = (index, term);
+    }
+
+    /// Makes all changes under one sequence number.
+    fn change_together(
+        &mut self,
+        changes: &[(Vec<u8>, txn::Change)],
+        ranges: &[txn::DeletedRange],
+        internal: &[InternalOp],
+    ) -> Applied {
+        let mut keys: Vec<_> = changes.iter().map(|(key, _)| key).collect();
+        ranges.iter().rev().for_each(|range| keys.insert(range.follows, &range.start));
+        let first_seq = self.content.last_seq.next();
+        let last_seq = if keys.is_empty() { self.content.last_seq } else { first_seq };
+        if !keys.is_empty() || !self.numbers_keys_only && !internal.is_empty() {
+            self.content.last_seq = first_seq;
+        }
+        for (key, change) in changes {
+            let stored = match change {
+                txn::Change::Put { value, before, lease } => {
+                    let version = KeyVersion::next(*before, first_seq, *lease);
+                    Some(Stored { version, value: Bytes::copy_from_slice(value) })
+                }
+                txn::Change::Delete => None,
+            };
+            self.store(key, stored);
+        }
+        ranges.iter().for_each(|range| self.delete_range(&range.start, &range.end));
+        if !keys.is_sorted() {
+            let mut order = Vec::new();
+            keys.iter().for_each(|key| varint::put_slice(&mut order, key));
+            self.set(ORDER, Some(order.into()));
+        }
+        for op in internal {
+            self.set(op.key(), op.value().cloned());
+        }
+        Applied { first_seq, last_seq }
+    }
+
     fn delete_range(&mut self, start: &[u8], end: &[u8]) {
         let seq = self.content.last_seq;
         let kind = ChangeKind::DeleteRange { end: Bytes::copy_from_slice(end) };
@@ -397,13 +442,23 @@ impl StateMachine for MapMachine {
         changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied {
-        assert_eq!(index, self.content.applied.0.next(), "entries are applied in order");
-        assert!(
-            self.installing.is_none(),
-            "entry {index} is applied while a snapshot is installed"
-        );
-        self.content.applied = (index, term);
-        self.continue_entry(changes, internal)
+        self.begin_txn(index, term);
+        self.change_together(changes, &[], internal)
+    }
+
+    fn shares_range_deletes(&self) -> bool {
+        true
+    }
+
+    fn apply_plan(
+        &mut self,
+        index: LogIndex,
+        term: Term,
+        plan: &txn::Plan,
+        internal: &[InternalOp],
+    ) -> Applied {
+        self.begin_txn(index, term);
+        self.change_together(&plan.changes, &plan.ranges, internal)
     }
 
     fn continue_entry(
@@ -411,34 +466,7 @@ impl StateMachine for MapMachine {
         changes: &[(Vec<u8>, txn::Change)],
         internal: &[InternalOp],
     ) -> Applied {
-        let first_seq = self.content.last_seq.next();
-        let last_seq = if changes.is_empty() { self.content.last_seq } else { first_seq };
-        if !changes.is_empty() || !self.numbers_keys_only && !internal.is_empty() {
-            self.content.last_seq = first_seq;
-        }
-        for (key, change) in changes {
-            let stored = match change {
-                txn::Change::Put { value, before, lease } => {
-                    let version = KeyVersion::next(*before, first_seq, *lease);
-                    Some(Stored { version, value: Bytes::copy_from_slice(value) })
-                }
-                txn::Change::Delete => None,
-                txn::Change::DeleteRange { end } => {
-                    self.delete_range(key, end);
-                    continue;
-                }
-            };
-            self.store(key, stored);
-        }
-        if !changes.is_sorted_by_key(|(key, _)| key) {
-            let mut order = Vec::new();
-            changes.iter().for_each(|(key, _)| varint::put_slice(&mut order, key));
-            self.set(ORDER, Some(order.into()));
-        }
-        for op in internal {
-            self.set(op.key(), op.value().cloned());
-        }
-        Applied { first_seq, last_seq }
+        self.change_together(changes, &[], internal)
     }
 
     fn number_keys_only(&mut self) {

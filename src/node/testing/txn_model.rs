@@ -46,7 +46,6 @@ impl TxnModel {
                     self.keys.insert(key.clone(), stored);
                 }
                 Change::Delete => drop(self.keys.remove(key)),
-                Change::DeleteRange { .. } => unreachable!("the model deletes key by key"),
             }
         }
         let reads = txn.executed_reads(&plan.summary).expect("its own summary");

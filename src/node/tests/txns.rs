@@ -59,7 +59,8 @@ fn txn_results_equal_the_model() {
     for (seed, machine) in
         [(1, MapMachine::new()), (2, MapMachine::with_reads_on_disk()), (3, MapMachine::new())]
     {
-        let mut world = World::with(seed, machine, |config| config.max_tombstones = 1);
+        let mut world = World::with(seed, machine, |_| {});
+        world.driver.node.limit_tombstones(1);
         world.driver.settle();
         let mut source = TxnSource::new(seed);
         let mut model = TxnModel::default();

@@ -10,7 +10,7 @@ use crate::request::Request;
 use crate::response::Response;
 use crate::text::txn::to_text;
 use crate::{REPLY_BIT, text};
-use beachdb_base::access::{AccessChange, Secret};
+use beachdb_base::access::{AccessEntry, Secret};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::conditions::{Condition, Expect};
 use beachdb_base::lease::LeaseChange;
@@ -90,7 +90,7 @@ pub fn keys_text(encoded: &[u8]) -> String {
 /// A change of who may do what in words, without secrets.
 #[must_use]
 pub fn access_text(Secret(change): Secret<'_>) -> String {
-    match AccessChange::decode(change) {
+    match AccessEntry::decode(change) {
         Ok(change) => change.to_string(),
         Err(error) => format!("not a change of users: {error}"),
     }

@@ -129,7 +129,6 @@ impl World {
         disk.restart();
         let mut config = NodeConfig::new(TARGET, CLUSTER, replica.node, replica.incarnation);
         config.max_sessions = self.core.shape.max_sessions;
-        config.max_tombstones = super::shape::MAX_TOMBSTONES;
         let node = match SimNode::open(config, env) {
             Ok(node) => node,
             Err(error) => return refused(error.to_string()),

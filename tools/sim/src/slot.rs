@@ -302,7 +302,6 @@ impl Slot {
         config.raft.max_append_bytes = shape.max_append_bytes;
         config.raft.max_uncommitted_bytes = shape.max_uncommitted_bytes;
         config.max_sessions = shape.max_sessions;
-        config.max_tombstones = super::shape::MAX_TOMBSTONES;
         config.history_ns = shape.history_ns.unwrap_or(0);
         config.change_buffer_bytes = shape.change_buffer_bytes;
         // A node may assume twice what a clock is off: one is fast, the other slow.

@@ -869,7 +869,8 @@ impl World {
             links.configure(slot, &mut config);
         }
         match SimNode::open(config, env) {
-            Ok(node) => {
+            Ok(mut node) => {
+                node.limit_tombstones(super::shape::MAX_TOMBSTONES);
                 let mut early = Vec::new();
                 s.jobs.poll(&mut early);
                 s.inbox.extend(early.into_iter().map(Item::Job));

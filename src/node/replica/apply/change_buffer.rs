@@ -168,21 +168,30 @@ impl ChangeBuffer {
     }
 
     /// A transaction was applied, or a lease has ended.
-    pub fn add_txn(&mut self, seq: SequenceNumber, changes: Vec<(Vec<u8>, txn::Change)>) {
+    pub fn add_txn(
+        &mut self,
+        seq: SequenceNumber,
+        changes: Vec<(Vec<u8>, txn::Change)>,
+        ranges: Vec<txn::DeletedRange>,
+    ) {
         self.end_part();
         let mut changes = changes.into_iter().map(|(key, change)| match change {
             txn::Change::Put { value, before, lease } => {
                 Change::put(self.keep(key), KeyVersion::next(before, seq, lease), self.keep(value))
             }
             txn::Change::Delete => Change { seq, key: self.keep(key), kind: ChangeKind::Delete },
-            txn::Change::DeleteRange { end } => {
-                let kind = ChangeKind::DeleteRange { end: self.keep(end) };
-                Change { seq, key: self.keep(key), kind }
-            }
         });
-        let changes = match changes.len() {
-            1 => TxnChanges::One(changes.next().expect("there is one")),
-            _ => TxnChanges::Many(changes.collect()),
+        let changes = if changes.len() == 1 && ranges.is_empty() {
+            TxnChanges::One(changes.next().expect("there is one"))
+        } else {
+            let mut all = Vec::with_capacity(changes.len() + ranges.len());
+            for (n, txn::DeletedRange { start, end, follows }) in ranges.into_iter().enumerate() {
+                all.extend(changes.by_ref().take(follows + n - all.len()));
+                let kind = ChangeKind::DeleteRange { end: end.into() };
+                all.push(Change { seq, key: start.into(), kind });
+            }
+            all.extend(changes);
+            TxnChanges::Many(all)
         };
         let bytes = changes.iter().map(Change::size).sum();
         self.add(Entry { first: seq, last: seq, bytes, source: Source::Txn(changes) });
@@ -392,7 +401,7 @@ mod tests {
             lease: Default::default(),
         };
         let changes = [(b"a".to_vec(), put(b"2")), (b"c".to_vec(), put(b"3"))];
-        buffer.add_txn(SequenceNumber(9), changes.into());
+        buffer.add_txn(SequenceNumber(9), changes.into(), Vec::new());
         buffer.advance(SequenceNumber(10));
         buffer
     }
@@ -460,7 +469,7 @@ mod tests {
         for seq in [1, 2, 3, 5, 6] {
             buffer.add_batch(SequenceNumber(seq), &BatchRef::parse(batch.as_bytes()).unwrap());
         }
-        buffer.add_txn(SequenceNumber(7), vec![(b"k".to_vec(), txn::Change::Delete)]);
+        buffer.add_txn(SequenceNumber(7), vec![(b"k".to_vec(), txn::Change::Delete)], Vec::new());
         buffer.advance(SequenceNumber(8));
         assert_eq!(buffer.entries.len(), 3);
         let found = buffer.read(&of(2, b"", b"", 1 << 20), &mut 100);

@@ -144,15 +144,13 @@ impl ConditionKeys {
             return;
         }
         for (key, change) in changes {
-            if let Change::DeleteRange { end } = change {
-                self.range_deleted(key, end);
-            } else if let Some(tracked) = self.keys.get_mut(key) {
+            if let Some(tracked) = self.keys.get_mut(key) {
                 tracked.set(matches!(change, Change::Put { .. }).then_some(seq));
             }
         }
     }
 
-    fn range_deleted(&mut self, start: &[u8], end: &[u8]) {
+    pub fn range_deleted(&mut self, start: &[u8], end: &[u8]) {
         let end = if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end) };
         let range = (Bound::Included(start), end);
         self.keys.range_mut::<[u8], _>(range).for_each(|(_, key)| key.set(None));

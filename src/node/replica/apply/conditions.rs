@@ -39,7 +39,7 @@ use crate::replica::rows::sessions::SessionOutcome;
 use crate::replica::state_machine::{SeqLookup, SeqRead};
 use beachdb_base::batch::{BatchRef, FLAG_CONDITIONS};
 use beachdb_base::conditions::{FailedCondition, first_failed};
-use beachdb_base::txn::Change;
+use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore, Persist};
@@ -108,8 +108,14 @@ impl Conditions {
     }
 
     /// A transaction was applied, and has changed these keys.
-    pub fn txn_applied(&mut self, changes: &[(Vec<u8>, Change)], seq: SequenceNumber) {
+    pub fn txn_applied(
+        &mut self,
+        changes: &[(Vec<u8>, Change)],
+        ranges: &[DeletedRange],
+        seq: SequenceNumber,
+    ) {
         self.keys.changed(changes, seq);
+        ranges.iter().for_each(|range| self.keys.range_deleted(&range.start, &range.end));
     }
 
     /// A snapshot replaced the state.

@@ -35,7 +35,7 @@ use beachdb_base::limits::MAX_APPLIED_RANGE_DELETES;
 use beachdb_base::limits::SEGMENTS_AT_OPEN;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::{Stage, StageStats};
-use beachdb_base::txn::Change;
+use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_engine::{FrozenSize, WriteRoom};
 use beachdb_env::JobOutput;
@@ -599,7 +599,7 @@ impl Applier {
                 Outcome::Written(SessionOutcome { last_seq, .. }),
                 Judged::Txn(Ok(Decision { plan, .. })),
             ) => {
-                self.keys_changed(core, last_seq, plan.changes);
+                self.keys_changed(core, last_seq, plan.changes, plan.ranges);
                 Some(KeptTxn::Summary(Arc::new(plan.summary)))
             }
             (_, Judged::Leases(_, endings)) => {
@@ -610,7 +610,7 @@ impl Applier {
                 numbered.retain(|changes| !numbers_keys_only || !changes.is_empty());
                 let first = last.0 + 1 - numbered.len() as u64;
                 for (changes, seq) in numbered.into_iter().zip(first..) {
-                    self.keys_changed(core, SequenceNumber(seq), changes);
+                    self.keys_changed(core, SequenceNumber(seq), changes, Vec::new());
                 }
                 self.history.changed(last);
                 None
@@ -625,11 +625,12 @@ impl Applier {
         core: &Core<impl LogStore, impl MachineState>,
         seq: SequenceNumber,
         changes: Vec<(Vec<u8>, Change)>,
+        ranges: Vec<DeletedRange>,
     ) {
-        self.conditions.txn_applied(&changes, seq);
+        self.conditions.txn_applied(&changes, &ranges, seq);
         self.split.txn_applied(&changes);
-        if self.keeps_changes(core) && !changes.is_empty() {
-            self.recent_changes.add_txn(seq, changes);
+        if self.keeps_changes(core) && changes.len() + ranges.len() > 0 {
+            self.recent_changes.add_txn(seq, changes, ranges);
         }
     }
 

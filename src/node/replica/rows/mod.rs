@@ -47,7 +47,7 @@ use crate::types::{
     FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS, FEATURE_SEQ_STEP,
     FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
 };
-use beachdb_base::access::{AccessChange, AccessRefusal, Secret, USER_ROWS};
+use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::lease::LeaseChange;
@@ -475,17 +475,19 @@ impl Replicated {
                 Ok(Outcome::Changed { index, seq: machine.last_seq() })
             }
             Some(Op::Access(Secret(encoded))) => {
-                let change = AccessChange::decode(encoded)
+                let entry = AccessEntry::decode(encoded)
                     .map_err(|e| RowError::new(&[USER_ROWS], e.to_string()))?;
-                self.uses(features_of(&change));
-                if let AccessChange::Session(user) = &change {
-                    return Ok(self.begin_session(machine, (index, term), Some(user)));
-                }
-                let refused = match change {
-                    AccessChange::Alarm { member, on } => {
-                        self.alarms.change(member, on, &mut self.rows).err()
+                self.uses(features_of(&entry));
+                let rows = &mut self.rows;
+                let refused = match entry {
+                    AccessEntry::Change(AccessChange::Session(user)) => {
+                        return Ok(self.begin_session(machine, (index, term), Some(&user)));
                     }
-                    change => self.users.change(index, change, &mut self.rows).err(),
+                    AccessEntry::Change(AccessChange::Alarm { member, on }) => {
+                        self.alarms.change(member, on, rows).err()
+                    }
+                    AccessEntry::Change(change) => self.users.change(index, change, rows).err(),
+                    AccessEntry::TokenUse(token) => self.users.use_token(index, token, rows).err(),
                 };
                 let seq = self.apply_rows(machine, (index, term));
                 Ok(refused.map_or(Outcome::Changed { index, seq }, Outcome::UsersRefused))
@@ -596,11 +598,13 @@ impl Replicated {
             Judged::Failed(_) => machine.apply(index, term, None, &self.rows),
             Judged::Txn(verdict) => {
                 self.need_history(machine);
-                let decision = verdict.as_ref().ok();
-                let (changes, attachments) =
-                    decision.map_or((&[][..], &[][..]), |d| (&d.plan.changes, &d.attachments));
-                self.leases.change_attachments(attachments, &mut self.rows);
-                machine.apply_txn(index, term, changes, &self.rows)
+                match verdict {
+                    Ok(Decision { plan, attachments, .. }) => {
+                        self.leases.change_attachments(attachments, &mut self.rows);
+                        machine.apply_plan(index, term, plan, &self.rows)
+                    }
+                    Err(_) => machine.apply_txn(index, term, &[], &self.rows),
+                }
             }
             Judged::Leases(..) | Judged::Misplaced(_) => {
                 unreachable!("no user's batch of this region")
@@ -675,7 +679,7 @@ impl Replicated {
                 let (ops, txn) = match judged {
                     Judged::Apply => (batch.len() as u64, None),
                     Judged::Txn(Ok(Decision { plan, .. })) => {
-                        (u64::from(!plan.changes.is_empty()), Some(Ok(&plan.summary)))
+                        (u64::from(plan.has_changes()), Some(Ok(&plan.summary)))
                     }
                     Judged::Txn(Err(refusal)) => (0, Some(Err(*refusal))),
                     Judged::Failed(_) | Judged::Leases(..) | Judged::Misplaced(_) => (0, None),

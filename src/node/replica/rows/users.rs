@@ -19,8 +19,8 @@ use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, Users
 use crate::types::{FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_USERS};
 use beachdb_base::NodeId;
 use beachdb_base::access::{
-    ADMIN_ROLE, AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, SERVER_USER, TokenHash,
-    USER_ROWS, User, Verifier,
+    ADMIN_ROLE, AccessChange, AccessEntry, AccessRefusal, Rights, RoleChange, RoleStep,
+    SERVER_USER, TokenHash, TokenUse, USER_ROWS, User, Verifier,
 };
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
 use beachdb_base::{InternalOp, LogIndex};
@@ -82,12 +82,12 @@ impl Users {
                 format!("{} bytes, at least 8 are needed", value.len()),
             ));
         };
-        match AccessChange::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))? {
-            AccessChange::Add(user) if user.name.as_bytes() == &name[1..] => {
+        match AccessEntry::decode(encoded).map_err(|e| RowError::new(key, e.to_string()))? {
+            AccessEntry::Change(AccessChange::Add(user)) if user.name.as_bytes() == &name[1..] => {
                 self.keep(Known { user, since: LogIndex(u64::from_be_bytes(*index)) });
                 Ok(())
             }
-            AccessChange::TokenUse(token) if tokens::row(&token.user, token.hash) == name => {
+            AccessEntry::TokenUse(token) if tokens::row(&token.user, token.hash) == name => {
                 self.tokens.keep(LogIndex(u64::from_be_bytes(*index)), &token);
                 Ok(())
             }
@@ -143,17 +143,6 @@ impl Users {
                 };
             }
             AccessChange::Role(change) => return self.change_role(&change, rows),
-            AccessChange::TokenUse(token) => {
-                let known = known.filter(|known| known.since.0 == token.user_id);
-                let mut known = known.ok_or(AccessRefusal::NoUser)?;
-                let is_fast = known.user.token.is_some_and(|old| old.slow_salt().is_none());
-                if is_fast && token.rehashed.is_some() {
-                    known.user.token = token.rehashed;
-                    self.store(known, rows);
-                }
-                self.tokens.record(index, token, rows);
-                return Ok(());
-            }
             // These are not about users. The caller applies them.
             AccessChange::Session(_) | AccessChange::Alarm { .. } => return Ok(()),
             AccessChange::Delete(_) => {
@@ -189,6 +178,26 @@ impl Users {
             None => rows.push(InternalOp::delete(&row(&name))),
             Some(known) => self.store(known, rows),
         }
+        Ok(())
+    }
+
+    /// Applies the creation or the use of a login token.
+    pub fn use_token(
+        &mut self,
+        index: LogIndex,
+        token: TokenUse,
+        rows: &mut Vec<InternalOp>,
+    ) -> Result<(), AccessRefusal> {
+        let known = self.get(&token.user).filter(|known| known.since.0 == token.user_id);
+        let known = known.ok_or(AccessRefusal::NoUser)?;
+        let fast = known.user.token.filter(|old| old.slow_salt().is_none());
+        if let Some(fast) = fast.filter(|_| token.rehashed.is_some()) {
+            let mut known = known.clone();
+            known.user.token = token.rehashed;
+            self.store(known, rows);
+            self.tokens.keep_replaced(index, &token, fast, rows);
+        }
+        self.tokens.record(index, token, rows);
         Ok(())
     }
 
@@ -302,6 +311,11 @@ impl Users {
         Some((self.get(name)?, used_s))
     }
 
+    /// The fast verifier that a slow one has replaced, while sealed tokens may still need it.
+    pub fn replaced_verifier(&self, name: &str) -> Option<Verifier> {
+        self.tokens.replaced(name)
+    }
+
     /// The user with this name and token. A wrong name takes as long as a wrong token.
     pub fn log_in(&self, name: &str, token: &[u8]) -> Option<&Known> {
         let fits = self.verifier(name).fits(token);
@@ -355,12 +369,12 @@ impl Users {
 }
 
 /// The features that every member needs to apply a change.
-pub(crate) fn features_of(change: &AccessChange) -> u64 {
+pub(crate) fn features_of(entry: &AccessEntry) -> u64 {
+    let AccessEntry::Change(change) = entry else { return FEATURE_USERS | FEATURE_LOGIN_TOKENS };
     match change {
         AccessChange::Role(_) | AccessChange::RequireFor(_) | AccessChange::Alarm { .. } => {
             FEATURE_USERS | FEATURE_ROLES
         }
-        AccessChange::TokenUse(_) => FEATURE_USERS | FEATURE_LOGIN_TOKENS,
         AccessChange::Add(User { token: Some(token), .. }) | AccessChange::Token { token, .. }
             if token.slow_salt().is_some() =>
         {

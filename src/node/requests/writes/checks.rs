@@ -14,7 +14,7 @@ use crate::{
     FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
     FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
 };
-use beachdb_base::access::AccessChange;
+use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
@@ -62,8 +62,10 @@ pub(super) fn check(
             check_range_deletes(cx, backlog.forwarded, batch)
         }
         Some(Op::Register) => check_new_session(cx, Registrant::Connection(arrival.origin.conn)),
-        Some(Op::Access(change)) => match AccessChange::decode(change.0) {
-            Ok(AccessChange::Session(user)) => check_new_session(cx, Registrant::User(&user)),
+        Some(Op::Access(change)) => match AccessEntry::decode(change.0) {
+            Ok(AccessEntry::Change(AccessChange::Session(user))) => {
+                check_new_session(cx, Registrant::User(&user))
+            }
             // The callers have decoded it already.
             Err(_) => Ok(()),
             Ok(change) => {

@@ -6,7 +6,7 @@ use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::types::error_reply;
 use beachdb_base::SequenceNumber;
-use beachdb_base::access::{AccessChange, AccessRefusal, Secret};
+use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_proto::{Effect, ErrorCode, Response};
 use beachdb_raft::LogStore;
@@ -20,8 +20,9 @@ pub(crate) fn change_users(
 ) -> Result<(), Response> {
     let refused =
         |message: String| Err(error_reply(ErrorCode::BadRequest, Effect::NotApplied, message));
-    let decoded = match AccessChange::decode(change.0) {
-        Ok(decoded) => decoded,
+    let decoded = match AccessEntry::decode(change.0) {
+        Ok(AccessEntry::Change(decoded)) => decoded,
+        Ok(AccessEntry::TokenUse(_)) => return admit_access(cx, writes, arrival, change),
         Err(e) => return refused(format!("invalid change of users: {e}")),
     };
     if let AccessChange::Session(_) = decoded {
@@ -38,14 +39,21 @@ pub(crate) fn change_users(
     if cx.replica.requires_login() && !users.required() && users.removes_last_admin(&decoded) {
         return refused(AccessRefusal::LastAdmin.to_string());
     }
+    admit_access(cx, writes, arrival, change)?;
+    let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
+    log::info!("users: change requested by={by} change={:?}", decoded.to_string());
+    Ok(())
+}
+
+fn admit_access(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    writes: &mut Writes,
+    arrival: &Arrival,
+    change: Secret<'_>,
+) -> Result<(), Response> {
     let batch = WriteBatch::access(change);
     let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-    writes.admit(cx, arrival, batch)?;
-    if !matches!(decoded, AccessChange::TokenUse(_)) {
-        let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
-        log::info!("users: change requested by={by} change={:?}", decoded.to_string());
-    }
-    Ok(())
+    writes.admit(cx, arrival, batch)
 }
 
 /// Admits a write that makes the history begin at `floor`. It is answered when it is applied.

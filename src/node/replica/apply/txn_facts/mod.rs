@@ -60,7 +60,7 @@ pub(crate) struct Before<'a, S> {
     pub at: SequenceNumber,
     /// The oldest snapshot that the transaction may read.
     pub oldest: SequenceNumber,
-    /// See [`NodeConfig::max_tombstones`](crate::NodeConfig::max_tombstones).
+    /// The most keys that a large transaction deletes with tombstones.
     pub max_tombstones: usize,
 }
 

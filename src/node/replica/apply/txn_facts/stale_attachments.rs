@@ -20,7 +20,7 @@ use crate::replica::apply::txn_facts::Decision;
 use crate::replica::rows::leases::Ending;
 use beachdb_base::LeaseId;
 use beachdb_base::batch::{BatchRef, Op};
-use beachdb_base::txn::Change;
+use beachdb_base::txn::DeletedRange;
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -93,12 +93,10 @@ impl StaleAttachments {
 
     /// A transaction was applied.
     pub fn txn_applied(&mut self, decision: &Decision) {
-        for (start, change) in &decision.plan.changes {
-            if let Change::DeleteRange { end } = change {
-                self.clean.clear();
-                let op = Op::DeleteRange { start, end };
-                self.searched.iter_mut().for_each(|lease| lease.detach(op));
-            }
+        for DeletedRange { start, end, .. } in &decision.plan.ranges {
+            self.clean.clear();
+            let op = Op::DeleteRange { start, end };
+            self.searched.iter_mut().for_each(|lease| lease.detach(op));
         }
         for lease in &mut self.searched {
             let id = lease.id;

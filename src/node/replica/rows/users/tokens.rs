@@ -5,13 +5,16 @@
 //! - A user has at most [`MAX_USER_TOKENS`].
 
 use beachdb_base::access::{
-    AccessChange, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash, TokenUse, USER_ROWS,
+    SEALED_TOKEN_S, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash, TokenUse, USER_ROWS, Verifier,
 };
 use beachdb_base::{InternalOp, LogIndex};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A further login of a user ends the token with the oldest recorded use.
 const MAX_USER_TOKENS: usize = 1_024;
+
+/// The hash in the row of a replaced verifier. No token has it.
+const NO_TOKEN: TokenHash = TokenHash([0; 32]);
 
 /// The time of a token's recorded use, and the entry that recorded it.
 type Age = (u64, LogIndex);
@@ -22,6 +25,9 @@ pub(super) struct Tokens {
     by_hash: BTreeMap<TokenHash, (String, Age)>,
     /// The oldest token comes first. No set is empty.
     by_user: BTreeMap<String, BTreeSet<(Age, TokenHash)>>,
+    /// By user: a fast verifier, and the time at which a slow one has replaced it. The tokens of
+    /// earlier versions are sealed with it.
+    replaced: BTreeMap<String, (Verifier, u64)>,
 }
 
 impl Tokens {
@@ -42,6 +48,10 @@ impl Tokens {
 
     /// Adds a token or replaces its age, without a row.
     pub fn keep(&mut self, index: LogIndex, token: &TokenUse) {
+        if token.hash == NO_TOKEN {
+            let replaced = token.rehashed.map(|fast| (token.user.clone(), (fast, token.used_s)));
+            return self.replaced.extend(replaced);
+        }
         let age = (token.used_s, index);
         let own = self.by_user.entry(token.user.clone()).or_default();
         if let Some((_, old)) = self.by_hash.insert(token.hash, (token.user.clone(), age)) {
@@ -50,14 +60,37 @@ impl Tokens {
         own.insert((age, token.hash));
     }
 
+    pub fn replaced(&self, user: &str) -> Option<Verifier> {
+        self.replaced.get(user).map(|(fast, _)| *fast)
+    }
+
+    /// Keeps the verifier that the login `by` replaces, until the sealed tokens have expired.
+    pub fn keep_replaced(
+        &mut self,
+        index: LogIndex,
+        by: &TokenUse,
+        fast: Verifier,
+        rows: &mut Vec<InternalOp>,
+    ) {
+        self.store(index, TokenUse { hash: NO_TOKEN, rehashed: Some(fast), ..by.clone() }, rows);
+    }
+
+    fn drop_replaced(&mut self, user: &str, rows: &mut Vec<InternalOp>) {
+        rows.extend(self.replaced.remove(user).map(|_| InternalOp::delete(&row(user, NO_TOKEN))));
+    }
+
     /// Applies a use. A new token ends the user's tokens that are idle or exceed the limit.
     pub fn record(&mut self, index: LogIndex, token: TokenUse, rows: &mut Vec<InternalOp>) {
         let is_news = match self.get(token.hash) {
-            None => token.is_new,
+            None => token.is_new && token.hash != NO_TOKEN,
             Some((user, used_s)) => user == token.user && used_s < token.used_s,
         };
         if !is_news {
             return;
+        }
+        let is_over = |(_, at_s): &(_, u64)| at_s.saturating_add(SEALED_TOKEN_S) <= token.used_s;
+        if self.replaced.get(&token.user).is_some_and(is_over) {
+            self.drop_replaced(&token.user, rows);
         }
         let is_added = !self.by_hash.contains_key(&token.hash);
         if let Some(own) = self.by_user.get_mut(&token.user).filter(|_| is_added) {
@@ -70,14 +103,19 @@ impl Tokens {
                 rows.push(InternalOp::delete(&row(&token.user, hash)));
             }
         }
+        self.store(index, TokenUse { rehashed: None, ..token }, rows);
+    }
+
+    fn store(&mut self, index: LogIndex, token: TokenUse, rows: &mut Vec<InternalOp>) {
         self.keep(index, &token);
         let name = row(&token.user, token.hash);
-        let stored = AccessChange::TokenUse(TokenUse { is_new: true, rehashed: None, ..token });
-        rows.push(InternalOp::put(&name, [&index.0.to_be_bytes(), &stored.encode()[..]].concat()));
+        let stored = TokenUse { is_new: true, ..token }.encode();
+        rows.push(InternalOp::put(&name, [&index.0.to_be_bytes(), &stored[..]].concat()));
     }
 
     /// Ends all tokens of a user.
     pub fn end_all(&mut self, user: &str, rows: &mut Vec<InternalOp>) {
+        self.drop_replaced(user, rows);
         for (_, hash) in self.by_user.remove(user).unwrap_or_default() {
             self.by_hash.remove(&hash);
             rows.push(InternalOp::delete(&row(user, hash)));
@@ -125,6 +163,28 @@ mod tests {
         (1..MAX_USER_TOKENS).for_each(|number| _ = record(&mut tokens, number, 1_000, true));
         let times = [511, 512].map(|number| tokens.get_for_use(hash(number)).unwrap().1);
         assert_eq!(times, [1_000 - TOKEN_USE_STEP_S, 1_000]);
+    }
+
+    #[test]
+    fn replaced_verifier_outlasts_sealed_tokens() {
+        let fast = Verifier::of_password(b"sand", || 7);
+        let user = "app".to_owned();
+        let by =
+            TokenUse { user, user_id: 1, hash: hash(0), used_s: 5, is_new: true, rehashed: None };
+        let (mut tokens, mut rows) = (Tokens::default(), Vec::new());
+        tokens.keep_replaced(LogIndex(1), &by, fast, &mut rows);
+        let stored = beachdb_base::access::AccessEntry::decode(&rows[0].value().unwrap()[8..]);
+        let Ok(beachdb_base::access::AccessEntry::TokenUse(stored)) = stored else { panic!() };
+        let mut restarted = Tokens::default();
+        restarted.keep(LogIndex(1), &stored);
+        assert_eq!(restarted, tokens);
+
+        record(&mut tokens, 2, 4 + SEALED_TOKEN_S, true);
+        assert_eq!(tokens.replaced("app"), Some(fast));
+        assert_eq!(record(&mut tokens, 2, 5 + SEALED_TOKEN_S, false), 2);
+        assert_eq!(tokens.replaced("app"), None);
+        restarted.end_all("app", &mut rows);
+        assert_eq!((restarted, rows.len()), (Tokens::default(), 2));
     }
 
     #[test]

@@ -34,7 +34,7 @@ use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use crate::types::error_reply;
 use crate::{FEATURE_HISTORY, FEATURE_LEASES, Origin};
-use beachdb_base::access::{AccessChange, changes_users};
+use beachdb_base::access::{AccessEntry, changes_users};
 use beachdb_base::batch::{BatchError, BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::Txn;
@@ -432,7 +432,7 @@ fn refuse_all(proposal: &Proposal, why: &str) -> ProposalReply {
 fn validate(batch: &BatchRef<'_>, max_txn_ops: usize) -> Result<Option<Txn>, BatchError> {
     match batch.internal() {
         Some(Op::Register | Op::Floor(_)) => Ok(None),
-        Some(Op::Access(change)) if AccessChange::decode(change.0).is_ok() => Ok(None),
+        Some(Op::Access(change)) if AccessEntry::decode(change.0).is_ok() => Ok(None),
         Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => Ok(None),
         _ => match batch.txn() {
             Some(txn) if batch.is_large_txn() => txn.check_large(max_txn_ops).map(|()| Some(txn)),
