@@ -76,6 +76,8 @@ pub(crate) struct ChangeBuffer {
     max_bytes: usize,
     /// At most `max_bytes`.
     limit_bytes: usize,
+    /// Whether a watch has looked at the buffer. Until then, it never grows.
+    is_watched: bool,
     entries: VecDeque<Entry>,
     bytes: usize,
     from: SequenceNumber,
@@ -99,6 +101,7 @@ impl ChangeBuffer {
         Self {
             max_bytes,
             limit_bytes,
+            is_watched: false,
             entries,
             bytes: 0,
             from,
@@ -109,9 +112,13 @@ impl ChangeBuffer {
         }
     }
 
-    /// From now on, the buffer keeps as many changes as it may.
-    pub const fn grow(&mut self) {
-        self.limit_bytes = self.max_bytes;
+    /// A watch needs the changes from `next` on. If they are gone, the buffer keeps as many as it
+    /// may from now on.
+    pub fn watched_from(&mut self, next: SequenceNumber) {
+        self.is_watched = true;
+        if next < self.from {
+            self.limit_bytes = self.max_bytes;
+        }
     }
 
     /// The first sequence number whose changes are here.
@@ -212,9 +219,9 @@ impl ChangeBuffer {
     fn add(&mut self, entry: Entry) {
         debug_assert!(entry.first > self.through, "{} after {}", entry.first, self.through);
         self.through = entry.last;
-        if entry.bytes > self.limit_bytes / 2 {
+        if self.is_watched && entry.bytes > self.limit_bytes / 2 {
             // It would displace the changes that waiting watches have not seen yet.
-            self.grow();
+            self.limit_bytes = self.max_bytes;
         }
         self.bytes += ENTRY_BYTES + entry.bytes;
         self.entries.push_back(entry);
@@ -441,7 +448,7 @@ mod tests {
         for n in 1..=40 {
             if n == 7 {
                 assert_eq!(buffer.from().0, 4, "it is small at first");
-                buffer.grow();
+                buffer.watched_from(SequenceNumber(3));
             }
             let mut batch = WriteBatch::new();
             batch.put(b"k", &value).unwrap();
@@ -458,6 +465,21 @@ mod tests {
             ControlFlow::Continue(())
         });
         assert_eq!(keys, 2);
+    }
+
+    #[test]
+    fn large_changes_grow_only_a_watched_buffer() {
+        let mut batch = WriteBatch::new();
+        batch.put(b"k", &vec![0; 3 << 20]).unwrap();
+        for (is_watched, from) in [(false, 3), (true, 1)] {
+            let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
+            buffer.reset(SequenceNumber(0));
+            if is_watched {
+                buffer.watched_from(SequenceNumber(1));
+            }
+            (1..=3).for_each(|n| add(&mut buffer, n, &batch));
+            assert_eq!(buffer.from().0, from);
+        }
     }
 
     #[test]

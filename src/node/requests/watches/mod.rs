@@ -310,9 +310,7 @@ impl Watches {
         let first = cx.replica.first_change();
         let last = cx.replica.machine().last_seq();
         let is_recent = watch.next >= cx.replica.apply().recent_changes().from();
-        if !is_recent {
-            cx.replica.apply_mut().recent_changes_mut().grow();
-        }
+        cx.replica.apply_mut().recent_changes_mut().watched_from(watch.next);
         if watch.next < first && !(watch.has_begun && is_recent) {
             let refused = too_old(ticket, watch.next, first);
             return cx.end(ticket, refused);
