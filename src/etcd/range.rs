@@ -311,7 +311,8 @@ async fn first_page(
         let txn = Txn { then_ops: read.iter().map(Read::op).collect(), ..Txn::default() };
         return Ok((None, RangePage::default(), call.commit(txn, request.serializable).await?.seq));
     };
-    let known = call.shared().counts.take(&read);
+    // A sorted or filtered read visits all keys, and counts them itself.
+    let known = read.count.then(|| call.shared().counts.take(&read)).flatten();
     read.count &= known.is_none();
     let (mut found, seq) = match read.page(call, request.serializable).await {
         // A client has seen revision 1 of an older version's cluster, and then the first write has

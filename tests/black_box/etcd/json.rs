@@ -263,6 +263,11 @@ fn etcd_range_is_whole_beyond_one_page() {
     assert_eq!(range(json!({"limit": 12_000})), (12_000, "k11999".into(), 25_000, true));
     let next = json!({"key": b64("k11999\0"), "limit": 5, "revision": 25_002});
     assert_eq!(range(next), (5, "k12004".into(), 13_000, true));
+    // A descending page must not leave a count for the keys after it.
+    let from =
+        |key, order| json!({"key": b64(key), "limit": 2, "revision": 25_002, "sort_order": order});
+    assert_eq!(range(from("k12004\0", "DESCEND")), (2, "k24998".into(), 12_995, true));
+    assert_eq!(range(from("k24998\0", "NONE")), (1, "k24999".into(), 1, false));
     assert_eq!(
         range(json!({"limit": 2, "sort_order": "DESCEND"})),
         (2, "k24998".into(), 25_000, true)
