@@ -275,6 +275,14 @@ impl Calls {
         shared.abandoned.drain(..).for_each(|id| node.end_wait(id));
     }
 
+    /// Tells the node about a user who is still valid, if an open call has one. The node knows only
+    /// the last user of a connection, who may have been deleted.
+    pub fn find_user(&mut self, node: &mut impl Backend) {
+        let shared = &mut *self.shared.borrow_mut();
+        Logins::look_up_again(shared);
+        Logins::run(shared, node);
+    }
+
     /// Polls one task; `false` if none is ready.
     fn poll_next(&mut self) -> bool {
         self.drop_ended();

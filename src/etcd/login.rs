@@ -86,16 +86,18 @@ impl Logins {
     }
 
     pub fn tick(shared: &mut Shared) {
-        let Shared { logins, calls, .. } = shared;
+        let logins = &mut shared.logins;
         logins.ticks = (logins.ticks + 1) % TICKS_PER_LOOKUP;
         if logins.ticks == 0 {
             logins.recorded.clear();
-            let open =
-                calls.iter().filter_map(|(id, call)| Some((id, call.as_ref()?.login.as_ref()?)));
-            logins
-                .pending
-                .extend(open.filter(|(_, login)| login.token.is_some()).map(|(id, _)| id));
+            Self::look_up_again(shared);
         }
+    }
+
+    /// The next [run](Logins::run) looks up the tokens of all open calls.
+    pub fn look_up_again(Shared { logins, calls, .. }: &mut Shared) {
+        let open = calls.iter().filter_map(|(id, call)| Some((id, call.as_ref()?.login.as_ref()?)));
+        logins.pending.extend(open.filter(|(_, login)| login.token.is_some()).map(|(id, _)| id));
     }
 
     /// Answers the pending lookups, and records the use of their tokens.
@@ -278,7 +280,7 @@ pub(crate) async fn authenticate(
     let account = account.ok_or(Status::AUTH_FAILED)?;
     let unix_s = call.shared().logins.unix_s;
     if !inputs.has_login_tokens {
-        // A mask may only ever hide the right password.
+        // Seal the password only if it matches the verifier from which the mask is derived.
         if !account.verifier.fits(&credentials.password) {
             return Err(Status::AUTH_FAILED);
         }

@@ -172,7 +172,10 @@ impl EtcdPort {
         if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
             && sink.is_stranger()
         {
-            self.stop(output);
+            self.calls.find_user(&mut Node { sink, now });
+            if sink.is_stranger() {
+                self.stop(output);
+            }
         }
         self.transport.send(&mut self.calls, output);
         // The answer to a ping is no progress.

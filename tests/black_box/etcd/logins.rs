@@ -1,11 +1,17 @@
 //! Passwords, tokens, certificates, and roles.
 
 use super::json::{Http, b64};
+use super::misbehaving::{
+    DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, SETTINGS, frame, head_of, header,
+    next_frame,
+};
 use crate::certs::Authority;
+use beachdb_etcd::messages::PutRequest;
+use prost::Message;
 use serde_json::{Value, json};
 use std::fs::File;
-use std::io::Read;
-use std::net::SocketAddr;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use testkit::Daemon;
 use testkit::cluster::Cluster;
@@ -77,6 +83,46 @@ fn etcd_users_share_a_connection() {
     ] {
         assert_eq!(put(&mut http, header, key), status, "{header} {key}");
     }
+}
+
+#[test]
+fn etcd_deleted_user_leaves_a_shared_connection_open() {
+    let (_dir, daemon, mut http) = super::json::start();
+    let root = require_logins(daemon.listen);
+    let [a, b] = ["a", "b"].map(|name| log_in(&mut http, name, name));
+    // A put without its last byte.
+    let begin_put = |stream, login: &str, key: &'static str, bytes| {
+        let token = header("token", login.trim().split_once(' ').expect("a header").1);
+        let head = [&head_of("/etcdserverpb.KV/Put", stream, 0)[9..], &token].concat();
+        let value = vec![7; bytes].into();
+        let put = PutRequest { key: key.into(), value, ..PutRequest::default() }.encode_to_vec();
+        let body = [&[0], &(put.len() as u32).to_be_bytes()[..], &put[..put.len() - 1]].concat();
+        let data = body.chunks(16 << 10).flat_map(|part| frame(DATA, 0, stream, part));
+        [frame(HEADERS, END_HEADERS, stream, &head), data.collect()].concat()
+    };
+    let end_put = |stream| frame(DATA, END_STREAM, stream, &[7]);
+    let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
+    socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
+    let mut exchange = |frames: &[Vec<u8>], awaited| {
+        socket.write_all(&frames.concat()).expect("it is open");
+        while !matches!(next_frame(&mut socket), (kind, stream, _) if (kind, stream) == awaited) {}
+    };
+
+    // The open puts of `b` need more memory than a connection without a login may use.
+    exchange(
+        &[PREFACE.into(), frame(SETTINGS, 0, 0, b""), begin_put(1, &b, "b", 1), end_put(1)],
+        (DATA, 1),
+    );
+    let ping = || frame(PING, 0, 0, &[0; 8]);
+    // The server's larger window applies after this acknowledgement.
+    exchange(&[frame(SETTINGS, 1, 0, b""), ping()], (PING, 0));
+    for stream in [3, 5, 7, 9] {
+        exchange(&[begin_put(stream, &b, "b", 600 << 10), ping()], (PING, 0));
+    }
+    exchange(&[begin_put(11, &a, "a", 1), end_put(11)], (DATA, 11));
+    assert_eq!(call(&mut http, &root, "auth/user/delete", json!({"name": "a"})), 200);
+    exchange(&[ping()], (PING, 0));
+    exchange(&[end_put(3)], (DATA, 3));
 }
 
 /// Guarantee: E3
