@@ -70,10 +70,18 @@ impl Etcdctl {
     }
 }
 
+/// The reply to a JSON call.
+fn post(endpoint: &str, path: &str, token: &str, body: &str) -> Value {
+    let (url, header) = (format!("http://{endpoint}/v3/{path}"), format!("Authorization: {token}"));
+    let args = ["--silent", "--noproxy", "*", "--header", &header, "--data", body, &url];
+    let output = Command::new("curl").args(args).output().expect("curl runs");
+    serde_json::from_slice(&output.stdout).expect("JSON")
+}
+
 #[test]
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
 fn revisions_leases_passwords_and_watches_survive() {
-    if !has_program("etcdctl", "etcd-client") {
+    if !has_program("etcdctl", "etcd-client") || !has_program("curl", "curl") {
         return;
     }
     let Some(old) = or_skip(build(OLD)) else { return };
@@ -84,6 +92,11 @@ fn revisions_leases_passwords_and_watches_survive() {
     let etcdctl = Etcdctl(cluster.endpoints().join(","));
     etcdctl.run(&["user", "add", "root:sand-castle"]).unwrap();
     etcdctl.run(&["auth", "enable"]).unwrap();
+    let leader = cluster.leader();
+    let endpoint = cluster.endpoints().remove(leader as usize - 1);
+    let login = r#"{"name": "root", "password": "sand-castle"}"#;
+    let log_in = || post(&endpoint, "auth/authenticate", "", login)["token"].take();
+    let old_token = log_in();
     let granted = etcdctl.run(&[LOGIN, "lease", "grant", "600"]).unwrap();
     let lease = granted.split(' ').nth(1).expect("an id");
     etcdctl.run(&[LOGIN, "put", "leased", "alive", "--lease", lease]).unwrap();
@@ -117,6 +130,10 @@ fn revisions_leases_passwords_and_watches_survive() {
         assert!(has_seen(&value), "the watch has missed {value}");
         assert_eq!(etcdctl.get("load", revision), value);
     }
+    let has_dot = |token: &Value| token.as_str().expect("a token").contains('.');
+    assert!(!has_dot(&old_token) && has_dot(&log_in()), "the two versions have different tokens");
+    let read = post(&endpoint, "kv/range", old_token.as_str().unwrap(), r#"{"key": "bG9hZA=="}"#);
+    assert_eq!(read["count"], "1", "the token of the old version: {read}");
     etcdctl.run(&[LOGIN, "lease", "keep-alive", "--once", lease]).unwrap();
     assert_eq!(etcdctl.get("leased", 0), "alive");
     assert_eq!(etcdctl.put("other", "v"), Ok(last + 1), "logins and renewals add no revision");

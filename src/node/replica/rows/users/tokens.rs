@@ -13,6 +13,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A further login of a user ends the token with the oldest recorded use.
 const MAX_USER_TOKENS: usize = 1_024;
 
+/// The step between the recorded uses of a token that further logins may soon displace.
+const AT_RISK_STEP_S: u64 = 10;
+
 /// The hash in the row of a replaced verifier. No token has it.
 const NO_TOKEN: TokenHash = TokenHash([0; 32]);
 
@@ -20,7 +23,7 @@ const NO_TOKEN: TokenHash = TokenHash([0; 32]);
 type Age = (u64, LogIndex);
 
 /// The tokens of all users.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Tokens {
     by_hash: BTreeMap<TokenHash, (String, Age)>,
     /// The oldest token comes first. No set is empty.
@@ -28,7 +31,17 @@ pub(super) struct Tokens {
     /// By user: a fast verifier, and the time at which a slow one has replaced it. The tokens of
     /// earlier versions are sealed with it.
     replaced: BTreeMap<String, (Verifier, u64)>,
+    /// By user: the last entry that created a token. No row has it, and no apply step reads it.
+    last_logins: BTreeMap<String, LogIndex>,
 }
+
+impl PartialEq for Tokens {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.by_hash, &self.replaced) == (&other.by_hash, &other.replaced)
+    }
+}
+
+impl Eq for Tokens {}
 
 impl Tokens {
     /// The user of a token, and the time of its recorded use.
@@ -36,14 +49,17 @@ impl Tokens {
         self.by_hash.get(&hash).map(|(user, (used_s, _))| (&user[..], *used_s))
     }
 
-    /// The same, but a token that the limit may soon end counts as one step older. Its
-    /// next use is then recorded, so that new logins do not displace a token that is in use.
+    /// The same, but a token that the limit may soon end counts as almost one step older. Its use
+    /// is then recorded earlier, so that new logins do not displace a token that is in use.
     pub fn get_for_use(&self, hash: TokenHash) -> Option<(&str, u64)> {
         let (user, (used_s, index)) = self.by_hash.get(&hash)?;
         let own = &self.by_user[user];
         let (((_, first), _), ((_, last), _)) = own.first().zip(own.last())?;
-        let is_at_risk = own.len() > MAX_USER_TOKENS / 2 && index.0 <= first.0.midpoint(last.0);
-        Some((user, used_s.saturating_sub(if is_at_risk { TOKEN_USE_STEP_S } else { 0 })))
+        let is_at_risk = own.len() > MAX_USER_TOKENS / 2
+            && index.0 <= first.0.midpoint(last.0)
+            && self.last_logins.get(user) > Some(index);
+        let older_s = if is_at_risk { TOKEN_USE_STEP_S - AT_RISK_STEP_S } else { 0 };
+        Some((user, used_s.saturating_sub(older_s)))
     }
 
     /// Adds a token or replaces its age, without a row.
@@ -75,11 +91,8 @@ impl Tokens {
         self.store(index, TokenUse { hash: NO_TOKEN, rehashed: Some(fast), ..by.clone() }, rows);
     }
 
-    fn drop_replaced(&mut self, user: &str, rows: &mut Vec<InternalOp>) {
-        rows.extend(self.replaced.remove(user).map(|_| InternalOp::delete(&row(user, NO_TOKEN))));
-    }
-
-    /// Applies a use. A new token ends the user's tokens that are idle or exceed the limit.
+    /// Applies a use. A new token ends the user's tokens that are idle or exceed the limit. Any use
+    /// removes the replaced verifiers that no sealed token needs any more.
     pub fn record(&mut self, index: LogIndex, token: TokenUse, rows: &mut Vec<InternalOp>) {
         let is_news = match self.get(token.hash) {
             None => token.is_new && token.hash != NO_TOKEN,
@@ -88,11 +101,14 @@ impl Tokens {
         if !is_news {
             return;
         }
-        let is_over = |(_, at_s): &(_, u64)| at_s.saturating_add(SEALED_TOKEN_S) <= token.used_s;
-        if self.replaced.get(&token.user).is_some_and(is_over) {
-            self.drop_replaced(&token.user, rows);
-        }
+        let is_over =
+            |_: &_, (_, at_s): &mut (_, u64)| at_s.saturating_add(SEALED_TOKEN_S) <= token.used_s;
+        let over = self.replaced.extract_if(.., is_over);
+        rows.extend(over.map(|(user, _)| InternalOp::delete(&row(&user, NO_TOKEN))));
         let is_added = !self.by_hash.contains_key(&token.hash);
+        if is_added {
+            self.last_logins.insert(token.user.clone(), index);
+        }
         if let Some(own) = self.by_user.get_mut(&token.user).filter(|_| is_added) {
             while let Some(&((used_s, _), hash)) = own.first()
                 && (own.len() >= MAX_USER_TOKENS
@@ -115,7 +131,8 @@ impl Tokens {
 
     /// Ends all tokens of a user.
     pub fn end_all(&mut self, user: &str, rows: &mut Vec<InternalOp>) {
-        self.drop_replaced(user, rows);
+        self.last_logins.remove(user);
+        rows.extend(self.replaced.remove(user).map(|_| InternalOp::delete(&row(user, NO_TOKEN))));
         for (_, hash) in self.by_user.remove(user).unwrap_or_default() {
             self.by_hash.remove(&hash);
             rows.push(InternalOp::delete(&row(user, hash)));
@@ -136,10 +153,13 @@ mod tests {
         TokenHash::of(&number.to_string())
     }
 
-    fn record(tokens: &mut Tokens, number: usize, used_s: u64, is_new: bool) -> usize {
+    fn use_of(number: usize) -> TokenUse {
         let user = "app".to_owned();
-        let token =
-            TokenUse { user, user_id: 1, hash: hash(number), used_s, is_new, rehashed: None };
+        TokenUse { user, user_id: 1, hash: hash(number), used_s: 5, is_new: false, rehashed: None }
+    }
+
+    fn record(tokens: &mut Tokens, number: usize, used_s: u64, is_new: bool) -> usize {
+        let token = TokenUse { used_s, is_new, ..use_of(number) };
         let mut rows = Vec::new();
         tokens.record(LogIndex(number as u64), token, &mut rows);
         rows.len()
@@ -162,15 +182,20 @@ mod tests {
         assert_eq!(tokens.get_for_use(hash(0)), Some(("app", 1_000)));
         (1..MAX_USER_TOKENS).for_each(|number| _ = record(&mut tokens, number, 1_000, true));
         let times = [511, 512].map(|number| tokens.get_for_use(hash(number)).unwrap().1);
-        assert_eq!(times, [1_000 - TOKEN_USE_STEP_S, 1_000]);
+        assert_eq!(times, [1_000 - TOKEN_USE_STEP_S + AT_RISK_STEP_S, 1_000]);
+
+        // Without a further login, each token is recorded early only once.
+        for number in 0..MAX_USER_TOKENS {
+            let token = TokenUse { used_s: 1_010, ..use_of(number) };
+            tokens.record(LogIndex((MAX_USER_TOKENS + number) as u64), token, &mut Vec::new());
+        }
+        assert_eq!(tokens.get_for_use(hash(0)), Some(("app", 1_010)));
     }
 
     #[test]
     fn replaced_verifier_outlasts_sealed_tokens() {
         let fast = Verifier::of_password(b"sand", || 7);
-        let user = "app".to_owned();
-        let by =
-            TokenUse { user, user_id: 1, hash: hash(0), used_s: 5, is_new: true, rehashed: None };
+        let by = TokenUse { user: "rare".to_owned(), ..use_of(0) };
         let (mut tokens, mut rows) = (Tokens::default(), Vec::new());
         tokens.keep_replaced(LogIndex(1), &by, fast, &mut rows);
         let stored = beachdb_base::access::AccessEntry::decode(&rows[0].value().unwrap()[8..]);
@@ -180,10 +205,10 @@ mod tests {
         assert_eq!(restarted, tokens);
 
         record(&mut tokens, 2, 4 + SEALED_TOKEN_S, true);
-        assert_eq!(tokens.replaced("app"), Some(fast));
+        assert_eq!(tokens.replaced("rare"), Some(fast));
         assert_eq!(record(&mut tokens, 2, 5 + SEALED_TOKEN_S, false), 2);
-        assert_eq!(tokens.replaced("app"), None);
-        restarted.end_all("app", &mut rows);
+        assert_eq!(tokens.replaced("rare"), None);
+        restarted.end_all("rare", &mut rows);
         assert_eq!((restarted, rows.len()), (Tokens::default(), 2));
     }
 
