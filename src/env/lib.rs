@@ -294,7 +294,7 @@ pub enum Lane {
     /// Reads that this replica's apply or another replica waits for. They have their own lane,
     /// because all writes depend on them, and clients may read without pause.
     Replica,
-    /// Name resolution, which may take many seconds.
+    /// Name resolution, which may take many seconds, and the hashes of passwords.
     Names,
     /// Hard-linking or copying sstables for a checkpoint. The target may be another file system,
     /// which may be slow or hang.

@@ -86,8 +86,9 @@ impl PasswordLane {
             let (conn, password) = waiter.parts();
             if is_open(conn) {
                 let password = password.to_vec();
-                let job = jobs
-                    .submit(Lane::Settings, Box::new(move || Box::new(stretch(&password, salt))));
+                // The lane of the settings could hang, with the file system of a certificate.
+                let job =
+                    jobs.submit(Lane::Names, Box::new(move || Box::new(stretch(&password, salt))));
                 self.running = Some((job, waiter));
             }
         }
@@ -114,6 +115,14 @@ fn stretch(password: &[u8], salt: SlowSalt) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The expected hash comes from the reference implementation of Argon2.
+    #[test]
+    fn stored_hashes_stay_valid() {
+        let hash = stretch(b"sand", SlowSalt::new(7));
+        let hex: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        assert_eq!(hex, "b1d9cac6b40d93d6675873b574cd1acd9aae519103582c32712bb98720d71b01");
+    }
 
     #[test]
     fn addresses_take_turns_and_have_a_limit() {
