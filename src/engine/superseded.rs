@@ -88,7 +88,7 @@ impl HistorySample {
         Merge::new(runs.filter(|run| !run.is_empty()).map(source).collect())
     }
 
-    /// The change from which on only the history keeps a version; `None` if the version is live.
+    /// The sequence number of the change that superseded a version; `None` if the version is live.
     fn end_of(
         &self,
         all: &mut Merge<'_>,

@@ -99,7 +99,7 @@ impl Ask {
                 end: &range.1,
             },
             Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
-            Self::Stretch { .. } => unreachable!("it is no request to the node"),
+            Self::Stretch { .. } => unreachable!("the server hashes passwords without the node"),
             Self::Auth(Credentials { user, password }) => {
                 Request::Auth(AuthRequest { user, token: Secret(password) })
             }

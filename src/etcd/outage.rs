@@ -91,7 +91,7 @@ async fn wait_until(call: &Call, wait_ns: u64, is_met: fn(NodeView) -> bool) -> 
 /// leader.
 pub(crate) async fn try_to_catch_up(call: &Call) {
     if call.view().has_leader {
-        // The call's next request meets every error that matters to it, too.
+        // Ignore errors, because the call's next request reports those that affect it.
         drop(call.commit(Txn::default(), false).await);
     }
 }

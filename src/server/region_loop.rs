@@ -71,7 +71,7 @@ pub(crate) struct Unopened {
     signals: Signals,
     pub env: Env,
     pub certificates: Certificates,
-    /// Of the files of the certificates, before they were read.
+    /// The fingerprint of the certificate files, taken before they were loaded.
     fingerprint: u64,
 }
 

@@ -47,7 +47,7 @@ pub(super) fn bad_form(why: &webpki::Error) -> String {
     let cause = match why {
         Why::UnsupportedCertVersion => "has X.509 version 1, but version 3 is required",
         Why::CaUsedAsEndEntity => {
-            "is that of a CA (basicConstraints=CA:TRUE), which cannot be the end certificate"
+            "belongs to a CA (basicConstraints=CA:TRUE), so it cannot identify a server or client"
         }
         Why::EndEntityUsedAsCa => "is signed by a certificate that is not a CA",
         Why::PathLenConstraintViolated | Why::MaximumPathDepthExceeded => {
@@ -77,7 +77,7 @@ pub fn explain(error: &Error) -> String {
         }
         Error::AlertReceived(alert) => return refused(*alert),
         Error::PeerIncompatible(_) => {
-            "the other side does not support TLS 1.3, or, as a client, TLS 1.2 with ECDHE and AES-GCM or ChaCha20; or its key has an unsupported type, such as P-521"
+            "the other side does not support TLS 1.3, or its key has an unsupported type, such as P-521. A client may also use TLS 1.2 with ECDHE and AES-GCM or ChaCha20"
         }
         _ => return format!("TLS: {error}"),
     };

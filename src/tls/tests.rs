@@ -481,5 +481,5 @@ fn ca_as_end_certificate_is_explained() {
     let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()).build().unwrap();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(not_after_s(&chain[0]).unwrap()));
     let why = explain(&verifier.verify_client_cert(&chain[0], &[], now).unwrap_err());
-    assert!(why.contains("is that of a CA") && why.contains("`openssl x509 -req"), "{why}");
+    assert!(why.contains("belongs to a CA") && why.contains("`openssl x509 -req"), "{why}");
 }

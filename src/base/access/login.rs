@@ -15,7 +15,7 @@ pub const COMMON_NAME: &str = "CN=";
 pub const SERVER_USER: u64 = u64::MAX;
 /// A use of a login token is recorded if the recorded one is this old.
 pub const TOKEN_USE_STEP_S: u64 = 600;
-/// A login token ends this long after its recorded use, which is at least an hour after its last.
+/// A login token expires this long after its recorded use, so it outlasts its last use by an hour.
 pub const TOKEN_IDLE_S: u64 = 3_600 + TOKEN_USE_STEP_S;
 
 /// The lifetime of a token that is sealed with the user's fast verifier, and is not stored.

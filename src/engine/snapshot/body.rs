@@ -279,10 +279,10 @@ impl SnapshotBody {
         Ok(body)
     }
 
-    /// What holds between the parts. Sstables of level 0 follow each other in time, oldest first:
-    /// that is the order in which they hide each other's versions, and the installer numbers them
-    /// by it. Neighbors may share a sequence number, because rows carry the last one. What else a
-    /// state checks, it checks.
+    /// Checks that the parts are consistent. Sstables of level 0 follow each other in time, oldest
+    /// first: that is the order in which they hide each other's versions, and the installer numbers
+    /// them by it. Neighbors may share a sequence number, because rows carry the last one. The
+    /// checks of a state also apply.
     fn check(&self) -> Result<(), SnapshotBodyError> {
         let contradiction = |what| Err(SnapshotBodyError::Contradiction(what));
         if self.applied_index == LogIndex::ZERO {

@@ -154,7 +154,7 @@ impl<P: Pages> Body<P> {
         let (before, after) = if call.is_stream { IN_STREAM } else { ("", "") };
         match self.codec {
             Codec::Grpc => {
-                let why = "gRPC cannot send a response of 4 GiB; the request was executed; read the keys with a limit or with RangeStream";
+                let why = "the request was executed, but its response exceeds gRPC's limit of 4 GiB; read the keys with a limit or with RangeStream";
                 let too_long = |_| Status::own(Code::Internal, why);
                 out.put_u8(0);
                 out.put_u32(u32::try_from(self.len()).map_err(too_long)?);

@@ -96,7 +96,7 @@ pub(crate) struct Selection {
     matched: u64,
     /// The number of all keys, if the scan need not count them.
     count: Option<u64>,
-    /// The response is owed, because its transaction has changed keys.
+    /// The transaction has changed keys, so its response must not be refused for its size.
     is_owed: bool,
     is_done: bool,
 }

@@ -1,8 +1,9 @@
 //! [`Http1`]: etcd's JSON over HTTP/1.1, one request after the other.
 //!
 //! A request's body has a length or chunks, and is passed on as it arrives, because the requests of
-//! a watch may be a stream. Each message of a response stream is one chunk: some clients parse
-//! every chunk alone. A request may also turn the connection into a [`WebSocket`].
+//! a watch may be a stream. Each message of a response stream is one chunk, because some clients
+//! parse every chunk alone. Only a message that is sent in pieces spans several chunks. A request
+//! may also turn the connection into a [`WebSocket`].
 
 use super::websocket::{Handshake, WebSocket, write_close};
 use super::{Host, Transport};

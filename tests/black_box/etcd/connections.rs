@@ -58,6 +58,22 @@ fn etcd_calls_work_over_websocket() {
 }
 
 #[test]
+fn etcd_websocket_message_can_have_pieces() {
+    let (_dir, daemon, mut http) = start();
+    let range = json!({ "key": b64("k"), "range_end": b64("l") });
+    let value = "v".repeat(1 << 20);
+    (0..5).for_each(|n| _ = http.put(&format!("k{n}"), &value));
+    let mut create = range.clone();
+    create["prev_kv"] = true.into();
+    let mut watch = open(daemon.listen, "watch", &json!({ "create_request": create }));
+    assert_eq!(next(&mut watch)["result"]["created"], true);
+    http.ok("kv/deleterange", &range);
+    let events = next(&mut watch)["result"]["events"].take();
+    let values = events.as_array().unwrap().iter().map(|event| &event["prev_kv"]["value"]);
+    assert!(values.eq([&json!(b64(&value)); 5]));
+}
+
+#[test]
 fn etcd_websocket_refuses_web_pages() {
     let (_dir, daemon, _) = start();
     for (header, status) in [("Origin: http://a.example\r\n", "403"), ("Host: etcd\r\n", "421")] {

@@ -208,7 +208,7 @@ impl LeaseClock {
             return None;
         }
 
-        // This pause stays unless the entry is proposed.
+        // Delay the next attempt in case this one fails. A successful proposal cancels the delay.
         self.next_entry = now.plus(PAUSE_NS);
         // Renewals write rows, so they wait for room like other writes. Nothing ends meanwhile.
         if !self.ids.is_empty()

@@ -282,7 +282,8 @@ pub struct Replicated {
     /// created this cluster.
     history_from: SequenceNumber,
     /// The versions from this sequence number on are kept
-    /// ([`history`](crate::replica::apply::history)); `None`: no client has asked for any.
+    /// ([`history`](crate::replica::apply::history)); `None`: an earlier version has created the
+    /// cluster, and its history has not begun.
     floor: Option<SequenceNumber>,
     /// This replica alone has dropped the history before this sequence number, until it restarts.
     shortened_to: SequenceNumber,
@@ -650,7 +651,8 @@ impl Replicated {
         if batch.is_txn() {
             self.uses(FEATURE_TXNS);
             if batch.is_large_txn() {
-                // Only etcd's API sends these. Software with the first feature has the others.
+                // Only etcd's API sends large transactions. Every version that supports them also
+                // supports the other two features.
                 self.uses(FEATURE_LARGE_TXNS | FEATURE_REVISIONS | FEATURE_RANGE_DELETES);
             }
             let uses_leases = match judged {
