@@ -50,20 +50,16 @@ pub(super) struct Keep {
 }
 
 impl Keep {
-    pub fn new(horizon: SequenceNumber, deletes: &Arc<RangeDeletes>) -> Self {
+    /// No reader needs the keys that are hidden at `horizon`, or the rows that are hidden at
+    /// `row_horizon`.
+    pub fn new(
+        horizon: SequenceNumber,
+        row_horizon: SequenceNumber,
+        deletes: &Arc<RangeDeletes>,
+    ) -> Self {
         let cover = Cover::new(Arc::clone(deletes), horizon);
-        Self {
-            horizon,
-            row_horizon: horizon,
-            last_row: (Vec::new(), 0),
-            cover,
-            settled: Vec::new(),
-        }
-    }
-
-    /// No reader needs the rows that are hidden at `row_horizon`.
-    pub fn with_row_horizon(self, row_horizon: SequenceNumber) -> Self {
-        Self { row_horizon: row_horizon.max(self.horizon), ..self }
+        let row_horizon = row_horizon.max(horizon);
+        Self { horizon, row_horizon, last_row: (Vec::new(), 0), cover, settled: Vec::new() }
     }
 
     /// What becomes of the next version. `elsewhere` says whether an older version of its key may
@@ -107,7 +103,7 @@ mod tests {
         elsewhere: bool,
         seqs: &[(u64, ValueKind)],
     ) -> String {
-        let mut keep = Keep::new(SequenceNumber(horizon), deletes);
+        let mut keep = Keep::new(SequenceNumber(horizon), SequenceNumber::ZERO, deletes);
         let letters = seqs.iter().map(|(seq, kind)| {
             let trailer = pack_trailer(SequenceNumber(*seq), *kind);
             match keep.judge(b"k", trailer, || elsewhere) {
@@ -158,7 +154,7 @@ mod tests {
         assert_eq!(judged(5, &all, false, &puts), "kkk", "6 is above the horizon");
         let everything = [RangeDelete { seq: 9, start: Vec::new(), end: Vec::new() }];
         let everything = Arc::new(RangeDeletes::new(&everything));
-        let mut keep = Keep::new(SequenceNumber(9), &everything);
+        let mut keep = Keep::new(SequenceNumber(9), SequenceNumber::ZERO, &everything);
         let trailer = pack_trailer(SequenceNumber(5), ValueKind::Put);
         let mut judge = |key: &[u8]| keep.judge(key, trailer, || false);
         assert_eq!((judge(b"\0"), judge(b"k")), (Verdict::Hidden, Verdict::Hidden));

@@ -193,7 +193,7 @@ fn merge(
     merge.seek(&[0], u64::MAX).map_err(Fault::Input)?;
     let first_key = merge.key().map_or(&[0][..], |(key, _)| key);
     let mut newer = Newer::new(job, first_key).map_err(Fault::Input)?;
-    let mut keep = Keep::new(job.horizon, &job.deletes).with_row_horizon(job.row_horizon);
+    let mut keep = Keep::new(job.horizon, job.row_horizon, &job.deletes);
     let mut below = Below::new(job);
     let mut hidden = 0;
     let mut spent = 0;

@@ -85,7 +85,7 @@ impl BuildJob {
 fn add_visible(job: &BuildJob, builder: &mut TableBuilder) -> Result<u64, EngineError> {
     let BuildJob { memtable, horizon, .. } = job;
     let mut dropped = 0;
-    let mut keep = Keep::new(*horizon, &job.deletes).with_row_horizon(job.row_horizon);
+    let mut keep = Keep::new(*horizon, job.row_horizon, &job.deletes);
     let mut iter = MemIter::new(Arc::clone(memtable));
     iter.seek_to_first();
     let mut ahead = MemIter::new(Arc::clone(memtable));
