@@ -3,8 +3,9 @@
 
     python3 scripts/bench/large_requests.py [BEACHD [KEYS]]     default: target/release/beachd 1000000
 
-One node gets keys with random values of 1 KiB. Then etcdctl reads all of them, asks for the newest one, and deletes them with their
-previous values, while a second etcdctl watches. The exit code is 1 if an answer is incomplete. etcdctl needs about 5 GB for a million keys.
+One node with `--cache 64MiB` gets keys with random values of 1 KiB. Then etcdctl reads all of them, asks for the newest one, and deletes
+them with their previous values, while a second etcdctl watches them with `--prev-kv`. The exit code is 1 if an answer is incomplete.
+Each etcdctl holds a whole response in its memory.
 """
 
 import base64
@@ -18,6 +19,7 @@ import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import islice
 from pathlib import Path
 
 from lib.launch import Launcher
@@ -69,7 +71,7 @@ def main() -> None:
     need(beachd, "etcdctl")
     TARGET.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(dir=TARGET) as work, Launcher(Path(work)) as launcher:
-        address = launcher.start_beachd("beachd", beachd)
+        address = launcher.start_beachd("beachd", beachd, "--cache=64MiB")  # A larger cache would hide the memory of the requests.
         pid = launcher.processes["beachd"].pid
 
         def etcdctl(command: str, *flags: str) -> "subprocess.Popen[bytes]":
@@ -88,10 +90,11 @@ def main() -> None:
             newest = list(keys_in(etcdctl("get", "--sort-by=MODIFY", "--order=DESCEND", "--limit=1")))
             launcher.check(len(newest) == 1 and newest[0] >= key_of((keys - 1) // TXN_OPS * TXN_OPS), f"the newest key is not {newest}")
         # A new cluster is at revision 1, and each transaction has added one.
-        watch = etcdctl("watch", f"--rev={2 + -(-keys // TXN_OPS)}")
+        watch = etcdctl("watch", "--prev-kv", f"--rev={2 + -(-keys // TXN_OPS)}")
         with measured("Delete with `prev_kv`, and its events", pid):
             expect(keys_in(etcdctl("del", "--prev-kv")), range(keys), "the delete")
-            expect(keys_in(watch), range(keys), "the watch")
+            # An event has the key twice: with its previous value, and without a value.
+            expect(islice(keys_in(watch), 0, None, 2), range(keys), "the watch")
         launcher.check(not list(keys_in(etcdctl("get", "--keys-only"))), "keys are left")
 
 
