@@ -178,6 +178,13 @@ fn etcd_roles_combine_and_users_see_their_own() {
     assert_eq!(call(http, &root, "auth/user/grant", json!({"user": "a", "role": "b"})), 200);
     assert_eq!(["c", "c0"].map(|end| call(http, &a, "kv/range", range(end))), [200, 403]);
     assert_eq!(put(http, &a, "a"), 200);
+    let (_, granted) = http.post_with("lease/grant", &a, r#"{"TTL": 60}"#);
+    let lease = serde_json::from_str::<Value>(&granted).expect("JSON")["ID"].take();
+    let statuses = ["a", "z"].map(|key| {
+        assert_eq!(call(http, &root, "kv/put", json!({"key": b64(key), "lease": lease})), 200);
+        call(http, &a, "lease/timetolive", json!({"ID": lease, "keys": true}))
+    });
+    assert_eq!(statuses, [200, 403], "the keys of a lease are listed completely, or not at all");
     let compact = |header| call(http, header, "kv/compaction", json!({"revision": 2}));
     assert_eq!(["", &a].map(compact), [400, 200]);
     assert_eq!(call(http, &root, "auth/user/grant", json!({"user": "b", "role": "root"})), 200);

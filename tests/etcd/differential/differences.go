@@ -71,6 +71,7 @@ type differentRight struct {
 
 // One more difference is the lost right: BeachDB ends a watch whose user may no longer read its
 // keys, and etcd continues it. The test closes its watches before it changes rights.
+// Another one is a watch without an end, for which etcd 3.5.16 checks only the first key.
 var differentRights = []differentRight{
 	// In etcd, anyone can keep another user's lock alive, or revoke a lease that has no keys yet.
 	{"lease of another user", func(r *round, part proto.Message, user string) bool {
@@ -97,7 +98,17 @@ var differentRights = []differentRight{
 	// A user who cannot attach a key needs no lease, and could only use up those of the others.
 	{"lease without a right to write", func(r *round, part proto.Message, user string) bool {
 		_, namesLease := part.(interface{ GetID() int64 })
-		return namesLease && !r.mayWrite(user)
+		return namesLease && len(r.writable(user)) == 0
+	}},
+	// BeachDB asks who owns a lease. etcd asks whether the user may write all of its keys.
+	{"lease with a key of another user", func(r *round, part proto.Message, user string) bool {
+		switch part := part.(type) {
+		case *pb.PutRequest:
+			return part.Lease != 0 && !r.mayWriteKeysOf(part.Lease, user)
+		case *pb.LeaseRevokeRequest:
+			return !r.mayWriteKeysOf(part.ID, user)
+		}
+		return false
 	}},
 	// etcd 3.5.16 lets anyone who can connect drop the history.
 	{"compaction without a login", func(r *round, part proto.Message, user string) bool {
@@ -125,25 +136,38 @@ var differentRights = []differentRight{
 	}},
 }
 
-// mayWrite asks etcd whether a user has the right to write any key.
-func (r *round) mayWrite(user string) bool {
-	ask := func(c call) answer { return r.reference.ask(r.reference.nodes[0], c, route{user: "root"}) }
-	found := ask(call{"Auth/UserGet", "", &pb.AuthUserGetRequest{Name: user}, &pb.AuthUserGetResponse{}})
-	if !found.ok() {
-		return false
-	}
-	for _, name := range found.response.(*pb.AuthUserGetResponse).Roles {
-		role := ask(call{"Auth/RoleGet", "", &pb.AuthRoleGetRequest{Role: name}, &pb.AuthRoleGetResponse{}})
-		if !role.ok() {
-			continue
-		}
-		for _, permission := range role.response.(*pb.AuthRoleGetResponse).Perm {
+func (r *round) askEtcdAsRoot(c call) proto.Message {
+	return r.reference.ask(r.reference.nodes[0], c, route{user: r.admin()}).response
+}
+
+// writable asks etcd for the ranges that a user may write.
+func (r *round) writable(user string) (ranges []*authpb.Permission) {
+	get := call{"Auth/UserGet", "", &pb.AuthUserGetRequest{Name: user}, &pb.AuthUserGetResponse{}}
+	found, _ := r.askEtcdAsRoot(get).(*pb.AuthUserGetResponse)
+	for _, name := range found.GetRoles() {
+		role, _ := r.askEtcdAsRoot(roleCall(name)).(*pb.AuthRoleGetResponse)
+		for _, permission := range role.GetPerm() {
 			if permission.PermType != authpb.READ && !isEmptyRange(permission.Key, permission.RangeEnd) {
-				return true
+				ranges = append(ranges, permission)
 			}
 		}
 	}
-	return false
+	return ranges
+}
+
+func (r *round) mayWriteKeysOf(lease int64, user string) bool {
+	get := call{"Lease/LeaseTimeToLive", "", &pb.LeaseTimeToLiveRequest{ID: lease, Keys: true}, &pb.LeaseTimeToLiveResponse{}}
+	found, _ := r.askEtcdAsRoot(get).(*pb.LeaseTimeToLiveResponse)
+	for _, key := range found.GetKeys() {
+		isCovered := false
+		for _, permission := range r.writable(user) {
+			isCovered = isCovered || changes(&pb.DeleteRangeRequest{Key: permission.Key, RangeEnd: permission.RangeEnd}, key)
+		}
+		if !isCovered {
+			return false
+		}
+	}
+	return true
 }
 
 func isMalformed(part proto.Message) bool {
@@ -205,8 +229,7 @@ func (r *round) avoidSecondGrant(c call) {
 	if !is || grant.Perm == nil {
 		return
 	}
-	role := r.reference.ask(r.reference.nodes[0], roleCall(grant.Name), r.rootRoute())
-	found, _ := role.response.(*pb.AuthRoleGetResponse)
+	found, _ := r.askEtcdAsRoot(roleCall(grant.Name)).(*pb.AuthRoleGetResponse)
 	hasEarlier := false
 	for _, old := range found.GetPerm() {
 		if bytes.Equal(old.Key, grant.Perm.Key) {

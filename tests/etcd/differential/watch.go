@@ -197,6 +197,9 @@ func (r *round) stepWatches() {
 	if r.hasAuth && anyKey(request, isEmptyRange) {
 		return // See "empty range" in differences.go.
 	}
+	if r.hasAuth && w.via.user != "root" && string(request.RangeEnd) == "\x00" {
+		return // See "watch without an end" in differences.go.
+	}
 	w.requests = append(w.requests, fmt.Sprintf("{%v at revision %d}", request, r.revision))
 	if request.StartRevision != 0 && len(w.requests) > 1 {
 		// etcd does not order progress responses with the response to a create request. After a new

@@ -19,7 +19,7 @@ use crate::requests::reads::fault_code;
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::{Completion, JobOutput, Lane};
-use beachdb_proto::{Effect, LeaseReply, Response};
+use beachdb_proto::{Effect, ErrorCode, LeaseReply, Response};
 use beachdb_raft::LogStore;
 
 /// The long reads of leases. One of them runs at a time.
@@ -140,8 +140,15 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Listings {
                     }
                     Step::Decided(leases) => {
                         let keys = leases.into_iter().flat_map(|lease| lease.keys);
-                        let keys = keys.filter(|key| access::may_read(cx, ticket.caller(), key));
-                        Response::Leases(LeaseReply { keys: keys.collect(), ..list.reply })
+                        let (keys, hidden): (Vec<_>, Vec<_>) =
+                            keys.partition(|key| access::may_read(cx, ticket.caller(), key));
+                        // etcd refuses the request instead of leaving keys out.
+                        if hidden.is_empty() || !cx.access.is_per_request(ticket.origin.conn) {
+                            Response::Leases(LeaseReply { keys, ..list.reply })
+                        } else {
+                            let message = "the user may not read all keys of the lease";
+                            ticket.refusal(ErrorCode::PermissionDenied, message.to_owned())
+                        }
                     }
                 }
             }

@@ -108,6 +108,11 @@ impl ConnectionAuth {
         *login = Login::PerRequest { next: user, last };
     }
 
+    /// Whether each request of this connection has its own user, as in etcd's API.
+    pub fn is_per_request(&self, conn: u64) -> bool {
+        matches!(self.login(conn), Login::PerRequest { .. })
+    }
+
     /// The user of this connection's certificate in etcd's API. The common name counts only if
     /// no DNS name is assigned to a user.
     pub fn certified<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
