@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	maxKeyBytes    = 8 << 10
-	maxTxnOps      = 128
-	reservedPrefix = "\x00beach\x00"
+	maxKeyBytes           = 8 << 10
+	maxPermissionKeyBytes = 256
+	maxTxnOps             = 128
+	reservedPrefix        = "\x00beach\x00"
 )
 
 // An allowedRefusal describes requests that only beachd may refuse. etcd does not get such a
@@ -32,6 +33,19 @@ var allowedRefusals = []allowedRefusal{
 	// The engine's keys have a limit.
 	{"long key", "the limit is", func(request proto.Message) bool {
 		return anyKey(request, func(key, end []byte) bool { return len(key) > maxKeyBytes || len(end) > maxKeyBytes })
+	}},
+	// Every node keeps all permissions in memory, so their keys have a lower limit.
+	{"long key of a permission", "length of a key", func(request proto.Message) bool {
+		isLong := func(key, end []byte) bool {
+			return len(key) > maxPermissionKeyBytes || len(end) > maxPermissionKeyBytes
+		}
+		switch request := request.(type) {
+		case *pb.AuthRoleGrantPermissionRequest:
+			return request.Perm != nil && isLong(request.Perm.Key, request.Perm.RangeEnd)
+		case *pb.AuthRoleRevokePermissionRequest:
+			return isLong(request.Key, request.RangeEnd)
+		}
+		return false
 	}},
 	// BeachDB keeps its users, leases, and members under this prefix.
 	{"reserved prefix", "reserved", func(request proto.Message) bool {
