@@ -21,11 +21,10 @@
 //! | [`table`] | table: rows and columns, from and to CSV and NDJSON |
 //! | [`text_lines`] | the lines of text files, as Windows and spreadsheets save them |
 //! | [`nodes`] | status and stats of each node |
-//! | `new_cluster` | the notice that a cluster was formed minutes ago |
 //! | [`clients`] | clients: connections, users, and refusals; clients kill |
 //! | [`explained`] | --explain, slowlog: what requests waited for |
 //! | [`tree`] | the picture that stats draws |
-//! | [`survey`] | what all nodes say, and what changed between two looks |
+//! | [`survey`] | asks all nodes for their documents |
 //! | [`doctor`] | what limits performance or safety, in words |
 //! | [`top`] | all nodes at a glance |
 //! | [`screen`] | the terminal while it shows them |
@@ -68,7 +67,6 @@ pub mod load;
 pub mod lock;
 pub mod members;
 pub mod monitor;
-mod new_cluster;
 pub mod nodes;
 pub mod output;
 pub mod perfetto;

@@ -5,12 +5,13 @@
 //! does not reply, it gets a row in the table. The command fails for a missing reply only if the
 //! node is an endpoint.
 
+use super::Session;
 use super::exit::Exit;
 use super::output::{Failure, error_document};
 use super::printable::fetch;
 use super::tree::picture;
-use super::{Session, new_cluster};
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
+use beachdb_doctor::new_cluster;
 use beachdb_proto::documents::{Document, Stats, Status};
 use beachdb_terminal::text::{columns, or_dash, size};
 use serde::Serialize;

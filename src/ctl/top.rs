@@ -12,7 +12,7 @@ use super::args::Top;
 use super::output::Failure;
 use super::region::{Look, diagnosis};
 use super::screen::Screen;
-use super::survey::{Answer, Survey, grouped, time};
+use super::survey::{self, Answer, Survey, grouped, time};
 use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
 use beachdb_terminal::text::{columns, or_dash, size};
@@ -30,12 +30,12 @@ pub fn run(session: &mut Session, args: &Top) -> Result<(), Failure> {
         print!("querying the nodes; press q to quit");
         io::stdout().flush()?;
     }
-    let first = Survey::take(session);
+    let first = survey::take(session);
     // The regions are those at the start.
     let map = diagnosis::all_regions(session, &first);
     let look = || match &map {
-        Some(map) => Look::at_all(session, map, Survey::take),
-        None => vec![Look { region: Region::whole(), survey: Survey::take(session) }],
+        Some(map) => Look::at_all(session, map, survey::take),
+        None => vec![Look { region: Region::whole(), survey: survey::take(session) }],
     };
     let mut before =
         if map.is_some() { look() } else { vec![Look { region: Region::whole(), survey: first }] };

@@ -10,58 +10,18 @@
     reason = "a tool reads and writes the user's files, and waits"
 )]
 
-pub mod rules;
+pub use beachdb_doctor::{Finding, Level, rules};
 
 use super::Session;
 use super::args::Doctor;
 use super::output::Failure;
 use super::region::{Look, diagnosis};
-use super::survey::Survey;
+use super::survey::{self, Survey};
 use beachdb_base::region::RegionMap;
 use beachdb_terminal::text::folded;
 use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Instant;
-
-/// How urgent it is.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Level {
-    /// Data or availability are in danger, or users get errors: exit code 1.
-    Now,
-    /// It limits performance, or the next failure will hurt.
-    Soon,
-    /// Good to know.
-    Note,
-}
-
-impl Level {
-    /// The name in JSON.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Now => "now",
-            Self::Soon => "soon",
-            Self::Note => "note",
-        }
-    }
-}
-
-/// One thing that is not as it should be.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Finding {
-    /// A stable name, for scripts.
-    pub rule: &'static str,
-    /// How urgent it is.
-    pub level: Level,
-    /// The nodes that it is about; empty: the cluster.
-    pub nodes: Vec<u64>,
-    /// What is wrong.
-    pub what: String,
-    /// The figures that show it.
-    pub seen: String,
-    /// What to do.
-    pub todo: String,
-}
 
 /// `doctor`.
 pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
@@ -77,14 +37,14 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
         }
         None => {
             let begun = Instant::now();
-            let before = Survey::take(session);
+            let before = survey::take(session);
             regions = diagnosis::all_regions(session, &before);
             if let (Some(map), None) = (&regions, &args.save) {
                 return run_in_regions(session, args, map);
             }
             std::thread::sleep(args.window);
-            let mut survey = Survey::take_with_clients(session);
-            survey.ask_again_unauthenticated(session);
+            let mut survey = survey::take_with_clients(session);
+            survey::ask_again_unauthenticated(&mut survey, session);
             survey.compare(&before, begun.elapsed().as_secs_f64());
             survey
         }
@@ -112,9 +72,9 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
 /// One report for each region, and one for what is wrong between them.
 fn run_in_regions(session: &Session, args: &Doctor, map: &RegionMap) -> Result<(), Failure> {
     let begun = Instant::now();
-    let before = Look::at_all(session, map, Survey::take);
+    let before = Look::at_all(session, map, survey::take);
     std::thread::sleep(args.window);
-    let mut looks = Look::at_all(session, map, Survey::take_with_clients);
+    let mut looks = Look::at_all(session, map, survey::take_with_clients);
     Look::compare_all(&mut looks, &before, begun.elapsed().as_secs_f64());
     let between = diagnosis::findings(session, &looks);
     let mut text = String::new();

@@ -7,7 +7,7 @@ use crate::Session;
 use crate::nodes::table;
 use crate::output::Failure;
 use crate::readable::show;
-use crate::survey::{Survey, grouped};
+use crate::survey::{self, grouped};
 use beachdb_proto::regions::region_json;
 use beachdb_terminal::text::{or_dash, size};
 use serde_json::json;
@@ -22,11 +22,11 @@ pub(super) fn measure(session: &mut Session) -> Result<Vec<Look>, Failure> {
     let mut map = discover(session)?;
     let home = session.regions()?.home();
     map.learn(&super::find(session, home)?);
-    let before = Look::at_all(session, &map, Survey::take);
+    let before = Look::at_all(session, &map, survey::take);
     let begun = Instant::now();
     std::thread::sleep(WINDOW);
     let seconds = begun.elapsed().as_secs_f64();
-    let mut looks = Look::at_all(session, &map, Survey::take);
+    let mut looks = Look::at_all(session, &map, survey::take);
     Look::compare_all(&mut looks, &before, seconds);
     Ok(looks)
 }

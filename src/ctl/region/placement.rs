@@ -15,7 +15,7 @@ use super::{Look, announce, ask_node, discover, find, finish, is_for_all};
 use crate::args::{Replace, Wait};
 use crate::members::{change, make_voter, members};
 use crate::output::Failure;
-use crate::survey::Survey;
+use crate::survey;
 use crate::{Session, nodes, printable};
 use beachdb_base::{LogIndex, NodeId, RegionId};
 use beachdb_client::{AdminRequest, Client, RegionRequest};
@@ -85,7 +85,7 @@ pub(super) fn status_at(session: &Session, address: &str) -> Result<Document<Sta
 }
 
 pub(super) fn look_at_all(session: &mut Session) -> Result<Vec<Look>, Failure> {
-    discover(session).map(|map| Look::at_all(session, &map, Survey::take))
+    discover(session).map(|map| Look::at_all(session, &map, survey::take))
 }
 
 /// All regions, and a session for the one that is to change.

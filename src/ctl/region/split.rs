@@ -9,7 +9,7 @@ use crate::Session;
 use crate::bytes::parse;
 use crate::output::Failure;
 use crate::readable::{quote, show};
-use crate::survey::{Survey, time};
+use crate::survey::{self, Survey, time};
 use beachdb_base::limits::{MAX_DEADLINE_MS, MAX_SPLIT_KEY_BYTES};
 use beachdb_base::trace::Stage;
 use beachdb_base::{NodeId, RegionId};
@@ -39,7 +39,7 @@ pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
             "region {parent} begins at this key already; see beachctl region list"
         )));
     }
-    let look = Look { survey: Survey::take(&session.at(parent, region.endpoints())), region };
+    let look = Look { survey: survey::take(&session.at(parent, region.endpoints())), region };
     if let Some(leader) =
         args.leader.filter(|leader| look.members().iter().all(|member| member.node != *leader))
     {
@@ -190,7 +190,7 @@ fn wait_for_leader(
     loop {
         let known = session.regions()?.client(parent)?.regions().ok();
         let endpoints = known.and_then(|known| known.map.get(child).map(|child| child.endpoints()));
-        let survey = endpoints.map(|endpoints| Survey::take(&session.at(child, endpoints)));
+        let survey = endpoints.map(|endpoints| survey::take(&session.at(child, endpoints)));
         if let Some((leader, _)) = survey.as_ref().and_then(Survey::leader) {
             return Ok(leader);
         }

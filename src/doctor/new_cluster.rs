@@ -7,13 +7,15 @@ use beachdb_proto::documents::Status;
 
 /// How long ago the node with this STATUS has formed its cluster, for people; `None` unless that
 /// was recently.
-pub(super) fn age(status: &Status) -> Option<String> {
+#[must_use]
+pub fn age(status: &Status) -> Option<String> {
     let ms = status.formed_ms.filter(|ms| *ms < NEW_CLUSTER_MS)?;
     Some(time(ms * 1_000_000))
 }
 
 /// The notice for the node with this STATUS, if its cluster is new.
-pub(super) fn notice(status: &Status) -> Option<String> {
+#[must_use]
+pub fn notice(status: &Status) -> Option<String> {
     let age = age(status)?;
     let name = status.cluster.as_ref()?;
     let uid = status.cluster_uid.as_ref()?;

@@ -1,8 +1,8 @@
 //! The rules about the time that a sync of the log takes.
 
 use super::{clients, each, finding};
-use crate::doctor::{Finding, Level};
 use crate::survey::{Answer, Survey, time};
+use crate::{Finding, Level};
 use beachdb_base::trace::Stage;
 use beachdb_proto::documents;
 use beachdb_terminal::text::size;

@@ -1,9 +1,9 @@
 //! The rules about clients: those that are refused, and a user who takes most of a node.
 
 use super::{each, finding, syncs};
-use crate::doctor::{Finding, Level};
 use crate::new_cluster;
 use crate::survey::{Answer, Survey, grouped, time};
+use crate::{Finding, Level};
 use beachdb_base::trace::Stage;
 use beachdb_proto::documents::{Load, Refusal};
 use beachdb_terminal::text::size;

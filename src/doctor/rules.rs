@@ -249,19 +249,28 @@ fn voters(survey: &Survey) -> Vec<Finding> {
     let mut found = Vec::new();
     if !hidden.is_empty() {
         let verb = if hidden.len() == 1 { "replies" } else { "reply" };
-        let what = format!("{} {verb} to the other nodes, but not to beachctl", named(&hidden));
-        found.push(
-            finding("hidden", Level::Soon, &hidden, what).seen(reason(&hidden)).todo(
+        let (asker, todo) = match survey.asked_by {
+            None => (
+                "beachctl".to_owned(),
                 "clients may not reach it either. Check whether it has reached its connection limit; then check --listen, --advertise, and the \
                      firewall",
             ),
-        );
+            Some(node) => (
+                format!("node {node}"),
+                "if this lasts, check the network between these nodes, or finish their upgrade. beachctl doctor asks each node directly",
+            ),
+        };
+        let what = format!("{} {verb} to the other nodes, but not to {asker}", named(&hidden));
+        found.push(finding("hidden", Level::Soon, &hidden, what).seen(reason(&hidden)).todo(todo));
     }
     if !down.is_empty() {
         let up = voters.len() - down.len();
         let majority = voters.len() / 2 + 1;
         let verb = if down.len() == 1 { "does" } else { "do" };
         let (level, then) = match up {
+            _ if up < majority && survey.asked_by.is_some() => {
+                (Level::Now, "writes have stopped, unless only this page's node is cut off")
+            }
             _ if up < majority => (Level::Now, "writes have stopped"),
             _ if up == majority => (Level::Now, "one more failure will stop writes"),
             _ => (Level::Soon, "writes continue"),

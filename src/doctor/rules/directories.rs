@@ -1,9 +1,9 @@
 //! The rules about nodes that run on a data directory without their data.
 
 use super::{ERASE_NOTHING, can_do_without, finding, has_new_directory, named};
-use crate::doctor::{Finding, Level};
 use crate::new_cluster;
 use crate::survey::{Answer, Survey};
+use crate::{Finding, Level};
 
 /// What to do if the nodes should have older data.
 const FIND_THE_DATA: &str = "stop these nodes, and erase nothing. Find their old data directories, and check that their disks are mounted. Then \
@@ -11,14 +11,15 @@ const FIND_THE_DATA: &str = "stop these nodes, and erase nothing. Find their old
 /// Without `--initial-cluster`, a node advertises the address on which it listens.
 const INSTEAD_OF_THE_LIST: &str = "In both cases, remove --initial-cluster, and pass the node's own address from that list as --advertise-peer";
 
-fn directory(answer: &Answer) -> &str {
-    let settings = answer.status.settings.as_ref();
-    settings.and_then(|settings| settings.data_dir.as_deref()).unwrap_or("its data directory")
+/// A survey for the page has no directories.
+fn directory(answer: &Answer) -> Option<&str> {
+    answer.status.settings.as_ref()?.data_dir.as_deref()
 }
 
 fn directories(nodes: &[(u64, &Answer)]) -> String {
-    let each = nodes.iter().map(|(node, answer)| format!("node {node}: {}", directory(answer)));
-    each.collect::<Vec<_>>().join(", ")
+    let named =
+        |(node, answer): &(u64, &Answer)| Some(format!("node {node}: {}", directory(answer)?));
+    nodes.iter().filter_map(named).collect::<Vec<_>>().join(", ")
 }
 
 fn numbers(nodes: &[(u64, &Answer)]) -> Vec<u64> {
@@ -43,7 +44,7 @@ pub(super) fn without_data(survey: &Survey) -> Vec<Finding> {
         let what = format!("node {node} runs on an empty data directory, and does not vote: its --data-dir is wrong, or its disk was wiped");
         let todo = format!(
             "if its data is in another directory than {}, restart the node with that --data-dir. If its data is lost, {if_lost}",
-            directory(answer)
+            directory(answer).unwrap_or("its present one")
         );
         let seen = answer.status.not_ready_reason.as_deref().unwrap_or_default();
         finding("without_data", Level::Now, &[node], what).seen(seen).todo(todo)
@@ -86,7 +87,10 @@ pub(super) fn new_cluster(survey: &Survey) -> Vec<Finding> {
     let age = new_cluster::age(&first.status).unwrap_or_default();
     let uid = first.status.cluster_uid.as_deref().unwrap_or_default();
     let what = format!("{} formed a new cluster without data {age} ago", named(&numbers(&nodes)));
-    let seen = format!("its uid is {uid}; {}", directories(&nodes));
+    let seen = match directories(&nodes) {
+        none if none.is_empty() => format!("its uid is {uid}"),
+        directories => format!("its uid is {uid}; {directories}"),
+    };
     let (level, seen) = match nodes.iter().find_map(|(_, answer)| answer.refusal.as_ref()) {
         Some(refusal) => (Level::Now, format!("{seen}; {refusal}")),
         None => (Level::Soon, seen),

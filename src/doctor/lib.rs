@@ -1,0 +1,52 @@
+//! L3: finds what limits the performance or the safety of a cluster, for `beachctl doctor` and for
+//! the page. It reads only the documents of the nodes, and does no I/O.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | [`survey`] | The documents of all nodes, and their changes since an earlier survey |
+//! | [`rules`] | The rules, each with its findings and remedies |
+//! | [`new_cluster`] | The notice that a cluster was formed minutes ago |
+
+pub mod new_cluster;
+pub mod rules;
+pub mod survey;
+
+/// How urgent it is.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Level {
+    /// Data or availability are in danger, or users get errors: exit code 1.
+    Now,
+    /// It limits performance, or the next failure will hurt.
+    Soon,
+    /// Good to know.
+    Note,
+}
+
+impl Level {
+    /// The name in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Now => "now",
+            Self::Soon => "soon",
+            Self::Note => "note",
+        }
+    }
+}
+
+/// One thing that is not as it should be.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Finding {
+    /// A stable name, for scripts.
+    pub rule: &'static str,
+    /// How urgent it is.
+    pub level: Level,
+    /// The nodes that it is about; empty: the cluster.
+    pub nodes: Vec<u64>,
+    /// What is wrong.
+    pub what: String,
+    /// The figures that show it.
+    pub seen: String,
+    /// What to do.
+    pub todo: String,
+}
