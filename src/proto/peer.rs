@@ -26,12 +26,14 @@
 
 mod decode;
 mod encode;
+mod report;
 
 #[cfg(test)]
 mod tests;
 
 pub use decode::decode;
 pub use encode::encode;
+pub use report::{FEATURE_REPORTS, REPORT_OPCODE, ReportFrame};
 
 use super::body::BodyError;
 use super::error::{Effect, ErrorCode, ErrorReply};

@@ -70,7 +70,11 @@ impl From<MembershipError> for Fault {
 }
 
 /// Flags, the word of row 2, and where there is no term its field are 0.
-fn check_header(name: &'static str, header: &FrameHeader, has_term: bool) -> Result<(), PeerError> {
+pub(super) fn check_header(
+    name: &'static str,
+    header: &FrameHeader,
+    has_term: bool,
+) -> Result<(), PeerError> {
     let term = if has_term { 0 } else { header.request_id };
     for (field, offset, found) in [
         ("flags", 6, u64::from(header.flags)),
