@@ -1,0 +1,149 @@
+//! [`Frame`]: everything that the page draws at one moment. `web/frame.js` has the same types.
+
+use beachdb_base::{LogIndex, Nanos};
+use beachdb_node::{Node, StateMachine};
+use beachdb_raft::{LogStore, LogView};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+/// A frame has the terms of the last entries, up to this many terms.
+const MAX_TERMS: usize = 16;
+
+/// A cluster at one moment.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Frame {
+    /// Milliseconds since 1970, or since the start of a simulated run.
+    pub at_ms: f64,
+    /// The node that has composed the frame; `None` in a replay.
+    pub via: Option<u64>,
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The results of [`node`] or [`absent`], by number.
+    pub nodes: Vec<Value>,
+    /// What is wrong, the worst first.
+    pub findings: Vec<Finding>,
+    /// Recent events. A replay has each one in one frame only.
+    pub events: Vec<Event>,
+    /// In a replay: the messages since the previous frame.
+    pub messages: Vec<Messages>,
+    /// All regions, if there are several.
+    pub regions: Vec<Value>,
+    /// In a lesson: the sentence for this step.
+    pub caption: Option<String>,
+}
+
+/// One thing that is wrong, as `beachctl doctor --json` prints it.
+#[derive(Clone, Debug, Serialize)]
+pub struct Finding {
+    /// `now`, `soon`, or `note`.
+    pub level: &'static str,
+    /// What is wrong.
+    pub what: String,
+    /// The figures that show it.
+    pub seen: String,
+    /// The remedy.
+    pub todo: String,
+}
+
+/// A change of role, or a fault.
+#[derive(Clone, PartialEq, Debug, Deserialize, Serialize)]
+pub struct Event {
+    /// On the clock of [`Frame::at_ms`].
+    pub at_ms: f64,
+    /// One sentence without a full stop.
+    pub text: String,
+}
+
+/// Messages of one kind on one link.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub struct Messages {
+    /// The sender.
+    pub from: u64,
+    /// The receiver.
+    pub to: u64,
+    /// Such as `vote` or `append`.
+    pub kind: &'static str,
+    /// Whether the network has lost them.
+    pub lost: bool,
+    /// Their number.
+    pub count: u64,
+}
+
+/// A time in the unit of frames, to the microsecond.
+#[must_use]
+pub fn millis(at: Nanos) -> f64 {
+    (at.0 / 1_000) as f64 / 1e3
+}
+
+/// A node whose state is unknown. `state` is the reason, such as `down`.
+#[must_use]
+pub fn absent(number: u64, state: &str) -> Value {
+    json!({"node": number, "state": state})
+}
+
+/// A running node, without its links and requests.
+#[must_use]
+pub fn node(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Value {
+    let figures = node.figures(now);
+    let member = node.raft().membership().member(node.replica().node);
+    let engine = figures.engine.map(|engine| {
+        let levels = engine.levels.iter().map(|level| [level.tables, level.bytes]);
+        json!({
+            "memtable_bytes": engine.memtable_bytes,
+            "memtable_limit": node.config().memtable_bytes,
+            "frozen": [engine.frozen_memtables, engine.frozen_bytes],
+            "levels": levels.collect::<Vec<_>>(),
+            "flush_state": engine.flush_state,
+            "flushes": engine.flushes,
+            "compaction": engine.compaction,
+            "compactions": engine.compactions,
+            "amplification": [engine.write_amp, engine.read_amp, engine.space_amp],
+            "cache": {
+                "bytes": engine.cache.bytes + engine.cache.charged,
+                "capacity": engine.cache.capacity,
+                "hits": engine.cache.hits,
+                "misses": engine.cache.misses,
+            },
+        })
+    });
+    json!({
+        "node": node.replica().node.0,
+        "state": "up",
+        "raft": {
+            "role": figures.raft.role.name(),
+            "member": member.map(|member| member.role.name()),
+            "term": figures.raft.term.0,
+            "leader": node.raft().leader().map(|leader| leader.node.0),
+            "commit": figures.raft.commit.0,
+            "applied": figures.applied.0,
+            "first": node.log().first_index().0,
+            "last": node.log().last().0.0,
+            "terms": terms(node.log()),
+            "gets_snapshot": figures.snapshots.receiving.is_some() || figures.snapshots.installing,
+        },
+        "disk_free_bytes": figures.disk_free_bytes,
+        "leases": figures.leases,
+        "engine": engine,
+    })
+}
+
+/// The first index and the term of each run of entries with one term, the oldest first.
+fn terms(log: &impl LogView) -> Vec<[u64; 2]> {
+    let first = log.first_index().0;
+    let term_at = |index| log.term(LogIndex(index)).map_or(0, |term| term.0);
+    let mut runs = Vec::new();
+    let mut last = log.last().0.0;
+    while last >= first && runs.len() < MAX_TERMS {
+        // Terms never decrease, so a binary search finds the start of the run.
+        let term = term_at(last);
+        let mut start = first;
+        while start < last {
+            let middle = start.midpoint(last);
+            if term_at(middle) < term { start = middle + 1 } else { last = middle }
+        }
+        runs.push([start, term]);
+        last = start - 1;
+    }
+    runs.reverse();
+    runs
+}

@@ -1,0 +1,27 @@
+//! L5: the web page that shows a cluster, live or as a replay. This crate does no I/O.
+//!
+//! ```text
+//!  each node ─ Report ─▶ Composer ─▶ Frame ─▶ server-sent event ─▶ web/live.js ───┐
+//!  simulator, lessons ─▶ Recording ─▶ all frames in one HTML file ─▶ web/replay.js ┴▶ web/draw.js
+//! ```
+//!
+//! | Module | Content |
+//! |---|---|
+//! | [`files`] | The files of `web`, and the content security policy |
+//! | [`frame`] | Everything that the page draws at one moment |
+//! | [`traffic`] | A node's rates and latencies of the last ten minutes |
+//! | [`roles`] | A node's last changes of role, as sentences |
+//! | [`live`] | The reports of running nodes, and the frames that are composed of them |
+//! | [`replay`] | The frames of a simulated run |
+//! | [`lessons`] | Four scripted runs that explain Raft and the log |
+//!
+//! Invariant: a frame contains no keys, values, user names, or addresses of clients, because the
+//! page has no login.
+
+pub mod files;
+pub mod frame;
+pub mod lessons;
+pub mod live;
+pub mod replay;
+pub mod roles;
+pub mod traffic;

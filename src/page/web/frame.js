@@ -1,0 +1,72 @@
+// The types of a frame, as `../frame.rs` writes it. This module has no code, and is not served.
+
+/**
+ * @typedef {object} Frame
+ * @property {number} at_ms Since 1970, or since the start of a simulated run.
+ * @property {number | null} via The node that has composed the frame; null in a replay.
+ * @property {string} cluster
+ * @property {NodeState[]} nodes
+ * @property {Finding[]} findings
+ * @property {ClusterEvent[]} events
+ * @property {Messages[]} messages
+ * @property {{id: number, leader: string, voters: string[], is_own: boolean}[]} regions
+ * @property {string | null} caption
+ */
+
+/**
+ * @typedef {object} NodeState A node that is not up may have the figures that were last seen.
+ * @property {number} node
+ * @property {string} state "up", "paused", "down", or "no reply".
+ * @property {string} [address]
+ * @property {Raft} [raft]
+ * @property {number | null} [disk_free_bytes]
+ * @property {{to: number, state: string, round_trip_us?: number | null}[]} [links]
+ * @property {Engine | null} [engine]
+ * @property {Requests} [requests]
+ * @property {{opcode: string, ended_ms_ago: number, waited_for: string, more: number}[]} [slow]
+ * @property {number} [watches]
+ * @property {number} [leases]
+ */
+
+/**
+ * @typedef {object} Raft
+ * @property {string} role
+ * @property {string | null} member "voter" or "learner".
+ * @property {number} term
+ * @property {number | null} [leader] The node that it follows.
+ * @property {number} commit
+ * @property {number} applied
+ * @property {number} first
+ * @property {number} last
+ * @property {[number, number][]} terms The first index and the term of each run of entries.
+ * @property {boolean} gets_snapshot
+ */
+
+/**
+ * @typedef {object} Engine
+ * @property {number} memtable_bytes
+ * @property {number} memtable_limit
+ * @property {[number, number]} frozen Their number and their bytes.
+ * @property {[number, number][]} levels The number and the bytes of the sstables of each level.
+ * @property {string} flush_state
+ * @property {number} flushes
+ * @property {{level: number, output: number, input_bytes: number, merged_bytes: number} | null} compaction
+ * @property {number} compactions
+ * @property {(number | null)[]} amplification Of writes, reads, and space.
+ * @property {{bytes: number, capacity: number, hits: number, misses: number}} cache
+ */
+
+/**
+ * @typedef {object} Requests
+ * @property {number} interval_ms
+ * @property {number} end_ms The end of the last complete interval, on the node's clock.
+ * @property {number[][]} samples Each one has its end, reads, writes, errors, p50, and p99 in µs.
+ * @property {[string, number][]} stages_ns
+ * @property {number} watch_lag
+ */
+
+/** @typedef {{level: string, what: string, seen: string, todo: string}} Finding */
+/** @typedef {{at_ms: number, text: string}} ClusterEvent */
+/** @typedef {{from: number, to: number, kind: string, lost: boolean, count: number}} Messages */
+
+export {};

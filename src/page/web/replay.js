@@ -1,0 +1,73 @@
+// A replay: all frames are in the page, and the address names the moment that it shows.
+
+import { byId, h, onPress, patch } from "./dom.js";
+import { draw, drawHeader, withLastLogs } from "./draw.js";
+
+/** @type {{title: string, frames: import("./frame.js").Frame[]}} */
+const recording = JSON.parse(byId("recording").textContent ?? "");
+const lastStep = recording.frames.length - 1;
+const isLesson = recording.frames[0].caption !== null;
+const brokenRule = recording.frames[lastStep].findings.at(0);
+const PLAY_MS = isLesson ? 6000 : 150;
+
+let step = 0;
+/** @type {number | undefined} */
+let player;
+
+/** The frame of this step, with the events and the request samples of the earlier ones. */
+function frameNow() {
+  const past = recording.frames.slice(0, step + 1);
+  const nodes = past.reduce((earlier, frame) => withLastLogs(frame.nodes, earlier), past[0].nodes).map((member, at) => {
+    const samples = past.flatMap((frame) => frame.nodes[at]?.requests?.samples ?? []);
+    return { ...member, requests: member.requests && { ...member.requests, samples } };
+  });
+  return { ...past[step], nodes, events: past.flatMap(({ events }) => events) };
+}
+
+/** @param {import("./frame.js").Frame} frame @returns {[string, string]} */
+function replayVerdict({ caption, findings }) {
+  if (caption !== null) return ["", caption];
+  if (!brokenRule) return ["good", "This run breaks no rule."];
+  return ["bad", findings.length > 0 ? `Here ${brokenRule.what}.` : `At the end of this run, ${brokenRule.what}.`];
+}
+
+/** @param {number} wanted */
+function showStep(wanted) {
+  step = Math.min(Math.max(Math.trunc(wanted) || 0, 0), lastStep);
+  if (step === lastStep) player = void clearInterval(player);
+  const frame = frameNow();
+  const moment = isLesson ? `Step ${step + 1} of ${lastStep + 1}` : `${(frame.at_ms / 1e3).toFixed(3)} s`;
+  const button = (/** @type {string} */ name, /** @type {string} */ text) => h("button", { "data-go": name }, text);
+  drawHeader(recording.title, replayVerdict(frame));
+  patch(byId("controls"), [
+    h("section.player", { "aria-label": "Time" },
+      h("span.choice", {}, button("back", "Back"), button("play", player ? "Pause" : "Play"), button("next", "Next"), !isLesson && button("event", "Next event")),
+      h("input", { id: "slider", type: "range", max: lastStep, "aria-label": "Moment", "aria-valuetext": moment }),
+      h("a", { id: "moment", href: `#step=${step + 1}`, title: "A link to this moment" }, moment)),
+  ]);
+  /** @type {HTMLInputElement} */ (byId("slider")).value = String(step);
+  draw(frame);
+  // Browsers limit how often a page may change its address.
+  if (!player) history.replaceState(null, "", `#step=${step + 1}`);
+}
+
+function showAddressed() {
+  const addressed = new URLSearchParams(location.hash.slice(1)).get("step");
+  showStep(addressed ? Number(addressed) - 1 : brokenRule ? lastStep : 0);
+}
+
+onPress("go", (name) => {
+  const wasPlaying = Boolean(player);
+  player = void clearInterval(player);
+  if (name === "play" && !wasPlaying) player = window.setInterval(() => showStep(step + 1), PLAY_MS);
+  const nextEvent = recording.frames.findIndex(({ events }, at) => at > step && events.length > 0);
+  const targets = { back: step - 1, next: step + 1, event: nextEvent < 0 ? lastStep : nextEvent, play: step === lastStep ? 0 : step };
+  showStep(targets[/** @type {keyof typeof targets} */ (name)]);
+});
+document.addEventListener("input", ({ target }) => target instanceof HTMLInputElement && showStep(target.valueAsNumber));
+document.addEventListener("keydown", ({ key, target, altKey }) => {
+  const move = { ArrowLeft: -1, ArrowRight: 1 }[key];
+  if (move && !altKey && !(target instanceof HTMLInputElement)) showStep(step + move);
+});
+window.addEventListener("hashchange", showAddressed);
+showAddressed();
