@@ -299,7 +299,8 @@ pub enum Lane {
     /// Hard-linking or copying sstables for a checkpoint. The target may be another file system,
     /// which may be slow or hang.
     Checkpoint,
-    /// Reloading the config file and certificates, which may also be on a slow file system.
+    /// Reloading the config file and certificates, which may also be on a slow file system. It is
+    /// mostly idle, so it also composes the frames of the page.
     Settings,
 }
 

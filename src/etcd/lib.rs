@@ -60,7 +60,7 @@ mod watch;
 pub use call::CallId;
 pub use calls::{Backend, Calls, NodeView, Output};
 pub use codec::Codec;
-pub use route::{Head, Opening, Refusal, is_etcd_path, route};
+pub use route::{Head, Opening, Refusal, host_name, is_etcd_path, route};
 pub use status::{Code, Status};
 pub use token::LoginInputs;
 

@@ -205,7 +205,8 @@ pub fn route(
 }
 
 /// The name in a Host header; `None` for an IP address and for `localhost`.
-fn host_name(host: &str) -> Option<&str> {
+#[must_use]
+pub fn host_name(host: &str) -> Option<&str> {
     let name = host.rsplit_once(':').map_or(host, |(name, _)| name);
     let is_address =
         host.starts_with('[') || name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');

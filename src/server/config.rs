@@ -54,6 +54,7 @@ pub const RESERVED_DESCRIPTORS: u64 = 1_024;
 const EXAMPLES: &str = "\
 Examples:
   beachd                                        a durable single-node database in ./beachd-data
+  beachd demo                                   three nodes to watch and to disturb in a browser
   beachd --data-dir /var/lib/beachdb --listen 0.0.0.0:7400 \\
          --tls-cert server.pem --tls-key server.key --tls-client-ca ca.pem
   beachd --listen 127.0.0.1:0 --http off        a port chosen by the system, printed in the `ready` line
@@ -90,7 +91,8 @@ Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
     version = beachdb_version::TEXT,
     about = "The BeachDB daemon: a durable key-value database over TCP",
     after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
-    args_conflicts_with_subcommands = true
+    args_conflicts_with_subcommands = true,
+    subcommands = [<DemoArgs as clap::CommandFactory>::command()]
 )]
 pub struct Cli {
     /// Read settings from this TOML file
@@ -102,6 +104,16 @@ pub struct Cli {
     /// Something other than running the daemon.
     #[command(subcommand)]
     pub command: Option<Command>,
+}
+
+/// Run three nodes in a temporary directory, with a load, and with a page that can kill, pause,
+/// and isolate them
+#[derive(clap::Parser, Debug)]
+#[command(name = "demo", bin_name = "beachd demo", display_order = 0)]
+pub struct DemoArgs {
+    /// Port for clients. The page is at PORT+2, and node N has the four ports from PORT+100*N on
+    #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
+    pub port: u16,
 }
 
 /// What `beachd` does besides running, or first.

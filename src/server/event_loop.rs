@@ -44,6 +44,7 @@ mod reloading;
 mod sending;
 mod serving;
 mod shedding;
+mod viewers;
 
 use client_table::Clients;
 use clients::{Question, Questions};
@@ -66,6 +67,7 @@ use super::recorder::Recorder;
 use super::refused_clients::RefusedClients;
 use super::reload::Reloader;
 use super::request_records::{RequestRecord, RequestRecords};
+use super::rounds::Rounds;
 use super::service::Service;
 use super::socket_batch::SocketBatch;
 use super::tls_config::TlsConfig;
@@ -79,6 +81,8 @@ use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Clock, Completion, Jobs, os};
 use beachdb_etcd::NodeView;
 use beachdb_node::{Action, Event, Origin, ServiceRate};
+use beachdb_page::roles::Roles;
+use beachdb_page::traffic::Traffic;
 use beachdb_proto::{AdminRequest, ErrorCode, Opcode, Request, Response, TraceRequest};
 use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
@@ -159,6 +163,9 @@ pub struct EventLoop<S> {
     completions: Vec<Completion>,
     counters: Counters,
     records: RequestRecords,
+    traffic: Traffic,
+    roles: Roles,
+    rounds: Rounds,
     recorder: Recorder,
     trace_cache: TraceCache,
     refused_clients: RefusedClients,
@@ -270,9 +277,7 @@ impl<S: Service> Sink for Front<'_, S> {
     }
 
     fn is_own_name(&self, name: &str) -> bool {
-        let own = self.service.own_address().and_then(|address| address.rsplit_once(':'));
-        own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
-            || self.reloader.is_some_and(|reloader| allows_host(reloader.config(), name))
+        is_own_name(self.service, self.reloader, name)
     }
 
     fn end_wait(&mut self, request_id: u64) {
@@ -336,6 +341,7 @@ impl<S: Service> Front<'_, S> {
 
 struct View<'a, S> {
     service: &'a S,
+    reloader: Option<&'a Reloader>,
     counters: &'a Counters,
     peers: PeerMetrics,
     gauges: Gauges,
@@ -365,6 +371,16 @@ impl<S: Service> Pages for View<'_, S> {
     fn wall_s(&self) -> Option<u64> {
         Some(wall_ms() / 1_000)
     }
+    fn is_own_name(&self, name: &str) -> bool {
+        is_own_name(self.service, self.reloader, name)
+    }
+}
+
+/// Whether this host name is in `--advertise`, or is allowed by the settings.
+fn is_own_name(service: &impl Service, reloader: Option<&Reloader>, name: &str) -> bool {
+    let own = service.own_address().and_then(|address| address.rsplit_once(':'));
+    own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
+        || reloader.is_some_and(|reloader| allows_host(reloader.config(), name))
 }
 
 /// What the loop drives.
@@ -424,6 +440,9 @@ impl<S: Service> EventLoop<S> {
             completions: Vec::new(),
             counters: Counters::default(),
             records,
+            traffic: Traffic::default(),
+            roles: Roles::default(),
+            rounds: Rounds::default(),
             recorder: driven.recorder,
             trace_cache: TraceCache::default(),
             refused_clients: RefusedClients::default(),
@@ -532,6 +551,7 @@ impl<S: Service> EventLoop<S> {
         self.input_rate.turn(now, self.clients.input_bytes() > 0);
         self.sweep(now);
         self.feed_recorder(now);
+        self.serve_viewers(now);
         self.settings.tls.poll_files(now, &*self.jobs);
         self.exchange_regions(now)?;
         self.announce(now)?;
@@ -588,6 +608,7 @@ impl<S: Service> EventLoop<S> {
             self.sweep_at,
             self.listener.next_wakeup(),
             self.explain_at,
+            self.rounds.next_wakeup(self.has_viewers()),
             self.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.settings.drain_timeout),
         ];
@@ -642,6 +663,7 @@ impl<S: Service> EventLoop<S> {
         let Some(http) = &mut self.http else { return };
         let view = View {
             service: &self.service,
+            reloader: self.reloader.as_ref(),
             counters: &self.counters,
             peers: self.peers.metrics(now, &self.service),
             gauges: Gauges {
@@ -670,6 +692,7 @@ impl<S: Service> EventLoop<S> {
             let Some(completion) = self.certified(completion) else { continue };
             let Some(completion) = self.reloaded(now, completion) else { continue };
             let Some(completion) = self.stretched(now, completion) else { continue };
+            let Some(completion) = self.composed(now, completion) else { continue };
             let Some(completion) = self.recorder.job_done(completion) else { continue };
             self.service.step(done_at, Event::JobDone(completion), &mut self.effects);
         }
@@ -767,6 +790,7 @@ impl<S: Service> EventLoop<S> {
         let explain = client.connection.reply(now, opcode, origin.request_id, response);
         path.until(Stage::Respond, self.responding_at);
         self.recorder.answered(opcode, path.total());
+        self.traffic.answered(now, (opcode, response), &path, || self.service.view().last_seq);
         let reply_bytes = client.connection.output().held_bytes() - unsent;
         let record = RequestRecord {
             reply_bytes,

@@ -3,6 +3,8 @@
 //!
 //! | Page | Content | Status |
 //! |---|---|---|
+//! | `/`, `/page/*` | For a browser, the [page](beachdb_page) and its files | 200, 421 |
+//! | `/events` | The frames of the page, as server-sent events | 200, 421, 503 |
 //! | `/healthz` | The process is alive, and its loop runs | 200 |
 //! | `/readyz` | Whether the node has a leader and has caught up, and why not | 200, 503 |
 //! | `/status` | The document of the STATUS opcode, without the settings | 200 |
@@ -20,6 +22,8 @@
 //! - There are at most [`MAX_HTTP_CONNECTIONS`] connections. Each holds at most
 //!   [`MAX_HTTP_REQUEST_BYTES`](beachdb_base::limits::MAX_HTTP_REQUEST_BYTES) of input, plus one
 //!   read. At the limit, the connection that has waited longest for its client is closed.
+//! - At most [`MAX_VIEWERS`] connections stream events. Each one holds one frame, and misses those
+//!   that come before this one is sent.
 //! - An exchange times out after 5 s. An open connection without a request times out after 75 s.
 //!
 //! The port changes nothing, and it is no data API. Keep it on loopback or a private network.
@@ -31,6 +35,7 @@ mod request;
 use super::accept;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_HTTP_CONNECTIONS;
+use bytes::Bytes;
 use exchange::{Exchange, Left};
 use mio::net::TcpListener;
 use mio::{Interest, Registry, Token};
@@ -41,6 +46,9 @@ use std::net::SocketAddr;
 const ACCEPTS_PER_TURN: usize = 16;
 /// Connections above the limit that stay open until they have read their refusal.
 const MAX_REFUSED: usize = 8;
+
+/// Connections that stream events. The other ones stay free for probes and scrapers.
+const MAX_VIEWERS: usize = MAX_HTTP_CONNECTIONS / 2;
 
 /// What the pages show.
 pub trait Pages {
@@ -53,6 +61,10 @@ pub trait Pages {
     /// Seconds since 1970, for the field `Date`; `None` without a clock.
     fn wall_s(&self) -> Option<u64> {
         None
+    }
+    /// Whether a browser may open the page under this host name.
+    fn is_own_name(&self, _name: &str) -> bool {
+        false
     }
 }
 
@@ -69,6 +81,8 @@ pub struct HttpPort {
     has_more: bool,
     /// Connections that may have another request, for the next turn.
     waiting: Vec<usize>,
+    /// The number of connections that stream events.
+    viewers: usize,
 }
 
 impl HttpPort {
@@ -78,7 +92,15 @@ impl HttpPort {
         registry.register(&mut listener, Token(token), Interest::READABLE)?;
         let connections = (0..MAX_HTTP_CONNECTIONS + MAX_REFUSED).map(|_| None).collect();
         let waiting = Vec::new();
-        Ok(Self { listener, token, connections, stalled: false, has_more: false, waiting })
+        Ok(Self {
+            listener,
+            token,
+            connections,
+            stalled: false,
+            has_more: false,
+            waiting,
+            viewers: 0,
+        })
     }
 
     /// The address it is really on.
@@ -103,6 +125,23 @@ impl HttpPort {
         }
     }
 
+    /// Whether a connection streams events.
+    pub const fn has_viewers(&self) -> bool {
+        self.viewers > 0
+    }
+
+    /// Sends an event to each viewer that has received the previous one.
+    pub fn broadcast(&mut self, now: Nanos, event: &Bytes) {
+        for slot in &mut self.connections {
+            slot.take_if(|exchange| exchange.offer(now, event) == Left::Nothing);
+        }
+        self.count_viewers();
+    }
+
+    fn count_viewers(&mut self) {
+        self.viewers = self.connections.iter().flatten().filter(|one| one.is_viewer()).count();
+    }
+
     /// Whether accepting has failed. To retry, the caller passes an event with the listener's
     /// token.
     pub const fn stalled(&self) -> bool {
@@ -122,6 +161,7 @@ impl HttpPort {
                 *slot = None;
             }
         }
+        self.count_viewers();
         self.stalled || self.connections.iter().any(Option::is_some)
     }
 
@@ -180,12 +220,13 @@ impl HttpPort {
 
     fn drive(&mut self, slot: usize, now: Nanos, pages: &dyn Pages) {
         let Some(exchange) = self.connections[slot].as_mut() else { return };
-        match exchange.drive(now, pages) {
+        match exchange.drive(now, pages, self.viewers < MAX_VIEWERS) {
             Left::Waits => {}
             Left::More if self.waiting.contains(&slot) => {}
             Left::More => self.waiting.push(slot),
             Left::Nothing => self.connections[slot] = None,
         }
+        self.count_viewers();
     }
 }
 

@@ -14,7 +14,8 @@
 //! | `output`, `in_flight` | The unsent replies and unanswered requests of a connection |
 //! | `peers` | The links to the other nodes, and the messages on them |
 //! | `peer_link` | One link, without a socket |
-//! | `http` | `/healthz /readyz /status /metrics` |
+//! | `http` | `/healthz /readyz /status /metrics`, and the page with its events |
+//! | `rounds` | Collects the members' reports for the page |
 //! | `http_framing` | HTTP/1.1 framing for `http` and `etcd` |
 //! | `reload`, `logging` | The reload after SIGHUP; the log and its filter |
 //! | `request_records` | One record of each answered request: slow log, EXPLAIN, MONITOR |
@@ -64,6 +65,7 @@ pub mod rejoin;
 mod reload;
 mod request_records;
 pub mod restore;
+mod rounds;
 mod service;
 mod socket_batch;
 pub mod tls_config;

@@ -28,9 +28,11 @@ mod tests;
 
 pub use outbound::{Class, NotTaken};
 
-use beachdb_base::limits::MAX_FRAME_BYTES;
+use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
-use beachdb_proto::peer::{self, PeerFrame, PeerHello, PeerMessage, PeerPong, PeerWelcome};
+use beachdb_proto::peer::{
+    self, PeerFrame, PeerHello, PeerMessage, PeerPong, PeerWelcome, ReportFrame,
+};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use inbox::Inbox;
 use outbound::Outbound;
@@ -98,6 +100,8 @@ pub enum Received {
     Cluster(ClusterUid),
     /// A message of raft.
     Message(Term, PeerMessage),
+    /// A report for the page, or the request for one.
+    Report(ReportFrame),
     /// A part of a large frame has arrived. The peer's next heartbeat may be waiting after that
     /// frame.
     Part,
@@ -215,6 +219,12 @@ impl PeerLink {
                 }
                 Err(e) => return Err(self.nonsense(now, e.reply())),
             };
+            if (self.side, self.stage) == (Side::Accepted, Stage::Up)
+                && let Some(report) = ReportFrame::decode(&frame)
+            {
+                received.push(Received::Report(report.map_err(|e| self.nonsense(now, e.reply()))?));
+                continue;
+            }
             let frame = match peer::decode(frame) {
                 Ok(frame) => frame,
                 Err(e) => return Err(self.nonsense(now, e.reply())),
@@ -368,6 +378,16 @@ impl PeerLink {
             self.dropped_at = Some(now);
         }
         sent
+    }
+
+    /// Queues a report, unless that would take the room of Raft's messages.
+    pub fn send_report(&mut self, frame: &ReportFrame) {
+        let encode = |out: &mut Vec<u8>| frame.encode(out).is_ok();
+        if self.unsent() > PEER_OUTPUT_BYTES / 2
+            || self.out.push(Class::Normal, 128 + frame.json.len(), encode).is_err()
+        {
+            log::debug!("peers: no room for a report unsent_bytes={}", self.unsent());
+        }
     }
 
     /// Sends a PING when one is due. Returns an error if the link has timed out.

@@ -18,6 +18,7 @@
 //! | `accepting` | The listener, and the checks of HELLO |
 //! | `places` | The limits on connections and memory, for members and for other nodes |
 //! | `clusters` | Keeps the nodes of different clusters apart |
+//! | `reports` | The frames for the page |
 //! | `backoff`, `quiet` | The delay before a retry; the suppression of repeated log lines |
 //!
 //! # Invariants
@@ -57,6 +58,7 @@ mod dialing;
 mod names;
 mod places;
 mod quiet;
+mod reports;
 mod status;
 
 pub use status::PeerMetrics;
@@ -68,7 +70,7 @@ use super::transport::Transport;
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::{Event, PeerFacts, wire};
-use beachdb_proto::peer::{Lane, PeerFrame, PeerPong};
+use beachdb_proto::peer::{Lane, PeerFrame, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 use dialing::{Dial, Introduction, Peer, Purpose};
@@ -211,6 +213,8 @@ pub struct Peers {
     dirty: Vec<usize>,
     received: Vec<Received>,
     happened: Vec<Happened>,
+    /// By sender, and by whether the frame is a request.
+    reports: BTreeMap<(NodeId, bool), ReportFrame>,
     quiet: Quiet,
     counts: Counts,
 }
@@ -246,6 +250,7 @@ impl Peers {
             dirty: Vec::new(),
             received: Vec::new(),
             happened: Vec::new(),
+            reports: BTreeMap::new(),
             quiet: Quiet::default(),
             counts: Counts::default(),
         }
@@ -355,6 +360,9 @@ impl Peers {
             let Some(socket) = self.sockets.get_mut(&token) else { continue };
             match socket.link.tick(now) {
                 Ok(()) => self.mark_dirty(token),
+                Err(_) if matches!(socket.kind, Kind::Dialed { connected: false, .. }) => {
+                    self.close(now, token, "connect: the host does not answer");
+                }
                 Err(why) => self.close(now, token, &why.to_string()),
             }
         }
@@ -468,7 +476,13 @@ impl Peers {
             {
                 self.happened.push(Happened::Event(Event::PartArrived(from.replica)));
             }
-            (Received::Part, _) => {}
+            // A member that has lost its data has another incarnation, and knows no members.
+            (Received::Report(frame), Kind::Accepted { from: Some(from), .. })
+                if standing.known(from.replica.node) != 0 || !standing.has_members() =>
+            {
+                self.reports.insert((from.replica.node, frame.is_request()), frame);
+            }
+            (Received::Part | Received::Report(_), _) => {}
             // The link takes each of these only after the handshake that decides it.
             _ => log::debug!("peers: dropped an unexpected message connection={token}"),
         }

@@ -131,7 +131,7 @@ impl Unopened {
             cluster: place.cluster_id,
             peer_address: place.advertised.peer,
             client_address: place.advertised.client,
-            features: node.config().features(),
+            features: node.config().features() | beachdb_proto::peer::FEATURE_REPORTS,
         };
         let random = Box::new(os::OsRandom::new());
         let registry = poll.registry().try_clone()?;

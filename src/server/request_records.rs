@@ -313,6 +313,19 @@ impl RequestRecords {
         .to_string()
     }
 
+    /// The newest slow requests for the page, which must not name users or clients.
+    pub fn slow_without_clients(&self, now: Nanos, most: usize) -> Vec<Value> {
+        let shown = self.slow.iter().rev().take(most).map(|Explained { record, more, .. }| {
+            json!({
+                "opcode": record.opcode.name(),
+                "ended_ms_ago": now.since(record.path.known_to()) / 1_000_000,
+                "waited_for": record.path.sentence(record.opcode.is_write()),
+                "more": more,
+            })
+        });
+        shown.collect()
+    }
+
     /// One request of a connection as a JSON document: the answer to TRACE of kind 3.
     pub fn request(&self, now: Nanos, conn: u64, request_id: u64) -> String {
         let mut entries = self.explained.iter().rev().chain(self.slow.iter().rev());

@@ -12,6 +12,7 @@ use beachdb_node::{
     Action, CertificateExpiry, Event, LinkStatus, Neighbors, Node, RegionVersion, StateMachine,
     Tuning,
 };
+use beachdb_page::{live, roles};
 use beachdb_proto::{Opcode, Request, Response};
 use beachdb_raft::LogStore;
 
@@ -58,6 +59,16 @@ pub trait Service: Standing {
     fn stood_still(&mut self, now: Nanos);
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
+
+    /// The node's role, term, and leader; cheap.
+    fn standing(&self) -> Option<roles::Standing> {
+        None
+    }
+
+    /// The node's report for the page.
+    fn report(&self, _now: Nanos, _records: live::Records<'_>) -> Vec<u8> {
+        b"null".into()
+    }
 
     /// Whether the node is the only voter, and has not elected itself yet.
     fn is_about_to_lead(&self) -> bool {
@@ -111,6 +122,14 @@ pub trait Service: Standing {
 impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
     fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>) {
         self.step(now, event, effects);
+    }
+
+    fn standing(&self) -> Option<roles::Standing> {
+        Some(roles::Standing::of(self.raft()))
+    }
+
+    fn report(&self, now: Nanos, records: live::Records<'_>) -> Vec<u8> {
+        live::report(self, now, records)
     }
 
     fn is_about_to_lead(&self) -> bool {

@@ -36,6 +36,7 @@ mod lost_directory;
 mod metrics;
 mod monitor;
 mod overload;
+mod page;
 mod random_bytes;
 mod ranges;
 mod regions;

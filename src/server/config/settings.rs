@@ -125,7 +125,7 @@ settings! {
         help: "Address for clients; port 0 lets the system choose one", ..GENERAL }
     PEER_LISTEN: String = { name: "peer-listen", default: Fixed("127.0.0.1:7401"), help: "Address for other nodes", ..GENERAL }
     HTTP: String = { name: "http", metavar: "HOST:PORT|off", default: Fixed("127.0.0.1:7402"),
-        help: "Address for /healthz, /readyz, /status, and /metrics, or `off`", ..GENERAL }
+        help: "Address for the live page, /healthz, /readyz, /status, and /metrics, or `off`", ..GENERAL }
     NODE_ID: u64 = { name: "node-id", form: Number, metavar: "N", range: (1, u64::MAX, "1 or more"), default: Fixed("1"),
         help: "Number of this node; cannot be changed once the data directory exists", ..GENERAL }
     CLUSTER_ID: String = { name: "cluster-id", metavar: "NAME", check: check_cluster_id, default: Fixed("beachdb"),
@@ -166,7 +166,7 @@ settings! {
     INSECURE: bool = { name: "insecure", form: Switch, metavar: "INSECURE", default: Fixed("false"),
         help: "Allow connections from other machines without authentication", ..SECURITY }
     ALLOW_HOSTS: String = { name: "allow-hosts", metavar: "NAME,...",
-        help: "Further host names for etcd's JSON calls without TLS or logins. --insecure allows all names", ..SECURITY }
+        help: "Further host names for the live page, and for etcd's JSON calls without TLS or logins. --insecure allows all names", ..SECURITY }
     AUTH: Logins = { name: "auth", form: Choice(|name| name.parse::<Logins>().map(drop)), metavar: "cluster|on|off",
         default: Fixed("cluster"),
         help: "When clients must log in: always (`on`), never (`off`), or as set with beachctl auth (`cluster`). Use `off` to regain \

@@ -3,6 +3,7 @@
 use super::Pages;
 use super::page::{Answer, Page, answer};
 use beachdb_base::Nanos;
+use bytes::Bytes;
 use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use std::io::{self, Read, Write};
@@ -13,6 +14,8 @@ const EXCHANGE_DEADLINE: u64 = 5_000_000_000;
 /// A connection without a request is kept this long after an answer: longer than most scrapers wait
 /// between two.
 const KEEP_ALIVE: u64 = 75_000_000_000;
+/// A viewer is closed if it takes no complete event for this long.
+const VIEWER_DEADLINE: u64 = 30_000_000_000;
 /// The most bytes that are read and dropped after the last answer.
 const MAX_LINGER_BYTES: usize = 64 << 10;
 
@@ -22,7 +25,7 @@ pub struct Exchange {
     socket: TcpStream,
     /// Bytes of requests without an answer.
     input: Vec<u8>,
-    output: Vec<u8>,
+    output: Bytes,
     sent: usize,
     /// Whether the connection ends with this answer.
     closes: bool,
@@ -42,6 +45,8 @@ enum State {
     /// Everything is sent. What still comes is read and dropped, because closing with unread bytes
     /// would reset the connection before the client has read the answer.
     Lingering,
+    /// The answer is a stream of events, which ends with the connection.
+    Streaming,
     Over,
 }
 
@@ -62,7 +67,7 @@ impl Exchange {
         Ok(Self {
             socket,
             input: Vec::new(),
-            output: Vec::new(),
+            output: Bytes::new(),
             sent: 0,
             closes: false,
             lingered: 0,
@@ -75,32 +80,55 @@ impl Exchange {
     /// Answers that there are too many connections, whatever is asked.
     pub fn refuse(&mut self) {
         let page = Page::text(503, "too many HTTP connections; try again\n");
-        self.output = page.encode(None, true, false);
+        self.output = page.encode(None, true, false).into();
         self.closes = true;
         self.state = State::Writing;
     }
 
     /// When the connection times out.
     pub fn deadline(&self) -> Nanos {
-        self.since.plus(if self.is_kept { KEEP_ALIVE } else { EXCHANGE_DEADLINE })
+        self.since.plus(match self.state {
+            State::Streaming => VIEWER_DEADLINE,
+            _ if self.is_kept => KEEP_ALIVE,
+            _ => EXCHANGE_DEADLINE,
+        })
+    }
+
+    pub fn is_viewer(&self) -> bool {
+        self.state == State::Streaming
+    }
+
+    /// Sends an event if this is a viewer, and if the previous event is sent.
+    pub fn offer(&mut self, now: Nanos, event: &Bytes) -> Left {
+        if !self.is_viewer() || self.sent < self.output.len() {
+            return Left::Waits;
+        }
+        self.output = event.clone();
+        self.sent = 0;
+        self.since = now;
+        self.run(Self::stream)
     }
 
     /// Since when it waits for its client, unless an answer is on its way.
     pub fn silent_since(&self) -> Option<Nanos> {
-        (self.state != State::Writing).then_some(self.since)
+        (!matches!(self.state, State::Writing | State::Streaming)).then_some(self.since)
     }
 
     /// Runs until the socket would block, or until an answer is sent on a connection that stays
     /// open.
-    pub fn drive(&mut self, now: Nanos, pages: &dyn Pages) -> Left {
-        loop {
-            let step = match self.state {
-                State::Reading => self.read(now, pages),
-                State::Writing => self.write(now),
-                State::Lingering => self.linger(),
-                State::Over => return Left::Nothing,
-            };
-            match step {
+    pub fn drive(&mut self, now: Nanos, pages: &dyn Pages, may_stream: bool) -> Left {
+        self.run(|this| match this.state {
+            State::Reading => this.read(now, pages, may_stream),
+            State::Writing => this.write(now),
+            State::Streaming => this.stream(),
+            State::Lingering | State::Over => this.linger(),
+        })
+    }
+
+    /// Repeats a step. It returns true if an answer is sent.
+    fn run(&mut self, mut step: impl FnMut(&mut Self) -> io::Result<bool>) -> Left {
+        while self.state != State::Over {
+            match step(self) {
                 Ok(true) => return Left::More,
                 Ok(false) => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Left::Waits,
@@ -111,18 +139,32 @@ impl Exchange {
                 }
             }
         }
+        Left::Nothing
+    }
+
+    /// Sends the rest of the event. After that, it only notices the end of the connection.
+    fn stream(&mut self) -> io::Result<bool> {
+        if self.sent == self.output.len() {
+            return self.linger();
+        }
+        self.sent += self.socket.write(&self.output[self.sent..])?;
+        Ok(false)
     }
 
     /// Answers the request that is there, or reads more of it.
-    fn read(&mut self, now: Nanos, pages: &dyn Pages) -> io::Result<bool> {
+    fn read(&mut self, now: Nanos, pages: &dyn Pages, may_stream: bool) -> io::Result<bool> {
         if !self.input.is_empty()
-            && let Some(Answer { bytes, request_len, closes }) = answer(&self.input, pages)
+            && let Some(Answer { bytes, request_len, closes, streams }) = answer(&self.input, pages)
         {
             self.input.drain(..request_len);
-            self.output = bytes;
+            self.output = bytes.into();
             self.sent = 0;
             self.closes = closes;
-            self.state = State::Writing;
+            match streams {
+                false => self.state = State::Writing,
+                true if may_stream => self.state = State::Streaming,
+                true => self.refuse(),
+            }
             return Ok(false);
         }
         let mut chunk = [0; 2048];
@@ -142,7 +184,7 @@ impl Exchange {
         if self.sent < self.output.len() {
             return Ok(false);
         }
-        self.output = Vec::new();
+        self.output = Bytes::new();
         if self.closes {
             self.input = Vec::new();
             self.socket.shutdown(Shutdown::Write)?;
@@ -163,5 +205,30 @@ impl Exchange {
             self.state = State::Over;
         }
         Ok(false)
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "the test has a real socket")]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_viewer_that_does_not_read_misses_events_and_times_out() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let _viewer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, _) = listener.accept().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let poll = mio::Poll::new().unwrap();
+        let socket = TcpStream::from_std(socket);
+        let mut exchange = Exchange::new(socket, Token(0), Nanos(0), poll.registry()).unwrap();
+        exchange.state = State::Streaming;
+
+        // No socket buffer holds this event.
+        let large = Bytes::from(vec![0; 64 << 20]);
+        assert!(exchange.offer(Nanos(1), &large) == Left::Waits);
+        assert!(exchange.offer(Nanos(2), &Bytes::from("missed")) == Left::Waits);
+        assert_eq!(exchange.output.len(), large.len());
+        assert_eq!(exchange.deadline(), Nanos(1 + VIEWER_DEADLINE));
     }
 }

@@ -4,11 +4,13 @@ use super::Pages;
 use super::request::{self, Persists, Refusal, Request};
 use crate::http_framing::write_head;
 use crate::metrics::CONTENT_TYPE;
+use beachdb_page::files;
 use http::StatusCode;
 use std::time::{Duration, UNIX_EPOCH};
 
 const INDEX: &str = "beachd\n\n/healthz\n/readyz\n/status\n/metrics\n";
 const TEXT: &str = "text/plain; charset=utf-8";
+const EVENTS: &str = "text/event-stream";
 const METHODS: &str = "GET, HEAD, OPTIONS";
 /// Methods of RFC 9110 and RFC 5789 that no page here has.
 const OTHER_METHODS: [&str; 6] = ["POST", "PUT", "DELETE", "CONNECT", "TRACE", "PATCH"];
@@ -23,6 +25,8 @@ pub struct Answer {
     pub request_len: usize,
     /// The connection is closed after that.
     pub closes: bool,
+    /// Events follow these bytes.
+    pub streams: bool,
 }
 
 /// The answer to the first request in `input`, or `None` while that is not complete.
@@ -34,20 +38,22 @@ pub fn answer(input: &[u8], pages: &dyn Pages) -> Option<Answer> {
     let wall_s = pages.wall_s().filter(|seconds| *seconds < END_OF_DATES_S);
     let date = wall_s.map(|s| httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(s)));
     match request::parse(input)? {
-        Ok(Request { method, target, len, persists }) => {
+        Ok(request) => {
+            let Request { method, len, persists, .. } = request;
+            let page = route(&request, pages);
             let has_next = !input[len..].trim_ascii_start().is_empty();
+            let streams = page.content_type == EVENTS && method == "GET";
             let closes = match persists {
                 Persists::No => true,
-                Persists::Default => !has_next,
-                Persists::Asked => false,
+                Persists::Default => streams || !has_next,
+                Persists::Asked => streams,
             };
-            let page = route(method, target, pages);
             let bytes = page.encode(date.as_deref(), closes, method == "HEAD");
-            Some(Answer { bytes, request_len: len, closes })
+            Some(Answer { bytes, request_len: len, closes, streams })
         }
         Err(Refusal { status, why, is_head }) => {
             let bytes = Page::text(status, why + "\n").encode(date.as_deref(), true, is_head);
-            Some(Answer { bytes, request_len: input.len(), closes: true })
+            Some(Answer { bytes, request_len: input.len(), closes: true, streams: false })
         }
     }
 }
@@ -57,21 +63,31 @@ pub struct Page {
     status: u16,
     content_type: &'static str,
     body: String,
+    /// Whether it is a part of the page for browsers.
+    is_for_browser: bool,
 }
 
 impl Page {
     pub fn text(status: u16, body: impl Into<String>) -> Self {
-        Self { status, content_type: TEXT, body: body.into() }
+        Self { status, content_type: TEXT, body: body.into(), is_for_browser: false }
+    }
+
+    fn of_type(content_type: &'static str, body: String) -> Self {
+        Self { content_type, ..Self::text(200, body) }
     }
 
     pub fn encode(&self, date: Option<&str>, closes: bool, head_only: bool) -> Vec<u8> {
         let reason = StatusCode::from_u16(self.status).ok().and_then(|s| s.canonical_reason());
         // Only the reply to OPTIONS has no content.
         let is_options = self.status == 200 && self.body.is_empty();
+        let length = (self.content_type != EVENTS).then(|| self.body.len().to_string());
+        let for_browser = |value| if self.is_for_browser { value } else { "" };
         let fields = [
             ("Date", date.unwrap_or_default()),
             ("Content-Type", self.content_type),
-            ("Content-Length", &self.body.len().to_string()),
+            ("Content-Length", length.as_deref().unwrap_or_default()),
+            ("Content-Security-Policy", for_browser(files::POLICY)),
+            ("X-Content-Type-Options", for_browser("nosniff")),
             ("Allow", if self.status == 405 || is_options { METHODS } else { "" }),
             ("Cache-Control", "no-store"),
             ("Connection", if closes { "close" } else { "keep-alive" }),
@@ -85,19 +101,39 @@ impl Page {
     }
 }
 
-fn route(method: &str, target: &str, pages: &dyn Pages) -> Page {
+fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
+    let Request { method, target, .. } = *request;
     // The path of `http://HOST?x` is empty, which is that of `http://HOST/`.
     let path = target.split('?').next().filter(|path| !path.is_empty()).unwrap_or("/");
     match (method, path) {
         ("OPTIONS", "*" | "/" | "/healthz" | "/readyz" | "/status" | "/metrics") => {
             Page::text(200, "")
         }
-        ("GET" | "HEAD" | "OPTIONS", _) => page(path, pages),
+        ("GET" | "HEAD" | "OPTIONS", _) => {
+            browser_page(request, path, pages).unwrap_or_else(|| page(path, pages))
+        }
         _ if OTHER_METHODS.contains(&method) => {
             Page::text(405, "this port only answers GET and HEAD\n")
         }
         _ => Page::text(501, "no such method; this port answers GET and HEAD\n"),
     }
+}
+
+/// The page, its files, and its events. Another site could read them under its own name, if it let
+/// this name resolve to the node's address.
+fn browser_page(request: &Request<'_>, path: &str, pages: &dyn Pages) -> Option<Page> {
+    let (content_type, body) = match path {
+        "/" if request.accepts_html => (files::HTML, files::INDEX),
+        // The browser reconnects after this many milliseconds.
+        "/events" => (EVENTS, "retry: 1000\n\n"),
+        _ => files::file(path)?,
+    };
+    if beachdb_etcd::host_name(request.host).is_some_and(|name| !pages.is_own_name(name)) {
+        let why = "open this page under an IP address, localhost, or a name in --advertise or \
+            --allow-hosts\n";
+        return Some(Page::text(421, why));
+    }
+    Some(Page { is_for_browser: true, ..Page::of_type(content_type, body.into()) })
 }
 
 fn page(path: &str, pages: &dyn Pages) -> Page {
@@ -108,10 +144,8 @@ fn page(path: &str, pages: &dyn Pages) -> Page {
             Ok(()) => Page::text(200, "ready\n"),
             Err(why) => Page::text(503, format!("not ready: {why}\n")),
         },
-        "/status" => {
-            Page { status: 200, content_type: "application/json", body: pages.status() + "\n" }
-        }
-        "/metrics" => Page { status: 200, content_type: CONTENT_TYPE, body: pages.metrics() },
+        "/status" => Page::of_type("application/json", pages.status() + "\n"),
+        "/metrics" => Page::of_type(CONTENT_TYPE, pages.metrics()),
         _ => Page::text(404, "no such page; there are /healthz /readyz /status /metrics\n"),
     }
 }

@@ -31,6 +31,10 @@ pub struct Request<'a> {
     pub len: usize,
     /// Whether another request may follow on the connection.
     pub persists: Persists,
+    /// The `Host` header; empty if there is none.
+    pub host: &'a str,
+    /// Whether the `Accept` header names HTML, as that of a browser does.
+    pub accepts_html: bool,
 }
 
 /// What the client wants to do with the connection after the answer.
@@ -98,7 +102,9 @@ fn parse_with<'a>(
         None if expects_100 || is_full || never_fits => (input.len(), Persists::No),
         None => return Ok(None),
     };
-    Ok(Some(Request { method, target, len, persists }))
+    let host = head.values("host").find_map(|host| str::from_utf8(host).ok()).unwrap_or_default();
+    let accepts_html = has_member(head, "accept", "text/html");
+    Ok(Some(Request { method, target, len, persists, host, accepts_html }))
 }
 
 /// The length of the body that begins `input`, or `None` while it is incomplete.
@@ -145,8 +151,7 @@ fn check_host(head: &Head<'_, '_>) -> Result<(), &'static str> {
     }
 }
 
-/// Whether these bytes can be a host and a port. The check is not stricter, because the port serves
-/// the same pages under every name.
+/// Whether these bytes can be a host and a port. Only the page for browsers checks the name itself.
 fn is_authority(host: &[u8]) -> bool {
     host.iter().all(|byte| byte.is_ascii_alphanumeric() || b"-._~%!$&'()*+,;=:[]".contains(byte))
 }

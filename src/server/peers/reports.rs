@@ -1,0 +1,41 @@
+//! Sends and receives the frames that the page needs.
+
+use super::Peers;
+use super::dialing::Dial;
+use beachdb_base::NodeId;
+use beachdb_proto::peer::{FEATURE_REPORTS, Lane, ReportFrame};
+
+impl Peers {
+    /// Whether [`Peers::take_reports`] has anything.
+    pub fn has_reports(&self) -> bool {
+        !self.reports.is_empty()
+    }
+
+    /// The frames that have arrived: for each member, its last report and its last request.
+    pub fn take_reports(&mut self) -> impl Iterator<Item = (NodeId, ReportFrame)> + use<> {
+        std::mem::take(&mut self.reports).into_iter().map(|((from, _), frame)| (from, frame))
+    }
+
+    /// The nodes that have a link, and that know these frames.
+    pub fn reporters(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.keys().copied().filter(|node| self.report_link(*node).is_some())
+    }
+
+    /// Queues a frame, unless the link is down or full.
+    pub fn send_report(&mut self, to: NodeId, frame: &ReportFrame) {
+        let Some(token) = self.report_link(to) else { return };
+        if let Some(socket) = self.sockets.get_mut(&token) {
+            socket.link.send_report(frame);
+            self.mark_dirty(token);
+        }
+    }
+
+    fn report_link(&self, node: NodeId) -> Option<usize> {
+        let slot = self.peers.get(&node)?.slot(Lane::Raft);
+        let features = slot.replica.and(slot.facts.as_ref())?.features;
+        match slot.dial {
+            Dial::Open(token) if features & FEATURE_REPORTS != 0 => Some(token),
+            _ => None,
+        }
+    }
+}
