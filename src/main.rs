@@ -4,8 +4,9 @@
 //! Exit codes: 0 stopped as asked, 1 failed, 2 wrong usage.
 
 use beachdb::env::os::{self, CachingAllocator, OsClock, OsDisk, OsRandom};
-use beachdb_server::config::{self, Command, Given, ShowError};
+use beachdb_server::config::{self, Command, DemoArgs, Given, ShowError};
 use beachdb_server::{self as server, Logging};
+use clap::Parser;
 use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +30,10 @@ fn main() {
 fn run() -> i32 {
     server::keep_files_from_others();
     os::ignore_file_size_signal();
+    // The demo takes none of the daemon's settings.
+    if std::env::args_os().nth(1).is_some_and(|word| word == "demo") {
+        return code(beachdb_demo::run(DemoArgs::parse_from(std::env::args_os().skip(1)).port));
+    }
     // Wrong flags, --help, and --version end the process here: 2, 0, and 0.
     let (cli, given) = Given::read(std::env::args_os()).unwrap_or_else(|e| e.exit());
     warn(given.warnings());

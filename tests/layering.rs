@@ -60,8 +60,9 @@ const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ("rand::rngs::SysRng", &["env::os"], "seed from the run, not from the OS", false),
 ];
 
-/// `beachctl` reads the user's files and terminal, and is never simulated.
-const TERMINAL_CRATES: [&str; 2] = ["src/ctl", "src/terminal"];
+/// `beachctl` reads the user's files and terminal, and the demo runs processes. Neither is ever
+/// simulated.
+const TERMINAL_CRATES: [&str; 3] = ["src/ctl", "src/demo", "src/terminal"];
 
 /// The owners inside of `node`, the lowest first: each uses only those before it.
 const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "node", "directory"];
@@ -502,8 +503,8 @@ fn rust_files(root: &Path, dir: &Path, out: &mut Vec<PathBuf>) {
         .collect();
     entries.sort();
     for path in entries {
-        if path.ends_with("target") {
-            // Crates outside the workspace are built in place.
+        if path.ends_with("target") || path.ends_with("node_modules") {
+            // Crates outside the workspace are built in place, and so are the page's tools.
         } else if root.join(&path).is_dir() {
             rust_files(root, &path, out);
         } else if path.extension().is_some_and(|e| e == "rs") && !path.ends_with("build.rs") {

@@ -1,0 +1,124 @@
+//! `beachd demo`: three real nodes in a temporary directory, with a load and a page that can
+//! disturb them.
+//!
+//! ```text
+//!  beachctl ─▶ PORT ─────▶ a running node's client port
+//!  browser ──▶ PORT + 2 ─▶ `web` ◀─ frames ─ `relay` ◀─ a running node's page
+//!                            └─ buttons ─▶ `nodes`: signals and processes
+//!  node ─────▶ `proxy` of another node ─▶ its peer port, unless one of them is isolated
+//! ```
+//!
+//! The demo owns the two public ports, so that they work whichever node is killed. Everything
+//! listens on loopback only.
+
+#![allow(clippy::disallowed_methods, reason = "the demo runs processes, threads, and timers")]
+
+mod load;
+mod nodes;
+mod proxy;
+mod relay;
+mod state;
+mod web;
+
+use beachdb_base::access::Token;
+use beachdb_env::Random;
+use beachdb_env::os::OsRandom;
+use nodes::Nodes;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use state::{NODES, Port, State};
+use std::io::{self, ErrorKind, Write};
+use std::net::TcpListener;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+/// How often the threads look at the shared state.
+const POLL: Duration = Duration::from_millis(100);
+/// Without an acknowledged write, the address is printed after this time. The page then shows why.
+const START: Duration = Duration::from_secs(15);
+
+/// Runs the demo until a signal ends it. Clients connect to `port`, and the other ports follow it.
+///
+/// # Errors
+/// A port is in use, or the nodes cannot start. The text says what to do.
+pub fn run(port: u16) -> Result<(), String> {
+    let is_stopped = Arc::new(AtomicBool::new(false));
+    for signal in [SIGINT, SIGTERM, SIGHUP, SIGQUIT] {
+        signal_hook::flag::register(signal, Arc::clone(&is_stopped))
+            .map_err(|e| format!("cannot handle signals: {e}"))?;
+    }
+
+    // 1. Open all ports first, so that nothing has started if one is in use.
+    let state = Arc::new(State::new(port));
+    let clients = listen(&state, 0, Port::Client)?;
+    let browsers = listen(&state, 0, Port::Http)?;
+    let mut proxies = Vec::new();
+    for node in NODES {
+        for own in [Port::Client, Port::Peer, Port::Http] {
+            drop(listen(&state, node, own)?);
+        }
+        proxies.push((node, listen(&state, node, Port::Proxy)?));
+    }
+
+    // 2. Start the nodes and the threads. The end of the process ends the threads.
+    let mut nodes = Nodes::start(Arc::clone(&state))?;
+    let mut random = OsRandom::new();
+    let token = Token::new(|| random.next_u64()).reveal().to_owned();
+    let address = format!("http://{}/#token={token}", state.address(0, Port::Http));
+    let (commands, received) = mpsc::channel();
+    for (node, listener) in proxies {
+        spawn(&state, move |state| proxy::serve_peers(state, node, &listener));
+    }
+    spawn(&state, move |state| proxy::serve_clients(state, &clients));
+    spawn(&state, move |state| web::serve(state, &browsers, token, commands));
+    spawn(&state, relay::run);
+    spawn(&state, load::run);
+
+    // 3. Carry out the buttons. Only this thread starts processes, because they end with it.
+    let mut is_announced = false;
+    let started = Instant::now();
+    while !is_stopped.load(Ordering::Relaxed) {
+        let pressed = received.recv_timeout(POLL).ok();
+        let failure = pressed.and_then(|(action, node)| nodes.act(action, node).err());
+        match failure.or_else(|| nodes.reap()) {
+            Some(failure) if is_announced => drop(writeln!(io::stderr(), "beachd: {failure}")),
+            Some(failure) if !is_stopped.load(Ordering::Relaxed) => return Err(failure),
+            _ => {}
+        }
+        if !is_announced && (state.counts().acknowledged > 0 || started.elapsed() > START) {
+            is_announced = true;
+            // A closed stdout is no reason to stop the nodes.
+            drop(announce(&state, &nodes, &address));
+        }
+    }
+    Ok(())
+}
+
+fn announce(state: &State, nodes: &Nodes, page: &str) -> io::Result<()> {
+    let clients = state.address(0, Port::Client);
+    writeln!(
+        io::stdout(),
+        "Three nodes are running. Open their page:\n\n  {page}\n\n\
+         Clients connect to {clients}:\n\n  \
+         beachctl --endpoints {clients} status\n  etcdctl --endpoints {clients} put beach sand\n\n\
+         Ctrl-C stops the nodes, and removes their data and logs in {}.",
+        nodes.dir().display()
+    )
+}
+
+fn listen(state: &State, node: u64, port: Port) -> Result<TcpListener, String> {
+    let address = state.address(node, port);
+    TcpListener::bind(address).map_err(|error| match error.kind() {
+        ErrorKind::AddrInUse => format!(
+            "port {} is in use, perhaps by another beachd. Stop that program, or choose other \
+             ports, for example with beachd demo --port 8400",
+            address.port()
+        ),
+        _ => format!("cannot listen on {address}: {error}. Choose other ports with --port"),
+    })
+}
+
+fn spawn(state: &Arc<State>, work: impl FnOnce(&Arc<State>) + Send + 'static) {
+    let state = Arc::clone(state);
+    std::thread::spawn(move || work(&state));
+}

@@ -1,0 +1,104 @@
+//! The load of the demo. It writes and reads keys under [`PREFIX`], and it reads every acknowledged
+//! write back to count the lost ones.
+//!
+//! Invariant: a key is written again only after its last acknowledged write was checked, so no
+//! write can hide a loss.
+
+use crate::POLL;
+use crate::state::{Counts, Port, State};
+use beachdb_base::SequenceNumber;
+use beachdb_base::batch::WriteBatch;
+use beachdb_client::{Client, ClientError, ClientOptions, ScanOptions};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+const PREFIX: &str = "demo/";
+const KEYS: u64 = 5_000;
+const VALUE_BYTES: usize = 1 << 10;
+const CHECK_EVERY: Duration = Duration::from_secs(2);
+/// The most writes between two checks. It is below [`KEYS`].
+const MAX_UNCHECKED: u64 = 3_000;
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The writes so far.
+#[derive(Default)]
+struct Load {
+    /// The number of the next write.
+    next: u64,
+    /// The value of `next` at the last check.
+    checked_to: u64,
+    /// By key: the number and the sequence number of its last acknowledged write.
+    acknowledged: BTreeMap<Vec<u8>, (u64, SequenceNumber)>,
+    counts: Counts,
+}
+
+fn key(write: u64) -> Vec<u8> {
+    format!("{PREFIX}{:04}", write % KEYS).into()
+}
+
+fn value(write: u64) -> Vec<u8> {
+    format!("{write:.<VALUE_BYTES$}").into()
+}
+
+impl Load {
+    /// Sends `count` writes, and a read for every second one.
+    fn write(&mut self, client: &mut Client, count: u64) -> Result<(), ClientError> {
+        let writes = self.next..(self.next + count).min(self.checked_to + MAX_UNCHECKED);
+        self.next = writes.end;
+        let batches = writes.clone().map(|write| {
+            let mut batch = WriteBatch::new();
+            batch.put(&key(write), &value(write)).expect("a small put");
+            batch
+        });
+        let outcomes = client.write_many(&batches.collect::<Vec<_>>(), 16);
+        for (write, outcome) in writes.clone().zip(outcomes) {
+            if let Ok(written) = outcome {
+                self.acknowledged.insert(key(write), (write, written.last_seq));
+                self.counts.acknowledged += 1;
+            }
+        }
+        writes.step_by(2).try_for_each(|write| client.get(&key(write / 2)).map(drop))
+    }
+
+    /// Reads all keys. A key may have a later write, whose outcome was unknown.
+    fn check(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        let entries = client.scan(ScanOptions::prefix(PREFIX.as_bytes()));
+        let entries = entries.map(|entry| entry.map(|entry| (entry.key.to_vec(), entry)));
+        let stored = entries.collect::<Result<BTreeMap<_, _>, _>>()?;
+        let before = self.acknowledged.len();
+        self.acknowledged.retain(|key, (write, seq)| {
+            let found = stored.get(key);
+            found.is_some_and(|it| it.seq > *seq || it.seq == *seq && it.value == value(*write))
+        });
+        self.counts.lost += (before - self.acknowledged.len()) as u64;
+        self.counts.checked = self.counts.acknowledged;
+        self.checked_to = self.next;
+        Ok(())
+    }
+}
+
+pub fn run(state: &Arc<State>) {
+    let mut load = Load::default();
+    let mut checked_at = Instant::now();
+    loop {
+        std::thread::sleep(POLL);
+        let nodes = state.reachable();
+        let endpoints = nodes.iter().map(|node| state.address(*node, Port::Client).to_string());
+        let options = ClientOptions { timeout: TIMEOUT, ..ClientOptions::new(endpoints) };
+        let Ok(mut client) = Client::with_options(options) else { continue };
+        let mut result = Ok(());
+        // Errors are expected while the cluster has no leader. The load then connects again.
+        while result.is_ok() && state.reachable() == nodes {
+            let began = Instant::now();
+            result =
+                load.write(&mut client, state.writes_per_s() * POLL.as_millis() as u64 / 1_000);
+            if result.is_ok() && checked_at.elapsed() >= CHECK_EVERY {
+                result = load.check(&mut client);
+                checked_at = Instant::now();
+            }
+            state.set_counts(load.counts);
+            std::thread::sleep(POLL.saturating_sub(began.elapsed()));
+        }
+    }
+}
