@@ -58,6 +58,26 @@ impl Artifact {
         Ok(path)
     }
 
+    /// Replays the artifact that is saved at `path`, and writes its page beside it. A child process
+    /// does this, because the run may panic. Returns `None` for a run that has no page.
+    ///
+    /// # Errors
+    /// The child cannot be started.
+    pub fn write_page(&self, path: &Path) -> io::Result<Option<PathBuf>> {
+        let may_not_end = ["hang", "nondeterminism"].contains(&self.violation.rule.as_str());
+        if may_not_end {
+            return Ok(None);
+        }
+        let page = path.with_extension("html");
+        Command::new(std::env::current_exe()?)
+            .arg("replay")
+            .arg(path)
+            .arg("--html")
+            .arg(&page)
+            .output()?;
+        Ok(page.exists().then_some(page))
+    }
+
     /// Reads one.
     ///
     /// # Errors

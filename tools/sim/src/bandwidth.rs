@@ -85,6 +85,9 @@ impl Core {
     ) -> [Option<Nanos>; 2] {
         let bytes = bytes_of(message);
         let arrivals = self.net.route(self.now, from, to, bytes);
+        if let Some(film) = &mut self.film {
+            film.sent(message, arrivals[0].is_none());
+        }
         if bytes > TOLD_ABOVE_BYTES {
             let takes = self.net.normal().time_of(bytes);
             for at in arrivals.into_iter().flatten() {

@@ -19,6 +19,7 @@
 //! - [`ending`]: the end of a run: is the cluster available, and are all nodes equal?
 //! - [`regions`]: a world of its own, in which machines have several regions
 //! - [`mod@run`], [`trace`], [`api`]: one run, its report, its hash, and its text
+//! - [`film`]: a run as a page that replays it
 //! - [`child`], [`swarm`], [`shrink`], [`artifact`]: many runs in processes of their own, and what
 //!   is kept of a failure
 //!
@@ -42,6 +43,7 @@ pub mod copies;
 pub mod ending;
 pub mod excuses;
 pub mod faults;
+pub mod film;
 mod goodbyes;
 pub mod hooks;
 pub mod late_copies;

@@ -3,12 +3,16 @@
 use beach_sim::artifact::Artifact;
 use beach_sim::check::harness;
 use beach_sim::child::{self, Job, Worker};
-use beach_sim::run::run;
+use beach_sim::faults::TimedFault;
+use beach_sim::film::Reel;
+use beach_sim::hooks::Violation;
+use beach_sim::run::{record, run};
 use beach_sim::shape::{Begin, MAX_NODES, RunOptions};
 use beach_sim::swarm::{Summary, SwarmOptions, swarm};
+use beachdb_page::lessons::{LESSONS, Lesson};
 use beachdb_terminal::eprintln;
 use clap::{Args, Parser, Subcommand};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -19,13 +23,16 @@ const EXAMPLES: &str = "\
 Examples:
   beach-sim run --seed 7                         simulate one cluster of three nodes for one minute
   beach-sim run --seed 7 --nodes 5 --minutes 10 --trace > trace.txt
+  beach-sim run --seed 7 --html run.html         write a page that replays the run
+  beach-sim lesson figure-8 --html lesson.html   write a page that explains a case of Raft
   beach-sim swarm --seconds 60 --jobs 2          simulate as many clusters as possible in 60 s
   beach-sim replay beach-sim-artifacts/seed-7-liveness.json --trace
 
 A run simulates the network, the disks, the clocks, and the clients of a cluster, and injects
 faults. Time is simulated too. The seed determines everything, so a failure can be repeated.
 If a run fails, beach-sim removes the faults that are not needed to reproduce the failure. It
-writes the remaining faults to an artifact, which beach-sim replay runs again.
+writes the remaining faults to an artifact, which beach-sim replay runs again, and a page that
+opens at the broken rule.
 
 Output:
   The last line is \"N passed, M failed\". A replay command for each failure follows it.
@@ -60,9 +67,22 @@ enum Command {
         /// Print every event to stdout
         #[arg(long)]
         trace: bool,
+        /// Write a page that replays the run
+        #[arg(long, value_name = "FILE", conflicts_with = "json")]
+        html: Option<PathBuf>,
         /// Print the results as one JSON document
         #[arg(long)]
         json: bool,
+    },
+    /// Write a page that explains an election, a split vote, figure 8 of the Raft paper, or a torn
+    /// log
+    Lesson {
+        /// The lesson
+        #[arg(value_parser = LESSONS.map(|lesson| lesson.name))]
+        name: String,
+        /// The file for the page
+        #[arg(long, value_name = "FILE")]
+        html: PathBuf,
     },
     /// Check that the simulator finds each planted bug, and print a table of the results
     #[cfg(beach_planted)]
@@ -97,6 +117,9 @@ struct RunArgs {
     /// written
     #[arg(long, help_heading = OUTPUT)]
     trace: bool,
+    /// Write a page that replays the run. As with --trace, no artifact is written
+    #[arg(long, value_name = "FILE", help_heading = OUTPUT, conflicts_with_all = ["json", "twice"])]
+    html: Option<PathBuf>,
     /// Run the seed twice, and fail if the runs differ
     #[arg(long)]
     twice: bool,
@@ -211,7 +234,10 @@ fn main() -> ExitCode {
         Command::Planted(args) => planted(&args),
         #[cfg(beach_planted)]
         Command::Beachd { arguments } => beachd(arguments),
-        Command::Run(args) if args.trace => run_here(args),
+        Command::Run(args) if args.trace || args.html.is_some() => {
+            let RunArgs { seed, nodes, minutes, begin, trace, html, .. } = args;
+            run_here(&RunOptions { seed, nodes, minutes, begin }, None, trace, html)
+        }
         Command::Run(args) => {
             let options = SwarmOptions {
                 start_seed: args.seed,
@@ -244,7 +270,12 @@ fn main() -> ExitCode {
             };
             finish(swarm(options), args.common.json)
         }
-        Command::Replay { artifact, trace, json } => replay(&artifact, trace, json),
+        Command::Replay { artifact, trace, html, json } => replay(&artifact, trace, html, json),
+        Command::Lesson { name, html } => {
+            let lesson = Lesson::named(&name).expect("clap has checked the name");
+            write_page(&html, &lesson.record().html())
+                .map_or_else(|e| fail(&e), |()| ExitCode::SUCCESS)
+        }
         Command::Worker => match child::serve(harness) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),
@@ -321,12 +352,38 @@ fn fail(error: &dyn std::fmt::Display) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// In this process, with the trace on standard output.
-fn run_here(args: RunArgs) -> ExitCode {
-    let RunArgs { seed, nodes, minutes, begin, .. } = args;
-    let options = RunOptions { seed, nodes, minutes, begin };
-    let report = run(&options, None, harness, true);
-    end_of_one(report.violation.map(|v| v.to_string()), report.hash)
+/// Runs in this process, with the trace on stdout, or with a page, or both.
+fn run_here(
+    options: &RunOptions,
+    plan: Option<Vec<TimedFault>>,
+    trace: bool,
+    html: Option<PathBuf>,
+) -> ExitCode {
+    let Some(path) = html else {
+        let report = run(options, plan, harness, trace);
+        return end_of_one(report.violation.map(|v| v.to_string()), report.hash);
+    };
+    let reel = Reel::new(options);
+    // A failed assertion of a node ends the process, and its page is wanted most.
+    let (of_panic, at_panic, report_panic) = (reel.clone(), path.clone(), std::panic::take_hook());
+    std::panic::set_hook(Box::new(move |panic| {
+        report_panic(panic);
+        let page = of_panic.html(Some(&Violation::new("panic", panic.to_string())));
+        if let Some(Err(error)) = page.map(|page| write_page(&at_panic, &page)) {
+            fail(&error);
+        }
+    }));
+    let report = record(options, plan, harness, trace, &reel);
+    let page = reel.html(report.violation.as_ref()).expect("the run has ended");
+    match write_page(&path, &page) {
+        Ok(()) => end_of_one(report.violation.map(|v| v.to_string()), report.hash),
+        Err(error) => fail(&error),
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "the page is a file of this machine")]
+fn write_page(path: &Path, page: &str) -> Result<(), String> {
+    std::fs::write(path, page).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
 /// Prints the last lines of a single run.
@@ -345,7 +402,7 @@ fn end_of_one(violation: Option<String>, hash: u64) -> ExitCode {
     }
 }
 
-fn replay(path: &std::path::Path, trace: bool, json: bool) -> ExitCode {
+fn replay(path: &Path, trace: bool, html: Option<PathBuf>, json: bool) -> ExitCode {
     let artifact = match Artifact::load(path) {
         Ok(artifact) => artifact,
         Err(error) => {
@@ -353,9 +410,8 @@ fn replay(path: &std::path::Path, trace: bool, json: bool) -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    if trace {
-        let report = run(&artifact.options, Some(artifact.plan), harness, true);
-        return end_of_one(report.violation.map(|v| v.to_string()), report.hash);
+    if trace || html.is_some() {
+        return run_here(&artifact.options, Some(artifact.plan), trace, html);
     }
     let job = Job { options: artifact.options, plan: Some(artifact.plan) };
     match Worker::new(Duration::from_secs(600)).run(&job) {
@@ -405,6 +461,9 @@ fn finish(outcome: std::io::Result<Summary>, json: bool) -> ExitCode {
     }
     for failure in &summary.failures {
         println!("seed {}: {}", failure.seed, failure.violation);
+    }
+    for page in summary.failures.iter().filter_map(|f| f.page.as_ref()) {
+        println!("open {} to see the failure", page.display());
     }
     println!("{} passed, {} failed", summary.passed, summary.failed);
     for artifact in summary.failures.iter().filter_map(|f| f.artifact.as_ref()) {

@@ -1,6 +1,7 @@
 //! One run of one seed: the world, its end, and the report.
 
 use super::faults::TimedFault;
+use super::film::{Film, Reel};
 use super::hooks::{Harness, Marks, Setup, Violation};
 use super::shape::{Begin, RunOptions};
 use super::world::World;
@@ -38,15 +39,37 @@ pub fn run(
     text: bool,
 ) -> RunReport {
     if options.begin == Begin::Regions {
-        return super::regions::run(options, text);
+        return super::regions::run(options, text, None);
+    }
+    World::new(options, plan, harness, text).run(options)
+}
+
+/// Like [`run`], but the run is recorded.
+#[must_use]
+pub fn record(
+    options: &RunOptions,
+    plan: Option<Vec<TimedFault>>,
+    harness: impl FnOnce(&Setup) -> Harness,
+    text: bool,
+    reel: &Reel,
+) -> RunReport {
+    if options.begin == Begin::Regions {
+        return super::regions::run(options, text, Some(reel));
     }
     let mut world = World::new(options, plan, harness, text);
-    let end = Nanos(options.duration_ns());
-    let verdict = world.run_until(end).and_then(|()| world.finish());
-    world.report(options, verdict.err())
+    world.core.film = Some(Film::new(reel));
+    world.run(options)
 }
 
 impl World {
+    fn run(mut self, options: &RunOptions) -> RunReport {
+        let verdict = self.run_until(Nanos(options.duration_ns())).and_then(|()| self.finish());
+        if let Some(film) = &mut self.core.film {
+            film.shoot(self.core.now, &self.core.slots, &self.core.net);
+        }
+        self.report(options, verdict.err())
+    }
+
     fn report(&self, options: &RunOptions, violation: Option<Violation>) -> RunReport {
         let core = &self.core;
         let mut marks = Marks::default();
@@ -113,6 +136,18 @@ mod tests {
         let one = run(&options(1, 1), None, steady::harness, false);
         assert_eq!(run(&options(1, 1), None, steady::harness, false), one);
         assert_ne!(run(&options(2, 1), None, steady::harness, false).hash, one.hash);
+    }
+
+    #[test]
+    fn recording_changes_nothing() {
+        let given = RunOptions::given(1, 3, 0.05);
+        for options in [RunOptions { begin: Begin::Regions, ..given.clone() }, given] {
+            let reel = Reel::new(&options);
+            let recorded = record(&options, None, steady::harness, false, &reel);
+            assert_eq!(recorded, run(&options, None, steady::harness, false));
+            let page = reel.html(Some(&Violation::new("a-rule", "a cause"))).unwrap();
+            assert!(page.contains("leads term") && page.contains("the rule a-rule is broken"));
+        }
     }
 
     #[test]

@@ -167,6 +167,9 @@ impl World {
         let core = &mut self.core;
         core.note(format_args!("*** {}", serde_json::to_string(fault).unwrap_or_default()));
         *core.struck.entry(fault.class()).or_default() += 1;
+        if let Some(film) = &mut core.film {
+            film.fault(core.now, fault);
+        }
         match *fault {
             Fault::Partition { side, ms } => {
                 let cut = core.links(|from, to| (side >> from ^ side >> to) & 1 == 1);

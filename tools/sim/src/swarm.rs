@@ -72,6 +72,8 @@ pub struct Failure {
     pub violation: Violation,
     /// What runs it again.
     pub artifact: Option<PathBuf>,
+    /// The page that replays it.
+    pub page: Option<PathBuf>,
 }
 
 /// The sums. Its JSON is what `--json` prints.
@@ -274,9 +276,10 @@ impl Shared {
                 Artifact::new(report.options, plan, violation.clone())
             };
         let path = artifact.save(&self.options.artifacts)?;
+        let page = artifact.write_page(&path)?;
         self.with_summary(|s| {
             s.failed += 1;
-            s.failures.push(Failure { seed, violation, artifact: Some(path) });
+            s.failures.push(Failure { seed, violation, artifact: Some(path), page });
         });
         Ok(())
     }

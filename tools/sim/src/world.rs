@@ -120,6 +120,7 @@ pub struct Core {
     pub(super) links: Option<Links>,
     pub(super) random: SimRandom,
     pub(super) tracer: Tracer,
+    pub(super) film: Option<super::film::Film>,
     pub(super) faults: Vec<TimedFault>,
     pub(super) struck: BTreeMap<&'static str, u64>,
     pub(super) operator: Operator,
@@ -425,6 +426,7 @@ impl World {
             slots,
             random: events,
             tracer: Tracer::new(text),
+            film: None,
             faults: plan,
             struck: BTreeMap::new(),
             operator: Operator::default(),
@@ -462,6 +464,10 @@ impl World {
             let Some(Reverse(next)) = self.core.heap.pop() else { break };
             self.core.now = next.at;
             self.happen(next.what)?;
+            let Core { film, slots, net, now, .. } = &mut self.core;
+            if let Some(film) = film.as_mut().filter(|film| film.is_due(*now)) {
+                film.shoot(*now, slots, net);
+            }
         }
         self.core.now = self.core.now.max(until);
         Ok(())
@@ -730,6 +736,9 @@ impl World {
         let append = appended(&event);
         node.step(local, event, &mut effects);
         self.core.tracer.effects(now, slot, &effects);
+        if let Some(film) = &mut self.core.film {
+            film.stepped(now, slot, &self.core.slots[slot], &effects);
+        }
         let step = Step { at: now, local, slot, replica, life, kind, append, effects: &effects };
         self.observer.after_step(&self.core, &step)?;
         let mut stop = None;
@@ -842,6 +851,16 @@ impl World {
     ) -> Verdict {
         self.core.note(format_args!("n{} is down ({why:?}) for {down_ms} ms", slot + 1));
         self.core.tracer.event(3, slot as u64, self.core.now);
+        if let Some(film) = &mut self.core.film {
+            let how = match why {
+                StopKind::Crash(CrashKind::PowerLoss) => "loses power",
+                StopKind::Crash(CrashKind::Process) => "is killed",
+                StopKind::Fatal => "stops after an error of its disk",
+                StopKind::Drained => "stops in good order",
+                StopKind::Wiped => "loses its disk",
+            };
+            film.event(self.core.now, format!("Node {} {how}", slot + 1));
+        }
         self.core.slots[slot].kill();
         self.core.slots[slot].disk.crash(kind);
         self.core.break_connections(slot, false);

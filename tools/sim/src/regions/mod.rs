@@ -9,6 +9,7 @@
 //! - `faults`: crashes, power losses, full disks, and partitions, most of them aimed at a split
 //! - `judge`: a model of each region, and the rules
 //! - `ending`: after the faults: every key has a leader, and no acknowledged write is lost
+//! - `film`: the frames for the page that replays a run
 //!
 //! The nodes have no users, transactions, watches, or clock drift here. The simulation of one
 //! region covers these.
@@ -16,14 +17,17 @@
 mod clients;
 mod ending;
 mod faults;
+mod film;
 mod judge;
 mod machine;
 mod operator;
 mod world;
 
+use super::film::Reel;
 use super::hooks::Violation;
 use super::run::RunReport;
 use super::shape::RunOptions;
+use beachdb_base::Nanos;
 use beachdb_base::planted::Bug;
 use clients::Clients;
 use faults::Faults;
@@ -76,16 +80,20 @@ impl Run {
     }
 }
 
-/// Runs one seed. With `text`, the trace goes to stdout.
+/// Runs one seed. With `text`, the trace goes to stdout. With a `reel`, the run is recorded.
 #[must_use]
-pub fn run(options: &RunOptions, text: bool) -> RunReport {
+pub fn run(options: &RunOptions, text: bool, reel: Option<&Reel>) -> RunReport {
     let mut world = World::new(options, text);
+    world.film = reel.map(film::Film::new);
     let ms = options.duration_ns() / 1_000_000;
     let (clients, operator, faults) =
         (Clients::new(), Operator::new(&mut world, ms), Faults::new());
     let mut run = Run { world, clients, operator, faults };
     let verdict = (0..ms).try_for_each(|_| run.step()).and_then(|()| run.finish());
-    let Run { world, clients, .. } = run;
+    let Run { mut world, clients, .. } = run;
+    if let Some(film) = &mut world.film {
+        film.shoot(Nanos::from_millis(world.now_ms), &world.machines);
+    }
     RunReport {
         options: options.clone(),
         violation: verdict

@@ -2,6 +2,7 @@
 //! millisecond.
 
 use super::Verdict;
+use super::film::Film;
 use super::judge::Judge;
 use super::machine::{Machine, Replica, Sizes, member};
 use crate::api::{describe, digest};
@@ -72,6 +73,7 @@ pub struct World {
     pub loss: u64,
     /// The machine that has just dropped a replica.
     pub dropped_on: Option<NodeId>,
+    pub film: Option<Film>,
     clock: SimClock,
     sizes: Sizes,
     /// By the time of arrival.
@@ -138,6 +140,7 @@ impl World {
             hash: 0,
             events: 0,
             dropped_on: None,
+            film: None,
             clock: SimClock::new(),
             sizes,
             parcels: BTreeMap::new(),
@@ -175,6 +178,9 @@ impl World {
     /// Counts something rare, and prints it in the trace.
     pub fn note(&mut self, what: &str) {
         self.marks.add(what, 1);
+        if let Some(film) = &mut self.film {
+            film.event(Nanos::from_millis(self.now_ms), what);
+        }
         if self.text {
             println!("{:>6} {what}", self.now_ms);
         }
@@ -196,7 +202,11 @@ impl World {
     }
 
     fn post(&mut self, to: Place, parcel: Parcel) {
-        if !self.random.chance(self.loss, 1_000) {
+        let is_lost = self.random.chance(self.loss, 1_000);
+        if let (Some(film), Parcel::Message { message, .. }) = (&self.film, &parcel) {
+            film.sent(to.1, message, is_lost);
+        }
+        if !is_lost {
             self.parcels
                 .entry(self.now_ms + 1 + self.random.below(3))
                 .or_default()
@@ -206,6 +216,10 @@ impl World {
 
     /// One millisecond: processes start, parcels arrive, jobs run, and the nodes end their turns.
     pub fn step(&mut self) -> Verdict {
+        let now = Nanos::from_millis(self.now_ms);
+        if let Some(film) = self.film.as_mut().filter(|film| film.is_due(now)) {
+            film.shoot(now, &self.machines);
+        }
         self.now_ms += 1;
         self.clock.advance_to(Nanos::from_millis(self.now_ms));
         for node in (1..=MACHINES).map(NodeId) {
@@ -272,6 +286,9 @@ impl World {
     /// Ends the process of a machine. It starts again a moment later.
     pub fn crash(&mut self, node: NodeId, kind: CrashKind) -> Verdict {
         super::faults::note_step_of_split(self, node, kind);
+        if let Some(film) = &mut self.film {
+            film.event(Nanos::from_millis(self.now_ms), &format!("Node {node} crashes"));
+        }
         let until_ms = self.now_ms + 5 + self.random.below(250);
         let machine = self.machine(node);
         let gone: Vec<_> = machine
@@ -391,7 +408,11 @@ impl World {
             return Ok(());
         };
         replica.is_in_turn = true;
+        self.film.iter().for_each(|film| film.steps(region));
         replica.node.step(Nanos::from_millis(now_ms), event, &mut actions);
+        if let Some(film) = &mut self.film {
+            film.stepped(Nanos::from_millis(now_ms), at, &replica.node, &actions);
+        }
         self.events += 1;
         let (id, cluster) = (replica.node.replica(), replica.node.cluster());
         let listed_in = self.judge.stepped(now_ms, region, &replica.node, &actions)?;
@@ -440,6 +461,8 @@ impl World {
                         (to, region),
                         Parcel::Message { message: Box::new(message), cluster },
                     );
+                } else if let Some(film) = &self.film {
+                    film.sent(region, &message, true);
                 }
             }
             Action::Reply { origin, response, .. } => {

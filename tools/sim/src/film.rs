@@ -1,0 +1,169 @@
+//! [`Film`]: records a run for the page that replays it. It only looks, so a run has the same hash
+//! with and without it.
+
+use super::faults::Fault;
+use super::hooks::{SlotState, Violation};
+use super::net::Net;
+use super::shape::{Begin, RunOptions};
+use super::slot::Slot;
+use beachdb_base::{Nanos, RegionId};
+use beachdb_node::Action;
+use beachdb_page::frame;
+use beachdb_page::replay::Recording;
+use beachdb_page::roles::{Roles, Standing};
+use beachdb_page::traffic::Traffic;
+use beachdb_raft::Message;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A run has this many frames at even distances, and one more for each event.
+const EVEN_FRAMES: u64 = 400;
+
+/// The recordings of a run, one for each region. A panic hook can reach them while the run writes.
+#[derive(Clone, Debug)]
+pub struct Reel {
+    recordings: Arc<Mutex<Recordings>>,
+    options: RunOptions,
+}
+
+#[derive(Debug)]
+struct Recordings {
+    by_region: BTreeMap<RegionId, Recording>,
+    /// The region whose node has taken the last step.
+    active: RegionId,
+}
+
+impl Reel {
+    /// An empty one for this run.
+    #[must_use]
+    pub fn new(options: &RunOptions) -> Self {
+        let recordings = Recordings { by_region: BTreeMap::new(), active: RegionId::FIRST };
+        let reel = Self { recordings: Arc::new(Mutex::new(recordings)), options: options.clone() };
+        reel.write(RegionId::FIRST, |_| {});
+        reel
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Recordings> {
+        self.recordings.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn write(&self, region: RegionId, change: impl FnOnce(&mut Recording)) {
+        let RunOptions { seed, nodes, begin, .. } = self.options;
+        change(self.lock().by_region.entry(region).or_insert_with(|| {
+            Recording::new(match begin {
+                Begin::Regions => format!("Seed {seed}, region {region}"),
+                _ => format!("Seed {seed} with {nodes} nodes"),
+            })
+        }));
+    }
+
+    /// A node of this region is about to take a step.
+    pub(super) fn activate(&self, region: RegionId) {
+        self.lock().active = region;
+    }
+
+    /// The time of the next frame, if no event comes first.
+    pub(super) fn frame_after(&self, now: Nanos) -> Nanos {
+        now.plus(self.options.duration_ns() / EVEN_FRAMES + 1)
+    }
+
+    /// The page of the first region. After a violation, it is that of the region which was active,
+    /// and opens at its end. `None` if a panic has interrupted the recording itself.
+    #[must_use]
+    pub fn html(&self, violation: Option<&Violation>) -> Option<String> {
+        let Recordings { by_region, active } = &mut *self.recordings.try_lock().ok()?;
+        let has_frames = by_region.get(active).is_some_and(|one| !one.frames().is_empty());
+        let shown = if violation.is_some() && has_frames { *active } else { RegionId::FIRST };
+        let recording = by_region.get_mut(&shown)?;
+        if let Some(Violation { rule, what }) = violation {
+            let todo =
+                "step back to see the cause. The same command with --trace prints every event";
+            recording.broken(rule, what, todo.to_owned());
+        }
+        Some(recording.html())
+    }
+}
+
+/// The recorder of one world.
+#[derive(Debug)]
+pub struct Film {
+    reel: Reel,
+    next_frame: Nanos,
+    /// Of each slot: the life of its process, and the records of that process.
+    nodes: Vec<(u64, Roles, Traffic)>,
+}
+
+impl Film {
+    pub(super) fn new(reel: &Reel) -> Self {
+        let nodes = (0..reel.options.nodes).map(|_| Default::default()).collect();
+        Self { reel: reel.clone(), next_frame: Nanos::ZERO, nodes }
+    }
+
+    pub(super) fn sent(&mut self, message: &Message, is_lost: bool) {
+        self.reel.write(RegionId::FIRST, |recording| recording.message(message, is_lost));
+    }
+
+    /// Notes an event. A frame follows it at once.
+    pub(super) fn event(&mut self, now: Nanos, text: String) {
+        self.reel.write(RegionId::FIRST, |recording| recording.event(now, text));
+        self.next_frame = now;
+    }
+
+    pub(super) fn fault(&mut self, now: Nanos, fault: &Fault) {
+        let fields = json!(fault);
+        let slot =
+            fields.as_object().into_iter().flatten().find_map(|(name, value)| match &**name {
+                "slot" => value.as_u64(),
+                _ => value["slot"].as_u64(),
+            });
+        let place = slot.map_or_else(String::new, |slot| format!(" at node {}", slot + 1));
+        self.event(now, format!("Fault: {}{place}", fault.class()));
+    }
+
+    /// A node has taken a step.
+    pub(super) fn stepped(&mut self, now: Nanos, at: usize, slot: &Slot, effects: &[Action]) {
+        let Some(node) = &slot.node else { return };
+        let records = &mut self.nodes[at];
+        if records.0 != slot.life {
+            *records = (slot.life, Roles::default(), Traffic::default());
+        }
+        let (_, roles, traffic) = records;
+        for effect in effects {
+            if let Action::Reply { opcode, response, path, .. } = effect {
+                traffic.answered(now, (*opcode, response), path, || node.last_seq());
+            }
+        }
+        let event = roles.note(now, at as u64 + 1, Standing::of(node.raft()));
+        if let Some(text) = event.map(|event| event.text.clone()) {
+            self.event(now, text);
+        }
+    }
+
+    pub(super) fn is_due(&self, now: Nanos) -> bool {
+        self.next_frame <= now
+    }
+
+    /// Takes a frame.
+    pub(super) fn shoot(&mut self, now: Nanos, slots: &[Slot], net: &Net) {
+        self.next_frame = self.reel.frame_after(now);
+        let nodes = slots.iter().enumerate().map(|(at, slot)| {
+            let mut part = match &slot.node {
+                None => frame::absent(at as u64 + 1, "down"),
+                Some(node) => {
+                    let mut part = frame::node(node, slot.clock.local(now));
+                    part["requests"] = self.nodes[at].2.frame(now, 1);
+                    part
+                }
+            };
+            if slot.state == SlotState::Paused {
+                part["state"] = "paused".into();
+            }
+            let cut = (0..slots.len()).filter(|to| net.is_blocked(at, *to));
+            part["links"] = cut.map(|to| json!({"to": to + 1, "state": "down"})).collect();
+            part
+        });
+        let nodes: Vec<Value> = nodes.collect();
+        self.reel.write(RegionId::FIRST, |recording| recording.frame(now, nodes, None));
+    }
+}
