@@ -13,7 +13,7 @@ fn files_below(dir: &Path, ending: &str, found: &mut impl FnMut(&Path, &str)) {
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         let path = entry.path();
         if path.is_dir() {
-            if path.file_name().is_some_and(|name| name != "target" && name != ".git") {
+            if !["target", ".git", "node_modules"].iter().any(|name| path.ends_with(name)) {
                 files_below(&path, ending, found);
             }
         } else if path.extension().is_some_and(|e| e == ending) {

@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# page.sh: checks the types and the style of the page's JavaScript, and tests it in Chromium.
+#
+#   bash scripts/page.sh
+#   bash scripts/page.sh screenshots DIR     only writes pictures of the page
+#
+# It needs a release build of the workspace, Node.js 18 or newer with npm, and Chromium. It installs
+# its npm packages in tests/page. Variables: BIN (target/release), CHROMIUM (chromium).
+set -euo pipefail
+. "$(dirname "$0")/lib/script.sh"
+cd "$ROOT"
+help_if_asked "$@"
+export BIN=${BIN:-target/release}
+need node npm "${CHROMIUM:-chromium}" "$BIN/beachd" "$BIN/beachctl" "$BIN/beach-sim"
+tools=tests/page/node_modules
+[ "$tools/.package-lock.json" -nt tests/page/package-lock.json ] || npm ci --prefix tests/page --no-audit --no-fund --ignore-scripts
+[ "${1:-}" != screenshots ] || exec node tests/page/screenshots.js "${2:?name a directory for the pictures}"
+"$tools/.bin/tsc" --project tests/page
+"$tools/.bin/eslint" --config tests/page/eslint.config.js src/page/web tests/page
+node --test tests/page/page.test.js
