@@ -3,6 +3,7 @@
 #
 #   bash scripts/bench/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
 #                                         /metrics per round. Exit code 1 if the ratio is below 0.97
+#   bash scripts/bench/cost.sh viewers    ten viewers of the live page (needs curl). Exit code 1 if the ratio is below 0.99
 #   bash scripts/bench/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
 #   bash scripts/bench/cost.sh history    the default history, beside the shortest one.
 #                                         BASE=FILE compares with that beachd instead
@@ -61,6 +62,13 @@ case $what in
   observed)
     least=0.97
     start on "$BIN/beachd" --slow-log 0ms --p99-bound 1s --http 127.0.0.1:0
+    ;;
+  viewers)
+    least=0.99
+    start on "$BIN/beachd" --slow-log off --p99-bound off --http 127.0.0.1:0
+    for viewer in $(seq 10); do # each one ends with the server
+      curl --silent --no-buffer --noproxy '*' --output "$OUT/viewer-$viewer.txt" "http://$(address_in "$OUT/on.log" http)/events" &
+    done
     ;;
   tls)
     bash scripts/certs.sh "$WORK_DIR/certs" > /dev/null
