@@ -3,7 +3,8 @@
 #
 #   bash scripts/bench/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
 #                                         /metrics per round. Exit code 1 if the ratio is below 0.97
-#   bash scripts/bench/cost.sh viewers    ten viewers of the live page (needs curl). Exit code 1 if the ratio is below 0.99
+#   bash scripts/bench/cost.sh viewers    ten viewers of the live page (needs curl). Their cost is below the noise of the throughput, so this also
+#                                         prints their processor time without load. Exit code 1 if it is 1 % of a core or more
 #   bash scripts/bench/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
 #   bash scripts/bench/cost.sh history    the default history, beside the shortest one.
 #                                         BASE=FILE compares with that beachd instead
@@ -64,7 +65,6 @@ case $what in
     start on "$BIN/beachd" --slow-log 0ms --p99-bound 1s --http 127.0.0.1:0
     ;;
   viewers)
-    least=0.99
     start on "$BIN/beachd" --slow-log off --p99-bound off --http 127.0.0.1:0
     for viewer in $(seq 10); do # each one ends with the server
       curl --silent --no-buffer --noproxy '*' --output "$OUT/viewer-$viewer.txt" "http://$(address_in "$OUT/on.log" http)/events" &
@@ -91,6 +91,12 @@ for workload in get put; do
     done
   done
 done | tee "$OUT/rounds.txt"
+if [ "$what" = viewers ]; then
+  sleep 10 # compactions end
+  before=$(($(cpu on) - $(cpu off)))
+  sleep 20
+  awk -v ns=$(($(cpu on) - $(cpu off) - before)) 'BEGIN { printf "ten viewers: %.2f %% of a core\n", ns / 2e8; exit ns >= 2e8 }'
+fi
 python3 - "$OUT/rounds.txt" "$what" "$least" <<'PY'
 import sys
 rounds = {}
