@@ -65,8 +65,6 @@ pub struct Messages {
     pub kind: &'static str,
     /// Whether the network has lost them.
     pub lost: bool,
-    /// Their number.
-    pub count: u64,
 }
 
 /// A time in the unit of frames, to the microsecond.

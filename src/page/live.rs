@@ -85,6 +85,7 @@ pub fn report(
 }
 
 /// A report that has arrived.
+#[derive(Clone)]
 pub struct Received<B> {
     /// The node that has sent it.
     pub from: u64,

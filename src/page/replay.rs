@@ -31,7 +31,7 @@ impl Recording {
     /// A message was sent.
     pub fn message(&mut self, message: &Message, lost: bool) {
         let (from, to) = (message.from.node.0, message.to.node.0);
-        add(&mut self.next.messages, Messages { from, to, kind: kind(message), lost, count: 1 });
+        add(&mut self.next.messages, Messages { from, to, kind: kind(message), lost });
     }
 
     /// Something has happened that the list of events shows.
@@ -85,9 +85,8 @@ impl Recording {
 }
 
 fn add(all: &mut Vec<Messages>, more: Messages) {
-    match all.iter_mut().find(|known| Messages { count: more.count, ..**known } == more) {
-        Some(known) => known.count += more.count,
-        None => all.push(more),
+    if !all.contains(&more) {
+        all.push(more);
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct Rounds {
     /// When each member was first asked since its last report, in milliseconds since 1970.
     asked_ms: BTreeMap<NodeId, u64>,
     /// The last report of each member, and when it has arrived.
-    reports: BTreeMap<NodeId, (Nanos, Bytes, (u64, u64))>,
+    reports: BTreeMap<NodeId, (Nanos, Received<Bytes>)>,
     /// The running job has it.
     composer: Composer,
     job: Option<JobId>,
@@ -77,7 +77,8 @@ impl Rounds {
         if let Some(asked_ms) = self.asked_ms.remove(&from)
             && json.len() <= MAX_REPORT_BYTES
         {
-            self.reports.insert(from, (now, json, (asked_ms, wall_ms)));
+            let report = Received { from: from.0, json, between_ms: (asked_ms, wall_ms) };
+            self.reports.insert(from, (now, report));
         }
         if let Some(round) = &mut self.round {
             round.missing.remove(&from);
@@ -88,12 +89,7 @@ impl Rounds {
     pub fn compose(&mut self, now: Nanos, jobs: &dyn Jobs) {
         let has_ended = |round: &mut Round| round.missing.is_empty() || round.until <= now;
         let Some(Round { own, .. }) = self.round.take_if(has_ended) else { return };
-        let others = self.reports.iter().map(|(from, (_, json, between_ms))| Received {
-            from: from.0,
-            json: json.clone(),
-            between_ms: *between_ms,
-        });
-        let others: Vec<_> = others.collect();
+        let others: Vec<_> = self.reports.values().map(|(_, report)| report.clone()).collect();
         let mut composer = std::mem::take(&mut self.composer);
         // Other lanes may hang with a disk or a resolver, and then the page is needed most.
         self.job = Some(jobs.submit(

@@ -67,6 +67,6 @@
 
 /** @typedef {{level: string, what: string, seen: string, todo: string}} Finding */
 /** @typedef {{at_ms: number, text: string}} ClusterEvent */
-/** @typedef {{from: number, to: number, kind: string, lost: boolean, count: number}} Messages */
+/** @typedef {{from: number, to: number, kind: string, lost: boolean}} Messages */
 
 export {};

@@ -2,7 +2,7 @@
 //! with and without it.
 
 use super::faults::Fault;
-use super::hooks::{SlotState, Violation};
+use super::hooks::{SimNode, SlotState, Violation};
 use super::net::Net;
 use super::shape::{Begin, RunOptions};
 use super::slot::Slot;
@@ -85,13 +85,40 @@ impl Reel {
     }
 }
 
+/// What a server would record about one node.
+#[derive(Debug, Default)]
+pub(super) struct Records {
+    roles: Roles,
+    traffic: Traffic,
+}
+
+impl Records {
+    /// The node has taken a step. Returns a sentence if its role has changed.
+    pub fn stepped(&mut self, now: Nanos, node: &SimNode, actions: &[Action]) -> Option<String> {
+        for action in actions {
+            if let Action::Reply { opcode, response, path, .. } = action {
+                self.traffic.answered(now, (*opcode, response), path, || node.last_seq());
+            }
+        }
+        let event = self.roles.note(now, node.replica().node.0, Standing::of(node.raft()));
+        event.map(|event| event.text.clone())
+    }
+
+    /// The node's part of a frame. `local` is the time on its own clock.
+    pub fn part(&mut self, now: Nanos, local: Nanos, node: &SimNode) -> Value {
+        let mut part = frame::node(node, local);
+        part["requests"] = self.traffic.frame(now, 1);
+        part
+    }
+}
+
 /// The recorder of one world.
 #[derive(Debug)]
 pub struct Film {
     reel: Reel,
     next_frame: Nanos,
     /// Of each slot: the life of its process, and the records of that process.
-    nodes: Vec<(u64, Roles, Traffic)>,
+    nodes: Vec<(u64, Records)>,
 }
 
 impl Film {
@@ -124,18 +151,11 @@ impl Film {
     /// A node has taken a step.
     pub(super) fn stepped(&mut self, now: Nanos, at: usize, slot: &Slot, effects: &[Action]) {
         let Some(node) = &slot.node else { return };
-        let records = &mut self.nodes[at];
-        if records.0 != slot.life {
-            *records = (slot.life, Roles::default(), Traffic::default());
+        let (life, records) = &mut self.nodes[at];
+        if *life != slot.life {
+            (*life, *records) = (slot.life, Records::default());
         }
-        let (_, roles, traffic) = records;
-        for effect in effects {
-            if let Action::Reply { opcode, response, path, .. } = effect {
-                traffic.answered(now, (*opcode, response), path, || node.last_seq());
-            }
-        }
-        let event = roles.note(now, at as u64 + 1, Standing::of(node.raft()));
-        if let Some(text) = event.map(|event| event.text.clone()) {
+        if let Some(text) = records.stepped(now, node, effects) {
             self.event(now, text);
         }
     }
@@ -150,11 +170,7 @@ impl Film {
         let nodes = slots.iter().enumerate().map(|(at, slot)| {
             let mut part = match &slot.node {
                 None => frame::absent(at as u64 + 1, "down"),
-                Some(node) => {
-                    let mut part = frame::node(node, slot.clock.local(now));
-                    part["requests"] = self.nodes[at].2.frame(now, 1);
-                    part
-                }
+                Some(node) => self.nodes[at].1.part(now, slot.clock.local(now), node),
             };
             if slot.state == SlotState::Paused {
                 part["state"] = "paused".into();

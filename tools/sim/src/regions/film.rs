@@ -2,13 +2,11 @@
 
 use super::machine::Machine;
 use super::world::Place;
-use crate::film::Reel;
+use crate::film::{Records, Reel};
 use crate::hooks::SimNode;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_node::Action;
 use beachdb_page::frame;
-use beachdb_page::roles::{Roles, Standing};
-use beachdb_page::traffic::Traffic;
 use beachdb_raft::Message;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Film {
     reel: Reel,
     next_frame: Nanos,
-    replicas: BTreeMap<Place, (Roles, Traffic)>,
+    replicas: BTreeMap<Place, Records>,
 }
 
 impl Film {
@@ -48,14 +46,8 @@ impl Film {
 
     /// A replica has taken a step.
     pub fn stepped(&mut self, now: Nanos, at: Place, node: &SimNode, actions: &[Action]) {
-        let (roles, traffic) = self.replicas.entry(at).or_default();
-        for action in actions {
-            if let Action::Reply { opcode, response, path, .. } = action {
-                traffic.answered(now, (*opcode, response), path, || node.last_seq());
-            }
-        }
-        if let Some(event) = roles.note(now, at.0.0, Standing::of(node.raft())) {
-            self.reel.write(at.1, |recording| recording.event(now, event.text.clone()));
+        if let Some(text) = self.replicas.entry(at).or_default().stepped(now, node, actions) {
+            self.reel.write(at.1, |recording| recording.event(now, text));
             self.next_frame = now;
         }
     }
@@ -74,10 +66,9 @@ impl Film {
                     let state = if machine.down_until_ms.is_some() { "down" } else { "no replica" };
                     return frame::absent(machine.id.0, state);
                 };
-                let (_, traffic) = self.replicas.entry((machine.id, region)).or_default();
+                let records = self.replicas.entry((machine.id, region)).or_default();
                 let cut = machines.iter().filter(|to| is_isolated(machine) || is_isolated(to));
-                let mut part = frame::node(&replica.node, now);
-                part["requests"] = traffic.frame(now, 1);
+                let mut part = records.part(now, now, &replica.node);
                 part["links"] = cut.map(|to| json!({"to": to.id.0, "state": "down"})).collect();
                 part
             });
