@@ -3,8 +3,10 @@
 #
 #   bash scripts/bench/cost.sh            monitoring: all requests in the slow log (--slow-log 0ms), a latency bound (--p99-bound 1s), and one read of
 #                                         /metrics per round. Exit code 1 if the ratio is below 0.97
-#   bash scripts/bench/cost.sh viewers    ten viewers of the live page (needs curl). Their cost is below the noise of the throughput, so this also
-#                                         prints their processor time without load. Exit code 1 if it is 1 % of a core or more
+#   bash scripts/bench/cost.sh viewers    ten viewers of the live page (needs curl). Noise hides
+#                                         their cost in the throughput, so this also prints their
+#                                         processor time without load. Exit code 1 if it is 1 % of
+#                                         a core or more
 #   bash scripts/bench/cost.sh tls        TLS for clients, with a new certificate (needs openssl)
 #   bash scripts/bench/cost.sh history    the default history, beside the shortest one.
 #                                         BASE=FILE compares with that beachd instead

@@ -111,8 +111,8 @@ impl Nodes {
 
     fn signal(&mut self, node: u64, signal: libc::c_int, result: Process) {
         let Some(child) = self.children.get(&node) else { return };
-        // SAFETY: the call has no preconditions. The id is still the child's, because nobody has
-        // waited for it.
+        // SAFETY: the call has no preconditions. The id is still the child's, because this process
+        // has not waited for it.
         if unsafe { libc::kill(child.id() as libc::pid_t, signal) } == 0 {
             self.state.set_process(node, result);
         }

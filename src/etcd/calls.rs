@@ -276,7 +276,7 @@ impl Calls {
     }
 
     /// Tells the node about a user who is still valid, if an open call has one. The node knows only
-    /// the last user of a connection, who may have been deleted.
+    /// the last user of a connection. That user may have been deleted.
     pub fn find_user(&mut self, node: &mut impl Backend) {
         let shared = &mut *self.shared.borrow_mut();
         Logins::look_up_again(shared);

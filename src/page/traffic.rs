@@ -1,6 +1,6 @@
 //! [`Traffic`]: the rates and latencies of a node's requests in the last ten minutes.
 //!
-//! A node records them even if nobody looks, so that the page shows what happened before it was
+//! A node records them even without a viewer, so that the page shows what happened before it was
 //! opened. No timer is needed: an interval ends at the first reply or report after it.
 
 use beachdb_base::breakdown::Breakdown;

@@ -17,7 +17,9 @@ export function launch() {
   return chromium.launch({ executablePath, args: ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"] });
 }
 
-/** Opens a page. `problems` collects its script errors and its violations of the security policy. */
+/**
+ * Opens a page. `problems` collects its script errors and its violations of the security policy.
+ */
 export async function open(browser, address, options = {}) {
   const page = await browser.newPage({ viewport: { width: 1280, height: 900 }, ...options });
   const problems = [];
@@ -45,7 +47,10 @@ export async function freePorts() {
   assert.fail("no free ports");
 }
 
-/** Starts beachd, and waits for a line of its output. Returns the match, and a function that stops it. */
+/**
+ * Starts beachd, and waits for a line of its output. Returns the match, and a function that stops
+ * it.
+ */
 export async function start(args, pattern, env = {}) {
   const child = spawn(program("beachd"), args, { env, stdio: ["ignore", "pipe", "ignore"] });
   const exited = once(child, "exit");

@@ -167,7 +167,6 @@ impl MapMachine {
         versions.push((seq, stored));
     }
 
-    /// A tombstone on every key of the range, all under the last sequence number.
     fn begin_txn(&mut self, index: LogIndex, term: Term) {
         assert_eq!(index, self.content.applied.0.next(), "entries are applied in order");
         assert!(
@@ -213,6 +212,7 @@ impl MapMachine {
         Applied { first_seq, last_seq }
     }
 
+    /// A tombstone on every key of the range, all under the last sequence number.
     fn delete_range(&mut self, start: &[u8], end: &[u8]) {
         let seq = self.content.last_seq;
         let kind = ChangeKind::DeleteRange { end: Bytes::copy_from_slice(end) };

@@ -94,7 +94,7 @@ impl Stage {
 
 fn election(title: &str) -> Stage {
     let mut stage = Stage::new(title, 3, 1);
-    stage.say("Three new nodes start as followers. Each one waits for a leader, for a random time between one and two seconds.");
+    stage.say("Three new nodes start as followers. Each one waits one to two seconds for a leader. The exact time is random.");
     stage.run(all_wait, |stage| !stage.with_role(Role::PreCandidate).is_empty());
     let first = stage.with_role(Role::PreCandidate)[0];
     stage.deliver(all_arrive);
@@ -152,7 +152,7 @@ fn pair(stage: &Stage, role: Role) -> [u64; 2] {
 
 fn figure_8(title: &str) -> Stage {
     let mut stage = Stage::new(title, 5, 1);
-    // Elects a node whose entries then reach nobody.
+    // Elects a node whose entries then reach no other node.
     let elect = |stage: &mut Stage, node| {
         stage.run(|message| favors(node, message), |stage| stage.leads(node));
     };
@@ -168,7 +168,7 @@ fn figure_8(title: &str) -> Stage {
     elect(&mut stage, 5);
     stage.deliver(|_| Fate::IsLost);
     assert_eq!([2, 3, 5].map(|node| stage.term_at(node, 2)), [Some(1), None, Some(2)]);
-    stage.say("(b) Node 1 fails. Nodes 3 and 4 elect node 5 in term 2. It appends its own entry 2, which reaches nobody.");
+    stage.say("(b) Node 1 fails. Nodes 3 and 4 elect node 5 in term 2. It appends its own entry 2, which reaches no other node.");
 
     stage.crash(5);
     stage.start(1);

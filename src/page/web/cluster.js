@@ -51,7 +51,12 @@ function linkLine(a, b, from, to) {
   return h(`g.link.${state}`, {}, h("path", { d: `M${from}L${to}` }), label ? h("text.halo", { x, y }, label) : null);
 }
 
-/** @param {import("./frame.js").Messages[]} all On one link. @param {Point} from @param {Point} to @param {number} radius */
+/**
+ * @param {import("./frame.js").Messages[]} all On one link.
+ * @param {Point} from
+ * @param {Point} to
+ * @param {number} radius
+ */
 function arrow(all, from, to, radius) {
   const rank = (/** @type {string} */ kind) => (TELLING_KINDS.includes(kind) ? TELLING_KINDS.indexOf(kind) : TELLING_KINDS.length);
   const [{ kind, lost }] = [...all].sort((a, b) => rank(a.kind) - rank(b.kind) || Number(a.lost) - Number(b.lost));

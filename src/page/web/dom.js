@@ -91,13 +91,23 @@ export function figures(pairs) {
   return h("dl.figures", {}, pairs.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 }
 
-/** A row with a name, a drawing, and a figure. @param {string} name @param {Child[]} shapes @param {string} figure */
+/**
+ * A row with a name, a drawing, and a figure.
+ * @param {string} name
+ * @param {Child[]} shapes
+ * @param {string} figure
+ */
 export function barRow(name, shapes, figure) {
   const drawing = h("svg", { "aria-hidden": "true" }, h("rect.track", { width: "100%", height: "100%" }), shapes);
   return h("div.bar", {}, h("span", {}, name), drawing, h("span.figure", {}, figure));
 }
 
-/** A rectangle between two parts of the width, from 0 to 1. @param {string} name @param {number} from @param {number} to */
+/**
+ * A rectangle between two parts of the width, from 0 to 1.
+ * @param {string} name
+ * @param {number} from
+ * @param {number} to
+ */
 export function band(name, from, to) {
   return h(`rect.${name}`, { x: percent(from), width: percent(to - from), height: "100%" });
 }

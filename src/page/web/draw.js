@@ -9,7 +9,10 @@ import { requestsPanel } from "./requests.js";
 
 /** @type {import("./frame.js").Frame | undefined} */
 let drawn;
-/** The node that the viewer has chosen. Without a choice, the panels follow the leader. @type {number | undefined} */
+/**
+ * The node that the viewer has chosen. Without a choice, the panels follow the leader.
+ * @type {number | undefined}
+ */
 let chosenNode;
 
 onPress("choose", (node) => {
@@ -25,7 +28,11 @@ function nodeChooser({ nodes }, shown) {
   return h("span.choice", { role: "group", "aria-label": "Node" }, h("span.quiet", {}, "Node"), buttons);
 }
 
-/** Sets the heading and the first line. @param {string} subject @param {[string, string]} verdict A class and a sentence. */
+/**
+ * Sets the heading and the first line.
+ * @param {string} subject
+ * @param {[string, string]} verdict A class and a sentence.
+ */
 export function drawHeader(subject, [kind, sentence]) {
   document.title = `${subject} · BeachDB`;
   patch(byId("subject"), [subject]);

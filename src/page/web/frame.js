@@ -50,7 +50,8 @@
  * @property {[number, number][]} levels The number and the bytes of the sstables of each level.
  * @property {string} flush_state
  * @property {number} flushes
- * @property {{level: number, output: number, input_bytes: number, merged_bytes: number} | null} compaction
+ * @property {{level: number, output: number, input_bytes: number, merged_bytes: number} | null}
+ *   compaction
  * @property {number} compactions
  * @property {(number | null)[]} amplification Of writes, reads, and space.
  * @property {{bytes: number, capacity: number, hits: number, misses: number}} cache

@@ -41,7 +41,10 @@ function entries({ terms, last, commit, applied }, [from, end]) {
   return h("svg", { "aria-hidden": "true" }, h("rect.track", { width: "100%", y: 17, height: 22 }), shapes, mark(commit, "▼", 12), mark(applied, "△", 45));
 }
 
-/** Names each index if there are few, or else the first and the last. @param {[number, number]} view */
+/**
+ * Names each index if there are few, or else the first and the last.
+ * @param {[number, number]} view
+ */
 function indexAxis([from, end]) {
   const namesAll = end - from <= FEWEST_INDICES;
   const indices = namesAll ? Array.from({ length: end - from }, (_, n) => from + n) : [from, end - 1];

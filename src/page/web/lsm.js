@@ -7,7 +7,10 @@ import { band, barRow, count, counted, figures, h, panel, size } from "./dom.js"
 /** A level with more sstables is drawn as one bar. */
 const MOST_BLOCKS = 48;
 
-/** The width of a level grows with the root of its size, because levels differ tenfold. @param {Tree} tree */
+/**
+ * The width of a level grows with the root of its size, because levels differ tenfold.
+ * @param {Tree} tree
+ */
 function levelRows({ levels }) {
   const largest = Math.max(1, ...levels.map(([, bytes]) => bytes));
   return levels.map(([tables, bytes], level) => {

@@ -13,14 +13,22 @@ const STAGES = {
   commit: "Commit", apply: "Apply", read_job: "Disk read", respond: "Reply",
 };
 
-/** A sample for each interval in view, the oldest first; undefined for one without requests. @param {Traffic} traffic */
+/**
+ * A sample for each interval in view, the oldest first; undefined for one without requests.
+ * @param {Traffic} traffic
+ */
 function intervals({ samples, end_ms: end, interval_ms: step }) {
   const span = Math.min(Math.max(end - (samples[0]?.[0] ?? end) + step, SHORTEST_SPAN_MS), LONGEST_SPAN_MS);
   const byEnd = new Map(samples.map((sample) => [sample[0], sample]));
   return Array.from({ length: span / step }, (_, n) => byEnd.get(end - span + (n + 1) * step));
 }
 
-/** @param {string} title @param {Series[]} lines @param {(value: number) => string} format @param {number} spanMs */
+/**
+ * @param {string} title
+ * @param {Series[]} lines
+ * @param {(value: number) => string} format
+ * @param {number} spanMs
+ */
 function chart(title, lines, format, spanMs) {
   const highest = Math.max(1, ...lines.flatMap(({ values }) => values.map((value) => value ?? 0)));
   const unit = 10 ** Math.floor(Math.log10(highest));

@@ -65,8 +65,8 @@ var allowedRefusals = []allowedRefusal{
 	}},
 }
 
-// allowedRefusalOf returns the difference that explains a refusal. Without an answer, it returns any
-// difference that applies to the request.
+// allowedRefusalOf returns the difference that explains a refusal. Without an answer, it returns
+// any difference that applies to the request.
 func allowedRefusalOf(request proto.Message, actual *answer) *allowedRefusal {
 	for i, allowed := range allowedRefusals {
 		if (actual == nil || !actual.ok() && strings.Contains(actual.message, allowed.text)) && allowed.applies(request) {
