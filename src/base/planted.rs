@@ -84,6 +84,7 @@ bugs! {
     ReadBeforeOwnCommit: "a new leader answers reads before it committed an entry of its own term",
     ReadUnconfirmed: "the leader answers reads without asking a majority",
     LeaseAfterTransfer: "a leader that began a transfer still reads by its lease",
+    FailoverIgnoresLease: "a follower with read leases votes at once when its leader refuses connections",
     LearnersCount: "learners vote and count",
     ChangeBeforeOwnCommit: "a new leader changes the membership before it committed an entry of its own term",
     TwoChangesAtOnce: "a membership change begins while another is not committed",

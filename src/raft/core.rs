@@ -2,6 +2,7 @@
 //! invariants; the sections of the algorithm are in the files beside this one.
 
 use super::context::Context;
+use super::failover::Failover;
 use super::membership::Memberships;
 use super::message::{AppendOutcome, AppendReply, Body, Message, SnapshotOutcome, SnapshotReply};
 use super::persisting::{Persisting, Proof};
@@ -64,6 +65,8 @@ pub struct Raft {
     pub(super) votes: Option<BTreeMap<ReplicaId, bool>>,
     /// The answers to this pre-candidate, its own yes included.
     pub(super) pre_votes: BTreeMap<ReplicaId, bool>,
+    /// Set from the death of its leader until it hears a leader or leads. Never with read leases.
+    pub(super) failover: Option<Failover>,
     /// The end of the log, including what was just handed out in an [`Action::Persist`].
     pub(super) last: (LogIndex, Term),
     /// The log is durable up to this index. It never exceeds `last`; a truncation lowers it.
@@ -119,6 +122,7 @@ impl Raft {
             leader: None,
             votes: None,
             pre_votes: BTreeMap::new(),
+            failover: None,
             last,
             durable: last.0,
             commit: applied,

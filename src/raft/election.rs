@@ -8,6 +8,7 @@
 //! that a majority hears. *Check-quorum*: a leader that did not hear a majority for an election
 //! timeout steps down, or stickiness would keep a one-way cut-off leader for ever. *Transfer*: the
 //! leader asks for the election, so the successor's votes bypass pre-vote and stickiness.
+//! `failover` has the rules for a leader whose process has died.
 
 use super::context::Context;
 use super::message::Body;
@@ -28,14 +29,16 @@ impl Raft {
             Role::Follower if lone && self.leader.is_none() => Nanos::ZERO,
             Role::PreCandidate | Role::Candidate if lone => Nanos::MAX,
             _ if !self.may_campaign() && self.leader.is_none() => Nanos::MAX,
-            _ => self.timers.election,
+            _ => self.timers.election.min(self.failover_deadline()),
         }
     }
 
     pub(super) fn election_tick(&mut self, ctx: &mut Context<'_>) {
+        self.forget_dead_leader(ctx);
         if ctx.now < self.election_deadline() {
             return;
         }
+        self.pass_turn(ctx.now);
         self.timers.arm_election(ctx.now, self.settings.election_timeout_ns);
         if !self.may_campaign() {
             self.become_follower(self.term(), None, "the leader is silent", ctx);
@@ -71,10 +74,14 @@ impl Raft {
 
     /// Asks whether it would win, in its old term.
     fn pre_campaign(&mut self, ctx: &mut Context<'_>) {
+        // The turns of a failover are too frequent to report each one.
+        let repeats = self.role == Role::PreCandidate && self.failover.is_some();
         self.role = Role::PreCandidate;
         self.leader = None;
         self.pre_votes = BTreeMap::from([(self.id(), true)]);
-        self.role_changed("no leader was heard", ctx);
+        if !repeats {
+            self.role_changed("no leader was heard", ctx);
+        }
         self.refuse_forwarded(ctx);
         let term = Term(self.term().0.saturating_add(1));
         let body = Body::PreVote { last: self.last };
@@ -128,11 +135,11 @@ impl Raft {
         if self.role == Role::Leader {
             return Some("it leads");
         }
-        let heard = self.timers.leader_heard?;
+        let heard = self.timers.leader_heard.filter(|_| self.failover.is_none())?;
         (now.since(heard) < self.settings.election_timeout_ns).then_some("it hears a leader")
     }
 
-    /// A pre-vote changes nothing here, neither the term nor a timer.
+    /// A pre-vote changes neither the term nor, except in a failover, a timer.
     pub(super) fn pre_vote(
         &mut self,
         from: ReplicaId,
@@ -154,6 +161,8 @@ impl Raft {
         } else if self.disk_hangs(ctx.now) {
             // No vote would become durable (pitfall 20).
             Some("its disk hangs")
+        } else if self.has_priority(from, last) {
+            Some("its own pre-vote has priority")
         } else {
             None
         };
@@ -162,6 +171,9 @@ impl Raft {
         let reply_term = if refused.is_none() { term } else { self.term() };
         let body = Body::PreVoteReply { granted: refused.is_none() };
         self.send_after(None, from, reply_term, body, ctx);
+        if refused.is_none() {
+            self.give_way(ctx);
+        }
     }
 
     pub(super) fn pre_vote_reply(
@@ -241,9 +253,15 @@ impl Raft {
             return false;
         }
         self.become_follower(self.term(), Some(from), "it heard the leader", ctx);
-        self.timers.leader_heard = Some(ctx.now);
-        self.timers.arm_election(ctx.now, self.settings.election_timeout_ns);
+        self.heard_leader(ctx.now);
         true
+    }
+
+    /// The leader is alive, so this replica sticks to it for another election timeout.
+    pub(super) fn heard_leader(&mut self, now: Nanos) {
+        self.failover = None;
+        self.timers.leader_heard = Some(now);
+        self.timers.arm_election(now, self.settings.election_timeout_ns);
     }
 
     /// Leadership shall go to another voter.

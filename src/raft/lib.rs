@@ -40,6 +40,7 @@
 //! |---|---|---|
 //! | `core` | the state, dispatch, terms, persisting, committing | §5.1 |
 //! | `election` | votes, pre-vote, stickiness, transfer | §5.2, §5.4.1, thesis 3.10, 4.2.3, 9.6 |
+//! | `failover` | an election without the timeout, after the leader's process has died | |
 //! | `replication` | appends, the commit index, check-quorum | §5.3, §5.4.2, thesis 6.2, 10.2 |
 //! | `disks` | slow disks, and hung ones | |
 //! | `progress` | one follower as its leader sees it | thesis 4.2.1, 10.2.1 |
@@ -99,6 +100,8 @@
 //!   never has more than its log after a crash.
 //! - *Stickiness is measured from the last message of a leader*, whatever other messages arrived
 //!   since; read leases depend on it.
+//! - *The death of the leader's process ends stickiness and the timeout*, except with read leases:
+//!   see `failover`.
 //! - *A read lease needs the answer of every voter*, not of a majority, and a committed membership:
 //!   see `reads`.
 //! - *After a transfer began there is no read lease for the rest of the term*: the successor's
@@ -123,6 +126,7 @@ mod context;
 mod core;
 mod disks;
 mod election;
+mod failover;
 mod log;
 mod membership;
 pub mod message;

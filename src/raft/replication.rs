@@ -94,6 +94,7 @@ impl Raft {
         self.role = Role::Leader;
         self.leader = Some(self.id());
         self.votes = None;
+        self.failover = None;
         self.lead = Leading { no_op: self.last.0.next(), ..Leading::default() };
         // A session belongs to one leadership of one replica: no two terms share one.
         self.sessions = self.sessions.wrapping_add(1).max(self.term().0.wrapping_shl(20));
@@ -439,8 +440,7 @@ impl Raft {
         if self.leader != Some(peer) {
             return;
         }
-        self.timers.leader_heard = Some(ctx.now);
-        self.timers.arm_election(ctx.now, self.settings.election_timeout_ns);
+        self.heard_leader(ctx.now);
         let outcome = AppendOutcome::Accepted { matched: LogIndex::ZERO };
         let reply = AppendReply { session: self.followed_in, round: 0, outcome, pressure: 0 };
         self.send(peer, Body::AppendReply(reply), ctx);

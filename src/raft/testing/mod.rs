@@ -12,6 +12,7 @@
 //! | `paper.rs`, `pitfalls.rs` | the rules of the Raft paper and the pitfalls, a named test each |
 //! | `elections.rs`, `replication.rs`, `reads.rs` | edge cases, and lost or late messages |
 //! | `disks.rs` | slow and hung disks, in time |
+//! | `failover.rs` | elections after the death of the leader's process, in time |
 //! | `status.rs` | status and traces |
 //! | `random.rs`, `garbage.rs` | random schedules; messages that make no sense |
 
@@ -22,6 +23,7 @@ mod disk;
 mod disks;
 pub mod doubles;
 mod elections;
+mod failover;
 mod garbage;
 mod machine;
 mod paper;

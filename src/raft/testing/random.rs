@@ -306,6 +306,8 @@ impl Run {
 
     fn partition(&mut self) {
         let one_way = self.random.chance(1, 3);
+        // A firewall that rejects connections makes live replicas look dead.
+        let rejects = self.random.chance(1, 3);
         let side = self.random.below(1 << self.cluster.replicas.len());
         let nodes: Vec<NodeId> = self.cluster.replicas.keys().copied().collect();
         let in_side = |n: NodeId| side >> (n.0 - 1) & 1 == 1;
@@ -314,6 +316,9 @@ impl Run {
                 self.cluster.block(*from, *to, true);
                 if !one_way {
                     self.cluster.block(*to, *from, true);
+                }
+                if rejects {
+                    self.report_death(*from, self.cluster.node(*to).id);
                 }
             }
         }
@@ -328,7 +333,15 @@ impl Run {
         for other in self.running() {
             if self.random.chance(1, 2) {
                 self.cluster.step(other, Event::PeerUnreachable(id));
+                self.report_death(other, id);
             }
+        }
+    }
+
+    fn report_death(&mut self, node: NodeId, peer: ReplicaId) {
+        let replica = self.cluster.node_mut(node);
+        if let Some(raft) = &mut replica.raft {
+            raft.peer_died(replica.clock, peer);
         }
     }
 
