@@ -14,6 +14,7 @@ use beachdb_raft::Role;
 mod breakdown;
 mod conditions;
 mod drain;
+mod failover;
 mod forwarding;
 mod harness;
 mod lease_reads;

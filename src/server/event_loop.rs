@@ -638,6 +638,10 @@ impl<S: Service> EventLoop<S> {
         for what in happened.drain(..) {
             let event = match what {
                 Happened::Event(event) => event,
+                Happened::Died(peer) => {
+                    self.service.peer_died(read_at, peer);
+                    continue;
+                }
                 Happened::Up { token, facts } => {
                     // Messages from before the node knew this link must not be sent on it.
                     self.carry_out(now)?;

@@ -14,6 +14,7 @@
 //! | File | Content |
 //! |---|---|
 //! | `dialing` | Which nodes to dial, when, and at which address; the reply to HELLO |
+//! | `deaths` | Detects that the process of a peer has died |
 //! | `names` | Name resolution, members first |
 //! | `accepting` | The listener, and the checks of HELLO |
 //! | `places` | The limits on connections and memory, for members and for other nodes |
@@ -54,6 +55,7 @@ macro_rules! log_once {
 mod accepting;
 mod backoff;
 mod clusters;
+mod deaths;
 mod dialing;
 mod names;
 mod places;
@@ -133,6 +135,8 @@ pub enum Happened {
         /// The peer's description of itself.
         facts: PeerFacts,
     },
+    /// The process of this peer has died.
+    Died(ReplicaId),
     /// All other events, as the node receives them.
     Event(Event<'static>),
 }

@@ -6,7 +6,7 @@ use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
-use beachdb_base::{Nanos, NodeId, RegionId};
+use beachdb_base::{Nanos, NodeId, RegionId, ReplicaId};
 use beachdb_etcd::NodeView;
 use beachdb_node::{
     Action, CertificateExpiry, Event, LinkStatus, Neighbors, Node, RegionVersion, StateMachine,
@@ -57,6 +57,8 @@ pub trait Service: Standing {
     fn tune(&mut self, now: Nanos, tuning: Tuning);
     /// The loop ran so late that the process or the machine must have been paused.
     fn stood_still(&mut self, now: Nanos);
+    /// The process of another node has died.
+    fn peer_died(&mut self, _now: Nanos, _peer: ReplicaId) {}
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
 
@@ -122,6 +124,10 @@ pub trait Service: Standing {
 impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
     fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>) {
         self.step(now, event, effects);
+    }
+
+    fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
+        self.peer_died(now, peer);
     }
 
     fn standing(&self) -> Option<roles::Standing> {

@@ -121,6 +121,35 @@ fn plain_writes_through_a_failover_are_done_or_unknown() {
     assert_eq!(&found.value[..], b"50");
 }
 
+/// The survivors' election timeout is a minute, and their logs show why they did not wait for it.
+/// Guarantee: N11
+#[test]
+fn killed_leader_is_replaced_without_the_timeout() {
+    let mut cluster = Cluster::start_patient(3);
+    let leader = cluster.leader();
+    let survivors: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
+    let at = cluster.args.iter().position(|arg| arg == "--election-timeout").expect("it is set");
+    cluster.args[at + 1] = "1m".to_owned();
+    for node in &survivors {
+        cluster.terminate(*node);
+        cluster.spawn(*node);
+        cluster.wait_ready(&[*node]);
+        // A forwarded write shows that the links with the leader are up.
+        let response = cluster.node(*node).connect().put(b"k", b"before").response;
+        assert!(matches!(response, Response::Written { .. }), "{response:?}");
+    }
+    assert_eq!(cluster.leader(), leader);
+
+    cluster.kill(leader);
+    cluster.leader_of(&survivors);
+    for node in survivors {
+        let log = cluster.node(node).log();
+        assert!(log.contains("the leader's process has died"), "{log}");
+        assert_eq!(cluster.get(node, b"k").as_deref(), Some(&b"before"[..]));
+    }
+    cluster.put(b"k", b"after");
+}
+
 #[test]
 fn a_paused_leader_does_not_hold_a_client_up_for_its_whole_time() {
     let cluster = Cluster::start(3);

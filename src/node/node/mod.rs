@@ -111,6 +111,13 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.limit_tombstones(most);
     }
 
+    /// Reports that the process of `peer` has died: its connections have ended, and a new one was
+    /// refused. If it is the leader, an [`Event::Tick`] is due at once, and begins an election. A
+    /// wrong report is safe.
+    pub fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
+        self.cx.replica.peer_died(now, peer);
+    }
+
     /// Handles one event, and appends its actions to `out`.
     pub fn step(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
         if self.cx.replica.phase() == Phase::Stopped {

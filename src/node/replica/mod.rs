@@ -608,6 +608,10 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         self.core.trace.record(now, TraceEvent::PeerDown { node: peer.node.0 });
     }
 
+    pub fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
+        self.core.raft.peer_died(now, peer);
+    }
+
     /// This blank node becomes one of the first members of a new cluster.
     pub fn begin_cluster(
         &mut self,

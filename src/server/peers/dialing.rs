@@ -6,6 +6,8 @@
 //!    └── the time comes ──┴──── Waiting, 50 ms … 2 s ◀┘
 //! ```
 //!
+//! The first attempts after the end of a link follow sooner (`deaths`).
+//!
 //! A peer is dialed at the address that it sent when it dialed this node, if it is the known member
 //! or no member at all. Otherwise, the address comes from the membership, or from
 //! `--initial-cluster` while there is no membership. A member that has moved is therefore found
@@ -22,6 +24,7 @@
 
 use super::backoff::Backoff;
 use super::clusters::may_meet;
+use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
 use super::{Happened, Kind, Peers, Socket, Standing};
 use crate::peer_link::PeerLink;
@@ -94,6 +97,8 @@ pub struct Slot {
     /// The peer's description of itself. Only the lane `raft` has one.
     pub facts: Option<PeerFacts>,
     backoff: Backoff,
+    /// It has evidence only on the lane `raft`.
+    pub death_watch: DeathWatch,
     /// Addresses of the name that were not tried yet.
     pub addresses: VecDeque<SocketAddr>,
     /// Messages that wait for the connection; bulk only.
@@ -113,6 +118,7 @@ impl Default for Slot {
             replica: None,
             facts: None,
             backoff: Backoff::default(),
+            death_watch: DeathWatch::default(),
             addresses: VecDeque::new(),
             held: Vec::new(),
             held_bytes: 0,
@@ -519,6 +525,11 @@ impl Peers {
                 (Lane::Raft, self.introductions.get(&id).map_or(NodeId::ZERO, |i| i.node))
             }
         };
+        if let Purpose::Lane(node, Lane::Raft) = purpose
+            && let Some(peer) = self.peers.get_mut(&node)
+        {
+            peer.slot_mut(Lane::Raft).death_watch.dialing(address);
+        }
         let hello = PeerHello {
             min_version: PEER_PROTOCOL_VERSION,
             max_version: PEER_PROTOCOL_VERSION,
@@ -555,7 +566,10 @@ impl Peers {
                     }
                 }
             },
-            Err(e) => self.dial_ended(now, purpose, &e.to_string(), 0),
+            Err(e) => {
+                self.connect_failed(purpose, &e);
+                self.dial_ended(now, purpose, &e.to_string(), 0);
+            }
         }
     }
 
@@ -564,7 +578,14 @@ impl Peers {
         let Some(socket) = self.sockets.get_mut(&token) else { return };
         match socket.stream.socket().take_error() {
             Ok(None) => {}
-            Ok(Some(e)) | Err(e) => return self.close(now, token, &e.to_string()),
+            Ok(Some(e)) | Err(e) => {
+                if let Kind::Dialed { purpose, .. } = socket.kind
+                    && self.is_current(purpose, token)
+                {
+                    self.connect_failed(purpose, &e);
+                }
+                return self.close(now, token, &e.to_string());
+            }
         }
         if socket.stream.socket().peer_addr().is_err() {
             // Not yet; another event comes.
@@ -752,7 +773,11 @@ impl Peers {
         slot.dials_failed += u64::from(was_up.is_none());
         self.counts.dials_failed += u64::from(was_up.is_none());
         slot.last_error = Some(why.to_owned());
-        slot.dial = Dial::Waiting(now.plus(slot.backoff.failed(random)));
+        if let Some(replica) = was_up {
+            slot.death_watch.link_ended(replica, lived >= STABLE_NS);
+        }
+        let delay = slot.death_watch.take_probe().unwrap_or_else(|| slot.backoff.failed(random));
+        slot.dial = Dial::Waiting(now.plus(delay));
         if let Some(replica) = was_up {
             let line =
                 format!("peers: a connection ended node={replica} at={address} reason={why:?}");
