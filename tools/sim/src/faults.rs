@@ -32,6 +32,9 @@ pub enum Fault {
     /// The current leader is cut off from its peers, but not from its clients: its log grows a tail
     /// that no other node has. With `heard` it still hears them.
     CutOff { heard: bool, ms: u64 },
+    /// A firewall rejects the connections from the slots in `set` to the current leader, so they
+    /// take it for dead. With `heard` they still hear it.
+    Firewall { set: u64, heard: bool, ms: u64 },
     /// Two halves that see each other only through one slot.
     Bridge { slot: usize, side: u64, ms: u64 },
     /// A node's links go down and come back, `times` times, `ms` each.
@@ -104,6 +107,7 @@ impl Fault {
             Self::OneWay { .. } => "one-way",
             Self::HalfDeaf { .. } => "half-deaf",
             Self::CutOff { .. } => "cut-off",
+            Self::Firewall { .. } => "firewall",
             Self::Bridge { .. } => "bridge",
             Self::Flap { .. } => "flap",
             Self::Swizzle { .. } => "swizzle",
@@ -148,7 +152,7 @@ pub struct TimedFault {
 type Draw = fn(&mut Dice<'_>) -> Fault;
 
 /// Name, mean interval in ms at its most frequent, and the draw.
-const CLASSES: [(&str, u64, Draw); 29] = [
+const CLASSES: [(&str, u64, Draw); 30] = [
     ("partition", 4_000, |d| Fault::Partition { side: d.side(), ms: d.span() }),
     ("one-way", 4_000, |d| {
         let from = d.slot();
@@ -228,6 +232,11 @@ const CLASSES: [(&str, u64, Draw); 29] = [
     ("new-user", 4_000, |_| Fault::NewUser),
     ("slow-disks", 8_000, |d| Fault::SlowDisks { factor: 2 + d.skewed(2_000), ms: d.span() }),
     ("hung-leader", 8_000, |d| Fault::HungLeader { ms: 20 + d.below(4 * d.span_max) }),
+    ("firewall", 3_000, |d| Fault::Firewall {
+        set: if d.coin() { (1 << d.nodes) - 1 } else { d.set() },
+        heard: d.chance(1, 4),
+        ms: 20 + d.below(d.span_max),
+    }),
 ];
 
 /// The class that only clusters have that form themselves.

@@ -54,6 +54,7 @@ pub mod operator;
 #[cfg(beach_planted)]
 pub mod planted;
 pub mod recover;
+mod refusals;
 pub mod regions;
 pub mod rot;
 pub mod run;

@@ -403,6 +403,13 @@ impl Core {
         }
     }
 
+    /// The connection from `slot` to `to` is reset, if there is one.
+    pub(super) fn reset_link(&mut self, slot: usize, to: usize) {
+        if let Some(session) = self.links.as_mut().map(|links| links.link(slot, to).session) {
+            self.down(slot, to, session);
+        }
+    }
+
     fn down(&mut self, slot: usize, to: usize, session: u64) {
         let Some(links) = self.links.as_mut() else { return };
         let link = links.link(slot, to);

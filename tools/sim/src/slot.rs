@@ -34,6 +34,8 @@ pub enum Item {
     Begin { from: ReplicaId, cluster: ClusterUid, members: Membership },
     /// The connection to a peer broke.
     Unreachable(ReplicaId),
+    /// A new connection to a peer was refused, so its process seems to have died.
+    Died(ReplicaId),
     /// A part of a peer's large message is here.
     PartArrived(ReplicaId),
     /// A connection to a peer is up.

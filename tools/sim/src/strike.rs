@@ -66,7 +66,7 @@ impl Core {
         self.may_lose(slot) || (self.slots.len() == 2 && self.slots.iter().all(is_in))
     }
 
-    fn block(&mut self, links: Vec<(usize, usize)>, ms: u64) {
+    pub(super) fn block(&mut self, links: Vec<(usize, usize)>, ms: u64) {
         for (from, to) in &links {
             self.net.block(*from, *to, true);
         }
@@ -186,6 +186,7 @@ impl World {
                     core.block(cut, ms);
                 }
             }
+            Fault::Firewall { set, heard, ms } => core.reject_connections(set, heard, ms),
             Fault::Bridge { slot, side, ms } => {
                 let apart = |from: usize, to: usize| (side >> from ^ side >> to) & 1 == 1;
                 let cut = core.links(|from, to| from != slot && to != slot && apart(from, to));

@@ -58,6 +58,7 @@ pub(super) enum What {
     Link(LinkEvent),
     Part { from: usize, to: usize },
     Unreachable { slot: usize, life: u64, peer: usize },
+    Refusal(super::refusals::Refusal),
     Request { conn: u64, frame: Vec<u8> },
     EndWait(Origin),
     CloseAtNode { conn: u64 },
@@ -247,7 +248,7 @@ impl Core {
         self.at(at, What::Wake { slot, life });
     }
 
-    fn is(&self, slot: usize, life: u64) -> bool {
+    pub(super) fn is(&self, slot: usize, life: u64) -> bool {
         self.slots[slot].life == life && self.slots[slot].is_up()
     }
 
@@ -521,6 +522,7 @@ impl World {
                     self.core.give(slot, Item::Unreachable(replica));
                 }
             }
+            What::Refusal(refusal) => self.core.refusal_arrives(&refusal),
             What::Request { conn, frame } => self.request_arrives(conn, frame),
             What::EndWait(origin) => {
                 if let Some(slot) = self.core.conns.get(&origin.conn).map(|c| c.slot) {
@@ -668,6 +670,13 @@ impl World {
             }
             Item::Unreachable(replica) => {
                 self.step(slot, StepKind::PeerUnreachable, Event::PeerUnreachable(replica))
+            }
+            Item::Died(peer) => {
+                self.core.note(format_args!("n{} <- {peer} refuses connections", slot + 1));
+                if let Some(node) = &mut self.core.slots[slot].node {
+                    node.peer_died(local, peer);
+                }
+                Ok(())
             }
             Item::PartArrived(peer) => {
                 self.step(slot, StepKind::PartArrived, Event::PartArrived(peer))
@@ -865,6 +874,9 @@ impl World {
         self.core.slots[slot].disk.crash(kind);
         self.core.break_connections(slot, false);
         self.core.peers_notice(slot);
+        if kind == CrashKind::Process {
+            self.core.refuse_connections(slot);
+        }
         let life = self.core.slots[slot].life;
         self.core.after(Nanos::from_millis(down_ms).0, What::Start { slot, life });
         self.observer.node_stopped(&self.core, slot, why)

@@ -33,6 +33,8 @@ marks! {
     VOTE_REFUSED = "vote refused";
     /// A pre-vote was refused.
     PRE_VOTE_REFUSED = "pre-vote refused";
+    /// A follower did not wait for the election timeout, because its leader refused a connection.
+    LEADER_SEEMS_DEAD = "leader given up after a refused connection";
     /// An append did not fit.
     APPEND_REJECTED = "append rejected";
     /// A conflict hint named a term.
@@ -439,6 +441,9 @@ impl Watch {
         match trace {
             Trace::Role { reason: "its disk hangs", .. } => self.hit(HUNG_DISK_LEADER),
             Trace::Role { reason: "it hears no majority", .. } => self.hit(CHECK_QUORUM),
+            Trace::Role { reason: "the leader's process has died", .. } => {
+                self.hit(LEADER_SEEMS_DEAD);
+            }
             Trace::Vote { why: "it hears a leader", .. } => self.hit(STICKINESS),
             Trace::Transfer { what: "gave up", .. } => self.hit(TRANSFER_GIVEN_UP),
             Trace::Conflict { .. } => self.hit(CONFLICT),

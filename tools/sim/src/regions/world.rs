@@ -297,7 +297,18 @@ impl World {
             .map(|(region, replica)| (*region, replica.node.replica()))
             .collect();
         machine.kill(kind, until_ms);
+        if kind == CrashKind::Process {
+            gone.iter().for_each(|(region, replica)| self.report_death(*region, *replica));
+        }
         gone.into_iter().try_for_each(|(region, replica)| self.disconnect(region, replica))
+    }
+
+    /// The other replicas of the region see that the process of `gone` has died.
+    fn report_death(&mut self, region: RegionId, gone: ReplicaId) {
+        let now = Nanos::from_millis(self.now_ms);
+        for replica in self.machines.iter_mut().filter_map(|m| m.replicas.get_mut(&region)) {
+            replica.node.peer_died(now, gone);
+        }
     }
 
     fn disconnect(&mut self, region: RegionId, gone: ReplicaId) -> Verdict {
