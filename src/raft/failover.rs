@@ -71,7 +71,7 @@ impl Raft {
         }
     }
 
-    /// Forgets a leader that has died, so that the driver sends no more requests there.
+    /// Forgets a leader that has died, so that requests wait for the next one.
     pub(super) fn forget_dead_leader(&mut self, ctx: &mut Context<'_>) {
         if self.failover.is_some() && self.leader.is_some() {
             self.become_follower(self.term(), None, "the leader's process has died", ctx);

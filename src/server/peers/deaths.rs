@@ -30,7 +30,8 @@ pub struct DeathWatch {
     dialed: Option<SocketAddr>,
     /// The replica and the address of the last link that ended, until its death is reported.
     lost: Option<(ReplicaId, SocketAddr)>,
-    /// The probes since the last stable link or death. A peer that drops every link gets no more.
+    /// The probes since the last stable link or death. They are limited, because a peer may drop
+    /// every link.
     probes: u8,
 }
 
