@@ -8,7 +8,8 @@
 LOG_OF=() # by process id, for each process that was launched and not yet reaped
 WORK_DIR=
 
-trap 'stop_all; [ -z "$WORK_DIR" ] || rm -rf "$WORK_DIR"' EXIT
+clean_up() { stop_all; [ -z "$WORK_DIR" ] || rm -rf "$WORK_DIR"; }
+trap clean_up EXIT
 
 make_work_dir() { # PARENT: sets WORK_DIR to a new directory, which is removed at exit
   mkdir -p "$1" && WORK_DIR=$(mktemp -d "$(realpath "$1")/work.XXXXXX")

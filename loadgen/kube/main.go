@@ -1,0 +1,84 @@
+// Command kube measures one empty server with etcd's API under the calls of kube-apiserver.
+// scripts/bench/kube.sh builds and runs it, and explains its modes.
+//
+// Lost, repeated, or reordered events, a missing prev_kv, and wrong counts end the program with
+// exit code 1.
+package main
+
+import (
+	"context"
+	"flag"
+	"log"
+	"sync"
+	"time"
+)
+
+var (
+	endpoint   = flag.String("endpoint", "", "address of the server")
+	pid        = flag.Int("pid", 0, "process of the server")
+	dir        = flag.String("dir", "", "data directory of the server")
+	cgroupFile = flag.String("cgroup-usage", "", "file with the memory use of the server's cgroup")
+	patience   = flag.Duration("patience", 3*time.Minute, "longest wait for a reply or an event")
+
+	objects  = flag.Int("objects", 0, "objects of 4 KiB")
+	nodes    = flag.Int("nodes", 5000, "node leases of 500 bytes")
+	workers  = flag.Int("workers", 64, "requests in flight in a saturating phase")
+	watchers = flag.Int("watchers", 2, "API servers, each with one watch for each resource")
+	seconds  = flag.Float64("seconds", 3, "length of each phase of paced writes or random gets")
+
+	phases      = flag.String("phases", "*", "compare: patterns of the phases to run")
+	updates     = flag.Float64("updates", 0.5, "compare: pod updates for each object")
+	watchedPuts = flag.Int("watched-puts", 2000, "compare: puts that the many watchers receive")
+	interval    = flag.Duration("interval", 5*time.Minute, "sustained: time between compactions")
+	intervals   = flag.Int("intervals", 6, "sustained: number of intervals")
+	launched    = flag.Int64("launched", 0, "restart: Unix time of the server's launch, in ns")
+)
+
+var modes = map[string]func(){
+	"compare":   compare,
+	"sustained": sustained,
+	"large":     large,
+	"restart":   restart,
+}
+
+func main() {
+	log.SetFlags(0)
+	flag.Parse()
+	mode := modes[flag.Arg(0)]
+	if mode == nil || flag.NArg() != 1 || *endpoint == "" || *pid <= 0 || *dir == "" {
+		log.Fatal("usage: kube -endpoint ADDRESS -pid PID -dir DIR [FLAG…] " +
+			"compare|sustained|large|restart")
+	}
+	if *objects < 1000 || *nodes < 100 {
+		log.Fatal("there must be at least 1,000 objects and 100 nodes")
+	}
+	if *workers < 1 || *workers > *objects/2 || *workers > *nodes {
+		log.Fatal("there must be a worker, and a node and two objects for each worker")
+	}
+	go sampleMemory()
+	mode()
+}
+
+func must(err error) {
+	if err != nil {
+		log.Fatal(err)
+	}
+}
+
+// limited returns the context of one request.
+func limited() (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.Background(), *patience)
+}
+
+// parallel runs work for 0 to count-1 at the same time, and waits for all of them.
+func parallel(count int, work func(worker int)) {
+	var group sync.WaitGroup
+	group.Add(count)
+	for worker := 0; worker < count; worker++ {
+		go func(worker int) {
+			defer group.Done()
+			work(worker)
+		}(worker)
+	}
+	group.Wait()
+}

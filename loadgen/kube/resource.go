@@ -1,0 +1,130 @@
+// Kubernetes' objects, and the requests with which kube-apiserver writes them.
+
+package main
+
+import (
+	"encoding/binary"
+	"fmt"
+	"log"
+	"math/rand"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/clientv3"
+)
+
+const objectBytes, leaseBytes = 4096, 500
+
+// A resource is all objects of one kind. It has its own connection, as in kube-apiserver.
+type resource struct {
+	prefix     string
+	valueBytes int
+	client     *clientv3.Client
+	revisions  []int64 // The revision of each object, or 0. An object has one writer at a time.
+	written    atomic.Int64
+	watchers   []*watcher
+}
+
+func connect() *clientv3.Client {
+	client, err := clientv3.New(clientv3.Config{Endpoints: []string{*endpoint}})
+	must(err)
+	return client
+}
+
+func newResource(name string, count, valueBytes int) *resource {
+	return &resource{
+		prefix:     "/registry/" + name + "/",
+		valueBytes: valueBytes,
+		client:     connect(),
+		revisions:  make([]int64, count),
+	}
+}
+
+func (r *resource) key(i int) string {
+	hash := uint64(i+1) * 0x9e3779b97f4a7c15
+	return fmt.Sprintf("%snamespace-%03d/object-%016x", r.prefix, hash>>32%100, hash)
+}
+
+func (r *resource) get(key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	ctx, cancel := limited()
+	defer cancel()
+	return r.client.Get(ctx, key, options...)
+}
+
+// storeRevision returns the current revision of the whole store.
+func (r *resource) storeRevision() int64 {
+	response, err := r.get("/registry/health")
+	must(err)
+	return response.Header.Revision
+}
+
+// newestRevision returns the revision of the last write. No write may be in flight.
+func (r *resource) newestRevision() (newest int64) {
+	for _, revision := range r.revisions {
+		if revision > newest {
+			newest = revision
+		}
+	}
+	return newest
+}
+
+var (
+	writeTimes   histogram
+	failedWrites atomic.Int64
+)
+
+// put creates or updates an object. The latencies of the write and of its events count from start.
+func (r *resource) put(i int, start time.Time) {
+	ctx, cancel := limited()
+	defer cancel()
+	key := r.key(i)
+	isUnchanged := clientv3.Compare(clientv3.ModRevision(key), "=", r.revisions[i])
+	put := clientv3.OpPut(key, newValue(r.valueBytes, start))
+	for isRetry := false; ; isRetry = true {
+		txn := r.client.Txn(ctx).If(isUnchanged).Then(put)
+		if r.revisions[i] != 0 || isRetry {
+			txn = txn.Else(clientv3.OpGet(key))
+		}
+		response, err := txn.Commit()
+		switch {
+		case err != nil && ctx.Err() == nil:
+			failedWrites.Add(1)
+			time.Sleep(100 * time.Millisecond)
+			continue
+		case err != nil:
+			log.Fatalf("%s: %v, after %d failed writes", key, err, failedWrites.Load())
+		case response.Succeeded:
+			r.revisions[i] = response.Header.Revision
+		case isRetry: // An earlier attempt was applied.
+			r.revisions[i] = response.Responses[0].GetResponseRange().Kvs[0].ModRevision
+		default:
+			log.Fatalf("%s: the compare failed; the server must be empty at the start", key)
+		}
+		r.written.Add(1)
+		writeTimes.add(time.Since(start))
+		return
+	}
+}
+
+// update changes a random object among those that belong to this worker.
+func (r *resource) update(worker, workers int, start time.Time) {
+	r.put(rand.Intn(len(r.revisions)/workers)*workers+worker, start)
+}
+
+var (
+	epoch = time.Now()
+	noise = make([]byte, 4*mib)
+)
+
+func init() { rand.Read(noise) }
+
+// newValue returns the time start, followed by random bytes that no server can compress.
+func newValue(size int, start time.Time) string {
+	stamp := binary.BigEndian.AppendUint64(nil, uint64(start.Sub(epoch)))
+	return string(stamp) + string(noise[rand.Intn(len(noise)-size):][:size-len(stamp)])
+}
+
+// ageOf returns the time since the start that newValue stored.
+func ageOf(value []byte) time.Duration {
+	return time.Since(epoch) - time.Duration(binary.BigEndian.Uint64(value))
+}

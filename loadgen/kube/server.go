@@ -1,0 +1,108 @@
+// The server's use of CPU time, memory, and disk, as the kernel reports it.
+
+package main
+
+import (
+	"fmt"
+	"io/fs"
+	"log"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"time"
+	"unsafe"
+)
+
+const mib = 1 << 20
+
+// cpuOf returns the CPU time of all threads of a process, with a resolution of nanoseconds.
+func cpuOf(pid int) time.Duration {
+	clock := ^pid<<3 | 2 // Linux encodes the result of clock_getcpuclockid(3) like this.
+	var now syscall.Timespec
+	_, _, err := syscall.Syscall(
+		syscall.SYS_CLOCK_GETTIME, uintptr(clock), uintptr(unsafe.Pointer(&now)), 0)
+	if err != 0 {
+		log.Fatalf("the CPU clock of process %d: %v", pid, err)
+	}
+	return time.Duration(now.Nano())
+}
+
+func serverCPU() time.Duration { return cpuOf(*pid) }
+
+// settle waits for the background work that follows writes. BeachDB starts some of it only after a
+// second without writes, so the server must use less than 2 % of a core for longer than that.
+func settle() {
+	const step, steps = 50 * time.Millisecond, 25
+	var samples []time.Duration
+	for start := time.Now(); time.Since(start) < *patience; time.Sleep(step) {
+		samples = append(samples, serverCPU())
+		last := len(samples) - 1
+		if last >= steps && samples[last]-samples[last-steps] < steps*step/50 {
+			return
+		}
+	}
+	log.Printf("the server is still busy after %v; this affects the next phase", *patience)
+}
+
+// procNumber returns the number after a name in one of the server's files in /proc.
+func procNumber(file, name string) float64 {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", *pid, file))
+	_, rest, isFound := strings.Cut(string(text), "\n"+name+":")
+	if !isFound {
+		log.Fatalf("the server has ended: it has no %s (read error: %v)", name, err)
+	}
+	number, err := strconv.ParseFloat(strings.Fields(rest)[0], 64)
+	must(err)
+	return number
+}
+
+var peakHeapKiB atomic.Int64
+
+func sampleMemory() {
+	for ; ; time.Sleep(50 * time.Millisecond) {
+		raise(&peakHeapKiB, int64(procNumber("status", "RssAnon")))
+	}
+}
+
+// takePeakHeapMiB returns the peak of the anonymous memory since the previous call.
+func takePeakHeapMiB() float64 {
+	raise(&peakHeapKiB, int64(procNumber("status", "RssAnon")))
+	return float64(peakHeapKiB.Swap(0)) / 1024
+}
+
+// cgroupMiB includes the page cache.
+func cgroupMiB() float64 {
+	text, err := os.ReadFile(*cgroupFile)
+	must(err)
+	bytes, err := strconv.ParseFloat(strings.TrimSpace(string(text)), 64)
+	must(err)
+	return bytes / mib
+}
+
+func diskMiB() float64 {
+	var bytes int64
+	must(filepath.Walk(*dir, func(path string, info fs.FileInfo, err error) error {
+		if err == nil {
+			bytes += info.Sys().(*syscall.Stat_t).Blocks * 512
+		} else if os.IsNotExist(err) && path != *dir {
+			return nil // The server has just deleted the file.
+		}
+		return err
+	}))
+	return float64(bytes) / mib
+}
+
+// reportFootprint reports the server's memory and disk use, and returns the peak of its heap.
+func reportFootprint(phase string) float64 {
+	peak := takePeakHeapMiB()
+	report(phase, "peak_heap_mib", peak)
+	report(phase, "mapped_mib", procNumber("status", "RssFile")/1024)
+	if *cgroupFile != "" {
+		report(phase, "cgroup_mib", cgroupMiB())
+	}
+	report(phase, "disk_mib", diskMiB())
+	return peak
+}

@@ -1,0 +1,116 @@
+#!/usr/bin/env bash
+# kube.sh: measures one beachd and one etcd under the calls of kube-apiserver (loadgen/kube).
+#
+#   bash scripts/bench/kube.sh compare
+#       Both servers create, update, count, list, and watch 200,000 objects, and compact their
+#       history. The servers alternate. The table has medians, and medians of the ratios within a
+#       round. This needs about 4 GB of disk space.
+#   PHASES='update_* count_pods' SERVERS=beachd ROUNDS=1 bash scripts/bench/kube.sh compare
+#       Only these phases run after the creates. An unknown name prints the list of phases.
+#   bash scripts/bench/kube.sh sustained
+#       beachd stores a million objects in a cgroup of 2 GiB, and 100,000 nodes renew their leases
+#       10,000 times per second. The table has a row for each of six intervals of five minutes. A
+#       compaction follows each interval.
+#   OBJECTS=8000000 bash scripts/bench/kube.sh large
+#       beachd stores the objects, and then serves random gets and a count.
+#
+# Variables, with their defaults for compare, sustained, and large:
+#   OBJECTS       200000, 1000000, none     objects of 4 KiB
+#   SERVERS       "beachd etcd", beachd, beachd
+#   ROUNDS        5, 1, 1
+#   MEMORY        none, 2G, none            the limit of a new cgroup that holds only the server
+#   SECONDS_EACH  3, unused, 20             the length of each phase of paced writes or random gets
+#   BEACHD (target/release/beachd), ETCD (etcd), OUT (target/kube/MODE)
+# Arguments after the mode are flags of loadgen/kube, such as `-interval 1m -intervals 4` or
+# `-nodes 20000`. See loadgen/kube/main.go.
+#
+# beachd has its default settings. etcd has kubeadm's settings and a quota of 8 GiB. OUT gets
+# table.md, and ROUND.SERVER.tsv with each figure as soon as it is measured. Lost, repeated, or
+# reordered events fail the run. The script needs python3 and the Debian packages golang-go and
+# golang-etcd-server-dev, and it exits with 3 without them.
+set -euo pipefail
+. "$(dirname "$0")/../lib/cgroup.sh"
+cd "$ROOT"
+help_if_asked "$@"
+
+mode=${1:-} flags=("${@:2}")
+case $mode in
+  compare) : "${OBJECTS:=200000}" "${SERVERS:=beachd etcd}" "${ROUNDS:=5}" ;;
+  sustained) : "${OBJECTS:=1000000}" "${MEMORY:=2G}"; flags=(-nodes 100000 "${flags[@]}") ;;
+  large) : "${OBJECTS:?set it to the number of objects of 4 KiB}" "${SECONDS_EACH:=20}" ;;
+  *) usage ;;
+esac
+: "${SERVERS:=beachd}" "${ROUNDS:=1}" "${MEMORY:=none}" "${SECONDS_EACH:=3}" "${PHASES:=*}"
+: "${BEACHD:=target/release/beachd}" "${ETCD:=etcd}" "${OUT:=target/kube/$mode}"
+[[ $ROUNDS =~ ^[1-9][0-9]*$ ]] || usage
+read -ra servers <<< "$SERVERS"
+read -ra patterns <<< "$PHASES"
+
+need go python3
+[ -d /usr/share/gocode/src/go.etcd.io/etcd ] || cannot_run "golang-etcd-server-dev is missing"
+columns=()
+for server in "${servers[@]}"; do
+  case $server in
+    beachd) need "$BEACHD"; columns+=("$("$BEACHD" --version | sed -n 1p)") ;;
+    etcd) need "$ETCD"; columns+=("$("$ETCD" --version | sed -n 's/^etcd Version:/etcd/p')") ;;
+    *) usage ;;
+  esac
+done
+if [ "$MEMORY" != none ]; then
+  bytes=$(numfmt --from=iec "$MEMORY")
+  if ! make_cgroup "$bytes"; then
+    say "this machine permits no memory cgroup, so the server runs WITHOUT the limit of $MEMORY"
+    MEMORY=none
+  fi
+fi
+make_work_dir "$OUT"
+rm -f "$OUT"/*.tsv "$OUT/table.md"
+GOPATH=/usr/share/gocode GO111MODULE=off go build -o "$WORK_DIR/kube" ./loadgen/kube
+
+set_command() { # SERVER
+  command=(in_cgroup "$BEACHD")
+  [ "$1" = etcd ] || return 0
+  # The name of this flag depends on etcd's version.
+  local notify=--watch-progress-notify-interval
+  [[ $("$ETCD" --help 2>&1) = *" $notify"* ]] || notify=--experimental-${notify#--}
+  command=(in_cgroup "$ETCD" --snapshot-count 10000 --quota-backend-bytes $((8 << 30)) "$notify=5s")
+}
+measure() { # FILE ARGUMENTS…: appends the figures of the server that was launched last
+  "$WORK_DIR/kube" -endpoint "$ENDPOINTS" -pid $! -dir "$WORK_DIR/1" -cgroup-usage "$CGROUP_USAGE" \
+    -objects "$OBJECTS" -seconds "$SECONDS_EACH" -phases "$PHASES" "${flags[@]}" "${@:2}" >> "$1" &&
+    return
+  ! was_out_of_memory || say "the kernel killed the server at the limit of $MEMORY"
+  say "the run failed; its figures are in $1, and the server's log is in $OUT"
+  exit 1
+}
+is_selected() { # PHASE
+  local pattern
+  # shellcheck disable=SC2053 # it is a pattern
+  for pattern in "${patterns[@]}"; do [[ $1 != $pattern ]] || return 0; done
+  return 1
+}
+run_server() { # ROUND SERVER
+  local figures=$OUT/$1.$2.tsv command launched
+  say "round $1 of $2 writes $figures; the load average is $(cut -d' ' -f1 /proc/loadavg)"
+  set_command "$2"
+  start_cluster "$2" 1 "$OUT" "$WORK_DIR" "${command[@]}"
+  measure "$figures" "$mode"
+  stop KILL $!
+  if [ "$mode" != sustained ] && is_selected restart_after_kill; then
+    launched=$(date +%s%N)
+    launch "$OUT/${2}1.log" "${command[@]}" --data-dir "$WORK_DIR/1" "${MEMBER_FLAGS[@]}"
+    measure "$figures" -launched "$launched" restart
+    stop KILL $!
+  fi
+  rm -rf "$WORK_DIR/1"
+}
+
+for ((round = 1; round <= ROUNDS; round++)); do
+  for i in "${!servers[@]}"; do
+    run_server "$round" "${servers[(i + round - 1) % ${#servers[@]}]}"
+  done
+done
+{
+  echo "$mode: OBJECTS=$OBJECTS ROUNDS=$ROUNDS MEMORY=$MEMORY PHASES='$PHASES' ${flags[*]}"
+  python3 -B scripts/bench/kube_table.py "$OUT" "${columns[@]}"
+} | tee "$OUT/table.md"
