@@ -42,7 +42,6 @@ var modes = map[string]func(){
 }
 
 func main() {
-	log.SetFlags(0)
 	flag.Parse()
 	mode := modes[flag.Arg(0)]
 	if mode == nil || flag.NArg() != 1 || *endpoint == "" || *pid <= 0 || *dir == "" {

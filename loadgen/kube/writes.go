@@ -33,7 +33,7 @@ func measureWrites(phase string, resources []*resource, work func()) {
 	if events.count > 0 {
 		report(phase, "events_per_s", events.count/drained.Seconds())
 		events.report(phase, "event")
-		report(phase, "watchers_behind_ms", ms(drained-took))
+		report(phase, "watchers_behind_ms", float64((drained - took).Milliseconds()))
 	}
 }
 
