@@ -9,10 +9,7 @@
 //! alone, without looking at the key.
 
 use super::error::Fault;
-use super::format::{
-    BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSION_NONE, Compression, compress_block,
-    seal_block,
-};
+use super::format::{BLOCK_HEADER_BYTES, BlockType, Compression, compress_block};
 use super::frames::Frames;
 use beachdb_base::internal_key::{self, Head};
 use beachdb_base::{prefetch, varint};
@@ -38,6 +35,8 @@ const FEW_RESTARTS: usize = 12;
 const NEAR_RESTARTS: usize = 7;
 /// This one is not: there is none, or it lies further behind than 16 bits tell.
 const FAR: u16 = u16::MAX;
+/// The bit in the stored trailer of an entry whose value is in a value block.
+pub(super) const REFERENCE_BIT: u64 = 0x80;
 
 /// The length of the common prefix, eight bytes at a time.
 pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
@@ -55,7 +54,6 @@ pub(super) fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 
 /// Writes the entries of one block after another, straight into the caller's output buffer.
 pub(super) struct BlockWriter {
-    block_type: BlockType,
     interval: usize,
     since_restart: usize,
     restarts: Vec<u32>,
@@ -64,8 +62,8 @@ pub(super) struct BlockWriter {
 }
 
 impl BlockWriter {
-    pub(super) fn new(block_type: BlockType, interval: usize) -> Self {
-        Self { block_type, interval, since_restart: 0, restarts: Vec::new(), start: None }
+    pub(super) fn new(interval: usize) -> Self {
+        Self { interval, since_restart: 0, restarts: Vec::new(), start: None }
     }
 
     /// Whether the open block has entries.
@@ -82,8 +80,8 @@ impl BlockWriter {
     }
 
     /// An upper bound of what the next entry adds to [`Self::payload_bytes`].
-    pub(super) fn entry_bytes_max(user_key: &[u8], value: &[u8]) -> usize {
-        3 * 5 + user_key.len() + internal_key::TRAILER_BYTES + value.len() + 4
+    pub(super) fn entry_bytes_max(user_key: &[u8], value_len: usize) -> usize {
+        3 * 5 + user_key.len() + internal_key::TRAILER_BYTES + value_len + 4
     }
 
     /// Appends an entry. `previous` is the user key of the entry before it in this block.
@@ -116,28 +114,21 @@ impl BlockWriter {
         out.extend_from_slice(value);
     }
 
-    /// Ends the open block; `base` is the place in the file of the first byte of `out`. `scratch`
-    /// is a buffer to reuse.
+    /// Ends the open block, and returns how it is stored. The caller seals it when its place in the
+    /// file is known. `scratch` is a buffer to reuse.
     pub(super) fn finish(
         &mut self,
         out: &mut Vec<u8>,
-        base: u64,
         compression: Compression,
         scratch: &mut Vec<u8>,
-    ) -> BlockHandle {
+    ) -> u8 {
         let start = self.start.take().expect("finish is called with an open block");
-        let offset = base + start as u64;
         for restart in &self.restarts {
             out.extend_from_slice(&restart.to_be_bytes());
         }
         out.extend_from_slice(&(self.restarts.len() as u32).to_be_bytes());
         self.restarts.clear();
-        let stored = match compression {
-            Compression::None => COMPRESSION_NONE,
-            Compression::Lz4 => compress_block(out, start, scratch),
-        };
-        seal_block(&mut out[start..], self.block_type, stored, offset);
-        BlockHandle { offset, len: (out.len() - start - BLOCK_HEADER_BYTES) as u64 }
+        compress_block(out, start, compression, scratch)
     }
 }
 
@@ -162,6 +153,8 @@ pub(super) struct Entry<'a> {
     pub(super) shared: usize,
     pub(super) suffix: &'a [u8],
     pub(super) trailer: u64,
+    /// Whether `value` ends with a reference instead of the value.
+    pub(super) is_reference: bool,
     pub(super) value: Range<usize>,
     pub(super) next: usize,
 }
@@ -195,6 +188,14 @@ impl Block {
                 Err(Fault::new(at, block_type.name(), expected, format!("{restarts}")))
             }
         }
+    }
+
+    /// Takes the payload of a value block, which has no entries.
+    pub(super) fn of_values(payload: Bytes, offset: u64) -> Self {
+        let part_of = payload.len();
+        let near = [FAR; NEAR_RESTARTS];
+        let block_type = BlockType::Data;
+        Self { payload, offset, entries_end: 0, restarts: 0, part_of, near, block_type }
     }
 
     pub(super) const fn restarts(&self) -> usize {
@@ -285,10 +286,14 @@ impl Block {
         let key_end = pos + head + unshared as usize;
         let value_start = key_end + internal_key::TRAILER_BYTES;
         let trailer = entries[key_end..value_start].try_into().expect("8 bytes");
+        let trailer = u64::from_be_bytes(trailer);
+        // The trailer of a separator has all bits set.
+        let flag = if self.block_type == BlockType::Data { trailer & REFERENCE_BIT } else { 0 };
         Ok(Entry {
             shared: shared as usize,
             suffix: &entries[pos + head..key_end],
-            trailer: u64::from_be_bytes(trailer),
+            trailer: trailer ^ flag,
+            is_reference: flag != 0,
             value: value_start..next as usize,
             next: next as usize,
         })
@@ -360,8 +365,7 @@ impl Block {
         lines.for_each(|at| prefetch(&self.payload, at + AHEAD_BYTES));
     }
 
-    /// The newest version of exactly `user_key` at or after `trailer` in the order: its trailer and
-    /// value.
+    /// The newest version of exactly `user_key` at or after `trailer` in the order.
     ///
     /// Never builds a key. `matched` is how many bytes of `user_key` the last key (which sorts
     /// before the target) has in common with it; as `shared` is the *whole* common prefix of
@@ -371,11 +375,7 @@ impl Block {
     /// - 0 < shared < matched: the key left the common prefix, upwards: the target is not in the
     ///   block;
     /// - else (also at restart points, where shared is 0) compare from `shared` on.
-    pub(super) fn find(
-        &self,
-        user_key: &[u8],
-        trailer: u64,
-    ) -> Result<Option<(u64, Range<usize>)>, Fault> {
+    pub(super) fn find(&self, user_key: &[u8], trailer: u64) -> Result<Option<Entry<'_>>, Fault> {
         let before = self.restarts_before(user_key, trailer)?;
         let mut pos = self.will_read(before);
         let mut matched = 0;
@@ -393,7 +393,7 @@ impl Block {
             matched = entry.shared + common;
             match (entry.suffix.get(common), rest.get(common)) {
                 (None, None) if entry.trailer <= trailer => {
-                    return Ok(Some((entry.trailer, entry.value)));
+                    return Ok(Some(entry));
                 }
                 (None, _) => {}
                 (Some(_), None) => return Ok(None),
@@ -417,6 +417,7 @@ pub(super) struct Cursor {
     /// written would wait for that.
     head: Head,
     trailer: u64,
+    is_reference: bool,
     value: Range<usize>,
     pos: usize,
     next: usize,
@@ -429,6 +430,7 @@ pub(super) struct Cursor {
 struct Behind {
     key: Range<usize>,
     trailer: u64,
+    is_reference: bool,
     value: Range<usize>,
     pos: usize,
     next: usize,
@@ -442,6 +444,7 @@ impl Cursor {
             key: Vec::new(),
             head: 0,
             trailer: 0,
+            is_reference: false,
             value: 0..0,
             pos: 0,
             next: 0,
@@ -457,7 +460,7 @@ impl Cursor {
     }
 
     /// Before the entry at `next`, at which a restart point is.
-    fn forget(&mut self, next: usize) {
+    pub(super) fn forget(&mut self, next: usize) {
         self.key.clear();
         self.behind.clear();
         self.next = next;
@@ -479,6 +482,7 @@ impl Cursor {
         self.key.truncate(entry.shared);
         self.key.extend_from_slice(entry.suffix);
         self.trailer = entry.trailer;
+        self.is_reference = entry.is_reference;
         self.value = entry.value;
         self.pos = self.next;
         self.next = entry.next;
@@ -523,6 +527,7 @@ impl Cursor {
         self.key.extend_from_slice(&self.behind_keys[entry.key]);
         self.head = internal_key::head(&self.key);
         self.trailer = entry.trailer;
+        self.is_reference = entry.is_reference;
         self.value = entry.value;
         self.pos = entry.pos;
         self.next = entry.next;
@@ -551,8 +556,8 @@ impl Cursor {
             self.behind_keys.extend_from_within(last.start..last.start + entry.shared);
             self.behind_keys.extend_from_slice(entry.suffix);
             last = start..self.behind_keys.len();
-            let Entry { trailer, value, next, .. } = entry;
-            self.behind.push(Behind { key: last.clone(), trailer, value, pos, next });
+            let Entry { trailer, is_reference, value, next, .. } = entry;
+            self.behind.push(Behind { key: last.clone(), trailer, is_reference, value, pos, next });
             pos = next;
         }
         if pos != self.pos {
@@ -619,6 +624,12 @@ impl Cursor {
 
     pub(super) fn value_bytes(&self) -> Bytes {
         self.block.value(self.value.clone())
+    }
+
+    /// See [`Entry::is_reference`].
+    #[inline]
+    pub(super) const fn is_reference(&self) -> bool {
+        self.is_reference
     }
 
     /// The position of the value in the payload.

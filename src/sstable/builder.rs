@@ -1,21 +1,27 @@
 //! Builds an sstable from entries in order.
 //!
-//! Memory: one write chunk, the block being built, the index (one key per data block), and 8 bytes
-//! per distinct user key for the filter. The file is written front to back in chunks of
-//! [`WRITE_CHUNK_BYTES`], never rewritten.
+//! Memory: two write chunks, the index (one key per data block), and 8 bytes per distinct user key
+//! for the filter. A sequence index needs 16 bytes for each entry that it covers. The file is
+//! written front to back in chunks of [`WRITE_CHUNK_BYTES`], never rewritten.
+//!
+//! Value blocks are written as they fill. Data blocks wait until they fill a chunk, so that a walk
+//! over the keys reads long runs of the file.
 
-use super::block::{BlockWriter, common_prefix};
+use super::block::{BlockWriter, REFERENCE_BIT, common_prefix};
+use super::dense::DenseProperties;
 use super::error::TableError;
 use super::filter::{BloomPolicy, FilterPolicy};
 use super::format::{
-    self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSION_NONE, Compression, Footer,
-    Properties, SEPARATOR_TRAILER,
+    self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSION_NONE, Compression,
+    FORMAT_VERSION_DENSE, Footer, Properties, SEPARATOR_TRAILER,
 };
-use beachdb_base::KeyVersion;
+use super::sequences::SequenceWriter;
+use super::values::{MAX_REFERENCE_BYTES, ValueWriter};
 use beachdb_base::hash::key_hash;
 use beachdb_base::internal_key::{self, ValueKind};
 use beachdb_base::key_version::header_len;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use beachdb_base::{KeyVersion, SequenceNumber, varint};
 use beachdb_env::File;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -28,6 +34,13 @@ pub const DEFAULT_BLOCK_BYTES: usize = 4096;
 pub const DEFAULT_RESTART_INTERVAL: usize = 16;
 /// Bounds of [`BuildOptions::block_bytes`].
 pub const BLOCK_BYTES_RANGE: std::ops::RangeInclusive<usize> = 64..=1 << 20;
+
+/// A data block ends after it refers to the values of this many blocks. That bounds the work of
+/// those who check or sample one data block.
+const MAX_REFERRED_BLOCKS: usize = 256;
+/// A value of more than this many blocks has a data block of its own. The index then shows its
+/// size, and does not attribute it to the neighbors.
+const HUGE_VALUE_BLOCKS: usize = 16;
 
 /// How an sstable is built. Readers need none of it.
 #[derive(Clone, Debug)]
@@ -63,10 +76,21 @@ pub struct TableSummary {
     pub properties: Properties,
 }
 
-/// A data block that is written and not yet in the index: its separator needs the key that follows.
-struct Unindexed {
-    handle: BlockHandle,
-    last_trailer: u64,
+/// A finished data block whose place in the file is not known yet.
+struct Waiting {
+    separator: (Vec<u8>, u64),
+    /// Its end in the run.
+    end: usize,
+    compression: u8,
+    referred_bytes: usize,
+}
+
+/// The parts that only a dense sstable has.
+struct Dense {
+    values: ValueWriter,
+    sequences: SequenceWriter,
+    /// What the last entry with a reference stores.
+    stored: Vec<u8>,
 }
 
 /// Builds one sstable into an empty file.
@@ -80,13 +104,20 @@ pub struct TableBuilder {
     /// Bytes not yet written; the first of them belongs at `written`.
     out: Vec<u8>,
     written: u64,
+    /// The data blocks that follow `out`: those of `waiting`, and then the open one.
+    run: Vec<u8>,
+    waiting: Vec<Waiting>,
     data: BlockWriter,
+    /// The bytes of the values to which the open data block refers.
+    referred_bytes: usize,
+    dense: Option<Dense>,
     scratch: Vec<u8>,
     index: BlockWriter,
     index_out: Vec<u8>,
-    unindexed: Option<Unindexed>,
     last_key: Vec<u8>,
     last_trailer: u64,
+    last_value_block: Option<u64>,
+    last_is_huge: bool,
     hashes: Vec<u64>,
     properties: Properties,
     has_versioned: bool,
@@ -111,22 +142,53 @@ impl TableBuilder {
         };
         Self {
             file,
-            data: BlockWriter::new(BlockType::Data, restart_interval),
+            data: BlockWriter::new(restart_interval),
             // Every index entry is a restart point, so that the whole search is binary.
-            index: BlockWriter::new(BlockType::Index, 1),
+            index: BlockWriter::new(1),
             options,
             out: format::file_header().to_vec(),
             written: 0,
             scratch: Vec::new(),
             index_out: Vec::new(),
-            unindexed: None,
+            run: Vec::new(),
+            waiting: Vec::new(),
+            referred_bytes: 0,
+            dense: None,
             last_key: Vec::new(),
             last_trailer: 0,
+            last_value_block: None,
+            last_is_huge: false,
             hashes: Vec::new(),
             properties,
             has_versioned: false,
             poisoned: false,
         }
+    }
+
+    /// A builder of a dense sstable (format version 3). Its sequence index covers the numbers from
+    /// `indexed_from` on.
+    ///
+    /// # Panics
+    /// When an option is out of its bounds.
+    #[must_use]
+    pub fn dense(file: Arc<dyn File>, options: BuildOptions, indexed_from: SequenceNumber) -> Self {
+        let values = ValueWriter::new(options.block_bytes, options.compression);
+        let sequences = SequenceWriter::new(indexed_from.0);
+        let dense = Some(Dense { values, sequences, stored: Vec::new() });
+        Self { dense, ..Self::new(file, options) }
+    }
+
+    /// Where the last entry is: the number of its data block, and the offset of its value block if
+    /// it has one.
+    #[must_use]
+    pub const fn last_blocks(&self) -> (u64, Option<u64>) {
+        (self.properties.data_blocks, self.last_value_block)
+    }
+
+    /// The bytes that [`TableBuilder::data_bytes`] counts, and that are not written yet.
+    #[must_use]
+    pub const fn buffered_bytes(&self) -> u64 {
+        (self.out.len() + self.run.len()) as u64
     }
 
     /// Entries so far.
@@ -138,7 +200,7 @@ impl TableBuilder {
     /// The length of the file if no more data came, without filter, index, properties, and footer.
     #[must_use]
     pub fn data_bytes(&self) -> u64 {
-        self.written + self.out.len() as u64
+        self.written + self.buffered_bytes()
     }
 
     /// Adds an entry; keys strictly increase in the order of [`internal_key::compare`].
@@ -151,15 +213,13 @@ impl TableBuilder {
             kind != ValueKind::Delete || beachdb_base::key_version::is_position(value),
             "a tombstone has no value"
         );
-        let worst = BlockWriter::entry_bytes_max(user_key, value);
-        if !self.data.is_empty()
-            && self.data.payload_bytes(&self.out) + worst > self.options.block_bytes
-        {
-            self.end_data_block()?;
-        }
-        if let Some(block) = self.unindexed.take() {
-            self.add_to_index(&block, Some(user_key));
-        }
+        let header = header_len(trailer, value);
+        let is_large = |dense: &Dense| dense.values.takes(value.len() - header);
+        let is_separated = kind != ValueKind::Delete && self.dense.as_ref().is_some_and(is_large);
+        let stored_len = if is_separated { header + MAX_REFERENCE_BYTES } else { value.len() };
+        let is_huge = is_separated && value.len() > HUGE_VALUE_BLOCKS * self.options.block_bytes;
+        let is_alone = std::mem::replace(&mut self.last_is_huge, is_huge) || is_huge;
+        self.make_room(user_key, stored_len, is_alone)?;
         let first = self.properties.entries == 0;
         if first || user_key != self.last_key {
             self.hashes.push(key_hash(user_key));
@@ -169,7 +229,21 @@ impl TableBuilder {
             self.properties.smallest_key = user_key.to_vec();
             self.properties.smallest_trailer = trailer;
         }
-        self.data.add(&mut self.out, &self.last_key, user_key, trailer, value);
+        let mut entry = (trailer, value);
+        self.last_value_block = None;
+        if let Some(Dense { values, sequences, stored }) = &mut self.dense {
+            sequences.add(trailer >> 8, self.properties.data_blocks as u32);
+            if is_separated {
+                stored.clear();
+                stored.extend_from_slice(&value[..header]);
+                let reference = values.add(&mut self.out, self.written, value);
+                reference.encode(stored);
+                self.last_value_block = Some(reference.block);
+                self.referred_bytes += value.len();
+                entry = (trailer | REFERENCE_BIT, stored);
+            }
+        }
+        self.data.add(&mut self.run, &self.last_key, user_key, entry.0, entry.1);
         self.last_key.clear();
         self.last_key.extend_from_slice(user_key);
         self.last_trailer = trailer;
@@ -232,32 +306,82 @@ impl TableBuilder {
         properties.largest_seq = properties.largest_seq.max(seq);
     }
 
-    fn end_data_block(&mut self) -> Result<(), TableError> {
-        let handle = self.data.finish(
-            &mut self.out,
-            self.written,
-            self.options.compression,
-            &mut self.scratch,
-        );
-        self.unindexed = Some(Unindexed { handle, last_trailer: self.last_trailer });
-        self.properties.data_blocks += 1;
-        self.properties.data_bytes += handle.len + BLOCK_HEADER_BYTES as u64;
-        if self.out.len() >= WRITE_CHUNK_BYTES { self.write_out() } else { Ok(()) }
+    /// Ends the open data block unless the next entry fits, and writes a full chunk.
+    fn make_room(
+        &mut self,
+        user_key: &[u8],
+        stored_len: usize,
+        begins_block: bool,
+    ) -> Result<(), TableError> {
+        let block_bytes = self.options.block_bytes;
+        let worst = BlockWriter::entry_bytes_max(user_key, stored_len);
+        let is_full = begins_block
+            || self.data.payload_bytes(&self.run) + worst > block_bytes
+            || self.referred_bytes >= MAX_REFERRED_BLOCKS * block_bytes;
+        if is_full && !self.data.is_empty() {
+            self.end_data_block(Some(user_key));
+            if self.run.len() >= WRITE_CHUNK_BYTES {
+                self.place_run();
+            }
+        }
+        if self.out.len() < WRITE_CHUNK_BYTES {
+            return Ok(());
+        }
+        self.end_value_block();
+        self.write_out()
     }
 
-    /// Adds a finished block to the index under a separator: at or after its last key, before the
+    fn end_value_block(&mut self) {
+        if let Some(dense) = &mut self.dense {
+            dense.values.finish(&mut self.out, self.written);
+        }
+    }
+
+    /// Ends the open data block, and chooses its separator: at or after its last key, before the
     /// next block's first. Between different user keys that is the shortest prefix of the *next*
     /// key that is above the last one, before all of its versions; otherwise (or at the end) the
     /// last key itself.
-    fn add_to_index(&mut self, block: &Unindexed, next_key: Option<&[u8]>) {
+    fn end_data_block(&mut self, next_key: Option<&[u8]>) {
+        let compression =
+            self.data.finish(&mut self.run, self.options.compression, &mut self.scratch);
         let last = &self.last_key[..];
-        let (separator, trailer) = match next_key {
+        let (key, trailer) = match next_key {
             Some(next) if next != last => (&next[..=common_prefix(last, next)], SEPARATOR_TRAILER),
-            _ => (last, block.last_trailer),
+            _ => (last, self.last_trailer),
         };
-        let mut handle = Vec::with_capacity(12);
-        block.handle.encode(&mut handle);
-        self.index.add(&mut self.index_out, &[], separator, trailer, &handle);
+        self.waiting.push(Waiting {
+            separator: (key.to_vec(), trailer),
+            end: self.run.len(),
+            compression,
+            referred_bytes: std::mem::take(&mut self.referred_bytes),
+        });
+        self.properties.data_blocks += 1;
+    }
+
+    /// Moves the data blocks to the output, and adds them to the index. None of them is open.
+    fn place_run(&mut self) {
+        self.end_value_block();
+        let base = self.written + self.out.len() as u64;
+        let mut start = 0;
+        let mut value = Vec::new();
+        for Waiting { separator, end, compression, referred_bytes } in self.waiting.drain(..) {
+            let offset = base + start as u64;
+            format::seal_block(&mut self.run[start..end], BlockType::Data, compression, offset);
+            value.clear();
+            BlockHandle { offset, len: (end - start - BLOCK_HEADER_BYTES) as u64 }
+                .encode(&mut value);
+            if referred_bytes > 0 {
+                varint::put_u64(&mut value, referred_bytes as u64);
+            }
+            self.index.add(&mut self.index_out, &[], &separator.0, separator.1, &value);
+            start = end;
+        }
+        self.properties.data_bytes += self.run.len() as u64;
+        if self.out.is_empty() {
+            std::mem::swap(&mut self.out, &mut self.run);
+        } else {
+            self.out.append(&mut self.run);
+        }
     }
 
     fn write_out(&mut self) -> Result<(), TableError> {
@@ -290,10 +414,13 @@ impl TableBuilder {
         if self.properties.entries == 0 {
             return Err(TableError::Empty { path: path() });
         }
-        self.end_data_block()?;
-        if let Some(block) = self.unindexed.take() {
-            self.add_to_index(&block, None);
-        }
+        self.end_data_block(None);
+        self.place_run();
+        let dense = self.dense.take().map(|Dense { values, sequences, .. }| DenseProperties {
+            value_blocks: values.blocks,
+            value_bytes: values.bytes,
+            sequences: sequences.finish(&mut self.out, self.written, self.options.block_bytes),
+        });
         let filter_payload = self.options.filter.build(&self.hashes);
         self.hashes = Vec::new();
         let filter_id = self.options.filter.id();
@@ -303,18 +430,19 @@ impl TableBuilder {
             self.append_block(BlockType::Filter, &filter_payload)
         };
         let mut index_out = std::mem::take(&mut self.index_out);
-        let at = self.data_bytes();
-        let index = self.index.finish(&mut index_out, at, Compression::None, &mut self.scratch);
-        self.out.append(&mut index_out);
+        self.index.finish(&mut index_out, Compression::None, &mut self.scratch);
+        let index = self.append_block(BlockType::Index, &index_out[BLOCK_HEADER_BYTES..]);
         self.properties.largest_key = self.last_key.clone();
         self.properties.largest_trailer = self.last_trailer;
         let mut payload = Vec::new();
-        self.properties.encode(&mut payload);
+        let unknown = dense.as_ref().map(DenseProperties::encode).unwrap_or_default();
+        Properties { unknown, ..self.properties.clone() }.encode(&mut payload);
         let properties = self.append_block(BlockType::Properties, &payload);
         let compression_id = self.options.compression as u8;
         let has_versioned = self.has_versioned;
         let footer = Footer { index, filter, properties, filter_id, compression_id, has_versioned };
-        self.out.extend_from_slice(&footer.encode(self.data_bytes()));
+        let version = dense.map_or(footer.format_version(), |_| FORMAT_VERSION_DENSE);
+        self.out.extend_from_slice(&footer.encode_as(version, self.data_bytes()));
         self.write_out()?;
         if !beachdb_base::planted!(TableNotSynced) {
             self.file.sync_data()?;

@@ -158,7 +158,7 @@ impl BlockCache {
 
     /// Whether about so many bytes are free. One shard stands for all, because blocks are spread
     /// evenly.
-    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+    pub fn has_room_for(&self, bytes: u64) -> bool {
         let shard = lock(&self.shards[0]);
         let free = shard.capacity.saturating_sub(shard.small_bytes + shard.main_bytes);
         free as u64 >= bytes / self.shards.len() as u64
@@ -218,6 +218,14 @@ impl BlockCache {
             slot.uses += 1;
         }
         slot.block.as_ref().map(look)
+    }
+
+    /// Whether the block is here, and was asked for again after it was read.
+    pub(super) fn is_hot(&self, number: u64, offset: u64) -> bool {
+        let hash = hash(number, offset);
+        let shard = lock(self.shard(hash));
+        let slot = shard.find(hash, number, offset).map(|at| &shard.slots[at as usize]);
+        slot.is_some_and(|slot| slot.uses > 0 || slot.in_main)
     }
 
     /// Puts a block in that was read for `fetch`; if it `may_evict`, also when others have to go.

@@ -20,12 +20,16 @@ pub const FORMAT_VERSION: u8 = 1;
 /// [`Versioned`](ValueKind::Versioned). Programs that do not know them refuse such an sstable, and
 /// report its version.
 pub const FORMAT_VERSION_VERSIONED: u8 = 2;
+/// The format version in the footer of a dense sstable: one with value blocks and a sequence index.
+pub const FORMAT_VERSION_DENSE: u8 = 3;
 /// Bytes before the first block.
 pub const FILE_HEADER_BYTES: usize = 16;
 /// Bytes before a block's payload.
 pub const BLOCK_HEADER_BYTES: usize = 12;
 /// Bytes at the end of the file.
 pub const FOOTER_BYTES: usize = 64;
+/// The position of the format version in the footer.
+pub(super) const VERSION_AT: usize = 48;
 /// The smallest length an sstable can have, for a quick answer about short files.
 pub const MIN_FILE_BYTES: u64 = (FILE_HEADER_BYTES + FOOTER_BYTES + 3 * BLOCK_HEADER_BYTES) as u64;
 /// The compression id of blocks stored as they are.
@@ -132,6 +136,58 @@ impl BlockType {
     }
 }
 
+/// What a block of the data area holds. All three count as [`BlockType::Data`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[repr(u8)]
+#[non_exhaustive]
+pub enum Contents {
+    /// Entries.
+    Entries = BlockType::Data as u8,
+    /// Values to which entries refer.
+    Values = 5,
+    /// A part of the sequence index.
+    Sequences = 6,
+}
+
+impl Contents {
+    /// The contents for the type byte of a block; `None` for a block outside the data area.
+    #[must_use]
+    pub const fn from_u8(byte: u8) -> Option<Self> {
+        match byte {
+            1 => Some(Self::Entries),
+            5 => Some(Self::Values),
+            6 => Some(Self::Sequences),
+            _ => None,
+        }
+    }
+
+    /// A name for error messages and dumps.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Entries => BlockType::Data.name(),
+            Self::Values => "value block",
+            Self::Sequences => "sequence block",
+        }
+    }
+}
+
+/// The type byte of a block, with its name.
+#[derive(Clone, Copy)]
+pub(super) struct TypeByte(u8, &'static str);
+
+impl From<BlockType> for TypeByte {
+    fn from(block_type: BlockType) -> Self {
+        Self(block_type as u8, block_type.name())
+    }
+}
+
+impl From<Contents> for TypeByte {
+    fn from(contents: Contents) -> Self {
+        Self(contents as u8, contents.name())
+    }
+}
+
 /// Where a block is.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct BlockHandle {
@@ -179,7 +235,15 @@ fn block_crc(offset: u64, header_rest: &[u8], payload: &[u8]) -> u32 {
 
 /// Compresses the payload behind the header in `block` (from `start` on in `out`) when that saves
 /// at least an eighth of it. `scratch` is a buffer to reuse.
-pub(super) fn compress_block(out: &mut Vec<u8>, start: usize, scratch: &mut Vec<u8>) -> u8 {
+pub(super) fn compress_block(
+    out: &mut Vec<u8>,
+    start: usize,
+    compression: Compression,
+    scratch: &mut Vec<u8>,
+) -> u8 {
+    if compression == Compression::None {
+        return COMPRESSION_NONE;
+    }
     let payload = &out[start + BLOCK_HEADER_BYTES..];
     let room = lz4_flex::block::get_maximum_output_size(payload.len());
     scratch.resize(room.max(scratch.len()), 0);
@@ -224,9 +288,13 @@ pub fn decompress(stored: &[u8], offset: u64) -> Result<Vec<u8>, Fault> {
 /// # Panics
 /// When the payload is 4 GiB or larger.
 pub fn seal_block(block: &mut [u8], block_type: BlockType, compression: u8, offset: u64) {
+    seal(block, block_type.into(), compression, offset);
+}
+
+pub(super) fn seal(block: &mut [u8], TypeByte(byte, _): TypeByte, compression: u8, offset: u64) {
     let (header, payload) = block.split_at_mut(BLOCK_HEADER_BYTES);
     let len = u32::try_from(payload.len()).expect("a block is shorter than 4 GiB");
-    header[4] = block_type as u8;
+    header[4] = byte;
     header[5] = compression;
     BigEndian::write_u16(&mut header[6..8], 0);
     BigEndian::write_u32(&mut header[8..12], len);
@@ -267,7 +335,16 @@ pub fn check_block(
     block_type: BlockType,
     handle: BlockHandle,
 ) -> Result<Compression, Fault> {
-    let what = block_type.name();
+    check(block, block_type.into(), handle)
+}
+
+pub(super) fn check(
+    block: &[u8],
+    TypeByte(byte, what): TypeByte,
+    handle: BlockHandle,
+) -> Result<Compression, Fault> {
+    let may_compress =
+        matches!(Contents::from_u8(byte), Some(Contents::Entries | Contents::Values));
     let fault = |at: u64, expected: String, found: String| {
         Err(Fault::new(handle.offset + at, what, expected, found))
     };
@@ -284,17 +361,17 @@ pub fn check_block(
         let found = format!("{crc:08x} computed");
         return fault(0, expected, found);
     }
-    if header.block_type != block_type as u8 {
+    if header.block_type != byte {
         let found = format!("type {}", header.block_type);
-        return fault(4, format!("type {}", block_type as u8), found);
+        return fault(4, format!("type {byte}"), found);
     }
     let compression = match Compression::from_u8(header.compression) {
-        Some(Compression::Lz4) if block_type != BlockType::Data => None,
+        Some(Compression::Lz4) if !may_compress => None,
         other => other,
     };
     let Some(compression) = compression else {
         let found = format!("compression {}", header.compression);
-        let data = if block_type == BlockType::Data { " or 1" } else { "" };
+        let data = if may_compress { " or 1" } else { "" };
         return fault(5, format!("compression 0{data}"), found);
     };
     if header_bytes[6..8] != [0, 0] {
@@ -316,7 +393,8 @@ pub struct Footer {
     pub filter_id: u8,
     /// Which compression data blocks may use.
     pub compression_id: u8,
-    /// Whether an entry has kind [`Versioned`](ValueKind::Versioned).
+    /// Whether an entry has kind [`Versioned`](ValueKind::Versioned). Always set in a dense
+    /// sstable.
     pub has_versioned: bool,
 }
 
@@ -330,7 +408,8 @@ pub enum FooterError {
 }
 
 impl Footer {
-    /// Its format version.
+    /// Its format version, unless the sstable is dense. See
+    /// [`Table::format_version`](crate::Table::format_version).
     #[must_use]
     pub const fn format_version(&self) -> u8 {
         if self.has_versioned { FORMAT_VERSION_VERSIONED } else { FORMAT_VERSION }
@@ -339,12 +418,16 @@ impl Footer {
     /// The bytes of this footer at `offset`.
     #[must_use]
     pub fn encode(&self, offset: u64) -> [u8; FOOTER_BYTES] {
+        self.encode_as(self.format_version(), offset)
+    }
+
+    pub(super) fn encode_as(&self, version: u8, offset: u64) -> [u8; FOOTER_BYTES] {
         let mut out = [0; FOOTER_BYTES];
         for (i, handle) in [self.index, self.filter, self.properties].into_iter().enumerate() {
             BigEndian::write_u64(&mut out[16 * i..], handle.offset);
             BigEndian::write_u64(&mut out[16 * i + 8..], handle.len);
         }
-        out[48] = self.format_version();
+        out[VERSION_AT] = version;
         out[49] = self.filter_id;
         out[50] = self.compression_id;
         out[56..].copy_from_slice(&MAGIC);
@@ -371,9 +454,9 @@ impl Footer {
         if stored != crc {
             return fault(52, format!("checksum {stored:08x}"), format!("{crc:08x} computed"));
         }
-        let has_versioned = match bytes[48] {
+        let has_versioned = match bytes[VERSION_AT] {
             FORMAT_VERSION => false,
-            FORMAT_VERSION_VERSIONED => true,
+            FORMAT_VERSION_VERSIONED | FORMAT_VERSION_DENSE => true,
             other => return Err(FooterError::Version(other)),
         };
         if bytes[51] != 0 {
@@ -420,7 +503,7 @@ impl Footer {
         Ok(())
     }
 
-    /// The offset at which the data blocks end.
+    /// The offset at which the data area ends.
     #[must_use]
     pub fn data_end(&self) -> u64 {
         if self.filter_id == 0 { self.index.offset } else { self.filter.offset }

@@ -18,8 +18,8 @@
 
 use super::block::Block;
 use super::error::Fault;
-use super::format::{BlockHandle, FILE_HEADER_BYTES};
-use beachdb_base::internal_key;
+use super::format::{BLOCK_HEADER_BYTES, BlockHandle, FILE_HEADER_BYTES};
+use beachdb_base::{internal_key, varint};
 use std::cmp::Ordering;
 
 /// Numbers in a node: two cache lines.
@@ -51,6 +51,9 @@ struct Place {
 pub(super) struct Index {
     block: Block,
     places: Box<[Place]>,
+    /// For each data block, the bytes of it, of all earlier ones, and of the values to which they
+    /// refer. Empty without value blocks.
+    totals: Box<[u64]>,
     /// Bytes at the start of every separator; they are those of the first one.
     common: Vec<u8>,
     /// The root first; the last level has the prefixes of all separators, filled up with the
@@ -69,17 +72,36 @@ fn number(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(padded)
 }
 
+/// The value of an index entry: the handle of a data block, and the bytes of the values to which
+/// the block refers.
+fn decode_value(bytes: &[u8]) -> Option<(BlockHandle, u32)> {
+    let (offset, a) = varint::get_u64(bytes)?;
+    let (len, b) = varint::get_u64(&bytes[a..])?;
+    let referred = match &bytes[a + b..] {
+        [] => 0,
+        rest => varint::get_u32(rest).filter(|(bytes, c)| *bytes > 0 && *c == rest.len())?.0,
+    };
+    Some((BlockHandle { offset, len }, referred))
+}
+
 impl Index {
     /// Takes an index block whose data blocks end at `data_end`. Every entry is decoded.
-    pub(super) fn new(block: Block, data_end: u64) -> Result<Self, Fault> {
+    pub(super) fn new(block: Block, data_end: u64, has_values: bool) -> Result<Self, Fault> {
         let mut places = Vec::with_capacity(block.restarts());
+        let mut totals = Vec::new();
         let mut common: Option<&[u8]> = None;
         for i in 0..block.restarts() {
             let entry = block.restart_entry(i)?;
             let bytes = block.bytes(entry.value.clone());
-            let handle = BlockHandle::decode(bytes).filter(|h| {
-                h.end().is_some_and(|end| end <= data_end) && h.offset >= FILE_HEADER_BYTES as u64
+            let decoded = decode_value(bytes).filter(|(h, referred)| {
+                let is_inside = h.end().is_some_and(|end| end <= data_end);
+                is_inside && h.offset >= FILE_HEADER_BYTES as u64 && (has_values || *referred == 0)
             });
+            if has_values && let Some((handle, referred)) = decoded {
+                let own = handle.len + BLOCK_HEADER_BYTES as u64 + u64::from(referred);
+                totals.push(own.saturating_add(totals.last().copied().unwrap_or(0)));
+            }
+            let handle = decoded.map(|(handle, _)| handle);
             let place = handle.and_then(|BlockHandle { offset, len }| {
                 let at = u32::try_from(block.restart(i)).ok()?;
                 Some(Place { offset, len: u32::try_from(len).ok()?, at })
@@ -116,7 +138,7 @@ impl Index {
             }
         }
         levels.reverse();
-        Ok(Self { block, places: places.into(), common, levels })
+        Ok(Self { block, places: places.into(), totals: totals.into(), common, levels })
     }
 
     /// Data blocks.
@@ -132,7 +154,15 @@ impl Index {
     /// Bytes in memory.
     pub(super) fn memory_bytes(&self) -> usize {
         let nodes: usize = self.levels.iter().map(|level| size_of_val(&**level)).sum();
-        self.block.payload_bytes() + size_of_val(&*self.places) + nodes + self.common.len()
+        let places = size_of_val(&*self.places) + size_of_val(&*self.totals);
+        self.block.payload_bytes() + places + nodes + self.common.len()
+    }
+
+    /// The bytes of the first `blocks` data blocks, and of the values to which they refer.
+    pub(super) fn total_bytes(&self, blocks: usize) -> u64 {
+        let Some(last) = blocks.min(self.len()).checked_sub(1) else { return 0 };
+        let contiguous = || self.handle(last).end().unwrap_or(0) - FILE_HEADER_BYTES as u64;
+        self.totals.get(last).copied().unwrap_or_else(contiguous)
     }
 
     /// The handle of data block `i`, which exists; it lies inside the data area.

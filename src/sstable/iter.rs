@@ -3,9 +3,12 @@
 use super::block::{Block, Cursor};
 use super::cache::Fetch;
 use super::error::{Fault, TableError};
+use super::key_block;
 use super::read_ahead::ReadAhead;
-use super::table::{Table, check_entry};
+use super::table::{Table, Wanted, check_entry};
+use super::values::{Reference, ValueReader};
 use beachdb_base::internal_key::Head;
+use beachdb_base::key_version::header_len;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,6 +33,14 @@ pub struct TableIter {
     steps: u32,
     ahead: Ahead,
     read_ahead: ReadAhead,
+    /// Whether a value block is fetched only by [`TableIter::load_value`].
+    is_lazy: bool,
+    value_fetch: Fetch,
+    values: ValueReader,
+    /// If the entry has a reference: its value's part of the block of `values`, once that is there.
+    loaded: Option<Range<usize>>,
+    /// A data block, and what the cache has of it for frequent readers.
+    heat: Option<(usize, Option<Wanted>)>,
 }
 
 /// What is known of the block after the one of the position.
@@ -44,7 +55,33 @@ impl TableIter {
     pub(super) fn new(table: Arc<Table>, fetch: Fetch) -> Self {
         let ahead = Ahead::Unknown;
         let read_ahead = ReadAhead::default();
-        Self { table, fetch, block: 0, cursor: None, valid: false, steps: 0, ahead, read_ahead }
+        Self {
+            table,
+            fetch,
+            block: 0,
+            cursor: None,
+            valid: false,
+            steps: 0,
+            ahead,
+            read_ahead,
+            is_lazy: false,
+            value_fetch: fetch,
+            values: ValueReader::default(),
+            loaded: None,
+            heat: None,
+        }
+    }
+
+    /// The same iterator, which reads a value block only for [`TableIter::load_value`].
+    #[must_use]
+    pub fn lazy(self) -> Self {
+        Self { is_lazy: true, ..self }
+    }
+
+    /// The same iterator, which adds no value block to the cache.
+    #[must_use]
+    pub fn without_caching_values(self) -> Self {
+        Self { value_fetch: Fetch::Once, ..self }
     }
 
     /// The sstable.
@@ -128,6 +165,26 @@ impl TableIter {
         }
     }
 
+    /// Moves to the first entry of data block `i` that has one of these sequence numbers, or to no
+    /// position if there is none. No other block is read.
+    pub fn first_in_block(&mut self, i: usize, seqs: &Range<u64>) -> Result<(), TableError> {
+        if self.open(i)? { self.advance_in_block(seqs) } else { Ok(()) }
+    }
+
+    /// Steps to the next such entry of the same block.
+    ///
+    /// # Panics
+    /// When the iterator is not [valid](Self::valid).
+    pub fn next_in_block(&mut self, seqs: &Range<u64>) -> Result<(), TableError> {
+        assert!(self.valid, "next_in_block is called on a valid iterator");
+        self.advance_in_block(seqs)
+    }
+
+    fn advance_in_block(&mut self, seqs: &Range<u64>) -> Result<(), TableError> {
+        self.valid = false;
+        if self.within(|cursor| cursor.advance_to(seqs))? { self.settle() } else { Ok(()) }
+    }
+
     /// Asks for the lines of the next block that lie where this one is read now.
     #[inline]
     fn look_ahead(&mut self) {
@@ -190,17 +247,90 @@ impl TableIter {
         self.at().head()
     }
 
+    /// Makes [`TableIter::value`] available in a [lazy](TableIter::lazy) iterator.
+    #[inline]
+    pub fn load_value(&mut self) -> Result<(), TableError> {
+        if self.at().is_reference() && self.loaded.is_none() { self.load() } else { Ok(()) }
+    }
+
+    fn load(&mut self) -> Result<(), TableError> {
+        let cursor = self.cursor.as_ref().expect("a block is open");
+        let loaded = self.table.load(cursor, &mut self.values, self.value_fetch);
+        self.valid = loaded.is_ok();
+        self.loaded = Some(loaded?);
+        Ok(())
+    }
+
+    /// The header of a versioned put at the position. It needs no value block.
+    #[must_use]
+    #[inline]
+    pub fn header(&self) -> &[u8] {
+        let stored = self.at().value();
+        &stored[..header_len(self.key().1, stored)]
+    }
+
+    /// The length of [`TableIter::value`]. It needs no value block.
+    #[must_use]
+    #[inline]
+    pub fn value_len(&self) -> usize {
+        self.reference().map_or(self.at().value().len(), |reference| reference.len as usize)
+    }
+
     /// The value at the position; empty for a tombstone.
+    ///
+    /// # Panics
+    /// When a [lazy](TableIter::lazy) iterator has not loaded it; so does the next method.
     #[must_use]
     #[inline]
     pub fn value(&self) -> &[u8] {
-        self.at().value()
+        match self.at() {
+            at if at.is_reference() => self.values.block().bytes(self.loaded()),
+            at => at.value(),
+        }
     }
 
     /// The value at the position, sharing the block's memory.
     #[must_use]
     pub fn value_bytes(&self) -> Bytes {
-        self.at().value_bytes()
+        match self.at() {
+            at if at.is_reference() => self.values.block().value(self.loaded()),
+            at => at.value_bytes(),
+        }
+    }
+
+    fn loaded(&self) -> Range<usize> {
+        self.loaded.clone().expect("the value was loaded")
+    }
+
+    /// What the cache keeps of the entry at the position, because readers have asked for its
+    /// block repeatedly; `None` if they have not.
+    pub fn heat(&mut self) -> Option<Wanted> {
+        let (cache, number) = (self.table.cache()?, self.table.number());
+        let of_block = match self.heat {
+            Some((block, heat)) if block == self.block => heat,
+            _ => {
+                let handle = self.table.index.handle(self.block);
+                let forms = [
+                    (handle.offset, Wanted::Value),
+                    (key_block::cache_offset(handle), Wanted::Version),
+                ];
+                forms.into_iter().find(|(at, _)| cache.is_hot(number, *at)).map(|(_, form)| form)
+            }
+        };
+        self.heat = Some((self.block, of_block));
+        of_block?;
+        match self.reference() {
+            Some(value) if cache.is_hot(number, value.cache_offset()) => Some(Wanted::Value),
+            Some(_) => Some(Wanted::Version),
+            None => of_block,
+        }
+    }
+
+    /// The reference of the entry at the position, if it has a valid one.
+    #[inline]
+    fn reference(&self) -> Option<Reference> {
+        let at = Some(self.at()).filter(|at| at.is_reference())?;
+        Reference::of(at.block(), at.value_range(), at.key().1).ok()
     }
 
     #[inline]
@@ -239,6 +369,11 @@ impl TableIter {
         if i >= self.table.data_blocks() {
             return Ok(false);
         }
+        // A seek past the old versions of a key mostly stays in its block.
+        if let Some(cursor) = self.cursor.as_mut().filter(|_| i == self.block) {
+            cursor.forget(0);
+            return Ok(true);
+        }
         let walks = self.cursor.is_some() && i == self.block + 1;
         let block = match std::mem::replace(&mut self.ahead, Ahead::Unknown) {
             Ahead::Cached(block) if walks => block,
@@ -275,6 +410,11 @@ impl TableIter {
         let cursor = self.cursor.as_ref().expect("a block is open");
         let checked = check_entry(cursor.block(), &cursor.value_range(), cursor.key().1);
         self.valid = checked.is_ok();
-        checked.map(|_| ()).map_err(|fault| fault.in_file(self.table.file().path()))
+        checked.map_err(|fault| fault.in_file(self.table.file().path()))?;
+        if !cursor.is_reference() {
+            return Ok(());
+        }
+        self.loaded = None;
+        if self.is_lazy { Ok(()) } else { self.load() }
     }
 }

@@ -9,6 +9,7 @@
 //! | `block` | entries inside a block: writing, binary search, stepping |
 //! | [`filter`] | [`filter::FilterPolicy`] and [`filter::FilterReader`]; the default bloom filter |
 //! | [`builder`] | [`TableBuilder`] |
+//! | `values`, `sequences`, `dense` | format 3: value blocks, the sequence index, its properties |
 //! | [`table`] | [`Table`]: open, get; the one place where data blocks are fetched |
 //! | `index` | the index of an open sstable, laid out for few cache misses |
 //! | [`cache`] | [`BlockCache`]: data blocks of all sstables within a bound |
@@ -34,6 +35,7 @@
 mod block;
 pub mod builder;
 pub mod cache;
+mod dense;
 pub mod error;
 pub mod filter;
 pub mod format;
@@ -42,16 +44,20 @@ mod index;
 pub mod iter;
 mod key_block;
 mod read_ahead;
+mod sequences;
 pub mod table;
 pub mod tables;
+mod values;
 pub mod verify;
 
 pub use builder::{BuildOptions, TableBuilder, TableSummary};
 pub use cache::{BlockCache, CacheStats, Fetch};
+pub use dense::DenseProperties;
 pub use error::{Fault, TableError};
 pub use filter::{BloomPolicy, FilterPolicy, FilterReader, NoFilter, Probe};
 pub use format::{Compression, Properties};
 pub use iter::TableIter;
+pub use sequences::{SequenceIndex, SequenceIter};
 pub use table::{Table, Wanted};
 pub use tables::{LazyTable, TableCache, TableCacheStats};
 

@@ -54,7 +54,12 @@ impl ReadAhead {
 
     /// Whether this walk is a long one by now.
     pub const fn is_long(&self) -> bool {
-        self.walked > SHORT_BYTES
+        Self::is_long_after(self.walked)
+    }
+
+    /// Whether a walk is a long one after it has read so many bytes.
+    pub const fn is_long_after(bytes: usize) -> bool {
+        bytes > SHORT_BYTES
     }
 
     /// The block at `handle` as it is stored, with its header, and the bytes of memory that it is a

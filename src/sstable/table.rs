@@ -6,18 +6,22 @@
 
 use super::block::{Block, Cursor};
 use super::cache::{BlockCache, Charge, Fetch};
+use super::dense::DenseProperties;
 use super::error::{Fault, TableError};
 use super::filter::{self, FilterReader, Probe};
 use super::format::{
-    BLOCK_HEADER_BYTES, BlockHandle, BlockType, Compression, FILE_HEADER_BYTES, FOOTER_BYTES,
-    FORMAT_VERSION, Footer, FooterError, MAGIC, MIN_FILE_BYTES, Properties, file_header,
+    BLOCK_HEADER_BYTES, BlockHandle, BlockType, Compression, Contents, FILE_HEADER_BYTES,
+    FOOTER_BYTES, FORMAT_VERSION, FORMAT_VERSION_DENSE, Footer, FooterError, MAGIC, MIN_FILE_BYTES,
+    Properties, TypeByte, VERSION_AT, file_header,
 };
 use super::index::Index;
 use super::iter::TableIter;
 use super::key_block;
 use super::read_ahead::ReadAhead;
+use super::values::{Reference, ValueReader};
 use super::verify;
 use beachdb_base::internal_key::{self, ValueKind};
+use beachdb_base::key_version::header_len;
 use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_env::File;
 use bytes::{Buf, Bytes};
@@ -55,6 +59,7 @@ pub struct Table {
     pub(super) index: Index,
     filter: Option<Box<dyn FilterReader>>,
     properties: Properties,
+    dense: Option<DenseProperties>,
     cache: Option<Arc<BlockCache>>,
     /// What it costs to be open counts against the cache for as long as it is.
     _charge: Option<Charge>,
@@ -83,13 +88,16 @@ impl Table {
         cache: Option<Arc<BlockCache>>,
     ) -> Result<Self, TableError> {
         let bytes = file.len()?;
-        let footer = read_footer(&*file, bytes)?;
+        let (footer, version) = read_footer(&*file, bytes)?;
         let fault = |fault: Fault| fault.in_file(file.path());
         let payload_at = |handle: BlockHandle| handle.offset + BLOCK_HEADER_BYTES as u64;
 
         let payload = read_block(&*file, BlockType::Properties, footer.properties)?;
-        let properties =
-            Properties::decode(&payload, payload_at(footer.properties)).map_err(fault)?;
+        let at = payload_at(footer.properties);
+        let mut properties = Properties::decode(&payload, at).map_err(fault)?;
+        let dense = (version == FORMAT_VERSION_DENSE)
+            .then(|| DenseProperties::take(&mut properties, at, footer.data_end()));
+        let dense = dense.transpose().map_err(fault)?;
         let payload = read_block(&*file, BlockType::Index, footer.index)?;
         let block =
             Block::new(payload, payload_at(footer.index), BlockType::Index).map_err(fault)?;
@@ -98,7 +106,8 @@ impl Table {
             let found = format!("{}", block.restarts());
             return Err(fault(block.fault(block.entries_end(), &expected, found)));
         }
-        let index = Index::new(block, footer.data_end()).map_err(fault)?;
+        let has_values = dense.as_ref().is_some_and(|dense| dense.value_blocks > 0);
+        let index = Index::new(block, footer.data_end(), has_values).map_err(fault)?;
         let payload = match footer.filter_id {
             0 => Bytes::new(),
             _ => read_block(&*file, BlockType::Filter, footer.filter)?,
@@ -115,8 +124,18 @@ impl Table {
                 });
             }
         };
-        let mut table =
-            Self { file, number, bytes, footer, index, filter, properties, cache, _charge: None };
+        let mut table = Self {
+            file,
+            number,
+            bytes,
+            footer,
+            index,
+            filter,
+            properties,
+            dense,
+            cache,
+            _charge: None,
+        };
         let memory = table.memory_bytes() as u64;
         table._charge = table.cache.as_ref().map(|cache| cache.charge(memory));
         Ok(table)
@@ -127,7 +146,25 @@ impl Table {
     pub fn memory_bytes(&self) -> usize {
         let filter = self.filter.as_ref().map_or(0, |filter| filter.memory_bytes());
         let keys = self.properties.smallest_key.len() + self.properties.largest_key.len();
-        self.index.memory_bytes() + filter + keys + size_of::<Self>()
+        let sequences =
+            self.dense.as_ref().map_or(0, |dense| size_of_val(dense.sequences.blocks()));
+        self.index.memory_bytes() + filter + keys + sequences + size_of::<Self>()
+    }
+
+    /// Its format version.
+    #[must_use]
+    pub const fn format_version(&self) -> u8 {
+        if self.dense.is_some() { FORMAT_VERSION_DENSE } else { self.footer.format_version() }
+    }
+
+    /// Its value blocks and its sequence index; `None` before format version 3.
+    #[must_use]
+    pub const fn dense(&self) -> Option<&DenseProperties> {
+        self.dense.as_ref()
+    }
+
+    pub(super) fn cache(&self) -> Option<&BlockCache> {
+        self.cache.as_deref()
     }
 
     /// How its data blocks are stored.
@@ -193,8 +230,9 @@ impl Table {
     }
 
     /// The newest version of `user_key` at or below `seq`, tombstones included. `probe` is made of
-    /// that key, once for a lookup in many sstables. Reads at most one block, perhaps with its
-    /// neighbors; a value above a quarter of it shares its memory.
+    /// that key, once for a lookup in many sstables. Reads at most one data block, perhaps with
+    /// its neighbors, and one value block. A value above a quarter of its block shares its memory.
+    /// With [`Fetch::Scan`], the value block is not cached.
     ///
     /// # Errors
     /// With [`Fetch::MemoryOnly`] also [`TableError::NotInMemory`], when a block would have to be
@@ -217,9 +255,15 @@ impl Table {
             return Ok(None);
         }
         let look = |block: &Block| -> Result<_, Fault> {
-            let Some((trailer, value)) = block.find(user_key, trailer)? else { return Ok(None) };
-            let (seq, kind) = check_entry(block, &value, trailer)?;
-            Ok(Some((seq, kind, block.value(value))))
+            let Some(entry) = block.find(user_key, trailer)? else { return Ok(None) };
+            let (seq, kind) = check_entry(block, &entry.value, entry.trailer)?;
+            let mut stored = entry.value;
+            let mut reference = None;
+            if entry.is_reference {
+                reference = Some(self.reference(block, stored.clone(), entry.trailer)?);
+                stored.end = stored.start + header_len(entry.trailer, block.bytes(stored.clone()));
+            }
+            Ok(Some((seq, kind, block.value(stored), reference)))
         };
         let handle = self.index.handle(i);
         let cached = self.cache.as_ref().and_then(|cache| {
@@ -244,7 +288,42 @@ impl Table {
         };
         let found = found.map_err(|fault| fault.in_file(self.file.path()))?;
         probe.in_vain += u32::from(found.is_none());
-        Ok(found)
+        let Some((seq, kind, mut stored, reference)) = found else { return Ok(None) };
+        if let Some(reference) = reference.filter(|_| wanted == Wanted::Value) {
+            let trailer = internal_key::pack_trailer(seq, kind);
+            stored = self.get_value(reference, trailer, &stored, fetch)?;
+        }
+        Ok(Some((seq, kind, stored)))
+    }
+
+    /// The reference of an entry of `block` that stores the bytes at `stored`.
+    pub(super) fn reference(
+        &self,
+        block: &Block,
+        stored: Range<usize>,
+        trailer: u64,
+    ) -> Result<Reference, Fault> {
+        if self.dense.is_none() {
+            let found = "a reference, which needs format version 3";
+            return Err(block.fault(stored.start, "a value", found));
+        }
+        Reference::of(block, stored, trailer)
+    }
+
+    fn get_value(
+        &self,
+        reference: Reference,
+        trailer: u64,
+        header: &[u8],
+        fetch: Fetch,
+    ) -> Result<Bytes, TableError> {
+        let fetch = if fetch == Fetch::Scan { Fetch::Once } else { fetch };
+        let mut reader = ValueReader::default();
+        let values = reader.fetch(self, reference, fetch)?;
+        reference
+            .check(values, trailer, header)
+            .map_err(|fault| fault.in_file(self.file.path()))?;
+        Ok(values.value(reference.range()))
     }
 
     /// Reads data block `i` with its neighbors, while the cache has free room for the whole
@@ -305,14 +384,50 @@ impl Table {
         self.index.before(user_key, seek_trailer(seq))
     }
 
-    /// The bytes in the file of those of these data blocks that exist.
+    /// The bytes of those of these data blocks that exist, and of the values to which they refer.
     #[must_use]
     pub fn stored_bytes(&self, blocks: Range<usize>) -> usize {
-        let offset = |i| match i < self.index.len() {
-            true => self.index.handle(i).offset,
-            false => self.footer.data_end(),
+        let total = |blocks| self.index.total_bytes(blocks);
+        total(blocks.end).saturating_sub(total(blocks.start)) as usize
+    }
+
+    /// The key and trailer of the entry that covers this fraction of the entries' bytes. Entries at
+    /// equal distances thus represent equal shares of the file. Reads one data block.
+    pub fn sample(&self, part: u64, of: u64) -> Result<(Vec<u8>, u64), TableError> {
+        let scale = |bytes: u64, part: u64, of: u64| {
+            (u128::from(bytes) * u128::from(part.min(of)) / u128::from(of.max(1))) as u64
         };
-        offset(blocks.end).saturating_sub(offset(blocks.start)) as usize
+        let at = scale(self.index.total_bytes(self.data_blocks()), part, of);
+        let mut block = 0;
+        let mut last = self.data_blocks() - 1;
+        while block < last {
+            let middle = block.midpoint(last);
+            if self.index.total_bytes(middle + 1) <= at {
+                block = middle + 1
+            } else {
+                last = middle
+            }
+        }
+        let fault = |fault: Fault| fault.in_file(self.file.path());
+        let data = self.fetch_data_block(self.index.handle(block), Fetch::Once, None)?;
+        let mut cursor = Cursor::new(data.clone());
+        let mut ends = Vec::new();
+        let mut bytes = 0;
+        while cursor.advance().map_err(fault)? {
+            bytes += cursor.range().len() as u64;
+            if cursor.is_reference() {
+                let reference = self.reference(&data, cursor.value_range(), cursor.key().1);
+                bytes += u64::from(reference.map_err(fault)?.len);
+            }
+            ends.push(bytes);
+        }
+        let into_block = at.saturating_sub(self.index.total_bytes(block));
+        let at = scale(bytes, into_block, self.stored_bytes(block..block + 1) as u64);
+        cursor.reset(data);
+        for _ in 0..=ends.partition_point(|end| *end <= at) {
+            cursor.advance().map_err(fault)?;
+        }
+        Ok((cursor.key().0.to_vec(), cursor.key().1))
     }
 
     /// An iterator over all versions, without a position until a seek.
@@ -354,11 +469,34 @@ impl Table {
         let fault = |fault: Fault| fault.in_file(self.file.path());
         let mut cursor =
             Cursor::new(self.fetch_data_block(self.index.handle(i), Fetch::Once, None)?);
+        let mut reader = ValueReader::default();
         while cursor.advance().map_err(fault)? {
             let (key, trailer) = cursor.key();
-            visit(key, trailer, cursor.value());
+            if cursor.is_reference() {
+                let stored = self.load(&cursor, &mut reader, Fetch::Once)?;
+                visit(key, trailer, reader.block().bytes(stored));
+            } else {
+                visit(key, trailer, cursor.value());
+            }
         }
         Ok(())
+    }
+
+    /// Fetches the value to which the entry at `cursor` refers. Returns its part of the reader's
+    /// block.
+    pub(super) fn load(
+        &self,
+        cursor: &Cursor,
+        reader: &mut ValueReader,
+        fetch: Fetch,
+    ) -> Result<Range<usize>, TableError> {
+        let fault = |fault: Fault| fault.in_file(self.file.path());
+        let (trailer, stored) = (cursor.key().1, cursor.value());
+        let reference =
+            self.reference(cursor.block(), cursor.value_range(), trailer).map_err(fault)?;
+        let values = reader.fetch(self, reference, fetch)?;
+        reference.check(values, trailer, &stored[..header_len(trailer, stored)]).map_err(fault)?;
+        Ok(reference.range())
     }
 
     /// The one place where data blocks are fetched: from the cache, or from the disk and then into
@@ -387,22 +525,11 @@ impl Table {
         mut ahead: Option<&mut ReadAhead>,
     ) -> Result<Block, TableError> {
         let in_file = |fault: Fault| fault.in_file(self.file.path());
-        let (read, mut part_of) = match &mut ahead {
+        let (read, part_of) = match &mut ahead {
             Some(ahead) => ahead.read(&*self.file, handle, self.footer.data_end())?,
             None => (read_stored(&*self.file, handle)?, 0),
         };
-        let (mut payload, stored) = check(&*self.file, BlockType::Data, handle, read)?;
-        if stored != Compression::None {
-            if self.compression() != stored {
-                let what = BlockType::Data.name();
-                let expected = "compression 0, as in the footer";
-                let fault = Fault::new(handle.offset + 5, what, expected, stored.name());
-                return Err(in_file(fault));
-            }
-            payload = super::format::decompress(&payload, handle.offset).map_err(in_file)?.into();
-            part_of = 0;
-        }
-        let part_of = part_of.max(payload.len());
+        let (payload, part_of) = self.unpack(Contents::Entries, handle, read, part_of)?;
         let offset = handle.offset + BLOCK_HEADER_BYTES as u64;
         let block = Block::new(payload, offset, BlockType::Data).map_err(in_file)?.part_of(part_of);
         if let Some(cache) = &self.cache {
@@ -411,6 +538,31 @@ impl Table {
             cache.insert(self.number, handle.offset, &block, fetch, may_evict);
         }
         Ok(block)
+    }
+
+    /// Checks and decompresses a block of the data area, which is a part of `part_of` bytes of
+    /// memory. Returns its payload, and the memory that the payload keeps alive.
+    pub(super) fn unpack(
+        &self,
+        contents: Contents,
+        handle: BlockHandle,
+        read: Bytes,
+        part_of: usize,
+    ) -> Result<(Bytes, usize), TableError> {
+        let what = contents.name();
+        let in_file = |fault: Fault| Fault { what, ..fault }.in_file(self.file.path());
+        let (payload, stored) = check(&*self.file, contents.into(), handle, read)?;
+        if stored == Compression::None {
+            let part_of = part_of.max(payload.len());
+            return Ok((payload, part_of));
+        }
+        if self.compression() != stored {
+            let expected = "compression 0, as in the footer";
+            return Err(in_file(Fault::new(handle.offset + 5, what, expected, stored.name())));
+        }
+        let payload = super::format::decompress(&payload, handle.offset).map_err(in_file)?;
+        let part_of = payload.len();
+        Ok((payload.into(), part_of))
     }
 }
 
@@ -449,8 +601,9 @@ pub(super) fn check_entry(
     }
 }
 
-/// Reads and checks the file header and the footer of a file of `bytes` bytes.
-pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<Footer, TableError> {
+/// Reads and checks the file header and the footer of a file of `bytes` bytes. Also returns the
+/// format version.
+pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<(Footer, u8), TableError> {
     let path = || file.path().to_path_buf();
     let mut header = [0; FILE_HEADER_BYTES];
     let got = file.read_at(0, &mut header)?;
@@ -471,7 +624,7 @@ pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<Footer, TableEr
         offset,
         what: "format version",
         found,
-        supported: "versions 1 and 2",
+        supported: "versions 1 to 3",
     };
     let end = bytes.saturating_sub(FOOTER_BYTES as u64);
     // A newer format would not have this one's footer: with it, the version in front is damage.
@@ -492,7 +645,7 @@ pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<Footer, TableEr
     let offset = bytes - FOOTER_BYTES as u64;
     let footer = match Footer::decode(&tail, offset) {
         Ok(footer) => footer,
-        Err(FooterError::Version(found)) => return Err(version(offset + 48, found)),
+        Err(FooterError::Version(found)) => return Err(version(offset + VERSION_AT as u64, found)),
         Err(FooterError::Fault(found)) => return fault(found),
     };
     if Compression::from_u8(footer.compression_id).is_none() {
@@ -504,7 +657,7 @@ pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<Footer, TableEr
             supported: "0 (none) and 1 (lz4)",
         });
     }
-    Ok(footer)
+    Ok((footer, tail[VERSION_AT]))
 }
 
 /// Reads and checks one block that is never compressed, whose handle lies inside the file, and
@@ -515,11 +668,11 @@ pub(super) fn read_block(
     handle: BlockHandle,
 ) -> Result<Bytes, TableError> {
     let stored = read_stored(file, handle)?;
-    check(file, block_type, handle, stored).map(|(payload, _)| payload)
+    check(file, block_type.into(), handle, stored).map(|(payload, _)| payload)
 }
 
 /// Reads one block whose handle lies inside the file, with its header.
-fn read_stored(file: &dyn File, handle: BlockHandle) -> Result<Bytes, TableError> {
+pub(super) fn read_stored(file: &dyn File, handle: BlockHandle) -> Result<Bytes, TableError> {
     let mut block = vec![0; handle.len as usize + BLOCK_HEADER_BYTES];
     file.read_exact_at(handle.offset, &mut block)?;
     Ok(block.into())
@@ -528,11 +681,11 @@ fn read_stored(file: &dyn File, handle: BlockHandle) -> Result<Bytes, TableError
 /// Checks a block that was read, and returns its payload as it is stored.
 fn check(
     file: &dyn File,
-    block_type: BlockType,
+    block_type: TypeByte,
     handle: BlockHandle,
     mut stored: Bytes,
 ) -> Result<(Bytes, Compression), TableError> {
-    let compression = super::format::check_block(&stored, block_type, handle)
+    let compression = super::format::check(&stored, block_type, handle)
         .map_err(|fault| fault.in_file(file.path()))?;
     // A slice would be a second user, and allocate what counts them.
     stored.advance(BLOCK_HEADER_BYTES);

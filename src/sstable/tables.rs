@@ -30,7 +30,7 @@ use beachdb_env::{Disk, OpenMode};
 use serde::Serialize;
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, TryLockError, Weak};
 
 /// What open sstables may hold in memory whatever the capacity of the cache is.
@@ -40,7 +40,7 @@ const TABLE_BYTES_MIN: u64 = 16 << 20;
 pub struct TableCache {
     disk: Arc<dyn Disk>,
     blocks: Arc<BlockCache>,
-    max_open: usize,
+    max_open: AtomicUsize,
     /// Oldest first; some may be gone.
     ring: Mutex<VecDeque<Weak<Slot>>>,
     opened: AtomicU64,
@@ -91,7 +91,7 @@ impl TableCache {
         Arc::new(Self {
             disk,
             blocks,
-            max_open: max_open.max(1),
+            max_open: AtomicUsize::new(max_open.max(1)),
             ring: Mutex::new(VecDeque::new()),
             opened: AtomicU64::new(0),
             closed: AtomicU64::new(0),
@@ -106,6 +106,15 @@ impl TableCache {
         LazyTable { slot: Arc::new(Slot { number, path, table, used }), tables: Arc::clone(self) }
     }
 
+    /// Changes the limit. Sstables above a lower limit are closed when the next one is opened.
+    pub fn set_max_open(&self, max_open: usize) {
+        self.max_open.store(max_open.max(1), Ordering::Relaxed);
+    }
+
+    fn max_open(&self) -> usize {
+        self.max_open.load(Ordering::Relaxed)
+    }
+
     /// The block cache.
     #[must_use]
     pub const fn blocks(&self) -> &Arc<BlockCache> {
@@ -118,7 +127,7 @@ impl TableCache {
         let ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
         TableCacheStats {
             open: ring.iter().filter(|slot| slot.strong_count() > 0).count() as u64,
-            max_open: self.max_open as u64,
+            max_open: self.max_open() as u64,
             opened: self.opened.load(Ordering::Relaxed),
             closed: self.closed.load(Ordering::Relaxed),
         }
@@ -127,7 +136,7 @@ impl TableCache {
     /// Whether `open` open sstables are too many, or too large.
     fn is_over(&self, open: usize) -> bool {
         let bytes_max = (self.blocks.capacity() / 4 * 3).max(TABLE_BYTES_MIN);
-        open > self.max_open || self.blocks.charged() > bytes_max
+        open > self.max_open() || self.blocks.charged() > bytes_max
     }
 
     /// Takes `slot`, which is being opened, into the ring, after it closed others if they are too
@@ -135,7 +144,7 @@ impl TableCache {
     fn admit(&self, slot: &Arc<Slot>) -> bool {
         self.opened.fetch_add(1, Ordering::Relaxed);
         let mut ring = self.ring.lock().unwrap_or_else(PoisonError::into_inner);
-        if ring.len() >= self.max_open {
+        if ring.len() >= self.max_open() || ring.len() == ring.capacity() {
             ring.retain(|slot| slot.strong_count() > 0);
         }
         // Each is looked at twice at most: the first look may only clear its flag.

@@ -1,6 +1,8 @@
 //! Tests of the room as a whole; formats in `format`, blocks in `block`, filters in `filter` are
 //! exercised through the builder and the reader.
 
+mod dense;
+
 use super::*;
 use crate::format::FOOTER_BYTES;
 use beachdb_base::SequenceNumber;
@@ -131,6 +133,16 @@ fn build(model: &Model, options: &BuildOptions) -> Vec<u8> {
     bytes
 }
 
+/// In format version 3 if there is a first indexed number.
+fn build_as(model: &Model, options: &BuildOptions, indexed_from: Option<u64>) -> Vec<u8> {
+    let Some(from) = indexed_from else { return build(model, options) };
+    let file = Arc::new(MemFile::default());
+    let mut builder = TableBuilder::dense(file.clone(), options.clone(), SequenceNumber(from));
+    model.iter().for_each(|((key, trailer), value)| builder.add(key, trailer.0, value).unwrap());
+    assert_eq!(builder.finish().unwrap().bytes, file.bytes().len() as u64);
+    file.bytes()
+}
+
 fn open(bytes: Vec<u8>) -> Result<Arc<Table>, TableError> {
     Table::open(MemFile::with(bytes), 7).map(Arc::new)
 }
@@ -206,6 +218,7 @@ proptest! {
     #[test]
     fn reads_like_the_model(
         model in model_strategy(),
+        dense in prop::option::of(0u64..70),
         block_bytes in 64usize..600,
         restart_interval in 1usize..20,
         bits in prop::option::of(1u32..20),
@@ -219,7 +232,7 @@ proptest! {
         let options = BuildOptions {
             block_bytes, restart_interval, filter, compression
         };
-        let table = open(build(&model, &options)).unwrap();
+        let table = open(build_as(&model, &options, dense)).unwrap();
         table.verify().unwrap();
         let mut iter = table.iter();
         iter.seek_to_first().unwrap();
@@ -251,6 +264,7 @@ proptest! {
     #[test]
     fn key_blocks_have_the_versions_of_the_model(
         mut model in model_strategy(),
+        dense in prop::option::of(0u64..70),
         block_bytes in 64usize..4_000,
         restart_interval in 1usize..20,
         padding in 0usize..300,
@@ -259,7 +273,8 @@ proptest! {
         for (_, value) in model.iter_mut().filter(|((_, trailer), _)| is_put(trailer.0)) {
             value.resize(value.len() + padding, 7);
         }
-        let file = MemFile::with(build(&model, &small_options(block_bytes, restart_interval)));
+        let options = small_options(block_bytes, restart_interval);
+        let file = MemFile::with(build_as(&model, &options, dense));
         let table = Table::open_with(file, 1, Some(BlockCache::new(1 << 20))).unwrap();
         for fetch in [Fetch::Ahead, Fetch::MemoryOnly] {
             for (key, trailer) in model.keys() {
@@ -280,13 +295,15 @@ proptest! {
     #[test]
     fn walks_both_ways_like_the_model(
         model in model_strategy(),
+        dense in prop::option::of(0u64..70),
         block_bytes in 64usize..600,
         restart_interval in 1usize..20,
         start in any::<prop::sample::Index>(),
         seeks in prop::collection::vec((any::<prop::sample::Index>(), any::<bool>()), 4),
         runs in prop::collection::vec((any::<bool>(), 1usize..60), 1..40),
     ) {
-        let table = open(build(&model, &small_options(block_bytes, restart_interval))).unwrap();
+        let options = small_options(block_bytes, restart_interval);
+        let table = open(build_as(&model, &options, dense)).unwrap();
         let all = entries(&model);
         let mut iter = table.iter();
         let mut at = start.index(all.len());

@@ -3,19 +3,22 @@
 //! Errors appear in logs and on pages without access control, so they contain no keys. `sst_dump`
 //! shows the data at an offset.
 
+mod dense;
+
 use super::block::{Block, Cursor};
 use super::cache::Fetch;
 use super::error::{Fault, TableError};
 use super::filter::Probe;
 use super::format::{
-    BLOCK_HEADER_BYTES, BlockHandle, BlockHeader, BlockType, FILE_HEADER_BYTES, FOOTER_BYTES,
-    Properties, check_block,
+    self, BLOCK_HEADER_BYTES, BlockHandle, BlockHeader, BlockType, Contents, FILE_HEADER_BYTES,
+    FOOTER_BYTES, Properties, TypeByte, VERSION_AT,
 };
 use super::read_ahead::ReadAhead;
 use super::table::{Table, check_entry};
 use beachdb_base::internal_key::{self, ValueKind};
 use beachdb_env::File;
 use bytes::Bytes;
+use dense::DenseCheck;
 use std::cmp::Ordering;
 
 /// What the entries that were read so far add up to.
@@ -36,9 +39,11 @@ pub(super) fn verify(table: &Table) -> Result<(), TableError> {
 pub struct Verification {
     seen: Totals,
     next_block: usize,
+    /// The end of the last data block.
     expected_offset: u64,
     separator: Option<(Vec<u8>, u64)>,
     ahead: ReadAhead,
+    dense: DenseCheck,
 }
 
 impl Verification {
@@ -60,13 +65,20 @@ impl Verification {
         let expected_offset = FILE_HEADER_BYTES as u64;
         let separator = None;
         let ahead = ReadAhead::default();
-        Self { seen, next_block: 0, expected_offset, separator, ahead }
+        Self {
+            seen,
+            next_block: 0,
+            expected_offset,
+            separator,
+            ahead,
+            dense: DenseCheck::default(),
+        }
     }
 
-    /// The offset in the file up to which it has come.
+    /// The bytes of the file that it has checked, including the file header.
     #[must_use]
     pub const fn offset(&self) -> u64 {
-        self.expected_offset
+        FILE_HEADER_BYTES as u64 + self.seen.properties.data_bytes + self.dense.value_bytes()
     }
 
     /// Checks the next blocks, at least one and about `max_bytes`; whether all were, and what the
@@ -75,26 +87,30 @@ impl Verification {
     /// # Errors
     /// The first fault, or a failed read. Then the verification is over.
     pub fn step(&mut self, table: &Table, max_bytes: u64) -> Result<bool, TableError> {
-        let start = self.expected_offset;
+        let start = self.offset();
         while self.next_block < table.data_blocks() {
-            if self.expected_offset - start >= max_bytes {
+            if self.offset() - start >= max_bytes {
                 return Ok(false);
             }
             check_block_at(self, table)?;
             self.next_block += 1;
         }
         let claimed = std::mem::replace(self, Self::new(table));
-        verify_totals(table, claimed.seen, claimed.expected_offset).map(|()| true)
+        // The open has checked that the three kinds of blocks fill the data area.
+        let data_end = table.dense().map_or(claimed.expected_offset, |_| table.footer().data_end());
+        verify_totals(table, claimed.seen, data_end)?;
+        claimed.dense.finish(table).map(|()| true)
     }
 }
 
 /// Checks data block `next_block`.
 fn check_block_at(verification: &mut Verification, table: &Table) -> Result<(), TableError> {
-    let Verification { seen, next_block, expected_offset, separator, ahead } = verification;
+    let Verification { seen, next_block, expected_offset, separator, ahead, dense } = verification;
     let i = *next_block;
     let (key, trailer, handle) = table.index_entry(i);
     let in_file = |fault: Fault| fault.in_file(table.file().path());
-    if handle.offset != *expected_offset {
+    let may_follow_values = table.dense().is_some_and(|dense| dense.value_blocks > 0);
+    if handle.offset < *expected_offset || handle.offset > *expected_offset && !may_follow_values {
         let expected = expected_offset.to_string();
         let found = handle.offset.to_string();
         return Err(in_file(table.index.block().fault(
@@ -105,7 +121,8 @@ fn check_block_at(verification: &mut Verification, table: &Table) -> Result<(), 
     }
     *expected_offset = handle.end().expect("checked by index_entry");
     let block = table.read_data_block(handle, Fetch::Once, Some(ahead))?;
-    verify_block(table, block, separator.as_ref(), seen).map_err(in_file)?;
+    verify_block(table, block.clone(), separator.as_ref(), seen).map_err(in_file)?;
+    dense.check_block(table, i, block)?;
     seen.properties.data_bytes += handle.len + BLOCK_HEADER_BYTES as u64;
     if let Some((last, last_trailer)) = &seen.last
         && internal_key::compare((last, *last_trailer), (key, trailer)) == Ordering::Greater
@@ -167,7 +184,11 @@ fn verify_block(
         if kind == ValueKind::Delete && !beachdb_base::key_version::is_position(cursor.value()) {
             return Err(fault("a tombstone without a value"));
         }
-        seen.count(key, trailer, seq.0, kind, cursor.value().len());
+        let value_len = match cursor.is_reference() {
+            true => table.reference(cursor.block(), cursor.value_range(), trailer)?.len as usize,
+            false => cursor.value().len(),
+        };
+        seen.count(key, trailer, seq.0, kind, value_len);
         in_block += 1;
     }
     if restarts != cursor.block().restarts() {
@@ -218,10 +239,10 @@ fn verify_totals(table: &Table, seen: Totals, data_end: u64) -> Result<(), Table
         let expected = format!("data blocks up to {}", table.footer().data_end());
         return Err(in_file(table.index.block().fault(0, &expected, format!("up to {data_end}"))));
     }
-    if seen.has_versioned != table.footer().has_versioned {
+    if table.dense().is_none() && seen.has_versioned != table.footer().has_versioned {
         let version = table.footer().format_version();
         let expected = if seen.has_versioned { "2, because of versioned puts" } else { "1" };
-        let at = table.bytes() - FOOTER_BYTES as u64 + 48;
+        let at = table.bytes() - (FOOTER_BYTES - VERSION_AT) as u64;
         return Err(in_file(Fault::new(at, "format version", expected, version.to_string())));
     }
     let mut found = seen.properties;
@@ -251,7 +272,7 @@ fn verify_totals(table: &Table, seen: Totals, data_end: u64) -> Result<(), Table
 /// A block found by [`walk`], with a good checksum.
 #[derive(Clone, Debug)]
 pub struct WalkedBlock {
-    /// What it holds.
+    /// What it holds. [`BlockType::Data`] stands for all [`Contents`] of the data area.
     pub block_type: BlockType,
     /// Where it is.
     pub handle: BlockHandle,
@@ -275,10 +296,16 @@ pub fn walk(
         let mut header_bytes = [0; BLOCK_HEADER_BYTES];
         file.read_exact_at(offset, &mut header_bytes)?;
         let header = BlockHeader::decode(&header_bytes);
-        let Some(block_type) = BlockType::from_u8(header.block_type) else {
-            let found = format!("{}", header.block_type);
-            return Ok(Some(Fault::new(offset + 4, "block", "a block type of 1 … 4", found)));
-        };
+        let (block_type, byte): (_, TypeByte) =
+            match (BlockType::from_u8(header.block_type), Contents::from_u8(header.block_type)) {
+                (Some(block_type), _) => (block_type, block_type.into()),
+                (None, Some(contents)) => (BlockType::Data, contents.into()),
+                (None, None) => {
+                    let found = format!("{}", header.block_type);
+                    let expected = "a block type of 1 … 6";
+                    return Ok(Some(Fault::new(offset + 4, "block", expected, found)));
+                }
+            };
         let handle = BlockHandle { offset, len: u64::from(header.len) };
         let end = offset + BLOCK_HEADER_BYTES as u64 + handle.len;
         if end > bytes {
@@ -288,7 +315,7 @@ pub fn walk(
         }
         let mut block = vec![0; handle.len as usize + BLOCK_HEADER_BYTES];
         file.read_exact_at(offset, &mut block)?;
-        if let Err(fault) = check_block(&block, block_type, handle) {
+        if let Err(fault) = format::check(&block, byte, handle) {
             return Ok(Some(fault));
         }
         let payload = Bytes::from(block).slice(BLOCK_HEADER_BYTES..);

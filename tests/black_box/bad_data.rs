@@ -195,7 +195,7 @@ fn a_newer_format_is_refused_with_the_version_it_has() {
     // In its header and in its footer: one of them alone is damage.
     let table = |bytes: &mut Vec<u8>| {
         let at = bytes.len() - 64;
-        (bytes[8], bytes[at + 48]) = (3, 3);
+        (bytes[8], bytes[at + 48]) = (4, 4);
         let sum = extend(crc32c(&(at as u64).to_be_bytes()), &bytes[at..at + 52]);
         let crc = extend(sum, &bytes[at + 56..]);
         bytes[at + 52..at + 56].copy_from_slice(&crc.to_be_bytes());
@@ -211,7 +211,7 @@ fn a_newer_format_is_refused_with_the_version_it_has() {
             _ => segment(bytes),
         });
         match what {
-            "sst" => assert_found_by_reading(&data, &name(&file), &["version", "3"]),
+            "sst" => assert_found_by_reading(&data, &name(&file), &["version", "4"]),
             "IDENTITY" => assert_refused(&data, &name(&file), &["version", "4"]),
             _ => assert_refused(&data, &name(&file), &["version", "2"]),
         }

@@ -657,6 +657,16 @@ fn one_table(data: &[u8]) {
     if verified && keys.len() < MAX_ENTRIES {
         assert_eq!(keys.len() as u64, table.properties().entries);
     }
+    let sampled = table.sample(1, 2);
+    assert!(!verified || sampled.is_ok(), "what verifies can be sampled");
+    let from = table.dense().map_or(0, |dense| dense.sequences.from());
+    let all = beachdb_sstable::SequenceIter::new(&table, from..u64::MAX, 0..usize::MAX);
+    let Some(mut pairs) = all else { return };
+    for _ in 0..MAX_ENTRIES {
+        let Ok(Some((seq, block))) = pairs.next_pair() else { break };
+        let found = iter.first_in_block(block, &(seq..seq + 1));
+        assert!(!verified || found.is_ok() && iter.valid(), "the index names entries");
+    }
 }
 
 /// Puts the checksums of the blocks that the lengths describe, and of the footer, right.

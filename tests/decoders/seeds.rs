@@ -488,16 +488,26 @@ fn tables() -> Vec<Vec<u8>> {
         table(1, 64, Arc::new(NoFilter)),
         table(20, 64, Arc::clone(&bloom)),
         table(60, 200, bloom),
-        lz4_table(),
-        table_of_a_transaction(),
+        table_of_vector("sstable_table_lz4.json"),
+        table_of_vector("sstable_table_dense.json"),
+        table_of_a_transaction(TableBuilder::new),
+        table_of_a_transaction(|file, options| {
+            TableBuilder::dense(
+                file,
+                BuildOptions { block_bytes: 64, ..options },
+                SequenceNumber(1),
+            )
+        }),
     ]
 }
 
 /// Puts and tombstones with positions, with and without leases.
-fn table_of_a_transaction() -> Vec<u8> {
+fn table_of_a_transaction(
+    new: fn(Arc<dyn beachdb_env::File>, BuildOptions) -> TableBuilder,
+) -> Vec<u8> {
     let disk = SimDisk::new(1);
     let file = disk.open(Path::new("/1.sst"), OpenMode::CreateNew).unwrap();
-    let mut builder = TableBuilder::new(file, BuildOptions::default());
+    let mut builder = new(file, BuildOptions::default());
     let (seq, before) = (SequenceNumber(300), KeyVersion::first(SequenceNumber(9)));
     for i in 0..12 {
         let (mut stored, position) = (Vec::new(), (11 - i) * 20);
@@ -516,8 +526,8 @@ fn table_of_a_transaction() -> Vec<u8> {
     disk.read_file(Path::new("/1.sst")).unwrap()
 }
 
-fn lz4_table() -> Vec<u8> {
-    let rows = &vectors("sstable_table_lz4.json")["file_hex"];
+fn table_of_vector(name: &str) -> Vec<u8> {
+    let rows = &vectors(name)["file_hex"];
     rows.as_array().unwrap().iter().flat_map(|row| unhex(row.as_str().unwrap())).collect()
 }
 
@@ -529,7 +539,7 @@ fn table_parts() -> Vec<Vec<u8>> {
     out.push(tables()[0][0x12e..0x281].to_vec());
     // The payload of the first data block of the compressed one, which is 12 bytes behind its
     // header at 16.
-    let table = lz4_table();
+    let table = table_of_vector("sstable_table_lz4.json");
     let len = u32::from_be_bytes(table[24..28].try_into().unwrap()) as usize;
     out.push(table[28..28 + len].to_vec());
     out

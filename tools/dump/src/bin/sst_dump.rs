@@ -9,8 +9,8 @@ use beachdb_base::internal_key::{ValueKind, unpack_trailer};
 use beachdb_base::key_version::{self, KeyVersion};
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, File, OpenMode};
-use beachdb_sstable::format::{BlockType, SEPARATOR_TRAILER};
-use beachdb_sstable::{Fault, Table, TableError, filter, verify};
+use beachdb_sstable::format::{BLOCK_HEADER_BYTES, BlockHeader, Contents, SEPARATOR_TRAILER};
+use beachdb_sstable::{DenseProperties, Fault, Table, TableError, filter, verify};
 use beachdb_terminal::eprintln;
 use clap::Parser;
 use serde_json::{Value, json};
@@ -37,6 +37,7 @@ JSON (--json):
   For each file:
   {\"type\":\"table\",\"file\",\"bytes\",\"valid\",\"faults\",\"format_version\",\"compression\",\"filter\",
     \"properties\",\"index\"}
+  A table of format version 3 also has \"dense\": its value blocks and its sequence index.
   With --entries, then for each entry:
   {\"type\":\"entry\",\"file\",\"block\",\"key\",\"seq\",\"kind\",\"value\"}
   An entry of a transaction may also have \"version\", \"created\", \"lease\", and \"position\".
@@ -83,7 +84,7 @@ fn main() -> ExitCode {
 
 /// A block that is intact, in a file that does not open as a table.
 struct FoundBlock {
-    block_type: BlockType,
+    name: &'static str,
     offset: u64,
     len: u64,
 }
@@ -163,8 +164,12 @@ impl<'a> Dump<'a> {
     /// Finds the intact blocks at the start of a file whose footer or index is damaged.
     fn walk(&mut self, file: &dyn File) {
         let walked = verify::walk(file, &mut |block| {
+            let mut header = [0; BLOCK_HEADER_BYTES];
+            let header = file.read_exact_at(block.handle.offset, &mut header).map(|()| header);
+            let byte = header.map(|header| BlockHeader::decode(&header).block_type);
+            let contents = byte.ok().and_then(Contents::from_u8);
             self.found.push(FoundBlock {
-                block_type: block.block_type,
+                name: contents.map_or(block.block_type.name(), Contents::name),
                 offset: block.handle.offset,
                 len: block.handle.len,
             });
@@ -211,8 +216,8 @@ impl<'a> Dump<'a> {
         if !self.found.is_empty() {
             writeln!(out, "  intact blocks at the start of the file")?;
             for block in &self.found {
-                let FoundBlock { block_type, offset, len } = block;
-                writeln!(out, "    @ {offset:<10} {len:>8} bytes  {}", block_type.name())?;
+                let FoundBlock { name, offset, len } = block;
+                writeln!(out, "    @ {offset:<10} {len:>8} bytes  {name}")?;
             }
         }
         match self.errors.len() {
@@ -269,7 +274,7 @@ impl<'a> Dump<'a> {
         let found: Vec<Value> = self
             .found
             .iter()
-            .map(|b| json!({ "type": b.block_type.name(), "offset": b.offset, "bytes": b.len }))
+            .map(|b| json!({ "type": b.name, "offset": b.offset, "bytes": b.len }))
             .collect();
         let mut doc = json!({
             "type": "table",
@@ -283,10 +288,13 @@ impl<'a> Dump<'a> {
             doc["intact_blocks"] = found.into();
         }
         if let Some(table) = &self.table {
-            doc["format_version"] = table.footer().format_version().into();
+            doc["format_version"] = table.format_version().into();
             doc["compression"] = table.compression().name().into();
             doc["filter"] = json_filter(table);
             doc["properties"] = json_properties(table);
+            if let Some(dense) = table.dense() {
+                doc["dense"] = json_dense(dense);
+            }
             if derived {
                 doc["derived"] = Derived::of(table).json();
             } else {
@@ -409,7 +417,7 @@ fn text_summary(table: &Table, out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "  format       version {}, compression {}, filter {}",
-        footer.format_version(),
+        table.format_version(),
         table.compression(),
         filter::name(footer.filter_id)
     )?;
@@ -431,6 +439,14 @@ fn text_summary(table: &Table, out: &mut dyn Write) -> io::Result<()> {
         "  data         {} blocks, {} bytes; target block size {} bytes, restart interval {} entries",
         p.data_blocks, p.data_bytes, p.block_bytes, p.restart_interval
     )?;
+    if let Some(DenseProperties { value_blocks, value_bytes, sequences, .. }) = table.dense() {
+        writeln!(out, "  values       {value_blocks} blocks, {value_bytes} bytes")?;
+        let (blocks, bytes, from) = (sequences.blocks().len(), sequences.bytes(), sequences.from());
+        writeln!(
+            out,
+            "  seq. index   {blocks} blocks, {bytes} bytes; covers the numbers from {from} on"
+        )?;
+    }
     for (name, value) in &p.unknown {
         writeln!(out, "  {name} (not known to this version) \"{}\"", text(value))?;
     }
@@ -454,7 +470,7 @@ struct Derived {
     versions_per_key: f64,
     delete_percent: f64,
     entries_per_block: f64,
-    /// The size of the data blocks, in percent of their keys, trailers, and values.
+    /// The size of the data and value blocks, in percent of their keys, trailers, and values.
     data_percent: f64,
     overhead_percent: f64,
     filter_bits_per_key: f64,
@@ -467,14 +483,15 @@ impl Derived {
         let (p, footer) = (table.properties(), table.footer());
         let ratio = |a: u64, b: u64| a as f64 / b.max(1) as f64;
         let raw = p.raw_key_bytes + p.raw_value_bytes + 8 * p.entries;
+        let stored = p.data_bytes + table.dense().map_or(0, |dense| dense.value_bytes);
         Self {
             key_bytes_average: ratio(p.raw_key_bytes, p.entries),
             value_bytes_average: ratio(p.raw_value_bytes, p.puts),
             versions_per_key: ratio(p.entries, p.user_keys),
             delete_percent: 100.0 * ratio(p.deletes, p.entries),
             entries_per_block: ratio(p.entries, p.data_blocks),
-            data_percent: 100.0 * ratio(p.data_bytes, raw),
-            overhead_percent: 100.0 * ratio(table.bytes() - p.data_bytes, table.bytes()),
+            data_percent: 100.0 * ratio(stored, raw),
+            overhead_percent: 100.0 * ratio(table.bytes() - stored, table.bytes()),
             filter_bits_per_key: ratio(8 * footer.filter.len, p.user_keys),
             index_bytes_per_block: ratio(footer.index.len, p.data_blocks),
             memory_bytes: table.memory_bytes(),
@@ -541,6 +558,16 @@ fn json_filter(table: &Table) -> Value {
     json!({
         "id": table.footer().filter_id, "name": f.name, "keys": f.keys, "probes": f.probes,
         "bits": f.bits, "bits_set": f.bits_set,
+    })
+}
+
+fn json_dense(dense: &DenseProperties) -> Value {
+    let blocks = dense.sequences.blocks().iter().map(|(first, handle)| {
+        json!({ "first_seq": first, "offset": handle.offset, "bytes": handle.len })
+    });
+    json!({
+        "value_blocks": dense.value_blocks, "value_bytes": dense.value_bytes,
+        "indexed_from": dense.sequences.from(), "sequence_blocks": blocks.collect::<Value>(),
     })
 }
 

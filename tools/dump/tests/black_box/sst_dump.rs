@@ -187,3 +187,27 @@ fn versions_leases_and_positions_are_shown() {
     let entries: Vec<_> = out(&output).lines().skip(1).map(fields).collect();
     assert_eq!(entries, [r#""me" 2 4 7 2"#, r#""" null null null 1"#]);
 }
+
+#[test]
+fn dense_table_shows_its_values_and_names_a_damaged_value_block() {
+    let disk = SimDisk::new(1);
+    let file = disk.open(Path::new("/1.sst"), OpenMode::CreateNew).unwrap();
+    let mut builder = TableBuilder::dense(file, BuildOptions::default(), SequenceNumber(5));
+    builder.add(b"a", pack_trailer(SequenceNumber(9), ValueKind::Put), &[b'v'; 300]).unwrap();
+    builder.finish().unwrap();
+    let mut table = disk.read_file(Path::new("/1.sst")).unwrap();
+
+    let text = transcript(&dump(&table, &["--entries"]));
+    let lines = ["version 3", "1 blocks, 312 bytes", "numbers from 5 on", "vv\" … 236 more bytes"];
+    assert!(lines.iter().all(|line| text.contains(line)), "{text}");
+    let doc: Value = serde_json::from_str(out(&dump(&table, &["--json"]))).unwrap();
+    assert_eq!(doc["dense"]["sequence_blocks"][0]["first_seq"], 9, "{doc}");
+
+    let without_footer = transcript(&dump(&table[..table.len() - 1], &[]));
+    let names = ["value block", "data block", "sequence block"];
+    assert!(names.iter().all(|name| without_footer.contains(name)), "{without_footer}");
+    table[100] ^= 1;
+    let output = dump(&table, &[]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(err(&output).contains("value block at offset 16"), "{}", err(&output));
+}

@@ -1,0 +1,233 @@
+//! Value blocks: the large values of a dense sstable, apart from their keys.
+//!
+//! ```text
+//!  data block    │ key, trailer, header, reference │ key, trailer, small value │ …
+//!                                          ▼
+//!  value block   │ header, value │ header, value │ …
+//! ```
+//!
+//! A count or a list of keys reads only data blocks. A reference names the offset of its block, so
+//! value blocks need no index and no memory. Layout: `proto-spec/sstable.md`, *Value blocks*.
+//!
+//! Invariants:
+//! - Values are in the order of their entries, without gaps.
+//! - A value block is larger than `block_bytes` only if it holds a single value.
+//! - A value block has everything that the entry would store, including the header of a versioned
+//!   put. The entry repeats this header, so that a lookup of a version needs no value block.
+
+use super::block::Block;
+use super::cache::Fetch;
+use super::error::{Fault, TableError};
+use super::format::{
+    self, BLOCK_HEADER_BYTES, BlockHandle, Compression, Contents, FILE_HEADER_BYTES, MAX_DATA_BYTES,
+};
+use super::read_ahead::ReadAhead;
+use super::table::{Table, read_stored};
+use beachdb_base::internal_key::ValueKind;
+use beachdb_base::key_version::header_len;
+use beachdb_base::varint;
+use bytes::Bytes;
+use std::ops::Range;
+
+/// A value goes to a value block if it is longer than this fraction of the block size. Smaller
+/// values would not repay the second block that a get has to read.
+const SEPARATED_SHARE: usize = 16;
+/// A walk reads ahead if it skips at most this many bytes between two value blocks.
+const MAX_GAP_BYTES: u64 = 12 << 10;
+
+/// The longest encoding of a [`Reference`].
+pub(super) const MAX_REFERENCE_BYTES: usize = 18;
+
+/// Where the value of an entry is.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Reference {
+    /// The offset of the value block in the file.
+    pub block: u64,
+    /// The position of the value in the uncompressed payload.
+    pub start: u32,
+    pub len: u32,
+}
+
+impl Reference {
+    pub fn encode(self, out: &mut Vec<u8>) {
+        for number in [self.block, self.start.into(), self.len.into()] {
+            varint::put_u64(out, number);
+        }
+    }
+
+    /// The reference of an entry of `block` that stores the bytes at `stored`.
+    pub fn of(block: &Block, stored: Range<usize>, trailer: u64) -> Result<Self, Fault> {
+        let bytes = block.bytes(stored.clone());
+        let decoded = Self::decode(&bytes[header_len(trailer, bytes)..]);
+        decoded.filter(|_| trailer as u8 != ValueKind::Delete as u8).ok_or_else(|| {
+            block.fault(stored.start, "the reference of a put to a value block", "other bytes")
+        })
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let (block, a) = varint::get_u64(bytes)?;
+        let (start, b) = varint::get_u32(&bytes[a..])?;
+        let (len, c) = varint::get_u32(&bytes[a + b..])?;
+        let fits = u64::from(start) + u64::from(len) <= MAX_DATA_BYTES as u64;
+        (a + b + c == bytes.len() && fits).then_some(Self { block, start, len })
+    }
+
+    /// The value's part of the payload.
+    pub const fn range(self) -> Range<usize> {
+        self.start as usize..self.start as usize + self.len as usize
+    }
+
+    /// Where the cache has the value block. A damaged reference thus never finds a data block.
+    pub const fn cache_offset(self) -> u64 {
+        self.block | 1 << 63
+    }
+
+    /// Checks that `values` has the value, and that the value begins with the entry's header.
+    pub fn check(self, values: &Block, trailer: u64, header: &[u8]) -> Result<(), Fault> {
+        let fault = |expected: String, found: String| {
+            Err(Fault::new(self.block, Contents::Values.name(), expected, found))
+        };
+        if self.range().end > values.payload_bytes() {
+            let found = format!("{} bytes", values.payload_bytes());
+            return fault(format!("a value at {:?}", self.range()), found);
+        }
+        let stored = values.bytes(self.range());
+        if stored[..header_len(trailer, stored)] != *header {
+            return fault(format!("the entry's header at {}", self.start), "other bytes".into());
+        }
+        Ok(())
+    }
+}
+
+/// Writes value blocks into the builder's output buffer.
+pub(super) struct ValueWriter {
+    block_bytes: usize,
+    compression: Compression,
+    /// Where the header of the open block begins in the output buffer.
+    open: Option<usize>,
+    scratch: Vec<u8>,
+    /// The finished blocks, and their bytes with headers.
+    pub blocks: u64,
+    pub bytes: u64,
+}
+
+impl ValueWriter {
+    pub const fn new(block_bytes: usize, compression: Compression) -> Self {
+        Self { block_bytes, compression, open: None, scratch: Vec::new(), blocks: 0, bytes: 0 }
+    }
+
+    /// Whether a value of this length belongs into a value block.
+    pub const fn takes(&self, len: usize) -> bool {
+        len > self.block_bytes / SEPARATED_SHARE
+    }
+
+    /// Appends a value. The first byte of `out` has the offset `base` in the file.
+    pub fn add(&mut self, out: &mut Vec<u8>, base: u64, stored: &[u8]) -> Reference {
+        let filled = |start| out.len() - start - BLOCK_HEADER_BYTES;
+        if self.open.is_some_and(|start| filled(start) + stored.len() > self.block_bytes) {
+            self.finish(out, base);
+        }
+        let header = *self.open.get_or_insert_with(|| {
+            out.resize(out.len() + BLOCK_HEADER_BYTES, 0);
+            out.len() - BLOCK_HEADER_BYTES
+        });
+        let start = (out.len() - header - BLOCK_HEADER_BYTES) as u32;
+        out.extend_from_slice(stored);
+        Reference { block: base + header as u64, start, len: stored.len() as u32 }
+    }
+
+    /// Ends the open block, if there is one.
+    pub fn finish(&mut self, out: &mut Vec<u8>, base: u64) {
+        let Some(start) = self.open.take() else { return };
+        let stored = format::compress_block(out, start, self.compression, &mut self.scratch);
+        format::seal(&mut out[start..], Contents::Values.into(), stored, base + start as u64);
+        self.blocks += 1;
+        self.bytes += (out.len() - start) as u64;
+    }
+}
+
+/// Fetches the value blocks of one sstable, and keeps the last one.
+#[derive(Default)]
+pub(super) struct ValueReader {
+    /// The offset of the last block, and its payload.
+    last: Option<(u64, Block)>,
+    /// The end of the last block that was read from the disk.
+    read_to: u64,
+    /// The bytes that were read from the disk.
+    walked: usize,
+    ahead: ReadAhead,
+}
+
+impl ValueReader {
+    /// The block that [`ValueReader::fetch`] has returned last.
+    pub fn block(&self) -> &Block {
+        &self.last.as_ref().expect("a value block was fetched").1
+    }
+
+    /// The end of the last block that was read from the disk.
+    pub const fn read_to(&self) -> u64 {
+        self.read_to
+    }
+
+    /// The block of `reference`: the last one, a cached one, or one from the disk.
+    ///
+    /// A long scan adds nothing to the cache. Its values would displace all keys, and the system's
+    /// cache has them anyway.
+    pub fn fetch(
+        &mut self,
+        table: &Table,
+        reference: Reference,
+        fetch: Fetch,
+    ) -> Result<&Block, TableError> {
+        if self.last.as_ref().is_some_and(|(offset, _)| *offset == reference.block) {
+            return Ok(self.block());
+        }
+        let cache = table.cache();
+        let (number, offset) = (table.number(), reference.cache_offset());
+        let block = match cache.and_then(|cache| cache.get(number, offset, fetch)) {
+            Some(block) => block,
+            None if fetch == Fetch::MemoryOnly => return Err(TableError::NotInMemory),
+            None => {
+                let block = self.read(table, reference)?;
+                let is_long = fetch == Fetch::Scan && ReadAhead::is_long_after(self.walked);
+                if let Some(cache) = cache.filter(|_| !is_long) {
+                    cache.insert(number, offset, &block, fetch, true);
+                }
+                block
+            }
+        };
+        Ok(&self.last.insert((reference.block, block)).1)
+    }
+
+    /// Reads the block of `reference` from the disk, whatever the cache has.
+    pub fn read(&mut self, table: &Table, reference: Reference) -> Result<Block, TableError> {
+        // Its memory can be used for the next read.
+        self.last = None;
+        let file = &**table.file();
+        let offset = reference.block;
+        let end = table.footer().data_end();
+        let room = end.saturating_sub(offset).checked_sub(BLOCK_HEADER_BYTES as u64);
+        let Some(room) = room.filter(|_| offset >= FILE_HEADER_BYTES as u64) else {
+            let expected = format!("a block between {FILE_HEADER_BYTES} and {end}");
+            let fault = Fault::new(offset, Contents::Values.name(), expected, "a reference to it");
+            return Err(fault.in_file(file.path()));
+        };
+        // Only the block's header has its length, so the read covers the longest possible one.
+        let longest = table.properties().block_bytes.max(reference.range().end as u64);
+        let most = BlockHandle { offset, len: longest.min(room).min(MAX_DATA_BYTES as u64) };
+        let gap = offset.checked_sub(self.read_to).filter(|_| self.walked > 0);
+        let (mut stored, part_of): (Bytes, _) = if gap.is_some_and(|gap| gap <= MAX_GAP_BYTES) {
+            self.ahead.read(file, most, end)?
+        } else {
+            (read_stored(file, most)?, most.len as usize)
+        };
+        let header = stored.first_chunk().expect("the read has a header");
+        let len = u64::from(format::BlockHeader::decode(header).len).min(most.len);
+        stored.truncate(BLOCK_HEADER_BYTES + len as usize);
+        let handle = BlockHandle { offset, len };
+        let (payload, part_of) = table.unpack(Contents::Values, handle, stored, part_of)?;
+        self.read_to = offset + BLOCK_HEADER_BYTES as u64 + len;
+        self.walked += BLOCK_HEADER_BYTES + len as usize;
+        Ok(Block::of_values(payload, offset + BLOCK_HEADER_BYTES as u64).part_of(part_of))
+    }
+}
