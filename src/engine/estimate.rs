@@ -11,6 +11,7 @@ use super::version::LiveTable;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::seek_trailer;
 use beachdb_sstable::{Probe, Table};
+use std::ops::Range;
 
 /// Most entries of a memtable that an estimate visits. More count like this many.
 const MAX_STEPS: usize = 64;
@@ -71,7 +72,7 @@ impl Engine {
         let block_bytes = |live: &LiveTable| {
             let of_block = |sstable: &Table| {
                 let block = sstable.block_of(key, seq);
-                sstable.stored_bytes(block..block + 1)
+                bytes_of(sstable, block..block + 1, 1)
             };
             live.if_open(of_block).unwrap_or_else(|| in_closed_sstable(live, 1))
         };
@@ -111,11 +112,27 @@ fn in_sstable(live: &LiveTable, start: &[u8], end: Option<&[u8]>, limit: usize) 
         let further = (last.saturating_sub(first) as u64).min(for_limit);
         let entries = further * properties.entries / properties.data_blocks.max(1);
         // Even the smallest range reads one block of each sstable.
-        let bytes = sstable.stored_bytes(first..first + further as usize + 1);
+        let blocks = first..first + further as usize + 1;
+        let bytes = bytes_of(sstable, blocks, (entries + 1).min(limit as u64));
         let bytes = bytes.saturating_sub(properties.block_bytes as usize);
         bytes + entries.min(limit as u64) as usize * ReadExtent::ENTRY_BYTES
     };
     live.if_open(of_blocks).unwrap_or_else(|| in_closed_sstable(live, limit))
+}
+
+/// The bytes of these data blocks, and of the values of so many of their entries.
+fn bytes_of(sstable: &Table, blocks: Range<usize>, entries: u64) -> usize {
+    let all = sstable.stored_bytes(blocks.clone());
+    if sstable.dense().is_none() {
+        return all;
+    }
+    // A block with few entries is short, and each of them accounts for more of its values.
+    let properties = sstable.properties();
+    let stored = blocks.take_while(|i| *i < sstable.data_blocks()).take(MAX_STEPS);
+    let own: u64 = stored.map(|i| sstable.index_entry(i).2.len).sum();
+    let in_blocks = (own.saturating_mul(properties.entries) / properties.data_bytes.max(1)).max(1);
+    let values = (all as u64).saturating_sub(own);
+    (own + values / in_blocks * entries.min(in_blocks)) as usize
 }
 
 /// The average bytes of this many entries of an sstable whose index is not in memory.

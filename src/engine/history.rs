@@ -44,6 +44,7 @@ impl Engine {
             self.dropped_at
         );
         let horizon = self.compaction_horizon();
+        let in_memory = self.horizon(self.last_seq);
         if self.history.is_none() {
             // An earlier process may have kept any of them for its history.
             self.range_deletes_kept_above = Some(SequenceNumber::ZERO);
@@ -52,6 +53,7 @@ impl Engine {
         if self.compaction_horizon() > horizon {
             self.look_for_compactions();
         }
+        self.released_after = Some(self.released_after.unwrap_or(in_memory));
         self.forget_range_deletes();
     }
 

@@ -110,6 +110,12 @@ impl LevelIter {
         self.iter.as_ref()
     }
 
+    /// The same, to load its value.
+    #[inline]
+    pub const fn current_mut(&mut self) -> Option<&mut TableIter> {
+        self.iter.as_mut()
+    }
+
     fn first_of(&mut self, at: usize) -> Result<(), EngineError> {
         self.open(at)?;
         let Some(iter) = &mut self.iter else { return Ok(()) };
@@ -143,7 +149,7 @@ impl LevelIter {
             self.iter = None;
         } else if at != self.at || self.iter.is_none() {
             self.iter = None;
-            self.iter = Some(self.sstables[at].iter(self.fetch)?);
+            self.iter = Some(self.sstables[at].iter(self.fetch)?.lazy());
         }
         self.at = at;
         Ok(())

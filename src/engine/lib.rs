@@ -265,6 +265,9 @@ pub struct Engine {
     dropped_at: SequenceNumber,
     /// The history floor: every version from here on is kept. `None`: no history.
     history: Option<SequenceNumber>,
+    /// The horizon before the floor last rose, until the next tick has seen it.
+    released_after: Option<SequenceNumber>,
+    writes_dense: bool,
     /// The last edit kept all range deletes above this number, because there was a history. `None`:
     /// it kept none for that reason.
     range_deletes_kept_above: Option<SequenceNumber>,

@@ -19,7 +19,8 @@ use super::level_iter::LevelIter;
 use super::memtable::{MemIter, Memtable};
 use super::run::RunIter;
 use beachdb_base::internal_key::{self, Head, head};
-use beachdb_sstable::TableIter;
+use beachdb_base::key_version::header_len;
+use beachdb_sstable::{TableIter, Wanted};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -67,6 +68,25 @@ impl Source<'_> {
         }
     }
 
+    /// The iterator of the sstable here; `None` for a source in memory.
+    #[inline]
+    const fn table(&self) -> Option<&TableIter> {
+        match self {
+            Self::Table(iter) => Some(iter),
+            Self::Level(iter) => iter.current(),
+            Self::Active(_) | Self::Frozen(_) | Self::Run(_) => None,
+        }
+    }
+
+    #[inline]
+    const fn table_mut(&mut self) -> Option<&mut TableIter> {
+        match self {
+            Self::Table(iter) => Some(iter),
+            Self::Level(iter) => iter.current_mut(),
+            Self::Active(_) | Self::Frozen(_) | Self::Run(_) => None,
+        }
+    }
+
     /// The value here; there is an entry.
     #[inline]
     fn value_slice(&self) -> &[u8] {
@@ -90,14 +110,8 @@ impl Source<'_> {
 
     /// No version in it is newer than this.
     fn newest_seq(&self) -> u64 {
-        match self {
-            // They may hold anything.
-            Self::Active(_) | Self::Frozen(_) | Self::Run(_) => u64::MAX,
-            Self::Table(iter) => iter.table().properties().largest_seq,
-            Self::Level(iter) => {
-                iter.current().map_or(0, |iter| iter.table().properties().largest_seq)
-            }
-        }
+        // A source in memory may hold anything.
+        self.table().map_or(u64::MAX, |iter| iter.table().properties().largest_seq)
     }
 
     fn seek(&mut self, key: &[u8], trailer: u64) -> Result<(), EngineError> {
@@ -266,13 +280,53 @@ impl<'a> Merge<'a> {
         self.order.first().map_or(0, |top| top.head)
     }
 
-    /// The value here, to keep; empty at the end.
+    /// Reads the value here if it is in a value block. After an error, seek again.
+    #[inline]
+    pub fn load_value(&mut self) -> Result<(), EngineError> {
+        let Some(Err(error)) = self.top_table().map(TableIter::load_value) else { return Ok(()) };
+        self.order.clear();
+        Err(error.into())
+    }
+
+    /// See [`TableIter::heat`].
+    pub fn heat(&mut self) -> Option<Wanted> {
+        self.top_table()?.heat()
+    }
+
+    #[inline]
+    fn top_table(&mut self) -> Option<&mut TableIter> {
+        self.sources[self.order.first()?.source].table_mut()
+    }
+
+    /// The header of a versioned put here. The value need not be loaded.
+    #[must_use]
+    #[inline]
+    pub fn header(&self) -> &[u8] {
+        let Some(top) = self.order.first() else { return &[] };
+        let source = &self.sources[top.source];
+        if let Some(iter) = source.table() {
+            return iter.header();
+        }
+        let stored = source.value_slice();
+        &stored[..source.current().map_or(0, |(_, trailer)| header_len(trailer, stored))]
+    }
+
+    /// The length of the value here, which need not be loaded.
+    #[must_use]
+    #[inline]
+    pub fn value_len(&self) -> usize {
+        let Some(top) = self.order.first() else { return 0 };
+        let source = &self.sources[top.source];
+        source.table().map_or_else(|| source.value_slice().len(), TableIter::value_len)
+    }
+
+    /// The [loaded](Merge::load_value) value here, to keep; empty at the end.
     #[must_use]
     pub fn value(&self) -> Bytes {
         self.order.first().map_or_else(Bytes::new, |top| self.sources[top.source].value())
     }
 
-    /// The value here; empty at the end.
+    /// The [loaded](Merge::load_value) value here; empty at the end.
     #[must_use]
     #[inline]
     pub fn value_slice(&self) -> &[u8] {

@@ -1,10 +1,14 @@
 //! [`EngineOptions`]: the directory, the sizes, and the sstable format of an engine.
 
-use super::CompactionOptions;
+use super::{CompactionOptions, Engine};
+use beachdb_base::SequenceNumber;
 use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN_TABLES};
+use beachdb_env::File;
 use beachdb_sstable::builder::BLOCK_BYTES_RANGE;
 use beachdb_sstable::filter::MAX_BITS_PER_KEY;
-use beachdb_sstable::{BloomPolicy, BuildOptions, Compression, FilterPolicy, NoFilter};
+use beachdb_sstable::{
+    BloomPolicy, BuildOptions, Compression, FilterPolicy, NoFilter, TableBuilder,
+};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -60,7 +64,7 @@ impl EngineOptions {
         }
     }
 
-    pub(super) fn build_options(&self) -> BuildOptions {
+    fn build_options(&self) -> BuildOptions {
         let filter: Arc<dyn FilterPolicy> = match self.bits_per_key {
             0 => Arc::new(NoFilter),
             bits => Arc::new(BloomPolicy::new(bits.min(MAX_BITS_PER_KEY))),
@@ -73,5 +77,46 @@ impl EngineOptions {
             compression: self.compression,
             restart_interval: RESTART_INTERVAL,
         }
+    }
+}
+
+/// How a job builds its sstables.
+#[derive(Debug)]
+pub(crate) struct TableFormat {
+    options: BuildOptions,
+    /// For dense sstables: the first number that their sequence indexes cover.
+    indexed_from: Option<SequenceNumber>,
+}
+
+impl TableFormat {
+    pub fn builder(&self, file: Arc<dyn File>) -> TableBuilder {
+        let options = self.options.clone();
+        match self.indexed_from {
+            Some(from) => TableBuilder::dense(file, options, from),
+            None => TableBuilder::new(file, options),
+        }
+    }
+
+    pub const fn block_bytes(&self) -> usize {
+        self.options.block_bytes
+    }
+}
+
+impl Engine {
+    /// Chooses whether new sstables are dense (format version 3), which older releases cannot read.
+    /// This setting is not on the disk, and is off at first.
+    pub const fn write_dense_tables(&mut self, is_dense: bool) {
+        self.writes_dense = is_dense;
+    }
+
+    /// Changes the largest number of sstables that are open at the same time.
+    pub fn set_max_open_tables(&self, most: usize) {
+        self.sstables.set_max_open(most);
+    }
+
+    /// The format for a job with this horizon. No watch can ask for a change up to the horizon.
+    pub(super) fn table_format(&self, horizon: SequenceNumber) -> TableFormat {
+        let indexed_from = self.writes_dense.then(|| horizon.next());
+        TableFormat { options: self.options.build_options(), indexed_from }
     }
 }

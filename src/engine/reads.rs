@@ -103,6 +103,12 @@ impl GetJob {
         self.read(Fetch::Point)
     }
 
+    /// Like [`GetJob::run_versioned`], for a value that a newer one has replaced. Hardly any reader
+    /// will ask for it again, so it takes no room in the cache.
+    pub fn run_superseded(self) -> Result<Option<VersionedValue>, EngineError> {
+        self.read(Fetch::Scan)
+    }
+
     /// Like [`GetJob::run_versioned`], but keeps the block in the cache, because the key is needed
     /// again soon.
     pub(super) fn run_ahead(self) -> Result<Option<VersionedValue>, EngineError> {
@@ -210,7 +216,8 @@ impl Engine {
         let seq = self.check_seq(options.seq)?;
         let seq = if beachdb_base::planted!(ScanSeesNewer) { self.last_seq } else { seq };
         let frozen = self.frozen.iter().map(|frozen| &frozen.memtable);
-        scan::start(&self.active, frozen, &self.version, &self.range_deletes, options, seq)
+        let garbage = self.garbage_sink();
+        scan::start(&self.active, frozen, &self.version, &self.range_deletes, options, seq, garbage)
     }
 
     fn check_seq(&self, seq: Option<SequenceNumber>) -> Result<SequenceNumber, EngineError> {
@@ -345,7 +352,7 @@ pub(super) fn read_internal_rows<'a>(
     let slices = std::iter::from_fn(move || {
         let (start, end) = ranges.pop()?;
         let options = ScanOptions { start, end: Some(end.to_vec()), ..ScanOptions::default() };
-        let slice = scan::start(active, frozen.iter(), version, &none, &options, seq)
+        let slice = scan::start(active, frozen.iter(), version, &none, &options, seq, None)
             .and_then(Scan::run_once);
         Some(match slice {
             Ok(slice) => {

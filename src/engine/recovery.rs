@@ -134,6 +134,8 @@ impl Engine {
             snapshots: BTreeMap::new(),
             dropped_at: beachdb_base::SequenceNumber::ZERO,
             history: None,
+            released_after: None,
+            writes_dense: false,
             numbers_rows: true,
             range_deletes_kept_above: None,
             manifest: Some(manifest),

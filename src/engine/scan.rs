@@ -14,6 +14,7 @@
 //! becomes a [`ScanJob`]: what was found, a copied [`Run`] of the active memtable, the frozen
 //! memtables, and the sstables, all immutable.
 
+use super::compaction::GarbageSink;
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
 use super::level_iter::LevelIter;
@@ -159,6 +160,7 @@ pub struct ScanJob {
     sstables: Vec<Arc<LiveTable>>,
     /// Parts of the levels below it.
     levels: Vec<(Tables, Range<usize>)>,
+    garbage: Option<GarbageSink>,
 }
 
 impl ScanJob {
@@ -219,7 +221,7 @@ impl ScanJob {
         let frozen = self.frozen.iter().rev();
         sources.extend(frozen.map(|t| Source::Frozen(MemIter::new(Arc::clone(t)))));
         for sstable in &self.sstables {
-            sources.push(Source::Table(sstable.iter(fetch)?));
+            sources.push(Source::Table(sstable.iter(fetch)?.lazy()));
         }
         sources.extend(self.levels.iter().map(|(sstables, range)| {
             Source::Level(LevelIter::new(Arc::clone(sstables), range.clone(), fetch))
@@ -227,9 +229,20 @@ impl ScanJob {
         let (mut steps, most_bytes) = most;
         self.found.looked += SEEK_STEPS * sources.len() + steps;
         let deletes = Arc::clone(&self.deletes);
+        let horizon = self.garbage.as_ref().map_or(SequenceNumber::ZERO, GarbageSink::horizon);
         let visible = Visible::new(Merge::new(sources), deletes, self.found.seq);
-        let found = add_entries(&mut self.found, visible, &self.options, &mut steps, most_bytes);
+        let mut visible = visible.for_scan(self.options.keys_only, horizon);
+        let found =
+            add_entries(&mut self.found, &mut visible, &self.options, &mut steps, most_bytes);
         self.found.looked -= steps;
+        if let Some(garbage) = &self.garbage {
+            let ScanOptions { start, end, reverse, .. } = &self.options;
+            let (start, end) = match self.found.resume.as_deref() {
+                Some(resume) if *reverse => (resume, end.as_deref()),
+                resume => (&start[..], resume.or(end.as_deref())),
+            };
+            garbage.report(start, end, visible.garbage());
+        }
         found
     }
 }
@@ -242,6 +255,7 @@ pub(super) fn start<'a>(
     deletes: &Arc<RangeDeletes>,
     options: &ScanOptions,
     seq: SequenceNumber,
+    garbage: Option<GarbageSink>,
 ) -> Result<Scan, EngineError> {
     let mut options = options.clone();
     options.limit = options.limit.clamp(1, MAX_SCAN_ENTRIES);
@@ -267,7 +281,8 @@ pub(super) fn start<'a>(
     let deletes = Arc::clone(deletes);
     let run = Run::default();
     let run_end = None;
-    let mut job = ScanJob { found, options, run, run_end, deletes, frozen, sstables, levels };
+    let mut job =
+        ScanJob { found, options, run, run_end, deletes, frozen, sstables, levels, garbage };
     if job.begin(active)? {
         return Ok(Scan::Done(job.found));
     }
@@ -288,7 +303,7 @@ pub(super) fn start<'a>(
 /// [`SearchEnd::Limit`], the steps are used up or the bytes exceeded.
 fn add_entries(
     out: &mut ScanSlice,
-    mut visible: Visible<'_>,
+    visible: &mut Visible<'_>,
     options: &ScanOptions,
     steps: &mut usize,
     most_bytes: usize,

@@ -17,6 +17,7 @@ use super::version::{Difference, Hold, check_properties};
 use super::{Engine, recovery};
 use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::Table;
+use beachdb_sstable::format::FILE_HEADER_BYTES;
 use beachdb_sstable::verify::Verification;
 use beachdb_wal::{LogCheck, LogKind};
 use std::collections::VecDeque;
@@ -266,7 +267,8 @@ impl Scrub {
             opened => opened?,
         };
         // Index, filter, properties, and footer were read to open it.
-        self.report.bytes += meta.bytes.saturating_sub(sstable.properties().data_bytes);
+        let data_area = sstable.footer().data_end() - FILE_HEADER_BYTES as u64;
+        self.report.bytes += meta.bytes.saturating_sub(data_area);
         let verification = Verification::new(&sstable);
         Ok(Some(Current { sstable, verification, hold }))
     }

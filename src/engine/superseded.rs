@@ -18,7 +18,7 @@ use super::error::EngineError;
 use super::level_iter::LevelIter;
 use super::merge::{Merge, Source};
 use super::range_delete::RangeDeletes;
-use super::version::{LiveTable, Version};
+use super::version::Version;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::internal_key::ValueKind;
@@ -65,9 +65,8 @@ impl HistorySample {
         let mut offset = step / 2;
         for sstable in self.version.tables() {
             while offset < sstable.meta.bytes {
-                if let Some((key, trailer)) = version_at(sstable, offset)? {
-                    ends.extend(self.end_of(&mut all, &key, trailer)?);
-                }
+                let (key, trailer) = sstable.open()?.sample(offset, sstable.meta.bytes)?;
+                ends.extend(self.end_of(&mut all, &key, trailer)?);
                 offset += step;
             }
             offset -= sstable.meta.bytes;
@@ -111,24 +110,4 @@ impl HistorySample {
         });
         Ok(deletes.map(|delete| delete.seq).chain(next).min().map(SequenceNumber))
     }
-}
-
-/// The key and trailer of the version at about this offset of an sstable.
-fn version_at(sstable: &LiveTable, offset: u64) -> Result<Option<(Vec<u8>, u64)>, EngineError> {
-    let table = sstable.open()?;
-    // The first block that ends after the offset. Blocks differ in size.
-    let mut block = 0;
-    let mut end = table.data_blocks();
-    while block < end {
-        let middle = block.midpoint(end);
-        let (.., handle) = table.index_entry(middle);
-        if handle.offset + handle.len <= offset { block = middle + 1 } else { end = middle }
-    }
-    if block == table.data_blocks() {
-        return Ok(None);
-    }
-    // A large entry is more likely to end its block, so the last entry represents the bytes.
-    let mut last = None;
-    table.for_each_in_block(block, &mut |key, trailer, _| last = Some((key.to_vec(), trailer)))?;
-    Ok(last)
 }

@@ -43,6 +43,11 @@ pub struct Visible<'a> {
     /// The trailer at or behind which versions are old enough.
     newest: u64,
     back: bool,
+    /// Whether the reader needs only keys and their versions.
+    keys_only: bool,
+    /// Tombstones up to this sequence number are garbage, and `garbage` counts those passed over.
+    horizon: u64,
+    garbage: usize,
     /// Forwards: versions of this key are passed over, if `passing`; not kept when head and length
     /// tell it. Backwards: the key that was looked at last.
     key: Vec<u8>,
@@ -67,13 +72,17 @@ struct Kept {
 }
 
 impl Kept {
-    fn keep(&mut self, merge: &Merge<'_>) {
-        let value = merge.value_slice();
+    fn keep(&mut self, merge: &mut Merge<'_>, keys_only: bool) -> Result<(), EngineError> {
+        if !keys_only {
+            merge.load_value()?;
+        }
+        let value = if keys_only { merge.header() } else { merge.value_slice() };
         self.copied.clear();
         self.shared = (value.len() > COPIED_VALUE_BYTES).then(|| merge.value());
         if self.shared.is_none() {
             self.copied.extend_from_slice(value);
         }
+        Ok(())
     }
 
     fn slice(&self) -> &[u8] {
@@ -90,11 +99,27 @@ impl<'a> Visible<'a> {
             cover: Cover::new(deletes, seq),
             newest: seek_trailer(seq),
             back: false,
+            keys_only: false,
+            horizon: 0,
+            garbage: 0,
             key: Vec::new(),
             passing: None,
             trailer: 0,
             value: Kept::default(),
         }
+    }
+
+    /// The same for a scan. With `keys_only`, it reads no value block, and has no values.
+    /// [`Visible::garbage`] counts the tombstones up to `horizon`.
+    #[must_use]
+    pub fn for_scan(self, keys_only: bool, horizon: SequenceNumber) -> Self {
+        Self { keys_only, horizon: horizon.0, ..self }
+    }
+
+    /// The tombstones that it has passed over, and that no reader needs.
+    #[must_use]
+    pub const fn garbage(&self) -> usize {
+        self.garbage
     }
 
     /// Before the first key at or after `key`, forwards from there.
@@ -214,8 +239,12 @@ impl<'a> Visible<'a> {
             // A kind that is not known cannot pass a memtable or an sstable's reader.
             let is_put = trailer as u8 != ValueKind::Delete as u8;
             if is_put && SequenceNumber(trailer >> 8) >= covering {
+                if !self.keys_only {
+                    self.merge.load_value()?;
+                }
                 return Ok(SearchEnd::Entry);
             }
+            self.garbage += usize::from(!is_put && trailer >> 8 <= self.horizon);
             self.pass();
             few = FEW_VERSIONS;
         }
@@ -244,6 +273,7 @@ impl<'a> Visible<'a> {
                 self.trailer = trailer;
                 return Ok(SearchEnd::Entry);
             }
+            self.garbage += usize::from(!is_put && trailer >> 8 <= self.horizon);
         }
     }
 
@@ -256,7 +286,7 @@ impl<'a> Visible<'a> {
             let Some((_, trailer)) = here else { return Ok(newest) };
             if trailer <= self.newest {
                 newest = Some(trailer);
-                self.value.keep(&self.merge);
+                self.value.keep(&mut self.merge, self.keys_only)?;
             }
             self.merge.next()?;
         }
@@ -264,7 +294,7 @@ impl<'a> Visible<'a> {
         let here = self.merge.key().filter(|(key, _)| *key == self.key);
         let newest = here.map(|(_, trailer)| trailer);
         if newest.is_some() {
-            self.value.keep(&self.merge);
+            self.value.keep(&mut self.merge, self.keys_only)?;
         }
         self.merge.seek_for_prev(&self.key, u64::MAX)?;
         Ok(newest)
@@ -296,7 +326,8 @@ impl<'a> Visible<'a> {
     /// The version of its key.
     #[must_use]
     pub fn version(&self) -> KeyVersion {
-        let decoded = KeyVersion::decode(self.trailer(), self.stored());
+        let header = if self.back { self.value.slice() } else { self.merge.header() };
+        let decoded = KeyVersion::decode(self.trailer(), header);
         // Both memtables and sstables check it.
         decoded.map_or_else(|| KeyVersion::first(self.seq()), |(version, _)| version)
     }

@@ -15,13 +15,13 @@
 //! | file | what |
 //! |---|---|
 //! | `smallest` | the bounded answer |
+//! | `blocks` | which blocks of the sstables are read |
 //! | here | which sources are read, in which order |
 //!
-//! Sstables are in key order, and the answer is in the order of sequence numbers. So a job reads
-//! the range in every sstable that may have such numbers. It begins with the oldest sstable,
-//! because the answer may be full before the newer ones have their turn. A block does not say which
-//! numbers it has, so every block of the range is read. Keys and values of other numbers are not
-//! decoded.
+//! Sstables are in key order, and the answer is in the order of sequence numbers. The sequence
+//! index of a dense sstable names the blocks with the next changes, so a catch-up takes time in
+//! proportion to its changes. In other sstables, a job reads every block of the range. It begins
+//! with the oldest sstable, because the answer may be full before the newer ones have their turn.
 //!
 //! Invariants:
 //! - A version is in one source only, and is one change. So is a range delete.
@@ -29,6 +29,7 @@
 //!   written.
 //! - Keys under [`RESERVED_KEY_PREFIX`] are never part of it.
 
+mod blocks;
 mod smallest;
 
 use super::Engine;
@@ -36,11 +37,12 @@ use super::error::EngineError;
 use super::memtable::Memtable;
 use super::version::LiveTable;
 use beachdb_base::SequenceNumber;
-use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
+#[cfg(doc)]
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_base::txn::{Change as TxnChange, DeletedRange};
-use beachdb_sstable::Fetch;
+
 use smallest::Smallest;
 use std::sync::Arc;
 
@@ -97,34 +99,12 @@ pub struct ChangesJob {
 impl ChangesJob {
     /// Reads the changes. Blocks on the disk. An error concerns this read only.
     pub fn run(mut self) -> Result<Changes, EngineError> {
-        for sstable in &self.sstables {
-            if self.found.wants(sstable.meta.smallest_seq) {
-                add_sstable(&mut self.found, sstable)?;
-            }
-        }
+        blocks::search(&self.sstables, &mut self.found)?;
         for memtable in &self.frozen {
             self.found.add_memtable(memtable, usize::MAX);
         }
         Ok(self.found.finish())
     }
-}
-
-fn add_sstable(found: &mut Smallest, sstable: &LiveTable) -> Result<(), EngineError> {
-    let mut iter = sstable.iter(Fetch::Scan)?;
-    iter.seek(found.first_key(), u64::MAX)?;
-    while iter.valid() {
-        let (key, trailer) = iter.key();
-        if found.is_past_end(key) {
-            break;
-        }
-        if key.starts_with(RESERVED_KEY_PREFIX) {
-            iter.seek(RESERVED_KEY_END, u64::MAX)?;
-            continue;
-        }
-        found.add(key, trailer, iter.value());
-        iter.next_of(&found.wanted())?;
-    }
-    Ok(())
 }
 
 impl Engine {

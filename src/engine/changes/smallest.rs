@@ -80,16 +80,30 @@ impl Smallest {
         }
     }
 
-    /// Shows a version as a memtable or an sstable stores it.
-    pub fn add(&mut self, key: &[u8], trailer: u64, stored: &[u8]) {
-        let seq = trailer >> 8;
-        let is_wanted = self.wanted().contains(&seq)
+    /// The first key past the range; `None` if there is none.
+    pub fn end(&self) -> Option<&[u8]> {
+        self.end.as_deref()
+    }
+
+    /// The most bytes that are kept.
+    pub const fn max_bytes(&self) -> usize {
+        self.max_bytes
+    }
+
+    /// Whether this version may be kept.
+    pub fn takes(&self, key: &[u8], trailer: u64) -> bool {
+        self.wanted().contains(&(trailer >> 8))
             && key >= self.start.as_slice()
             && !self.is_past_end(key)
-            && !key.starts_with(RESERVED_KEY_PREFIX);
-        if !is_wanted {
+            && !key.starts_with(RESERVED_KEY_PREFIX)
+    }
+
+    /// Shows a version as a memtable or an sstable stores it.
+    pub fn add(&mut self, key: &[u8], trailer: u64, stored: &[u8]) {
+        if !self.takes(key, trailer) {
             return;
         }
+        let seq = trailer >> 8;
         let key = Bytes::copy_from_slice(key);
         let change = match KeyVersion::decode(trailer, stored) {
             Some((version, value)) => Change::put(key, version, Bytes::copy_from_slice(value)),

@@ -20,14 +20,15 @@ use super::super::gc::{Keep, Verdict};
 use super::super::level_iter::LevelIter;
 use super::super::manifest::{remove_or_warn, table_file_name};
 use super::super::merge::{Merge, Source};
+use super::super::options::TableFormat;
 use super::super::range_delete::RangeDeletes;
 use super::super::version::{LiveTable, Tables, Version};
 use super::policy::Pick;
 use super::reclaim::Survey;
+use super::warming::HotKeys;
 use beachdb_base::{SequenceNumber, internal_key};
 use beachdb_env::{Disk, OpenMode};
-use beachdb_sstable::builder::WRITE_CHUNK_BYTES;
-use beachdb_sstable::{BuildOptions, Fetch, TableBuilder, TableCache, TableError};
+use beachdb_sstable::{Fetch, TableBuilder, TableCache, TableError};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -57,7 +58,7 @@ pub(crate) struct CompactJob {
     pub disk: Arc<dyn Disk>,
     pub sstables: Arc<TableCache>,
     pub dir: PathBuf,
-    pub build: BuildOptions,
+    pub build: TableFormat,
     pub pick: Pick,
     /// What the sstables were when it was picked: what is below, and what is beside.
     pub version: Arc<Version>,
@@ -121,9 +122,10 @@ impl CompactJob {
             measure_at: MEASURE_BYTES_MIN,
             last_key: Vec::new(),
             grandparents: Grandparents::new(&self),
+            hot: HotKeys::new(self.sstables.blocks().capacity(), self.build.block_bytes()),
         };
         // 2. Merge. Each output is synced when it ends.
-        let merged = merge(&self, |key, trailer, value| outputs.add(key, trailer, value));
+        let merged = merge(&self, |at| outputs.add(at));
         let written = self.numbers.start..outputs.next;
         self.progress.numbers_used.store(written.end - written.start, Ordering::Relaxed);
         // 3. End the last output, sync the directory once for all of them, and open them.
@@ -159,8 +161,8 @@ impl CompactJob {
     /// Reads the only input, and writes nothing. Blocks on the disk.
     pub fn survey(self) -> Result<Survey, Fault> {
         let mut kept_bytes = 0;
-        merge(&self, |key, _, value| {
-            kept_bytes += entry_bytes(key, value);
+        merge(&self, |at| {
+            kept_bytes += entry_bytes(at);
             Ok(())
         })?;
         let merged_bytes = self.progress.merged_bytes.load(Ordering::Relaxed).max(1);
@@ -179,15 +181,16 @@ impl CompactJob {
     }
 }
 
-const fn entry_bytes(key: &[u8], value: &[u8]) -> u64 {
-    (key.len() + 8 + value.len()) as u64
+/// The size of the version at which `merge` is.
+fn entry_bytes(merge: &Merge<'_>) -> u64 {
+    (merge.key().map_or(0, |(key, _)| key.len()) + 8 + merge.value_len()) as u64
 }
 
-/// Merges the inputs, and passes each version that stays to `add`. Returns how many versions and
-/// tombstones were left out.
+/// Merges the inputs, and calls `add` at each version that stays. Returns how many versions and
+/// tombstones were left out. The value blocks of those are not read.
 fn merge(
     job: &CompactJob,
-    mut add: impl FnMut(&[u8], u64, &[u8]) -> Result<(), Fault>,
+    mut add: impl FnMut(&mut Merge<'_>) -> Result<(), Fault>,
 ) -> Result<(u64, u64), Fault> {
     let mut merge = Merge::new(sources(&job.pick));
     merge.seek(&[0], u64::MAX).map_err(Fault::Input)?;
@@ -206,7 +209,7 @@ fn merge(
             job.progress.merged_bytes.store(merged_bytes, Ordering::Relaxed);
         }
         let Some((key, trailer)) = merge.key() else { break };
-        merged_bytes += entry_bytes(key, merge.value_slice());
+        merged_bytes += entry_bytes(&merge);
         let verdict = if newer.hides(key).map_err(Fault::Input)? {
             Verdict::Hidden
         } else {
@@ -217,7 +220,7 @@ fn merge(
         match verdict {
             Verdict::Hidden => hidden += 1,
             Verdict::Spent => spent += 1,
-            Verdict::Keep => add(key, trailer, merge.value_slice())?,
+            Verdict::Keep => add(&mut merge)?,
         }
         merge.next().map_err(Fault::Input)?;
     }
@@ -365,17 +368,26 @@ struct Outputs<'a> {
     measure_at: u64,
     last_key: Vec<u8>,
     grandparents: Grandparents<'a>,
+    hot: HotKeys,
 }
 
 impl Outputs<'_> {
-    fn add(&mut self, key: &[u8], trailer: u64, value: &[u8]) -> Result<(), Fault> {
+    fn add(&mut self, at: &mut Merge<'_>) -> Result<(), Fault> {
         if self.bytes() >= self.measure_at {
             // The end of the open sstable is still in the builder's buffer.
-            let buffered = (self.bytes() - self.done_bytes).min(WRITE_CHUNK_BYTES as u64);
+            let buffered = self.open.as_ref().map_or(0, |(_, builder)| builder.buffered_bytes());
             self.job.check_room(buffered)?;
             self.measure_at = self.bytes() + (self.job.spare_bytes / 8).max(MEASURE_BYTES_MIN);
         }
-        self.write(key, trailer, value).map_err(fault_of_output)
+        at.load_value().map_err(Fault::Input)?;
+        let heat = at.heat();
+        let (key, trailer) = at.key().expect("the merge is at a version");
+        let heat = heat.filter(|_| self.last_key != key);
+        self.write(key, trailer, at.value_slice()).map_err(fault_of_output)?;
+        if let (Some(wanted), Some((_, builder))) = (heat, &self.open) {
+            self.hot.add(self.done.len(), builder, key, wanted);
+        }
+        Ok(())
     }
 
     fn write(&mut self, key: &[u8], trailer: u64, value: &[u8]) -> Result<(), EngineError> {
@@ -392,7 +404,7 @@ impl Outputs<'_> {
             self.next += 1;
             let path = self.job.dir.join(table_file_name(number));
             let file = self.job.disk.open(&path, OpenMode::CreateNew)?;
-            self.open = Some((number, TableBuilder::new(file, self.job.build.clone())));
+            self.open = Some((number, self.job.build.builder(file)));
             self.grandparents.overlap = 0;
         }
         let (_, builder) = self.open.as_mut().expect("opened above");
@@ -428,7 +440,7 @@ impl Outputs<'_> {
         Ok(())
     }
 
-    /// Ends the last one, makes the names durable, and opens all.
+    /// Ends the last one, makes the names durable, opens all, and caches their hot blocks.
     fn finish(mut self) -> Result<Vec<Arc<LiveTable>>, EngineError> {
         self.end()?;
         let CompactJob { disk, sstables, dir, .. } = self.job;
@@ -441,6 +453,8 @@ impl Outputs<'_> {
             sstable.open()?;
             Ok(Arc::new(sstable))
         };
-        self.done.iter().map(open).collect()
+        let outputs = self.done.iter().map(open).collect::<Result<Vec<_>, EngineError>>()?;
+        self.hot.warm(sstables.blocks(), self.job.pick.inputs(), &outputs);
+        Ok(outputs)
     }
 }

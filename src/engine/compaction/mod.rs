@@ -15,6 +15,8 @@
 //! | `job` | the merge |
 //! | `install` | what becomes of a merge that is done, or failed |
 //! | `manual` | the compaction of a range that somebody asked for |
+//! | `garbage` | the compaction of a range whose tombstones slow down readers |
+//! | `warming` | caches the new blocks of keys that were read often |
 //! | `reclaim` | what to rewrite on a nearly full disk, by the live data of each sstable |
 //! | `pressure` | how much writers are slowed down by what waits to be done |
 //! | here | one compaction at a time: where it is, and when the next one starts |
@@ -38,13 +40,16 @@
 //! - The install of another replica's snapshot replaces all sstables. A running compaction is then
 //!   cancelled, and its outputs are not installed.
 
+mod garbage;
 mod install;
 mod job;
 mod manual;
 pub mod policy;
 mod pressure;
 mod reclaim;
+mod warming;
 
+pub(crate) use garbage::GarbageSink;
 pub(crate) use job::{CompactJob, Compacted, Fault, Progress};
 pub use policy::{CompactionOptions, CompactionPolicy, Leveled, Pick, Reason, Shape};
 pub use pressure::{MAX_WRITE_STALL_NS, Pressure, StallReason};
@@ -150,6 +155,7 @@ pub(super) struct Compaction {
     reclaim: Reclaim,
     /// The last task was one of `reclaim`.
     reclaim_was_last: bool,
+    garbage: garbage::Garbage,
     writers: Writers,
     /// The sstables of level 0 and the debt that do not delay writers: they existed at the start,
     /// or could not be compacted. Neither part exceeds its value in `shape`.
@@ -182,6 +188,7 @@ impl Compaction {
             is_short: false,
             reclaim: Reclaim::default(),
             reclaim_was_last: false,
+            garbage: garbage::Garbage::default(),
             writers: Writers::default(),
             old: (0, 0),
         }
@@ -325,7 +332,7 @@ impl Engine {
             disk: Arc::clone(&self.env.disk),
             sstables: Arc::clone(&self.sstables),
             dir: self.options.dir.clone(),
-            build: self.options.build_options(),
+            build: self.table_format(horizon),
             pick: pick.clone(),
             version: Arc::clone(&self.version),
             horizon,
@@ -528,6 +535,7 @@ impl Engine {
             self.compaction.settled = false;
         }
         self.watch_writers(now);
+        self.collect_garbage();
         match &self.compaction.stage {
             Stage::Waiting { until, .. } if *until <= now => self.retry_compaction(),
             _ => {}

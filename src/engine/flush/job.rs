@@ -10,12 +10,13 @@ use crate::error::EngineError;
 use crate::gc::{Keep, Verdict};
 use crate::manifest::{Change, Manifest, remove_or_warn, table_file_name};
 use crate::memtable::{MemIter, Memtable};
+use crate::options::TableFormat;
 use crate::range_delete::RangeDeletes;
 use crate::version::LiveTable;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::ValueKind;
 use beachdb_env::{Disk, OpenMode};
-use beachdb_sstable::{BuildOptions, TableBuilder, TableCache, TableSummary};
+use beachdb_sstable::{TableBuilder, TableCache, TableSummary};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -37,7 +38,7 @@ pub(crate) struct BuildJob {
     pub deletes: Arc<RangeDeletes>,
     pub horizon: SequenceNumber,
     pub row_horizon: SequenceNumber,
-    pub options: BuildOptions,
+    pub format: TableFormat,
 }
 
 /// An sstable that is on the disk and in no manifest yet.
@@ -61,7 +62,7 @@ impl BuildJob {
 
     fn build(&self, path: &Path) -> Result<Built, EngineError> {
         let file = self.disk.open(path, OpenMode::CreateNew)?;
-        let mut builder = TableBuilder::new(file, self.options.clone());
+        let mut builder = self.format.builder(file);
         let dropped = add_visible(self, &mut builder)?;
         if dropped == self.memtable.len() as u64 {
             drop(builder);

@@ -173,7 +173,7 @@ impl Engine {
             deletes: Arc::clone(&self.range_deletes),
             horizon,
             row_horizon: self.row_horizon(),
-            options: self.options.build_options(),
+            format: self.table_format(horizon),
         };
         let job = self.submit(Lane::Flush, move || EngineOutput::Built(build.run()));
         self.flush = Flush::Building { job, number, horizon };

@@ -46,6 +46,7 @@ pub struct Memtable {
     tree: Tree,
     payload_bytes: usize,
     deletes: usize,
+    last_delete: SequenceNumber,
     range_deletes: Vec<Arc<RangeDelete>>,
     range_delete_bytes: usize,
 }
@@ -75,7 +76,10 @@ impl Memtable {
         let loc = self.arena.push(key, trailer, value);
         self.tree.insert(&self.arena, key, trailer, loc);
         self.payload_bytes += key.len() + value.len();
-        self.deletes += usize::from(kind == ValueKind::Delete);
+        if kind == ValueKind::Delete {
+            self.deletes += 1;
+            self.last_delete = seq;
+        }
     }
 
     /// Like [`Memtable::insert`], but it replaces a version of `key` with the same sequence number.
@@ -156,6 +160,11 @@ impl Memtable {
     #[must_use]
     pub const fn deletes(&self) -> usize {
         self.deletes
+    }
+
+    /// The sequence number of its last tombstone; 0 without one.
+    pub(crate) const fn last_delete(&self) -> SequenceNumber {
+        self.last_delete
     }
 
     /// Key and value bytes in it.

@@ -318,7 +318,9 @@ fn writers_are_not_held_up_for_what_cannot_be_compacted_while_something_else_is(
     }
     let below: Vec<u64> = rig.engine.version.level(6).iter().map(|t| t.meta.number).collect();
     assert_eq!(below.len(), 2);
-    rig.sim.disk.flip(rig.options.dir.join(manifest::table_file_name(below[0])), 100, 1);
+    // A compaction does not read the value blocks of the versions that it drops.
+    let (.., keys) = rig.engine.version.level(6)[0].open().unwrap().index_entry(0);
+    rig.sim.disk.flip(rig.options.dir.join(manifest::table_file_name(below[0])), keys.offset, 1);
     rig.reopen().unwrap();
     for _ in 0..20 {
         write(&mut rig, ["a", "y"]);

@@ -5,6 +5,7 @@ mod compaction;
 mod compaction_faults;
 mod core;
 mod covered;
+mod dense;
 mod estimate;
 mod figures;
 mod history;
@@ -78,7 +79,8 @@ impl Rig {
 
     fn with(seed: u64, options: EngineOptions) -> Self {
         let (env, sim) = sim::env(seed);
-        let engine = Engine::open(&env, options.clone()).unwrap();
+        let mut engine = Engine::open(&env, options.clone()).unwrap();
+        engine.write_dense_tables(true);
         Self { env, sim, engine, options, next_index: 1 }
     }
 
@@ -167,6 +169,9 @@ impl Rig {
     fn reopen(&mut self) -> Result<(), EngineError> {
         self.sim.jobs.abandon();
         self.engine = Engine::open(&self.env, self.options.clone())?;
+        // As after an upgrade, a directory then has sstables of both formats.
+        let is_odd = self.engine.applied().0.0 % 2 == 1;
+        self.engine.write_dense_tables(is_odd);
         self.next_index = self.engine.applied().0.0 + 1;
         Ok(())
     }

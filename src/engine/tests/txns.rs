@@ -126,9 +126,10 @@ fn tables_without_versions_keep_their_format() {
     let version_of_sstable = |rig: &Rig| {
         let sstable = rig.engine.version.tables().next().unwrap().open().unwrap();
         sstable.verify().unwrap();
-        sstable.footer().format_version()
+        sstable.format_version()
     };
     let mut rig = Rig::new(1);
+    rig.engine.write_dense_tables(false);
     rig.write(&[("k", Some("1"))]);
     rig.flush();
     assert_eq!(version_of_sstable(&rig), 1);
@@ -136,6 +137,7 @@ fn tables_without_versions_keep_their_format() {
     rig.flush();
     assert_eq!(version_of_sstable(&rig), 2);
     rig.reopen().unwrap();
+    rig.engine.write_dense_tables(false);
     assert_eq!(rig.version("k", None), version(2, 1, 2));
     // A compaction leaves the versioned put out.
     rig.write(&[("k", Some("3"))]);

@@ -1,0 +1,155 @@
+//! Large values and long histories: what reads cost with dense sstables, and what they leave in
+//! the cache.
+
+use super::*;
+use beachdb_base::change::ChangesOf;
+
+fn key(n: u64) -> String {
+    format!("pods/{:08x}", (n % 1_000).wrapping_mul(2_654_435_761) % (1 << 32))
+}
+
+/// `writes` values of 1,000 bytes for 1,000 keys, with their history, in several sstables.
+fn with_history(writes: u64, cache_bytes: u64) -> Rig {
+    let compaction = CompactionOptions { table_bytes: 1 << 20, ..options().compaction };
+    let memtable_bytes = 64 << 20;
+    let mut rig =
+        Rig::with(1, EngineOptions { memtable_bytes, cache_bytes, compaction, ..options() });
+    rig.engine.keep_history(Some(SequenceNumber(1)));
+    for n in 0..writes {
+        rig.write(&[(&key(n), Some(&format!("{n:01000}")))]);
+    }
+    rig.rewrite_all();
+    rig
+}
+
+impl Rig {
+    fn rewrite_all(&mut self) {
+        self.engine.compact(b"", None);
+        self.work_off();
+    }
+
+    fn work_off(&mut self) {
+        self.engine.tick(Nanos::ZERO);
+        while self.engine.needs_flush() && self.engine.start_flush()
+            || self.engine.start_compaction()
+        {
+            self.settle();
+        }
+    }
+
+    /// The blocks that `work` asks for.
+    fn blocks_of(&self, work: impl FnOnce()) -> u64 {
+        let asked = || {
+            let cache = self.engine.sstables.blocks().stats();
+            cache.hits + cache.misses
+        };
+        let before = asked();
+        work();
+        asked() - before
+    }
+
+    fn formats(&self) -> Vec<u8> {
+        self.engine.version.tables().map(|live| live.open().unwrap().format_version()).collect()
+    }
+}
+
+#[test]
+fn catch_up_reads_blocks_in_proportion_to_its_changes() {
+    let rig = with_history(10_000, 0);
+    let mut from = SequenceNumber(1);
+    let blocks = rig.blocks_of(|| {
+        while from <= rig.engine.last_seq() {
+            let through = SequenceNumber::MAX;
+            let of = ChangesOf { start: b"pods/", end: None, from, through, max_bytes: 10_000 };
+            let found = rig.engine.changes(&of).unwrap().run().unwrap();
+            let seqs = found.changes.iter().map(|change| change.seq.0);
+            assert!(seqs.eq(from.0..=found.through.0), "{from} to {}", found.through);
+            from = found.through.next();
+        }
+    });
+    // A data block and a value block for each change, and for the one that does not fit.
+    assert!(blocks < 25_000, "{blocks}");
+}
+
+#[test]
+fn list_of_keys_reads_no_values() {
+    let rig = with_history(10_000, 0);
+    for reverse in [false, true] {
+        let options = ScanOptions { keys_only: true, reverse, ..ScanOptions::default() };
+        let keys = || rig.engine.scan(&options).unwrap().run().unwrap().entries.len();
+
+        let values = rig.engine.version.tables().map(|live| live.open().unwrap());
+        let values: u64 = values.map(|table| table.dense().unwrap().value_blocks).sum();
+        let blocks = rig.blocks_of(|| assert_eq!(keys(), 1_000));
+        assert!(blocks < values / 10, "{blocks} of {values}, reverse: {reverse}");
+    }
+}
+
+#[test]
+fn compaction_rewrites_old_formats() {
+    let mut rig = Rig::new(1);
+    rig.engine.write_dense_tables(false);
+    rig.write(&[("a", Some(&"v".repeat(300)))]);
+    for (is_dense, format) in [(false, 1), (true, 3)] {
+        rig.engine.write_dense_tables(is_dense);
+        rig.rewrite_all();
+        assert_eq!(rig.formats(), [format]);
+        assert_eq!(rig.get("a").unwrap().len(), 300);
+    }
+}
+
+#[test]
+fn compaction_keeps_hot_keys_in_the_cache() {
+    let mut rig = with_history(2_000, 16 << 20);
+    (0..3).for_each(|_| (0..20).for_each(|n| _ = rig.get(&key(n))));
+    let before = rig.engine.table_numbers();
+    rig.rewrite_all();
+    assert!(rig.engine.table_numbers().iter().all(|number| !before.contains(number)));
+    let is_cached =
+        |n: &u64| matches!(rig.engine.get(key(*n).as_bytes(), None), Ok(Get::Found { .. }));
+    assert_eq!((0..20).filter(is_cached).count(), 20);
+    assert!((20..1_000).filter(is_cached).count() < 100);
+}
+
+/// A queue whose 10,000 entries were deleted, and the sequence number of the last delete.
+fn drained_queue() -> (Rig, SequenceNumber) {
+    let compaction = CompactionOptions::default();
+    let mut rig = Rig::with(1, EngineOptions { memtable_bytes: 64 << 20, compaction, ..options() });
+    rig.engine.keep_history(Some(SequenceNumber(1)));
+    (0..10_000).for_each(|n| _ = rig.write(&[(&format!("q/{n:05}"), None)]));
+    let last = rig.engine.last_seq();
+    rig.write(&[("q/head", Some("next"))]);
+    (rig, last)
+}
+
+/// The entries that the first slice of a read of the head looks at.
+fn cost_of_head(rig: &Rig) -> usize {
+    let options = ScanOptions { start: b"q/".into(), limit: 1, ..ScanOptions::default() };
+    rig.engine.scan(&options).unwrap().run().unwrap().looked
+}
+
+#[test]
+fn rising_floor_removes_the_tombstones_of_a_queue() {
+    let (mut rig, last) = drained_queue();
+    // The history still needs them, so reads change nothing.
+    (0..5).for_each(|_| assert!(cost_of_head(&rig) > 4_000));
+    rig.work_off();
+    assert!(!rig.engine.has_tables());
+    rig.engine.keep_history(Some(last.next()));
+    rig.work_off();
+    assert!(cost_of_head(&rig) < 20);
+}
+
+#[test]
+fn reads_remove_the_tombstones_of_a_queue() {
+    let (mut rig, last) = drained_queue();
+    // The floor does not pass this one.
+    rig.write(&[("z", None)]);
+    rig.engine.keep_history(Some(last.next()));
+    let costs = [(); 4].map(|()| {
+        rig.work_off();
+        cost_of_head(&rig)
+    });
+    assert!(costs[1] > 4_000 && costs[3] < 20, "{costs:?}");
+    assert_eq!(rig.get("q/head").as_deref(), Some("next"));
+}
