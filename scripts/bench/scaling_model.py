@@ -27,7 +27,7 @@ WANTED_REGION_BYTES = 250e9
 
 # Limits and sizes of the program.
 REPLICAS, MAX_REGIONS, MAX_HOSTED = 3, 256, 32
-TABLE_BYTES, MAX_OPEN_TABLES, MAX_SNAPSHOT_TABLES = 64 << 20, 256, 139_000
+TABLE_BYTES, MAX_SNAPSHOT_TABLES = 64 << 20, 139_000
 BUFFER_BYTES = (5 * 64 + 160) << 20  # of each region: five memtables of 64 MiB, and the least share of --request-memory
 INDEX_SHARE = 10 / 8 / ROW_BYTES + (16 + 12) / 4096  # ten bits of a filter per row, and an index entry per block
 
@@ -79,9 +79,8 @@ def print_capacity() -> None:
         rebuild = duration(stored / SNAPSHOT_BYTES_PER_S)
         cells = [size(data), regions, size(data / regions), machines, size(hosted * BUFFER_BYTES), size(stored * INDEX_SHARE), rebuild]
         print(f"| {' | '.join(map(str, cells))} |")
-    print(f"\nThe open tables of a region cover {size(MAX_OPEN_TABLES * TABLE_BYTES)}.")
     largest = MAX_SNAPSHOT_TABLES * TABLE_BYTES
-    print(f"A snapshot can describe {size(largest)}, so {MAX_REGIONS} regions hold at most {size(MAX_REGIONS * largest)}.")
+    print(f"\nA snapshot can describe {size(largest)}, so {MAX_REGIONS} regions hold at most {size(MAX_REGIONS * largest)}.")
 
 
 def main() -> int:

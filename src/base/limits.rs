@@ -218,8 +218,9 @@ pub const DEFAULT_MEMTABLE_BYTES: usize = 64 << 20;
 /// Default capacity of the block cache, which includes the indexes and filters of open sstables.
 /// When it is full, blocks that were read only once are evicted first. 0 = no data block is cached.
 pub const DEFAULT_CACHE_BYTES: u64 = 64 << 20;
-/// Most open sstables, each with an open file. One more closes the sstable that was not read for
-/// the longest time. If all are being read, a further sstable is opened for one read only.
+/// The default limit on open sstables, each with an open file. `beachd` adds the descriptors that
+/// its connections cannot need. One more closes the sstable that was not read for the longest time.
+/// If all are being read, a further sstable is opened for one read only.
 pub const MAX_OPEN_TABLES: usize = 256;
 /// Most open snapshots of an embedded database, including those of iterators and cursors. A further
 /// one returns an error at its first read, and pins nothing. Each snapshot may keep old versions on

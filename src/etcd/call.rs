@@ -69,6 +69,7 @@ pub(crate) enum Ask {
         wait_ms: u32,
         max_bytes: u32,
         range: Rc<(Vec<u8>, Vec<u8>)>,
+        with_previous: bool,
     },
     Renew(Vec<[u8; 8]>),
     Auth(Credentials),
@@ -91,7 +92,7 @@ impl Ask {
             Self::Txn { batch, is_stale: true } => {
                 Request::StaleTxn(BatchRef::of_valid(batch.as_bytes()))
             }
-            Self::Watch { from, wait_ms, max_bytes, range } => Request::Watch {
+            Self::Watch { from, wait_ms, max_bytes, range, .. } => Request::Watch {
                 from: *from,
                 wait_ms: *wait_ms,
                 max_bytes: *max_bytes,

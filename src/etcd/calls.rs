@@ -83,6 +83,8 @@ pub trait Backend {
     /// Makes the node answer immediately: a watch without a change, or a list of leases without
     /// asking the leader.
     fn end_wait(&mut self, id: u64);
+    /// The next request is a watch whose reply must begin with the previous values of its keys.
+    fn include_previous(&mut self, id: u64);
     /// Looks up a user. By default there are no users, and the following methods have no effect.
     fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
         None
@@ -258,6 +260,9 @@ impl Calls {
                     node.stretch(id, password, *salt);
                 } else {
                     shared.logins.act_as(node, user);
+                    if matches!(ask, Ask::Watch { with_previous: true, .. }) {
+                        node.include_previous(id);
+                    }
                     node.request(id, ask.request(), deadline, ask.bytes());
                 }
                 if lease::is_list(&ask) {

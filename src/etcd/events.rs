@@ -1,8 +1,9 @@
 //! The changes of a range as etcd's events.
 //!
 //! Two kinds of events need the state before their revision: those with `prev_kv`, and those for a
-//! range delete of BeachDB's own protocol. Both read at the sequence number before the change.
-//! These reads can make the events much larger than the changes, so a batch may end early. A single
+//! range delete. The node sends the previous values with the changes. Only if they exceed its
+//! reply, or if a range was deleted, they are read at the sequence number before the change. These
+//! reads can make the events much larger than the changes, so a batch may end early. A single
 //! revision that exceeds a batch is read in pages while it is sent.
 
 use crate::call::{Call, MemoryReservation};
@@ -16,6 +17,7 @@ use beachdb_base::limits::{MAX_SCAN_ENTRIES, MAX_TXN_READS};
 use beachdb_base::txn::{Entry, Txn};
 use prost::Message;
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::rc::Rc;
 
 const PUT: i32 = 0;
@@ -42,6 +44,51 @@ impl EventFilter {
         let [puts, deletes] = [PUT, DELETE].map(|kind| !request.filters.contains(&kind));
         Self { puts, deletes, prev_kv: request.prev_kv, fragment: request.fragment }
     }
+
+    pub const fn has_prev_kv(self) -> bool {
+        self.prev_kv
+    }
+
+    /// Whether the watch gets an event for this change of a single key.
+    const fn has_event(self, change: &Change) -> bool {
+        match change.kind {
+            ChangeKind::Put { .. } => self.puts,
+            ChangeKind::Delete => self.deletes,
+            ChangeKind::DeleteRange { .. } => false,
+        }
+    }
+
+    /// Whether the event has a `prev_kv` if its key had a value. As in etcd, it has none that is
+    /// older than revision `oldest`. Version 1 does not show that a key is new: BeachDB's own PUT
+    /// resets the version.
+    fn needs_previous(self, change: &Change, oldest: SequenceNumber) -> bool {
+        self.prev_kv && self.has_event(change) && change.seq.prev() >= oldest
+    }
+
+    /// The event for a change of a single key, if the watch gets one.
+    fn event(
+        self,
+        change: &Change,
+        previous: Option<Entry>,
+        oldest: SequenceNumber,
+    ) -> Option<Event> {
+        let needs_previous = self.needs_previous(change, oldest);
+        let prev_kv = previous.filter(|_| needs_previous).map(key_value);
+        match entry(change) {
+            _ if !self.has_event(change) => None,
+            Some(entry) => Some(Event { kind: PUT, kv: Some(key_value(entry)), prev_kv }),
+            // BeachDB's own protocol may delete a key that does not exist. etcd has no such event.
+            None if needs_previous && prev_kv.is_none() => None,
+            None => Some(deleted(change.key.clone(), change.seq, prev_kv)),
+        }
+    }
+}
+
+/// The state of a key after a put.
+fn entry(change: &Change) -> Option<Entry> {
+    let ChangeKind::Put { ref value, version, created, lease } = change.kind else { return None };
+    let (key, value) = (change.key.clone(), value.clone());
+    Some(Entry { key, value, version, created, modified: change.seq, lease })
 }
 
 fn deleted(key: bytes::Bytes, seq: SequenceNumber, prev_kv: Option<KeyValue>) -> Event {
@@ -58,18 +105,31 @@ pub(crate) struct Batch {
     _held: MemoryReservation,
 }
 
-/// The events of the changes, and the last revision that they cover. Fails with
+/// The events of the changes, and the last revision that they cover. `previous` has the last puts
+/// of their keys before them, if the node has sent these.
+///
+/// Fails with
 /// [`Status::COMPACTED`] if the events of the first revision can no longer be read. A client then
 /// reads the keys again.
 pub(crate) async fn events(
     call: &Call,
     Changes { changes, mut through }: Changes,
+    previous: Option<Vec<Change>>,
     filter: EventFilter,
 ) -> Result<(Batch, SequenceNumber), Status> {
+    let oldest = call.view().oldest_seq;
+    if let Some(previous) = previous {
+        let mut last: BTreeMap<_, _> = previous.iter().map(|put| (&put.key, put)).collect();
+        let events = changes.iter().filter_map(|change| {
+            filter.event(change, last.insert(&change.key, change).and_then(entry), oldest)
+        });
+        let events: Vec<Event> = events.collect();
+        let _held = call.hold(memory_bytes(&events));
+        return Ok((Batch { events, large: None, fragment: filter.fragment, _held }, through));
+    }
     let first = changes.first().map_or(through, |change| change.seq);
     let change_bytes = changes.iter().map(Change::size).sum();
     let mut held = call.hold(change_bytes);
-    let oldest = call.view().oldest_seq;
     let end = changes.len();
     let changes = Rc::new(changes);
     let mut pages = EventPages { changes, at: 0, end, filter, oldest, deleted: None };
@@ -259,18 +319,8 @@ impl EventPages {
         Ok(entries.into_iter().map(event).collect())
     }
 
-    /// Whether the watch gets an event for this change of a single key.
-    const fn has_event(&self, change: &Change) -> bool {
-        match change.kind {
-            ChangeKind::Put { .. } => self.filter.puts,
-            ChangeKind::Delete => self.filter.deletes,
-            ChangeKind::DeleteRange { .. } => false,
-        }
-    }
-
-    /// Version 1 does not show that a key is new: BeachDB's own PUT resets the version.
     fn needs_previous(&self, change: &Change) -> bool {
-        self.filter.prev_kv && self.has_event(change) && change.seq.prev() >= self.oldest
+        self.filter.needs_previous(change, self.oldest)
     }
 
     /// The previous entries of the changes that need one, as far as they fit in one reply.
@@ -327,19 +377,7 @@ impl Pages for EventPages {
                 break;
             };
             self.at += 1;
-            if !self.has_event(change) {
-                continue;
-            }
-            let prev_kv = previous.map(key_value);
-            let Change { seq, key, kind } = change.clone();
-            if let ChangeKind::Put { value, version, created, lease } = kind {
-                let kv = key_value(Entry { key, value, version, created, modified: seq, lease });
-                events.push(Event { kind: PUT, kv: Some(kv), prev_kv });
-            } else if prev_kv.is_some() || !needs_previous {
-                // BeachDB's own protocol may delete a key that does not exist. etcd has no such
-                // event.
-                events.push(deleted(key, seq, prev_kv));
-            }
+            events.extend(self.filter.event(change, previous, self.oldest));
         }
         Ok(Some(events))
     }

@@ -23,6 +23,7 @@ use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::range::keys;
 use crate::{Code, NodeView, Status};
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
+use beachdb_base::change::{Change, Changes};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{ErrorCode, ErrorReply, Response};
@@ -169,7 +170,13 @@ async fn ask_for_floor(
 ) -> Result<SequenceNumber, Status> {
     loop {
         let range = Rc::clone(&range);
-        let ask = Ask::Watch { from: SequenceNumber::ZERO, wait_ms: 0, max_bytes: 1, range };
+        let ask = Ask::Watch {
+            from: SequenceNumber::ZERO,
+            wait_ms: 0,
+            max_bytes: 1,
+            range,
+            with_previous: false,
+        };
         match call.ask_or(ask, &translate).await {
             Ok(Response::Changes { floor, .. }) => return Ok(floor),
             Ok(_) => return Err(unexpected()),
@@ -373,18 +380,10 @@ impl Watch {
             () if self.sent_at.is_some() => PROGRESS_MS,
             () => WAIT_MS,
         };
-        let ask = Ask::Watch {
-            from: self.next,
-            wait_ms,
-            max_bytes: RESPONSE_BYTES,
-            range: Rc::clone(&self.range),
-        };
-        let Response::Changes { changes, .. } = self.call.ask(ask).await? else {
-            return Err(unexpected());
-        };
+        let (changes, previous) = self.next_changes(wait_ms).await?;
         // If the events are compacted, the client continues after this revision.
         self.next = changes.changes.first().map_or(self.next, |first| first.seq.max(self.next));
-        let (mut events, mut through) = events(&self.call, changes, self.filter).await?;
+        let (mut events, mut through) = events(&self.call, changes, previous, self.filter).await?;
         if let Some(limit) = self.stream.borrow().limit() {
             // The later events are read again after the progress response.
             through = through.min(limit);
@@ -400,6 +399,32 @@ impl Watch {
         }
         self.next = self.next.max(through.next());
         Ok(())
+    }
+
+    /// The next changes. With `prev_kv`, also the last puts of their keys before the cursor, unless
+    /// the node cannot supply them.
+    async fn next_changes(&self, wait_ms: u32) -> Result<(Changes, Option<Vec<Change>>), Status> {
+        let translate = |error: ErrorReply| match error.code {
+            ErrorCode::ReplyTooLarge => Status::TOO_LARGE,
+            _ => error.into(),
+        };
+        let mut with_previous = self.filter.has_prev_kv();
+        loop {
+            let (from, range) = (self.next, Rc::clone(&self.range));
+            let ask = Ask::Watch { from, wait_ms, max_bytes: RESPONSE_BYTES, range, with_previous };
+            match self.call.ask_or(ask, translate).await {
+                Ok(Response::Changes { mut changes, .. }) => {
+                    let before = changes.changes.partition_point(|change| change.seq < from);
+                    let previous = with_previous.then(|| changes.changes.drain(..before).collect());
+                    return Ok((changes, previous));
+                }
+                Ok(_) => return Err(unexpected()),
+                Err(status) if status == Status::TOO_LARGE && with_previous => {
+                    with_previous = false
+                }
+                Err(status) => return Err(status),
+            }
+        }
     }
 
     /// Pauses while a `progress_request` waits only for other watches. Returns whether such a

@@ -15,6 +15,7 @@ mod breakdown;
 mod conditions;
 mod drain;
 mod failover;
+mod formats;
 mod forwarding;
 mod harness;
 mod lease_reads;

@@ -159,8 +159,10 @@ pub const FEATURE_LOGIN_TOKENS: u64 = 1 << 14;
 pub const FEATURE_LARGE_TXNS: u64 = 1 << 15;
 /// The feature of nodes that derive the ids of leases from a random base.
 pub const FEATURE_LEASE_IDS: u64 = 1 << 16;
+/// The feature of nodes that read dense sstables, which a snapshot may contain.
+pub const FEATURE_DENSE_TABLES: u64 = 1 << 18;
 
-/// The features that log entries may need. A node that lacks one cannot be a member.
+/// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_CONDITIONS
     | FEATURE_RANGE_DELETES
@@ -175,7 +177,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_REVISIONS
     | FEATURE_LOGIN_TOKENS
     | FEATURE_LARGE_TXNS
-    | FEATURE_LEASE_IDS;
+    | FEATURE_LEASE_IDS
+    | FEATURE_DENSE_TABLES;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

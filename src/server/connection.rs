@@ -128,6 +128,8 @@ pub trait Sink {
     fn is_own_name(&self, _name: &str) -> bool {
         false
     }
+    /// The next request is a watch that needs the previous values of its keys.
+    fn include_previous(&mut self, _request_id: u64) {}
     /// Makes the node answer this watch now, even without a change.
     fn end_wait(&mut self, _request_id: u64) {}
 }

@@ -117,6 +117,10 @@ impl<S: Sink> Backend for Node<'_, S> {
         self.sink.stretch(request_id, password, salt);
     }
 
+    fn include_previous(&mut self, request_id: u64) {
+        self.sink.include_previous(request_id);
+    }
+
     fn end_wait(&mut self, request_id: u64) {
         self.sink.end_wait(request_id);
     }

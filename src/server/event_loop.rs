@@ -280,6 +280,10 @@ impl<S: Service> Sink for Front<'_, S> {
         is_own_name(self.service, self.reloader, name)
     }
 
+    fn include_previous(&mut self, request_id: u64) {
+        self.service.include_previous(Origin { conn: self.conn, request_id });
+    }
+
     fn end_wait(&mut self, request_id: u64) {
         self.service.step(
             self.at,

@@ -323,6 +323,15 @@ fn connections_within(wanted: usize, descriptors: u64, regions: usize) -> usize 
     room.min(wanted)
 }
 
+/// The number of sstables that a region may keep open. They get all descriptors that its
+/// connections cannot need.
+fn open_tables_within(connections: usize, descriptors: u64, regions: usize) -> usize {
+    let descriptors = descriptors / regions.max(1) as u64;
+    let spare = descriptors.saturating_sub(config::RESERVED_DESCRIPTORS + connections as u64);
+    beachdb_base::limits::MAX_OPEN_TABLES
+        .saturating_add(usize::try_from(spare).unwrap_or(usize::MAX))
+}
+
 /// Prints a line on stdout. The node keeps serving if stdout is closed or blocked. In the latter
 /// case, a thread waits for it.
 fn print_line(line: String) {

@@ -141,12 +141,12 @@ impl Unopened {
             peers.set_list(members);
         }
         let process = &regions.process;
+        let (descriptors, count) = (process.descriptors, regions.count());
+        let max_connections =
+            connections_within(config.get(&settings::MAX_CONNECTIONS), descriptors, count);
+        node.set_max_open_tables(crate::open_tables_within(max_connections, descriptors, count));
         let settings = LoopConfig {
-            max_connections: connections_within(
-                config.get(&settings::MAX_CONNECTIONS),
-                process.descriptors,
-                regions.count(),
-            ),
+            max_connections,
             memory: budget.request_memory(),
             timeouts: Timeouts::of(config),
             drain_timeout: nanos(config.get(&settings::DRAIN_TIMEOUT)),

@@ -87,6 +87,12 @@ pub trait Service: Standing {
         None
     }
 
+    /// Changes the number of sstables that may be open at the same time.
+    fn set_max_open_tables(&mut self, _most: usize) {}
+
+    /// The next request is a watch that needs [previous values](Node::include_previous).
+    fn include_previous(&mut self, _origin: beachdb_node::Origin) {}
+
     /// The next requests of this connection belong to the user with this id.
     fn act_as(&mut self, _conn: u64, _user: u64) {}
 
@@ -182,6 +188,14 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
 
     fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account> {
         self.account(conn, key)
+    }
+
+    fn set_max_open_tables(&mut self, most: usize) {
+        self.set_max_open_tables(most);
+    }
+
+    fn include_previous(&mut self, origin: beachdb_node::Origin) {
+        self.include_previous(origin);
     }
 
     fn act_as(&mut self, conn: u64, user: u64) {

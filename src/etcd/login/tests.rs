@@ -57,6 +57,8 @@ impl Backend for Node {
 
     fn end_wait(&mut self, _: u64) {}
 
+    fn include_previous(&mut self, _: u64) {}
+
     fn account(&self, key: AccountKey<'_>) -> Option<Account> {
         let used_s =
             Some(self.used_s.filter(|_| key == AccountKey::Token(TokenHash::of("b.token")))?);

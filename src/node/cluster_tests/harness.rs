@@ -178,6 +178,10 @@ impl Cluster {
         slot.driver.as_mut().expect("the node is up")
     }
 
+    pub fn env(&self, node: u64) -> &Env {
+        &self.slots[&node].env
+    }
+
     pub fn node(&self, node: u64) -> &Node<RaftLog, EngineMachine> {
         &self.slots[&node].driver.as_ref().expect("the node is up").node
     }

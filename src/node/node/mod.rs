@@ -619,6 +619,20 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.admission.set_max_bytes(tuning.request_memory.queued_bytes);
     }
 
+    /// Changes the number of sstables that may be open at the same time.
+    pub fn set_max_open_tables(&mut self, most: usize) {
+        crate::replica::machine::Files::set_max_open_tables(self.cx.replica.machine_mut(), most);
+    }
+
+    /// The next request, from this origin, is a watch that needs the previous values of its keys.
+    ///
+    /// Its reply then begins with the last put before the watch's first sequence number, for each
+    /// changed key that had a value. If these puts are too large or gone, or if a range was
+    /// deleted, the reply is `REPLY_TOO_LARGE`. The caller then repeats the watch without them.
+    pub fn include_previous(&mut self, origin: crate::Origin) {
+        self.requests.watches_mut().include_previous(origin);
+    }
+
     /// This node's region with its addresses; `None` while the replica is too new to know it.
     #[must_use]
     pub fn region(&self) -> Option<Region> {

@@ -239,6 +239,19 @@ impl StateMachine for EngineMachine {
         })
     }
 
+    fn get_superseded(
+        &self,
+        key: &[u8],
+        at: SequenceNumber,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        Ok(match self.engine.get_versioned(key, Some(at), usize::MAX)? {
+            GetVersioned::Ready(found) => Lookup::Ready(found),
+            GetVersioned::NeedsDisk(job) => {
+                Lookup::Disk(Box::new(move || Ok(job.run_superseded()?)))
+            }
+        })
+    }
+
     fn estimate_read(&self, extent: beachdb_engine::ReadExtent<'_>, at: SequenceNumber) -> usize {
         self.engine.estimate_read(extent, at)
     }
@@ -317,6 +330,14 @@ impl StateMachine for EngineMachine {
 
     fn set_memtable_bytes(&mut self, bytes: usize) {
         self.engine.set_memtable_bytes(bytes);
+    }
+
+    fn set_max_open_tables(&mut self, most: usize) {
+        self.engine.set_max_open_tables(most);
+    }
+
+    fn write_dense_tables(&mut self, is_dense: bool) {
+        self.engine.write_dense_tables(is_dense);
     }
 
     fn set_short_of_space(&mut self, is_short: bool) {

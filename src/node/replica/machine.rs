@@ -73,6 +73,8 @@ derived! {
             -> Result<Lookup<Option<VersionedValue>>, ReadFault>;
         fn get_value_start(&self, key: &[u8], at: Option<SequenceNumber>, most: usize)
             -> Result<Lookup<Option<VersionedValue>>, ReadFault>;
+        fn get_superseded(&self, key: &[u8], at: SequenceNumber)
+            -> Result<Lookup<Option<VersionedValue>>, ReadFault>;
         fn estimate_read(&self, extent: ReadExtent<'_>, at: SequenceNumber) -> usize;
         fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault>;
         fn scan_versioned(&self, range: &SliceRange<'_>)
@@ -128,5 +130,6 @@ derived! {
         fn pin_tables(&self) -> Option<PinnedTables>;
         fn tables(&self) -> Vec<u64>;
         fn set_short_of_space(&mut self, is_short: bool);
+        fn set_max_open_tables(&mut self, most: usize);
     }
 }

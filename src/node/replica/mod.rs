@@ -495,6 +495,8 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         if needs_space {
             self.release_log(&mut Step::new(now, out));
         }
+        let dense = self.peers.allow_dense_tables(&self.core);
+        self.core.machine.write_dense_tables(dense);
         self.apply.maintain(&mut self.core, now, needs_space || self.sender.wants_flush());
         if !self.can_apply() {
             return None;

@@ -166,6 +166,15 @@ pub trait StateMachine {
         at: Option<SequenceNumber>,
         most: usize,
     ) -> Result<Lookup<Option<VersionedValue>>, ReadFault>;
+    /// Like [`StateMachine::get_versioned`], for a value that a later change has replaced.
+    fn get_superseded(
+        &self,
+        key: &[u8],
+        at: SequenceNumber,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        self.get_versioned(key, Some(at), true)
+    }
+
     /// About how many bytes a read would touch, if a machine can tell without the disk.
     fn estimate_read(&self, _extent: ReadExtent<'_>, _at: SequenceNumber) -> usize {
         ReadExtent::ENTRY_BYTES
@@ -256,6 +265,12 @@ pub trait StateMachine {
     fn set_cache_bytes(&mut self, bytes: u64);
     /// Changes the size at which applied changes are flushed.
     fn set_memtable_bytes(&mut self, _bytes: usize) {}
+    /// Changes the number of files that may stay open for reads.
+    fn set_max_open_tables(&mut self, _most: usize) {}
+
+    /// Chooses the format of new sstables. The owner calls it before [`StateMachine::maintain`].
+    fn write_dense_tables(&mut self, _is_dense: bool) {}
+
     /// Reports after each measurement whether writes are refused for lack of disk space.
     fn set_short_of_space(&mut self, _is_short: bool) {}
     /// Whether more may be applied now.

@@ -7,6 +7,7 @@ use beachdb_proto::AdminRequest;
 use beachdb_raft::LogView;
 
 mod pacing;
+mod previous;
 mod searches;
 
 /// A watch of one key.

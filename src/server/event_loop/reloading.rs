@@ -53,6 +53,8 @@ impl<S: Service> EventLoop<S> {
         let descriptors = process::raise_descriptor_limit();
         self.settings.max_connections =
             connections_within(config.get(&settings::MAX_CONNECTIONS), descriptors, regions);
+        let tables = crate::open_tables_within(self.settings.max_connections, descriptors, regions);
+        self.service.set_max_open_tables(tables);
         self.settings.timeouts = Timeouts::of(config);
         self.settings.drain_timeout = super::nanos(config.get(&settings::DRAIN_TIMEOUT));
         self.records.set_threshold(super::nanos(config.get(&settings::SLOW_LOG)));

@@ -231,6 +231,8 @@ pub trait ClientPort {
     /// Asks the node to answer a watch now, even without a change. It arrives after the earlier
     /// requests of the connection.
     fn end_wait(&mut self, origin: Origin);
+    /// The next request is a watch that needs the previous values of its keys.
+    fn include_previous(&mut self, origin: Origin);
     /// What the layer `etcd` knows of the node without a request; `None`: the process of this
     /// connection has ended.
     fn view(&mut self, conn: u64) -> Option<NodeView>;

@@ -18,7 +18,7 @@ use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, SERVER_USER, Secret, Token, User, Verifier};
 use beachdb_node::Origin;
 use beachdb_proto::{AdminRequest, AuthRequest, ErrorCode, Request, Response};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Users are added on this connection. The connection and the request of each login are numbered
 /// after it, by the entry that added the user.
@@ -35,6 +35,8 @@ pub(super) struct Callers {
     acting: BTreeMap<u64, u64>,
     /// By connection and request.
     in_flight: BTreeMap<(u64, u64), u64>,
+    /// The watches among them that need previous values.
+    pub with_previous: BTreeSet<Origin>,
 }
 
 impl Callers {

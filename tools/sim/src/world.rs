@@ -366,6 +366,10 @@ impl ClientPort for Core {
         })
     }
 
+    fn include_previous(&mut self, origin: Origin) {
+        self.callers.with_previous.insert(origin);
+    }
+
     fn act_as(&mut self, conn: u64, user: u64) {
         self.callers.act_as(conn, user);
     }
@@ -705,6 +709,11 @@ impl World {
             && let Some(node) = &mut self.core.slots[slot].node
         {
             node.act_as(conn, user);
+        }
+        if self.core.callers.with_previous.remove(&origin)
+            && let Some(node) = &mut self.core.slots[slot].node
+        {
+            node.include_previous(origin);
         }
         match Request::decode_frame(&header, body) {
             Ok(request) => {

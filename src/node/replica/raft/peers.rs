@@ -3,8 +3,9 @@
 use crate::replica::core::Core;
 use crate::replica::machine::MachineState;
 use crate::types::{
-    FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_LOGIN_TOKENS, FEATURE_PRESSURE,
-    FEATURE_PROPOSE, FEATURE_REVISIONS, FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, PeerFacts,
+    FEATURE_DENSE_TABLES, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS, FEATURE_LEASES,
+    FEATURE_LOGIN_TOKENS, FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_REVISIONS, FEATURE_ROLES,
+    FEATURE_SESSIONS, FEATURE_TXNS, PeerFacts,
 };
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId};
@@ -21,7 +22,8 @@ const IMPLIED_BY_REVISIONS: u64 = FEATURE_TXNS
     | FEATURE_ROLES
     | FEATURE_LOGIN_TOKENS
     | FEATURE_LARGE_TXNS
-    | FEATURE_LEASE_IDS;
+    | FEATURE_LEASE_IDS
+    | FEATURE_DENSE_TABLES;
 
 /// Why a feature cannot be used. The last one is the strongest reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -118,6 +120,13 @@ impl Peers {
     /// Whether the log is empty, and all members can apply the first entry of a new cluster.
     pub fn may_mark_creation(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
         core.log.last().0 == LogIndex::ZERO && self.lacks(core, FEATURE_REVISIONS).is_none()
+    }
+
+    /// Whether new sstables may be dense. Any sstable can become part of a snapshot, so every
+    /// member must be able to read it. An older release opens sstables only when it reads them, so
+    /// the data must also have a feature that prevents its start.
+    pub fn allow_dense_tables(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+        core.replicated.numbers_keys_only() && self.lacks(core, FEATURE_DENSE_TABLES).is_none()
     }
 
     /// Why the log cannot have entries that need this feature yet. *Every* member must be able to

@@ -17,6 +17,7 @@
 //! | `searches` | the watches that wait for a search, and which search is next |
 //! | `search` | runs one search |
 //! | `results` | the results of the last searches |
+//! | `previous` | the previous values of the changed keys, for watches that ask for them |
 //!
 //! A watch has no queue. Its reply names the sequence number up to which it is complete, and the
 //! client continues from there, at this node or another one. So a slow client costs nothing, and a
@@ -35,6 +36,7 @@
 use crate::Action;
 use crate::FEATURE_HISTORY;
 use crate::replica::Phase;
+use crate::replica::jobs::JobOwner;
 use crate::replica::machine::Reader;
 use crate::replica::state_machine::{Lookup, ReadFault};
 use crate::requests::admission::fair_queue::FairQueue;
@@ -54,10 +56,11 @@ use beachdb_base::limits::{
 };
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_env::Completion;
+use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use beachdb_raft::{LogStore, Role};
 use pacing::Pacing;
+use previous::{Added, Previous};
 use ranges::KeyRange;
 use results::SearchResults;
 use search::Begun;
@@ -67,6 +70,7 @@ use std::collections::BTreeSet;
 use waiting::Waiting;
 
 mod pacing;
+mod previous;
 mod ranges;
 mod results;
 mod search;
@@ -88,6 +92,7 @@ struct Watch {
     /// Whether `next` was once in the history.
     has_begun: bool,
     was_delayed: bool,
+    needs_previous: bool,
     max_bytes: usize,
     received_at: Nanos,
     /// It is answered at this time, even without changes.
@@ -129,6 +134,9 @@ pub(crate) struct Watches {
     results: SearchResults,
     waiting: Waiting,
     pacing: Pacing,
+    previous: Previous,
+    /// The next watch needs previous values if it has this origin.
+    next_with_previous: Option<crate::Origin>,
     /// The watches whose wait was ended before it began.
     impatient: BTreeSet<crate::Origin>,
     /// The watches that wait for the history to begin.
@@ -155,6 +163,11 @@ impl Watches {
     /// Whether a turn would find something to do without any event.
     pub fn has_runnable(&self) -> bool {
         !self.ready.is_empty() || self.authorized_to.is_some() || self.waiting.is_behind()
+    }
+
+    /// See [`Node::include_previous`](crate::Node::include_previous).
+    pub const fn include_previous(&mut self, origin: crate::Origin) {
+        self.next_with_previous = Some(origin);
     }
 
     /// Ends the time for which a watch waits. Returns false if no such watch waits yet.
@@ -219,6 +232,7 @@ impl Watches {
         // "From now on" means from its arrival on, even if there is no history yet.
         let has_begun = from == SequenceNumber::ZERO;
         let next = if has_begun { cx.replica.machine().last_seq().next() } else { from };
+        let needs_previous = self.next_with_previous.take() == Some(ticket.origin);
         let watch = Watch {
             ticket,
             range,
@@ -226,6 +240,7 @@ impl Watches {
             from: next,
             has_begun,
             was_delayed: false,
+            needs_previous,
             max_bytes,
             received_at,
             until,
@@ -242,12 +257,14 @@ impl Watches {
             self.ready.extend(self.waiting.take_rest(cx.now));
             self.ready.extend(self.searches.take_rest());
             self.ready.extend(self.pacing.take_rest());
+            self.ready.extend(self.previous.take(|_| true));
         } else {
             self.waiting.is_crowded = cx.admission.has_many_watches();
             self.ready.extend(self.waiting.take_ended(cx.now));
             self.ready.extend(std::iter::from_fn(|| self.pacing.take_due(cx.now)));
         }
         self.results.forget_old(cx.now);
+        self.previous.forget_old(cx.now, !self.ready.is_empty());
         if !self.early.is_empty() {
             self.poll_early(cx);
         }
@@ -264,9 +281,11 @@ impl Watches {
             turn_bytes += bytes;
         }
         if self.ready.is_empty() {
-            let Self { impatient, searches, early, .. } = self;
+            let Self { impatient, searches, previous, early, .. } = self;
             impatient.retain(|origin| {
-                searches.has(origin) || early.iter().any(|watch| watch.ticket.origin == *origin)
+                searches.has(origin)
+                    || previous.has(origin)
+                    || early.iter().any(|watch| watch.ticket.origin == *origin)
             });
         }
         self.start_searches(cx);
@@ -343,10 +362,10 @@ impl Watches {
                 };
                 watch = admitted;
             }
-            return self.changes_found(cx, watch, found);
+            return self.changes_found(cx, watch, found, steps);
         }
         if let Some(found) = self.results.read(&watch.range, watch.next, watch.max_bytes) {
-            return self.changes_found(cx, watch, found);
+            return self.changes_found(cx, watch, found, steps);
         }
         if is_stopping {
             // Another node can read them.
@@ -356,7 +375,7 @@ impl Watches {
         match cx.replica.machine().changes(&watch.question(last)) {
             Ok(Lookup::Ready(found)) => {
                 *steps = steps.saturating_sub(SCAN_SLICE_STEPS / 4);
-                self.changes_found(cx, watch, found);
+                self.changes_found(cx, watch, found, steps);
             }
             Ok(Lookup::Disk(_)) => {
                 // While it waited for a change, no timer watched its deadline.
@@ -373,12 +392,39 @@ impl Watches {
         cx: &mut Context<impl LogStore, impl Reader>,
         mut watch: Watch,
         found: Changes,
+        steps: &mut usize,
     ) {
-        if !found.changes.is_empty() {
+        if found.changes.is_empty() {
+            watch.next = watch.next.max(found.through.next());
+            return self.ready.extend([watch]);
+        }
+        if !watch.needs_previous {
             return end_watch(cx, &watch, found);
         }
-        watch.next = watch.next.max(found.through.next());
-        self.ready.extend([watch]);
+        match self.previous.add_to(cx.replica.machine(), found, steps) {
+            Added::Reply(found) => end_watch(cx, &watch, found),
+            Added::Wait(job) => {
+                if let Some(job) = job {
+                    let job = Box::new(move || Box::new(job()) as JobOutput);
+                    cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Read, job);
+                }
+                if cx.replica.is_stopping() {
+                    let refused = cx.refuse_stopping(watch.ticket.opcode);
+                    return cx.end(&watch.ticket, refused);
+                }
+                cx.admission.expects_deadline(watch.ticket.deadline);
+                // It has passed the pacing already.
+                self.previous.wait(Watch { was_delayed: true, ..watch });
+            }
+            Added::Impossible => {
+                let why = "the previous values of the next changes do not fit in a reply";
+                cx.end(
+                    &watch.ticket,
+                    watch.ticket.refusal(ErrorCode::ReplyTooLarge, why.to_owned()),
+                );
+            }
+            Added::Failed(fault) => watch_failed(cx, &watch, &fault),
+        }
     }
 
     /// Answers the waiting watches of clients that may no longer read their range.
@@ -476,10 +522,13 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
     /// ready watches.
     fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
         let mut late = self.searches.take_late(cx.now);
+        late.extend(self.previous.take(|watch| watch.ticket.deadline <= cx.now));
         late.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
         late.extend(self.early.extract_if(.., |watch| watch.ticket.deadline <= cx.now));
         let early = self.early.iter().map(|watch| watch.ticket.deadline);
-        let earliest = early.chain(self.searches.next_deadline()).min().unwrap_or(Nanos::MAX);
+        let reading =
+            self.searches.next_deadline().into_iter().chain(self.previous.next_deadline());
+        let earliest = early.chain(reading).min().unwrap_or(Nanos::MAX);
         for watch in late {
             cx.expired_in_queue(&watch.ticket);
             cx.admission.finish(&watch.ticket);
@@ -488,8 +537,18 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
     }
 
     fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+        let output = match done.output.downcast::<previous::Values>() {
+            Ok(values) => {
+                for mut watch in self.previous.job_done(cx.now, *values).into_iter().rev() {
+                    watch.ticket.path.until(Stage::ReadJob, cx.now);
+                    self.ready.put_back(watch.ticket.requester(), watch);
+                }
+                return self.serve(cx);
+            }
+            Err(output) => output,
+        };
         let range = self.searches.done(done.id);
-        match *done.output.downcast::<search::Output>().expect("the output of a search") {
+        match *output.downcast::<search::Output>().expect("the output of a search") {
             None => self.searches.is_large(&range),
             Some(mut found) => {
                 if beachdb_base::planted!(ChangesLostAfterJob)
@@ -507,6 +566,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
     fn connection_closed(&mut self, cx: &mut Context<L, S>, conn: u64) {
         let mut closed = self.waiting.take_closed(conn);
         closed.extend(self.searches.take_closed(conn));
+        closed.extend(self.previous.take(|watch| watch.ticket.origin.conn == conn));
         closed.extend(self.early.extract_if(.., |watch| watch.ticket.origin.conn == conn));
         // Those that are ready or delayed are dropped in later turns.
         closed.iter().for_each(|watch| cx.admission.forget(&watch.ticket));

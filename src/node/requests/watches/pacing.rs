@@ -67,7 +67,7 @@ impl Pacing {
     /// Returns a watch if it may be answered now, with changes up to `newest`. Otherwise
     /// [`Pacing::take_due`] returns it later.
     pub fn admit(&mut self, now: Nanos, watch: Watch, newest: SequenceNumber) -> Option<Watch> {
-        if self.is_free(&watch.range, newest) || watch.was_delayed || latest(&watch) <= now {
+        if watch.was_delayed || self.is_free(&watch.range, newest) || latest(&watch) <= now {
             return Some(watch);
         }
         if self.delayed.is_empty() && self.spend(now) {

@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 const CLIENTS: u64 = 6;
 /// Attempts after which an operation is given up.
 const ATTEMPTS: u32 = 12;
-const VALUE_BYTES: usize = 120;
+/// Long enough for the value blocks of dense sstables.
+const VALUE_BYTES: usize = 260;
 
 /// The simulated clients of a cluster with regions.
 pub struct Clients {

@@ -84,6 +84,10 @@ impl Backend for Node<'_> {
         self.port.send(self.conn, id, &request, deadline_ms as u32);
     }
 
+    fn include_previous(&mut self, request_id: u64) {
+        self.port.include_previous(Origin { conn: self.conn, request_id });
+    }
+
     fn end_wait(&mut self, request_id: u64) {
         self.port.end_wait(Origin { conn: self.conn, request_id });
     }

@@ -1,0 +1,41 @@
+//! Which format a node chooses for its sstables.
+
+use super::*;
+use crate::{FEATURE_DENSE_TABLES, LOG_FEATURES};
+use beachdb_env::OpenMode;
+use beachdb_sstable::Table;
+
+/// Writes until the node has flushed, and returns the format version of its newest sstable.
+fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
+    let newest = |cluster: &Cluster| cluster.node(node).machine().engine().table_numbers().pop();
+    let before = newest(cluster);
+    while newest(cluster) == before {
+        cluster.put(node, "key", &"v".repeat(1_000));
+    }
+    let number = newest(cluster).unwrap();
+    let name = beachdb_engine::manifest::table_file_name(number);
+    let path = std::path::Path::new("data/engine").join(name);
+    let file = cluster.env(node).disk.open(&path, OpenMode::Read).unwrap();
+    Table::open(file, number).unwrap().format_version()
+}
+
+fn only_flushes(config: &mut NodeConfig) {
+    config.memtable_bytes = 16 << 10;
+    config.compaction.automatic = false;
+}
+
+#[test]
+fn dense_tables_wait_for_every_member() {
+    let (mut cluster, leader) = Cluster::with_leader(3, only_flushes);
+    let follower = cluster.another(leader);
+    cluster.link(leader, follower, LOG_FEATURES & !FEATURE_DENSE_TABLES);
+    assert_eq!(next_format(&mut cluster, leader), 1);
+    cluster.link(leader, follower, LOG_FEATURES);
+    assert_eq!(next_format(&mut cluster, leader), 3);
+}
+
+#[test]
+fn flushes_of_an_upgraded_cluster_allow_a_downgrade() {
+    let (mut cluster, leader) = Cluster::upgraded(3, only_flushes);
+    assert_eq!(next_format(&mut cluster, leader), 1);
+}
