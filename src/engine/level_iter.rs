@@ -4,7 +4,7 @@
 
 use super::error::EngineError;
 use super::version::Tables;
-use beachdb_sstable::{Fetch, TableIter};
+use beachdb_sstable::{Fetch, TableError, TableIter};
 use std::ops::Range;
 
 /// Walks sstables that are disjoint and sorted by key, in internal-key order, both ways.
@@ -95,8 +95,22 @@ impl LevelIter {
     /// Moves to the next entry. Does nothing at the end.
     #[inline]
     pub fn next(&mut self) -> Result<(), EngineError> {
+        self.advance(TableIter::next)
+    }
+
+    /// Moves past the older versions of the present key. Does nothing at the end.
+    #[inline]
+    pub fn next_key(&mut self) -> Result<(), EngineError> {
+        self.advance(TableIter::next_key)
+    }
+
+    #[inline]
+    fn advance(
+        &mut self,
+        step: impl FnOnce(&mut TableIter) -> Result<(), TableError>,
+    ) -> Result<(), EngineError> {
         let Some(iter) = &mut self.iter else { return Ok(()) };
-        if let Err(e) = iter.next() {
+        if let Err(e) = step(iter) {
             self.iter = None;
             return Err(e.into());
         }

@@ -106,7 +106,7 @@ pub use lookups::LookupStats;
 pub use options::EngineOptions;
 pub use read_ahead::{AheadKey, ReadAhead, TableVersions};
 pub use reads::{Get, GetJob, GetVersioned, VersionedValue};
-pub use scan::{Scan, ScanEntry, ScanJob, ScanOptions, ScanSlice};
+pub use scan::{Count, CountJob, CountSlice, Scan, ScanEntry, ScanJob, ScanOptions, ScanSlice};
 pub use scrub::{Scrub, ScrubReport};
 pub use snapshot::{FileSnapshot, InstallFault, SnapshotFiles};
 pub use stats::{EngineStats, FrozenSize, LevelStats, StallStats, Work};

@@ -266,6 +266,24 @@ impl<'a> Merge<'a> {
         Ok(())
     }
 
+    /// Forwards: moves the source at the top past its versions of the present key. Other sources
+    /// may have more of them.
+    #[inline]
+    pub fn pass_versions(&mut self) -> Result<(), EngineError> {
+        debug_assert!(!self.back);
+        let Some(top) = self.order.first() else { return Ok(()) };
+        match &mut self.sources[top.source] {
+            Source::Active(iter) => iter.next_key(),
+            Source::Frozen(iter) => iter.next_key(),
+            // A run has one version of each key.
+            Source::Run(iter) => iter.next(),
+            Source::Table(iter) => iter.next_key()?,
+            Source::Level(iter) => iter.next_key()?,
+        }
+        self.settle_top();
+        Ok(())
+    }
+
     /// The internal key here, `None` at the end.
     #[must_use]
     #[inline]

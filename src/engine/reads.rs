@@ -213,11 +213,20 @@ impl Engine {
     /// One slice of a scan. Never blocks: what memtables and, if the options say so, the block
     /// cache do not have of it is a job.
     pub fn scan(&self, options: &ScanOptions) -> Result<Scan, EngineError> {
+        self.prepare_scan(options)?.scan(&self.active)
+    }
+
+    /// Like [`Engine::scan`], but it only counts the keys. A slice may exceed the options' limits.
+    pub fn count(&self, options: &ScanOptions) -> Result<scan::Count, EngineError> {
+        self.prepare_scan(options)?.count(&self.active)
+    }
+
+    fn prepare_scan(&self, options: &ScanOptions) -> Result<scan::ScanJob, EngineError> {
         let seq = self.check_seq(options.seq)?;
         let seq = if beachdb_base::planted!(ScanSeesNewer) { self.last_seq } else { seq };
         let frozen = self.frozen.iter().map(|frozen| &frozen.memtable);
         let garbage = self.garbage_sink();
-        scan::start(&self.active, frozen, &self.version, &self.range_deletes, options, seq, garbage)
+        Ok(scan::prepare(frozen, &self.version, &self.range_deletes, options, seq, garbage))
     }
 
     fn check_seq(&self, seq: Option<SequenceNumber>) -> Result<SequenceNumber, EngineError> {
@@ -352,7 +361,8 @@ pub(super) fn read_internal_rows<'a>(
     let slices = std::iter::from_fn(move || {
         let (start, end) = ranges.pop()?;
         let options = ScanOptions { start, end: Some(end.to_vec()), ..ScanOptions::default() };
-        let slice = scan::start(active, frozen.iter(), version, &none, &options, seq, None)
+        let slice = scan::prepare(frozen.iter(), version, &none, &options, seq, None)
+            .scan(active)
             .and_then(Scan::run_once);
         Some(match slice {
             Ok(slice) => {

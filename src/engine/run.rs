@@ -75,7 +75,7 @@ impl Run {
             }
             live += usize::from(is_put(entry));
             run.push(entry, limits.keys_only);
-            skip_key(&mut iter, entry.key);
+            iter.next_key();
         }
         unreachable!("the loop returns")
     }
@@ -176,18 +176,6 @@ fn newest_back<'a>(
     let visible = iter.entry_ref().filter(|e| e.key == oldest.key);
     iter.seek_for_prev(oldest.key, u64::MAX);
     visible
-}
-
-/// Moves to the first entry of the next key: a few steps, then a seek, so that a hot key costs no
-/// more than that.
-fn skip_key(iter: &mut MemIter<&Memtable>, key: &[u8]) {
-    for _ in 0..4 {
-        iter.next();
-        if iter.entry().is_none_or(|e| e.key != key) {
-            return;
-        }
-    }
-    iter.seek(key, 0);
 }
 
 /// Walks a run in internal-key order, both ways.

@@ -13,6 +13,8 @@
 //! entries ([`ScanOptions::cached`]) for as long as their blocks are cached. The rest of the slice
 //! becomes a [`ScanJob`]: what was found, a copied [`Run`] of the active memtable, the frozen
 //! memtables, and the sstables, all immutable.
+//!
+//! A count is a scan that keeps no entries. Its jobs look at more keys, because each costs less.
 
 use super::compaction::GarbageSink;
 use super::edit::MAX_LEVELS;
@@ -33,6 +35,9 @@ use std::sync::Arc;
 
 /// Most key and value bytes that one scan reads in the event loop.
 const SCAN_CACHED_BYTES: usize = 256 << 10;
+
+/// The most keys that one job of a count looks at.
+const COUNT_JOB_STEPS: usize = 8 * SCAN_SLICE_STEPS;
 
 /// The cost of a seek in one source, in entries.
 const SEEK_STEPS: usize = 4;
@@ -142,12 +147,44 @@ impl Scan {
     }
 }
 
+/// A part of a count.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct CountSlice {
+    /// The keys that have a value.
+    pub keys: usize,
+    /// Where the next slice starts; `None` when the range is done.
+    pub resume: Option<Vec<u8>>,
+}
+
+/// A part of a count, or the work that makes it.
+#[derive(Debug)]
+pub enum Count {
+    /// Answered from memory.
+    Done(CountSlice),
+    /// An sstable may hold more keys of the range.
+    NeedsDisk(CountJob),
+}
+
+/// The rest of a part of a count, for [`Lane::Read`](beachdb_env::Lane::Read).
+#[derive(Debug)]
+pub struct CountJob(Box<ScanJob>);
+
+impl CountJob {
+    /// Counts the keys. Blocks on the disk. An error concerns this count only.
+    pub fn run(mut self) -> Result<CountSlice, EngineError> {
+        self.0.finish(Fetch::Scan, COUNT_JOB_STEPS)?;
+        Ok(self.0.into_count())
+    }
+}
+
 /// The rest of a scan slice: pure, over immutable inputs, for
 /// [`Lane::Read`](beachdb_env::Lane::Read).
 #[derive(Debug)]
 pub struct ScanJob {
     /// What memory had of the slice.
     found: ScanSlice,
+    /// In a count, the number of keys takes the place of the entries.
+    counted: Option<usize>,
     /// Their range is what is left of it.
     options: ScanOptions,
     run: Run,
@@ -170,6 +207,50 @@ impl ScanJob {
     }
 
     fn run_with(mut self, fetch: Fetch) -> Result<ScanSlice, EngineError> {
+        self.finish(fetch, SCAN_SLICE_STEPS)?;
+        Ok(self.found)
+    }
+
+    /// Starts the slice as a scan.
+    pub(super) fn scan(mut self, active: &Memtable) -> Result<Scan, EngineError> {
+        Ok(if self.start(active)? { Scan::Done(self.found) } else { Scan::NeedsDisk(self.into()) })
+    }
+
+    /// Starts the slice as a count.
+    pub(super) fn count(mut self, active: &Memtable) -> Result<Count, EngineError> {
+        self.counted = Some(0);
+        self.options.keys_only = true;
+        Ok(match self.start(active)? {
+            true => Count::Done(self.into_count()),
+            false => Count::NeedsDisk(CountJob(self.into())),
+        })
+    }
+
+    fn into_count(self) -> CountSlice {
+        CountSlice { keys: self.counted.unwrap_or_default(), resume: self.found.resume }
+    }
+
+    /// Does the event loop's part; `true` if no job is needed.
+    fn start(&mut self, active: &Memtable) -> Result<bool, EngineError> {
+        let is_empty = self.options.end.as_ref().is_some_and(|end| *end <= self.options.start);
+        if is_empty || self.begin(active)? {
+            return Ok(true);
+        }
+        let options = &self.options;
+        let limits = RunLimits {
+            live: options.limit,
+            bytes: options.max_bytes,
+            keys_only: options.keys_only,
+            keys: SCAN_SLICE_STEPS,
+            reverse: options.reverse,
+        };
+        let end = options.end.as_deref();
+        (self.run, self.run_end) = Run::copy(active, &options.start, end, self.found.seq, limits);
+        Ok(false)
+    }
+
+    /// Does the job's part.
+    fn finish(&mut self, fetch: Fetch, steps: usize) -> Result<(), EngineError> {
         if let Some(bound) = &self.run_end {
             if self.options.reverse {
                 self.options.start.clone_from(bound);
@@ -178,11 +259,11 @@ impl ScanJob {
             }
         }
         let run = RunIter::new(Arc::new(std::mem::take(&mut self.run)));
-        self.read(Source::Run(run), fetch, (SCAN_SLICE_STEPS, usize::MAX))?;
+        self.read(Source::Run(run), fetch, (steps, usize::MAX))?;
         if self.found.resume.is_none() {
-            self.found.resume = self.run_end;
+            self.found.resume = self.run_end.take();
         }
-        Ok(self.found)
+        Ok(())
     }
 
     /// Reads what memory has of the slice; `true` when that is all of it.
@@ -232,8 +313,11 @@ impl ScanJob {
         let horizon = self.garbage.as_ref().map_or(SequenceNumber::ZERO, GarbageSink::horizon);
         let visible = Visible::new(Merge::new(sources), deletes, self.found.seq);
         let mut visible = visible.for_scan(self.options.keys_only, horizon);
-        let found =
-            add_entries(&mut self.found, &mut visible, &self.options, &mut steps, most_bytes);
+        let Self { found, counted, options, .. } = self;
+        let found = match counted {
+            Some(keys) => add_count(found, keys, &mut visible, options, &mut steps),
+            None => add_entries(found, &mut visible, options, &mut steps, most_bytes),
+        };
         self.found.looked -= steps;
         if let Some(garbage) = &self.garbage {
             let ScanOptions { start, end, reverse, .. } = &self.options;
@@ -247,16 +331,15 @@ impl ScanJob {
     }
 }
 
-/// Starts a slice over the given sources at `seq`, which the caller has checked.
-pub(super) fn start<'a>(
-    active: &Memtable,
+/// Prepares a slice over the given sources at `seq`, which the caller has checked.
+pub(super) fn prepare<'a>(
     frozen: impl Iterator<Item = &'a Arc<Memtable>>,
     version: &Version,
     deletes: &Arc<RangeDeletes>,
     options: &ScanOptions,
     seq: SequenceNumber,
     garbage: Option<GarbageSink>,
-) -> Result<Scan, EngineError> {
+) -> ScanJob {
     let mut options = options.clone();
     options.limit = options.limit.clamp(1, MAX_SCAN_ENTRIES);
     options.max_bytes = options.max_bytes.clamp(1, MAX_SCAN_BYTES);
@@ -265,10 +348,7 @@ pub(super) fn start<'a>(
         options.start.push(0);
     }
     let found = ScanSlice { seq, ..ScanSlice::default() };
-    let end = options.end.as_deref();
-    if end.is_some_and(|end| end <= options.start.as_slice()) {
-        return Ok(Scan::Done(found));
-    }
+    let end = options.end.as_deref().map(|end| end.max(&options.start));
     let wanted =
         |t: &&Arc<LiveTable>| t.meta.smallest_seq <= seq.0 && t.overlaps(&options.start, end);
     let sstables: Vec<_> = version.level(0).iter().filter(wanted).cloned().collect();
@@ -281,22 +361,38 @@ pub(super) fn start<'a>(
     let deletes = Arc::clone(deletes);
     let run = Run::default();
     let run_end = None;
-    let mut job =
-        ScanJob { found, options, run, run_end, deletes, frozen, sstables, levels, garbage };
-    if job.begin(active)? {
-        return Ok(Scan::Done(job.found));
+    let counted = None;
+    ScanJob { found, counted, options, run, run_end, deletes, frozen, sstables, levels, garbage }
+}
+
+fn seek(visible: &mut Visible<'_>, options: &ScanOptions) -> Result<(), EngineError> {
+    match options.reverse {
+        true => visible.seek_back(options.end.as_deref()),
+        false => visible.seek(&options.start),
     }
-    let options = &job.options;
-    let limits = RunLimits {
-        live: options.limit,
-        bytes: options.max_bytes,
-        keys_only: options.keys_only,
-        keys: SCAN_SLICE_STEPS,
-        reverse: options.reverse,
-    };
-    let end = options.end.as_deref();
-    (job.run, job.run_end) = Run::copy(active, &options.start, end, seq, limits);
-    Ok(Scan::NeedsDisk(Box::new(job)))
+}
+
+/// Adds the number of visible keys to `keys`, until the steps are used up. After an error, nothing
+/// is added.
+fn add_count(
+    out: &mut ScanSlice,
+    keys: &mut usize,
+    visible: &mut Visible<'_>,
+    options: &ScanOptions,
+    steps: &mut usize,
+) -> Result<SearchEnd, EngineError> {
+    seek(visible, options)?;
+    let mut found = 0;
+    loop {
+        let end = visible.find(&options.start, options.end.as_deref(), steps)?;
+        if end != SearchEnd::Entry {
+            *keys += found;
+            out.resume = (end == SearchEnd::Limit).then(|| visible.resume());
+            return Ok(end);
+        }
+        found += 1;
+        visible.pass();
+    }
 }
 
 /// Adds what is visible in the options' range to `out`, until that is full or, with
@@ -311,11 +407,7 @@ fn add_entries(
     let start = options.start.as_slice();
     let end = options.end.as_deref();
     let mut bytes: usize = out.entries.iter().map(|e| e.key.len() + e.value.len()).sum();
-    if options.reverse {
-        visible.seek_back(end)?;
-    } else {
-        visible.seek(start)?;
-    }
+    seek(visible, options)?;
     loop {
         match visible.find(start, end, steps)? {
             SearchEnd::End => return Ok(SearchEnd::End),

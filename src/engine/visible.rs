@@ -19,7 +19,7 @@ use beachdb_base::{KeyVersion, SequenceNumber};
 use bytes::{Buf, Bytes};
 use std::sync::Arc;
 
-/// Versions of one key that are stepped over before the next key is sought.
+/// Versions of one key that are stepped over before a seek.
 const FEW_VERSIONS: usize = 4;
 /// Values up to here are copied when they are kept.
 const COPIED_VALUE_BYTES: usize = 1 << 10;
@@ -190,8 +190,7 @@ impl<'a> Visible<'a> {
         end: Option<&[u8]>,
         steps: &mut usize,
     ) -> Result<SearchEnd, EngineError> {
-        // How many more entries in a row are stepped over that are of the key that is passed over,
-        // or too new. Then it seeks.
+        // How many more entries that are too new are stepped over before it seeks.
         let mut few = FEW_VERSIONS;
         loop {
             let Some((key, trailer)) = self.merge.key() else { return Ok(SearchEnd::End) };
@@ -200,14 +199,7 @@ impl<'a> Visible<'a> {
                 && len == key.len()
                 && (len <= HEAD_BYTES || key == self.key)
             {
-                if let Some(fewer) = few.checked_sub(1) {
-                    few = fewer;
-                    self.merge.next()?;
-                } else {
-                    self.key.clear();
-                    self.key.extend_from_slice(key);
-                    self.merge.seek_forward(&self.key, 0)?;
-                }
+                self.merge.pass_versions()?;
                 continue;
             }
             if end.is_some_and(|end| key >= end) {

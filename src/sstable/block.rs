@@ -491,6 +491,24 @@ impl Cursor {
         Ok(true)
     }
 
+    /// Steps to the first entry of the next user key; `false` if the rest of the block has none.
+    #[inline]
+    pub(super) fn advance_key(&mut self) -> Result<bool, Fault> {
+        while self.next < self.block.entries_end() {
+            let entry = self.block.entry_at(self.next)?;
+            // Only a restart point repeats the bytes of a key.
+            let is_same = match entry.shared {
+                0 => entry.suffix == self.key,
+                shared => shared == self.key.len() && entry.suffix.is_empty(),
+            };
+            if !is_same {
+                return self.advance();
+            }
+            self.next = entry.next;
+        }
+        Ok(false)
+    }
+
     /// Steps to the next entry with one of these sequence numbers; `false` if the rest of the block
     /// has none. Other entries cost a look at their lengths and trailers.
     pub(super) fn advance_to(&mut self, seqs: &Range<u64>) -> Result<bool, Fault> {

@@ -107,6 +107,10 @@ impl TableIter {
     pub fn seek(&mut self, user_key: &[u8], trailer: u64) -> Result<(), TableError> {
         self.steps = 0;
         self.read_ahead.begin();
+        self.go_to(user_key, trailer)
+    }
+
+    fn go_to(&mut self, user_key: &[u8], trailer: u64) -> Result<(), TableError> {
         // Nothing at or after it is before that block, nothing at or before it behind.
         let i = self.table.index.before(user_key, trailer);
         if !self.open(i)? {
@@ -148,6 +152,27 @@ impl TableIter {
         }
         self.look_ahead();
         self.settle()
+    }
+
+    /// Steps past the older versions of the present key. Their number hardly matters: it reads at
+    /// most the rest of this block, and then seeks.
+    ///
+    /// # Panics
+    /// When the iterator is not [valid](Self::valid).
+    #[inline]
+    pub fn next_key(&mut self) -> Result<(), TableError> {
+        assert!(self.valid, "next_key is called on a valid iterator");
+        if self.within(Cursor::advance_key)? {
+            self.look_ahead();
+            return self.settle();
+        }
+        // A block that ends within the versions of a key has this key as its separator.
+        let (separator, _) = self.table.index.separator(self.block);
+        if separator != self.key().0 {
+            return self.first_of(self.block + 1);
+        }
+        let key = separator.to_vec();
+        self.go_to(&key, 0)
     }
 
     /// Steps to the next entry of this block with one of these sequence numbers. If there is none,
@@ -369,7 +394,7 @@ impl TableIter {
         if i >= self.table.data_blocks() {
             return Ok(false);
         }
-        // A seek past the old versions of a key mostly stays in its block.
+        // A short seek mostly stays in its block.
         if let Some(cursor) = self.cursor.as_mut().filter(|_| i == self.block) {
             cursor.forget(0);
             return Ok(true);

@@ -245,6 +245,13 @@ impl<M: Deref<Target = Memtable>> MemIter<M> {
         }
     }
 
+    /// Moves past the older versions of the present key. Does nothing at the end.
+    pub(crate) fn next_key(&mut self) {
+        if self.cursor != Cursor::END {
+            self.cursor = self.memtable.tree.next_key(&self.memtable.arena, self.cursor);
+        }
+    }
+
     /// The entry here, `None` at the end.
     #[must_use]
     pub fn entry(&self) -> Option<EntryRef<'_>> {

@@ -29,6 +29,8 @@ use std::cmp::Ordering;
 const FANOUT: usize = 64;
 /// Nodes allocated at a time.
 const SLAB: usize = 16;
+/// A walk asks for the memory of an entry this many steps before it reads it.
+const PREFETCHED_ENTRIES: usize = 4;
 const NONE: u32 = u32::MAX;
 /// More levels than 2^32 entries can need.
 const MAX_HEIGHT: usize = 12;
@@ -299,6 +301,29 @@ impl Tree {
     /// The entry after `cursor`, which is not the end.
     pub fn next(&self, cursor: Cursor) -> Cursor {
         self.settle(Cursor { leaf: cursor.leaf, at: cursor.at + 1 })
+    }
+
+    /// The first entry of the key after that at `cursor`, which is not the end. Versions of one key
+    /// have equal prefixes, so most of them need no look into the arena.
+    pub fn next_key(&self, arena: &Arena, cursor: Cursor) -> Cursor {
+        let leaf = self.leaves.get(cursor.leaf);
+        let at = cursor.at as usize;
+        let len = leaf.len as usize;
+        let has_key = |loc: &Loc| arena.entry(*loc).key == arena.entry(leaf.loc[at]).key;
+        let ties = leaf.prefix[at + 1..len].iter().take_while(|other| **other == leaf.prefix[at]);
+        let ties = &leaf.loc[at + 1..][..ties.count()];
+        let older = match ties {
+            [first, ..] if !has_key(first) => 0,
+            [.., last] if has_key(last) => ties.len(),
+            _ => ties.partition_point(has_key),
+        };
+        let next = at + 1 + older;
+        arena.prefetch(leaf.loc[(next + PREFETCHED_ENTRIES).min(len - 1)]);
+        let next = self.settle(Cursor { leaf: cursor.leaf, at: next as u32 });
+        if next.leaf != cursor.leaf && self.loc(next).as_ref().is_some_and(has_key) {
+            return self.seek(arena, arena.entry(leaf.loc[at]).key, 0);
+        }
+        next
     }
 
     /// Where the entry at `cursor` is in the arena; `None` at the end.

@@ -153,3 +153,41 @@ fn reads_remove_the_tombstones_of_a_queue() {
     assert!(costs[1] > 4_000 && costs[3] < 20, "{costs:?}");
     assert_eq!(rig.get("q/head").as_deref(), Some("next"));
 }
+
+#[test]
+fn count_matches_a_model_with_hot_keys() {
+    let options = EngineOptions { memtable_bytes: 64 << 20, cache_bytes: 64 << 10, ..options() };
+    let mut rig = Rig::with(1, options);
+    rig.engine.keep_history(Some(SequenceNumber(1)));
+    let mut live = std::collections::BTreeSet::new();
+    let mut states = Vec::new();
+    for n in 1..=30_000u64 {
+        // The versions of three keys fill whole blocks and leaves.
+        let id = if n % 2 == 0 { n % 3 * 1_000 } else { n * 7_919 % 12_007 };
+        let key = format!("{}/a-long-common-part/{id}", id % 500);
+        let value = (n % 7 != 0).then_some("v");
+        rig.write(&[(&key, value)]);
+        _ = if value.is_some() { live.insert(key) } else { live.remove(&key) };
+        match n {
+            8_000 => rig.rewrite_all(),
+            16_000 => _ = rig.flush(),
+            18_000 => rig.engine.freeze(),
+            _ if n % 2_500 == 0 => states.push((rig.engine.last_seq(), live.len())),
+            _ => {}
+        }
+    }
+    for ((seq, expected), cached) in states.into_iter().zip([0, 256, 5_000].into_iter().cycle()) {
+        let mut keys = 0;
+        let mut next = Some(Vec::new());
+        while let Some(start) = next {
+            let options = ScanOptions { start, seq: Some(seq), cached, ..ScanOptions::default() };
+            let slice = match rig.engine.count(&options).unwrap() {
+                Count::Done(slice) => slice,
+                Count::NeedsDisk(job) => job.run().unwrap(),
+            };
+            keys += slice.keys;
+            next = slice.resume;
+        }
+        assert_eq!(keys, expected, "at {seq}");
+    }
+}

@@ -11,9 +11,9 @@ use beachdb_base::txn;
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
-    AheadKey, Applied, ChangesRead, Engine, EngineError, EngineStats, FileSnapshot, FrozenSize,
-    Get, GetJob, GetVersioned, InstallFault, JobOutcome, Pressure, Scan, ScanOptions, ScanSlice,
-    Scrub, SnapshotFiles, StallReason, VersionedValue, WriteRoom,
+    AheadKey, Applied, ChangesRead, Count, CountSlice, Engine, EngineError, EngineStats,
+    FileSnapshot, FrozenSize, Get, GetJob, GetVersioned, InstallFault, JobOutcome, Pressure, Scan,
+    ScanOptions, ScanSlice, Scrub, SnapshotFiles, StallReason, VersionedValue, WriteRoom,
 };
 use beachdb_env::{Completion, IoError, Job, JobOutput};
 use beachdb_proto::ScanEntry;
@@ -82,17 +82,7 @@ impl EngineMachine {
     }
 
     fn slice<T: From<ScanSlice>>(&self, range: &SliceRange<'_>) -> Result<Lookup<T>, ReadFault> {
-        let options = ScanOptions {
-            start: range.start.to_vec(),
-            end: range.end.map(<[u8]>::to_vec),
-            limit: range.limit,
-            max_bytes: range.max_bytes,
-            keys_only: range.keys_only,
-            reverse: range.reverse,
-            seq: Some(range.at),
-            cached: range.cached,
-        };
-        Ok(match self.engine.scan(&options)? {
+        Ok(match self.engine.scan(&scan_options(range))? {
             Scan::Done(slice) => Lookup::Ready(slice.into()),
             Scan::NeedsDisk(job) => Lookup::Disk(Box::new(move || Ok(job.run()?.into()))),
         })
@@ -102,6 +92,19 @@ impl EngineMachine {
     #[must_use]
     pub const fn engine(&self) -> &Engine {
         &self.engine
+    }
+}
+
+fn scan_options(range: &SliceRange<'_>) -> ScanOptions {
+    ScanOptions {
+        start: range.start.to_vec(),
+        end: range.end.map(<[u8]>::to_vec),
+        limit: range.limit,
+        max_bytes: range.max_bytes,
+        keys_only: range.keys_only,
+        reverse: range.reverse,
+        seq: Some(range.at),
+        cached: range.cached,
     }
 }
 
@@ -262,6 +265,13 @@ impl StateMachine for EngineMachine {
 
     fn scan_versioned(&self, range: &SliceRange<'_>) -> Result<Lookup<VersionedSlice>, ReadFault> {
         self.slice(range)
+    }
+
+    fn count(&self, range: &SliceRange<'_>) -> Result<Lookup<CountSlice>, ReadFault> {
+        Ok(match self.engine.count(&scan_options(range))? {
+            Count::Done(slice) => Lookup::Ready(slice),
+            Count::NeedsDisk(job) => Lookup::Disk(Box::new(move || Ok(job.run()?))),
+        })
     }
 
     fn snapshot(&mut self) -> SequenceNumber {

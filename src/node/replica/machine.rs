@@ -13,7 +13,8 @@ use beachdb_base::txn::{Change, Plan};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
-    AheadKey, Applied, Pressure, ReadExtent, Scrub, StallReason, VersionedValue, WriteRoom,
+    AheadKey, Applied, CountSlice, Pressure, ReadExtent, Scrub, StallReason, VersionedValue,
+    WriteRoom,
 };
 use beachdb_env::{Job, JobOutput};
 use beachdb_raft::message::SnapshotMeta;
@@ -77,6 +78,7 @@ derived! {
             -> Result<Lookup<Option<VersionedValue>>, ReadFault>;
         fn estimate_read(&self, extent: ReadExtent<'_>, at: SequenceNumber) -> usize;
         fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault>;
+        fn count(&self, range: &SliceRange<'_>) -> Result<Lookup<CountSlice>, ReadFault>;
         fn scan_versioned(&self, range: &SliceRange<'_>)
             -> Result<Lookup<VersionedSlice>, ReadFault>;
         fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault>;

@@ -24,8 +24,8 @@ use beachdb_base::txn;
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
-    AheadKey, Applied, EngineStats, FrozenSize, Pressure, ReadExtent, Scrub, StallReason,
-    VersionedValue, WriteRoom,
+    AheadKey, Applied, CountSlice, EngineStats, FrozenSize, Pressure, ReadExtent, Scrub,
+    StallReason, VersionedValue, WriteRoom,
 };
 use beachdb_env::{Completion, Job, JobOutput};
 use beachdb_proto::ScanEntry;
@@ -183,6 +183,11 @@ pub trait StateMachine {
     fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault>;
     /// The same, with the version of each key.
     fn scan_versioned(&self, range: &SliceRange<'_>) -> Result<Lookup<VersionedSlice>, ReadFault>;
+    /// Counts the keys of a bounded slice, which may exceed the limits of `range`.
+    fn count(&self, range: &SliceRange<'_>) -> Result<Lookup<CountSlice>, ReadFault> {
+        let count = |slice: Slice| CountSlice { keys: slice.entries.len(), resume: slice.resume };
+        Ok(self.scan(range)?.map(count))
+    }
 
     /// Holds the present state readable under the returned sequence number until it is released as
     /// often as it was taken.
@@ -313,6 +318,16 @@ pub enum Lookup<T> {
     Ready(T),
     /// On the disk: a job for [`Lane::Read`](beachdb_env::Lane::Read), over a pinned version.
     Disk(DiskRead<T>),
+}
+
+impl<T: 'static> Lookup<T> {
+    /// Converts the answer, now or at the end of the job.
+    pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U + Send + 'static) -> Lookup<U> {
+        match self {
+            Self::Ready(found) => Lookup::Ready(convert(found)),
+            Self::Disk(read) => Lookup::Disk(Box::new(move || read().map(convert))),
+        }
+    }
 }
 
 /// A read that blocks on the disk.

@@ -52,7 +52,7 @@ use beachdb_base::limits::{
 use beachdb_base::trace::Stage;
 use beachdb_base::txn::{Entry, ExecutedRead, OpResult, ReadPart, Txn, TxnSummary};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_engine::VersionedValue;
+use beachdb_engine::{CountSlice, VersionedValue};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, Response};
@@ -160,6 +160,7 @@ struct Reading {
 enum JobResult {
     Answers(Answers),
     Slice(VersionedSlice),
+    Count(CountSlice),
     /// Other work had its turn.
     Nothing,
 }
@@ -426,19 +427,28 @@ impl TxnReply {
             SequenceNumber::ZERO => self.before,
             snapshot => snapshot,
         };
-        let slice = match reading.read_slice(replica.machine(), at) {
-            Ok(Lookup::Ready(slice)) => slice,
-            Ok(Lookup::Disk(read)) => {
-                return Next::Read(Box::new(move || read().map(JobResult::Slice)));
-            }
-            Err(fault) => return Next::Done(read_failed(self.changed, &fault)),
-        };
-        self.add(slice)
+        match reading.read_slice(replica.machine(), at) {
+            Ok(Lookup::Ready(found)) => self.add(found),
+            Ok(Lookup::Disk(read)) => Next::Read(read),
+            Err(fault) => Next::Done(read_failed(self.changed, &fault)),
+        }
     }
 
-    fn add(&mut self, slice: VersionedSlice) -> Next {
-        let ReplyStage::Read(reading) = &mut self.stage else { unreachable!("it reads") };
-        if reading.add(slice, self.txn.is_large) {
+    fn add(&mut self, found: JobResult) -> Next {
+        let mut fits = true;
+        match (&mut self.stage, found) {
+            (_, JobResult::Nothing) => {}
+            (ReplyStage::Judge(facts), JobResult::Answers(answers)) => facts.add(answers),
+            (ReplyStage::Read(reading), JobResult::Count(slice)) => {
+                reading.further += slice.keys as u64;
+                reading.resume_at(slice.resume);
+            }
+            (ReplyStage::Read(reading), JobResult::Slice(slice)) => {
+                fits = reading.add(slice, self.txn.is_large)
+            }
+            _ => unreachable!("a stage ends only after its job"),
+        }
+        if fits {
             return Next::Continue;
         }
         let message = format!(
@@ -479,7 +489,7 @@ impl Reading {
         &self,
         machine: &S,
         at: SequenceNumber,
-    ) -> Result<Lookup<VersionedSlice>, ReadFault> {
+    ) -> Result<Lookup<JobResult>, ReadFault> {
         let read = self.read.as_ref().expect("it has begun");
         let ReadPart { start, end, .. } = &read.parts[0];
         if end.as_ref().and_then(|end| end.strip_suffix(b"\0")) == Some(&start[..]) {
@@ -489,30 +499,28 @@ impl Reading {
                 let entry = found.map(|(version, value)| Entry::new(key.into(), version, value));
                 VersionedSlice { entries: entry.into_iter().collect(), ..VersionedSlice::default() }
             };
-            return Ok(match found {
-                Lookup::Ready(found) => Lookup::Ready(slice(found)),
-                Lookup::Disk(read) => Lookup::Disk(Box::new(move || read().map(slice))),
-            });
+            return Ok(found.map(|found| JobResult::Slice(slice(found))));
         }
-        let only_counts = self.further > 0;
-        machine.scan_versioned(&SliceRange {
+        let keys = SliceRange {
             start,
             end: end.as_deref(),
-            limit: if only_counts {
-                MAX_SCAN_ENTRIES
-            } else {
-                entry_limit(read) + 1 - self.entries.len()
-            },
-            max_bytes: if only_counts {
-                MAX_SCAN_BYTES
-            } else {
-                MAX_SCAN_BYTES.min(MAX_MULTI_GET_BYTES - self.bytes).max(1)
-            },
-            keys_only: read.keys_only || only_counts,
+            limit: MAX_SCAN_ENTRIES,
+            max_bytes: MAX_SCAN_BYTES,
+            keys_only: true,
             reverse: false,
             at,
             cached: CACHED_KEYS,
-        })
+        };
+        if self.further > 0 {
+            return Ok(machine.count(&keys)?.map(JobResult::Count));
+        }
+        let entries = SliceRange {
+            limit: entry_limit(read) + 1 - self.entries.len(),
+            max_bytes: MAX_SCAN_BYTES.min(MAX_MULTI_GET_BYTES - self.bytes).max(1),
+            keys_only: read.keys_only,
+            ..keys
+        };
+        Ok(machine.scan_versioned(&entries)?.map(JobResult::Slice))
     }
 
     /// Adds a slice. `false`: the result does not fit in a reply. A large transaction leaves the
@@ -539,11 +547,17 @@ impl Reading {
             self.bytes += bytes;
             self.entries.push(entry);
         }
-        match slice.resume {
-            Some(resume) => read.parts[0].start = resume,
-            None => drop(read.parts.pop_front()),
-        }
+        self.resume_at(slice.resume);
         true
+    }
+
+    /// Continues the present part at this key, or begins the next part.
+    fn resume_at(&mut self, key: Option<Vec<u8>>) {
+        let parts = &mut self.read.as_mut().expect("it has begun").parts;
+        match key {
+            Some(key) => parts[0].start = key,
+            None => drop(parts.pop_front()),
+        }
     }
 }
 
@@ -609,14 +623,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Txns {
         reply.ticket.path.until(Stage::ReadJob, cx.now);
         let found = done.output.downcast::<Result<JobResult, ReadFault>>();
         let next = match *found.expect("the output of a reply's job") {
-            Ok(JobResult::Nothing) => Next::Continue,
-            Ok(JobResult::Slice(slice)) => reply.add(slice),
-            Ok(JobResult::Answers(answers)) => {
-                if let ReplyStage::Judge(facts) = &mut reply.stage {
-                    facts.add(answers);
-                }
-                Next::Continue
-            }
+            Ok(found) => reply.add(found),
             Err(fault) => {
                 if let ReadFault::Failed(what) = &fault {
                     cx.replica.read_faults_mut().met(cx.now, what);
