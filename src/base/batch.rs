@@ -27,7 +27,7 @@ use super::access::Secret;
 use super::conditions::{self, Expect};
 use super::lease::LeaseChange;
 use super::region::KeysChange;
-use super::txn::{self, Txn};
+use super::txn::{self, Txn, TxnRef, Values};
 use super::varint;
 use crate::SequenceNumber;
 use crate::limits::{
@@ -564,16 +564,46 @@ impl WriteBatch {
     /// # Errors
     /// The transaction exceeds a limit, or has an empty key or range.
     pub fn txn(txn: &Txn) -> Result<Self, BatchError> {
-        let mut encoded = Vec::with_capacity(txn.size_hint());
-        txn.encode(&mut encoded);
-        txn::check_bytes(&encoded)?;
+        Self::of_txn(txn, Values::default(), false, true)
+    }
+
+    /// The request for a [large](WriteBatch::large_txn) transaction that borrows its values.
+    ///
+    /// # Errors
+    /// As for [`WriteBatch::txn`].
+    pub fn txn_request(txn: &TxnRef<'_>) -> Result<Self, BatchError> {
+        Self::of_txn(&txn.outline, Values(&txn.values), true, true)
+    }
+
+    /// The log entry for a transaction, [without its reads](Txn::without_reads).
+    ///
+    /// # Errors
+    /// As for [`WriteBatch::txn`].
+    pub fn txn_entry(txn: &TxnRef<'_>, is_large: bool) -> Result<Self, BatchError> {
+        Self::of_txn(&txn.outline, Values(&txn.values), is_large, false)
+    }
+
+    fn of_txn(
+        txn: &Txn,
+        mut values: Values<'_>,
+        is_large: bool,
+        has_reads: bool,
+    ) -> Result<Self, BatchError> {
+        // The length comes first. The encoding moves only if the estimate has a different width.
+        let estimate = txn.size_hint(values);
         let mut batch = Self::new();
-        let bytes = 1 + varint::len_slice(&encoded);
-        batch.check_room(bytes)?;
-        batch.bytes.reserve_exact(bytes);
+        batch.bytes.reserve_exact(estimate);
         batch.bytes.push(kind::TXN);
-        varint::put_slice(&mut batch.bytes, &encoded);
+        varint::put_u64(&mut batch.bytes, estimate as u64);
+        let start = batch.bytes.len();
+        txn.encode_with(&mut values, has_reads, &mut batch.bytes);
+        txn::check_bytes(&batch.bytes[start..])?;
+        let mut len = Vec::new();
+        varint::put_u64(&mut len, (batch.bytes.len() - start) as u64);
+        batch.bytes.splice(BATCH_HEADER_BYTES + 1..start, len);
+        batch.check_room(0)?;
         batch.set_ops(1);
+        batch.bytes[1] = if is_large { FLAG_LARGE_TXN } else { 0 };
         Ok(batch)
     }
 
@@ -586,9 +616,7 @@ impl WriteBatch {
     /// # Errors
     /// As for [`WriteBatch::txn`].
     pub fn large_txn(txn: &Txn) -> Result<Self, BatchError> {
-        let mut batch = Self::txn(txn)?;
-        batch.bytes[1] = FLAG_LARGE_TXN;
-        Ok(batch)
+        Self::of_txn(txn, Values::default(), true, true)
     }
 
     /// Removes all operations and conditions. The memory and the client session are kept.

@@ -22,6 +22,7 @@
 //!
 //! This module reads no data: [`Plan::new`] judges a transaction by what its caller knows.
 
+mod borrowed;
 mod changes;
 mod covered;
 mod execution;
@@ -29,6 +30,8 @@ mod plan;
 mod refusal;
 mod result;
 
+pub use borrowed::TxnRef;
+pub(crate) use borrowed::Values;
 pub use execution::{ExecutedOps, ExecutedRead, ReadPart};
 pub use plan::{Change, DeletedRange, Plan, State, TxnSummary};
 pub use refusal::TxnRefusal;
@@ -167,22 +170,31 @@ pub enum CompareIs {
 impl Txn {
     /// Appends the encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
+        self.encode_with(&mut Values::default(), true, out);
+    }
+
+    /// Without `has_reads`, this appends the encoding of [`Txn::without_reads`].
+    pub(super) fn encode_with(&self, values: &mut Values<'_>, has_reads: bool, out: &mut Vec<u8>) {
         varint::put_u64(out, self.compares.len() as u64);
         for compare in &self.compares {
             compare.encode(out);
         }
         for ops in [&self.then_ops, &self.else_ops] {
-            varint::put_u64(out, ops.len() as u64);
+            let ops = ops.iter().filter(|op| has_reads || op.is_logged());
+            varint::put_u64(out, ops.clone().count() as u64);
             for op in ops {
-                op.encode(out);
+                op.encode(values, has_reads, out);
             }
         }
     }
 
     /// About the length of the encoding, so that one allocation is enough for most transactions.
-    pub(super) fn size_hint(&self) -> usize {
-        let compared = |compare: &Compare| CHANGE_BYTES + compare.start.len();
-        self.compares.iter().map(compared).sum::<usize>() + self.changed().0 + CHANGE_BYTES
+    pub(super) fn size_hint(&self, mut values: Values<'_>) -> usize {
+        // The other branch often reads the compared key.
+        let compared = |compare: &Compare| CHANGE_BYTES + 2 * compare.start.len();
+        self.compares.iter().map(compared).sum::<usize>()
+            + self.changed(&mut values).0
+            + CHANGE_BYTES
     }
 
     /// About the memory that it holds. A short operation takes thirty times as much as its
@@ -214,7 +226,7 @@ impl Txn {
 
     /// Decodes a transaction that fills `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
-        Decoder::<true>::decode(bytes)
+        Decoder::<true>::decode(bytes, None).map(|txn| txn.outline)
     }
 
     /// Whether an operation of any branch can change data.
@@ -300,7 +312,7 @@ impl Txn {
     #[must_use]
     pub fn without_reads(mut self) -> Self {
         for ops in [&mut self.then_ops, &mut self.else_ops] {
-            ops.retain(|op| !matches!(op, TxnOp::Read { snapshot: SequenceNumber::ZERO, .. }));
+            ops.retain(TxnOp::is_logged);
             for op in ops {
                 if let TxnOp::Txn(txn) = op {
                     *txn = std::mem::take(txn).without_reads();
@@ -322,6 +334,10 @@ impl Txn {
     /// The number of reads times the number of operations is at most [`MAX_BATCH_OPS`], because
     /// each read is compared with each change.
     pub fn check_user(&self, max_ops: usize) -> Result<(), BatchError> {
+        self.check(Values::default(), false, max_ops)
+    }
+
+    fn check_plain_lists(&self, max_ops: usize) -> Result<(), BatchError> {
         self.check_items(max_ops, max_ops)?;
         let (compares, ops) = self.sizes();
         let limit = max_ops.saturating_mul(MAX_TXN_LISTS);
@@ -332,20 +348,25 @@ impl Txn {
         if reads.saturating_mul(ops) > MAX_BATCH_OPS {
             return Err(BatchError::TooManyTxnOps { limit: MAX_BATCH_OPS / reads });
         }
-        self.check_changes()
+        Ok(())
     }
 
     /// [`Txn::check_user`] for a [large transaction](crate::batch::WriteBatch::large_txn). A list
     /// may have a read before each of its `max_ops` changes. Only the encoding limits the total of
     /// all lists.
     pub fn check_large(&self, max_ops: usize) -> Result<(), BatchError> {
-        let limit = max_ops.saturating_mul(2);
-        self.check_items(limit, limit)?;
-        self.check_changes()
+        self.check(Values::default(), true, max_ops)
     }
 
-    fn check_changes(&self) -> Result<(), BatchError> {
-        let (bytes, has_ranges) = self.changed();
+    fn check(
+        &self,
+        mut values: Values<'_>,
+        is_large: bool,
+        max_ops: usize,
+    ) -> Result<(), BatchError> {
+        let limit = max_ops.saturating_mul(2);
+        if is_large { self.check_items(limit, limit) } else { self.check_plain_lists(max_ops) }?;
+        let (bytes, has_ranges) = self.changed(&mut values);
         if has_ranges && bytes > MAX_TXN_BYTES_WITH_RANGES {
             return Err(BatchError::TooLarge { ops: self.sizes().1 as u64, bytes: bytes as u64 });
         }
@@ -354,12 +375,12 @@ impl Txn {
 
     /// The most bytes of changes that one choice of branches names, as
     /// [`MAX_TXN_BYTES_WITH_RANGES`] counts them, and whether any branch deletes a range.
-    fn changed(&self) -> (usize, bool) {
-        let of_list = |ops: &[TxnOp]| {
+    fn changed(&self, values: &mut Values<'_>) -> (usize, bool) {
+        let mut of_list = |ops: &[TxnOp]| {
             ops.iter().fold((0, false), |(bytes, has_ranges), op| {
                 let (more, is_range) = match op {
                     TxnOp::Put { key, value, .. } => {
-                        (CHANGE_BYTES + key.len() + value.len(), false)
+                        (CHANGE_BYTES + key.len() + values.next(value).len(), false)
                     }
                     // A value that is kept counts towards the bytes of the ranges.
                     TxnOp::Update { key, value, .. } => (
@@ -369,7 +390,7 @@ impl Txn {
                     TxnOp::Delete { key } => (CHANGE_BYTES + key.len(), false),
                     TxnOp::DeleteEach { .. } => (0, true),
                     TxnOp::Read { .. } => (0, false),
-                    TxnOp::Txn(txn) => txn.changed(),
+                    TxnOp::Txn(txn) => txn.changed(values),
                 };
                 (bytes + more, has_ranges || is_range)
             })
@@ -424,7 +445,12 @@ fn check_keys(start: &[u8], end: Option<&[u8]>) -> Result<(), BatchError> {
 
 /// Checks that `bytes` are one transaction. Allocates nothing.
 pub(super) fn check_bytes(bytes: &[u8]) -> Result<(), BatchError> {
-    Decoder::<false>::decode(bytes).map(|_| ())
+    Decoder::<false>::decode(bytes, None).map(|_| ())
+}
+
+/// Decodes a transaction that fills `bytes`, without copying the values of its puts.
+pub(super) fn decode_ref(bytes: &[u8]) -> Result<TxnRef<'_>, BatchError> {
+    Decoder::<true>::decode(bytes, Some(Vec::new()))
 }
 
 impl TxnOp {
@@ -441,7 +467,12 @@ impl TxnOp {
         Self::Read { start, end, limit, keys_only: false, count: false, snapshot }
     }
 
-    fn encode(&self, out: &mut Vec<u8>) {
+    /// Whether [`Txn::without_reads`] keeps it.
+    const fn is_logged(&self) -> bool {
+        !matches!(self, Self::Read { snapshot: SequenceNumber::ZERO, .. })
+    }
+
+    fn encode(&self, values: &mut Values<'_>, has_reads: bool, out: &mut Vec<u8>) {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         match self {
             Self::Update { key, value, lease } => {
@@ -455,7 +486,7 @@ impl TxnOp {
                 let is_leased = *lease != LeaseId::ZERO;
                 out.push(if is_leased { kind::PUT_LEASED } else { kind::PUT });
                 varint::put_slice(out, key);
-                varint::put_slice(out, value);
+                varint::put_slice(out, values.next(value));
                 if is_leased {
                     varint::put_u64(out, lease.0);
                 }
@@ -485,7 +516,7 @@ impl TxnOp {
             }
             Self::Txn(txn) => {
                 out.push(kind::TXN);
-                txn.encode(out);
+                txn.encode_with(values, has_reads, out);
             }
         }
     }
@@ -544,14 +575,16 @@ struct Decoder<'a, const KEEP: bool> {
     reader: Reader<'a>,
     /// Compares and operations so far.
     items: usize,
+    /// The values of the puts so far; `None` if they are copied into their operations.
+    values: Option<Vec<&'a [u8]>>,
 }
 
 impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
-    fn decode(bytes: &'a [u8]) -> Result<Txn, BatchError> {
-        let mut decoder = Self { reader: Reader::new(bytes), items: 0 };
-        let txn = decoder.txn(1)?;
+    fn decode(bytes: &'a [u8], values: Option<Vec<&'a [u8]>>) -> Result<TxnRef<'a>, BatchError> {
+        let mut decoder = Self { reader: Reader::new(bytes), items: 0, values };
+        let outline = decoder.txn(1)?;
         decoder.reader.end()?;
-        Ok(txn)
+        Ok(TxnRef { outline, values: decoder.values.unwrap_or_default() })
     }
 
     fn txn(&mut self, depth: usize) -> Result<Txn, BatchError> {
@@ -608,10 +641,10 @@ impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
     fn op(&mut self, depth: usize) -> Result<TxnOp, BatchError> {
         let offset = self.reader.offset();
         Ok(match self.reader.byte()? {
-            kind::PUT => TxnOp::put(self.bytes(check_key_len)?, self.bytes(check_value_len)?),
+            kind::PUT => TxnOp::put(self.bytes(check_key_len)?, self.put_value()?),
             kind::PUT_LEASED => {
                 let key = self.bytes(check_key_len)?;
-                let value = self.bytes(check_value_len)?;
+                let value = self.put_value()?;
                 let offset = self.reader.offset();
                 match LeaseId(self.reader.number()?) {
                     LeaseId::ZERO => return Err(BatchError::LeaseField { field: "id", offset }),
@@ -676,6 +709,13 @@ impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
     fn bytes(&mut self, check: fn(u64) -> Result<(), BatchError>) -> Result<Vec<u8>, BatchError> {
         let slice = self.reader.slice(check)?;
         Ok(self.own(slice))
+    }
+
+    #[inline(always)]
+    fn put_value(&mut self) -> Result<Vec<u8>, BatchError> {
+        let Some(values) = &mut self.values else { return self.bytes(check_value_len) };
+        values.push(self.reader.slice(check_value_len)?);
+        Ok(Vec::new())
     }
 
     fn byte_below(&mut self, field: &'static str, min: u8, end: u8) -> Result<u8, BatchError> {

@@ -440,10 +440,8 @@ impl Engine {
             match change {
                 TxnChange::Put { value, before, lease } => {
                     self.counters.user_bytes += value.len() as u64;
-                    stored.reserve(beachdb_base::key_version::MAX_HEADER_BYTES + value.len());
                     KeyVersion::next(*before, seq, *lease).encode(position, &mut stored);
-                    stored.extend_from_slice(value);
-                    self.active.insert(key, seq, ValueKind::Versioned, &stored);
+                    self.active.insert_parts(key, seq, ValueKind::Versioned, &stored, value);
                 }
                 TxnChange::Delete => {
                     beachdb_base::key_version::encode_position(position, &mut stored);

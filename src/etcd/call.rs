@@ -16,7 +16,7 @@ use beachdb_base::access::{AccessChange, SERVER_USER, Secret, SlowSalt};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
-use beachdb_base::txn::{Txn, TxnResult};
+use beachdb_base::txn::{Txn, TxnRef, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{
     AdminRequest, AuthRequest, ErrorReply, LeaseIds, LeaseRequest, Request, Response,
@@ -700,10 +700,15 @@ impl Call {
 
     /// Executes a transaction. With `is_stale`, a read-only transaction reads this node's state
     /// without asking the leader.
-    pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
-        txn.check_large(self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
-        let batch = WriteBatch::large_txn(&txn)?;
-        let ask = Ask::Txn { batch, is_stale: is_stale && !txn.has_changes() };
+    pub async fn commit(
+        &self,
+        txn: impl Into<TxnRef<'_>>,
+        is_stale: bool,
+    ) -> Result<TxnResult, Status> {
+        let txn = txn.into();
+        txn.check(true, self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
+        let batch = WriteBatch::txn_request(&txn)?;
+        let ask = Ask::Txn { batch, is_stale: is_stale && !txn.outline.has_changes() };
         drop(txn);
         match self.ask(ask).await? {
             Response::Txn(result) => Ok(result),

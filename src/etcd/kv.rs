@@ -18,7 +18,8 @@ use crate::range::{self, KVS, RangePage, Read, Selection, bound, key_value, keys
 use crate::{Code, Codec, NodeView, Status, lease};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::txn::{
-    Compare, CompareIs, CompareTarget, OpResult, ReadPart, Txn, TxnOp, TxnResult, TxnSummary,
+    Compare, CompareIs, CompareTarget, OpResult, ReadPart, Txn, TxnOp, TxnRef, TxnResult,
+    TxnSummary,
 };
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::{AdminRequest, Request};
@@ -32,8 +33,8 @@ const FIRST_REVISION: SequenceNumber = SequenceNumber(1);
 const FEW_OPS_BYTES: usize = 8 << 10;
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
-    let mut txn = Txn::default();
-    translate_put(&request, &mut txn.then_ops)?;
+    let mut txn = TxnRef::default();
+    translate_put(&request, &mut txn.outline.then_ops, &mut txn.values)?;
     let TxnResult { seq, ops, .. } = match call.commit(txn, false).await {
         // Outside a transaction, etcd reports a missing lease before a missing key.
         Err(status) if status == Status::KEY_NOT_FOUND && request.lease != 0 => {
@@ -159,7 +160,7 @@ async fn txn(call: &Call, request: TxnRequest) -> Result<(TxnResponse, Lists), S
     };
     held.add(result_bytes(&result));
     let executed = match has_more(&result) {
-        true => Some(Box::new((translation.txn(&request)?, summary(&result)))),
+        true => Some(Box::new((translation.txn(&request)?.outline, summary(&result)))),
         false => None,
     };
     let mut results = Results {
@@ -300,7 +301,16 @@ impl Translation {
         })
     }
 
-    fn txn(self, request: &TxnRequest) -> Result<Txn, Status> {
+    fn txn(self, request: &TxnRequest) -> Result<TxnRef<'_>, Status> {
+        let mut values = Vec::new();
+        Ok(TxnRef { outline: self.outline(request, &mut values)?, values })
+    }
+
+    fn outline<'a>(
+        self,
+        request: &'a TxnRequest,
+        values: &mut Vec<&'a [u8]>,
+    ) -> Result<Txn, Status> {
         let mut txn = Txn::default();
         for compare in &request.compare {
             txn.compares.extend(translate_compare(compare)?);
@@ -308,17 +318,22 @@ impl Translation {
         for (ops, list) in
             [(&request.success, &mut txn.then_ops), (&request.failure, &mut txn.else_ops)]
         {
-            ops.iter().try_for_each(|op| self.op(op, list))?;
+            ops.iter().try_for_each(|op| self.op(op, list, values))?;
         }
         Ok(txn)
     }
 
-    fn op(self, op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
+    fn op<'a>(
+        self,
+        op: &'a RequestOp,
+        ops: &mut Vec<TxnOp>,
+        values: &mut Vec<&'a [u8]>,
+    ) -> Result<(), Status> {
         match op {
             RequestOp { request_range: Some(range), .. } => {
                 ops.extend(self.read(range)?.0.as_ref().map(Read::op))
             }
-            RequestOp { request_put: Some(put), .. } => translate_put(put, ops)?,
+            RequestOp { request_put: Some(put), .. } => translate_put(put, ops, values)?,
             RequestOp { request_delete_range: Some(delete), .. } => {
                 let previous = previous(delete.prev_kv, &delete.key, &delete.range_end)?;
                 ops.extend(previous.as_ref().map(Read::op));
@@ -327,7 +342,9 @@ impl Translation {
                     (start, Some(end)) => TxnOp::DeleteEach { start, end },
                 }));
             }
-            RequestOp { request_txn: Some(txn), .. } => ops.push(TxnOp::Txn(self.txn(txn)?)),
+            RequestOp { request_txn: Some(txn), .. } => {
+                ops.push(TxnOp::Txn(self.outline(txn, values)?))
+            }
             _ => return Err(Status::KEY_NOT_FOUND),
         }
         Ok(())
@@ -393,19 +410,26 @@ fn previous(prev_kv: bool, key: &[u8], range_end: &[u8]) -> Result<Option<Read>,
     Ok(keys.map(|keys| Read::all(keys, SequenceNumber::ZERO)))
 }
 
-fn translate_put(put: &PutRequest, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
+fn translate_put<'a>(
+    put: &'a PutRequest,
+    ops: &mut Vec<TxnOp>,
+    values: &mut Vec<&'a [u8]>,
+) -> Result<(), Status> {
     ops.extend(previous(put.prev_kv, &put.key, &[])?.as_ref().map(Read::op));
     let key = put.key.to_vec();
-    let value = put.value.to_vec();
+    let value = &put.value[..];
     let lease = LeaseId(put.lease as u64);
     ops.push(match (put.ignore_value, put.ignore_lease) {
         _ if key.is_empty() => return Err(Status::EMPTY_KEY),
         (true, _) if !value.is_empty() => return Err(Status::VALUE_PROVIDED),
         (_, true) if put.lease != 0 => return Err(Status::LEASE_PROVIDED),
-        (false, false) => TxnOp::Put { key, value, lease },
+        (false, false) => {
+            values.push(value);
+            TxnOp::Put { key, value: Vec::new(), lease }
+        }
         (keeps_value, keeps_lease) => TxnOp::Update {
             key,
-            value: (!keeps_value).then_some(value),
+            value: (!keeps_value).then(|| value.to_vec()),
             lease: (!keeps_lease).then_some(lease),
         },
     });

@@ -196,6 +196,13 @@ impl<'a> BatchRef<'a> {
         }
     }
 
+    /// The same without a copy of its values.
+    #[must_use]
+    pub fn txn_ref(&self) -> Option<txn::TxnRef<'a>> {
+        let Some(Op::Txn(encoded)) = self.ops().next() else { return None };
+        Some(txn::decode_ref(encoded).expect("batch was validated"))
+    }
+
     /// The change of leases that this batch contains; `None`: it contains something else.
     #[must_use]
     pub fn lease(&self) -> Option<LeaseChange> {
@@ -262,7 +269,7 @@ impl<'a> BatchRef<'a> {
             | Op::Register
             | Op::Access(_)
             | Op::Floor(_) => true,
-            Op::Txn(_) => self.txn().is_some_and(|txn| !txn.has_puts()),
+            Op::Txn(_) => self.txn_ref().is_some_and(|txn| !txn.outline.has_puts()),
             Op::Lease(_) => self.lease().is_some_and(|change| change.needs_no_space()),
             Op::Put { .. } | Op::NoOp | Op::Membership(_) | Op::Keys(_) => false,
         };

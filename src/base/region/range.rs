@@ -85,7 +85,9 @@ impl KeyRange {
         if self.is_whole() {
             return Ok(());
         }
-        batch.txn().map_or_else(|| self.check(batch_spans(batch)), |txn| self.check_txn(&txn))
+        batch
+            .txn_ref()
+            .map_or_else(|| self.check(batch_spans(batch)), |txn| self.check_txn(&txn.outline))
     }
 
     /// The same for all branches of a transaction.

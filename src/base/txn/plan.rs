@@ -1,7 +1,7 @@
 //! Judges a transaction: which branches are executed, and what they change.
 
 use super::covered::Covered;
-use super::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnRefusal};
+use super::{Compare, CompareIs, CompareTarget, Txn, TxnOp, TxnRefusal, Values};
 use crate::batch::range_delete_cost;
 use crate::limits::MAX_RANGE_DELETES;
 use crate::reader::Reader;
@@ -130,8 +130,17 @@ impl TxnSummary {
 impl Plan {
     /// Judges `txn`. The outer error is one of those that `state` returned.
     pub fn new<S: State>(txn: &Txn, state: &mut S) -> Result<Result<Self, TxnRefusal>, S::Missing> {
+        Self::with_values(txn, &[], state)
+    }
+
+    /// The same for the parts of a [`TxnRef`](super::TxnRef).
+    pub fn with_values<S: State>(
+        outline: &Txn,
+        values: &[&[u8]],
+        state: &mut S,
+    ) -> Result<Result<Self, TxnRefusal>, S::Missing> {
         let mut plan = Self::default();
-        plan.execute(txn, state)?;
+        plan.execute(outline, Values(values), state)?;
         let refusal = plan
             .refusal
             .or(plan.read_refusal)
@@ -139,7 +148,12 @@ impl Plan {
         Ok(refusal.map_or(Ok(plan), Err))
     }
 
-    fn execute<S: State>(&mut self, txn: &Txn, state: &mut S) -> Result<(), S::Missing> {
+    fn execute<S: State>(
+        &mut self,
+        txn: &Txn,
+        mut values: Values<'_>,
+        state: &mut S,
+    ) -> Result<(), S::Missing> {
         let mut succeeded = Ok(true);
         for compare in &txn.compares {
             let holds = match crate::planted!(CompareSeesOwnChanges)
@@ -159,17 +173,26 @@ impl Plan {
         let succeeded = succeeded?;
         self.summary.succeeded.push(succeeded);
         let mut all = Ok(());
+        if !succeeded {
+            values.skip(&txn.then_ops);
+        }
         for op in if succeeded { &txn.then_ops } else { &txn.else_ops } {
-            all = self.execute_op(op, state).and(all);
+            all = self.execute_op(op, values, state).and(all);
+            values.skip(std::slice::from_ref(op));
         }
         all
     }
 
-    fn execute_op<S: State>(&mut self, op: &TxnOp, state: &mut S) -> Result<(), S::Missing> {
+    fn execute_op<S: State>(
+        &mut self,
+        op: &TxnOp,
+        mut values: Values<'_>,
+        state: &mut S,
+    ) -> Result<(), S::Missing> {
         match op {
             TxnOp::Put { key, value, lease } => {
                 let before = state.version(key)?;
-                self.put(key, before, value.clone(), *lease, state);
+                self.put(key, before, values.next(value).to_vec(), *lease, state);
             }
             TxnOp::Update { key, value, lease } => match state.version(key)? {
                 None => self.refuse(TxnRefusal::NoKey),
@@ -204,7 +227,7 @@ impl Plan {
                     first.get_or_insert(TxnRefusal::SnapshotTooNew(last));
                 }
             }
-            TxnOp::Txn(txn) => self.execute(txn, state)?,
+            TxnOp::Txn(txn) => self.execute(txn, values, state)?,
         }
         Ok(())
     }

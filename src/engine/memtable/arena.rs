@@ -66,16 +66,20 @@ pub struct Arena {
 }
 
 impl Arena {
-    /// Writes an entry. Panics when it was not asked whether there [is room](Self::has_room).
-    pub fn push(&mut self, key: &[u8], trailer: u64, value: &[u8]) -> Loc {
-        let bytes = entry_bytes(key, value);
+    /// Writes an entry whose value is `header` followed by `value`. Panics when it was not asked
+    /// whether there [is room](Self::has_room).
+    #[inline]
+    pub fn push(&mut self, key: &[u8], trailer: u64, header: &[u8], value: &[u8]) -> Loc {
+        let value_len = header.len() + value.len();
+        let bytes = entry_bytes(key.len(), value_len);
         let number = self.chunk_for(bytes);
         let chunk = &mut self.chunks[number];
         let offset = chunk.len();
         chunk.extend_from_slice(&trailer.to_be_bytes());
         varint::put_u64(chunk, key.len() as u64);
-        varint::put_u64(chunk, value.len() as u64);
+        varint::put_u64(chunk, value_len as u64);
         chunk.extend_from_slice(key);
+        chunk.extend_from_slice(header);
         chunk.extend_from_slice(value);
         debug_assert_eq!(chunk.len(), offset + bytes);
         ((number as u32) << OFFSET_BITS) | offset as u32
@@ -182,11 +186,8 @@ impl Arena {
 }
 
 /// The length of an entry in the arena.
-fn entry_bytes(key: &[u8], value: &[u8]) -> usize {
-    8 + varint::len_u64(key.len() as u64)
-        + varint::len_u64(value.len() as u64)
-        + key.len()
-        + value.len()
+fn entry_bytes(key_len: usize, value_len: usize) -> usize {
+    8 + varint::len_u64(key_len as u64) + varint::len_u64(value_len as u64) + key_len + value_len
 }
 
 /// See [`Arena::since`].
@@ -211,7 +212,7 @@ impl<'a> Since<'a> {
         }
         let (number, rest) = &mut self.rest;
         let entry = self.arena.entry((*number << OFFSET_BITS) | rest.start as u32);
-        rest.start += entry_bytes(entry.key, entry.value);
+        rest.start += entry_bytes(entry.key.len(), entry.value.len());
         Some(entry)
     }
 
@@ -270,7 +271,7 @@ mod tests {
         for (i, &value_len) in sizes.iter().cycle().take(200).enumerate() {
             let key = vec![i as u8; 1 + i % 300];
             let value = vec![!(i as u8); value_len];
-            locs.push((arena.push(&key, i as u64, &value), key, value));
+            locs.push((arena.push(&key, i as u64, b"", &value), key, value));
         }
         for (i, (loc, key, value)) in locs.iter().enumerate() {
             assert_eq!(arena.entry(*loc), EntryRef { key, trailer: i as u64, value });
@@ -288,7 +289,7 @@ mod tests {
         let large = |i: u64| i % 100 == 50;
         for (seq, i) in written.clone() {
             let value_len = if large(i) { OWN_CHUNK_BYTES + 1 } else { 500 };
-            arena.push(&i.to_be_bytes(), seq << 8, &vec![0; value_len]);
+            arena.push(&i.to_be_bytes(), seq << 8, b"", &vec![0; value_len]);
         }
         assert!(arena.shared.len() > 5 && arena.own.len() == 30);
         for from in (0..=1_002).step_by(7).chain([1, 2, 1_000, 1_001]) {
@@ -313,7 +314,7 @@ mod tests {
     #[test]
     fn the_system_gets_the_pages_of_large_chunks_back() {
         let mut arena = Arena::default();
-        let locs: Vec<Loc> = (1..=12_000).map(|i| arena.push(b"key", i, &[7; 200])).collect();
+        let locs: Vec<Loc> = (1..=12_000).map(|i| arena.push(b"key", i, b"", &[7; 200])).collect();
         // In the middle of the first chunk of 1 MiB.
         let loc = locs[7_500];
         assert_eq!(arena.entry(loc), EntryRef { key: b"key", trailer: 7_501, value: &[7; 200] });
@@ -333,7 +334,7 @@ mod tests {
             let ops = (MAX_BATCH_BYTES / value_len).min(MAX_BATCH_OPS);
             let before = arena.chunks.len();
             for i in 0..ops {
-                arena.push(&vec![1; MAX_KEY_BYTES.min(16)], i as u64, &vec![0; value_len]);
+                arena.push(&vec![1; MAX_KEY_BYTES.min(16)], i as u64, b"", &vec![0; value_len]);
             }
             assert!(arena.chunks.len() - before <= CHUNKS_PER_BATCH, "{value_len}");
         }

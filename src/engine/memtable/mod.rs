@@ -72,10 +72,23 @@ impl Memtable {
     /// Adds one version. Each (key, seq) is added at most once; a tombstone has an empty value, and
     /// that of a [`Versioned`](ValueKind::Versioned) one begins with its header.
     pub fn insert(&mut self, key: &[u8], seq: SequenceNumber, kind: ValueKind, value: &[u8]) {
+        self.insert_parts(key, seq, kind, b"", value);
+    }
+
+    /// The same, with the header apart from the value.
+    #[inline]
+    pub(crate) fn insert_parts(
+        &mut self,
+        key: &[u8],
+        seq: SequenceNumber,
+        kind: ValueKind,
+        header: &[u8],
+        value: &[u8],
+    ) {
         let trailer = pack_trailer(seq, kind);
-        let loc = self.arena.push(key, trailer, value);
+        let loc = self.arena.push(key, trailer, header, value);
         self.tree.insert(&self.arena, key, trailer, loc);
-        self.payload_bytes += key.len() + value.len();
+        self.payload_bytes += key.len() + header.len() + value.len();
         if kind == ValueKind::Delete {
             self.deletes += 1;
             self.last_delete = seq;
@@ -98,7 +111,7 @@ impl Memtable {
         self.payload_bytes = self.payload_bytes - old.value.len() + value.len();
         self.deletes =
             self.deletes - usize::from(was_delete) + usize::from(kind == ValueKind::Delete);
-        let loc = self.arena.push(key, pack_trailer(seq, kind), value);
+        let loc = self.arena.push(key, pack_trailer(seq, kind), b"", value);
         self.tree.replace(cursor, loc);
     }
 

@@ -29,7 +29,7 @@ use crate::replica::rows::{Judged, Outcome};
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, Op, kind};
 use beachdb_base::lease::LeaseChange;
-use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
+use beachdb_base::txn::{CompareTarget, Txn, TxnOp, TxnRef};
 use beachdb_engine::AheadKey;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore};
@@ -121,8 +121,9 @@ impl Txns {
         core: &Core<impl LogStore, impl Prefetcher>,
         batch: &BatchRef<'_>,
     ) -> Result<TxnVerdict, ReadAnswers> {
-        let txn = batch.txn().expect("the caller has looked");
-        let step = self.facts.plan(&txn, batch.is_large_txn(), &state_before_entry(core));
+        let TxnRef { outline, values } = batch.txn_ref().expect("the caller has looked");
+        let step =
+            self.facts.plan(&outline, &values, batch.is_large_txn(), &state_before_entry(core));
         self.decided(step)
     }
 
@@ -177,8 +178,10 @@ impl Txns {
             if !self.has_room() || !core.machine.may_read_disk() {
                 break;
             }
-            if let Some(txn) = BatchRef::parse(&entry.payload).ok().and_then(|batch| batch.txn()) {
-                self.note_keys(entry.index, txn);
+            if let Some(txn) =
+                BatchRef::parse(&entry.payload).ok().and_then(|batch| batch.txn_ref())
+            {
+                self.note_keys(entry.index, txn.outline);
             }
         }
         self.read_next_keys(core);

@@ -390,6 +390,7 @@ impl TxnReply {
             ReplyStage::Judge(facts) => {
                 match facts.plan(
                     &self.txn,
+                    &[],
                     self.txn.is_large,
                     &replica.state_at(self.after, oldest),
                 ) {
@@ -653,16 +654,16 @@ pub(super) fn admit(
         let not_applied = proto::Effect::NotApplied;
         error_reply(ErrorCode::of_batch(&error), not_applied, error.to_string())
     };
-    let txn = batch.txn().ok_or_else(|| refused(BatchError::Empty))?;
+    let txn = batch.txn_ref().ok_or_else(|| refused(BatchError::Empty))?;
     let is_large = batch.is_large_txn();
     let max_ops = cx.replica.config().max_txn_ops;
-    if is_large { txn.check_large(max_ops) } else { txn.check_user(max_ops) }.map_err(refused)?;
-    let read_ops = txn.reads();
+    txn.check(is_large, max_ops).map_err(refused)?;
+    let read_ops = txn.outline.reads();
     if read_ops > MAX_TXN_READS && !is_large {
         return Err(refused(BatchError::TooManyTxnReads { found: read_ops }));
     }
-    if !txn.has_changes() {
-        let work = ReadWork::Txn(Arc::new(ClientTxn { txn, is_large }));
+    if !txn.outline.has_changes() {
+        let work = ReadWork::Txn(Arc::new(ClientTxn { txn: txn.outline, is_large }));
         return reads.admit(cx, arrival, work, is_stale);
     }
     if is_stale {
@@ -673,24 +674,21 @@ pub(super) fn admit(
     let is_demoted = is_large && cx.replica.lacks(FEATURE_LARGE_TXNS).is_some();
     let mut without_reads = None;
     if read_ops > 0 || is_demoted {
-        let rest = txn.clone().without_reads();
-        if is_demoted {
-            rest.check_user(max_ops).map_err(refused)?;
-        }
-        let encode = if is_large && !is_demoted { WriteBatch::large_txn } else { WriteBatch::txn };
-        let rest = without_reads.insert(encode(&rest).expect("a part of a valid transaction"));
+        let rest = WriteBatch::txn_entry(&txn, is_large && !is_demoted);
+        let rest = without_reads.insert(rest.expect("a part of a valid transaction"));
         if batch.client_id() != 0 {
             rest.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
         }
     }
-    let entry = without_reads.as_ref().map_or(*batch, |rest| {
-        BatchRef::parse(rest.as_bytes()).expect("a WriteBatch is a valid batch")
-    });
+    let entry = without_reads.as_ref().map_or(*batch, |rest| BatchRef::of_valid(rest.as_bytes()));
+    if is_demoted {
+        entry.txn_ref().expect("it has one").check(false, max_ops).map_err(refused)?;
+    }
+    let txn = txn.outline.without_values();
     writes.check(cx, arrival, &entry, Some(&txn))?;
     if txn.uses_leases() {
         leases::check_owners(cx, arrival, &txn.leases())?;
     }
-    let txn = txn.without_values();
     let bytes = arrival.bytes + txn.memory_bytes();
     let mut ticket = cx.admission.admit_decoded(cx.now, arrival, bytes, None)?;
     ticket.txn = Some(Arc::new(ClientTxn { txn, is_large }));

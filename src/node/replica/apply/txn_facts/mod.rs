@@ -143,16 +143,18 @@ pub(crate) enum Step<T> {
 }
 
 impl TxnFacts {
-    /// Judges `txn`, which may be [large](beachdb_base::batch::WriteBatch::large_txn).
+    /// Judges `txn`, which may be [large](beachdb_base::batch::WriteBatch::large_txn). `values` are
+    /// those that it [borrows](beachdb_base::txn::TxnRef).
     pub fn plan<S: Reader>(
         &mut self,
         txn: &Txn,
+        values: &[&[u8]],
         is_large: bool,
         before: &Before<'_, S>,
     ) -> Step<TxnVerdict> {
         let mut state = Attempt { is_large, ..self.ask(before) };
         let uses_leases = txn.uses_leases();
-        let verdict = Plan::new(txn, &mut state).and_then(|plan| match plan {
+        let verdict = Plan::with_values(txn, values, &mut state).and_then(|plan| match plan {
             Ok(plan) => Ok(state.attachment_changes(&plan)?.map(|attachments| Decision {
                 plan,
                 attachments,
@@ -566,6 +568,7 @@ mod tests {
             let at = machine.last_seq();
             match facts.plan(
                 txn,
+                &[],
                 false,
                 &Before { machine, leases, at, oldest: at, max_tombstones: 0 },
             ) {

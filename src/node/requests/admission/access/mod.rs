@@ -264,8 +264,8 @@ fn may_write<'a>(user: Account<'_>, batch: &BatchRef<'a>) -> Result<(), Denied<'
         Op::Put { key, .. } | Op::Delete { key } => may(user, WRITE, key),
         Op::DeleteRange { start, end } => may_range(user, WRITE, start, end),
         Op::Txn(_) => {
-            let txn = batch.txn().expect("it is the first operation");
-            may_txn(user, &txn).map_err(Denied::into_owned)
+            let txn = batch.txn_ref().expect("it is the first operation");
+            may_txn(user, &txn.outline).map_err(Denied::into_owned)
         }
         // A client cannot send these.
         Op::NoOp

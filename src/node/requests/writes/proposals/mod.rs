@@ -287,7 +287,7 @@ impl Proposals {
         if applied < session && session < place {
             return Some(session.min(cx.replica.log().last().0));
         }
-        self.grants.after(applied, batch.txn()?.leases())
+        self.grants.after(applied, batch.txn_ref()?.outline.leases())
     }
 
     fn decide_new(
@@ -434,9 +434,8 @@ fn validate(batch: &BatchRef<'_>, max_txn_ops: usize) -> Result<Option<Txn>, Bat
         Some(Op::Register | Op::Floor(_)) => Ok(None),
         Some(Op::Access(change)) if AccessEntry::decode(change.0).is_ok() => Ok(None),
         Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => Ok(None),
-        _ => match batch.txn() {
-            Some(txn) if batch.is_large_txn() => txn.check_large(max_txn_ops).map(|()| Some(txn)),
-            Some(txn) => txn.check_user(max_txn_ops).map(|()| Some(txn)),
+        _ => match batch.txn_ref() {
+            Some(txn) => txn.check(batch.is_large_txn(), max_txn_ops).map(|()| Some(txn.outline)),
             None => batch.check_user().map(|()| None),
         },
     }
