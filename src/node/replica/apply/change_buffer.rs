@@ -86,6 +86,8 @@ pub(crate) struct ChangeBuffer {
     /// not see it yet.
     part: WriteBatch,
     part_from: SequenceNumber,
+    /// The last sequence number of a batch that was added.
+    last_of_batch: SequenceNumber,
     /// The unused rest of the last shared block.
     block: BytesMut,
 }
@@ -108,6 +110,7 @@ impl ChangeBuffer {
             through,
             part,
             part_from: from,
+            last_of_batch: from,
             block: BytesMut::new(),
         }
     }
@@ -129,6 +132,12 @@ impl ChangeBuffer {
     /// The last one.
     pub const fn through(&self) -> SequenceNumber {
         self.through
+    }
+
+    /// From this sequence number on, transactions have made all changes. A put with version 1 has
+    /// then created its key, whereas the put of a batch resets the version.
+    pub fn only_txns_from(&self) -> SequenceNumber {
+        self.from.max(self.last_of_batch.next())
     }
 
     /// Forgets everything up to `last`, the last sequence number that was given out.
@@ -165,6 +174,7 @@ impl ChangeBuffer {
         let first = self.part_from;
         let bytes = self.part.as_bytes().len();
         self.part_from = SequenceNumber(first.0 + self.part.len() as u64);
+        self.last_of_batch = self.part_from.prev();
         let source = Source::Batch(Bytes::copy_from_slice(self.part.as_bytes()));
         self.add(Entry { first, last: self.part_from.prev(), bytes, source });
         if bytes > 2 * PART_BYTES {

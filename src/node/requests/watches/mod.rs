@@ -56,7 +56,7 @@ use beachdb_base::limits::{
 };
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_env::{Completion, JobOutput, Lane};
+use beachdb_env::{Completion, Lane};
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use beachdb_raft::{LogStore, Role};
 use pacing::Pacing;
@@ -288,6 +288,9 @@ impl Watches {
                     || early.iter().any(|watch| watch.ticket.origin == *origin)
             });
         }
+        if let Some(job) = self.previous.next_job() {
+            cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Read, job);
+        }
         self.start_searches(cx);
     }
 
@@ -401,13 +404,10 @@ impl Watches {
         if !watch.needs_previous {
             return end_watch(cx, &watch, found);
         }
-        match self.previous.add_to(cx.replica.machine(), found, steps) {
+        let only_txns_from = cx.replica.apply().recent_changes().only_txns_from();
+        match self.previous.add_to(cx.replica.machine(), only_txns_from, found, steps) {
             Added::Reply(found) => end_watch(cx, &watch, found),
-            Added::Wait(job) => {
-                if let Some(job) = job {
-                    let job = Box::new(move || Box::new(job()) as JobOutput);
-                    cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Read, job);
-                }
+            Added::Wait => {
                 if cx.replica.is_stopping() {
                     let refused = cx.refuse_stopping(watch.ticket.opcode);
                     return cx.end(&watch.ticket, refused);

@@ -6,8 +6,8 @@
 //! ```
 //!
 //! Only the first change of a key needs a lookup, because the reply has the value before each later
-//! one. One job reads all values that are not in memory. Watches of the same range ask for the same
-//! values at about the same time, so the results of the last jobs are kept for a moment.
+//! one. One job reads the missing values of all watches of a turn. Watches of the same range ask
+//! for the same values at about the same time, so the results of the last jobs are kept briefly.
 //!
 //! Invariants:
 //! - A reply has the previous value of every key that it changes. It may end early for that.
@@ -20,6 +20,7 @@ use crate::replica::state_machine::{DiskRead, Lookup, ReadFault};
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_engine::VersionedValue;
+use beachdb_env::Job;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -42,11 +43,24 @@ pub(super) type Values = BTreeMap<ChangeId, Result<Option<VersionedValue>, ReadF
 pub(super) enum Added {
     /// The reply.
     Reply(Changes),
-    /// The first revision needs the disk. The job is `None` while another one runs.
-    Wait(Option<Box<dyn FnOnce() -> Values + Send>>),
+    /// Values have to be read, by the running job or by the [next](Previous::next_job) one.
+    Wait,
     /// The first revision cannot have its previous values.
     Impossible,
     Failed(ReadFault),
+}
+
+/// The reads of the next job, in the order of their watches.
+#[derive(Default)]
+struct Reads {
+    ids: BTreeSet<ChangeId>,
+    list: Vec<(ChangeId, DiskRead<Option<VersionedValue>>)>,
+}
+
+impl std::fmt::Debug for Reads {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} reads", self.list.len())
+    }
 }
 
 /// The results of the last jobs, and the watches that wait for the running one.
@@ -55,18 +69,23 @@ pub(super) struct Previous {
     /// Newest first, with the time of their arrival.
     results: VecDeque<(Nanos, Values)>,
     is_reading: bool,
+    /// Empty while a job runs.
+    next: Reads,
     waiting: Vec<Watch>,
 }
 
 impl Previous {
     /// Puts the previous values before the changes, which are not empty. Each lookup takes a step.
+    /// From `only_txns_from` on, version 1 shows that a key had no value.
     pub fn add_to(
         &mut self,
         machine: &impl Reader,
+        only_txns_from: SequenceNumber,
         mut found: Changes,
         steps: &mut usize,
     ) -> Added {
         let first = found.changes[0].seq;
+        let is_job_closed = self.is_reading || self.next.list.len() >= MAX_KEYS;
         let mut keys = BTreeSet::new();
         let mut before = Vec::new();
         let mut bytes = 0;
@@ -81,11 +100,20 @@ impl Previous {
                 reads.retain(|_| *seq > first);
                 break;
             }
-            if !keys.insert(key) {
+            let is_new =
+                matches!(kind, ChangeKind::Put { version: 1, .. }) && *seq >= only_txns_from;
+            if !keys.insert(key) || is_new {
                 continue;
             }
             *steps = steps.saturating_sub(1);
             let id = (*seq, key.clone());
+            if self.next.ids.contains(&id) {
+                if *seq == first || !has_waited {
+                    return Added::Wait;
+                }
+                end.get_or_insert(*seq);
+                break;
+            }
             let kept = self.results.iter().find_map(|(_, values)| values.get(&id));
             has_waited |= kept.is_some();
             let lookup = match kept {
@@ -111,15 +139,22 @@ impl Previous {
                 reads.retain(|_| *seq > first);
                 break;
             }
-            // No job is started now, so the other reads are of no use.
-            if !reads.is_empty() && (self.is_reading || has_waited && end > Some(first)) {
+            // No job takes them now, so the other reads are of no use.
+            if !reads.is_empty() && (is_job_closed || has_waited && end > Some(first)) {
                 break;
             }
         }
         // One job for all values is cheaper than a reply for those that happen to be in memory.
         if !reads.is_empty() && (end == Some(first) || !has_waited) {
-            let may_start = !std::mem::replace(&mut self.is_reading, true);
-            return Added::Wait(may_start.then(|| Box::new(|| read_all(reads)) as _));
+            if !is_job_closed {
+                // A key is a slice of the changes' memory, which must not stay for it.
+                for ((seq, key), read) in reads {
+                    let id = (seq, Bytes::copy_from_slice(&key));
+                    self.next.ids.insert(id.clone());
+                    self.next.list.push((id, read));
+                }
+            }
+            return Added::Wait;
         }
         match end {
             Some(end) if end == first => return Added::Impossible,
@@ -134,6 +169,16 @@ impl Previous {
         changes.sort_by_key(|put| put.seq);
         changes.append(&mut found.changes);
         Added::Reply(Changes { changes, through: found.through })
+    }
+
+    /// The job for the watches that have begun to wait, if they need one.
+    pub fn next_job(&mut self) -> Option<Job> {
+        if self.next.list.is_empty() {
+            return None;
+        }
+        self.is_reading = true;
+        let reads = std::mem::take(&mut self.next).list;
+        Some(Box::new(|| Box::new(read_all(reads))))
     }
 
     pub fn wait(&mut self, watch: Watch) {
@@ -175,8 +220,7 @@ fn read_all(reads: Vec<(ChangeId, DiskRead<Option<VersionedValue>>)>) -> Values 
     for ((seq, key), read) in reads {
         let value = read();
         bytes += value.iter().flatten().map(|(_, value)| key.len() + value.len()).sum::<usize>();
-        // The key is a slice of the changes' memory, which must not stay for it.
-        values.insert((seq, Bytes::copy_from_slice(&key)), value);
+        values.insert((seq, key), value);
         if bytes > MAX_BYTES {
             break;
         }

@@ -86,3 +86,24 @@ fn waiting_watches_leave_by_deadline_close_and_drain() {
     world.driver.settle();
     assert_eq!(error(world.reply(drained)).code, ErrorCode::ShuttingDown);
 }
+
+#[test]
+fn watches_of_different_keys_share_a_job() {
+    let names: Vec<String> = (0..50).map(|n| format!("key/{n}")).collect();
+    let (mut world, last) = with_values(&Vec::from_iter(names.iter().map(|key| (&key[..], "1"))));
+    names.iter().for_each(|key| put(&mut world, key, "2"));
+    world.sim.jobs.hold(Lane::Read, true);
+    let origins = (1..=50).map(|request_id| Origin { conn: 2, request_id });
+    for (origin, key) in origins.clone().zip(&names) {
+        world.driver.node.include_previous(origin);
+        world.driver.request(origin, Key::of(key).from(last + 1, 0), 10_000);
+        world.driver.settle();
+    }
+    // The first watch has started a job alone.
+    for _ in 0..2 {
+        assert_eq!(world.sim.jobs.queued(Lane::Read), 1);
+        world.driver.run_lane(Lane::Read);
+        world.driver.settle();
+    }
+    origins.for_each(|origin| assert_eq!(changes(world.reply(origin)).0.len(), 2));
+}
