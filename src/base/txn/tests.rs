@@ -480,8 +480,17 @@ proptest! {
         let mut seq = SequenceNumber(0);
         for txn in txns.iter().filter(|txn| txn.check_user(99).is_ok()) {
             let before = state.clone();
-            let Ok(plan) = Plan::new(&txn.clone().without_reads(), &mut state);
- let plan = plan.unwrap();
+            // As in a node, the request and its log entry lend their values.
+            let request = WriteBatch::txn(txn).unwrap();
+            let borrowed = BatchRef::of_valid(request.as_bytes()).txn_ref().unwrap();
+            let entry = WriteBatch::txn_entry(&borrowed, false).unwrap();
+            let entry = BatchRef::parse(entry.as_bytes()).unwrap();
+            let logged = txn.clone().without_reads();
+            prop_assert_eq!(entry.txn(), Some(logged.clone()));
+            let TxnRef { outline, values } = entry.txn_ref().unwrap();
+            let Ok(plan) = Plan::with_values(&outline, &values, &mut state);
+            prop_assert_eq!(Ok(plan.clone()), Plan::new(&logged, &mut state));
+            let plan = plan.unwrap();
             seq = if plan.changes.is_empty() { seq } else { seq.next() };
             state.apply(&plan.changes, seq);
 
