@@ -21,6 +21,7 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::{
     AdminRequest, AuthRequest, ErrorReply, LeaseIds, LeaseRequest, Request, Response,
 };
+use bytes::Buf;
 use serde::de::DeserializeOwned;
 use slotmap::{Key, SlotMap};
 use std::cell::{RefCell, RefMut};
@@ -307,7 +308,7 @@ impl Shared {
                 if call.deferred.is_some() {
                     output(Output::Message("\n".into()));
                 }
-                output(Output::Message(error_json(&status, true)));
+                output(Output::Message(error_json(&status, true).into()));
                 output(Output::End(status));
             }
             code => output(Output::Whole(code.http(), error_json(&status, call.is_stream))),
@@ -565,7 +566,7 @@ impl Call {
     pub fn send(&self, message: &impl Message) {
         let bytes = self.codec.encode(message, self.is_stream);
         self.output(match self.codec {
-            Codec::Json if !self.is_stream => Output::Whole(Code::Ok.http(), bytes),
+            Codec::Json if !self.is_stream => Output::Whole(Code::Ok.http(), bytes.joined()),
             _ => Output::Message(bytes),
         });
     }
@@ -574,7 +575,8 @@ impl Call {
         let shared = &mut *self.shared();
         if let Some(call) = shared.call(self.id) {
             if let Some(deferred) = &mut call.deferred {
-                let bytes = if let Output::Message(bytes) = &output { bytes.len() } else { 0 };
+                let bytes =
+                    if let Output::Message(bytes) = &output { bytes.remaining() } else { 0 };
                 deferred.push(output);
                 call.deferred_bytes += bytes;
                 shared.held_bytes += bytes;

@@ -13,8 +13,8 @@ use crate::call::{Ask, Call, CallId, CallState, Sent, Shared, Unsent};
 use crate::login::Logins;
 use crate::route::Method;
 use crate::{
-    Code, Codec, LoginInputs, Opening, Refusal, Status, alarm, cluster, election, kv, lease, login,
-    range, roles, snapshot, users, watch,
+    Code, Codec, LoginInputs, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease,
+    login, range, roles, snapshot, users, watch,
 };
 use beachdb_base::access::{Account, AccountKey, SERVER_USER, SlowSalt};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
@@ -108,7 +108,7 @@ pub trait Backend {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
     /// One response with its framing. The first one follows a head with status 200.
-    Message(Bytes),
+    Message(Rope),
     /// The end of the responses. In gRPC, the trailers carry the status. In JSON, the last message
     /// has already reported any error.
     End(Status),

@@ -7,8 +7,10 @@
 //! ```
 
 mod body;
+mod rope;
 
 pub(crate) use body::{Body, PagedList, Pages, Reply, Sender, list_bytes};
+pub use rope::Rope;
 
 use crate::json::Json;
 use crate::messages::Message;
@@ -229,15 +231,15 @@ impl Codec {
     }
 
     /// The bytes of one response. `in_stream` means that the call may have several responses.
-    pub(crate) fn encode(self, message: &impl Message, in_stream: bool) -> Bytes {
+    pub(crate) fn encode(self, message: &impl Message, in_stream: bool) -> Rope {
         match self {
             Self::Grpc => {
                 let len = message.encoded_len();
-                let mut out = Vec::with_capacity(PREFIX_BYTES + len);
+                let mut out = rope::RopeWriter::with_capacity(PREFIX_BYTES + len);
                 out.put_u8(0);
                 out.put_u32(len as u32);
                 message.encode(&mut out).expect("a vector grows");
-                out.into()
+                out.finish()
             }
             Self::Json => {
                 let (before, after) = if in_stream { IN_STREAM } else { ("", "") };

@@ -108,9 +108,8 @@ pub(crate) struct Batch {
 /// The events of the changes, and the last revision that they cover. `previous` has the last puts
 /// of their keys before them, if the node has sent these.
 ///
-/// Fails with
-/// [`Status::COMPACTED`] if the events of the first revision can no longer be read. A client then
-/// reads the keys again.
+/// Fails with [`Status::COMPACTED`] if the events of the first revision can no longer be read. A
+/// client then reads the keys again.
 pub(crate) async fn events(
     call: &Call,
     Changes { changes, mut through }: Changes,

@@ -59,7 +59,7 @@ mod watch;
 
 pub use call::CallId;
 pub use calls::{Backend, Calls, NodeView, Output};
-pub use codec::Codec;
+pub use codec::{Codec, Rope};
 pub use route::{Head, Opening, Refusal, host_name, is_etcd_path, route};
 pub use status::{Code, Status};
 pub use token::LoginInputs;

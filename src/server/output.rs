@@ -81,6 +81,34 @@ impl Output {
         result
     }
 
+    /// Appends one of many parts. A long tail gets the size of a chunk at once, so that it is not
+    /// copied to grow.
+    pub fn extend(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            self.append(|tail| {
+                let room = CHUNK_BYTES - tail.len();
+                let (part, rest) = bytes.split_at(room.min(bytes.len()));
+                if tail.len() + part.len() > KEEP_BYTES {
+                    tail.reserve_exact(room);
+                }
+                tail.extend_from_slice(part);
+                bytes = rest;
+            });
+        }
+    }
+
+    /// Appends the bytes of `other`, of which none was sent. Its chunks are not copied.
+    pub fn take_over(&mut self, mut other: Self) {
+        debug_assert_eq!(other.sent, 0);
+        if other.chunks.is_empty() && (other.is_empty() || !self.tail.is_empty()) {
+            return self.extend(&other.tail);
+        }
+        let tail = std::mem::replace(&mut self.tail, other.tail);
+        self.chunks.extend(Some(tail).filter(|tail| !tail.is_empty()));
+        self.chunks.append(&mut other.chunks);
+        self.len += other.len;
+    }
+
     /// Sends what `to` takes. `Ok(true)`: all of it; `Ok(false)`: it would block.
     pub fn write_to(&mut self, to: &mut impl Write) -> io::Result<bool> {
         while self.len > 0 {
@@ -166,6 +194,22 @@ impl Output {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn taken_over_bytes_keep_their_order() {
+        let sizes = [0, 10, KEEP_BYTES + 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 7];
+        for (own, more) in sizes.into_iter().flat_map(|own| sizes.map(|more| (own, more))) {
+            let all: Vec<u8> = (0..own + more).map(|n| (n % 251) as u8).collect();
+            let [mut output, mut other] = [(); 2].map(|()| Output::default());
+            output.extend(&all[..own]);
+            output.advance(own / 2);
+            other.extend(&all[own..]);
+            output.take_over(other);
+            let mut sent = Vec::new();
+            assert!(output.write_to(&mut sent).unwrap());
+            assert!(sent == all[own / 2..], "{own} and {more}");
+        }
+    }
     use beachdb_base::breakdown::Breakdown;
     use beachdb_proto::{Opcode, Response};
 

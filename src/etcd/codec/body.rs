@@ -9,13 +9,13 @@
 //!
 //! Both forms accept fields in any order, so the lists follow the other fields of their message.
 
-use super::{Codec, IN_STREAM};
+use super::{Codec, IN_STREAM, Rope};
 use crate::call::{Call, CallId, Shared};
 use crate::json::Json;
 use crate::messages::Message;
 use crate::{Code, Output, Status};
 use beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS;
-use bytes::{BufMut, Bytes};
+use bytes::BufMut;
 use prost::encoding::{WireType, encode_key, encode_varint, message};
 
 /// The bytes that are collected before they are passed to the transport.
@@ -243,7 +243,7 @@ impl Sender {
 
     /// Sends bytes, and waits until the client has taken them. It waits only as long as the node
     /// keeps the revision pinned.
-    pub async fn send(&self, bytes: Bytes) -> Result<(), Status> {
+    pub async fn send(&self, bytes: Rope) -> Result<(), Status> {
         self.output(Output::Message(bytes));
         let until = self.call.now().plus(WIRE_SNAPSHOT_TTL_MS * 1_000_000);
         let has_room = |shared: &mut Shared, task| {

@@ -232,7 +232,7 @@ impl Transport for Http1 {
                         }
                     }
                     etcd::Output::Message(bytes) => {
-                        self.chunk(&bytes, out);
+                        self.chunk(&bytes.joined(), out);
                         self.waits_for_room = true;
                         continue;
                     }

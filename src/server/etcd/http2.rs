@@ -15,19 +15,19 @@ use super::{Host, Transport};
 use crate::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Status};
-use bytes::{Buf, Bytes, BytesMut};
+use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Rope, Status};
+use bytes::{Buf, BytesMut};
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use slotmap::SecondaryMap;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -56,7 +56,7 @@ struct Buffers {
     /// The bytes that `h2` may still read in this step.
     ration: usize,
     filter: AuthorityFilter,
-    output: Vec<u8>,
+    output: Output,
     /// `h2` has more to write than `output` takes.
     is_full: bool,
 }
@@ -97,7 +97,7 @@ impl AsyncWrite for Pipe {
             buffers.is_full = true;
             return Poll::Pending;
         }
-        buffers.output.extend_from_slice(bytes);
+        buffers.output.extend(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
 
@@ -146,32 +146,50 @@ impl Wake for StreamWaker {
 /// The memory of a waiting message, in addition to its bytes.
 const MESSAGE_BYTES: usize = 192;
 
-/// Bytes of a response, which are counted until `h2` has written them or dropped them.
-struct Counted(Bytes, Arc<AtomicUsize>);
+/// Bytes of a response. The whole response is counted until `h2` has written or dropped all parts.
+#[derive(Debug, Default)]
+struct Counted(Rope, Option<Rc<Charge>>);
+
+/// A share of the memory of a connection's responses.
+#[derive(Debug)]
+struct Charge(usize, Rc<Cell<usize>>);
 
 impl Counted {
-    fn wrap(bytes: Bytes, total: &Arc<AtomicUsize>) -> Bytes {
-        total.fetch_add(MESSAGE_BYTES + bytes.len(), Ordering::Relaxed);
-        Bytes::from_owner(Self(bytes, Arc::clone(total)))
+    fn wrap(rope: Rope, total: &Rc<Cell<usize>>) -> Self {
+        let bytes = MESSAGE_BYTES + rope.remaining();
+        total.update(|total| total + bytes);
+        Self(rope, Some(Rc::new(Charge(bytes, Rc::clone(total)))))
+    }
+
+    fn split_to(&mut self, len: usize) -> Self {
+        Self(self.0.split_to(len), self.1.clone())
     }
 }
 
-impl AsRef<[u8]> for Counted {
-    fn as_ref(&self) -> &[u8] {
-        &self.0
+impl Buf for Counted {
+    fn remaining(&self) -> usize {
+        self.0.remaining()
+    }
+
+    fn chunk(&self) -> &[u8] {
+        self.0.chunk()
+    }
+
+    fn advance(&mut self, count: usize) {
+        self.0.advance(count);
     }
 }
 
-impl Drop for Counted {
+impl Drop for Charge {
     fn drop(&mut self) {
-        self.1.fetch_sub(MESSAGE_BYTES + self.0.len(), Ordering::Relaxed);
+        self.1.update(|total| total - self.0);
     }
 }
 
 #[derive(Debug)]
 enum State {
-    Handshake(Pin<Box<server::Handshake<Pipe, Bytes>>>),
-    Open(Box<server::Connection<Pipe, Bytes>>),
+    Handshake(Pin<Box<server::Handshake<Pipe, Counted>>>),
+    Open(Box<server::Connection<Pipe, Counted>>),
     Closed,
 }
 
@@ -182,11 +200,11 @@ struct Stream {
     waker: Waker,
     /// `None` after the last byte of the request.
     request: Option<RecvStream>,
-    reply: SendResponse<Bytes>,
+    reply: SendResponse<Counted>,
     /// From the head of the response on.
-    body: Option<SendStream<Bytes>>,
+    body: Option<SendStream<Counted>>,
     /// What waits for the client's window.
-    blocked: VecDeque<Bytes>,
+    blocked: VecDeque<Counted>,
     /// Follows `blocked`.
     end: Option<Status>,
 }
@@ -200,12 +218,12 @@ pub(super) struct Http2 {
     waker: Waker,
     streams: SecondaryMap<CallId, Box<Stream>>,
     /// Requests that `h2` has accepted, and whose calls have not started yet.
-    accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Bytes>)>,
+    accepted: VecDeque<(http::Request<RecvStream>, SendResponse<Counted>)>,
     accepted_bytes: usize,
     /// When they arrived. Nothing more is read while they wait.
     accepted_at: Nanos,
     /// The memory of all responses that are not written yet.
-    blocked_bytes: Arc<AtomicUsize>,
+    blocked_bytes: Rc<Cell<usize>>,
     /// `h2` has not been polled since bytes arrived.
     has_fresh_input: bool,
     is_closing: bool,
@@ -271,7 +289,7 @@ impl Stream {
     }
 
     /// Takes an output of its call.
-    fn add(&mut self, output: etcd::Output, total: &Arc<AtomicUsize>) -> Result<(), h2::Error> {
+    fn add(&mut self, output: etcd::Output, total: &Rc<Cell<usize>>) -> Result<(), h2::Error> {
         let (status, bytes) = match output {
             etcd::Output::End(status) => {
                 self.end = Some(status);
@@ -280,7 +298,7 @@ impl Stream {
             etcd::Output::Message(bytes) => (200, bytes),
             etcd::Output::Whole((status, _), bytes) => {
                 self.end = Some(Status::OK);
-                (status, bytes)
+                (status, bytes.into())
             }
         };
         self.blocked.push_back(Counted::wrap(bytes, total));
@@ -310,7 +328,7 @@ impl Stream {
     fn write(&mut self) -> Result<bool, h2::Error> {
         let cx = &mut Context::from_waker(&self.waker);
         while let (Some(body), Some(bytes)) = (&mut self.body, self.blocked.front_mut()) {
-            body.reserve_capacity(bytes.len());
+            body.reserve_capacity(bytes.remaining());
             let room = match body.capacity() {
                 0 => match body.poll_capacity(cx) {
                     Poll::Pending => break,
@@ -318,8 +336,8 @@ impl Stream {
                 },
                 room => room,
             };
-            let part = bytes.split_to(room.min(bytes.len()));
-            self.blocked.pop_front_if(|rest| rest.is_empty());
+            let part = bytes.split_to(room);
+            self.blocked.pop_front_if(|rest| !rest.has_remaining());
             body.send_data(part, false)?;
         }
         let Some(status) = self.end.as_ref().filter(|_| self.blocked.is_empty()) else {
@@ -331,7 +349,7 @@ impl Stream {
         };
         let content_type = self.content_type();
         match (&mut self.body, self.codec) {
-            (Some(body), Some(Codec::Json) | None) => body.send_data(Bytes::new(), true)?,
+            (Some(body), Some(Codec::Json) | None) => body.send_data(Counted::default(), true)?,
             (Some(body), Some(Codec::Grpc)) => {
                 let mut trailers = HeaderMap::new();
                 add_status(&mut trailers, status);
@@ -373,7 +391,7 @@ impl Http2 {
             accepted: VecDeque::new(),
             accepted_bytes: 0,
             accepted_at: Nanos::ZERO,
-            blocked_bytes: Arc::default(),
+            blocked_bytes: Rc::default(),
             has_fresh_input: false,
             is_closing: false,
         }
@@ -430,7 +448,7 @@ impl Http2 {
     fn open(
         &mut self,
         request: http::Request<RecvStream>,
-        reply: SendResponse<Bytes>,
+        reply: SendResponse<Counted>,
         calls: &mut Calls,
         host: &dyn Host,
     ) {
@@ -504,7 +522,7 @@ impl Transport for Http2 {
     }
 
     fn send(&mut self, calls: &mut Calls, output: &mut Output) {
-        let total = Arc::clone(&self.blocked_bytes);
+        let total = Rc::clone(&self.blocked_bytes);
         while let Some((id, first)) = calls.take_output() {
             // Most calls end with their only message.
             let end = calls.take_output_of(id);
@@ -532,10 +550,7 @@ impl Transport for Http2 {
             }
             self.state = State::Closed;
         }
-        let written = std::mem::take(&mut self.buffers.borrow_mut().output);
-        if !written.is_empty() {
-            output.append(|out| out.extend_from_slice(&written));
-        }
+        output.take_over(std::mem::take(&mut self.buffers.borrow_mut().output));
     }
 
     fn close(&mut self) {
@@ -572,6 +587,6 @@ impl Transport for Http2 {
     }
 
     fn blocked_bytes(&self) -> usize {
-        self.blocked_bytes.load(Ordering::Relaxed)
+        self.blocked_bytes.get()
     }
 }

@@ -139,7 +139,7 @@ impl WebSocket {
     /// a response, and is not sent.
     pub fn send(&mut self, output: &etcd::Output, out: &mut Vec<u8>) -> bool {
         let (bytes, is_last): (&[u8], _) = match output {
-            etcd::Output::Message(bytes) => (bytes, false),
+            etcd::Output::Message(bytes) => (&bytes.joined(), false),
             etcd::Output::Whole(_, bytes) => (bytes, true),
             etcd::Output::End(_) => (&[], true),
         };

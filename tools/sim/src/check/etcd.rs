@@ -152,14 +152,18 @@ impl Client {
             let asked =
                 self.asked.as_ref().filter(|(id, ..)| *id == call).map(|(_, asked, _)| asked);
             let verdict = match (&output, asked) {
-                (Output::Message(bytes), Some(Asked::Kv(kv))) => kv.answered(bytes, history),
-                (Output::Message(bytes), Some(Asked::Lock(lock))) => lock.answered(bytes, history),
+                (Output::Message(bytes), Some(Asked::Kv(kv))) => {
+                    kv.answered(&bytes.joined(), history)
+                }
+                (Output::Message(bytes), Some(Asked::Lock(lock))) => {
+                    lock.answered(&bytes.joined(), history)
+                }
                 (Output::Message(bytes), Some(&Asked::KeepAlive(id, sent))) => {
-                    decode(bytes).and_then(|response| check_renewal(id, sent, &response, history))
+                    decode(&bytes.joined())
+                        .and_then(|response| check_renewal(id, sent, &response, history))
                 }
-                (Output::Message(bytes), None) => {
-                    decode(bytes).and_then(|response| self.watches.answered(&response, history))
-                }
+                (Output::Message(bytes), None) => decode(&bytes.joined())
+                    .and_then(|response| self.watches.answered(&response, history)),
                 (Output::End(status), Some(_)) if status.code == Code::Ok => Ok(()),
                 (Output::End(status), Some(Asked::Kv(kv))) => kv.failed(status, history),
                 (Output::End(status), Some(Asked::Lock(lock))) => lock.failed(status, history),

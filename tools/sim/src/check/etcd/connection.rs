@@ -228,7 +228,9 @@ impl Connection {
             while let Some((call, output)) = self.calls.take_output() {
                 if let Output::Message(piece) = output {
                     self.full.push(call);
-                    outputs.extend(self.complete(call, &piece).map(|message| (call, message)));
+                    outputs.extend(
+                        self.complete(call, &piece.joined()).map(|message| (call, message)),
+                    );
                 } else {
                     self.calls.close(call);
                     self.pieces.remove(&call);

@@ -182,9 +182,8 @@ impl Tenants {
         for (call, output) in outputs {
             let is_login = matches!(self.steps.front(), Some(("Auth/Authenticate", _)));
             let verdict = match output {
-                Output::Message(bytes) if is_login => {
-                    decode(&bytes).map(|AuthenticateResponse { token, .. }| self.tokens.push(token))
-                }
+                Output::Message(bytes) if is_login => decode(&bytes.joined())
+                    .map(|AuthenticateResponse { token, .. }| self.tokens.push(token)),
                 Output::End(status) => {
                     has_failed |= status.code == Code::Unavailable;
                     match self.calls.remove(&call).flatten() {
