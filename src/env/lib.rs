@@ -197,6 +197,15 @@ pub trait File: Send + Sync + fmt::Debug {
     /// less to write, and delays syncs of other files less. This is only a hint: a failed write is
     /// reported by the later sync.
     fn write_back(&self, _offset: u64, _len: u64) {}
+    /// Like [`File::write_back`], but it first waits until the disk has taken the bytes before
+    /// `offset`. A writer of a large file thus has one part in the disk's queue, and a sync of the
+    /// log waits for no more than that. Nothing becomes durable.
+    ///
+    /// An error is a failed write. A later sync may not report it again.
+    fn write_behind(&self, offset: u64, len: u64) -> IoResult<()> {
+        self.write_back(offset, len);
+        Ok(())
+    }
     /// Starts reading `len` bytes from `offset` into memory, without waiting. Several such reads
     /// run at the same time, and a later [`File::read_at`] of the same bytes has less to wait for.
     /// This is only a hint.

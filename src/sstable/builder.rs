@@ -385,12 +385,13 @@ impl TableBuilder {
     }
 
     fn write_out(&mut self) -> Result<(), TableError> {
-        if let Err(error) = self.file.write_at(self.written, &self.out) {
+        let len = self.out.len() as u64;
+        let written = self.file.write_at(self.written, &self.out);
+        if let Err(error) = written.and_then(|()| self.file.write_behind(self.written, len)) {
             self.poisoned = true;
             return Err(error.into());
         }
-        self.file.write_back(self.written, self.out.len() as u64);
-        self.written += self.out.len() as u64;
+        self.written += len;
         self.out.clear();
         Ok(())
     }

@@ -249,11 +249,11 @@ pub(super) fn new_segment_file(
 /// later. Pieces of 16 KiB instead of 1 MiB take `beach-bench fillrandom` from 3.6 to 2.4 us
 /// (median) and from 2.9 to 1.3 s of kernel time for 1 M puts.
 pub(super) fn fill_with_zeros(file: &dyn File, from: u64, to: u64) -> IoResult<()> {
-    let zeros = vec![0u8; to.saturating_sub(from).min(16 << 10) as usize];
+    static ZEROS: [u8; 16 << 10] = [0; _];
     let mut at = from;
     while at < to {
-        let n = (to - at).min(zeros.len() as u64);
-        file.write_at(at, &zeros[..n as usize])?;
+        let n = (to - at).min(ZEROS.len() as u64);
+        file.write_at(at, &ZEROS[..n as usize])?;
         at += n;
     }
     Ok(())

@@ -285,8 +285,13 @@ fn check_free(
 }
 
 fn fill(disk: &dyn Disk, path: &std::path::Path, bytes: u64) -> Result<(), Failure> {
+    const PART_BYTES: u64 = 1 << 20;
     let file = disk.open(path, OpenMode::CreateNew).map_err(Failure::of_write)?;
-    fill_with_zeros(&*file, 0, bytes).map_err(Failure::of_write)?;
+    for from in (0..bytes).step_by(PART_BYTES as usize) {
+        let to = bytes.min(from + PART_BYTES);
+        fill_with_zeros(&*file, from, to).map_err(Failure::of_write)?;
+        file.write_behind(from, to - from).map_err(Failure::of_write)?;
+    }
     file.sync_data().map_err(Failure::of_sync)
 }
 

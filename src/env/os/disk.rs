@@ -413,6 +413,25 @@ impl File for OsFile {
     }
 
     #[cfg(target_os = "linux")]
+    fn write_behind(&self, offset: u64, len: u64) -> IoResult<()> {
+        let fd = self.file.as_raw_fd();
+        let wait = libc::SYNC_FILE_RANGE_WAIT_BEFORE;
+        // A length of 0 would mean the whole file.
+        if let Ok(before @ 1..) = offset.try_into()
+            // SAFETY: the descriptor is open; no memory is involved.
+            && unsafe { libc::sync_file_range(fd, 0, before, wait) } != 0
+        {
+            let failure = io::Error::last_os_error();
+            let unsupported = [libc::ENOSYS, libc::EOPNOTSUPP, libc::EINVAL, libc::EPERM];
+            if !unsupported.map(Some).contains(&failure.raw_os_error()) {
+                return Err(error("write", &self.path, None, failure));
+            }
+        }
+        self.write_back(offset, len);
+        Ok(())
+    }
+
+    #[cfg(target_os = "linux")]
     fn read_soon(&self, offset: u64, len: u64) {
         let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else { return };
         // The result does not matter: the read that follows reports what is wrong with the file.

@@ -182,6 +182,9 @@ impl File for StrikingFile {
     fn write_back(&self, offset: u64, len: u64) {
         self.inner.write_back(offset, len);
     }
+    fn write_behind(&self, offset: u64, len: u64) -> IoResult<()> {
+        self.inner.write_behind(offset, len)
+    }
     fn set_len(&self, len: u64) -> IoResult<()> {
         self.inner.set_len(len)
     }
