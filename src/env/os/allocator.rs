@@ -8,7 +8,8 @@
 //! Invariants:
 //! - Every block comes from the system's allocator, and a small one has the full size of its class.
 //!   Any thread can therefore free it.
-//! - The cache holds at most [`CLASS_BYTES`] of each class, which is 2 MiB in total.
+//! - The cache holds at most [`CLASS_BLOCKS`] or [`CLASS_BYTES`] of each class, whichever is
+//!   more. That is 11 MiB in total.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
@@ -16,7 +17,11 @@ use std::ptr;
 
 /// The distance between two sizes, and the alignment of all small blocks.
 const STEP: usize = 16;
-const CLASSES: usize = 64;
+const FINE_CLASSES: usize = 64;
+/// From 1 KiB to 8 KiB, the sizes are this many steps apart.
+const COARSE_STEPS: usize = 16;
+const CLASSES: usize = FINE_CLASSES + 28;
+const CLASS_BLOCKS: usize = 64;
 const CLASS_BYTES: usize = 32 << 10;
 
 /// The system's allocator, with a cache of small free blocks for the event loop.
@@ -43,7 +48,7 @@ impl CachingAllocator {
     pub fn cache_in_this_thread() {
         LISTS.with(|lists| {
             for (class, list) in lists.iter().enumerate() {
-                list.room.set(CLASS_BYTES / class_layout(class).size());
+                list.room.set(CLASS_BLOCKS.max(CLASS_BYTES / class_layout(class).size()));
             }
         });
     }
@@ -69,13 +74,17 @@ pub fn release_large_blocks() {
 
 /// glibc adds 8 bytes to a block and rounds up to 16, so these sizes waste nothing.
 const fn class_layout(class: usize) -> Layout {
+    let steps = class + class.saturating_sub(FINE_CLASSES - 1) * (COARSE_STEPS - 1);
     // SAFETY: the alignment is a power of two, and the size is small.
-    unsafe { Layout::from_size_align_unchecked(class * STEP + 24, STEP) }
+    unsafe { Layout::from_size_align_unchecked(steps * STEP + 24, STEP) }
 }
 
 /// The smallest class whose blocks fit; `None` for a large block.
 const fn class_of(layout: Layout) -> Option<usize> {
-    let class = layout.size().saturating_sub(9) / STEP;
+    let class = match layout.size().saturating_sub(9) / STEP {
+        steps @ ..FINE_CLASSES => steps,
+        steps => FINE_CLASSES + (steps - FINE_CLASSES) / COARSE_STEPS,
+    };
     if class < CLASSES && layout.align() <= STEP { Some(class) } else { None }
 }
 
@@ -151,7 +160,7 @@ mod tests {
 
     #[test]
     fn each_size_gets_the_smallest_class_that_fits() {
-        for size in 1..2_000 {
+        for size in 1..10_000 {
             let fitting = (0..CLASSES).find(|class| class_layout(*class).size() >= size);
             assert_eq!(class_of(layout(size)), fitting, "{size}");
         }
@@ -166,14 +175,16 @@ mod tests {
         unsafe {
             let mut block = allocator.alloc_zeroed(layout(8));
             block.write(7);
-            for [old, new] in [[8, 20], [20, 900], [900, 5_000], [5_000, 9_000], [9_000, 1_000]] {
+            for [old, new] in
+                [[8, 20], [20, 900], [900, 5_000], [5_000, 9_000], [9_000, 20_000], [20_000, 1_000]]
+            {
                 block = allocator.realloc(block, layout(old), new);
                 assert_eq!(block.cast::<[u8; 2]>().read(), [7, 0], "from {old} to {new}");
             }
             let mut blocks = vec![block];
             blocks.extend((0..99).map(|_| allocator.alloc(layout(1_000))));
             blocks.iter().for_each(|block| allocator.dealloc(*block, layout(1_000)));
-            let cached = blocks[..CLASS_BYTES / 1_000].iter().rev();
+            let cached = blocks[..CLASS_BLOCKS].iter().rev();
             assert!(cached.into_iter().all(|block| allocator.alloc(layout(990)) == *block));
             let class = class_of(layout(1_000)).unwrap();
             assert!(LISTS.with(|lists| lists[class].first.get().is_null()));
