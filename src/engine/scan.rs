@@ -239,7 +239,8 @@ impl ScanJob {
         let options = &self.options;
         let limits = RunLimits {
             live: options.limit,
-            bytes: options.max_bytes,
+            // Often the sstables fill the slice, and most of the copy is not used.
+            bytes: options.max_bytes.min(SCAN_CACHED_BYTES),
             keys_only: options.keys_only,
             keys: SCAN_SLICE_STEPS,
             reverse: options.reverse,

@@ -494,7 +494,17 @@ impl Cursor {
     /// Steps to the first entry of the next user key; `false` if the rest of the block has none.
     #[inline]
     pub(super) fn advance_key(&mut self) -> Result<bool, Fault> {
-        while self.next < self.block.entries_end() {
+        let entries = &self.block.payload[..self.block.entries_end()];
+        while self.next < entries.len() {
+            // Most older versions have three lengths of one byte, and no bytes of the key.
+            if let [shared, 0, len, ref rest @ ..] = entries[self.next..]
+                && (shared | len) < 0x80
+                && usize::from(shared) == self.key.len()
+                && let Some(rest) = rest.get(internal_key::TRAILER_BYTES + usize::from(len)..)
+            {
+                self.next = entries.len() - rest.len();
+                continue;
+            }
             let entry = self.block.entry_at(self.next)?;
             // Only a restart point repeats the bytes of a key.
             let is_same = match entry.shared {

@@ -155,7 +155,7 @@ impl TableIter {
     }
 
     /// Steps past the older versions of the present key. Their number hardly matters: it reads at
-    /// most the rest of this block, and then seeks.
+    /// most two blocks of them, and otherwise seeks.
     ///
     /// # Panics
     /// When the iterator is not [valid](Self::valid).
@@ -166,13 +166,22 @@ impl TableIter {
             self.look_ahead();
             return self.settle();
         }
+        self.next_key_after_block()
+    }
+
+    fn next_key_after_block(&mut self) -> Result<(), TableError> {
         // A block that ends within the versions of a key has this key as its separator.
-        let (separator, _) = self.table.index.separator(self.block);
-        if separator != self.key().0 {
-            return self.first_of(self.block + 1);
+        let table = Arc::clone(&self.table);
+        let next = self.block + 1;
+        let (key, _) = table.index.separator(self.block);
+        if key != self.key().0 || next == table.data_blocks() {
+            return self.first_of(next);
         }
-        let key = separator.to_vec();
-        self.go_to(&key, 0)
+        if table.index.separator(next).0 == key {
+            return self.go_to(key, 0);
+        }
+        self.first_of(next)?;
+        if self.key().0 == key { self.next_key() } else { Ok(()) }
     }
 
     /// Steps to the next entry of this block with one of these sequence numbers. If there is none,
