@@ -65,6 +65,9 @@ pub struct Model {
     /// The highest that any state machine showed: rows that users do not see have sequence numbers
     /// too.
     shown: SequenceNumber,
+    /// Each later sequence number belongs to a change of keys. This is 1 after a creation. A first
+    /// leader that has not met every member writes none, and the numbering then switches later.
+    pub dense_after: Option<SequenceNumber>,
     /// Older states are not compared any more.
     oldest: SequenceNumber,
     /// Where each session's write was applied.
@@ -230,6 +233,11 @@ impl Model {
         let id = WriteId::of(batch);
         let by_the_rules = self.rules.check(index, batch, outcome);
         self.check_conditions(index, &batch, outcome)?;
+        if let EntryOutcome::Written { last_seq, .. } = outcome
+            && (batch.is_creation() || self.leases.has_revisions)
+        {
+            self.dense_after.get_or_insert(last_seq);
+        }
         let write = match outcome {
             EntryOutcome::Refused(ErrorCode::UnknownSession | ErrorCode::SessionStale) => None,
             EntryOutcome::Written { .. } | EntryOutcome::Refused(_)

@@ -14,9 +14,9 @@ use crate::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_
 use crate::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
 use crate::check::users::What;
 use crate::hooks::{Verdict, Violation};
+use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{
     DeleteRangeResponse, PutResponse, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
@@ -32,9 +32,6 @@ const REFUSALS: [(Status, ErrorCode); 4] = [
     (Status::FUTURE_REVISION, ErrorCode::SnapshotTooNew),
     (Status::COMPACTED, ErrorCode::SnapshotTooOld),
 ];
-
-/// The revision of a new cluster.
-const FIRST_REVISION: SequenceNumber = SequenceNumber(1);
 
 /// A call of etcd's KV service.
 pub struct KvCall {
@@ -190,7 +187,8 @@ fn check_dense(result: &TxnResult, history: &History) -> Verdict {
     let before = result.has_changes().then(|| result.seq.prev());
     for seq in before.into_iter().chain([result.seq]) {
         let has_change = history.model.changes.since(seq).first().is_some_and(|c| c.seq == seq);
-        if seq != FIRST_REVISION && !has_change && history.model.known(seq, "a call")? {
+        let is_dense = history.model.dense_after.is_some_and(|last| seq > last);
+        if is_dense && !has_change && history.model.known(seq, "a call")? {
             let what =
                 format!("a call returned revision {}, but no key changed at {seq}", result.seq);
             return Err(Violation::new("revisions-are-dense", what));
