@@ -71,7 +71,7 @@ impl ReadAhead {
         end: u64,
     ) -> IoResult<(Bytes, usize)> {
         let len = handle.len as usize + BLOCK_HEADER_BYTES;
-        let mut start = self.place(handle.offset).filter(|start| start + len <= self.window.len());
+        let mut start = self.place(handle.offset).filter(|_| self.has(handle));
         if start.is_none()
             && handle.offset >= self.bad_to
             && self.fill(file, handle.offset, len, end).is_ok()
@@ -85,6 +85,12 @@ impl ReadAhead {
         let mut stored = vec![0; len];
         file.read_exact_at(handle.offset, &mut stored)?;
         Ok((stored.into(), len))
+    }
+
+    /// Whether [`ReadAhead::read`] needs no system call for this block.
+    pub fn has(&self, handle: BlockHandle) -> bool {
+        let len = handle.len as usize + BLOCK_HEADER_BYTES;
+        self.place(handle.offset).is_some_and(|start| start + len <= self.window.len())
     }
 
     /// Where in the window `offset` is.

@@ -11,7 +11,7 @@
 //!
 //! Invariants:
 //! - Values are in the order of their entries, without gaps.
-//! - A value block is larger than `block_bytes` only if it holds a single value.
+//! - A value block is larger than [`block_limit`] only if it holds a single value.
 //! - A value block has everything that the entry would store, including the header of a versioned
 //!   put. The entry repeats this header, so that a lookup of a version needs no value block.
 
@@ -32,8 +32,17 @@ use std::ops::Range;
 /// A value goes to a value block if it is longer than this fraction of the block size. Smaller
 /// values would not repay the second block that a get has to read.
 const SEPARATED_SHARE: usize = 16;
-/// A walk reads ahead if it skips at most this many bytes between two value blocks.
-const MAX_GAP_BYTES: u64 = 12 << 10;
+/// Two reads are near each other if the gap between them is at most this many blocks.
+const NEAR_BLOCKS: u64 = 3;
+/// A reader reads ahead from this score on. A near read adds 1, up to twice this number, and any
+/// other read subtracts 2. Scattered reads thus rarely read more than their blocks.
+const WALK_SCORE: u8 = 3;
+
+/// The longest payload of a value block with several values. Watches and gets need scattered
+/// values, so the blocks are short, unless they are compressed.
+const fn block_limit(block_bytes: u64, compression: Compression) -> u64 {
+    if matches!(compression, Compression::None) { block_bytes / 4 } else { block_bytes }
+}
 
 /// The longest encoding of a [`Reference`].
 pub(super) const MAX_REFERENCE_BYTES: usize = 18;
@@ -75,6 +84,12 @@ impl Reference {
     /// The value's part of the payload.
     pub const fn range(self) -> Range<usize> {
         self.start as usize..self.start as usize + self.len as usize
+    }
+
+    /// The longest payload that its block can have.
+    pub fn longest_block(self, table: &Table) -> u64 {
+        let limit = block_limit(table.properties().block_bytes, table.compression());
+        limit.max(self.range().end as u64)
     }
 
     /// Where the cache has the value block. A damaged reference thus never finds a data block.
@@ -124,7 +139,8 @@ impl ValueWriter {
     /// Appends a value. The first byte of `out` has the offset `base` in the file.
     pub fn add(&mut self, out: &mut Vec<u8>, base: u64, stored: &[u8]) -> Reference {
         let filled = |start| out.len() - start - BLOCK_HEADER_BYTES;
-        if self.open.is_some_and(|start| filled(start) + stored.len() > self.block_bytes) {
+        let limit = block_limit(self.block_bytes as u64, self.compression) as usize;
+        if self.open.is_some_and(|start| filled(start) + stored.len() > limit) {
             self.finish(out, base);
         }
         let header = *self.open.get_or_insert_with(|| {
@@ -155,6 +171,8 @@ pub(super) struct ValueReader {
     read_to: u64,
     /// The bytes that were read from the disk.
     walked: usize,
+    /// See [`WALK_SCORE`].
+    score: u8,
     ahead: ReadAhead,
 }
 
@@ -213,10 +231,18 @@ impl ValueReader {
             return Err(fault.in_file(file.path()));
         };
         // Only the block's header has its length, so the read covers the longest possible one.
-        let longest = table.properties().block_bytes.max(reference.range().end as u64);
+        let longest = reference.longest_block(table);
         let most = BlockHandle { offset, len: longest.min(room).min(MAX_DATA_BYTES as u64) };
-        let gap = offset.checked_sub(self.read_to).filter(|_| self.walked > 0);
-        let (mut stored, part_of): (Bytes, _) = if gap.is_some_and(|gap| gap <= MAX_GAP_BYTES) {
+        let gap = offset.checked_sub(self.read_to);
+        self.score = match gap.filter(|gap| *gap <= NEAR_BLOCKS * most.len) {
+            Some(_) => (self.score + 1).min(2 * WALK_SCORE),
+            None => self.score.saturating_sub(2),
+        };
+        let is_walk = self.score >= WALK_SCORE;
+        if !is_walk {
+            self.ahead.begin();
+        }
+        let (mut stored, part_of): (Bytes, _) = if is_walk || self.ahead.has(most) {
             self.ahead.read(file, most, end)?
         } else {
             (read_stored(file, most)?, most.len as usize)

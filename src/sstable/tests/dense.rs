@@ -122,6 +122,24 @@ fn long_scan_reads_ahead_and_caches_few_values() {
 }
 
 #[test]
+fn scattered_values_cost_about_their_size() {
+    let file = MemFile::with(large_values().1);
+    let table = Arc::new(Table::open(file.clone(), 1).unwrap());
+    let mut iter = table.iter().lazy();
+    iter.seek_to_first().unwrap();
+    let mut bytes = 0;
+    for n in 0..1_200 {
+        if [0, 2].contains(&(n % 12)) {
+            bytes_read(&file);
+            iter.load_value().unwrap();
+            bytes += bytes_read(&file);
+        }
+        iter.next().unwrap();
+    }
+    assert!((200_000..220_000).contains(&bytes), "{bytes}");
+}
+
+#[test]
 fn get_caches_its_value_block() {
     let cache = BlockCache::new(1 << 20);
     let (_, table) = open_cached(large_values().1, 1, &cache);

@@ -83,8 +83,7 @@ impl DenseCheck {
             }
         };
         // A reader's first read of the block must cover it, whichever value it wants.
-        let most = table.properties().block_bytes.max(next.range().end as u64);
-        if values.payload_bytes() as u64 > most {
+        if values.payload_bytes() as u64 > next.longest_block(table) {
             return Err(misplaced());
         }
         Ok(&self.last.insert((next, values)).1)
