@@ -32,10 +32,10 @@ func cpuOf(pid int) time.Duration {
 
 func serverCPU() time.Duration { return cpuOf(*pid) }
 
-// settle waits for the background work that follows writes. BeachDB starts some of it only after a
-// second without writes, so the server must use less than 2 % of a core for longer than that.
+// settle waits for the background work that follows writes. BeachDB starts some of it up to two
+// seconds later, so the server must use less than 2 % of a core for longer than that.
 func settle() {
-	const step, steps = 50 * time.Millisecond, 25
+	const step, steps = 50 * time.Millisecond, 44
 	var samples []time.Duration
 	for start := time.Now(); time.Since(start) < *patience; time.Sleep(step) {
 		samples = append(samples, serverCPU())
