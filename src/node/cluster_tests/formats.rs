@@ -5,13 +5,15 @@ use crate::{FEATURE_DENSE_TABLES, LOG_FEATURES};
 use beachdb_env::OpenMode;
 use beachdb_sstable::Table;
 
-/// Writes until the node has flushed, and returns the format version of its newest sstable.
+/// Fills several memtables, and returns the format version of its newest sstable.
 fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
-    let newest = |cluster: &Cluster| cluster.node(node).machine().engine().table_numbers().pop();
+    let newest =
+        |cluster: &Cluster| cluster.node(node).machine().engine().table_numbers().into_iter().max();
     let before = newest(cluster);
-    while newest(cluster) == before {
+    for _ in 0..100 {
         cluster.put(node, "key", &"v".repeat(1_000));
     }
+    assert!(newest(cluster) > before);
     let number = newest(cluster).unwrap();
     let name = beachdb_engine::manifest::table_file_name(number);
     let path = std::path::Path::new("data/engine").join(name);

@@ -82,9 +82,11 @@ fn verify_compares_index_and_references_with_entries() {
     for at in 0..pairs.len as usize {
         assert!(forged(pairs, Contents::Sequences, at).contains("sequence"), "byte {at}");
     }
-    // The first block ends with the reference of "green", and one restart point.
     let data = table.index.handle(0);
-    for at in data.len as usize - 11..data.len as usize - 8 {
+    let mut first =
+        crate::block::Cursor::new(table.fetch_data_block(data, Fetch::Once, None).unwrap());
+    assert!(first.advance().unwrap() && first.is_reference());
+    for at in first.value_range() {
         assert!(forged(data, Contents::Entries, at).contains("value block"), "byte {at}");
     }
 }
@@ -101,7 +103,9 @@ fn keys_and_versions_need_no_value_block() {
         assert_eq!((iter.key(), iter.value_len()), ((&key[..], trailer), 1_000));
         iter.next().unwrap();
     }
-    assert_eq!(bytes_read(&file), table.properties().data_bytes);
+    // The last read continues into the sequence blocks.
+    let sequences = table.dense().unwrap().sequences.bytes();
+    assert_eq!(bytes_read(&file), table.properties().data_bytes + sequences);
     assert!(table.properties().data_bytes < table.bytes() / 40);
 
     let probe = &mut Probe::of(b"key007");
