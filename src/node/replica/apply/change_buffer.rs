@@ -361,15 +361,24 @@ fn is_inside(key: &[u8], of: &ChangesOf<'_>) -> bool {
     key >= of.start && of.end.is_none_or(|end| key < end)
 }
 
+/// A key or value of a batch. A response copies short ones, but holds long ones until its client
+/// reads them. A long one is therefore copied here if it would keep a much larger batch alive.
+fn share(batch: &Bytes, bytes: &[u8]) -> Bytes {
+    match (SHARED_BYTES..batch.len() / 2).contains(&bytes.len()) {
+        true => Bytes::copy_from_slice(bytes),
+        false => batch.slice_ref(bytes),
+    }
+}
+
 /// The part of an operation that is in the range.
 fn change(batch: &Bytes, seq: SequenceNumber, op: Op<'_>, of: &ChangesOf<'_>) -> Option<Change> {
     match op {
         Op::Put { key, value } if is_inside(key, of) => {
             let version = KeyVersion::first(seq);
-            Some(Change::put(batch.slice_ref(key), version, batch.slice_ref(value)))
+            Some(Change::put(share(batch, key), version, share(batch, value)))
         }
         Op::Delete { key } if is_inside(key, of) => {
-            Some(Change { seq, key: batch.slice_ref(key), kind: ChangeKind::Delete })
+            Some(Change { seq, key: share(batch, key), kind: ChangeKind::Delete })
         }
         Op::DeleteRange { start, end } => {
             let kind = ChangeKind::DeleteRange { end: batch.slice_ref(end) };
@@ -382,6 +391,13 @@ fn change(batch: &Bytes, seq: SequenceNumber, op: Op<'_>, of: &ChangesOf<'_>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_value_keeps_no_larger_batch_alive() {
+        let batch = Bytes::from(vec![7; 1 << 20]);
+        let shares = |len| share(&batch, &batch[..len]).as_ptr() == batch.as_ptr();
+        assert_eq!([100, 2 << 10, 900 << 10].map(shares), [true, false, true]);
+    }
     use beachdb_base::limits::DEFAULT_CHANGE_BUFFER_BYTES;
 
     fn add(buffer: &mut ChangeBuffer, first: u64, batch: &WriteBatch) {

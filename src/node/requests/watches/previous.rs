@@ -192,6 +192,9 @@ impl Previous {
     /// Keeps the result of the job, and returns the watches that have waited.
     pub fn job_done(&mut self, now: Nanos, values: Values) -> Vec<Watch> {
         self.is_reading = false;
+        // A huge value only shows that it does not fit in a reply, so it is not kept for long.
+        let is_huge = |value: &VersionedValue| value.1.len() > MAX_BYTES;
+        self.results.pop_front_if(|(_, last)| last.values().flatten().flatten().any(is_huge));
         self.results.truncate(KEPT_RESULTS - 1);
         self.results.push_front((now, values));
         std::mem::take(&mut self.waiting)
