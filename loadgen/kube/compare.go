@@ -77,7 +77,7 @@ func steps() []step {
 		optional("many_watchers", func(phase string) {
 			manyWatchers(phase)
 			peakHeap = reportFootprint(phase)
-			settle()
+			settle(afterWrites)
 		}),
 		{"create", false, func(string) {
 			c = createCluster()
@@ -106,7 +106,10 @@ func steps() []step {
 
 		optional("paced_with_compact", func(phase string) {
 			revision := c.pods.storeRevision()
-			c.paced(phase, func() { must(c.compact(revision, clientv3.WithCompactPhysical())) })
+			c.paced(phase, func() {
+				must(c.compact(revision, clientv3.WithCompactPhysical()))
+				awaitRewrites()
+			})
 		}),
 		footprint("after_compact"),
 		paced("paced_with_defragment", func() { must(c.defragment()) }),

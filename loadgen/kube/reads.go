@@ -13,6 +13,7 @@ import (
 // measureRead repeats a read for half a second, and reports the means. A server may refuse a large
 // read, so an error is a result.
 func measureRead(phase string, read func() error) {
+	defer settle(afterReads)
 	count, cpuBefore, start := 0.0, serverCPU(), time.Now()
 	for ; time.Since(start) < time.Second/2; count++ {
 		if err := read(); err != nil {

@@ -32,19 +32,35 @@ func cpuOf(pid int) time.Duration {
 
 func serverCPU() time.Duration { return cpuOf(*pid) }
 
-// settle waits for the background work that follows writes. BeachDB starts some of it up to two
-// seconds later, so the server must use less than 2 % of a core for longer than that.
-func settle() {
-	const step, steps = 50 * time.Millisecond, 44
+// BeachDB starts some background work up to two seconds after the last write.
+const afterWrites, afterReads = 2200 * time.Millisecond, 300 * time.Millisecond
+
+// settle waits until the server has used less than 2 % of a core for the time quiet, so that its
+// background work does not count towards the next phase.
+func settle(quiet time.Duration) {
+	const step = 50 * time.Millisecond
+	steps := int(quiet / step)
 	var samples []time.Duration
 	for start := time.Now(); time.Since(start) < *patience; time.Sleep(step) {
 		samples = append(samples, serverCPU())
 		last := len(samples) - 1
-		if last >= steps && samples[last]-samples[last-steps] < steps*step/50 {
+		if last >= steps && samples[last]-samples[last-steps] < quiet/50 {
 			return
 		}
 	}
 	log.Printf("the server is still busy after %v; this affects the next phase", *patience)
+}
+
+// awaitRewrites waits until the server writes little more than the paced load needs. BeachDB replies
+// to a compaction before it rewrites its files.
+func awaitRewrites() {
+	for start := time.Now(); time.Since(start) < *patience; {
+		before := procNumber("io", "write_bytes")
+		time.Sleep(afterWrites)
+		if procNumber("io", "write_bytes")-before < 32*mib {
+			return
+		}
+	}
 }
 
 // procNumber returns the number after a name in one of the server's files in /proc.

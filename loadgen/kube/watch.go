@@ -3,6 +3,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"log"
 	"sync/atomic"
@@ -27,6 +28,10 @@ func (w *watcher) accept(event *clientv3.Event, wantsPrevKV bool) {
 	}
 	if hasPrevKV := event.PrevKv != nil; hasPrevKV != (wantsPrevKV && event.IsModify()) {
 		log.Fatalf("%s: version %d, has prev_kv: %v", kv.Key, kv.Version, hasPrevKV)
+	}
+	if old := event.PrevKv; old != nil && (!bytes.Equal(old.Key, kv.Key) ||
+		old.Version != kv.Version-1 || len(old.Value) != len(kv.Value)) {
+		log.Fatalf("%s: version %d follows version %d of %s", kv.Key, kv.Version, old.Version, old.Key)
 	}
 	w.count.Add(1)
 	w.revision.Store(kv.ModRevision)
@@ -94,6 +99,7 @@ func (r *resource) backlog() (most int64) {
 // catchUp measures a watch that starts in the past, as after a slow list or a lost connection.
 // The resource must have count events from revision first to revision last.
 func (r *resource) catchUp(phase string, first, last, count int64) {
+	defer settle(afterReads)
 	client := connect()
 	defer client.Close()
 	ctx, cancel := limited()

@@ -20,7 +20,7 @@ func measureWrites(phase string, resources []*resource, work func()) {
 		r.drain()
 	}
 	drained, clientCPU := time.Since(start), cpuOf(os.Getpid())-clientBefore
-	settle()
+	settle(afterWrites)
 
 	writes, events := writeTimes.take(), eventTimes.take()
 	bytes := procNumber("io", "write_bytes") - bytesBefore

@@ -53,7 +53,8 @@ def ratio(name: str, ours: Rounds, theirs: Rounds) -> str:
     if name in ("error", "failed_writes"):
         return ""
     pairs = [(float(ours[number]), float(theirs[number])) for number in ours if number in theirs]
-    return format_median([a / b for a, b in pairs if b])
+    # Leaving out only the rounds in which the peer has 0 would hide its best rounds.
+    return format_median([a / b for a, b in pairs] if all(b for _, b in pairs) else [])
 
 
 def print_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> None:
