@@ -12,7 +12,7 @@
 #       10,000 times per second. The table has a row for each of six intervals of five minutes. A
 #       compaction follows each interval.
 #   OBJECTS=8000000 bash scripts/bench/kube.sh large
-#       beachd stores the objects, and then serves random gets and a count.
+#       beachd stores the objects in key order, and then serves random gets and a count.
 #
 # Variables, with their defaults for compare, sustained, and large:
 #   OBJECTS       200000, 1000000, none     objects of 4 KiB
