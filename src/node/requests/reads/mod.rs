@@ -299,9 +299,9 @@ impl Reads {
         others: &mut Others<'_>,
     ) {
         let lack = cx.replica.lacks_replay();
-        for (ticket, work) in std::mem::take(&mut self.stale) {
+        for (mut ticket, work) in std::mem::take(&mut self.stale) {
             match lack {
-                None => self.serve_or_defer(cx, others, (ticket, work, true)),
+                None => self.serve_or_defer(cx, others, (&mut ticket, work, true)),
                 Some(lack) => {
                     let refused = cx.refuse_stale(ticket.opcode, lack);
                     cx.end(&ticket, refused);
@@ -315,13 +315,13 @@ impl Reads {
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
         others: &mut Others<'_>,
-        mut read: (Ticket, ReadWork, bool),
+        (ticket, work, is_stale): (&mut Ticket, ReadWork, bool),
     ) {
         if self.turn_bytes < READ_TURN_BYTES && self.backlog.is_empty() {
-            self.serve(cx, others, read);
+            self.serve(cx, others, (ticket, work, is_stale));
         } else {
-            cx.admission.classify(&mut read.0, || ReadSize::of_work(cx.replica.machine(), &read.1));
-            self.backlog.push(read.0.requester(), read);
+            cx.admission.classify(ticket, || ReadSize::of_work(cx.replica.machine(), &work));
+            self.backlog.push(ticket.requester(), (ticket.clone(), work, is_stale));
         }
     }
 
@@ -334,14 +334,14 @@ impl Reads {
         others: &mut Others<'_>,
     ) {
         while self.turn_bytes < READ_TURN_BYTES
-            && let Some(read) = self.backlog.pop()
+            && let Some((mut ticket, work, is_stale)) = self.backlog.pop()
         {
-            if cx.admission.is_open(&read.0) {
-                let requester = read.0.requester();
-                let bytes = self.serve(cx, others, read);
+            if cx.admission.is_open(&ticket) {
+                let requester = ticket.requester();
+                let bytes = self.serve(cx, others, (&mut ticket, work, is_stale));
                 self.backlog.charge(requester, bytes);
             } else {
-                cx.admission.forget(&read.0);
+                cx.admission.forget(&ticket);
             }
         }
     }
@@ -352,7 +352,7 @@ impl Reads {
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
         others: &mut Others<'_>,
-        (mut ticket, work, is_stale): (Ticket, ReadWork, bool),
+        (ticket, work, is_stale): (&mut Ticket, ReadWork, bool),
     ) -> usize {
         let stale = is_stale.then(|| cx.freshness.view(&cx.replica, cx.now));
         let first = cx.out.len();
@@ -362,10 +362,10 @@ impl Reads {
             _ => 0,
         };
         if queued >= LONG_QUEUE {
-            cx.admission.classify(&mut ticket, || ReadSize::of_work(cx.replica.machine(), &work));
+            cx.admission.classify(ticket, || ReadSize::of_work(cx.replica.machine(), &work));
         }
         if matches!(work, ReadWork::MultiGet { .. }) {
-            self.multi_gets.push(ticket.requester(), (ticket, work, stale));
+            self.multi_gets.push(ticket.requester(), (ticket.clone(), work, stale));
         } else {
             self.serve_now(cx, others, ticket, work, stale);
         }
@@ -383,11 +383,11 @@ impl Reads {
     ) {
         self.examined_bytes = 0;
         while self.examined_bytes < READ_TURN_BYTES && self.may_hold_more(cx.replica.config()) {
-            let Some((ticket, work, stale)) = self.multi_gets.pop() else { return };
+            let Some((mut ticket, work, stale)) = self.multi_gets.pop() else { return };
             if cx.admission.is_open(&ticket) {
                 let requester = ticket.requester();
                 let before = self.examined_bytes;
-                self.serve_now(cx, others, ticket, work, stale);
+                self.serve_now(cx, others, &mut ticket, work, stale);
                 self.multi_gets.charge(requester, self.examined_bytes - before);
             } else {
                 cx.admission.finish(&ticket);
@@ -400,27 +400,27 @@ impl Reads {
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
         others: &mut Others<'_>,
-        mut ticket: Ticket,
+        ticket: &mut Ticket,
         work: ReadWork,
         stale: Option<StaleView>,
     ) {
         ticket.path.until(Stage::Queue, cx.now);
         if ticket.deadline <= cx.now {
-            cx.expired_in_queue(&ticket);
-            return cx.admission.finish(&ticket);
+            cx.expired_in_queue(ticket);
+            return cx.admission.finish(ticket);
         }
-        let checked = access::check_read_again(cx, &ticket, &work);
-        if let Err(denied) = checked.and_then(|()| regions::check_read_region(cx, &ticket, &work)) {
-            return cx.end(&ticket, denied);
+        let checked = access::check_read_again(cx, ticket, &work);
+        if let Err(denied) = checked.and_then(|()| regions::check_read_region(cx, ticket, &work)) {
+            return cx.end(ticket, denied);
         }
         match work {
             ReadWork::Get { key, snapshot } => self.get(cx, ticket, &key, snapshot, stale),
             ReadWork::MultiGet { keys, snapshot } => {
-                self.multi_get(cx, ticket, &keys, snapshot, stale);
+                self.multi_get(cx, ticket.clone(), &keys, snapshot, stale);
             }
-            ReadWork::Scan(plan) => self.scans.begin(cx, ticket, plan, stale),
-            ReadWork::Txn(txn) => others.txns.read(cx, ticket, txn, stale),
-            ReadWork::Leases(query) => others.listings.read(cx, ticket, query),
+            ReadWork::Scan(plan) => self.scans.begin(cx, ticket.clone(), plan, stale),
+            ReadWork::Txn(txn) => others.txns.read(cx, ticket.clone(), txn, stale),
+            ReadWork::Leases(query) => others.listings.read(cx, ticket.clone(), query),
         }
     }
 
@@ -459,7 +459,7 @@ impl Reads {
                 let refused = cx.refuse_unanswered(ticket.opcode, round.leader);
                 cx.end(&ticket, refused);
             } else {
-                self.serve_or_defer(cx, others, (ticket, work, false));
+                self.serve_or_defer(cx, others, (&mut ticket, work, false));
             }
         }
         if self.turn.capacity() == 0 {
@@ -489,28 +489,29 @@ impl Reads {
     fn get(
         &mut self,
         cx: &mut Context<impl LogStore, impl Reader>,
-        mut ticket: Ticket,
+        ticket: &mut Ticket,
         key: &[u8],
         snapshot: SequenceNumber,
         stale: Option<StaleView>,
     ) {
         let at = match check_snapshot(cx, self.scans.wire(), snapshot, stale) {
             Ok(at) => at,
-            Err(response) => return cx.end(&ticket, response),
+            Err(response) => return cx.end(ticket, response),
         };
         let applied = at.unwrap_or_else(|| cx.replica.machine().last_seq());
         match cx.replica.machine().get(key, at) {
             Ok(Lookup::Ready(found)) => {
-                cx.end(&ticket, aged(cx.now, stale, value(found, applied)));
+                cx.end(ticket, aged(cx.now, stale, value(found, applied)));
             }
             Ok(Lookup::Disk(job)) => {
                 if self.disk.len() >= LONG_QUEUE {
                     let estimate = || ReadSize::of_key(cx.replica.machine(), key, snapshot);
-                    cx.admission.classify(&mut ticket, estimate);
+                    cx.admission.classify(ticket, estimate);
                 }
+                let ticket = ticket.clone();
                 self.disk.park(&mut cx.replica, Parked::Get { ticket, applied, stale }, job)
             }
-            Err(fault) => cx.end(&ticket, failed(&ticket, &fault)),
+            Err(fault) => cx.end(ticket, failed(ticket, &fault)),
         }
     }
 
