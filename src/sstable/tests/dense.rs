@@ -69,7 +69,9 @@ fn flipped_byte_is_an_error() {
 /// The checksums are right, as after a bug in a writer.
 #[test]
 fn verify_compares_index_and_references_with_entries() {
-    let good = build_as(&sample(), &small_options(64, 4), Some(4));
+    let mut model = sample();
+    put(&mut model, b"a", 9, Some(b"in a value block"));
+    let good = build_as(&model, &small_options(64, 4), Some(4));
     let table = open(good.clone()).unwrap();
     let forged = |handle: format::BlockHandle, contents: Contents, at: usize| {
         let mut bytes = good.clone();
@@ -87,7 +89,8 @@ fn verify_compares_index_and_references_with_entries() {
         crate::block::Cursor::new(table.fetch_data_block(data, Fetch::Once, None).unwrap());
     assert!(first.advance().unwrap() && first.is_reference());
     for at in first.value_range() {
-        assert!(forged(data, Contents::Entries, at).contains("value block"), "byte {at}");
+        let error = forged(data, Contents::Entries, at);
+        assert!(error.contains("value block"), "byte {at}: {error}");
     }
 }
 
