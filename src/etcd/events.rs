@@ -1,8 +1,8 @@
 //! The changes of a range as etcd's events.
 //!
 //! Two kinds of events need the state before their revision: those with `prev_kv`, and those for a
-//! range delete. The node sends the previous values with the changes. Only if they exceed its
-//! reply, or if a range was deleted, they are read at the sequence number before the change. These
+//! range delete. The node sends the previous values with the changes. If they do not fit in its
+//! reply, or a range was deleted, they are read at the sequence number before the change. These
 //! reads can make the events much larger than the changes, so a batch may end early. A single
 //! revision that exceeds a batch is read in pages while it is sent.
 

@@ -4,7 +4,7 @@
 //! The merge therefore notes the keys that come from blocks with repeated readers. Before the
 //! install, the job looks these keys up in the outputs, whose bytes the system still has in memory.
 //!
-//! Invariant: it takes only free room, and the room of the inputs' blocks.
+//! Invariant: warming evicts only blocks of the compaction's inputs.
 
 use crate::version::LiveTable;
 use beachdb_base::SequenceNumber;

@@ -10,7 +10,7 @@
 //! for the same values at about the same time, so the results of the last jobs are kept briefly.
 //!
 //! Invariants:
-//! - A reply has the previous value of every key that it changes. It may end early for that.
+//! - A reply has the previous value for each of its changes. It ends before one that lacks it.
 //! - At most one job runs. A watch that waits for it holds no changes, and looks for them again.
 
 use super::Watch;
