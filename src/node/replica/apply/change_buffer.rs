@@ -391,13 +391,6 @@ fn change(batch: &Bytes, seq: SequenceNumber, op: Op<'_>, of: &ChangesOf<'_>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn long_value_keeps_no_larger_batch_alive() {
-        let batch = Bytes::from(vec![7; 1 << 20]);
-        let shares = |len| share(&batch, &batch[..len]).as_ptr() == batch.as_ptr();
-        assert_eq!([100, 2 << 10, 900 << 10].map(shares), [true, false, true]);
-    }
     use beachdb_base::limits::DEFAULT_CHANGE_BUFFER_BYTES;
 
     fn add(buffer: &mut ChangeBuffer, first: u64, batch: &WriteBatch) {
@@ -550,5 +543,12 @@ mod tests {
         assert_eq!(seqs(&found), ((990..=1_000).collect(), 1_000));
         assert_eq!(&*found.changes[0].key, b"k0989");
         assert!(10_000 - steps <= 2 * PART_OPS, "{steps}");
+    }
+
+    #[test]
+    fn long_value_keeps_no_larger_batch_alive() {
+        let batch = Bytes::from(vec![7; 1 << 20]);
+        let shares = |len| share(&batch, &batch[..len]).as_ptr() == batch.as_ptr();
+        assert_eq!([100, 2 << 10, 900 << 10].map(shares), [true, false, true]);
     }
 }
