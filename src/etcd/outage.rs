@@ -6,7 +6,7 @@
 //! | the node | without `hasleader` | with `hasleader` |
 //! |---|---|---|
 //! | is starting | calls wait | calls wait |
-//! | has no leader | requests that need one wait | new calls fail, and open streams end soon |
+//! | has no leader | requests that need one wait | new calls fail, and streams end soon |
 //!
 //! The server [ticks](crate::Calls::tick) when the node becomes ready, which ends these waits.
 
@@ -34,6 +34,10 @@ pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> 
         let wait_ns = if is_patient { u64::MAX } else { opening.timeout_ns };
         wait_until(call, wait_ns, |view| !view.is_starting).await;
     }
+    if opening.needs_leader && opening.method == Method::Watch {
+        // The clients of a leader that stops move their watches while its successor is elected.
+        wait_for_election(call).await;
+    }
     match call.view() {
         view if opening.needs_leader && !view.has_leader => return Err(Status::NO_LEADER),
         view if view.is_starting && !is_probe => return Err(Status::TIMED_OUT),
@@ -48,13 +52,18 @@ pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> 
 /// Ends the call after a while without a leader. As a separate task, it does not depend on what the
 /// client sends or reads.
 async fn end_without_leader(call: Call) -> Result<(), Status> {
-    let patience_ns = STREAM_TIMEOUTS * call.view().election_timeout_ns;
     loop {
         call.sleep().await;
-        if !wait_until(&call, patience_ns, |view| view.has_leader).await {
+        if !wait_for_election(&call).await {
             return Err(Status::NO_LEADER);
         }
     }
+}
+
+/// Returns false if the node has no leader for longer than an ordinary election takes.
+async fn wait_for_election(call: &Call) -> bool {
+    let patience_ns = STREAM_TIMEOUTS * call.view().election_timeout_ns;
+    wait_until(call, patience_ns, |view| view.has_leader).await
 }
 
 /// Whether the node might refuse this request only because it has no leader.
@@ -93,5 +102,64 @@ pub(crate) async fn try_to_catch_up(call: &Call) {
     if call.view().has_leader {
         // Ignore errors, because the call's next request reports those that affect it.
         drop(call.commit(Txn::default(), false).await);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Backend, CallId, Calls, Codec, Output};
+
+    const SECOND_NS: u64 = 1_000_000_000;
+
+    struct Node {
+        has_leader: bool,
+    }
+
+    impl Backend for Node {
+        fn view(&self) -> NodeView {
+            let has_leader = self.has_leader;
+            NodeView { has_leader, election_timeout_ns: SECOND_NS, ..NodeView::default() }
+        }
+
+        fn request(&mut self, _: u64, _: Request<'_>, _: Nanos, _: usize) {}
+
+        fn end_wait(&mut self, _: u64) {}
+
+        fn include_previous(&mut self, _: u64) {}
+    }
+
+    /// Opens a call with `hasleader`, and returns its output after each second.
+    fn outputs<const N: usize>(method: Method, has_leader: [bool; N]) -> [Option<Output>; N] {
+        let opening = Opening {
+            method,
+            codec: Codec::Grpc,
+            timeout_ns: SECOND_NS,
+            limit_ns: None,
+            token: None,
+            needs_leader: true,
+        };
+        let mut calls = Calls::default();
+        let id: CallId = calls.open(Nanos::ZERO, opening);
+        std::array::from_fn(|second| {
+            calls.tick();
+            while calls.is_runnable() {
+                let now = Nanos::ZERO.plus(second as u64 * SECOND_NS);
+                calls.run(now, &mut Node { has_leader: has_leader[second] });
+            }
+            calls.take_output_of(id)
+        })
+    }
+
+    #[test]
+    fn new_watch_outlasts_an_election() {
+        assert_eq!(outputs(Method::Watch, [false, true, true, true]), [None, None, None, None]);
+    }
+
+    #[test]
+    fn new_calls_fail_without_a_leader() {
+        let refused = || Some(Output::End(Status::NO_LEADER));
+        assert_eq!(outputs(Method::Watch, [false; 3]), [None, None, refused()]);
+        assert_eq!(outputs(Method::LeaseKeepAlive, [false]), [refused()]);
     }
 }
