@@ -177,6 +177,50 @@ impl Engine {
         Ok(self.find(key, None, Wanted::Value, |_| Bytes::new())?.into())
     }
 
+    /// The version of `key` at `seq`, which a later change has replaced. The cache hardly ever has
+    /// such a value, so the job also searches the filters and indexes.
+    pub fn get_superseded(
+        &self,
+        key: &[u8],
+        seq: SequenceNumber,
+    ) -> Result<GetVersioned, EngineError> {
+        let seq = self.check_seq(Some(seq))?;
+        let hidden_below = self.range_deletes.covering(key, seq);
+        if let Some(found) = self.find_in_memtables(key, hidden_below..=seq, Bytes::copy_from_slice)
+        {
+            return Ok(GetVersioned::Ready(found));
+        }
+        let sstables: Vec<_> =
+            candidates(&self.version, key, hidden_below..=seq).cloned().collect();
+        if sstables.is_empty() {
+            return Ok(GetVersioned::Ready(None));
+        }
+        Ok(GetVersioned::NeedsDisk(GetJob {
+            key: key.to_vec(),
+            probe: Probe::of(key),
+            wanted: Wanted::Value,
+            seq,
+            hidden_below,
+            sstables,
+            lookups: Arc::clone(&self.lookups),
+        }))
+    }
+
+    /// The newest version of `key` in the memtables, if its sequence number is among `seqs`. The
+    /// outer `None`: the sstables decide.
+    #[inline]
+    fn find_in_memtables(
+        &self,
+        key: &[u8],
+        seqs: RangeInclusive<SequenceNumber>,
+        copy: impl Fn(&[u8]) -> Bytes,
+    ) -> Option<Option<VersionedValue>> {
+        let entry = self.memtables().find_map(|memtable| memtable.newest(key, *seqs.end()))?;
+        let found = KeyVersion::decode(entry.trailer, entry.value);
+        let found = found.filter(|(version, _)| version.modified >= *seqs.start());
+        Some(found.map(|(version, value)| (version, copy(value))))
+    }
+
     /// `copy` makes the value of what is in a memtable.
     fn find(
         &self,
@@ -187,13 +231,8 @@ impl Engine {
     ) -> Result<GetVersioned, EngineError> {
         let seq = self.check_seq(seq)?;
         let hidden_below = self.range_deletes.covering(key, seq);
-        for memtable in self.memtables() {
-            if let Some(entry) = memtable.newest(key, seq) {
-                let found = KeyVersion::decode(entry.trailer, entry.value);
-                let found = found.filter(|(version, _)| version.modified >= hidden_below);
-                let found = found.map(|(version, value)| (version, copy(value)));
-                return Ok(GetVersioned::Ready(found));
-            }
+        if let Some(found) = self.find_in_memtables(key, hidden_below..=seq, copy) {
+            return Ok(GetVersioned::Ready(found));
         }
         if matches!(wanted, Wanted::Version)
             && let Some(found) = self.read_ahead.get(&self.version, key, seq)
@@ -300,9 +339,7 @@ pub(super) fn find_in_sstables(
         return Ok(GetVersioned::Ready(None));
     }
     let mut probe = Probe::of(key);
-    let mut sstables = version
-        .around(key)
-        .filter(|t| t.meta.smallest_seq <= seq.0 && t.meta.largest_seq >= hidden_below.0);
+    let mut sstables = candidates(version, key, hidden_below..=seq);
     while let Some(live) = sstables.next() {
         match live.get_in_memory(key, seq, &mut probe, wanted) {
             Ok(None) => {}
@@ -324,6 +361,18 @@ pub(super) fn find_in_sstables(
     }
     lookups.note(&probe, false);
     Ok(GetVersioned::Ready(None))
+}
+
+/// The sstables whose bounds include `key` and one of `seqs`, newest first.
+fn candidates<'a>(
+    version: &'a Version,
+    key: &'a [u8],
+    seqs: RangeInclusive<SequenceNumber>,
+) -> impl Iterator<Item = &'a Arc<LiveTable>> {
+    let (first, last) = seqs.into_inner();
+    version
+        .around(key)
+        .filter(move |t| t.meta.smallest_seq <= last.0 && t.meta.largest_seq >= first.0)
 }
 
 /// The value of an sstable's entry, if it has one.

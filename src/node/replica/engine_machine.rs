@@ -247,7 +247,7 @@ impl StateMachine for EngineMachine {
         key: &[u8],
         at: SequenceNumber,
     ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
-        Ok(match self.engine.get_versioned(key, Some(at), usize::MAX)? {
+        Ok(match self.engine.get_superseded(key, at)? {
             GetVersioned::Ready(found) => Lookup::Ready(found),
             GetVersioned::NeedsDisk(job) => {
                 Lookup::Disk(Box::new(move || Ok(job.run_superseded()?)))

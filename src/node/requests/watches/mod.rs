@@ -17,7 +17,7 @@
 //! | `searches` | the watches that wait for a search, and which search is next |
 //! | `search` | runs one search |
 //! | `results` | the results of the last searches |
-//! | `previous` | the previous values of the changed keys, for watches that ask for them |
+//! | `previous`, `recent_values` | the previous values of the changed keys, if a watch asks |
 //!
 //! A watch has no queue. Its reply names the sequence number up to which it is complete, and the
 //! client continues from there, at this node or another one. So a slow client costs nothing, and a
@@ -72,6 +72,7 @@ use waiting::Waiting;
 mod pacing;
 mod previous;
 mod ranges;
+mod recent_values;
 mod results;
 mod search;
 mod searches;
@@ -93,6 +94,7 @@ struct Watch {
     has_begun: bool,
     was_delayed: bool,
     needs_previous: bool,
+    has_waited_for_previous: bool,
     max_bytes: usize,
     received_at: Nanos,
     /// It is answered at this time, even without changes.
@@ -241,6 +243,7 @@ impl Watches {
             has_begun,
             was_delayed: false,
             needs_previous,
+            has_waited_for_previous: false,
             max_bytes,
             received_at,
             until,
@@ -264,7 +267,7 @@ impl Watches {
             self.ready.extend(std::iter::from_fn(|| self.pacing.take_due(cx.now)));
         }
         self.results.forget_old(cx.now);
-        self.previous.forget_old(cx.now, !self.ready.is_empty());
+        self.previous.forget_old(cx.now);
         if !self.early.is_empty() {
             self.poll_early(cx);
         }
@@ -405,7 +408,8 @@ impl Watches {
             return end_watch(cx, &watch, found);
         }
         let only_txns_from = cx.replica.apply().recent_changes().only_txns_from();
-        match self.previous.add_to(cx.replica.machine(), only_txns_from, found, steps) {
+        let has_waited = watch.has_waited_for_previous;
+        match self.previous.add_to(cx.replica.machine(), only_txns_from, has_waited, found, steps) {
             Added::Reply(found) => end_watch(cx, &watch, found),
             Added::Wait => {
                 if cx.replica.is_stopping() {
@@ -414,7 +418,11 @@ impl Watches {
                 }
                 cx.admission.expects_deadline(watch.ticket.deadline);
                 // It has passed the pacing already.
-                self.previous.wait(Watch { was_delayed: true, ..watch });
+                self.previous.wait(Watch {
+                    was_delayed: true,
+                    has_waited_for_previous: true,
+                    ..watch
+                });
             }
             Added::Impossible => {
                 let why = "the previous values of the next changes do not fit in a reply";
@@ -539,7 +547,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
     fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
         let output = match done.output.downcast::<previous::Values>() {
             Ok(values) => {
-                for mut watch in self.previous.job_done(cx.now, *values).into_iter().rev() {
+                for mut watch in self.previous.job_done(*values).into_iter().rev() {
                     watch.ticket.path.until(Stage::ReadJob, cx.now);
                     self.ready.put_back(watch.ticket.requester(), watch);
                 }

@@ -7,37 +7,35 @@
 //!
 //! Only the first change of a key needs a lookup, because the reply has the value before each later
 //! one. One job reads the missing values of all watches of a turn. Watches of the same range ask
-//! for the same values at about the same time, so the results of the last jobs are kept briefly.
+//! for the same values at about the same time, so each value is [kept](RecentValues) briefly. A
+//! change then costs one lookup, however many watches report it.
 //!
 //! Invariants:
 //! - A reply has the previous value for each of its changes. It ends before one that lacks it.
 //! - At most one job runs. A watch that waits for it holds no changes, and looks for them again.
+//! - A watch that has waited replies as soon as it has the values of one revision.
 
 use super::Watch;
+use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
 use crate::Origin;
 use crate::replica::machine::Reader;
 use crate::replica::state_machine::{DiskRead, Lookup, ReadFault};
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_engine::VersionedValue;
 use beachdb_env::Job;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
-/// The most bytes of previous values in one reply. A job stops after it has read more.
-const MAX_BYTES: usize = 1 << 20;
+/// The most bytes of previous values and their keys in one reply. A job stops after it has read
+/// more.
+const MAX_BYTES: usize = MAX_VALUE_BYTES;
 /// The most keys that one reply or one job looks up, unless one revision has more.
 const MAX_KEYS: usize = 1_024;
 /// The most keys of one revision.
 const MAX_REVISION_KEYS: usize = 4 * MAX_KEYS;
-/// The results of this many jobs are kept, for at most this time.
-const KEPT_RESULTS: usize = 8;
-const KEPT_NS: u64 = 1_000_000_000;
 
-/// A change, by its sequence number and its key.
-type ChangeId = (SequenceNumber, Bytes);
 /// What a job has read: the values before some changes.
-pub(super) type Values = BTreeMap<ChangeId, Result<Option<VersionedValue>, ReadFault>>;
+pub(super) type Values = Vec<(ChangeId, Outcome)>;
 
 /// The outcome of [`Previous::add_to`].
 pub(super) enum Added {
@@ -54,7 +52,7 @@ pub(super) enum Added {
 #[derive(Default)]
 struct Reads {
     ids: BTreeSet<ChangeId>,
-    list: Vec<(ChangeId, DiskRead<Option<VersionedValue>>)>,
+    list: Vec<(ChangeId, DiskRead<Outcome>)>,
 }
 
 impl std::fmt::Debug for Reads {
@@ -63,11 +61,10 @@ impl std::fmt::Debug for Reads {
     }
 }
 
-/// The results of the last jobs, and the watches that wait for the running one.
+/// The values that were looked up recently, and the watches that wait for more.
 #[derive(Debug, Default)]
 pub(super) struct Previous {
-    /// Newest first, with the time of their arrival.
-    results: VecDeque<(Nanos, Values)>,
+    recent: RecentValues,
     is_reading: bool,
     /// Empty while a job runs.
     next: Reads,
@@ -81,6 +78,7 @@ impl Previous {
         &mut self,
         machine: &impl Reader,
         only_txns_from: SequenceNumber,
+        has_waited: bool,
         mut found: Changes,
         steps: &mut usize,
     ) -> Added {
@@ -90,7 +88,6 @@ impl Previous {
         let mut before = Vec::new();
         let mut bytes = 0;
         let mut reads = Vec::new();
-        let mut has_waited = false;
         // The first revision that the reply cannot have.
         let mut end = None;
         for Change { seq, key, kind } in &found.changes {
@@ -114,25 +111,20 @@ impl Previous {
                 end.get_or_insert(*seq);
                 break;
             }
-            let kept = self.results.iter().find_map(|(_, values)| values.get(&id));
-            has_waited |= kept.is_some();
-            let lookup = match kept {
-                Some(kept) => kept.clone().map(Lookup::Ready),
-                None => machine.get_superseded(key, seq.prev()),
-            };
-            match lookup {
-                Ok(Lookup::Ready(value)) => {
+            match self.look_up(machine, &id) {
+                Lookup::Ready(Outcome::Value(value)) => {
                     let put = value.map(|(version, value)| Change::put(id.1, version, value));
-                    bytes += put.as_ref().map_or(0, Change::size);
+                    bytes += put.as_ref().map_or(key.len(), Change::size);
                     before.extend(put.map(|put| (*seq, put)));
                 }
-                Ok(Lookup::Disk(read)) => {
+                Lookup::Ready(Outcome::Failed(fault)) if *seq == first => {
+                    return Added::Failed(fault);
+                }
+                Lookup::Ready(Outcome::Unavailable | Outcome::Failed(_)) => bytes = usize::MAX,
+                Lookup::Disk(read) => {
                     end.get_or_insert(*seq);
                     reads.push((id, read));
                 }
-                Err(ReadFault::SnapshotTooOld { .. }) => bytes = usize::MAX,
-                Err(fault) if *seq == first => return Added::Failed(fault),
-                Err(ReadFault::Failed(_)) => bytes = usize::MAX,
             }
             if bytes > MAX_BYTES {
                 end.get_or_insert(*seq);
@@ -147,9 +139,8 @@ impl Previous {
         // One job for all values is cheaper than a reply for those that happen to be in memory.
         if !reads.is_empty() && (end == Some(first) || !has_waited) {
             if !is_job_closed {
-                // A key is a slice of the changes' memory, which must not stay for it.
-                for ((seq, key), read) in reads {
-                    let id = (seq, Bytes::copy_from_slice(&key));
+                for (id, read) in reads {
+                    let id = detached(&id);
                     self.next.ids.insert(id.clone());
                     self.next.list.push((id, read));
                 }
@@ -171,6 +162,20 @@ impl Previous {
         Added::Reply(Changes { changes, through: found.through })
     }
 
+    /// The value before a change. It is kept for other watches if a memtable has it.
+    fn look_up(&mut self, machine: &impl Reader, id: &ChangeId) -> Lookup<Outcome> {
+        if let Some(kept) = self.recent.get(id) {
+            return Lookup::Ready(kept.clone());
+        }
+        let outcome = match machine.get_superseded(&id.1, id.0.prev()) {
+            Ok(Lookup::Disk(read)) => return Lookup::Disk(Box::new(|| Ok(read().into()))),
+            Ok(Lookup::Ready(value)) => Outcome::from(Ok(value)),
+            Err(fault) => Outcome::from(Err(fault)),
+        };
+        self.recent.add(detached(id), outcome.clone());
+        Lookup::Ready(outcome)
+    }
+
     /// The job for the watches that have begun to wait, if they need one.
     pub fn next_job(&mut self) -> Option<Job> {
         if self.next.list.is_empty() {
@@ -190,20 +195,14 @@ impl Previous {
     }
 
     /// Keeps the result of the job, and returns the watches that have waited.
-    pub fn job_done(&mut self, now: Nanos, values: Values) -> Vec<Watch> {
+    pub fn job_done(&mut self, values: Values) -> Vec<Watch> {
         self.is_reading = false;
-        // A huge value only shows that it does not fit in a reply, so it is not kept for long.
-        let is_huge = |value: &VersionedValue| value.1.len() > MAX_BYTES;
-        self.results.pop_front_if(|(_, last)| last.values().flatten().flatten().any(is_huge));
-        self.results.truncate(KEPT_RESULTS - 1);
-        self.results.push_front((now, values));
+        values.into_iter().for_each(|(id, outcome)| self.recent.add(id, outcome));
         std::mem::take(&mut self.waiting)
     }
 
-    /// The newest result stays, because its watches may not have had their turn yet.
-    pub fn forget_old(&mut self, now: Nanos, has_ready_watches: bool) {
-        let fresh = self.results.partition_point(|(at, _)| now.since(*at) < KEPT_NS);
-        self.results.truncate(fresh.max(usize::from(has_ready_watches)));
+    pub fn forget_old(&mut self, now: Nanos) {
+        self.recent.forget_old(now);
     }
 
     /// Takes out the waiting watches that `is_taken` selects.
@@ -217,13 +216,24 @@ impl Previous {
     }
 }
 
-fn read_all(reads: Vec<(ChangeId, DiskRead<Option<VersionedValue>>)>) -> Values {
-    let mut values = Values::new();
+/// A key is a slice of the changes' memory, which must not stay for it.
+fn detached((seq, key): &ChangeId) -> ChangeId {
+    (*seq, Bytes::copy_from_slice(key))
+}
+
+fn read_all(reads: Vec<(ChangeId, DiskRead<Outcome>)>) -> Values {
+    let mut values = Values::with_capacity(reads.len());
     let mut bytes = 0;
-    for ((seq, key), read) in reads {
-        let value = read();
-        bytes += value.iter().flatten().map(|(_, value)| key.len() + value.len()).sum::<usize>();
-        values.insert((seq, key), value);
+    for (id, read) in reads {
+        let outcome = read().unwrap_or_else(Outcome::Failed);
+        bytes += match &outcome {
+            Outcome::Value(value) => {
+                id.1.len() + value.as_ref().map_or(0, |(_, value)| value.len())
+            }
+            Outcome::Unavailable => MAX_BYTES + 1,
+            Outcome::Failed(_) => 0,
+        };
+        values.push((id, outcome));
         if bytes > MAX_BYTES {
             break;
         }
