@@ -10,11 +10,14 @@
 //! - Neither is ever shown: their `Debug` is a placeholder.
 //! - There is one spelling of each change.
 
+mod bcrypt;
 mod entry;
 mod login;
 mod refusal;
 mod role;
+mod roster;
 
+pub use bcrypt::BcryptHash;
 pub use entry::AccessEntry;
 pub use login::{
     Account, AccountKey, COMMON_NAME, SEALED_TOKEN_S, SERVER_USER, TOKEN_IDLE_S, TOKEN_USE_STEP_S,
@@ -22,6 +25,7 @@ pub use login::{
 };
 pub use refusal::AccessRefusal;
 pub use role::{ADMIN_ROLE, RoleChange, RoleStep};
+pub use roster::{RosterChange, RosterStep};
 
 use super::batch::{BATCH_HEADER_BYTES, BatchRef, Op, RESERVED_KEY_PREFIX, kind};
 use crate::limits::{
@@ -101,31 +105,36 @@ impl Token {
     }
 }
 
-/// The salt of a verifier whose token is the Argon2id hash of a password. Its first bytes mark it.
+/// The slow hash with which a password is stretched before it is checked, and its salt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SlowSalt([u8; SALT_BYTES]);
+pub enum SlowSalt {
+    /// Argon2id. The first bytes of the salt mark the verifier.
+    Argon2([u8; SALT_BYTES]),
+    /// bcrypt with this cost, for a password that was set in etcd.
+    Bcrypt(u8, [u8; SALT_BYTES]),
+}
 
 impl SlowSalt {
     const MARK: &[u8] = b"argon2";
 
-    /// A new salt with 80 of these random bits.
+    /// A new salt for Argon2id, with 80 of these random bits.
     #[must_use]
     pub fn new(random: u128) -> Self {
         let mut salt = random.to_be_bytes();
         salt[..Self::MARK.len()].copy_from_slice(Self::MARK);
-        Self(salt)
-    }
-
-    /// Its bytes.
-    #[must_use]
-    pub const fn bytes(&self) -> &[u8] {
-        &self.0
+        Self::Argon2(salt)
     }
 
     /// The verifier of a password that was stretched with this salt.
     #[must_use]
     pub fn verifier(self, stretched: &[u8]) -> Verifier {
-        Verifier::salted(self.0, stretched)
+        match self {
+            Self::Argon2(salt) => Verifier::salted(salt, stretched),
+            Self::Bcrypt(cost, salt) => {
+                let hash = std::array::from_fn(|at| stretched.get(at).copied().unwrap_or(0));
+                BcryptHash { cost, salt, hash }.into()
+            }
+        }
     }
 }
 
@@ -162,7 +171,10 @@ impl Verifier {
     /// verifier is fast.
     #[must_use]
     pub fn slow_salt(&self) -> Option<SlowSalt> {
-        self.salt.starts_with(SlowSalt::MARK).then_some(SlowSalt(self.salt))
+        match self.bcrypt() {
+            Some(BcryptHash { cost, salt, .. }) => Some(SlowSalt::Bcrypt(cost, salt)),
+            None => self.salt.starts_with(SlowSalt::MARK).then_some(SlowSalt::Argon2(self.salt)),
+        }
     }
 
     fn salted(salt: [u8; SALT_BYTES], token: &[u8]) -> Self {
@@ -177,7 +189,11 @@ impl Verifier {
     #[must_use]
     pub fn fits(&self, token: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.salt);
-        hmac::verify(&key, token, &self.hash).is_ok()
+        match self.bcrypt() {
+            Some(stored) => hmac::verify(&key, token, hmac::sign(&key, &stored.hash).as_ref()),
+            None => hmac::verify(&key, token, &self.hash),
+        }
+        .is_ok()
     }
 
     /// Encrypts or decrypts `bytes` with a key stream that depends on the verifier and on
@@ -512,7 +528,8 @@ impl AccessChange {
     }
 }
 
-/// Whether this entry of the log changes users. Sessions and login tokens do not count.
+/// Whether this entry of the log changes users. Sessions, login tokens, and the roster do not
+/// count.
 #[must_use]
 pub fn changes_users(payload: &[u8]) -> bool {
     if payload.get(BATCH_HEADER_BYTES) != Some(&kind::ACCESS) {
@@ -520,7 +537,7 @@ pub fn changes_users(payload: &[u8]) -> bool {
     }
     match BatchRef::parse(payload).map(|batch| batch.internal()) {
         Ok(Some(Op::Access(Secret(change)))) => {
-            !matches!(change, [_, SESSION | login::TOKEN_USE, ..])
+            !matches!(change, [_, SESSION | login::TOKEN_USE | roster::ROSTER, ..])
         }
         _ => false,
     }

@@ -41,6 +41,7 @@ macro_rules! planted {
 
 pub mod access;
 pub mod address;
+pub mod backup;
 pub mod batch;
 pub mod breakdown;
 pub mod change;

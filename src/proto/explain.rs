@@ -290,6 +290,7 @@ fn explain_access(rows: &mut Rows<'_>) {
     rows.rest(match change {
         AccessEntry::Change(AccessChange::Role(_)) => "role, keys",
         AccessEntry::Change(AccessChange::Alarm { .. }) => "member",
+        AccessEntry::Roster(_) => "node, incarnation, text",
         AccessEntry::TokenUse(_) => "user id, time, hash",
         AccessEntry::Change(_) => "certificate, grants",
     });

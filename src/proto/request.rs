@@ -13,6 +13,7 @@ use super::regions::RegionRequest;
 use super::trace::TraceRequest;
 use super::{Opcode, PROTOCOL_VERSION, watch};
 use beachdb_base::access::Secret;
+use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::{BatchError, BatchRef, Op, prefix_end};
 use beachdb_base::limits::{
     MAX_ACCESS_CHANGE_BYTES, MAX_ADDRESS_BYTES, MAX_CHECKPOINT_PATH_BYTES, MAX_KEY_BYTES,
@@ -607,8 +608,12 @@ fn decode_get(body: &[u8]) -> Result<Request<'_>, RequestError> {
         return Err(bad_length(opcode, body, "a snapshot (8 bytes) and a key"));
     };
     let snapshot = snapshot_field(opcode, u64::from_be_bytes(*snapshot))?;
-    check_key(key).map_err(|source| RequestError::Key { opcode, source })?;
-    Ok(Request::Get { key, snapshot })
+    match check_key(key) {
+        Err(source) if BackupRead::of_key(key).is_none() => {
+            Err(RequestError::Key { opcode, source })
+        }
+        _ => Ok(Request::Get { key, snapshot }),
+    }
 }
 
 fn decode_multi_get(body: &[u8]) -> Result<MultiGetRequest<'_>, RequestError> {

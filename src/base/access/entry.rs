@@ -1,7 +1,8 @@
 //! [`AccessEntry`]: the contents of a log entry about users, or of one of their rows.
 
 use super::login::TOKEN_USE;
-use super::{AccessChange, AccessError, TokenUse, VERSION};
+use super::roster::ROSTER;
+use super::{AccessChange, AccessError, RosterChange, TokenUse, VERSION};
 use std::fmt;
 
 /// The contents of an [`Op::Access`](crate::batch::Op::Access).
@@ -11,6 +12,8 @@ pub enum AccessEntry {
     Change(AccessChange),
     /// A login token of etcd's API was created or used.
     TokenUse(TokenUse),
+    /// A change of the roster.
+    Roster(RosterChange),
 }
 
 impl AccessEntry {
@@ -21,6 +24,7 @@ impl AccessEntry {
     pub fn decode(bytes: &[u8]) -> Result<Self, AccessError> {
         match bytes {
             [VERSION, TOKEN_USE, ..] => TokenUse::decode(bytes).map(Self::TokenUse),
+            [VERSION, ROSTER, ..] => RosterChange::decode(bytes).map(Self::Roster),
             _ => AccessChange::decode(bytes).map(Self::Change),
         }
     }
@@ -31,6 +35,7 @@ impl AccessEntry {
         match self {
             Self::Change(change) => change.user(),
             Self::TokenUse(token) => &token.user,
+            Self::Roster(_) => "",
         }
     }
 
@@ -40,6 +45,7 @@ impl AccessEntry {
         match self {
             Self::Change(change) => change.has_verifier(),
             Self::TokenUse(token) => token.rehashed.is_some(),
+            Self::Roster(_) => false,
         }
     }
 }
@@ -49,6 +55,7 @@ impl fmt::Display for AccessEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Change(change) => change.fmt(f),
+            Self::Roster(change) => change.fmt(f),
             Self::TokenUse(TokenUse { user, used_s, .. }) => {
                 write!(f, "a login token of {user} is used at {used_s}")
             }

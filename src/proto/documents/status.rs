@@ -78,6 +78,22 @@ pub struct Members {
     pub index: u64,
     pub committed: bool,
     pub members: Vec<Member>,
+    /// The names of members, and the changes that wait. Older nodes send none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub roster: Vec<RosterEntry>,
+}
+
+/// A member or a planned member in the roster.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct RosterEntry {
+    pub node: u64,
+    /// Empty if it has none.
+    pub name: String,
+    /// Where a planned member will listen; empty for a member.
+    pub planned_at: String,
+    /// `learner`, `voter`, `promote`, or `remove`; `None` if no change waits.
+    pub pending: Option<String>,
 }
 
 impl Members {
