@@ -56,6 +56,7 @@
 //! - `apply` never refuses an entry; [`Engine::write_room`] tells the owner when to stop accepting
 //!   writes.
 
+mod bulk;
 mod changes;
 pub mod checkpoint;
 pub mod compaction;
@@ -92,6 +93,7 @@ mod walk;
 
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
+pub use bulk::BulkLoad;
 pub use changes::{ChangesJob, ChangesRead};
 pub use compaction::{
     CompactionOptions, MAX_WRITE_STALL_NS, Pressure, RunningCompaction, StallReason,

@@ -89,6 +89,11 @@ pub(crate) struct TableFormat {
 }
 
 impl TableFormat {
+    /// Dense sstables, whose sequence index begins at `indexed_from`.
+    pub fn dense(options: &EngineOptions, indexed_from: SequenceNumber) -> Self {
+        Self { options: options.build_options(), indexed_from: Some(indexed_from) }
+    }
+
     pub fn builder(&self, file: Arc<dyn File>) -> TableBuilder {
         let options = self.options.clone();
         match self.indexed_from {

@@ -283,7 +283,10 @@ impl CheckJob {
 
 /// Verifies the sstable against the description and its own properties, and makes it durable. The
 /// result contains the sstable's keys, even if the description omits them.
-fn check_sstable(file: Arc<dyn File>, mut meta: TableMeta) -> Result<TableMeta, InstallFault> {
+pub(super) fn check_sstable(
+    file: Arc<dyn File>,
+    mut meta: TableMeta,
+) -> Result<TableMeta, InstallFault> {
     let path = file.path().display().to_string();
     let len = file.len().map_err(EngineError::from)?;
     let wrong = |Difference { what, expected, found }| {

@@ -41,10 +41,12 @@
 
 mod body;
 mod install;
+mod unpack;
 
 pub use body::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION, SnapshotBody, SnapshotBodyError};
 pub(super) use install::{Incoming, Step};
 pub use install::{InstallFault, SnapshotFiles, WriteJob};
+pub use unpack::unpack;
 
 use super::edit::State;
 use super::error::EngineError;
