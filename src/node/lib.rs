@@ -95,10 +95,14 @@ mod trace_tests;
 pub use cluster::maintenance::{CheckpointStatus, VerifyStatus};
 pub use cluster::wire;
 pub use config::{Bootstrap, Logins, NodeConfig, Tuning};
+pub use directory::backup::BackupFile;
+pub use directory::import::{ImportedState, import};
 pub use directory::open::{OpenError, UnfitError};
 pub use directory::recover::{NewCluster, RecoverError, Recovery, RecoveryPlan};
 pub use directory::rejoin::{RejoinError, Rejoined, Stated, rejoin};
-pub use directory::restore::{RestoreError, RestorePlan, Restored, restore};
+pub use directory::restore::{
+    RestoreError, RestoreOptions, RestorePlan, Restored, restore, restore_checkpoint,
+};
 pub use directory::verify::{DirKind, VerifyError, verify_dir};
 pub use figures::{Figures, Outcomes, Recent, Tally};
 pub use identity::{CLUSTER_ID_RULE, Identity, IdentityError, MAX_CLUSTER_ID_BYTES, is_cluster_id};

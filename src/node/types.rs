@@ -161,6 +161,10 @@ pub const FEATURE_LARGE_TXNS: u64 = 1 << 15;
 pub const FEATURE_LEASE_IDS: u64 = 1 << 16;
 /// The feature of nodes that read dense sstables, which a snapshot may contain.
 pub const FEATURE_DENSE_TABLES: u64 = 1 << 18;
+/// The feature of nodes that check passwords with bcrypt.
+pub const FEATURE_BCRYPT: u64 = 1 << 19;
+/// The feature of nodes that apply changes of the roster, and carry them out while they lead.
+pub const FEATURE_ROSTER: u64 = 1 << 20;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -178,7 +182,9 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_LOGIN_TOKENS
     | FEATURE_LARGE_TXNS
     | FEATURE_LEASE_IDS
-    | FEATURE_DENSE_TABLES;
+    | FEATURE_DENSE_TABLES
+    | FEATURE_BCRYPT
+    | FEATURE_ROSTER;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

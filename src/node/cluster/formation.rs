@@ -427,7 +427,8 @@ pub(crate) fn wants_links(
         _ => None,
     };
     let me = replica.identity().node_id;
-    let members = members.members().map(|m| (m.replica.node, m.peer_address.as_str()));
+    let members =
+        members.members().map(|m| (m.replica.node, replica.rows().roster().peer_address(m)));
     let list = list.into_iter().flatten().map(|(node, address)| (*node, address.as_str()));
     members.chain(list).filter(move |(node, _)| *node != me)
 }

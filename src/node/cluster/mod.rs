@@ -10,6 +10,7 @@ use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::{Feature, features};
 use crate::requests::writes::commands;
+use backup::Backups;
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::region::{KeysChange, Region};
@@ -21,13 +22,16 @@ use leadership::LeadershipOffers;
 use maintenance::Maintenance;
 use members::Members;
 use regions::Hosting;
+use roster::RosterKeeper;
 use split::Splits;
 
+pub mod backup;
 pub mod formation;
 pub mod leadership;
 pub mod maintenance;
 pub mod members;
 pub mod regions;
+pub mod roster;
 pub mod split;
 pub mod wire;
 
@@ -37,7 +41,9 @@ features! {
         formation: Formation,
         offers: LeadershipOffers,
         members: Members,
+        roster: RosterKeeper,
         maintenance: Maintenance,
+        backups: Backups,
         splits: Splits,
         hosting: Hosting,
     }
@@ -115,13 +121,15 @@ impl Cluster {
         requests.writes_mut().admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))
     }
 
-    /// Continues a split that an operator waits for.
+    /// Continues the splits, backups, and changes of members that wait.
     pub fn end_turn(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
     ) {
         self.splits.end_turn(cx, requests, &self.maintenance);
+        self.roster.end_turn(cx, requests);
+        self.backups.end_turn(cx);
     }
 
     pub const fn formation(&self) -> &Formation {
@@ -142,6 +150,14 @@ impl Cluster {
 
     pub const fn members_mut(&mut self) -> &mut Members {
         &mut self.members
+    }
+
+    pub const fn roster_mut(&mut self) -> &mut RosterKeeper {
+        &mut self.roster
+    }
+
+    pub const fn backups_mut(&mut self) -> &mut Backups {
+        &mut self.backups
     }
 
     pub const fn maintenance_mut(&mut self) -> &mut Maintenance {

@@ -1,8 +1,11 @@
 //! The data directory without a running node: opening it, and the commands that check, restore, or
 //! repair it.
 
+pub mod backup;
+pub mod import;
 pub mod open;
 pub mod recover;
 pub mod rejoin;
 pub mod restore;
+mod target;
 pub mod verify;

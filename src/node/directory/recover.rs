@@ -382,12 +382,13 @@ fn write_log(
     let at = (plan.last.0.next(), term);
     let reset = reset.map(|membership| (plan.applied, membership));
     let shrink = plan.range_end.clone().map(KeysChange::Shrink);
+    let shrink = shrink.map(|change| WriteBatch::keys(&change));
     Ok(append_alone(env, dir, plan.cluster, &plan.member, at, reset, shrink)?)
 }
 
 /// Appends the entry that makes `member` the only member, with the index and term `at`. The log in
-/// `dir` first restarts at `reset`, if that is given. `keys` becomes the next entry, and the log
-/// then belongs to `cluster`. All of this is durable on return.
+/// `dir` first restarts at `reset`, if that is given. `further` become the next entries, and the
+/// log then belongs to `cluster`. All of this is durable on return.
 pub(crate) fn append_alone(
     env: &Env,
     dir: &Path,
@@ -395,14 +396,14 @@ pub(crate) fn append_alone(
     member: &Member,
     at: (LogIndex, Term),
     reset: Option<((LogIndex, Term), (LogIndex, Membership))>,
-    keys: Option<KeysChange>,
+    further: impl IntoIterator<Item = WriteBatch>,
 ) -> Result<(), RaftLogError> {
     let (mut log, _) = RaftLog::open(env, &dir.join("raft"), DEFAULT_SEGMENT_BYTES)?;
     if let Some((baseline, membership)) = reset {
         log.reset(baseline, membership);
     }
-    let keys = keys.map(|change| WriteBatch::keys(&change).into_bytes().into());
-    let payloads = std::iter::once(only(member).to_entry()).chain(keys).collect();
+    let further = further.into_iter().map(|batch| batch.into_bytes().into());
+    let payloads = std::iter::once(only(member).to_entry()).chain(further).collect();
     append_entries(&mut log, cluster, at, payloads);
     log.close_blocking()
 }
@@ -516,7 +517,7 @@ fn new_member(
 }
 
 /// The cluster of this member alone.
-fn only(member: &Member) -> Membership {
+pub(super) fn only(member: &Member) -> Membership {
     let mut members = Membership::new();
     members.insert(member.clone());
     members

@@ -1,49 +1,32 @@
 //! [`restore`]: turns a checkpoint into the data directory of a new cluster of one.
 //!
-//! ```text
-//!   step 1   IDENTITY (new, restoring)              a start is refused
-//!   step 2   engine/                                a start is refused
-//!   step 3   raft/: baseline, MEMBERSHIP {new}      a start is refused
-//!   step 4   IDENTITY (new)                         a start opens a cluster of one
-//! ```
+//! [`target`](super::target) has the steps that all restores share.
 //!
 //! Invariants:
 //! - Nothing is created before every block of the checkpoint was checked, and the checkpoint is
 //!   only read. It may be in the page cache only, if it was just copied here. So hard-linked
 //!   sstables are synced, too.
-//! - The target is empty, does not exist, or contains an interrupted restore, which starts over.
-//!   Any other target is refused.
-//! - Steps 1 and 4 are one rename each. After a crash between them,
-//!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrestored`] until a run has
-//!   finished.
-//! - The cluster gets a new name and uid, and the node a new incarnation. So the node and the
-//!   members that it adds refuse the members of the old cluster. Terms begin
-//!   [`RECOVERED_TERM_STEP`] above the checkpoint's. Sequence numbers skip the same range as after
-//!   a [`Recovery`](crate::Recovery).
+//! - The cluster gets a new name.
 //! - The checkpoint has the replicated state. User data and sessions stay as they were. The first
 //!   entry of the new log replaces the row of the members.
 //!
 //! The output is in `server::restore`.
 
-use crate::directory::recover::append_alone;
-use crate::identity;
-use crate::identity::{IdentityFile, NAME};
-use crate::replica::disk::region_dirs::empty;
-use crate::{Identity, IdentityError};
-use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
-use beachdb_base::region::KeysChange;
-use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, MembershipError, NodeId, Term};
+use super::import::rewind;
+use super::target::{Target, check_room};
+use crate::IdentityError;
+use beachdb_base::{ClusterUid, LogIndex, MembershipError, NodeId, SequenceNumber};
 use beachdb_engine::checkpoint::{CheckpointError, Description, ENGINE_DIR, Origin, Transfer};
 use beachdb_engine::manifest::table_file_name;
-use beachdb_engine::{Scrub, ScrubReport, checkpoint};
-use beachdb_env::{Disk, Env, IoError, OpenMode};
+use beachdb_engine::{EngineError, Scrub, ScrubReport, checkpoint};
+use beachdb_env::{Env, IoError, OpenMode};
 use beachdb_raft_log::RaftLogError;
 use beachdb_wal as wal;
 use beachdb_wal::{LogKind, WalError};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const LOG_DIR: &str = "raft";
 /// The log's directory in an embedded database.
 const DB_LOG_DIR: &str = "wal";
 
@@ -138,6 +121,33 @@ pub enum RestoreError {
     Log(#[from] RaftLogError),
 }
 
+impl RestoreError {
+    /// The file or directory `from` cannot be restored.
+    #[must_use]
+    pub fn of_source(from: &Path, why: impl ToString) -> Self {
+        let source = io::Error::new(io::ErrorKind::InvalidData, why.to_string());
+        Self::Io(IoError { op: "restore", path: from.into(), offset: None, source })
+    }
+}
+
+impl From<EngineError> for RestoreError {
+    fn from(error: EngineError) -> Self {
+        Self::Checkpoint(error.into())
+    }
+}
+
+/// How a restore differs from a plain copy of its source.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct RestoreOptions {
+    /// The keys are rewound to this sequence number.
+    pub at: Option<SequenceNumber>,
+    /// No sequence numbers are skipped. Only an [import](super::import::import) supports this.
+    pub keeps_revision: bool,
+    /// The node adds these nodes when they respond at their peer addresses, and promotes them.
+    pub planned_voters: Vec<(NodeId, String)>,
+}
+
 /// What the new cluster is to be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestorePlan {
@@ -182,23 +192,19 @@ pub struct Restored {
 /// Either nothing was changed, or the target contains an incomplete restore. No node starts from
 /// it, and the next run starts over.
 pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> {
+    restore_checkpoint(env, plan, &RestoreOptions::default())
+}
+
+/// The same as [`restore`], with options.
+pub fn restore_checkpoint(
+    env: &Env,
+    plan: &RestorePlan,
+    options: &RestoreOptions,
+) -> Result<Restored, RestoreError> {
+    assert!(!options.keeps_revision, "the source may have used later sequence numbers");
     let disk = &*env.disk;
     // All checks come before the first write, so that a refusal changes nothing.
-    let identity = Identity {
-        cluster_id: plan.cluster_id.clone(),
-        node_id: plan.node_id,
-        incarnation: plan.incarnation,
-        joining: false,
-    };
-    identity.check_settings()?;
-    let member = Member {
-        replica: identity.replica(),
-        role: MemberRole::Voter,
-        peer_address: plan.peer_address.clone(),
-        client_address: plan.client_address.clone(),
-    };
-    member.check()?;
-    check_target(disk, &plan.data_dir)?;
+    Target::check(disk, plan)?;
     let (description, state) = checkpoint::read(disk, &plan.from)?;
     let Some(origin) = description.origin.clone() else {
         return Err(RestoreError::Embedded { dir: plan.from.clone() });
@@ -206,12 +212,8 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
     if origin.cluster_id == plan.cluster_id {
         return Err(RestoreError::SameName { name: origin.cluster_id });
     }
-    let (index, term) = description.applied;
-    if index.0 >= MAX_STORED_INDEX || term.0 > MAX_STORED_INDEX - RECOVERED_TERM_STEP {
-        let dir = plan.from.clone();
-        return Err(RestoreError::NoRoom { dir, index: index.0, term: term.0 });
-    }
-    check_unwritten(env, &plan.from, index)?;
+    check_room(&plan.from, description.applied)?;
+    check_unwritten(env, &plan.from, description.applied.0)?;
     let tables = plan.from.join(ENGINE_DIR);
     let scrub = Scrub::of_dir(Arc::clone(&env.disk), tables.clone(), None);
     let report = scrub.map_err(CheckpointError::from)?.run();
@@ -220,23 +222,16 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
         return Err(RestoreError::Damaged { dir: plan.from.clone(), report });
     }
 
-    let dir = &plan.data_dir;
-    disk.create_dir_all(dir)?;
-    let _lock = identity::lock(disk, dir, |path| RestoreError::Locked { path })?;
-    // Another process may have used the target before this one got the lock.
-    check_target(disk, dir)?;
-    // 1. Mark IDENTITY before any data exists. So no node starts from a partial restore, and the
-    //    next run may delete it.
-    let settled = IdentityFile::settled(identity);
-    IdentityFile { restoring: true, ..settled.clone() }.write(disk, dir)?;
-    // 2. Replace any partial restore with the sstables. They are synced before the manifest names
-    //    them.
-    let engine = dir.join(ENGINE_DIR);
-    let log = dir.join(LOG_DIR);
-    for part in [&engine, &log] {
-        empty(disk, part)?;
+    let target = Target::begin(env, plan)?;
+    let engine = target.engine_dir();
+    if let Some(at) = options.at {
+        target.complete(|target| {
+            let state = rewind(env, &plan.from, &tables, engine, at)?;
+            target.finish(&state, origin.members.clone(), options)
+        })?;
+        return Ok(Restored { description, origin, report, linked: 0, copied_bytes: 0 });
     }
-    disk.create_dir_all(&engine)?;
+    // The sstables are synced before the manifest names them.
     let all = state.tables.values().cloned().collect();
     let mut transfer = Transfer::new(Arc::clone(&env.disk), tables, engine.clone(), all);
     while !transfer.step()? {}
@@ -244,14 +239,7 @@ pub fn restore(env: &Env, plan: &RestorePlan) -> Result<Restored, RestoreError> 
         let table = disk.open(&engine.join(table_file_name(*number)), OpenMode::Read)?;
         table.sync_data().map_err(RestoreError::NotSynced)?;
     }
-    checkpoint::write_manifest(&env.disk, &engine, &state).map_err(CheckpointError::from)?;
-    // 3. Write the log. It begins after the checkpoint's last entry, so the engine comes first.
-    let reset = (description.applied, origin.members.clone());
-    let term = Term(term.0 + RECOVERED_TERM_STEP);
-    let shrink = plan.range_end.clone().map(KeysChange::Shrink);
-    append_alone(env, dir, plan.cluster, &member, (index.next(), term), Some(reset), shrink)?;
-    // 4. Remove the mark last, because this allows the node to start.
-    settled.write(disk, dir)?;
+    target.finish(&state, origin.members.clone(), options)?;
     let (linked, copied_bytes) = transfer.counts();
     Ok(Restored { description, origin, report, linked, copied_bytes })
 }
@@ -268,19 +256,4 @@ fn check_unwritten(env: &Env, dir: &Path, applied: LogIndex) -> Result<(), Resto
         return Err(RestoreError::Written { dir: dir.to_path_buf() });
     }
     Ok(())
-}
-
-/// The target may be missing, empty, or what an interrupted restore left.
-fn check_target(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
-    if !disk.exists(dir)? {
-        return Ok(());
-    }
-    let path = dir.join(NAME);
-    if disk.exists(&path)? && IdentityFile::read(disk, &path).is_ok_and(|file| file.restoring) {
-        return Ok(());
-    }
-    match identity::first_data(disk, dir)? {
-        None => Ok(()),
-        Some(entry) => Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), entry }),
-    }
 }

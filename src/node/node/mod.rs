@@ -2,6 +2,7 @@
 
 use crate::cluster::Cluster;
 use crate::cluster::formation;
+use crate::cluster::roster::RosterKeeper;
 use crate::replica::Stored;
 use crate::replica::apply::Applier;
 use crate::replica::jobs::JobOwner;
@@ -21,6 +22,7 @@ use crate::{
     Neighbors, NodeConfig, RegionVersion, Stats, Status, Tuning, status,
 };
 use beachdb_base::access::{Account, AccountKey, Verifier};
+use beachdb_base::backup::BackupRead;
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::trace::StageStats;
@@ -174,6 +176,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Event::Admin { origin, command, deadline } => {
                 let arrival = Arrival::of_command(cx.now, origin, deadline);
                 cluster.members_mut().admin(cx, requests, &arrival, command);
+            }
+            Event::Introduced { token, result } if RosterKeeper::owns(token) => {
+                cluster.roster_mut().introduced(cx, requests, token, result)
             }
             Event::Introduced { token, result } => {
                 cluster.members_mut().introduced(cx, requests, token, result)
@@ -363,7 +368,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             Request::Ping => Response::Pong,
             Request::Status => Response::Status(status::json(&self.status(now))),
             Request::Stats => Response::Stats(status::json(&self.stats(now))),
-            Request::Members => Response::Members(status::json(&self.members())),
+            Request::Members => Response::Members(report::members_document(&self.cx.replica)),
             // The driver knows the connections, and answers these before they reach the node.
             Request::Trace(_)
             | Request::Monitor(_)
@@ -375,6 +380,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
                 && !leadership::waits_for_leader(cx, arrival.opcode) =>
             {
                 cx.refuse_stopping(arrival.opcode)
+            }
+            Request::Get { key, .. } if let Some(read) = BackupRead::of_key(key) => {
+                match self.cluster.backups_mut().admit(cx, arrival, read) {
+                    Ok(()) => return,
+                    Err(refused) => refused,
+                }
             }
             Request::Admin(command) => {
                 if let Err(refused) =
@@ -668,6 +679,15 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub fn has_alarm(&self) -> bool {
         self.cx.replica.rows().alarms().is_raised()
+    }
+
+    /// Gives this node a name, which it publishes in the roster while it is a member. The name has
+    /// 1 to 260 bytes of printable ASCII without spaces.
+    pub fn set_name(&mut self, name: String) {
+        let is_valid = (1..=beachdb_base::limits::MAX_ADDRESS_BYTES).contains(&name.len())
+            && name.bytes().all(|byte| byte.is_ascii_graphic());
+        assert!(is_valid, "{name:?} is not a valid name");
+        self.cluster.roster_mut().set_name(name);
     }
 
     /// Takes what the driver knows about the regions of its process.

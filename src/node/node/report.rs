@@ -3,6 +3,7 @@
 use super::Node;
 use crate::replica::Replica;
 use crate::replica::machine::MachineState;
+use crate::replica::rows::roster::Pending;
 use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::hello;
 use crate::status::EVENTS_SHOWN;
@@ -172,7 +173,7 @@ fn member_status(
         node: member.replica.node.0,
         incarnation: format!("{:016x}", member.replica.incarnation),
         role: member.role,
-        peer_address: member.peer_address.clone(),
+        peer_address: replica.rows().roster().peer_address(member).to_owned(),
         // A member that has moved has announced its new address itself.
         client_address: replica
             .client_address(member.replica.node)
@@ -202,4 +203,29 @@ fn stage_details(stages: &StageStats) -> BTreeMap<&'static str, StageDetail> {
     let detail =
         |stage| StageDetail { summary: stages.summary(stage), buckets: stages.buckets(stage) };
     Stage::ALL.into_iter().map(|stage| (stage.name(), detail(stage))).collect()
+}
+
+/// The reply to MEMBERS: the members, and the roster unless it is empty.
+pub(super) fn members_document(replica: &Replica<impl LogStore, impl StateMachine>) -> String {
+    #[derive(serde::Serialize)]
+    struct Entry<'a> {
+        node: u64,
+        name: &'a str,
+        planned_at: &'a str,
+        pending: Option<Pending>,
+    }
+    #[derive(serde::Serialize)]
+    struct Document<'a> {
+        #[serde(flatten)]
+        members: MembersStatus,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        roster: Vec<Entry<'a>>,
+    }
+    let roster = replica.rows().roster().entries().map(|(node, entry)| Entry {
+        node: node.0,
+        name: &entry.name,
+        planned_at: if entry.is_planned() { &entry.address } else { "" },
+        pending: entry.pending,
+    });
+    crate::status::json(&Document { members: members(replica), roster: roster.collect() })
 }

@@ -106,6 +106,8 @@ pub(crate) struct Replica<L, S> {
     retention: LogRetention,
     space: Space,
     neighbors: Neighbors,
+    /// The names that members have asked this leader to publish in the roster.
+    requested_names: std::collections::BTreeMap<ReplicaId, String>,
 }
 
 /// Events.
@@ -156,6 +158,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             retention: LogRetention::default(),
             space: Space::new(core.config.reserve_bytes, data_dir),
             neighbors: Neighbors::default(),
+            requested_names: Default::default(),
             core,
         }
     }
@@ -278,6 +281,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             fetches: _,
             shares: _,
             neighbors: _,
+            requested_names: _,
         } = self;
         let timeout = core.config.raft.election_timeout_ns;
         let is_open = core.phase != Phase::Closing;
@@ -1016,6 +1020,18 @@ impl<L, S> Replica<L, S> {
 
     pub const fn neighbors(&self) -> &Neighbors {
         &self.neighbors
+    }
+
+    pub fn request_name(&mut self, member: ReplicaId, name: String) {
+        self.requested_names.insert(member, name);
+    }
+
+    pub fn has_requested_names(&self) -> bool {
+        !self.requested_names.is_empty()
+    }
+
+    pub fn take_requested_names(&mut self) -> std::collections::BTreeMap<ReplicaId, String> {
+        std::mem::take(&mut self.requested_names)
     }
 
     pub const fn neighbors_mut(&mut self) -> &mut Neighbors {

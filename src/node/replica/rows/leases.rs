@@ -354,6 +354,27 @@ impl Leases {
         rows.extend(changed.into_iter().map(|id| self.by_id[&id].row(id)));
     }
 
+    /// The same leases without attachments, for a state whose keys are replaced.
+    pub fn without_attachments(&self) -> Self {
+        let mut leases = self.clone();
+        leases.by_id.values_mut().for_each(|lease| lease.attachments = AttachmentCount::default());
+        leases
+    }
+
+    /// Attaches a key of a new state, and returns the attachment's row. `None`: the lease does not
+    /// exist, or has too many keys. [`Leases::rows`] has the counts.
+    pub fn attach(&mut self, id: LeaseId, key: &[u8]) -> Option<InternalOp> {
+        let count = &mut self.by_id.get_mut(&id)?.attachments;
+        count.keys += 1;
+        count.bytes += key.len();
+        (!count.is_too_large()).then(|| InternalOp::put(&link_name(id, key), key.to_vec()))
+    }
+
+    /// The row of each lease.
+    pub fn rows(&self) -> impl Iterator<Item = InternalOp> {
+        self.by_id.iter().map(|(id, lease)| lease.row(*id))
+    }
+
     fn insert(&mut self, id: LeaseId, lease: Lease) {
         self.by_deadline.insert((lease.deadline_ms, id));
         if let Some(owner) = &lease.owner {

@@ -8,7 +8,8 @@
 //! This file has the rows of the members, the features in use, the start of this history, and the
 //! history floor. The other rows are in [`sessions`](crate::replica::rows::sessions),
 //! [`leases`](crate::replica::rows::leases), [`region_rows`](crate::replica::rows::region_rows),
-//! [`users`](crate::replica::rows::users), and [`alarms`](crate::replica::rows::alarms).
+//! [`users`](crate::replica::rows::users), [`alarms`](crate::replica::rows::alarms), and
+//! [`roster`](crate::replica::rows::roster).
 //! `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*.
 //!
 //! ```text
@@ -37,6 +38,7 @@ use crate::replica::rows::alarms::{ALARM_ROWS, Alarms};
 use crate::replica::rows::leases::{CLOCK_ROW, Ending, LEASE_ROWS, LeaseRefusal, Leases};
 use crate::replica::rows::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, RegionRows};
 use crate::replica::rows::roles::ROLE_ROWS;
+use crate::replica::rows::roster::{ROSTER_ROWS, Roster, RosterRefusal};
 use crate::replica::rows::sessions::{
     KeptTxn, Refusal, RowError, SESSION_ROWS, SessionOutcome, SessionStats, SessionWrite, Sessions,
     Verdict,
@@ -68,6 +70,7 @@ pub mod alarms;
 pub mod leases;
 pub mod region_rows;
 pub mod roles;
+pub mod roster;
 pub mod session_shares;
 pub mod sessions;
 pub mod users;
@@ -124,6 +127,8 @@ pub(crate) enum Outcome {
     Floor { index: LogIndex, seq: SequenceNumber, floor: SequenceNumber },
     /// A change of users was refused.
     UsersRefused(AccessRefusal),
+    /// A change of the roster was refused.
+    RosterRefused(RosterRefusal),
     /// The transaction changed nothing.
     TxnRefused(TxnRefusal),
     /// A lease began.
@@ -174,6 +179,9 @@ impl Outcome {
             Self::RegionRefused(refusal) => {
                 error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, refusal.to_string())
             }
+            Self::RosterRefused(refusal) => {
+                error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, refusal.to_string())
+            }
             Self::UsersRefused(refusal) => {
                 let not_applied = proto::Effect::NotApplied;
                 error_reply(ErrorCode::BadRequest, not_applied, refusal.to_string())
@@ -212,7 +220,7 @@ impl Outcome {
             Self::Registered { client_id, evicted, .. } => {
                 EntryOutcome::Registered { client_id, evicted }
             }
-            Self::UsersRefused(_) | Self::RegionRefused(_) => {
+            Self::UsersRefused(_) | Self::RosterRefused(_) | Self::RegionRefused(_) => {
                 EntryOutcome::Refused(ErrorCode::BadRequest)
             }
             Self::Moved(_) => EntryOutcome::Refused(ErrorCode::Moved),
@@ -274,6 +282,7 @@ pub struct Replicated {
     members: MembershipHistory,
     users: Users,
     alarms: Alarms,
+    roster: Roster,
     leases: Leases,
     regions: RegionRows,
     /// The features that log entries have used, and that older software may lack.
@@ -323,6 +332,7 @@ impl Replicated {
                 self.users.take_row(key, name, value)?
             }
             Some([ALARM_ROWS, member @ ..]) => self.alarms.take_row(key, member, value)?,
+            Some([ROSTER_ROWS, node @ ..]) => self.roster.take_row(key, node, value)?,
             Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => self.leases.take_row(key, value)?,
             Some([OTHER_ROWS, ..] | [OWN_ROW]) => self.regions.take_row(key, value)?,
             Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
@@ -348,6 +358,11 @@ impl Replicated {
     /// The alarms that clients have raised.
     pub(crate) const fn alarms(&self) -> &Alarms {
         &self.alarms
+    }
+
+    /// The members' names, and the changes of the membership that wait.
+    pub(crate) const fn roster(&self) -> &Roster {
+        &self.roster
     }
 
     /// The leases and their clock.
@@ -456,7 +471,6 @@ impl Replicated {
             Some(Op::Membership(encoded)) => {
                 let row = [&index.0.to_be_bytes(), encoded].concat();
                 let (set_at, membership) = decode_members(&[MEMBERS_ROW], &row)?;
-                self.members.push(set_at, membership);
                 self.rows.push(InternalOp::put(&[MEMBERS_ROW], row));
                 // An election cannot cause a gap here, because a leader's first entry in its term
                 // is a no-op.
@@ -465,7 +479,10 @@ impl Replicated {
                 if begins {
                     self.begin_history(machine.last_seq());
                     self.regions.forget_addresses(&mut self.rows);
+                    self.roster.clear(&mut self.rows);
                 }
+                self.roster.follow(&membership, &mut self.rows);
+                self.members.push(set_at, membership);
                 self.apply_rows(machine, (index, term));
                 if begins {
                     machine.skip_seqs(self.history_from);
@@ -480,18 +497,25 @@ impl Replicated {
                     .map_err(|e| RowError::new(&[USER_ROWS], e.to_string()))?;
                 self.uses(features_of(&entry));
                 let rows = &mut self.rows;
-                let refused = match entry {
+                let changed = match entry {
                     AccessEntry::Change(AccessChange::Session(user)) => {
                         return Ok(self.begin_session(machine, (index, term), Some(&user)));
                     }
                     AccessEntry::Change(AccessChange::Alarm { member, on }) => {
-                        self.alarms.change(member, on, rows).err()
+                        self.alarms.change(member, on, rows).map_err(Outcome::UsersRefused)
                     }
-                    AccessEntry::Change(change) => self.users.change(index, change, rows).err(),
-                    AccessEntry::TokenUse(token) => self.users.use_token(index, token, rows).err(),
+                    AccessEntry::Change(change) => {
+                        self.users.change(index, change, rows).map_err(Outcome::UsersRefused)
+                    }
+                    AccessEntry::TokenUse(token) => {
+                        self.users.use_token(index, token, rows).map_err(Outcome::UsersRefused)
+                    }
+                    AccessEntry::Roster(change) => {
+                        self.roster.change(change, rows).map_err(Outcome::RosterRefused)
+                    }
                 };
                 let seq = self.apply_rows(machine, (index, term));
-                Ok(refused.map_or(Outcome::Changed { index, seq }, Outcome::UsersRefused))
+                Ok(changed.err().unwrap_or(Outcome::Changed { index, seq }))
             }
             Some(Op::Floor(asked)) => {
                 let last = machine.last_seq();
@@ -779,6 +803,12 @@ impl Replicated {
     pub(crate) fn session_stats(&self) -> SessionStats {
         self.sessions.stats()
     }
+}
+
+/// The rows of an imported state that has used these features, and whose history begins at `floor`.
+pub(crate) fn first_rows(features: u64, floor: SequenceNumber) -> [InternalOp; 2] {
+    [(FEATURES_ROW, features), (FLOOR_ROW, floor.0)]
+        .map(|(row, number)| InternalOp::put(&[row], number.to_be_bytes().to_vec()))
 }
 
 /// Refuses a feature that this version does not know. The other nodes apply entries that this one

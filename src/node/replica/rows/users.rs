@@ -16,7 +16,9 @@
 use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
 use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
-use crate::types::{FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_USERS};
+use crate::types::{
+    FEATURE_BCRYPT, FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_ROSTER, FEATURE_USERS,
+};
 use beachdb_base::NodeId;
 use beachdb_base::access::{
     ADMIN_ROLE, AccessChange, AccessEntry, AccessRefusal, Rights, RoleChange, RoleStep,
@@ -370,7 +372,11 @@ impl Users {
 
 /// The features that every member needs to apply a change.
 pub(crate) fn features_of(entry: &AccessEntry) -> u64 {
-    let AccessEntry::Change(change) = entry else { return FEATURE_USERS | FEATURE_LOGIN_TOKENS };
+    let change = match entry {
+        AccessEntry::Change(change) => change,
+        AccessEntry::TokenUse(_) => return FEATURE_USERS | FEATURE_LOGIN_TOKENS,
+        AccessEntry::Roster(_) => return FEATURE_USERS | FEATURE_ROSTER,
+    };
     match change {
         AccessChange::Role(_) | AccessChange::RequireFor(_) | AccessChange::Alarm { .. } => {
             FEATURE_USERS | FEATURE_ROLES
@@ -378,7 +384,7 @@ pub(crate) fn features_of(entry: &AccessEntry) -> u64 {
         AccessChange::Add(User { token: Some(token), .. }) | AccessChange::Token { token, .. }
             if token.slow_salt().is_some() =>
         {
-            FEATURE_USERS | FEATURE_LOGIN_TOKENS
+            FEATURE_USERS | FEATURE_LOGIN_TOKENS | token.bcrypt().map_or(0, |_| FEATURE_BCRYPT)
         }
         _ => FEATURE_USERS,
     }

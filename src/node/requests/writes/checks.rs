@@ -9,7 +9,9 @@ use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
-use crate::types::{FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, error_reply};
+use crate::types::{
+    FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER, error_reply,
+};
 use crate::{
     FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
     FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
@@ -70,13 +72,16 @@ pub(super) fn check(
             Err(_) => Ok(()),
             Ok(change) => {
                 cx.check_feature("users", FEATURE_USERS)?;
-                if features_of(&change) & FEATURE_LOGIN_TOKENS != 0 {
-                    cx.check_feature("login tokens", FEATURE_LOGIN_TOKENS)?;
-                }
-                match features_of(&change) & FEATURE_ROLES {
-                    0 => Ok(()),
-                    roles => cx.check_feature("roles and alarms", roles),
-                }
+                let needed = features_of(&change);
+                [
+                    ("login tokens", FEATURE_LOGIN_TOKENS),
+                    ("roles and alarms", FEATURE_ROLES),
+                    ("bcrypt passwords", FEATURE_BCRYPT),
+                    ("changes of members through etcd's API", FEATURE_ROSTER),
+                ]
+                .into_iter()
+                .filter(|(_, feature)| needed & feature != 0)
+                .try_for_each(|(what, feature)| cx.check_feature(what, feature))
             }
         },
         Some(Op::Lease(_)) => {

@@ -1,0 +1,184 @@
+//! Restores that build new sstables: the [`import`] of another database, and the [`rewind`] of a
+//! backup to an earlier sequence number.
+//!
+//! ```text
+//!  the source's keys ─▶ BulkLoad ─▶ each key with a lease gets its attachment ─▶ rows ─▶ merge
+//! ```
+//!
+//! Invariant: each lease of a key exists, and counts exactly its attachments. A lease that the
+//! source lacks has ended, so it gets [`ENDED_TTL_MS`].
+
+use super::recover::only;
+use super::restore::{RestoreError, RestoreOptions, RestorePlan};
+use super::target::Target;
+use crate::replica::rows::leases::{LEASE_ROWS, Leases};
+use crate::replica::rows::users::{Users, features_of};
+use crate::replica::rows::{Replicated, first_rows};
+use crate::types::{
+    FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
+    FEATURE_TXNS,
+};
+use beachdb_base::access::{AccessChange, AccessEntry};
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_SESSIONS};
+use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, SequenceNumber, Term};
+use beachdb_engine::edit::State;
+use beachdb_engine::{BulkLoad, Engine, EngineOptions, ScanOptions};
+use beachdb_env::Env;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The TTL of a lease that no longer exists, but that a restored key still has.
+const ENDED_TTL_MS: u64 = 10_000;
+/// The features of a cluster that etcd's clients have used.
+const IMPORT_FEATURES: u64 = FEATURE_TXNS
+    | FEATURE_LARGE_TXNS
+    | FEATURE_RANGE_DELETES
+    | FEATURE_HISTORY
+    | FEATURE_LEASES
+    | FEATURE_REVISIONS;
+
+/// The state of another database, apart from its keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ImportedState {
+    /// Its last revision; at least 1.
+    pub last_seq: SequenceNumber,
+    /// The oldest revision that can be read; from 1 to `last_seq`.
+    pub floor: SequenceNumber,
+    /// Each lease with its TTL in milliseconds.
+    pub leases: Vec<(LeaseId, u64)>,
+    /// The changes that create its users and roles.
+    pub access: Vec<AccessChange>,
+}
+
+/// Creates a data directory from another database. `fill` adds the versions of its keys, and is
+/// responsible for `options.at`. Blocks. After an error, nothing is left.
+pub fn import(
+    env: &Env,
+    plan: &RestorePlan,
+    options: &RestoreOptions,
+    fill: impl FnOnce(&mut BulkLoad) -> Result<ImportedState, RestoreError>,
+) -> Result<(), RestoreError> {
+    let refuse = |why: String| RestoreError::of_source(&plan.from, why);
+    Target::begin(env, plan)?.complete(|target| {
+        let mut load =
+            BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(target.engine_dir()));
+        let ImportedState { last_seq, floor, leases: granted, access } = fill(&mut load)?;
+
+        // The index of a user's entry is the user's id, so each change gets one.
+        let mut index = LogIndex(1);
+        let mut features = IMPORT_FEATURES;
+        let mut users = Users::default();
+        let mut rows = Vec::new();
+        for change in access {
+            let refused =
+                |why: &dyn ToString| refuse(format!("cannot {change}: {}", why.to_string()));
+            // Only the decoder checks the limits.
+            AccessChange::decode(&change.encode()).map_err(|error| refused(&error))?;
+            features |= features_of(&AccessEntry::Change(change.clone()));
+            users.change(index, change.clone(), &mut rows).map_err(|refusal| refused(&refusal))?;
+            index = index.next();
+        }
+        let mut leases = Leases::default();
+        for (id, ttl_ms) in granted {
+            grant(&mut leases, id, ttl_ms.clamp(1, MAX_LEASE_TTL_MS)).map_err(refuse)?;
+        }
+        // A watch from the floor needs the state before it.
+        let (floor, oldest_readable) =
+            if options.keeps_revision { (floor, floor.prev()) } else { (last_seq, last_seq) };
+        rows.extend(first_rows(features, floor));
+        add_leases(&mut load, &plan.from, leases, last_seq)?;
+        add_rows(&mut load, rows, last_seq)?;
+        let state = load.finish((index, Term(1)), last_seq, oldest_readable)?;
+        target.finish(&state, (LogIndex::ZERO, only(target.member())), options)
+    })
+}
+
+/// Writes sstables to `dir` that have the keys of the engine in `source` at sequence number `at`,
+/// and its last rows. `from` names the source in errors.
+pub(super) fn rewind(
+    env: &Env,
+    from: &Path,
+    source: &Path,
+    dir: PathBuf,
+    at: SequenceNumber,
+) -> Result<State, RestoreError> {
+    let engine = Engine::open_to_look(env, EngineOptions::new(source))?;
+    let rows = engine.internal_rows()?;
+    let replicated = Replicated::from_rows(MAX_SESSIONS, &rows)
+        .map_err(|error| RestoreError::of_source(from, error))?;
+    let last = engine.last_seq();
+    let floor = replicated.floor().unwrap_or(last).max(replicated.history_from());
+    let oldest = floor.max(engine.oldest_readable_seq()).min(last);
+    if !(oldest..=last).contains(&at) {
+        let why =
+            format!("--at {at} is outside its history, which has the revisions {oldest} to {last}");
+        return Err(RestoreError::of_source(from, why));
+    }
+
+    let mut load = BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(dir));
+    let mut resume = Some(Vec::new());
+    while let Some(start) = resume {
+        let slice =
+            engine.scan(&ScanOptions { start, seq: Some(at), ..ScanOptions::default() })?.run()?;
+        for entry in slice.entries.iter().filter(|it| !it.key.starts_with(RESERVED_KEY_PREFIX)) {
+            let (version, created, lease) = (entry.version, entry.created, entry.lease);
+            let version = KeyVersion { version, created, modified: entry.seq, lease };
+            match entry.is_of_txn {
+                true => load.put_versioned(&entry.key, version, 0, &entry.value)?,
+                false => load.put(&entry.key, entry.seq, &entry.value)?,
+            }
+        }
+        resume = slice.resume;
+    }
+    add_leases(&mut load, from, replicated.leases().without_attachments(), last)?;
+    let lease_rows = [RESERVED_KEY_PREFIX, &[LEASE_ROWS]].concat();
+    for (key, value) in rows.iter().filter(|(key, _)| !key.starts_with(&lease_rows)) {
+        load.put(key, last, value)?;
+    }
+    Ok(load.finish(engine.applied(), last, last)?)
+}
+
+fn grant(leases: &mut Leases, id: LeaseId, ttl_ms: u64) -> Result<(), String> {
+    let granted = leases.grant((id, ttl_ms, None), std::iter::empty(), &mut Vec::new());
+    granted.map(drop).map_err(|refusal| refusal.to_string())
+}
+
+/// Adds the rows of the leases, and an attachment for each key that has a lease.
+fn add_leases(
+    load: &mut BulkLoad,
+    from: &Path,
+    mut leases: Leases,
+    seq: SequenceNumber,
+) -> Result<(), RestoreError> {
+    let refuse = |why: String| RestoreError::of_source(from, why);
+    load.each_key(|load, key, KeyVersion { lease, .. }| {
+        if lease == LeaseId::ZERO {
+            return Ok(());
+        }
+        if leases.get(lease).is_none() {
+            grant(&mut leases, lease, ENDED_TTL_MS).map_err(refuse)?;
+        }
+        let attachment = leases.attach(lease, key).ok_or_else(|| {
+            refuse(format!(
+                "lease {:x} has more than {MAX_LEASE_KEYS} keys, or more than \
+                 {MAX_LEASE_KEY_BYTES} bytes of keys; revoke it, and make a new snapshot",
+                lease.0
+            ))
+        })?;
+        add_rows(load, [attachment], seq)
+    })?;
+    leases.rows().try_for_each(|row| add_rows(load, [row], seq))
+}
+
+/// Adds the last change of each row.
+fn add_rows(
+    load: &mut BulkLoad,
+    rows: impl AsRef<[InternalOp]>,
+    seq: SequenceNumber,
+) -> Result<(), RestoreError> {
+    let last: BTreeMap<_, _> = rows.as_ref().iter().map(|row| (row.key(), row.value())).collect();
+    let mut puts = last.into_iter().filter_map(|(key, value)| Some((key, value?)));
+    Ok(puts.try_for_each(|(key, value)| load.put(key, seq, value))?)
+}

@@ -1,0 +1,205 @@
+//! [`Target`]: the new data directory of a restore, whatever its source is.
+//!
+//! ```text
+//!   step 1   IDENTITY (new, restoring)              a start is refused
+//!   step 2   engine/                                a start is refused
+//!   step 3   raft/: baseline, MEMBERSHIP {new}      a start is refused
+//!   step 4   IDENTITY (new)                         a start opens a cluster of one
+//! ```
+//!
+//! Invariants:
+//! - The directory is empty, does not exist, or contains an interrupted restore, which starts over.
+//!   Any other directory is refused.
+//! - Steps 1 and 4 are one rename each. After a crash between them,
+//!   [`Node::open`](crate::Node::open) refuses with
+//!   [`IdentityError::Unrestored`](crate::IdentityError::Unrestored) until a run has finished.
+//! - The cluster gets a new uid, and the node a new incarnation. So the node and the members that it
+//!   adds refuse the members of the old cluster.
+//! - Terms begin [`RECOVERED_TERM_STEP`] above the source's. Sequence numbers then skip the same
+//!   range as after a [`Recovery`](crate::Recovery), unless the restore keeps the revision.
+
+use super::recover::append_alone;
+use super::restore::{RestoreError, RestoreOptions, RestorePlan};
+use crate::Identity;
+use crate::identity::{self, IdentityFile, LOCK_NAME, NAME};
+use crate::replica::disk::region_dirs::REGIONS_DIR;
+use beachdb_base::access::{RosterChange, RosterStep, Secret};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
+use beachdb_base::region::KeysChange;
+use beachdb_base::{LogIndex, Member, MemberRole, Membership, ReplicaId, Term};
+use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
+use beachdb_engine::edit::State;
+use beachdb_env::{Disk, Env, IoResult, LockGuard};
+use std::path::{Path, PathBuf};
+
+const LOG_DIR: &str = "raft";
+/// Holds the sstables of a backup while its keys are rewound.
+const SCRATCH_DIR: &str = "source";
+
+/// A data directory between the steps 1 and 4.
+pub(super) struct Target<'a> {
+    env: &'a Env,
+    plan: &'a RestorePlan,
+    identity: IdentityFile,
+    member: Member,
+    /// The directory did not exist before.
+    is_new: bool,
+    _lock: Box<dyn LockGuard>,
+}
+
+impl<'a> Target<'a> {
+    /// Checks the plan and the directory, and changes nothing.
+    pub fn check(disk: &dyn Disk, plan: &RestorePlan) -> Result<(Identity, Member), RestoreError> {
+        let identity = Identity {
+            cluster_id: plan.cluster_id.clone(),
+            node_id: plan.node_id,
+            incarnation: plan.incarnation,
+            joining: false,
+        };
+        identity.check_settings()?;
+        let member = Member {
+            replica: identity.replica(),
+            role: MemberRole::Voter,
+            peer_address: plan.peer_address.clone(),
+            client_address: plan.client_address.clone(),
+        };
+        member.check()?;
+        check_empty(disk, &plan.data_dir)?;
+        Ok((identity, member))
+    }
+
+    /// Step 1. The engine's directory is empty afterwards.
+    pub fn begin(env: &'a Env, plan: &'a RestorePlan) -> Result<Self, RestoreError> {
+        let (disk, dir) = (&*env.disk, &plan.data_dir);
+        let is_new = !disk.exists(dir)?;
+        Self::check(disk, plan)?;
+        disk.create_dir_all(dir)?;
+        let _lock = identity::lock(disk, dir, |path| RestoreError::Locked { path })?;
+        // Another process may have used the directory before this one got the lock.
+        let (identity, member) = Self::check(disk, plan)?;
+        // The mark comes before any data. So no node starts from a partial restore, and the next
+        // run may delete it.
+        let identity = IdentityFile::settled(identity);
+        IdentityFile { restoring: true, ..identity.clone() }.write(disk, dir)?;
+        let target = Self { env, plan, identity, member, is_new, _lock };
+        target.clear()?;
+        disk.create_dir_all(&target.engine_dir())?;
+        Ok(target)
+    }
+
+    pub fn engine_dir(&self) -> PathBuf {
+        self.plan.data_dir.join(ENGINE_DIR)
+    }
+
+    /// A directory for temporary files. It is removed before the restore ends.
+    pub fn scratch_dir(&self) -> PathBuf {
+        self.plan.data_dir.join(SCRATCH_DIR)
+    }
+
+    pub const fn member(&self) -> &Member {
+        &self.member
+    }
+
+    /// Steps 2 to 4, after the sstables of `state` are durable. `members` are those of the source.
+    pub fn finish(
+        &self,
+        state: &State,
+        members: (LogIndex, Membership),
+        options: &RestoreOptions,
+    ) -> Result<(), RestoreError> {
+        let (env, plan) = (self.env, self.plan);
+        let (index, term) = state.applied;
+        check_room(&plan.from, state.applied)?;
+        remove_tree(&*env.disk, &self.scratch_dir())?;
+        checkpoint::write_manifest(&env.disk, &self.engine_dir(), state)
+            .map_err(CheckpointError::from)?;
+        // The log begins after the last entry in the sstables, so the engine comes first.
+        let term = Term(term.0 + if options.keeps_revision { 1 } else { RECOVERED_TERM_STEP });
+        let shrink = plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end)));
+        let planned = options.planned_voters.iter().map(|(node, address)| {
+            let member = ReplicaId { node: *node, incarnation: 0 };
+            let change = RosterChange { member, step: RosterStep::PlanVoter(address.clone()) };
+            WriteBatch::access(Secret(&change.encode()))
+        });
+        let further = shrink.into_iter().chain(planned);
+        let reset = Some((state.applied, members));
+        let first = (index.next(), term);
+        append_alone(env, &plan.data_dir, plan.cluster, &self.member, first, reset, further)?;
+        // The mark is removed last, because this allows the node to start.
+        Ok(self.identity.write(&*env.disk, &plan.data_dir)?)
+    }
+
+    /// Runs the steps after the first one. If they fail, it removes what the restore has written.
+    pub fn complete<T>(
+        self,
+        steps: impl FnOnce(&Self) -> Result<T, RestoreError>,
+    ) -> Result<T, RestoreError> {
+        steps(&self).inspect_err(|_| {
+            if let Err(error) = self.remove() {
+                log::warn!("restore: cannot remove its files error={:?}", error.to_string());
+            }
+        })
+    }
+
+    /// Removes all further regions. Only the restore of a backup may do so, because it replaces
+    /// them, whereas that of a checkpoint concerns one region.
+    pub fn clear_regions(&self) -> IoResult<()> {
+        remove_tree(&*self.env.disk, &self.plan.data_dir.join(REGIONS_DIR))
+    }
+
+    fn remove(&self) -> IoResult<()> {
+        let (disk, dir) = (&*self.env.disk, &self.plan.data_dir);
+        // The mark stays until the data is gone.
+        self.clear()?;
+        for part in [ENGINE_DIR, LOG_DIR] {
+            // It may be a mount point, which stays empty.
+            drop(disk.remove_dir(&dir.join(part)));
+        }
+        [NAME, LOCK_NAME].iter().try_for_each(|name| disk.remove(&dir.join(name)))?;
+        if self.is_new { disk.remove_dir(dir) } else { Ok(()) }
+    }
+
+    /// Removes the data of this restore, or of an interrupted one.
+    fn clear(&self) -> IoResult<()> {
+        let (disk, dir) = (&*self.env.disk, &self.plan.data_dir);
+        for part in [ENGINE_DIR, LOG_DIR] {
+            crate::replica::disk::region_dirs::empty(disk, &dir.join(part))?;
+        }
+        remove_tree(disk, &self.scratch_dir())
+    }
+}
+
+/// Refuses a source whose index or term leaves no room for a new log.
+pub(super) fn check_room(from: &Path, (index, term): (LogIndex, Term)) -> Result<(), RestoreError> {
+    if index.0 >= MAX_STORED_INDEX || term.0 > MAX_STORED_INDEX - RECOVERED_TERM_STEP {
+        return Err(RestoreError::NoRoom { dir: from.into(), index: index.0, term: term.0 });
+    }
+    Ok(())
+}
+
+/// The directory may be missing, empty, or what an interrupted restore left.
+fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
+    if !disk.exists(dir)? {
+        return Ok(());
+    }
+    let path = dir.join(NAME);
+    if disk.exists(&path)? && IdentityFile::read(disk, &path).is_ok_and(|file| file.restoring) {
+        return Ok(());
+    }
+    match identity::first_data(disk, dir)? {
+        None => Ok(()),
+        Some(entry) => Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), entry }),
+    }
+}
+
+fn remove_tree(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+    if !disk.exists(dir)? {
+        return Ok(());
+    }
+    for entry in disk.list(dir)? {
+        let path = dir.join(&entry.name);
+        if entry.is_dir { remove_tree(disk, &path) } else { disk.remove(&path) }?;
+    }
+    disk.remove_dir(dir)
+}

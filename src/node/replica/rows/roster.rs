@@ -1,0 +1,277 @@
+//! [`Roster`]: the members' names, and the changes of the membership that wait for the leader.
+//!
+//! etcd's API adds a member before it runs, and accepts changes at any node. Raft needs the
+//! member's incarnation, and accepts changes only at the leader. The roster bridges this gap: any
+//! node writes the request here, and [the leader](crate::cluster::roster) carries it out.
+//!
+//! ```text
+//!  plan ─▶ planned ─ a MEMBERSHIP with its address ─▶ learner ─ promoted ─▶ voter
+//!             └─ remove ─▶ no entry ◀─ a MEMBERSHIP without it ─┴─────────────┘
+//! ```
+//!
+//! `proto-spec/batch.md` has the layouts, in *Roster*.
+//!
+//! Invariants:
+//! - An entry belongs to one incarnation, so a late request never affects a node's successor.
+//! - A change never depends on the current members. A node that joins does not know the first
+//!   members while it replays the log, and would get a different result.
+
+use crate::replica::rows::sessions::RowError;
+use beachdb_base::access::{RosterChange, RosterStep};
+use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_base::{InternalOp, Member, Membership, NodeId, ReplicaId};
+use std::collections::BTreeMap;
+
+/// The byte after the reserved prefix in the keys of these rows.
+pub(crate) const ROSTER_ROWS: u8 = b'p';
+const ROW_VERSION: u8 = 1;
+/// The incarnation of a planned member.
+const PLANNED: u64 = 0;
+/// There is room for all members, and for as many planned ones.
+const MAX_ENTRIES: usize = 2 * MAX_MEMBERS;
+
+/// A change that the leader still has to make.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Pending {
+    /// Add the node.
+    Learner = 1,
+    /// Add the node if it is planned, and promote it.
+    Voter = 2,
+    Promote = 3,
+    Remove = 4,
+}
+
+/// A member or a planned member.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct RosterEntry {
+    pub incarnation: u64,
+    pub pending: Option<Pending>,
+    pub name: String,
+    /// For a member, it replaces the peer address in the membership unless it is empty.
+    pub address: String,
+}
+
+/// Why a change of the roster has no effect.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum RosterRefusal {
+    #[error("a member with this peer address is already planned")]
+    Exists,
+    #[error("no such member is planned")]
+    NotPlanned,
+    #[error("too many members are planned; remove some")]
+    TooMany,
+}
+
+/// The entries, by node number.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Roster(BTreeMap<NodeId, RosterEntry>);
+
+impl RosterEntry {
+    pub const fn is_planned(&self) -> bool {
+        self.incarnation == PLANNED
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let mut value = vec![ROW_VERSION, self.pending.map_or(0, |pending| pending as u8)];
+        value.extend(self.incarnation.to_be_bytes());
+        value.extend(format!("{} {}", self.name, self.address).bytes());
+        value
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let ([ROW_VERSION, pending, incarnation @ ..], text) = value.split_first_chunk::<10>()?
+        else {
+            return None;
+        };
+        let (name, address) = std::str::from_utf8(text).ok()?.split_once(' ')?;
+        let all = [Pending::Learner, Pending::Voter, Pending::Promote, Pending::Remove];
+        Some(Self {
+            incarnation: u64::from_be_bytes(*incarnation),
+            pending: match pending {
+                0 => None,
+                _ => Some(all.into_iter().find(|known| *known as u8 == *pending)?),
+            },
+            name: name.to_owned(),
+            address: address.to_owned(),
+        })
+    }
+}
+
+impl Roster {
+    /// Takes one row; `node` is the rest of its key.
+    pub fn take_row(&mut self, key: &[u8], node: &[u8], value: &[u8]) -> Result<(), RowError> {
+        let row = node.try_into().ok().zip(RosterEntry::decode(value));
+        let (node, entry) = row.ok_or_else(|| RowError::new(key, "not version 1 of the roster"))?;
+        self.0.insert(NodeId(u64::from_be_bytes(node)), entry);
+        Ok(())
+    }
+
+    pub fn entries(&self) -> impl Iterator<Item = (NodeId, &RosterEntry)> {
+        self.0.iter().map(|(node, entry)| (*node, entry))
+    }
+
+    pub fn get(&self, member: ReplicaId) -> Option<&RosterEntry> {
+        self.0.get(&member.node).filter(|entry| entry.incarnation == member.incarnation)
+    }
+
+    /// Where other nodes reach a member.
+    pub fn peer_address<'a>(&'a self, member: &'a Member) -> &'a str {
+        let moved = self.get(member.replica).filter(|entry| !entry.address.is_empty());
+        moved.map_or(&member.peer_address, |entry| &entry.address)
+    }
+
+    /// Applies a change, and adds its row to `rows`.
+    pub fn change(
+        &mut self,
+        RosterChange { member, step }: RosterChange,
+        rows: &mut Vec<InternalOp>,
+    ) -> Result<(), RosterRefusal> {
+        let known = self.get(member).cloned();
+        let is_planned = member.incarnation == PLANNED;
+        let is_plan = matches!(step, RosterStep::PlanLearner(_) | RosterStep::PlanVoter(_));
+        match (is_plan, is_planned, &known) {
+            (true, false, _) | (true, true, Some(_)) => return Err(RosterRefusal::Exists),
+            (false, true, None) => return Err(RosterRefusal::NotPlanned),
+            (.., None) if self.0.len() >= MAX_ENTRIES => return Err(RosterRefusal::TooMany),
+            _ => {}
+        }
+        let mut entry = known
+            .unwrap_or(RosterEntry { incarnation: member.incarnation, ..RosterEntry::default() });
+        match step {
+            RosterStep::PlanLearner(address) => {
+                entry.pending = Some(Pending::Learner);
+                entry.address = address;
+            }
+            RosterStep::PlanVoter(address) => {
+                entry.pending = Some(Pending::Voter);
+                entry.address = address;
+            }
+            RosterStep::Name(name) => entry.name = name,
+            RosterStep::Address(address) => entry.address = address,
+            RosterStep::Remove if is_planned => {
+                self.remove(member.node, rows);
+                return Ok(());
+            }
+            RosterStep::Remove => entry.pending = Some(Pending::Remove),
+            RosterStep::Promote => _ = entry.pending.get_or_insert(Pending::Promote),
+            RosterStep::Withdraw => {
+                entry.pending.take_if(|it| matches!(it, Pending::Promote | Pending::Remove));
+            }
+        }
+        self.store(member.node, entry, rows);
+        Ok(())
+    }
+
+    /// A MEMBERSHIP is applied. It completes the changes that it has made.
+    pub fn follow(&mut self, members: &Membership, rows: &mut Vec<InternalOp>) {
+        let mut after = BTreeMap::new();
+        for (node, mut entry) in self.0.clone() {
+            let mut replica = ReplicaId { node, incarnation: entry.incarnation };
+            if entry.is_planned() {
+                // The node may have another number than the planned one.
+                let Some(added) = members.members().find(|it| it.peer_address == entry.address)
+                else {
+                    after.entry(node).or_insert(entry);
+                    continue;
+                };
+                replica = added.replica;
+                entry.incarnation = replica.incarnation;
+                entry.address.clear();
+                entry.pending.take_if(|it| *it == Pending::Learner);
+            }
+            if members.is_voter(replica) {
+                entry.pending.take_if(|it| *it != Pending::Remove);
+            }
+            if members.replica(replica).is_some() {
+                after.insert(replica.node, entry);
+            }
+        }
+        self.replace(after, rows);
+    }
+
+    /// A new cluster or region begins, which has other members.
+    pub fn clear(&mut self, rows: &mut Vec<InternalOp>) {
+        self.replace(BTreeMap::new(), rows);
+    }
+
+    /// Writes each row at most once.
+    fn replace(&mut self, after: BTreeMap<NodeId, RosterEntry>, rows: &mut Vec<InternalOp>) {
+        let gone: Vec<NodeId> =
+            self.0.keys().filter(|it| !after.contains_key(it)).copied().collect();
+        gone.into_iter().for_each(|node| self.remove(node, rows));
+        for (node, entry) in after {
+            if self.0.get(&node) != Some(&entry) {
+                self.store(node, entry, rows);
+            }
+        }
+    }
+
+    fn store(&mut self, node: NodeId, entry: RosterEntry, rows: &mut Vec<InternalOp>) {
+        rows.push(InternalOp::put(&row_name(node), entry.encode()));
+        self.0.insert(node, entry);
+    }
+
+    fn remove(&mut self, node: NodeId, rows: &mut Vec<InternalOp>) {
+        rows.push(InternalOp::delete(&row_name(node)));
+        self.0.remove(&node);
+    }
+}
+
+fn row_name(node: NodeId) -> Vec<u8> {
+    [&[ROSTER_ROWS][..], &node.0.to_be_bytes()].concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use beachdb_base::MemberRole;
+
+    fn replica(node: u64, incarnation: u64) -> ReplicaId {
+        ReplicaId { node: NodeId(node), incarnation }
+    }
+
+    fn only(replica: ReplicaId, role: MemberRole) -> Membership {
+        let mut members = Membership::new();
+        let peer_address = "b:1".into();
+        members.insert(Member { replica, role, peer_address, client_address: String::new() });
+        members
+    }
+
+    /// The roster that a restart would find.
+    fn reread(rows: &[InternalOp]) -> Roster {
+        let last: BTreeMap<_, _> = rows.iter().map(|row| (row.key(), row.value())).collect();
+        let mut roster = Roster::default();
+        for (key, value) in last.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+            roster.take_row(key, &key[key.len() - 8..], value).unwrap();
+        }
+        roster
+    }
+
+    #[test]
+    fn planned_voter_gets_its_own_number() {
+        let (mut roster, mut rows) = (Roster::default(), Vec::new());
+        let plan =
+            RosterChange { member: replica(9, 0), step: RosterStep::PlanVoter("b:1".into()) };
+        roster.change(plan.clone(), &mut rows).unwrap();
+        assert_eq!(roster.change(plan, &mut rows), Err(RosterRefusal::Exists));
+        for (role, pending) in
+            [(MemberRole::Learner, Some(Pending::Voter)), (MemberRole::Voter, None)]
+        {
+            roster.follow(&only(replica(3, 7), role), &mut rows);
+            let entry = RosterEntry { incarnation: 7, pending, ..RosterEntry::default() };
+            assert_eq!(roster.0, [(NodeId(3), entry)].into());
+            assert_eq!(reread(&rows), roster);
+        }
+    }
+
+    #[test]
+    fn late_removal_spares_the_successor() {
+        let (mut roster, mut rows) = (Roster::default(), Vec::new());
+        let remove = RosterChange { member: replica(3, 7), step: RosterStep::Remove };
+        roster.change(remove, &mut rows).unwrap();
+        assert_eq!(roster.get(replica(3, 8)), None);
+        roster.follow(&only(replica(3, 8), MemberRole::Learner), &mut rows);
+        assert_eq!([reread(&rows), roster], [Roster::default(), Roster::default()]);
+    }
+}
