@@ -11,12 +11,17 @@
 //! - The writer holds one leaf, and one branch for each level of the tree.
 //! - Every branch has at least two children. bbolt asserts this when it deletes a key.
 
+mod reader;
+
+pub(crate) use reader::BoltReader;
+pub use reader::Source;
+
 const PAGE_BYTES: usize = 4_096;
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 /// The children of a full branch. With etcd's keys of 17 bytes, one page has room for 123.
 const FANOUT: usize = 120;
-const MAGIC: u32 = 0xED0C_DAED;
+pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 const FORMAT_VERSION: u32 = 2;
 const FREE_LIST_PAGE: u64 = 2;
 const FIRST_DATA_PAGE: u64 = 3;

@@ -14,7 +14,7 @@ use crate::login::Logins;
 use crate::route::Method;
 use crate::{
     Code, Codec, LoginInputs, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease,
-    login, range, roles, snapshot, users, watch,
+    login, members, range, roles, snapshot, users, watch,
 };
 use beachdb_base::access::{Account, AccountKey, SERVER_USER, SlowSalt};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
@@ -72,6 +72,8 @@ pub struct NodeView {
     pub has_alarm: bool,
     /// Whether clients use TLS.
     pub is_tls: bool,
+    /// Whether the nodes use TLS.
+    pub is_peer_tls: bool,
 }
 
 /// The node, as one connection sees it.
@@ -417,9 +419,6 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         }
         Method::Health => call.unary(cluster::health).await,
         Method::Authenticate => call.unary(login::authenticate).await,
-        Method::MemberChange => {
-            Err(Status::own(Code::Unimplemented, "use beachctl member for this"))
-        }
         Method::Unknown => {
             Err(Status::own(Code::Unimplemented, "this call of etcd's API is not supported"))
         }
@@ -456,7 +455,11 @@ async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
         Method::LeaseKeepAlive => Box::pin(lease::keep_alive(call)).await,
         Method::LeaseTimeToLive => call.unary(lease::time_to_live).await,
         Method::LeaseLeases => call.unary(lease::list).await,
-        Method::MemberList => call.unary(cluster::member_list).await,
+        Method::MemberList => call.unary(members::list).await,
+        Method::MemberAdd => call.unary(members::add).await,
+        Method::MemberRemove => call.unary(members::remove).await,
+        Method::MemberUpdate => call.unary(members::update).await,
+        Method::MemberPromote => call.unary(members::promote).await,
         Method::Status => call.unary(cluster::status).await,
         Method::Alarm => call.unary(alarm::alarm).await,
         Method::Defragment => call.unary(cluster::defragment).await,

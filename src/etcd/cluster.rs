@@ -1,10 +1,9 @@
-//! The services Cluster, Maintenance, and Health, and the pages `/version` and `/health`. A
-//! member's id is its node number.
+//! The services Maintenance and Health, and the pages `/version` and `/health`.
 
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
-    Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, Member,
-    MemberListRequest, MemberListResponse, MoveLeaderRequest, StatusResponse,
+    Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, MoveLeaderRequest,
+    StatusResponse,
 };
 use crate::range::{Read, after, check_kept};
 use crate::{Code, ETCD_VERSION, Output, Status, watch};
@@ -15,30 +14,6 @@ use beachdb_proto::{AdminRequest, Request};
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
-
-pub(crate) async fn member_list(
-    call: &Call,
-    request: MemberListRequest,
-) -> Result<MemberListResponse, Status> {
-    if request.linearizable {
-        call.commit(Txn::default(), false).await?;
-    }
-    let Members { members, .. } = call.document(Request::Members).await?;
-    let scheme = if call.view().is_tls { "https" } else { "http" };
-    let urls = |address: &str| match address {
-        "" => Vec::new(),
-        _ => vec![format!("{scheme}://{address}")],
-    };
-    let member = |member: &documents::Member| Member {
-        id: member.node,
-        name: format!("node{}", member.node),
-        peer_urls: urls(&member.peer_address),
-        client_urls: urls(&member.client_address),
-        is_learner: member.is_learner(),
-    };
-    let members = members.iter().map(member).collect();
-    Ok(MemberListResponse { header: call.header(SequenceNumber::ZERO), members })
-}
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
     // The memory of a parsed document is not counted, so the task keeps none across a wait.

@@ -23,6 +23,7 @@
 //! | `login`, `token` | the user of a call; the token that Authenticate returns |
 //! | `users`, `roles` | the other calls of the service Auth |
 //! | `election` | the services Lock and Election |
+//! | `members` | the service Cluster |
 //! | `lease`, `cluster`, `alarm`, `snapshot` | the other services |
 //! | `bolt` | the file format of a snapshot |
 //!
@@ -45,6 +46,7 @@ mod json;
 mod kv;
 mod lease;
 mod login;
+mod members;
 pub mod messages;
 mod outage;
 mod range;
@@ -57,10 +59,12 @@ mod token;
 mod users;
 mod watch;
 
+pub use bolt::Source;
 pub use call::CallId;
 pub use calls::{Backend, Calls, NodeView, Output};
 pub use codec::{Codec, Rope};
 pub use route::{Head, Opening, Refusal, host_name, is_etcd_path, route};
+pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
 pub use status::{Code, Status};
 pub use token::LoginInputs;
 

@@ -252,7 +252,23 @@ messages! {
     MemberListRequest {
         [bool, tag = "1"] linearizable: bool,
     }
-    /// The result of Cluster.MemberList.
+    /// Cluster.MemberAdd.
+    MemberAddRequest {
+        [string, repeated, tag = "1"] peer_urls: Vec<String> = "peerURLs",
+        [bool, tag = "2"] is_learner: bool = "isLearner",
+    }
+    /// The result of Cluster.MemberAdd.
+    MemberAddResponse {
+        [message, optional, tag = "1"] header: Option<ResponseHeader>,
+        [message, optional, tag = "2"] member: Option<Member>,
+        [message, repeated, tag = "3"] members: Vec<Member>,
+    }
+    /// Cluster.MemberUpdate. Cluster.MemberRemove and Cluster.MemberPromote have only the id.
+    MemberRequest {
+        [uint64, tag = "1"] id: u64 = "ID",
+        [string, repeated, tag = "2"] peer_urls: Vec<String> = "peerURLs",
+    }
+    /// The result of Cluster.MemberList, and of the changes of a member.
     MemberListResponse {
         [message, optional, tag = "1"] header: Option<ResponseHeader>,
         [message, repeated, tag = "2"] members: Vec<Member>,
@@ -306,6 +322,18 @@ messages! {
     StoredLease {
         [int64, tag = "1"] id: i64,
         [int64, tag = "2"] ttl: i64,
+    }
+    /// A user in a snapshot.
+    StoredUser {
+        [string, tag = "1"] name: String,
+        [string, tag = "2"] password: String,
+        [string, repeated, tag = "3"] roles: Vec<String>,
+        [message, optional, tag = "4"] options: Option<UserAddOptions>,
+    }
+    /// A role in a snapshot.
+    StoredRole {
+        [string, tag = "1"] name: String,
+        [message, repeated, tag = "2"] permissions: Vec<Permission>,
     }
     /// Maintenance.MoveLeader.
     MoveLeaderRequest {

@@ -15,7 +15,7 @@ use beachdb_proto::documents::{self, Users};
 use beachdb_proto::{Request, text};
 
 /// The rights of etcd's types of permissions, by number.
-const RIGHTS: [Rights; 3] = [
+pub(crate) const RIGHTS: [Rights; 3] = [
     Rights { read: true, write: false },
     Rights { read: false, write: true },
     Rights { read: true, write: true },
@@ -50,11 +50,11 @@ async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderRespo
 }
 
 /// No permission has an empty first key, or an empty range.
-fn is_invalid(key: &[u8], range_end: &[u8]) -> bool {
+pub(crate) fn is_invalid(key: &[u8], range_end: &[u8]) -> bool {
     key.is_empty() || !range_end.is_empty() && range_end != EDGE && range_end <= key
 }
 
-fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
+pub(crate) fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
     let (start, end) = match range_end {
         [] => (key, &[key, b"\0"].concat()[..]),
         EDGE => (if key == EDGE { &[][..] } else { key }, &[][..]),
@@ -64,10 +64,17 @@ fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
 }
 
 /// Converts a permission of USERS back to the form in which a client has granted it.
-fn permission(stored: &documents::Permission) -> Option<Permission> {
+pub(crate) fn permission(stored: &documents::Permission) -> Option<Permission> {
     let start = text::unescape(stored.start.as_bytes()).ok()?;
     let end = text::unescape(stored.end.as_bytes()).ok()?;
-    let rights = Rights { read: stored.read, write: stored.write };
+    permission_on(KeyRange { start, end }, Rights { read: stored.read, write: stored.write })
+}
+
+/// `None` without any rights.
+pub(crate) fn permission_on(
+    KeyRange { start, end }: KeyRange,
+    rights: Rights,
+) -> Option<Permission> {
     let range_end = match end.strip_prefix(&start[..]) {
         Some(b"\0") => Vec::new(),
         _ if end.is_empty() => EDGE.to_vec(),

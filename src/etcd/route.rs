@@ -18,8 +18,6 @@ macro_rules! methods {
             Version,
             /// `GET /health`, and whether its query has `exclude=NOSPACE` and `serializable=true`.
             HttpHealth { ignores_alarm: bool, is_serializable: bool },
-            /// A change of the members. Only `beachctl` makes these.
-            MemberChange,
             Unknown,
         }
 
@@ -27,7 +25,6 @@ macro_rules! methods {
             fn find(codec: Codec, path: &str) -> Self {
                 match (codec, path) {
                     $((Codec::Grpc, $grpc) $(| (Codec::Json, $json))* => Self::$name,)*
-                    _ if path.starts_with("/etcdserverpb.Cluster/") || path.starts_with("cluster/") => Self::MemberChange,
                     _ => Self::Unknown,
                 }
             }
@@ -49,6 +46,10 @@ methods! {
     LeaseTimeToLive "/etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive" | "kv/lease/timetolive";
     LeaseLeases "/etcdserverpb.Lease/LeaseLeases" "lease/leases" | "kv/lease/leases";
     MemberList "/etcdserverpb.Cluster/MemberList" "cluster/member/list";
+    MemberAdd "/etcdserverpb.Cluster/MemberAdd" "cluster/member/add";
+    MemberRemove "/etcdserverpb.Cluster/MemberRemove" "cluster/member/remove";
+    MemberUpdate "/etcdserverpb.Cluster/MemberUpdate" "cluster/member/update";
+    MemberPromote "/etcdserverpb.Cluster/MemberPromote" "cluster/member/promote";
     Status "/etcdserverpb.Maintenance/Status" "maintenance/status";
     Alarm "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm";
     Defragment "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment";

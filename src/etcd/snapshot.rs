@@ -1,7 +1,8 @@
-//! Maintenance.Snapshot: the keys and leases of one revision, as a file from which
-//! `etcdctl snapshot restore` creates an etcd.
+//! Maintenance.Snapshot: the keys and leases of one revision, and the users, as a file from which
+//! `etcdctl snapshot restore` creates an etcd. [`file`](mod@file) reads such files.
 //!
-//! The file is a [bbolt database](crate::bolt), followed by its SHA-256. It has three buckets:
+//! The file is a [bbolt database](crate::bolt), followed by its SHA-256. It has the buckets of
+//! [`access`], and these:
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -13,14 +14,17 @@
 //! keys are therefore filed under the snapshot's revision, and the earlier ones are marked as
 //! compacted. Clients see only the `KeyValue`, which has the true revisions.
 
+mod access;
+pub(crate) mod file;
+
 use crate::bolt::BoltWriter;
 use crate::call::{Ask, Call, MemoryReservation};
 use crate::messages::{SnapshotResponse, StoredLease};
 use crate::range::{Read, after, key_value};
 use crate::{Code, Status, lease, outage, watch};
+use access::StoredAccess;
 use beachdb_base::SequenceNumber;
 use beachdb_base::txn::{Entry, Txn};
-use beachdb_proto::Request;
 use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, SHA256};
@@ -34,12 +38,16 @@ const BLOB_BYTES: usize = 32 << 10;
 const ENDED_TTL_S: i64 = 1;
 /// The approximate memory of one lease in [`Snapshot::leases`].
 const LEASE_BYTES: usize = 32;
+/// The keys of the last compaction in the bucket `meta`.
+const COMPACTIONS: [&str; 2] = ["finishedCompactRev", "scheduledCompactRev"];
+const AUTH_ENABLED: &str = "authEnabled";
 
 struct Snapshot<'a> {
     call: &'a Call,
     revision: SequenceNumber,
     /// The TTL of each lease.
     leases: BTreeMap<u64, i64>,
+    access: StoredAccess,
     held: MemoryReservation,
 }
 
@@ -51,10 +59,10 @@ struct Download {
 
 pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     // Only an admin may list the users, and only an admin sees all leases.
-    call.ask(Ask::Other(Request::Users)).await?;
+    call.ask(Ask::Other(beachdb_proto::Request::Users)).await?;
     if call.view().has_other_regions {
         let message = "the keys are split into regions, and a snapshot would contain only those \
-            of region 1; use beachctl checkpoint, which saves all regions";
+            of region 1; use beachctl backup, which saves all regions";
         return Err(Status::own(Code::FailedPrecondition, message));
     }
     if call.view().has_leader {
@@ -63,7 +71,10 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     }
     outage::try_to_catch_up(call).await;
     let revision = call.commit(Txn::default(), true).await?.seq;
-    let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), held: call.hold(0) };
+    let access = StoredAccess::of_cluster(call).await?;
+    let sizes = access.users.iter().map(Message::encoded_len);
+    let held = call.hold(sizes.chain(access.roles.iter().map(Message::encoded_len)).sum());
+    let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), access, held };
     for lease in lease::all(call).await?.leases {
         snapshot.add_lease(lease.id.0, lease.ttl_ms.div_ceil(1_000) as i64);
     }
@@ -89,6 +100,7 @@ impl Snapshot<'_> {
     /// Writes the database and returns its length. Without a download, the bytes are discarded.
     async fn write(&mut self, mut download: Option<&mut Download>) -> Result<u64, Status> {
         let mut file = BoltWriter::new(download.as_ref().map_or(0, |to| to.remaining_bytes));
+        self.write_access(&mut file);
         let mut read = Read::all((Vec::new(), Some(Vec::new())), self.revision);
         let mut position = 0;
         loop {
@@ -119,13 +131,23 @@ impl Snapshot<'_> {
             file.put(id.to_be_bytes().into(), StoredLease { id: id as i64, ttl }.encode_to_vec());
         }
         file.end_bucket("lease");
-        for name in ["finishedCompactRev", "scheduledCompactRev"] {
+        for name in COMPACTIONS {
             file.put(name.into(), self.revision_key(0));
         }
         file.end_bucket("meta");
         let file_bytes = file.finish();
         self.send(&mut file, download).await;
         Ok(file_bytes)
+    }
+
+    fn write_access(&self, file: &mut BoltWriter) {
+        let StoredAccess { is_enabled, roles, users } = &self.access;
+        file.put(AUTH_ENABLED.into(), vec![u8::from(*is_enabled)]);
+        file.end_bucket("auth");
+        roles.iter().for_each(|role| file.put(role.name.clone().into(), role.encode_to_vec()));
+        file.end_bucket("authRoles");
+        users.iter().for_each(|user| file.put(user.name.clone().into(), user.encode_to_vec()));
+        file.end_bucket("authUsers");
     }
 
     fn revision_key(&self, position: u64) -> Vec<u8> {

@@ -78,6 +78,14 @@ macro_rules! errors {
 }
 
 errors! {
+    MEMBER_EXISTS FailedPrecondition "member ID already exist"
+    PEER_URLS_EXIST FailedPrecondition "Peer URLs already exists"
+    TOO_FEW_MEMBERS FailedPrecondition "re-configuration failed due to not enough started members"
+    BAD_MEMBER_URLS InvalidArgument "given member URLs are invalid"
+    MEMBER_NOT_FOUND NotFound "member not found"
+    NOT_A_LEARNER FailedPrecondition "can only promote a learner member"
+    LEARNER_NOT_READY FailedPrecondition "can only promote a learner member which is in sync with leader"
+    UNHEALTHY Unavailable "unhealthy cluster"
     EMPTY_KEY InvalidArgument "key is not provided"
     KEY_NOT_FOUND InvalidArgument "key not found"
     VALUE_PROVIDED InvalidArgument "value is provided"

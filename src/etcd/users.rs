@@ -14,7 +14,7 @@ use beachdb_proto::Request;
 use beachdb_proto::documents::{self, Users};
 
 /// etcd enables authentication only if this user is an admin.
-const ROOT_USER: &str = "root";
+pub(crate) const ROOT_USER: &str = "root";
 
 /// Makes a change that must be the same in all regions.
 pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderResponse, Status> {

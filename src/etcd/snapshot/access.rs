@@ -1,0 +1,171 @@
+//! Users and roles in etcd's snapshots, in both directions.
+//!
+//! | bucket | key | value |
+//! |---|---|---|
+//! | `auth` | `authEnabled` | 1 if clients must log in |
+//! | `authRoles` | the name | a [`StoredRole`] |
+//! | `authUsers` | the name | a [`StoredUser`], whose password is a bcrypt hash |
+
+use crate::call::Call;
+use crate::messages::{Permission, StoredRole, StoredUser, UserAddOptions};
+use crate::users::ROOT_USER;
+use crate::{Status, login, roles};
+use base64::Engine;
+use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
+use beachdb_base::access::{
+    ADMIN_ROLE, AccessChange, BcryptHash, Rights, RoleChange, RoleStep, User, Verifier,
+};
+use beachdb_base::batch::prefix_end;
+use beachdb_base::region::KeyRange;
+use beachdb_proto::documents::{self, Users};
+use beachdb_proto::{Request, text};
+use std::collections::BTreeMap;
+
+const BASE64: GeneralPurpose =
+    GeneralPurpose::new(&base64::alphabet::BCRYPT, NO_PAD.with_decode_allow_trailing_bits(true));
+/// The characters of the salt in a hash.
+const SALT_CHARS: usize = 22;
+
+/// The contents of the three buckets.
+#[derive(Default)]
+pub(super) struct StoredAccess {
+    pub is_enabled: bool,
+    /// Both by name.
+    pub roles: Vec<StoredRole>,
+    pub users: Vec<StoredUser>,
+}
+
+/// Reads `$2a$COST$` with the salt and the hash.
+fn parse_hash(text: &str) -> Option<BcryptHash> {
+    let ["", "2a" | "2b" | "2y", cost, rest] = text.split('$').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    let (salt, hash) = rest.split_at_checked(SALT_CHARS)?;
+    Some(BcryptHash {
+        cost: cost.parse().ok().filter(|cost| BcryptHash::COSTS.contains(cost))?,
+        salt: BASE64.decode(salt).ok()?.try_into().ok()?,
+        hash: BASE64.decode(hash).ok()?.try_into().ok()?,
+    })
+}
+
+fn show_hash(BcryptHash { cost, salt, hash }: BcryptHash) -> String {
+    format!("$2a${cost:02}${}{}", BASE64.encode(salt), BASE64.encode(hash))
+}
+
+impl StoredAccess {
+    /// The changes that create these users and roles in an empty cluster.
+    pub fn changes(self) -> Result<Vec<AccessChange>, String> {
+        let of_role = |role: &str, step| AccessChange::Role(RoleChange { role: role.into(), step });
+        let mut changes = Vec::new();
+        for StoredRole { name, permissions } in &self.roles {
+            changes.push(of_role(name, RoleStep::Add));
+            // etcd may have several grants for one range, and some for ranges without keys.
+            let mut merged = BTreeMap::<_, Rights>::new();
+            for Permission { perm_type, key, range_end } in permissions {
+                let granted = roles::RIGHTS.get(*perm_type as usize);
+                let granted = granted.ok_or(format!("role {name} has an unknown permission"))?;
+                if !roles::is_invalid(key, range_end) {
+                    let KeyRange { start, end } = roles::range(key, range_end);
+                    let rights = merged.entry((start, end)).or_default();
+                    rights.read |= granted.read;
+                    rights.write |= granted.write;
+                }
+            }
+            changes.extend(merged.into_iter().map(|((start, end), rights)| {
+                of_role(name, RoleStep::Permit(KeyRange { start, end }, rights))
+            }));
+        }
+        for StoredUser { name, password, roles, options } in self.users {
+            let (token, certificate) = match &password[..] {
+                _ if options.is_some_and(|it| it.no_password) => {
+                    (None, Some(name.to_ascii_lowercase()))
+                }
+                "" => (Some(Verifier::NOBODY), None),
+                text => {
+                    let hash = parse_hash(text).ok_or(format!("user {name} has no bcrypt hash"))?;
+                    (Some(hash.into()), None)
+                }
+            };
+            let user =
+                User { name: name.clone(), admin: false, token, certificate, grants: [].into() };
+            changes.push(AccessChange::Add(user));
+            let exists = |role: &&String| {
+                *role == ADMIN_ROLE || self.roles.iter().any(|it| it.name == **role)
+            };
+            let assigned = roles.iter().filter(exists);
+            changes.extend(assigned.map(|role| of_role(role, RoleStep::Assign(name.clone()))));
+        }
+        changes.extend(self.is_enabled.then_some(AccessChange::Require(true)));
+        Ok(changes)
+    }
+
+    /// The users and roles of this cluster, as far as etcd can represent them. Only an admin may
+    /// list them.
+    pub async fn of_cluster(call: &Call) -> Result<Self, Status> {
+        let Users { users, roles, required, .. } = call.document(Request::Users).await?;
+        let mut roles: BTreeMap<String, Vec<Permission>> = roles
+            .into_iter()
+            .map(|role| {
+                (role.name, role.permissions.iter().filter_map(roles::permission).collect())
+            })
+            .collect();
+        let mut stored = Self::default();
+        for user in users {
+            let (account, _) = login::inputs(call, &user.name).await?;
+            // Only a password from etcd has a bcrypt hash. Without one, nobody can log in as the
+            // user until an admin sets a password.
+            let hash = account.and_then(|account| account.verifier.bcrypt());
+            let mut own_roles = user.roles.clone();
+            if user.admin {
+                roles.entry(ADMIN_ROLE.into()).or_default();
+                own_roles.push(ADMIN_ROLE.into());
+            }
+            if !user.grants.is_empty() {
+                // No role of BeachDB has a space in its name.
+                let role = format!("user {}", user.name);
+                roles.insert(role.clone(), user.grants.iter().filter_map(permission).collect());
+                own_roles.push(role);
+            }
+            own_roles.sort();
+            // Nobody could manage an etcd whose root cannot log in.
+            let can_log_in = hash.is_some() || !user.token;
+            stored.is_enabled |= required && user.name == ROOT_USER && user.admin && can_log_in;
+            stored.users.push(StoredUser {
+                password: hash.map(show_hash).unwrap_or_default(),
+                roles: own_roles,
+                options: Some(UserAddOptions { no_password: !user.token }),
+                name: user.name,
+            });
+        }
+        stored.users.sort_by(|a, b| a.name.cmp(&b.name));
+        for (name, mut permissions) in roles {
+            // etcd finds a permission by a binary search.
+            permissions.sort_by(|a, b| a.key.cmp(&b.key));
+            stored.roles.push(StoredRole { name, permissions });
+        }
+        Ok(stored)
+    }
+}
+
+/// A user's rights on a prefix, as the permission of a role.
+fn permission(grant: &documents::Grant) -> Option<Permission> {
+    let start = text::unescape(grant.prefix.as_bytes()).ok()?;
+    let end = prefix_end(&start).unwrap_or_default();
+    roles::permission_on(KeyRange { start, end }, Rights { read: grant.read, write: grant.write })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hash_text_round_trips() {
+        let hash = BcryptHash { cost: 4, salt: [0xfe; 16], hash: [7; 23] };
+        let text = show_hash(hash);
+        assert!(text.len() == 60 && text.starts_with("$2a$04$9t5"), "{text}");
+        assert!(parse_hash(&text) == Some(hash));
+        for bad in [&text[..59], &text.replace("$04$", "$32$"), &text.replace("2a", "2x"), "é"] {
+            assert!(parse_hash(bad).is_none(), "{bad}");
+        }
+    }
+}
