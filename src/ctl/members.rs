@@ -34,8 +34,6 @@ const PROMOTE_TRY: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(200);
 /// How much longer than a request a change may take whose answer was lost: enough for an election.
 const LOST_PATIENCE: Duration = Duration::from_secs(10);
-/// How often a request to add a node is sent if the leader's probe of that node is cut.
-const PROBE_TRIES: u32 = 5;
 
 /// A node and where its peers reach it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,7 +100,7 @@ pub(super) fn change(
     let until = Instant::now() + session.global.timeout + LOST_PATIENCE;
     let mut lost = None;
     loop {
-        match ask_for_change(session.client()?, request) {
+        match session.client()?.admin(request) {
             Ok(index) => return Ok(index),
             Err(error) if error.effect() == Effect::Unknown => lost = Some(error),
             Err(error) if lost.is_none() => return Err(error),
@@ -117,28 +115,6 @@ pub(super) fn change(
         }
         std::thread::sleep(PAUSE);
     }
-}
-
-/// Sends a change of members. Before the leader adds a node, it probes it over a connection of its
-/// own. The node keeps one connection from each peer, so it closes the probe if the leader
-/// reconnects at that moment, as it may after a removal. Nothing has been applied then, and the
-/// request is sent again.
-fn ask_for_change(
-    client: &mut Client,
-    request: &AdminRequest<'_>,
-) -> Result<LogIndex, ClientError> {
-    let is_cut = |message: &str| {
-        message.contains("cannot be added")
-            && ["closed the connection", "reset by peer"].iter().any(|why| message.contains(why))
-    };
-    for _ in 1..PROBE_TRIES {
-        match client.admin(request) {
-            Err(ClientError::Refused { reply, .. }) if is_cut(&reply.message) => {}
-            result => return result,
-        }
-        std::thread::sleep(PAUSE);
-    }
-    client.admin(request)
 }
 
 /// After an answer was lost: whether the node has this role, or none, if the leader is there to say

@@ -39,6 +39,7 @@ use beachdb_base::NodeId;
 use beachdb_base::limits;
 use beachdb_base::units::show_duration;
 use beachdb_env::os::path_parser;
+use beachdb_node::RestoreOptions;
 use form::{FromValue, Value};
 use settings::{
     ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, INSECURE, Key,
@@ -119,10 +120,10 @@ pub struct DemoArgs {
 /// What `beachd` does besides running, or first.
 #[derive(clap::Subcommand, Debug)]
 pub enum Command {
-    /// Check a checkpoint, and create a new single-node cluster from it
+    /// Create a new cluster from a backup, a snapshot of etcd, or a checkpoint
     Restore(RestoreArgs),
-    /// Check every block of a checkpoint, or of a data directory that is not in use; changes
-    /// nothing
+    /// Check every block of a backup, a checkpoint, or a data directory that is not in use;
+    /// changes nothing
     Verify(VerifyArgs),
     /// Move the damaged data of this node aside, so that the node can return to its cluster as a
     /// new member
@@ -161,6 +162,7 @@ pub struct Config {
     /// The address for other nodes. `None` means the address of the peer port.
     pub advertise_peer: Option<String>,
     warnings: Vec<String>,
+    restore_options: RestoreOptions,
 }
 
 /// What the settings are for.
@@ -257,7 +259,7 @@ impl Config {
         let formation = checks.take(match purpose {
             Purpose::Run => formation,
             Purpose::Restore | Purpose::RestoreOnly => {
-                formation.and_then(|found| addresses::check_alone(s, found))
+                formation.and_then(|found| addresses::check_restore(s, found))
             }
         });
         let texts = [&LISTEN, &PEER_LISTEN, &HTTP].map(|key| (key.setting.name, s.get(key)));
@@ -323,7 +325,13 @@ impl Config {
             advertise,
             advertise_peer,
             warnings,
+            restore_options: RestoreOptions::default(),
         })
+    }
+
+    /// The options of `beachd restore` that are not settings.
+    pub(crate) const fn restore_options(&self) -> &RestoreOptions {
+        &self.restore_options
     }
 
     /// The value of a setting that has a default. For addresses and certificates, use the fields.

@@ -217,6 +217,7 @@ struct Front<'a, S> {
     /// The client has logged in, or has shown a certificate.
     has_new_user: bool,
     is_tls: bool,
+    is_peer_tls: bool,
     /// The decision about the last AUTH.
     login_step: LoginStep,
     /// The turn's budget is not used up.
@@ -256,7 +257,7 @@ impl<S: Service> Sink for Front<'_, S> {
     }
 
     fn view(&self) -> NodeView {
-        NodeView { is_tls: self.is_tls, ..self.service.view() }
+        NodeView { is_tls: self.is_tls, is_peer_tls: self.is_peer_tls, ..self.service.view() }
     }
 
     fn account(&self, key: AccountKey<'_>) -> Option<Account> {

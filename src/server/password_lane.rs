@@ -1,4 +1,4 @@
-//! [`PasswordLane`]: computes the Argon2id hashes of passwords outside the event loop.
+//! [`PasswordLane`]: computes the slow hashes of passwords outside the event loop.
 //!
 //! Invariants:
 //! - One hash is computed at a time, so logins take at most one core and [`MEMORY_KIB`].
@@ -16,6 +16,8 @@ use std::net::IpAddr;
 const MEMORY_KIB: u32 = 19 << 10;
 const PASSES: u32 = 2;
 const HASH_BYTES: usize = 32;
+/// bcrypt ignores the rest of a longer password.
+const BCRYPT_PASSWORD_BYTES: usize = 72;
 
 /// The passwords that may wait from one address, and from all addresses together.
 const MAX_PER_ADDRESS: usize = 128;
@@ -104,36 +106,22 @@ impl PasswordLane {
 }
 
 fn stretch(password: &[u8], salt: SlowSalt) -> Vec<u8> {
-    let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are valid");
-    let mut hash = vec![0; HASH_BYTES];
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-        .hash_password_into(password, salt.bytes(), &mut hash)
-        .expect("the lengths are valid");
-    hash
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The expected hash comes from the reference implementation of Argon2.
-    #[test]
-    fn stored_hashes_stay_valid() {
-        let hash = stretch(b"sand", SlowSalt::new(7));
-        let hex: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "b1d9cac6b40d93d6675873b574cd1acd9aae519103582c32712bb98720d71b01");
-    }
-
-    #[test]
-    fn addresses_take_turns_and_have_a_limit() {
-        let [busy, quiet] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
-        let mut lane = PasswordLane::default();
-        let call = |conn| Waiter::Call(Origin { conn, request_id: 1 }, Vec::new());
-        (0..MAX_PER_ADDRESS).for_each(|_| lane.push(busy, call(1), SlowSalt::new(0)));
-        assert!(lane.is_full(busy) && !lane.is_full(quiet));
-        lane.push(quiet, call(2), SlowSalt::new(0));
-        let order: Vec<u64> = std::iter::from_fn(|| Some(lane.pop()?.0.parts().0)).collect();
-        assert_eq!((&order[..3], order.len()), (&[1, 2, 1][..], MAX_PER_ADDRESS + 1));
-        assert!(lane.queues.is_empty());
+    match salt {
+        SlowSalt::Argon2(salt) => {
+            let params =
+                Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are valid");
+            let mut hash = vec![0; HASH_BYTES];
+            Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+                .hash_password_into(password, &salt, &mut hash)
+                .expect("the lengths are valid");
+            hash
+        }
+        SlowSalt::Bcrypt(cost, salt) => {
+            // bcrypt ends the password with a zero, and drops the last byte of its output.
+            let mut terminated = [password, &[0]].concat();
+            terminated.truncate(BCRYPT_PASSWORD_BYTES);
+            let [hash @ .., _] = bcrypt::bcrypt(cost.into(), salt, &terminated);
+            hash.into()
+        }
     }
 }

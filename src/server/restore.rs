@@ -5,42 +5,57 @@
 //!
 //! Results go to stdout, errors to stderr. Exit codes: 0 done, 1 failed or damaged, 2 wrong usage.
 
+pub(crate) mod files;
+
 use super::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
-use super::config::{Config, Values};
+use super::config::{Config, Formation, Values};
 use super::next_steps::{Host, split_region};
 use super::{Advertised, advertised};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
-use beachdb_base::{ClusterUid, NodeId, RegionId};
+use beachdb_base::{ClusterUid, NodeId, RegionId, SequenceNumber};
 use beachdb_env::os::{self, OsRandom, path_parser};
 use beachdb_env::{Disk, Env, Random};
 use beachdb_node::{
-    self as node, DirKind, Identity, RestoreError, RestorePlan, Restored, VerifyError,
+    self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
+    VerifyError,
 };
+use clap::{Arg, ArgAction, ArgMatches};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+const ONLY_FOR_ETCD: &str = "--keep-revision is only for a snapshot of etcd, because the cluster \
+    may have used later revisions since this backup";
 
 /// The arguments of `beachd restore`: all those of the daemon, because it continues as one.
 #[derive(clap::Args, Debug)]
 #[command(
     mut_arg("cluster-id", |arg| {
-        arg.required(true).help("Name of the new cluster; it must differ from the name in the checkpoint")
+        arg.help("Name of the new cluster; a checkpoint needs one that differs from its own [default: beachdb]")
     }),
     mut_arg("data-dir", |arg| {
         arg.help("Data directory to create; it must be empty or not exist [default: ./beachd-data]")
     }),
+    mut_arg("initial-cluster", |arg| {
+        arg.help("Members of the new cluster, with this node first. It adds the others when they start on empty directories")
+    }),
+    arg = Arg::new("at").long("at").value_name("REVISION").value_parser(clap::value_parser!(u64))
+        .display_order(0).help("Rewind the keys to this revision, which must be in the history"),
+    arg = Arg::new("keep-revision").long("keep-revision").action(ArgAction::SetTrue).conflicts_with("at")
+        .display_order(0).help("For a snapshot of etcd whose writers have stopped: keep the history, so that watches continue"),
     // Refused here.
-    mut_arg("initial-cluster", |arg| arg.hide(true)),
     mut_arg("join", |arg| arg.hide(true)),
     after_help = "\
 Examples:
+  beachd restore --from monday.backup --data-dir restored              a file of beachctl backup, or of etcdctl snapshot save
+  beachd restore --from monday.backup --data-dir restored --at 4711    the keys as they were at revision 4711
   beachctl checkpoint /backup/monday                                   create a checkpoint; then restore it on the same machine:
   beachd restore --from /backup/monday --cluster-id beach-2 --data-dir /var/lib/beach-2 \\
          --listen 127.0.0.1:7500 --peer-listen 127.0.0.1:7501 --http 127.0.0.1:7502
   beachctl --endpoints 127.0.0.1:7500 member add 2=127.0.0.1:7601      add a second member
 
-The command first checks every block of the checkpoint. Then it links the tables, or copies them if links are not possible.
+The command first checks all of its source. The revision then jumps, so that clients read their keys again.
 During this time, the ports are open, but the node does not reply to any request, not even to /healthz.
 After the restore, the node runs like beachd with the same settings. To start it again later, omit `restore`.
 If the command is interrupted, run it again. If it reports that the directory is not empty, the restore is complete.
@@ -48,8 +63,8 @@ Under systemd or in a container, run the command once with --no-start, and then 
 Exit codes: 0 stopped by SIGTERM or SIGINT (with --no-start: done), 1 failed, 2 usage error."
 )]
 pub struct RestoreArgs {
-    /// Checkpoint to restore; it is not changed
-    #[arg(long, value_name = "DIR", value_parser = path_parser())]
+    /// Backup file, snapshot of etcd, or checkpoint to restore; it is not changed
+    #[arg(long, value_name = "PATH", value_parser = path_parser())]
     pub from: PathBuf,
     /// Only create the data directory, print the command that starts the node, and exit
     #[arg(long)]
@@ -66,6 +81,14 @@ pub struct RestoreArgs {
     pub settings: Values,
 }
 
+/// The options that [`RestoreArgs`] has no fields for, because programs may name all of its fields.
+pub(crate) fn options_in(matches: &ArgMatches) -> RestoreOptions {
+    let mut options = RestoreOptions::default();
+    options.at = matches.get_one("at").copied().map(SequenceNumber);
+    options.keeps_revision = matches.get_flag("keep-revision");
+    options
+}
+
 /// Reads a key with the escapes of `beachctl region list`.
 pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
     let key = beachdb_proto::text::unescape(text.as_bytes()).map_err(|error| error.to_string())?;
@@ -77,8 +100,10 @@ pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
 
 /// The arguments of `beachd verify`.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
+#[command(arg = Arg::new("path").value_name("PATH").value_parser(path_parser()).help("Backup file or snapshot of etcd; or a directory, as with --data-dir"))]
 #[command(after_help = "\
 Examples:
+  beachd verify monday.backup                     a file of beachctl backup, or of etcdctl snapshot save
   beachd verify --data-dir /var/lib/beachdb       a data directory that is not in use; for a running node, use beachctl verify
   beachd verify --data-dir /backup/monday         a checkpoint
 
@@ -123,9 +148,57 @@ pub fn run(
         peer: advertised(config.advertise_peer.as_ref(), config.peer_listen),
     };
     let plan = plan(args, config, &at, random);
-    let done = node::restore(env, &plan)?;
-    report(&*env.disk, &plan, &done, out)?;
-    Ok(())
+    let options = options(config);
+    if !files::is_file(&*env.disk, &plan.from) {
+        let done = restore_checkpoint(env, &plan, &options)?;
+        return Ok(report(&*env.disk, &plan, &done, out)?);
+    }
+    let source = files::restore(env, &plan, &options, random, print_progress)?;
+    let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
+    let (from, dir) = (from.display(), data_dir.display());
+    let revision = match (options.at, options.keeps_revision) {
+        (Some(at), _) => format!("The keys are those of revision {at}. The revision jumps"),
+        (None, true) => "The revision and the history continue".to_owned(),
+        (None, false) => "The revision jumps, and older ones count as compacted".to_owned(),
+    };
+    let others = match options.planned_voters.is_empty() {
+        true => "Then add other nodes, which start on empty directories",
+        false => "Then start the other nodes on empty directories. This node adds them",
+    };
+    Ok(writeln!(
+        out,
+        "Restored {from}: {source}.
+{revision}.
+{dir} now belongs to node {node_id}, the only member of the new cluster {cluster_id}.
+
+Next, start the node with the settings of this command. {others}."
+    )?)
+}
+
+/// The options of the command line, and the other members in `--initial-cluster`.
+fn options(config: &Config) -> RestoreOptions {
+    let mut options = config.restore_options().clone();
+    if let Formation::Together(members) = &config.formation {
+        let others = members.iter().filter(|(node, _)| node.0 != config.get(&NODE_ID));
+        options.planned_voters = others.map(|(node, address)| (*node, address.clone())).collect();
+    }
+    options
+}
+
+fn restore_checkpoint(
+    env: &Env,
+    plan: &RestorePlan,
+    options: &RestoreOptions,
+) -> Result<Restored, RestoreError> {
+    match options.keeps_revision {
+        true => Err(RestoreError::of_source(&plan.from, ONLY_FOR_ETCD)),
+        false => node::restore_checkpoint(env, plan, options),
+    }
+}
+
+/// A closed stderr is no reason to stop.
+fn print_progress(text: &str) {
+    drop(writeln!(io::stderr(), "beachd: {text}"));
 }
 
 /// Restores a checkpoint for a daemon that then starts on it. It reports to the log, because stdout
@@ -137,9 +210,21 @@ pub(super) fn before_start(
     disk: Arc<dyn Disk>,
 ) -> Result<(), RestoreError> {
     let plan = plan(args, config, at, &mut OsRandom::new());
-    log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
+    let options = options(config);
     // The restore has its own helper threads, so that the loop never sees their jobs.
-    let done = node::restore(&Env { disk, ..os::env() }, &plan)?;
+    let env = Env { disk, ..os::env() };
+    if files::is_file(&*env.disk, &plan.from) {
+        let progress = |text: &str| log::info!("restore: in progress state={text:?}");
+        let source = files::restore(&env, &plan, &options, &mut OsRandom::new(), progress)?;
+        log::info!(
+            "restore: done, this node is the only member of a new cluster cluster={} uid={} source={source:?}",
+            plan.cluster_id,
+            plan.cluster
+        );
+        return Ok(());
+    }
+    log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
+    let done = restore_checkpoint(&env, &plan, &options)?;
     let Restored { description, origin, report, linked, copied_bytes } = done;
     log::info!(
         "restore: done, this node is the only member of a new cluster cluster={} uid={} from_cluster={} entry={} last_seq={} tables={} \
@@ -233,6 +318,13 @@ pub fn verify(
     out: &mut dyn Write,
 ) -> Result<(), RestoreCommandError> {
     let dir: &Path = &args.data_dir;
+    if files::is_file(&*env.disk, dir) {
+        let damaged = |why| RestoreCommandError::Damaged {
+            faults: vec![format!("{}: {why}", dir.display())],
+        };
+        let what = files::verify(env, dir, print_progress).map_err(damaged)?;
+        return Ok(writeln!(out, "{} is {what}, no damage", dir.display())?);
+    }
     let (kind, report) = node::verify_dir(env, dir)?;
     if report.damaged > 0 {
         let mut faults = report.faults;

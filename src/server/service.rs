@@ -167,6 +167,7 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             has_other_regions: self.has_other_regions(),
             has_alarm: self.has_alarm(),
             is_tls: false,
+            is_peer_tls: false,
         }
     }
 

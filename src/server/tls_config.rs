@@ -208,6 +208,11 @@ pub struct TlsConfig {
 }
 
 impl TlsConfig {
+    /// Whether the peer port uses TLS.
+    pub(crate) const fn has_peer_tls(&self) -> bool {
+        self.files.peer.is_some()
+    }
+
     /// Whether clients must use TLS.
     pub const fn is_on_for_clients(&self) -> bool {
         self.client.is_some()

@@ -118,18 +118,29 @@ fn members(text: &str) -> Result<BTreeMap<NodeId, String>, String> {
     Ok(members)
 }
 
-/// Passes on the result of [`formation`], but refuses it if it involves other nodes.
-pub(super) fn check_alone(
+/// Passes on the result of [`formation`] if a restore can use it. If each node of a list restored
+/// the data, each would lead a cluster of its own. So only the first one may.
+pub(super) fn check_restore(
     s: &Values,
     found: (Formation, Option<String>),
 ) -> Result<(Formation, Option<String>), ConfigError> {
-    let (setting, value) = match &found.0 {
-        Formation::Alone => return Ok(found),
-        Formation::Together(_) => ("initial-cluster", s.get(&INITIAL_CLUSTER)),
-        Formation::Join => ("join", "true".to_owned()),
-    };
-    let why = "a restore creates a single-node cluster; remove this setting and add members later with `beachctl member add`";
-    Err(bad(setting, &value, &why))
+    match &found.0 {
+        Formation::Alone => Ok(found),
+        Formation::Together(_) => {
+            let list = s.get(&INITIAL_CLUSTER);
+            let first = list.split(',').next().and_then(|first| Address::parse_node(first).ok());
+            if first.is_some_and(|(node, _)| node.0 == s.get(&NODE_ID)) {
+                return Ok(found);
+            }
+            let why = "only the first node of this list restores the data; start this node on an \
+                       empty directory, and it receives the data from the first one";
+            Err(bad("initial-cluster", &list, &why))
+        }
+        Formation::Join => {
+            let why = "a restore creates a single-node cluster; remove this setting and add members later with `beachctl member add`";
+            Err(bad("join", "true", &why))
+        }
+    }
 }
 
 /// The advertised address, or `None` for the listen address. `several` is true if the cluster has

@@ -6,12 +6,14 @@
 //!   problems.
 
 use super::addresses::{self, Resolve};
-use super::settings::ALL;
+use super::settings::{ALL, CLUSTER_ID};
 use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
+use crate::restore;
 use beachdb_base::character::{advice, show_character};
 use beachdb_base::text_reader::TextReader;
 use beachdb_base::{ignored_variables, nearest};
 use beachdb_env::{Disk, OpenMode, memory_limit};
+use beachdb_node::RestoreOptions;
 use clap::{CommandFactory, FromArgMatches};
 use std::ffi::OsString;
 use std::fmt;
@@ -72,6 +74,8 @@ pub struct Given {
     file: Option<PathBuf>,
     purpose: Purpose,
     warnings: Vec<String>,
+    /// The source and the options of a restore.
+    restore: Option<(PathBuf, RestoreOptions)>,
 }
 
 impl Given {
@@ -90,7 +94,14 @@ impl Given {
         command: clap::Command,
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<(Cli, Self), clap::Error> {
-        let cli = Cli::from_arg_matches(&command.try_get_matches_from(words)?)?;
+        let matches = command.try_get_matches_from(words)?;
+        let mut cli = Cli::from_arg_matches(&matches)?;
+        let own_matches = matches.subcommand().map_or(&matches, |(_, own)| own);
+        if let Some(Command::Verify(args)) = &mut cli.command
+            && let Some(path) = own_matches.get_one::<PathBuf>("path")
+        {
+            args.data_dir.clone_from(path);
+        }
         let given = match &cli.command {
             Some(Command::CheckConfig(args) | Command::PrintConfig(args)) => {
                 Self::of(&args.settings, args.config.as_ref())
@@ -98,7 +109,8 @@ impl Given {
             Some(Command::Restore(args)) => {
                 let given = Self::of(&args.settings, args.config.as_ref());
                 let purpose = if args.no_start { Purpose::RestoreOnly } else { Purpose::Restore };
-                Self { purpose, ..given }
+                let restore = Some((args.from.clone(), restore::options_in(own_matches)));
+                Self { purpose, restore, ..given }
             }
             _ => Self::of(&cli.settings, cli.config.as_ref()),
         };
@@ -109,7 +121,7 @@ impl Given {
         let settings = settings.clone();
         let file = file.cloned();
         let warnings = ignored_variables("BEACHD_", &Cli::command(), std::env::vars_os());
-        Self { settings, file, purpose: Purpose::Run, warnings }
+        Self { settings, file, purpose: Purpose::Run, warnings, restore: None }
     }
 
     /// Warnings about environment variables that look like settings but are ignored, one sentence
@@ -157,7 +169,19 @@ impl Given {
         };
         settings.adopt(&self.settings, false);
         let checked = Config::new(&settings, purpose, resolve, memory_limit(disk));
-        let (config, errors) = checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
+        let (mut config, mut errors) =
+            checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
+        if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
+            config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
+            let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;
+            if lacks_name && !restore::files::is_file(disk, from) {
+                let from = from.display();
+                let why = format!(
+                    "{from} is not a file, and the restore of a checkpoint needs --cluster-id NAME"
+                );
+                errors.push(ConfigError::BadForm(why));
+            }
+        }
         problems.extend(errors.into_iter().map(|error| {
             let setting = match &error {
                 ConfigError::BadValue { setting, .. } => setting,

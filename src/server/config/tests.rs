@@ -316,8 +316,8 @@ fn manual_has_the_table_of_settings() {
 #[test]
 fn restore_takes_the_settings_of_the_daemon_and_needs_a_name_for_the_cluster() {
     let words = ["beachd", "restore", "--from", "/copy", "--listen", "127.0.0.1:1"];
-    let e = read(words).unwrap_err().to_string();
-    assert!(e.contains("--cluster-id <NAME>"), "{e}");
+    let e = read(words).unwrap().1.load(&sim::env(1).1.disk).unwrap_err().to_string();
+    assert!(e.contains("needs --cluster-id NAME"), "{e}");
     let (cli, given) = read(words.iter().chain(&["--cluster-id", "lake"])).unwrap();
     let Some(Command::Restore(args)) = cli.command else { panic!("{cli:?}") };
     assert_eq!((args.from.as_path(), args.no_start), (Path::new("/copy"), false));
@@ -342,7 +342,7 @@ fn the_example_of_a_restore_runs_beside_a_node_with_the_default_ports() {
     let command = Cli::command();
     let help = command.find_subcommand("restore").unwrap().get_after_help().unwrap().to_string();
     let help = help.replace("\\\n", "");
-    let example = help.lines().find(|line| line.starts_with("  beachd restore")).unwrap();
+    let example = help.lines().find(|line| line.starts_with("  beachd restore --from /")).unwrap();
     let (_, given) = read(example.split_whitespace()).unwrap();
     let beside = given.load(&sim::env(1).1.disk).unwrap();
     let node = load(&[], "").unwrap();

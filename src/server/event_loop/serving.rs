@@ -139,6 +139,7 @@ impl<S: Service> EventLoop<S> {
             has_new_user: false,
             login_step: LoginStep::Check,
             is_tls: self.settings.tls.is_on_for_clients(),
+            is_peer_tls: self.settings.tls.has_peer_tls(),
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),
         };
         let was_http2 = client.connection.http2_silence(now).is_some();

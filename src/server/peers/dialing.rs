@@ -61,6 +61,9 @@ const DISPLACED_NS: u64 = 60_000_000_000;
 /// An introduction that has not answered after this long has failed.
 const INTRODUCTION_NS: u64 = 5_000_000_000;
 
+/// How often an introduction is repeated if its connection was opened and then closed.
+const INTRODUCTION_RETRIES: u32 = 4;
+
 /// The program and its version, for people.
 pub(super) fn software() -> String {
     concat!("beachd ", env!("CARGO_PKG_VERSION")).to_owned()
@@ -282,6 +285,9 @@ pub struct Introduction {
     pub address: String,
     pub addresses: VecDeque<SocketAddr>,
     token: Option<usize>,
+    /// The present attempt has reached the node.
+    has_connected: bool,
+    retries: u32,
     deadline: Nanos,
 }
 
@@ -301,6 +307,8 @@ impl Peers {
             address: address.to_owned(),
             addresses: VecDeque::new(),
             token: None,
+            has_connected: false,
+            retries: 0,
             deadline: now.plus(INTRODUCTION_NS),
         };
         self.introductions.insert(self.introduced, introduction);
@@ -594,8 +602,13 @@ impl Peers {
         if let Err(e) = socket.stream.socket().set_nodelay(true) {
             super::log_failed(token, &e);
         }
-        if let Kind::Dialed { connected, .. } = &mut socket.kind {
+        if let Kind::Dialed { connected, purpose, .. } = &mut socket.kind {
             *connected = true;
+            if let Purpose::Introduction(id) = purpose
+                && let Some(introduction) = self.introductions.get_mut(id)
+            {
+                introduction.has_connected = true;
+            }
         }
         // An answer may have come with the same event.
         socket.readable = true;
@@ -744,7 +757,17 @@ impl Peers {
     pub(super) fn dial_ended(&mut self, now: Nanos, purpose: Purpose, why: &str, lived: u64) {
         let (node, lane) = match purpose {
             Purpose::Introduction(id) => {
-                if !self.introductions.contains_key(&id) || self.dial_next(now, purpose) {
+                let Some(introduction) = self.introductions.get_mut(&id) else { return };
+                // The node keeps one connection from each peer, so it closes the probe if this
+                // node's link reconnects at that moment.
+                if std::mem::take(&mut introduction.has_connected)
+                    && introduction.retries < INTRODUCTION_RETRIES
+                {
+                    introduction.retries += 1;
+                    let address = introduction.address.clone();
+                    return self.dial(now, purpose, &address);
+                }
+                if self.dial_next(now, purpose) {
                     return;
                 }
                 return self.answer_introduction(now, id, Err(why.to_owned()));

@@ -1,0 +1,187 @@
+//! The restore and the check of a file: a backup of BeachDB, or a snapshot of etcd.
+
+use beachdb_base::SequenceNumber;
+use beachdb_base::backup::MAGIC;
+use beachdb_base::units::show_bytes;
+use beachdb_engine::BulkLoad;
+use beachdb_env::{Clock, Disk, Env, File, IoResult, OpenMode, Random};
+use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
+use beachdb_node::{BackupFile, ImportedState, RestoreError, RestoreOptions, RestorePlan};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The time between two lines of progress.
+const PROGRESS_NS: u64 = 2_000_000_000;
+
+/// Whether `path` is a file, and not a directory.
+pub(crate) fn is_file(disk: &dyn Disk, path: &Path) -> bool {
+    disk.list(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotADirectory)
+}
+
+/// A file that reports how much of it was read. A restore reads it twice: first to check it.
+struct Reported {
+    file: Arc<dyn File>,
+    len: u64,
+    clock: Arc<dyn Clock>,
+    read: AtomicU64,
+    next_report: AtomicU64,
+    report: fn(&str),
+}
+
+impl std::fmt::Debug for Reported {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.file.fmt(f)
+    }
+}
+
+impl File for Reported {
+    fn path(&self) -> &Path {
+        self.file.path()
+    }
+
+    fn len(&self) -> IoResult<u64> {
+        Ok(self.len)
+    }
+
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> IoResult<usize> {
+        let read = self.read.fetch_add(into.len() as u64, Ordering::Relaxed);
+        let now = self.clock.now().0;
+        if now >= self.next_report.load(Ordering::Relaxed) {
+            self.next_report.store(now + PROGRESS_NS, Ordering::Relaxed);
+            let (verb, done) = match read.checked_sub(self.len) {
+                None => ("checked", read),
+                Some(done) => ("read", done.min(self.len)),
+            };
+            (self.report)(&format!("{verb} {} of {} MiB", done >> 20, self.len >> 20));
+        }
+        self.file.read_at(offset, into)
+    }
+
+    fn write_at(&self, offset: u64, data: &[u8]) -> IoResult<()> {
+        self.file.write_at(offset, data)
+    }
+
+    fn set_len(&self, len: u64) -> IoResult<()> {
+        self.file.set_len(len)
+    }
+
+    fn sync_data(&self) -> IoResult<()> {
+        self.file.sync_data()
+    }
+}
+
+impl Source for Reported {
+    fn bytes(&self) -> u64 {
+        self.len
+    }
+
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> Result<(), String> {
+        self.read_exact_at(offset, into).map_err(|error| error.to_string())
+    }
+}
+
+/// An open file, by its format.
+enum Opened {
+    Backup(BackupFile),
+    Etcd(Reported),
+}
+
+fn open(env: &Env, path: &Path, report: fn(&str)) -> Result<Opened, String> {
+    let failed = |error: beachdb_env::IoError| error.source.to_string();
+    let file = env.disk.open(path, OpenMode::Read).map_err(failed)?;
+    let mut first = [0; 32];
+    let first_len = file.read_at(0, &mut first).map_err(failed)?;
+    let file = Reported {
+        len: file.len().map_err(failed)?,
+        file,
+        clock: Arc::clone(&env.clock),
+        read: AtomicU64::new(0),
+        next_report: AtomicU64::new(env.clock.now().0 + PROGRESS_NS),
+        report,
+    };
+    match &first[..first_len] {
+        first if first.starts_with(MAGIC) => BackupFile::open(Arc::new(file)).map(Opened::Backup),
+        first if is_snapshot(first) => Ok(Opened::Etcd(file)),
+        _ => Err("the file is neither a backup of beachctl nor a snapshot of etcd; if it is \
+                  compressed, unpack it first"
+            .into()),
+    }
+}
+
+fn describe(backup: &BackupFile) -> String {
+    let first = backup.regions().next().expect("a backup has a region");
+    let regions = match backup.regions().count() {
+        1 => format!("at revision {}", first.last_seq),
+        count => format!("with {count} regions"),
+    };
+    let bytes = show_bytes(backup.regions().map(|region| region.bytes).sum());
+    format!("a backup of cluster {} {regions}, {bytes}", first.cluster_id)
+}
+
+/// Checks a whole file, and describes it.
+pub(super) fn verify(env: &Env, path: &Path, report: fn(&str)) -> Result<String, String> {
+    match open(env, path, report)? {
+        Opened::Backup(backup) => Ok(format!("{}, {} tables", describe(&backup), backup.verify()?)),
+        Opened::Etcd(file) => {
+            let snapshot = SnapshotFile::open(&file)?;
+            let last = snapshot.each_change::<String>(|_| Ok(()))?;
+            snapshot.leases().and(snapshot.access())?;
+            Ok(format!("a snapshot of etcd with the revisions {} to {last}", snapshot.compacted()?))
+        }
+    }
+}
+
+/// Restores the file `plan.from`, and describes it.
+pub(super) fn restore(
+    env: &Env,
+    plan: &RestorePlan,
+    options: &RestoreOptions,
+    random: &mut dyn Random,
+    report: fn(&str),
+) -> Result<String, RestoreError> {
+    let refuse = |why: String| RestoreError::of_source(&plan.from, why);
+    if plan.range_end.is_some() {
+        return Err(refuse("--range-end is only for the checkpoint of one region".into()));
+    }
+    match open(env, &plan.from, report).map_err(refuse)? {
+        Opened::Backup(_) if options.keeps_revision => Err(refuse(super::ONLY_FOR_ETCD.into())),
+        Opened::Backup(backup) => {
+            backup.restore(env, plan, options, random)?;
+            Ok(describe(&backup))
+        }
+        Opened::Etcd(file) => {
+            let snapshot = SnapshotFile::open(&file).map_err(refuse)?;
+            let mut last = SequenceNumber::ZERO;
+            beachdb_node::import(env, plan, options, |load| {
+                let state = load_snapshot(&snapshot, load, options.at).map_err(refuse)?;
+                last = state.last_seq;
+                report("sorting the keys");
+                Ok(state)
+            })?;
+            Ok(format!("a snapshot of etcd at revision {last}"))
+        }
+    }
+}
+
+fn load_snapshot(
+    snapshot: &SnapshotFile<'_, Reported>,
+    load: &mut BulkLoad,
+    at: Option<SequenceNumber>,
+) -> Result<ImportedState, String> {
+    let (floor, leases, access) = (snapshot.compacted()?, snapshot.leases()?, snapshot.access()?);
+    let last_seq = snapshot.each_change(|StoredChange { key, revision, position, put }| {
+        let added = match put {
+            _ if at.is_some_and(|at| revision > at) => Ok(()),
+            Some((version, value)) => load.put_versioned(&key, version, position, &value),
+            None => load.delete(&key, revision, position),
+        };
+        added.map_err(|error| error.to_string())
+    })?;
+    match at {
+        Some(at) if !(floor..=last_seq).contains(&at) => Err(format!(
+            "--at {at} is outside its history, which has the revisions {floor} to {last_seq}"
+        )),
+        _ => Ok(ImportedState { last_seq, floor, leases, access }),
+    }
+}
