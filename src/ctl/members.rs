@@ -397,7 +397,7 @@ pub(super) fn make_voter(
 /// well. (An older one does at once.)
 fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Result<(), Failure> {
     let well = ProposeError::AlreadyMember(node).to_string();
-    let why = match ask_for_change(session.client()?, &AdminRequest::Add { node, peer_address }) {
+    let why = match session.client()?.admin(&AdminRequest::Add { node, peer_address }) {
         Err(ClientError::Refused { reply, .. }) if reply.message == well => return Ok(()),
         Err(error) => return Err(Failure::Noted(error, "no member was removed")),
         Ok(_) => format!(
