@@ -20,24 +20,21 @@ server binaries of a Kubernetes release, and in conda-forge:
 Everything runs in a network namespace that has only a loopback interface. Variables: BEACHD (target/release/beachd), ETCD (etcd), OUT
 (target/kube-apiserver), where the logs are.
 """
-import contextlib
-import http.client
 import itertools
 import json
 import os
 import re
 import secrets
 import shutil
-import ssl
 import subprocess
 import sys
-import threading
 import time
-import urllib.error
 import urllib.request
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
+from lib.kube_api import NETWORK_ERRORS, Api
+from lib.kube_load import Load
 from lib.launch import Launcher, isolate, member_flags
 from lib.script import TARGET, help_if_asked, need
 
@@ -47,32 +44,15 @@ RUN = Path(os.environ.get("OUT", TARGET / "kube-apiserver")).resolve() / "run"
 NODES = [1, 2, 3]
 API, CERTIFICATE, TOKEN = "https://127.0.0.1:6443", RUN / "certs/apiserver.crt", secrets.token_hex()
 COMPACTION_S, EVENT_TTL_S = 10, 5  # by default 5 minutes and 1 hour
-NETWORK_ERRORS = (OSError, http.client.HTTPException)
+WRITES = 300  # before, during, and after a fault
 STORAGE_PROBLEM = re.compile(r'^([EWF]\d{4} |\{"level":"(warn|error)).*(etcd|storage|cacher|compact|rpc error|watch chan)', re.IGNORECASE)
 # These lines also appear with etcd. The script asks for compacted revisions, and kube-apiserver itself cancels some calls. One of its API groups is
 # named storage. After a restart, the lease of its own address may have ended.
 EXPECTED_PROBLEM = re.compile(r"KV/Range.*has been compacted|context canceled|Skipping API|no API server IP addresses were listed")
 LAUNCHER = Launcher(RUN, NETWORK_ERRORS)
 check, wait_for = LAUNCHER.check, LAUNCHER.wait_for
-
-
-def send(method: str, path: str, body: Any = None) -> Any:
-    headers = {"Authorization": f"Bearer {TOKEN}", "Content-Type": "application/json"}
-    request = urllib.request.Request(API + path, None if body is None else json.dumps(body).encode(), headers, method=method)
-    return urllib.request.urlopen(request, timeout=60, context=ssl.create_default_context(cafile=CERTIFICATE))
-
-
-def call(method: str, path: str, body: Any = None) -> Any:
-    with send(method, path, body) as response:
-        return json.load(response)
-
-
-def status_of(method: str, path: str, body: Any = None) -> int:
-    try:
-        with send(method, path, body) as response:
-            return int(response.status)
-    except urllib.error.HTTPError as error:
-        return error.code
+CLIENT = Api(API, CERTIFICATE, TOKEN)
+call, status_of = CLIENT.call, CLIENT.status_of
 
 
 def kubectl(*arguments: str, manifest: Any = None) -> str:
@@ -196,98 +176,15 @@ def check_events(namespace: str) -> None:
     check(time.monotonic() - began >= EVENT_TTL_S, "the events have expired too early")
 
 
-class Change(NamedTuple):
-    kind: str
-    name: str
-    value: str
-
-
-class Load:
-    """Four threads create, update, and delete ConfigMaps, and one watches them."""
-
-    def __init__(self, path: str) -> None:
-        self.path, self.is_writing = path, True
-        self.acknowledged: dict[Change, int | None] = {}  # with the resource version, which the answer to a delete does not have
-        self.unknown: set[Change] = set()  # These have failed, and may or may not have happened.
-        self.times: list[float] = []  # of the acknowledgments
-        self.seen: list[tuple[Change, int]] = []
-        self.watch_errors: list[Any] = []
-        threading.Thread(target=self.watch, args=(call("GET", path)["metadata"]["resourceVersion"],), daemon=True).start()
-        self.writers = [threading.Thread(target=self.write, args=(writer,), daemon=True) for writer in range(4)]
-        for thread in self.writers:
-            thread.start()
-
-    def write(self, writer: int) -> None:
-        for number in itertools.takewhile(lambda _: self.is_writing, itertools.count()):
-            name, version = f"load-{writer}-{number}", ""
-            steps = [("POST", "ADDED", "1"), ("PUT", "MODIFIED", "2"), ("PUT", "MODIFIED", "3"), ("DELETE", "DELETED", "3")]
-            for method, kind, value in steps[: 1 + number % 4]:
-                path = self.path if method == "POST" else f"{self.path}/{name}"
-                try:
-                    answer = call(method, path, None if method == "DELETE" else config_map(name, value, resourceVersion=version))
-                except NETWORK_ERRORS:
-                    self.unknown.add(Change(kind, name, value))
-                    time.sleep(0.2)
-                    break
-                version = answer["metadata"].get("resourceVersion")
-                self.acknowledged[Change(kind, name, value)] = int(version) if version else None
-                self.times.append(time.monotonic())
-                time.sleep(0.02)
-
-    def watch(self, version: str) -> None:
-        """Resumes after the last change, and never lists again."""
-        while True:
-            with contextlib.suppress(*NETWORK_ERRORS), send("GET", f"{self.path}?watch=true&resourceVersion={version}") as stream:
-                for event in (json.loads(line) for line in stream if line.endswith(b"\n")):
-                    item = event["object"]
-                    if event["type"] == "ERROR":
-                        self.watch_errors.append(item)
-                        break
-                    version = item["metadata"]["resourceVersion"]
-                    self.seen.append((Change(event["type"], item["metadata"]["name"], item["data"]["value"]), int(version)))
-            time.sleep(0.2)
-
-    def wait_for_writes(self) -> None:
-        before = len(self.times)
-        wait_for("300 more writes", lambda: len(self.times) >= before + 300)
-
-    def wait_for_watch(self) -> None:
-        last = max(version or 0 for version in list(self.acknowledged.values()))
-
-        def has_arrived() -> bool:
-            check(all(error["code"] != 410 for error in self.watch_errors), f"the watch could not resume: {self.watch_errors[-1:]}")
-            return bool(self.seen) and self.seen[-1][1] >= last
-
-        wait_for("the watch", has_arrived)
-
-    def finish(self) -> None:
-        self.is_writing = False
-        for thread in self.writers:
-            thread.join()
-        self.acknowledged[Change("ADDED", "last", "1")] = int(call("POST", self.path, config_map("last", 1))["metadata"]["resourceVersion"])
-        self.wait_for_watch()
-        seen = dict(self.seen)
-        check(len(seen) == len(self.seen), "the watch has seen a change twice")
-        check(all(earlier < later for earlier, later in itertools.pairwise(seen.values())), "the watch has seen changes out of order")
-        missed = [change for change, version in self.acknowledged.items() if change not in seen or version not in (None, seen[change])]
-        check(not missed, f"the watch has missed {len(missed)} acknowledged changes, such as {missed[:1]}")
-        check(seen.keys() <= self.acknowledged.keys() | self.unknown, "the watch has seen a change that no client has sent")
-        newest = {change.name: (change, version) for change, version in self.seen}
-        expected = {name: (change.value, version) for name, (change, version) in newest.items() if change.kind != "DELETED"}
-        listed = {item["metadata"]["name"]: (item["data"]["value"], int(item["metadata"]["resourceVersion"])) for item in call("GET", self.path)["items"]}
-        check(listed == expected, f"the list and the watch differ in {sorted(listed.items() ^ expected.items())[:5]}")
-        print(f"ok: none of {len(self.acknowledged)} acknowledged writes is lost; the watch has seen {len(seen)} changes, each once and in order")
-
-
 def kill_leader(cluster: Cluster, load: Load, mode: str) -> None:
-    load.wait_for_writes()
+    load.wait_for_writes(WRITES)
     leader, writes, failures = cluster.leader(), len(load.times), len(load.unknown)
     LAUNCHER.stop(f"node{leader}")
-    load.wait_for_writes()
+    load.wait_for_writes(WRITES)
     cluster.start_node(leader)
     cluster.leader()
-    load.wait_for_writes()
-    load.wait_for_watch()
+    load.wait_for_writes(WRITES)
+    load.wait_for_watcher()
     pause = max(later - earlier for earlier, later in itertools.pairwise(load.times[writes - 1:]))
     print(f"{mode}: killed and restarted the leader of {SERVER}: writes paused for {pause:.1f} s, and {len(load.unknown) - failures} failed", flush=True)
 
@@ -303,7 +200,10 @@ def scenario() -> None:
         if load:
             LAUNCHER.stop(cluster.apiserver)
         cluster.start_apiserver(mode)
-        load, path = load or Load(new_namespace("load")), new_namespace(mode)
+        if not load:
+            load = Load(LAUNCHER, CLIENT, new_namespace("load"))
+            load.start()
+        path = new_namespace(mode)
         check_conflicts(path)
         old_page = check_pages(path)
         check_custom_resources(mode)
@@ -314,7 +214,8 @@ def scenario() -> None:
         print(f"{mode}: conflicts, pages, custom resources, the expiry of events, and compaction work", flush=True)
         kill_leader(cluster, load, mode)
     assert load
-    load.finish()
+    load.verify()
+    print(f"ok: {load.summary()}")
 
 
 def main() -> None:
