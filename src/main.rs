@@ -5,7 +5,8 @@
 
 use beachdb::env::os::{self, CachingAllocator, OsClock, OsDisk, OsRandom};
 use beachdb_server::config::{self, Command, DemoArgs, Given, ShowError};
-use beachdb_server::{self as server, Logging};
+use beachdb_server::etcd_flags::{self, CommandLine, Invocation};
+use beachdb_server::{self as server, Logging, etcd_dir};
 use clap::Parser;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -30,38 +31,59 @@ fn main() {
 fn run() -> i32 {
     server::keep_files_from_others();
     os::ignore_file_size_signal();
+    let line = match etcd_flags::translate(std::env::args_os(), std::env::vars_os(), &OsDisk::new())
+    {
+        Invocation::Run(line) => line,
+        Invocation::Print(text) => return code(io::stdout().write_all(text.as_bytes())),
+        Invocation::Refuse(problems) => return refuse(&problems),
+    };
     // The demo takes none of the daemon's settings.
-    if std::env::args_os().nth(1).is_some_and(|word| word == "demo") {
-        return code(beachdb_demo::run(DemoArgs::parse_from(std::env::args_os().skip(1)).port));
+    if line.words.get(1).is_some_and(|word| word == "demo") {
+        return code(beachdb_demo::run(DemoArgs::parse_from(&line.words[1..]).port));
     }
     // Wrong flags, --help, and --version end the process here: 2, 0, and 0.
-    let (cli, given) = Given::read(std::env::args_os()).unwrap_or_else(|e| e.exit());
+    let (cli, given) = Given::read(&line.words).unwrap_or_else(|e| e.exit());
     warn(given.warnings());
+    warn(&line.warnings);
     let restore = match &cli.command {
         None => None,
         Some(Command::Restore(args)) if !args.no_start => Some(args),
-        Some(command) => return run_command(command, &given),
+        Some(command) => return run_command(command, &given, &line),
     };
     let config = match given.load(&OsDisk::new()) {
         Ok(config) => config,
         Err(e) => return wrong(&e),
     };
     warn(config.warnings());
+    if let Err(e) = etcd_dir::check(&OsDisk::new(), &config.data_dir()) {
+        return code(Err(e));
+    }
     let logging = match Logging::start(&config.log(), Arc::new(OsClock::new())) {
         Ok(logging) => logging,
         Err(e) => return code(Err(format!("cannot start the log: {e}"))),
     };
+    line.log_ignored();
     let reloader = server::Reloader::new(given, config, logging, Arc::new(OsDisk::new()));
     code(server::run(reloader, restore))
 }
 
 /// The commands that run no daemon.
-fn run_command(command: &Command, given: &Given) -> i32 {
+fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
     server::end_by_signals();
+    warn(line.ignored_warning().as_slice());
     let mut random = OsRandom::new();
     let mut input = io::stdin().lock();
     let mut out = io::stdout().lock();
     let disk = OsDisk::new();
+    let dir = match command {
+        Command::Rejoin(args) => Some(&args.data_dir),
+        Command::Recover(args) => Some(&args.data_dir),
+        Command::Verify(args) => Some(&args.data_dir),
+        _ => None,
+    };
+    if let Some(Err(e)) = dir.map(|dir| etcd_dir::check(&disk, dir)) {
+        return code(Err(e));
+    }
     match command {
         Command::Rejoin(args) => {
             code(server::rejoin::run(args, &disk, &mut random, &mut input, &mut out))
@@ -70,6 +92,7 @@ fn run_command(command: &Command, given: &Given) -> i32 {
             code(server::recover::run(args, &os::env(), &mut random, &mut input, &mut out))
         }
         Command::Restore(args) => match given.load(&disk) {
+            Ok(config) if let Err(e) = etcd_dir::check(&disk, &config.data_dir()) => code(Err(e)),
             Ok(config) => {
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
@@ -104,7 +127,11 @@ fn warn(warnings: &[String]) {
 
 /// Reports all problems of the settings, and returns the exit code.
 fn wrong(problems: &config::Problems) -> i32 {
-    let lines: Vec<String> = problems.0.iter().map(|p| format!("beachd: {p}\n")).collect();
+    refuse(&problems.0)
+}
+
+fn refuse(problems: &[impl std::fmt::Display]) -> i32 {
+    let lines: Vec<String> = problems.iter().map(|p| format!("beachd: {p}\n")).collect();
     print_error(lines.concat());
     2
 }

@@ -8,10 +8,11 @@
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::login::{self, CallLogin, Logins};
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
+use crate::observer::EndedCalls;
 use crate::range::CountCache;
 use crate::route::Method;
 use crate::token::Credentials;
-use crate::{Code, Codec, NodeView, Opening, Output, Status};
+use crate::{Code, Codec, Condition, NodeView, Opening, Output, Status};
 use beachdb_base::access::{AccessChange, SERVER_USER, Secret, SlowSalt};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::Change;
@@ -79,6 +80,8 @@ pub(crate) enum Ask {
         password: Vec<u8>,
         salt: SlowSalt,
     },
+    /// The page `/metrics`, which the server writes.
+    Metrics,
     /// An encoded [`AccessChange`].
     Access(Vec<u8>),
     Other(Request<'static>),
@@ -102,6 +105,7 @@ impl Ask {
             },
             Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
             Self::Stretch { .. } => unreachable!("the server hashes passwords without the node"),
+            Self::Metrics => unreachable!("the server writes its metrics without a request"),
             Self::Auth(Credentials { user, password }) => {
                 Request::Auth(AuthRequest { user, token: Secret(password) })
             }
@@ -111,7 +115,8 @@ impl Ask {
     }
 
     pub fn is_document(&self) -> bool {
-        matches!(self, Self::Other(request) if request.opcode().is_document())
+        matches!(self, Self::Metrics)
+            || matches!(self, Self::Other(request) if request.opcode().is_document())
     }
 
     pub fn bytes(&self) -> usize {
@@ -124,7 +129,7 @@ impl Ask {
                 Self::Auth(Credentials { password, .. }) | Self::Stretch { password, .. } => {
                     password.len()
                 }
-                Self::Other(_) => 0,
+                Self::Other(_) | Self::Metrics => 0,
             }
     }
 }
@@ -149,6 +154,8 @@ pub(crate) struct Unsent {
 
 #[derive(Default)]
 pub(crate) struct CallState {
+    /// Its method, and when it began.
+    pub opened: Option<(Method, Nanos)>,
     pub is_json: bool,
     pub is_stream: bool,
     /// The call may never end by itself.
@@ -210,6 +217,10 @@ pub(crate) struct Shared {
     pub decoded_bytes: usize,
     pub logins: Logins,
     pub counts: CountCache,
+    /// The node's condition in the first run after the last probe was opened.
+    pub condition: Condition,
+    pub has_new_probe: bool,
+    pub ended_calls: EndedCalls,
 }
 
 impl Shared {
@@ -286,7 +297,15 @@ impl Shared {
     /// Ends a call without an output, and marks its tasks to be dropped. Returns `None` if the call
     /// has already ended.
     pub fn cancel(&mut self, id: CallId) -> Option<Box<CallState>> {
+        self.take_call(id, None)
+    }
+
+    /// The same for a call that ends with this code.
+    fn take_call(&mut self, id: CallId, code: Option<Code>) -> Option<Box<CallState>> {
         let call = self.calls.get_mut(id)?.take()?;
+        if let Some((method, began)) = call.opened {
+            self.ended_calls.add(method, code, began);
+        }
         self.held_bytes -= call.input.len() + call.deferred_bytes;
         self.reply_bytes -= call.deferred_bytes;
         self.ended.push(call.first_task);
@@ -296,7 +315,7 @@ impl Shared {
 
     /// Ends a call and all of its tasks, unless it has ended already.
     pub fn end(&mut self, id: CallId, status: Status) {
-        let Some(call) = self.cancel(id) else { return };
+        let Some(call) = self.take_call(id, Some(status.code)) else { return };
         let mut output = |output| self.outputs.push_back((id, output));
         match status.code {
             _ if !call.is_json => output(Output::End(status)),

@@ -13,8 +13,8 @@ use crate::call::{Ask, Call, CallId, CallState, Sent, Shared, Unsent};
 use crate::login::Logins;
 use crate::route::Method;
 use crate::{
-    Code, Codec, LoginInputs, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease,
-    login, members, range, roles, snapshot, users, watch,
+    CallObserver, Code, Codec, Condition, LoginInputs, Opening, Refusal, Rope, Status, alarm,
+    cluster, election, kv, lease, login, members, probe, range, roles, snapshot, users, watch,
 };
 use beachdb_base::access::{Account, AccountKey, SERVER_USER, SlowSalt};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
@@ -104,6 +104,18 @@ pub trait Backend {
     /// Computes the slow hash of a password, which arrives through [`Calls::reply`] as a
     /// [`Response::Value`]. It is called only if [`LoginInputs::has_login_tokens`].
     fn stretch(&mut self, _id: u64, _password: &[u8], _salt: SlowSalt) {}
+    /// The state that probes report.
+    fn condition(&self) -> Condition {
+        Condition::default()
+    }
+    /// The page `/metrics`.
+    fn metrics(&self) -> String {
+        String::new()
+    }
+    /// Who counts the ended calls.
+    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
+        None
+    }
 }
 
 /// What the client of a call receives.
@@ -143,9 +155,18 @@ impl Calls {
         let is_stream = call.is_stream;
         let is_endless = opening.method.is_long() && opening.method != Method::Snapshot;
         let login = shared.logins.open(id, opening.token.take());
+        let opened = Some((opening.method, now));
+        shared.has_new_probe |= matches!(opening.method, Method::HttpHealth(_));
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
-        let state =
-            CallState { is_json, is_stream, is_endless, first_task, login, ..CallState::default() };
+        let state = CallState {
+            opened,
+            is_json,
+            is_stream,
+            is_endless,
+            first_task,
+            login,
+            ..CallState::default()
+        };
         shared.calls[id] = Some(Box::new(state));
         id
     }
@@ -227,6 +248,12 @@ impl Calls {
             shared.now = now;
             shared.view = node.view();
             shared.decoded_bytes = 0;
+            if std::mem::take(&mut shared.has_new_probe) {
+                shared.condition = node.condition();
+            }
+            if shared.ended_calls.observer.is_none() {
+                shared.ended_calls.observer = node.observer();
+            }
             Logins::run(&mut shared, node);
         }
         // 1. Poll the tasks. They only queue their requests.
@@ -239,6 +266,7 @@ impl Calls {
         //    queue a detached request or abandon a watch.
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
+        shared.ended_calls.report(now);
         // 3. Send the requests. The node writes a document immediately, and it can have megabytes,
         //    so a run asks for at most one.
         let mut has_asked_for_document = false;
@@ -249,7 +277,9 @@ impl Calls {
         {
             shared.held_bytes -= ask.bytes();
             has_asked_for_document |= ask.is_document();
-            if task.is_null() || shared.tasks.contains_key(task) {
+            if matches!(ask, Ask::Metrics) {
+                shared.keep_reply(task, &Response::Stats(node.metrics().into()), true);
+            } else if task.is_null() || shared.tasks.contains_key(task) {
                 shared.last_request += 1;
                 let id = shared.last_request;
                 let is_watch = matches!(ask, Ask::Watch { .. });
@@ -399,6 +429,9 @@ impl Calls {
 
 impl Drop for Calls {
     fn drop(&mut self) {
+        self.cancel_all();
+        let now = self.shared.borrow().now;
+        self.shared.borrow_mut().ended_calls.report(now);
         // The tasks and the shared state refer to each other, so the cycle must be broken.
         let tasks = std::mem::take(&mut self.shared.borrow_mut().tasks);
         drop(tasks);
@@ -408,15 +441,17 @@ impl Drop for Calls {
 /// The first task of a call.
 async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     let call = &call;
+    if opening.method == Method::Metrics {
+        // A scrape needs no login, and does not wait for a node that is starting.
+        return Box::pin(cluster::metrics(call)).await;
+    }
     crate::timeout::start(call);
     if opening.needs_leader || call.shared().view.is_starting {
         Box::pin(crate::outage::admit(call, &opening)).await?;
     }
     match opening.method {
         Method::Version => cluster::version(call),
-        Method::HttpHealth { ignores_alarm, is_serializable } => {
-            Box::pin(cluster::http_health(call, ignores_alarm, is_serializable)).await
-        }
+        Method::HttpHealth(probe) => Box::pin(probe::serve(call, probe)).await,
         Method::Health => call.unary(cluster::health).await,
         Method::Authenticate => call.unary(login::authenticate).await,
         Method::Unknown => {

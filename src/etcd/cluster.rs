@@ -1,16 +1,17 @@
-//! The services Maintenance and Health, and the pages `/version` and `/health`.
+//! The services Maintenance and Health, and the pages `/version` and `/metrics`.
 
 use crate::call::{Ask, Call, unexpected};
 use crate::messages::{
     Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, MoveLeaderRequest,
     StatusResponse,
 };
+use crate::probe::read_failure;
 use crate::range::{Read, after, check_kept};
 use crate::{Code, ETCD_VERSION, Output, Status, watch};
-use beachdb_base::txn::Txn;
 use beachdb_base::{NodeId, SequenceNumber, checksum};
 use beachdb_proto::documents::{self, Members, Stats};
-use beachdb_proto::{AdminRequest, Request};
+use beachdb_proto::{AdminRequest, Request, Response};
+use bytes::Bytes;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
@@ -109,41 +110,16 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
     Ok(HashKvResponse { header: call.last_header(), hash, compact_revision })
 }
 
-/// Why the node is not healthy; `None` if a read succeeds. A node that refuses the read because the
-/// login is missing is healthy, too.
-async fn health_problem(call: &Call, is_serializable: bool) -> Option<&'static str> {
-    if !is_serializable && !call.view().has_leader {
-        return Some("RAFT NO LEADER");
-    }
-    let failed = call.commit(Txn::default(), is_serializable).await.err();
-    failed.filter(|status| *status != Status::NO_USER).map(|_| "RANGE ERROR")
-}
-
 /// As in etcd, the health service of gRPC does not depend on a leader.
 pub(crate) async fn health(call: &Call, _: Empty) -> Result<HealthCheckResponse, Status> {
     Ok(HealthCheckResponse {
-        status: if health_problem(call, true).await.is_none() { SERVING } else { NOT_SERVING },
+        status: if read_failure(call, true).await.is_none() { SERVING } else { NOT_SERVING },
     })
 }
 
-pub(crate) async fn http_health(
-    call: &Call,
-    ignores_alarm: bool,
-    is_serializable: bool,
-) -> Result<(), Status> {
-    let health_problem = match call.view().has_alarm && !ignores_alarm {
-        true => Some("ALARM NOSPACE"),
-        false => health_problem(call, is_serializable).await,
-    };
-    let body = format!(
-        "{{\"health\":\"{}\",\"reason\":\"{}\"}}",
-        health_problem.is_none(),
-        health_problem.unwrap_or_default()
-    );
-    call.output(Output::Whole(
-        health_problem.map_or(Code::Ok, |_| Code::Unavailable).http(),
-        body.into(),
-    ));
+pub(crate) async fn metrics(call: &Call) -> Result<(), Status> {
+    let Response::Stats(page) = call.ask(Ask::Metrics).await? else { return Err(unexpected()) };
+    call.output(Output::Whole(Code::Ok.http(), Bytes::copy_from_slice(page.as_bytes())));
     Ok(())
 }
 

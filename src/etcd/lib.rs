@@ -25,6 +25,8 @@
 //! | `election` | the services Lock and Election |
 //! | `members` | the service Cluster |
 //! | `lease`, `cluster`, `alarm`, `snapshot` | the other services |
+//! | `probe` | the pages `/health`, `/livez`, and `/readyz` |
+//! | `observer` | the outcomes of calls, for metrics |
 //! | `bolt` | the file format of a snapshot |
 //!
 //! A *revision* is a sequence number, and every call of the service KV is one transaction. The node
@@ -48,7 +50,9 @@ mod lease;
 mod login;
 mod members;
 pub mod messages;
+mod observer;
 mod outage;
+mod probe;
 mod range;
 mod roles;
 mod route;
@@ -63,6 +67,8 @@ pub use bolt::Source;
 pub use call::CallId;
 pub use calls::{Backend, Calls, NodeView, Output};
 pub use codec::{Codec, Rope};
+pub use observer::{CallObserver, GrpcMethod};
+pub use probe::{Condition, Probe, ReadFailures};
 pub use route::{Head, Opening, Refusal, host_name, is_etcd_path, route};
 pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
 pub use status::{Code, Status};

@@ -5,7 +5,7 @@
 //! resolve to this machine. Without TLS and logins, a JSON request must therefore name the server
 //! in a way that no page controls.
 
-use crate::{Code, Codec};
+use crate::{Code, Codec, Probe};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
 
 macro_rules! methods {
@@ -16,8 +16,10 @@ macro_rules! methods {
             $($name,)*
             /// `GET /version`.
             Version,
-            /// `GET /health`, and whether its query has `exclude=NOSPACE` and `serializable=true`.
-            HttpHealth { ignores_alarm: bool, is_serializable: bool },
+            /// `GET` of `/health`, `/livez`, or `/readyz`.
+            HttpHealth(Probe),
+            /// `GET /metrics`.
+            Metrics,
             Unknown,
         }
 
@@ -26,6 +28,15 @@ macro_rules! methods {
                 match (codec, path) {
                     $((Codec::Grpc, $grpc) $(| (Codec::Json, $json))* => Self::$name,)*
                     _ => Self::Unknown,
+                }
+            }
+
+            /// Its position in this table, and its path; `None` unless it is a method of gRPC.
+            pub const fn grpc(self) -> Option<(usize, &'static str)> {
+                enum Position { $($name,)* }
+                match self {
+                    $(Self::$name => Some((Position::$name as usize, $grpc)),)*
+                    _ => None,
                 }
             }
         }
@@ -132,6 +143,19 @@ pub struct Opening {
     pub(crate) needs_leader: bool,
 }
 
+impl Opening {
+    /// The content type of the response.
+    #[must_use]
+    pub fn content_type(&self) -> &'static str {
+        match (self.method, self.codec) {
+            (Method::HttpHealth(probe), _) => probe.content_type(),
+            (Method::Metrics, _) => "text/plain; version=0.0.4; charset=utf-8",
+            (_, Codec::Grpc) => "application/grpc",
+            (_, Codec::Json) => "application/json",
+        }
+    }
+}
+
 /// The response to an HTTP request that is not a valid call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
@@ -145,7 +169,9 @@ pub struct Refusal {
 #[must_use]
 pub fn is_etcd_path(target: &str) -> bool {
     let path = target.split('?').next().unwrap_or_default();
-    matches!(path, "/version" | "/health") || PREFIXES.iter().any(|prefix| path.starts_with(prefix))
+    matches!(path, "/version" | "/health" | "/metrics" | "/livez" | "/readyz")
+        || ["/livez/", "/readyz/"].iter().any(|prefix| path.starts_with(prefix))
+        || PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
 /// The call that a request makes. `accepts_name` decides whether a JSON request may address the
@@ -167,10 +193,9 @@ pub fn route(
     let (method, http_method) = match head.path() {
         path if is_grpc => (Method::find(codec, path), "POST"),
         "/version" => (Method::Version, "GET"),
-        "/health" => {
-            let [ignores_alarm, is_serializable] = ["exclude=NOSPACE", "serializable=true"]
-                .map(|wanted| head.query().split('&').any(|pair| pair == wanted));
-            (Method::HttpHealth { ignores_alarm, is_serializable }, "GET")
+        "/metrics" => (Method::Metrics, "GET"),
+        path if let Some(probe) = Probe::parse(path, head.query()) => {
+            (Method::HttpHealth(probe), "GET")
         }
         path => match PREFIXES.iter().find_map(|prefix| path.strip_prefix(prefix)) {
             Some(rest) => (Method::find(codec, rest), "POST"),

@@ -24,6 +24,7 @@ pub(crate) mod settings;
 mod show;
 mod values;
 
+pub(crate) use addresses::Addresses;
 pub use given::{Given, Problem, Problems};
 pub use settings::manual;
 pub use show::{ShowArgs, ShowError, check_config, print_config};
@@ -93,7 +94,10 @@ Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
     about = "The BeachDB daemon: a durable key-value database over TCP",
     after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
     args_conflicts_with_subcommands = true,
-    subcommands = [<DemoArgs as clap::CommandFactory>::command()]
+    subcommands = [
+        <DemoArgs as clap::CommandFactory>::command(),
+        clap::Command::new("etcd").about("Run with etcd's flags, variables, and default ports; `beachd etcd --help` lists them"),
+    ]
 )]
 pub struct Cli {
     /// Read settings from this TOML file
@@ -147,11 +151,11 @@ pub enum Command {
 pub struct Config {
     /// Every setting that has a value, defaults included.
     settings: Values,
-    /// The client port.
+    /// The first address of the client port.
     pub listen: SocketAddr,
-    /// The peer port.
+    /// The first address of the peer port.
     pub peer_listen: SocketAddr,
-    /// The HTTP port; none when it is off.
+    /// The first address of the HTTP port; none when it is off.
     pub http: Option<SocketAddr>,
     /// The certificates of the client port and the peer port.
     pub tls: TlsFiles,
@@ -161,6 +165,8 @@ pub struct Config {
     pub advertise: Option<String>,
     /// The address for other nodes. `None` means the address of the peer port.
     pub advertise_peer: Option<String>,
+    /// All addresses as they were given. The public fields override the first ones.
+    addresses: Addresses,
     warnings: Vec<String>,
     restore_options: RestoreOptions,
 }
@@ -270,8 +276,8 @@ impl Config {
         let listen = checks.take(addresses::listens(client, resolve));
         let peer_listen = checks.take(addresses::listens(peer, resolve));
         let http = match http {
-            (_, "off") => Some(None),
-            port => checks.take(addresses::listens(port, resolve)).map(Some),
+            (_, "off") => Some(Vec::new()),
+            port => checks.take(addresses::listens(port, resolve)),
         };
         let tls = checks.take(exposure::tls_files(s));
         checks.0.extend(s.errors(is_timing));
@@ -291,6 +297,8 @@ impl Config {
         else {
             return Err(checks.0);
         };
+        let at = Addresses { listen, peer: peer_listen, http };
+        let (listen, peer_listen) = (at.listen[0], at.peer[0]);
         let several = formation != Formation::Alone;
         let client = ("advertise", "listen");
         let given = s.find(&ADVERTISE);
@@ -302,9 +310,7 @@ impl Config {
         if purpose != Purpose::RestoreOnly {
             let insecure = s.get(&INSECURE);
             let auth = s.get(&AUTH);
-            checks
-                .0
-                .extend(exposure::check_exposure(insecure, auth, &tls, listen, peer_listen).err());
+            checks.0.extend(exposure::check_exposure(insecure, auth, &tls, &at).err());
         }
         let (Some(advertise), Some(advertise_peer), true) =
             (advertise, advertise_peer, checks.0.is_empty())
@@ -319,7 +325,8 @@ impl Config {
             settings,
             listen,
             peer_listen,
-            http,
+            http: at.http.first().copied(),
+            addresses: at,
             tls,
             formation,
             advertise,
@@ -327,6 +334,29 @@ impl Config {
             warnings,
             restore_options: RestoreOptions::default(),
         })
+    }
+
+    /// Where the ports listen.
+    pub(crate) fn addresses(&self) -> Addresses {
+        let with = |first, all: &[SocketAddr]| {
+            std::iter::once(first).chain(all.iter().skip(1).copied()).collect::<Vec<_>>()
+        };
+        Addresses {
+            listen: with(self.listen, &self.addresses.listen),
+            peer: with(self.peer_listen, &self.addresses.peer),
+            http: self.http.map(|first| with(first, &self.addresses.http)).unwrap_or_default(),
+        }
+    }
+
+    /// The name of the node, if it has one.
+    pub(crate) fn node_name(&self) -> Option<String> {
+        self.settings.find(&settings::NODE_NAME)
+    }
+
+    /// The data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> PathBuf {
+        self.get(&settings::DATA_DIR)
     }
 
     /// The options of `beachd restore` that are not settings.

@@ -40,11 +40,13 @@ use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
     REQUESTS_PER_ROUND, RequestMemory, SMALL_READ_BYTES,
 };
-pub use beachdb_etcd::NodeView;
+use beachdb_etcd::CallObserver;
+pub use beachdb_etcd::{Condition, NodeView};
 use beachdb_proto::frame::{self, CrcPolicy};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, Wire, classify};
 use binary::Binary;
 use input::Input;
+use std::rc::Rc;
 use text::Text;
 
 /// The longest frame that is buffered for a client that must still log in; HELLO and AUTH fit. A
@@ -132,6 +134,18 @@ pub trait Sink {
     fn include_previous(&mut self, _request_id: u64) {}
     /// Makes the node answer this watch now, even without a change.
     fn end_wait(&mut self, _request_id: u64) {}
+    /// The state that etcd's probes report.
+    fn condition(&self) -> Condition {
+        Condition::default()
+    }
+    /// The page `/metrics`.
+    fn metrics(&self) -> String {
+        String::new()
+    }
+    /// Who counts the calls of etcd's API.
+    fn call_observer(&self) -> Option<Rc<dyn CallObserver>> {
+        None
+    }
 }
 
 /// The timeouts of a connection, in nanoseconds.

@@ -1,6 +1,6 @@
 //! The counters of the event loop.
 
-use super::metrics::{Durations, Label, Metric, Scrape, seconds};
+use super::metrics::{Durations, Label, Metric, Scrape, etcd, seconds};
 use beachdb_env::os;
 
 /// Why a connection ended.
@@ -56,6 +56,8 @@ pub struct Counters {
     pub turn_time: Durations,
     /// How late the loop woke up for a timer.
     pub wake_lag: Durations,
+    /// How long the jobs took that write the manifest.
+    pub manifest_time: Durations,
 }
 
 /// The current connections of the loop, and their memory.
@@ -96,6 +98,7 @@ impl Counters {
         }
         out.durations(Metric::TurnTime, &self.turn_time);
         out.durations(Metric::WakeLag, &self.wake_lag);
+        etcd::add_commits(out, &self.manifest_time);
     }
 }
 

@@ -26,10 +26,11 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
 use beachdb_env::os::{OsRandom, wall_clock};
-use beachdb_etcd::{Backend, Calls, LoginInputs, NodeView, is_etcd_path};
+use beachdb_etcd::{Backend, CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
 use beachdb_proto::{Request, Response};
 use http1::Http1;
 use http2::Http2;
+use std::rc::Rc;
 
 /// The most memory for a client that has not logged in. Its first call contains both its login and
 /// its request.
@@ -123,6 +124,18 @@ impl<S: Sink> Backend for Node<'_, S> {
 
     fn end_wait(&mut self, request_id: u64) {
         self.sink.end_wait(request_id);
+    }
+
+    fn condition(&self) -> Condition {
+        self.sink.condition()
+    }
+
+    fn metrics(&self) -> String {
+        self.sink.metrics()
+    }
+
+    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
+        self.sink.call_observer()
     }
 }
 

@@ -51,7 +51,7 @@ use clients::{Question, Questions};
 use draining::{LINGER, Stopping};
 use listener::Listener;
 pub use neighbors::RegionHandle;
-pub use ports::{Addresses, Ports};
+pub use ports::Ports;
 use recording::TraceCache;
 use shedding::Crowding;
 
@@ -59,10 +59,12 @@ use super::client::ClientKey;
 use super::connection::{Incoming, LoginStep, Patience, Sink, Timeouts};
 use super::counters::{CloseReason, Counters, Gauges, process_metrics};
 use super::http::{HttpPort, Pages};
+use super::listeners::Listeners;
 use super::login_delays::LoginDelays;
 use super::metrics::Scrape;
+use super::metrics::etcd::CallCounts;
 use super::password_lane::PasswordLane;
-use super::peers::{Happened, PeerMetrics, Peers};
+use super::peers::{Happened, Peers};
 use super::recorder::Recorder;
 use super::refused_clients::RefusedClients;
 use super::reload::Reloader;
@@ -78,17 +80,17 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{CONNECTION_OUTPUT_HARD_BYTES, RequestMemory};
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, NodeId};
-use beachdb_env::{Clock, Completion, Jobs, os};
-use beachdb_etcd::NodeView;
+use beachdb_env::{Clock, Completion, Jobs, Lane, os};
+use beachdb_etcd::{CallObserver, Condition, NodeView};
 use beachdb_node::{Action, Event, Origin, ServiceRate};
 use beachdb_page::roles::Roles;
 use beachdb_page::traffic::Traffic;
 use beachdb_proto::{AdminRequest, ErrorCode, Opcode, Request, Response, TraceRequest};
-use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token};
 use signal_hook_mio::v1_0::Signals;
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -162,6 +164,8 @@ pub struct EventLoop<S> {
     responding_at: Nanos,
     completions: Vec<Completion>,
     counters: Counters,
+    /// Each connection that uses etcd's API counts its calls here.
+    calls: Rc<CallCounts>,
     records: RequestRecords,
     traffic: Traffic,
     roles: Roles,
@@ -200,6 +204,7 @@ struct Front<'a, S> {
     service: &'a mut S,
     effects: &'a mut Vec<Action>,
     counters: &'a mut Counters,
+    calls: &'a Rc<CallCounts>,
     records: &'a mut RequestRecords,
     recorder: &'a Recorder,
     trace_cache: &'a mut TraceCache,
@@ -209,6 +214,9 @@ struct Front<'a, S> {
     questions: &'a mut Questions,
     peers: &'a Peers,
     reloader: Option<&'a Reloader>,
+    /// As of the beginning of the connection's turn.
+    gauges: Gauges,
+    started: u64,
     now: Nanos,
     /// When the connection's turn began.
     at: Nanos,
@@ -293,6 +301,29 @@ impl<S: Service> Sink for Front<'_, S> {
         );
     }
 
+    fn condition(&self) -> Condition {
+        self.service.condition(self.now)
+    }
+
+    fn metrics(&self) -> String {
+        let view = View {
+            service: &*self.service,
+            reloader: self.reloader,
+            counters: self.counters,
+            calls: self.calls,
+            peers: self.peers,
+            gauges: self.gauges,
+            started: self.started,
+            draining: false,
+            now: self.now,
+        };
+        view.metrics()
+    }
+
+    fn call_observer(&self) -> Option<Rc<dyn CallObserver>> {
+        Some(Rc::clone(self.calls) as _)
+    }
+
     fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
         match self.effects.last()? {
             Action::Reply { origin, response: Response::Error(error), .. } => {
@@ -348,7 +379,8 @@ struct View<'a, S> {
     service: &'a S,
     reloader: Option<&'a Reloader>,
     counters: &'a Counters,
-    peers: PeerMetrics,
+    calls: &'a CallCounts,
+    peers: &'a Peers,
     gauges: Gauges,
     started: u64,
     draining: bool,
@@ -368,10 +400,14 @@ impl<S: Service> Pages for View<'_, S> {
     fn metrics(&self) -> String {
         let mut out = Scrape::default();
         self.counters.metrics(&mut out, self.gauges);
-        self.peers.write(&mut out);
+        self.calls.write(&mut out);
+        self.peers.metrics(self.now, self.service).write(&mut out);
         self.service.metrics(self.now, &mut out);
         process_metrics(&mut out, self.started);
         out.page()
+    }
+    fn condition(&self) -> Condition {
+        self.service.condition(self.now)
     }
     fn wall_s(&self) -> Option<u64> {
         Some(wall_ms() / 1_000)
@@ -412,7 +448,7 @@ impl<S: Service> EventLoop<S> {
     /// flight recorder. Any other signal starts the drain, and a second one ends it.
     pub fn new(
         poll: Poll,
-        (listener, http): (TcpListener, Option<HttpPort>),
+        (listener, http): (Listeners, Option<HttpPort>),
         mut signals: Signals,
         clock: Arc<dyn Clock>,
         jobs: Arc<dyn Jobs>,
@@ -444,6 +480,7 @@ impl<S: Service> EventLoop<S> {
             responding_at: Nanos::ZERO,
             completions: Vec::new(),
             counters: Counters::default(),
+            calls: Rc::default(),
             records,
             traffic: Traffic::default(),
             roles: Roles::default(),
@@ -667,19 +704,25 @@ impl<S: Service> EventLoop<S> {
         self.http.as_ref().is_some_and(HttpPort::has_more)
     }
 
+    fn gauges(&self) -> Gauges {
+        Gauges {
+            connections: self.clients.len(),
+            input_bytes: self.clients.input_bytes(),
+            output_bytes: self.clients.output_bytes(),
+        }
+    }
+
     fn serve_http(&mut self, now: Nanos, token: usize) {
         self.service.set_links(self.peers.status(now), wall_ms());
+        let gauges = self.gauges();
         let Some(http) = &mut self.http else { return };
         let view = View {
             service: &self.service,
             reloader: self.reloader.as_ref(),
             counters: &self.counters,
-            peers: self.peers.metrics(now, &self.service),
-            gauges: Gauges {
-                connections: self.clients.len(),
-                input_bytes: self.clients.input_bytes(),
-                output_bytes: self.clients.output_bytes(),
-            },
+            calls: &self.calls,
+            peers: &self.peers,
+            gauges,
             started: self.started,
             draining: self.stopping.is_asked(),
             now,
@@ -697,6 +740,10 @@ impl<S: Service> EventLoop<S> {
         // This time must not be earlier than that of the peer messages of this turn.
         let done_at = self.clock.now();
         for completion in completions.drain(..) {
+            if completion.lane == Lane::Manifest {
+                let ns = completion.finished_at.since(completion.started_at);
+                self.counters.manifest_time.record(ns);
+            }
             let Some(completion) = self.peers.job_done(now, completion) else { continue };
             let Some(completion) = self.certified(completion) else { continue };
             let Some(completion) = self.reloaded(now, completion) else { continue };
@@ -898,7 +945,7 @@ impl<S: Service> EventLoop<S> {
             return Ok(());
         }
         let http = match &self.http {
-            Some(http) => http.local_addr()?.to_string(),
+            Some(http) => http.listeners().local_addr()?.to_string(),
             None => "off".into(),
         };
         super::print_line(format!(

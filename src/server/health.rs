@@ -49,7 +49,8 @@ pub enum HealthError {
 /// # Errors
 /// The node is not alive.
 pub fn run(args: &HealthArgs) -> Result<(), HealthError> {
-    let http = &args.http;
+    // The daemon takes a list in the same variable.
+    let http = &args.http.split(',').next().unwrap_or_default().to_owned();
     if http == "off" {
         // Otherwise a container engine would keep restarting a node whose HTTP port is off.
         return Ok(());

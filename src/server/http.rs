@@ -7,6 +7,7 @@
 //! | `/events` | The frames of the page, as server-sent events | 200, 421, 503 |
 //! | `/healthz` | The process is alive, and its loop runs | 200 |
 //! | `/readyz` | Whether the node has a leader and has caught up, and why not | 200, 503 |
+//! | `/health`, `/livez` | etcd's [probes](beachdb_etcd::Probe), also `/readyz` | 200, 503 |
 //! | `/status` | The document of the STATUS opcode, without the settings | 200 |
 //! | `/metrics` | Prometheus text | 200 |
 //!
@@ -32,15 +33,13 @@ mod exchange;
 mod page;
 mod request;
 
-use super::accept;
+use super::listeners::Listeners;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_HTTP_CONNECTIONS;
+use beachdb_etcd::Condition;
 use bytes::Bytes;
 use exchange::{Exchange, Left};
-use mio::net::TcpListener;
-use mio::{Interest, Registry, Token};
-use std::io;
-use std::net::SocketAddr;
+use mio::{Registry, Token};
 
 /// Connections accepted, and mostly answered, before peers and clients have their turn.
 const ACCEPTS_PER_TURN: usize = 16;
@@ -58,6 +57,10 @@ pub trait Pages {
     fn status(&self) -> String;
     /// Prometheus text.
     fn metrics(&self) -> String;
+    /// The state that etcd's probes report.
+    fn condition(&self) -> Condition {
+        Condition::default()
+    }
     /// Seconds since 1970, for the field `Date`; `None` without a clock.
     fn wall_s(&self) -> Option<u64> {
         None
@@ -71,7 +74,7 @@ pub trait Pages {
 /// The listener and its connections.
 #[derive(Debug)]
 pub struct HttpPort {
-    listener: TcpListener,
+    listeners: Listeners,
     /// The token of the listener; connection `i` has the one `i + 1` after it.
     token: usize,
     connections: Vec<Option<Exchange>>,
@@ -86,26 +89,16 @@ pub struct HttpPort {
 }
 
 impl HttpPort {
-    /// Listens on `address`. Uses `token` and as many after it as there may be connections.
-    pub fn bind(address: SocketAddr, token: usize, registry: &Registry) -> io::Result<Self> {
-        let mut listener = TcpListener::bind(address)?;
-        registry.register(&mut listener, Token(token), Interest::READABLE)?;
+    /// The listeners are registered under `token`. The connections use the tokens after it.
+    pub fn new(listeners: Listeners, token: usize) -> Self {
         let connections = (0..MAX_HTTP_CONNECTIONS + MAX_REFUSED).map(|_| None).collect();
         let waiting = Vec::new();
-        Ok(Self {
-            listener,
-            token,
-            connections,
-            stalled: false,
-            has_more: false,
-            waiting,
-            viewers: 0,
-        })
+        Self { listeners, token, connections, stalled: false, has_more: false, waiting, viewers: 0 }
     }
 
-    /// The address it is really on.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listener.local_addr()
+    /// Its listening sockets.
+    pub const fn listeners(&self) -> &Listeners {
+        &self.listeners
     }
 
     /// Whether `token` is one of ours.
@@ -169,7 +162,7 @@ impl HttpPort {
         self.stalled = false;
         self.has_more = false;
         for _ in 0..ACCEPTS_PER_TURN {
-            let socket = match accept::next(|| self.listener.accept()) {
+            let socket = match self.listeners.accept() {
                 Ok(Some((socket, _))) => socket,
                 Ok(None) => return,
                 Err(e) => {

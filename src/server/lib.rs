@@ -4,11 +4,13 @@
 //! | Module | Content |
 //! |---|---|
 //! | [`config`] | Flags, environment variables, and the config file |
+//! | [`etcd_flags`], [`etcd_dir`] | etcd's flags and variables; the guard of its data directory |
 //! | `regions`, `region_loop`, `budget` | One loop for each region, and its share of the memory |
 //! | `event_loop` | The mio loop: turns, fairness, limits, timers, signals |
 //! | [`connection`] | One client connection and its protocol, without a socket |
 //! | `etcd` | The transports of etcd's API: HTTP/2 and HTTP/1.1 |
 //! | `client`, `transport` | A connection with its socket, with or without TLS |
+//! | `listeners` | The listening sockets of a port |
 //! | `socket_batch` | One system call for the reads or writes of many sockets |
 //! | [`tls_config`] | Certificates, and their reload |
 //! | `output`, `in_flight` | The unsent replies and unanswered requests of a connection |
@@ -41,12 +43,15 @@ pub mod config;
 pub mod connection;
 mod counters;
 mod etcd;
+pub mod etcd_dir;
+pub mod etcd_flags;
 mod event_loop;
 pub mod health;
 mod http;
 mod http_framing;
 mod in_flight;
 mod last_look;
+mod listeners;
 mod logging;
 mod login_delays;
 pub mod metrics;
@@ -85,7 +90,6 @@ use beachdb_env::{Lane, memory_limit};
 use beachdb_node::{FatalError, Home, HomeError, Logins, OpenError, RestoreError};
 use beachdb_tls::TlsError;
 use config::settings;
-use event_loop::Addresses;
 use last_look::LastLook;
 use region_loop::{Advertised, Place, Process, Unopened};
 use regions::Regions;
@@ -220,12 +224,11 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
         lacks_ready_line: AtomicBool::new(false),
     };
     // 2. Bind the ports before the data directory is touched, so that a port in use fails fast.
-    let at = Addresses { listen: config.listen, peer: config.peer_listen, http: config.http };
-    let first = Unopened::bind(&process, &reloader, at, signals)?;
+    let first = Unopened::bind(&process, &reloader, &config.addresses(), signals)?;
     let bound = first.ports.addresses()?;
     let advertised = Advertised {
-        client: advertised(config.advertise.as_ref(), bound.listen),
-        peer: advertised(config.advertise_peer.as_ref(), bound.peer),
+        client: advertised(config.advertise.as_ref(), bound.listen[0]),
+        peer: advertised(config.advertise_peer.as_ref(), bound.peer[0]),
     };
     first.certificates.warn_of_expiry(os::wall_clock());
     warn_of_little_memory(config, memory_limit(&*disk));
@@ -265,13 +268,14 @@ fn warn_of_open_ports(config: &Config) {
             "start: authentication is off on this node regardless of the cluster's setting, every client has full access auth=off"
         );
     }
-    let open = config::exposure::open_ports(auth, &config.tls, config.listen, config.peer_listen);
+    let addresses = config.addresses();
+    let open = config::exposure::open_ports(auth, &config.tls, &addresses);
     for (port, at, what) in open {
         log::warn!(
             "start: a port accepts connections without authentication, because of --insecure port={port} at={at} what_helps={what:?}"
         );
     }
-    if let Some(at) = config.http.filter(|at| config::exposure::is_away(*at)) {
+    if let Some(at) = addresses.http.into_iter().find(|at| config::exposure::is_away(*at)) {
         log::info!(
             "start: the HTTP port has no authentication, its pages are read-only and contain no keys or values port=http at={at}"
         );

@@ -63,9 +63,8 @@ mod quiet;
 mod reports;
 mod status;
 
-pub use status::PeerMetrics;
-
 use super::client::{EVENTS, ShortReads};
+use super::listeners::Listeners;
 use super::peer_link::{Broken, Class, NotTaken, PeerLink, Received};
 use super::tls_config::PeerTls;
 use super::transport::Transport;
@@ -76,7 +75,6 @@ use beachdb_proto::peer::{Lane, PeerFrame, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 use dialing::{Dial, Introduction, Peer, Purpose};
-use mio::net::TcpListener;
 use mio::{Registry, Token};
 use names::Names;
 use quiet::Quiet;
@@ -202,7 +200,7 @@ pub struct Peers {
     registry: Registry,
     jobs: Arc<dyn Jobs>,
     random: Box<dyn Random>,
-    listener: Option<TcpListener>,
+    listener: Option<Listeners>,
     accept_ready: bool,
     accept_at: Option<Nanos>,
     sockets: BTreeMap<usize, Socket>,
@@ -227,7 +225,7 @@ impl Peers {
     /// Starts without links. `listener` must be registered under [`LISTEN`].
     pub fn new(
         me: Me,
-        listener: TcpListener,
+        listener: Listeners,
         registry: Registry,
         jobs: Arc<dyn Jobs>,
         random: Box<dyn Random>,
@@ -458,7 +456,16 @@ impl Peers {
                 let purpose = *purpose;
                 self.welcomed(now, token, purpose, welcome);
             }
-            (Received::Pong(pong), Kind::Dialed { .. }) => self.refreshed(now, token, pong),
+            (Received::Pong(pong), Kind::Dialed { purpose, .. }) => {
+                // On the other lane, a ping waits behind the pieces of a snapshot.
+                if let Purpose::Lane(node, Lane::Raft) = purpose
+                    && let Some((peer, ns)) =
+                        self.peers.get_mut(node).zip(socket.link.round_trip_ns())
+                {
+                    peer.round_trips.record(ns);
+                }
+                self.refreshed(now, token, pong);
+            }
             (Received::Cluster(cluster), Kind::Accepted { .. }) => {
                 self.sender_belongs(now, token, cluster);
             }
@@ -626,12 +633,14 @@ impl Peers {
         slot.used_at = now;
         let Dial::Open(token) = slot.dial else {
             if lane == Lane::Raft || !slot.hold(message) {
+                slot.dropped_no_link += 1;
                 self.counts.dropped_no_link += 1;
             }
             return;
         };
         if slot.replica != Some(message.to) {
             if lane == Lane::Raft || slot.replica.is_some() || !slot.hold(message) {
+                slot.dropped_no_link += 1;
                 self.counts.dropped_no_link += 1;
             }
             return;

@@ -1,9 +1,9 @@
 //! Builds and runs the event loop of one region: its ports, its node, its links to other nodes.
 
 use crate::budget::Budget;
-use crate::config::{Config, Formation, settings};
+use crate::config::{Addresses, Config, Formation, settings};
 use crate::connection::Timeouts;
-use crate::event_loop::{self, Addresses, Driven, EventLoop, LoopConfig, Ports, RegionHandle};
+use crate::event_loop::{self, Driven, EventLoop, LoopConfig, Ports, RegionHandle};
 use crate::last_look::LastLook;
 use crate::peers::{Me, Peers};
 use crate::recorder::{self, Dumper, Recorder};
@@ -81,7 +81,7 @@ impl Unopened {
     pub fn bind(
         process: &Process,
         reloader: &Reloader,
-        at: Addresses,
+        at: &Addresses,
         signals: Signals,
     ) -> Result<Self, ServerError> {
         let poll = Poll::new()?;
@@ -123,6 +123,9 @@ impl Unopened {
         let mut node = open_node(config, budget, &place, &env)?;
         let last_look = LastLook::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());
+        if let Some(name) = config.node_name().filter(|_| place.further.is_none()) {
+            node.set_name(name);
+        }
         node.set_certificates(certificates.expiry());
         // 2. Set up the links. Their handshakes need the identity from the data directory.
         let me = Me {
@@ -242,17 +245,15 @@ fn run_further(
             first.port_of(region, address.port()).ok_or(ServerError::NoPort { region, address })?;
         Ok::<_, ServerError>(SocketAddr::new(address.ip(), port))
     };
-    let Addresses { listen, peer, http } = regions.first_ports;
-    let at = Addresses {
-        listen: moved(listen)?,
-        peer: moved(peer)?,
-        http: http.map(moved).transpose()?,
-    };
-    let Some(unopened) = bind_patiently(regions, &reloader, at)? else { return Ok(()) };
+    let all_moved = |all: &[SocketAddr]| all.iter().copied().map(moved).collect::<Result<_, _>>();
+    let Addresses { listen, peer, http } = &regions.first_ports;
+    let at =
+        Addresses { listen: all_moved(listen)?, peer: all_moved(peer)?, http: all_moved(http)? };
+    let Some(unopened) = bind_patiently(regions, &reloader, &at)? else { return Ok(()) };
     let moved = |address: &str| first.address_of(region, address).unwrap_or_default();
     let Advertised { client, peer } = &regions.first_advertised;
     let advertised = Advertised { client: moved(client), peer: moved(peer) };
-    log::info!("regions: starting listen={} dir={dir:?}", at.listen);
+    log::info!("regions: starting listen={} dir={dir:?}", at.listen[0]);
     let place = Place {
         further: Some(region),
         dir,
@@ -275,7 +276,7 @@ fn first_region(configured: &str, first_name: &str) -> RegionId {
 fn bind_patiently(
     regions: &Regions,
     reloader: &Reloader,
-    at: Addresses,
+    at: &Addresses,
 ) -> Result<Option<Unopened>, ServerError> {
     for attempt in (0..).take_while(|_| !regions.is_stopping()) {
         match Unopened::bind(&regions.process, reloader, at, Signals::new([SIGHUP, SIGUSR1])?) {

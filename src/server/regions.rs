@@ -14,7 +14,7 @@
 //! - An error of any region ends the process.
 
 use crate::ServerError;
-use crate::event_loop::Addresses;
+use crate::config::Addresses;
 use crate::region_loop::{self, Advertised, Process};
 use crate::reload::Reloader;
 use beachdb_base::RegionId;

@@ -1,13 +1,13 @@
 //! The loop's interface to the node. Tests of the loop replace the node with a small one.
 
-use super::metrics::{Scrape, node_metrics};
+use super::metrics::{Scrape, etcd, node_metrics};
 use super::peers::Standing;
 use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, NodeId, RegionId, ReplicaId};
-use beachdb_etcd::NodeView;
+use beachdb_etcd::{Condition, NodeView};
 use beachdb_node::{
     Action, CertificateExpiry, Event, LinkStatus, Neighbors, Node, RegionVersion, StateMachine,
     Tuning,
@@ -80,6 +80,11 @@ pub trait Service: Standing {
     /// What etcd's API needs to know without a request.
     fn view(&self) -> NodeView {
         NodeView::default()
+    }
+
+    /// The state that etcd's probes report.
+    fn condition(&self, _now: Nanos) -> Condition {
+        Condition::default()
     }
 
     /// Looks up a user for a call of etcd's API on this connection.
@@ -168,6 +173,18 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             has_alarm: self.has_alarm(),
             is_tls: false,
             is_peer_tls: false,
+        }
+    }
+
+    fn condition(&self, now: Nanos) -> Condition {
+        let figures = self.figures(now);
+        let members = self.raft().membership();
+        let me = self.replica();
+        Condition {
+            is_out_of_space: figures.read_only,
+            is_corrupt: figures.read_fault,
+            lacks_leader: self.raft().leader().is_none(),
+            is_learner: members.replica(me).is_some() && !members.is_voter(me),
         }
     }
 
@@ -289,7 +306,9 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
     }
 
     fn metrics(&self, now: Nanos, out: &mut Scrape) {
-        node_metrics(out, &self.figures(now));
+        let figures = self.figures(now);
+        node_metrics(out, &figures);
+        etcd::add_node(out, &figures, self.config().reserve_bytes);
     }
 }
 

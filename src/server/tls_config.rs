@@ -12,7 +12,9 @@ use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_env::os::wall_clock;
 use beachdb_env::{Completion, Disk, JobId, JobOutput, Jobs, Lane};
 use beachdb_node::CertificateExpiry;
-use beachdb_tls::{ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates};
+use beachdb_tls::{
+    ANY_NAME, ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates,
+};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,11 +56,12 @@ pub struct PeerPort {
     pub identity: Identity,
     /// The CA that signs the certificates of nodes.
     pub ca: PathBuf,
-    /// The name that every node's certificate must have.
+    /// The name that every node's certificate must have. With [`ANY_NAME`], a dialed node's
+    /// certificate must have the dialed host instead.
     pub name: String,
 }
 
-/// TLS between nodes: each side sends a certificate of the same CA, with the same name.
+/// TLS between nodes: each side sends a certificate of the same CA.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
     server: ServerTls,
@@ -71,9 +74,14 @@ impl PeerTls {
         self.server.accept().map_err(|e| e.to_string())
     }
 
-    /// For a connection to another node.
+    /// For a connection to another node, if all nodes have the same name.
     pub fn connect(&self) -> Result<Session, String> {
-        self.client.connect("").map_err(|e| e.to_string())
+        self.connect_to("")
+    }
+
+    /// For a connection to the node at `endpoint`, `HOST:PORT`.
+    pub fn connect_to(&self, endpoint: &str) -> Result<Session, String> {
+        self.client.connect(endpoint).map_err(|e| e.to_string())
     }
 }
 
@@ -150,13 +158,14 @@ impl TlsFiles {
             let identity = &port.identity;
             let ca = port.ca.as_path();
             let name = port.name.as_str();
+            let shared_name = Some(name).filter(|name| *name != ANY_NAME);
             Ok(PeerTls {
                 server: ServerTls::load(
                     disk,
                     identity,
                     Some(Clients { name: Some(name), ..Clients::of(ca) }),
                 )?,
-                client: ClientTls::load(disk, Some(ca), Some(identity), Some(name))?,
+                client: ClientTls::load(disk, Some(ca), Some(identity), shared_name)?,
             })
         };
         Ok(Certificates {

@@ -58,6 +58,9 @@ const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 const CLIENT_VERSIONS: &[&SupportedProtocolVersion] =
     &[&rustls::version::TLS13, &rustls::version::TLS12];
 
+/// In [`Clients::name`]: the clients are nodes, and their certificates may have any name.
+pub const ANY_NAME: &str = "*";
+
 /// Where systems keep the certificates of public authorities, for a client that names none.
 const SYSTEM_AUTHORITIES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
@@ -101,8 +104,8 @@ pub struct Clients<'a> {
     pub ca: &'a Path,
     /// Their issuer must have a revocation list in this file, and must not have revoked them.
     pub crl: Option<&'a Path>,
-    /// The name that they must contain. If it is set, the server's own certificate must allow both
-    /// serverAuth and clientAuth.
+    /// The name that they must contain, or [`ANY_NAME`]. If it is set, the server's own certificate
+    /// must allow both serverAuth and clientAuth.
     pub name: Option<&'a str>,
 }
 
@@ -163,7 +166,8 @@ impl ServerTls {
                 let authority = WebPkiClientVerifier::builder_with_provider(roots, provider());
                 let authority = authority.with_crls(lists).only_check_end_entity_revocation();
                 let authority = authority.build().map_err(|e| bad(crl.unwrap_or(ca), &e))?;
-                let name = client_name.map(server_name).transpose()?;
+                let name = client_name.filter(|name| *name != ANY_NAME);
+                let name = name.map(server_name).transpose()?;
                 let refused = refused.clone();
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     authority,

@@ -14,13 +14,42 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 /// Resolves an address to an IP address.
 pub(super) type Resolve = fn(&Address<'_>) -> Result<SocketAddr, String>;
 
+/// Where the ports listen. The client port and the peer port have at least one address.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Addresses {
+    /// For clients.
+    pub listen: Vec<SocketAddr>,
+    /// For other nodes.
+    pub peer: Vec<SocketAddr>,
+    /// For the HTTP pages; empty if they are off.
+    pub http: Vec<SocketAddr>,
+}
+
 fn bad(setting: &'static str, value: &str, why: &dyn ToString) -> ConfigError {
     ConfigError::BadValue { setting, value: value.to_owned(), why: why.to_string() }
 }
 
-/// Where a port listens.
+/// Where a port listens. Two names with the same address count once.
 pub(super) fn listens(
-    (setting, text): (&'static str, &str),
+    (setting, list): (&'static str, &str),
+    resolve: Resolve,
+) -> Result<Vec<SocketAddr>, ConfigError> {
+    let mut all = Vec::new();
+    for text in list.split(',') {
+        if text.trim_ascii().is_empty() && text != list {
+            return Err(bad(setting, list, &"an address is missing next to a `,`"));
+        }
+        let address = listens_at(setting, text, resolve)?;
+        if address.port() == 0 || !all.contains(&address) {
+            all.push(address);
+        }
+    }
+    Ok(all)
+}
+
+fn listens_at(
+    setting: &'static str,
+    text: &str,
     resolve: Resolve,
 ) -> Result<SocketAddr, ConfigError> {
     let address = Address::parse(text).map_err(|e| match e {
@@ -34,12 +63,16 @@ pub(super) fn listens(
 
 /// Two ports of a node cannot listen at one address. Takes the settings with their values.
 pub(super) fn check_apart(ports: [(&'static str, &str); 3]) -> Result<(), ConfigError> {
-    for (at, (setting, text)) in ports.into_iter().enumerate() {
+    let each = ports
+        .into_iter()
+        .enumerate()
+        .flat_map(|(at, (setting, list))| list.split(',').map(move |text| (at, setting, text)));
+    for (at, setting, text) in each {
         let Some(address) = Address::parse(text).ok().filter(|address| address.port != 0) else {
             continue;
         };
-        let is_same = |(_, other): &&(&str, &str)| {
-            Address::parse(other).is_ok_and(|other| other.normal() == address.normal())
+        let is_same = |(_, list): &&(&str, &str)| {
+            list.split(',').flat_map(Address::parse).any(|other| other.normal() == address.normal())
         };
         if let Some((other, _)) = ports[..at].iter().find(is_same) {
             return Err(bad(
@@ -167,14 +200,16 @@ pub(super) fn advertised(
 pub(super) fn warnings(s: &Values) -> Vec<String> {
     let own = [&LISTEN, &PEER_LISTEN, &HTTP];
     let advertised = [&ADVERTISE, &ADVERTISE_PEER];
-    let one = |key: &Key<String>| {
-        Some((key.setting.name, Address::parse(&s.find(key)?).ok()?.to_string()))
+    let each = |key: &Key<String>| -> Vec<_> {
+        let list = s.find(key).unwrap_or_default();
+        let addresses = list.split(',').flat_map(Address::parse);
+        addresses.map(|address| (key.setting.name, address.to_string())).collect()
     };
     let listed = s.find(&INITIAL_CLUSTER);
     let listed = listed.iter().flat_map(|list| list.split(','));
     let listed = listed.filter_map(|element| Address::parse_node(element).ok());
     let listed = listed.map(|(_, address)| ("initial-cluster", address.to_string()));
-    let advertised: Vec<_> = advertised.into_iter().filter_map(one).chain(listed).collect();
+    let advertised: Vec<_> = advertised.into_iter().flat_map(each).chain(listed).collect();
     let mut warnings = Vec::new();
     for (setting, text) in &advertised {
         let host = Address::parse(text).map(|address| address.host);
@@ -184,7 +219,7 @@ pub(super) fn warnings(s: &Values) -> Vec<String> {
             ));
         }
     }
-    for (setting, text) in own.into_iter().filter_map(one).chain(advertised) {
+    for (setting, text) in own.into_iter().flat_map(each).chain(advertised) {
         let Some(Address { host, port, .. }) =
             Address::parse(&text).ok().filter(Address::lacks_brackets)
         else {

@@ -4,7 +4,7 @@ use super::settings::{
     ALLOW_HOSTS, INSECURE, Key, PEER_TLS_CA, PEER_TLS_CERT, PEER_TLS_KEY, PEER_TLS_NAME, TLS_CERT,
     TLS_CLIENT_CA, TLS_CLIENT_CRL, TLS_KEY,
 };
-use super::{Config, ConfigError, Values};
+use super::{Addresses, Config, ConfigError, Values};
 use crate::tls_config::{ClientPort, PeerPort, TlsFiles};
 use beachdb_node::Logins;
 use beachdb_tls::Identity;
@@ -77,17 +77,21 @@ pub(crate) fn is_away(at: SocketAddr) -> bool {
 pub(crate) fn open_ports(
     auth: Logins,
     tls: &TlsFiles,
-    listen: SocketAddr,
-    peer_listen: SocketAddr,
+    at: &Addresses,
 ) -> Vec<(&'static str, SocketAddr, &'static str)> {
     let mut open = Vec::new();
+    let away = |all: &[SocketAddr]| all.iter().copied().find(|at| is_away(*at));
     // A token that is sent without TLS can be read by every machine on the way.
     let asks = |port: &ClientPort| port.client_ca.is_some() || auth == Logins::Required;
-    if is_away(listen) && !tls.client.as_ref().is_some_and(asks) {
+    if let Some(listen) = away(&at.listen)
+        && !tls.client.as_ref().is_some_and(asks)
+    {
         let what = "--tls-cert, --tls-key, and either --tls-client-ca or --auth on";
         open.push(("listen", listen, what));
     }
-    if is_away(peer_listen) && tls.peer.is_none() {
+    if let Some(peer_listen) = away(&at.peer)
+        && tls.peer.is_none()
+    {
         let what = "--peer-tls-cert, --peer-tls-key, and --peer-tls-ca";
         open.push(("peer-listen", peer_listen, what));
     }
@@ -99,10 +103,9 @@ pub(super) fn check_exposure(
     insecure: bool,
     auth: Logins,
     tls: &TlsFiles,
-    listen: SocketAddr,
-    peer_listen: SocketAddr,
+    at: &Addresses,
 ) -> Result<(), ConfigError> {
-    match open_ports(auth, tls, listen, peer_listen).first() {
+    match open_ports(auth, tls, at).first() {
         Some((setting, at, what)) if !insecure => {
             let why = format!(
                 "without authentication, every client or node that reaches this address could read and change all data; set \

@@ -8,7 +8,7 @@
 use super::addresses::{self, Resolve};
 use super::settings::{ALL, CLUSTER_ID};
 use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
-use crate::restore;
+use crate::{etcd_flags, restore};
 use beachdb_base::character::{advice, show_character};
 use beachdb_base::text_reader::TextReader;
 use beachdb_base::{ignored_variables, nearest};
@@ -94,7 +94,7 @@ impl Given {
         command: clap::Command,
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<(Cli, Self), clap::Error> {
-        let matches = command.try_get_matches_from(words)?;
+        let matches = command.try_get_matches_from(words).map_err(etcd_flags::add_hint)?;
         let mut cli = Cli::from_arg_matches(&matches)?;
         let own_matches = matches.subcommand().map_or(&matches, |(_, own)| own);
         if let Some(Command::Verify(args)) = &mut cli.command

@@ -122,12 +122,14 @@ settings! {
     DATA_DIR: PathBuf = { name: "data-dir", form: Path, metavar: "DIR", default: Fixed("./beachd-data"),
         help: "Data directory; created if it does not exist", ..GENERAL }
     LISTEN: String = { name: "listen", default: Fixed("127.0.0.1:7400"),
-        help: "Address for clients; port 0 lets the system choose one", ..GENERAL }
-    PEER_LISTEN: String = { name: "peer-listen", default: Fixed("127.0.0.1:7401"), help: "Address for other nodes", ..GENERAL }
+        help: "Addresses for clients, separated by commas; port 0 lets the system choose one", ..GENERAL }
+    PEER_LISTEN: String = { name: "peer-listen", default: Fixed("127.0.0.1:7401"), help: "Addresses for other nodes", ..GENERAL }
     HTTP: String = { name: "http", metavar: "HOST:PORT|off", default: Fixed("127.0.0.1:7402"),
-        help: "Address for the live page, /healthz, /readyz, /status, and /metrics, or `off`", ..GENERAL }
+        help: "Addresses for the live page, /healthz, /readyz, /status, and /metrics, or `off`", ..GENERAL }
     NODE_ID: u64 = { name: "node-id", form: Number, metavar: "N", range: (1, u64::MAX, "1 or more"), default: Fixed("1"),
         help: "Number of this node; cannot be changed once the data directory exists", ..GENERAL }
+    NODE_NAME: String = { name: "node-name", metavar: "NAME", check: check_node_name,
+        help: "Name of this node in etcd's list of members", ..GENERAL }
     CLUSTER_ID: String = { name: "cluster-id", metavar: "NAME", check: check_cluster_id, default: Fixed("beachdb"),
         help: "Name of the cluster, the same on all nodes; cannot be changed once the data directory exists", ..GENERAL }
     INITIAL_CLUSTER: String = { name: "initial-cluster", metavar: "1=HOST:PEERPORT,...", default: Computed("this node alone"),
@@ -162,7 +164,10 @@ settings! {
     PEER_TLS_KEY: PathBuf = { name: "peer-tls-key", help: "Private key of --peer-tls-cert", ..FILE }
     PEER_TLS_CA: PathBuf = { name: "peer-tls-ca", help: "PEM file with the certificate authorities (CAs) of the nodes' certificates", ..FILE }
     PEER_TLS_NAME: String = { name: "peer-tls-name", metavar: "NAME", default: Fixed(PEER_NAME),
-        help: "DNS name that the certificates of all nodes must contain, regardless of their addresses", ..SECURITY }
+        help: "DNS name that the certificates of all nodes must contain, regardless of their addresses. With `*`, a \
+               certificate must contain the host at which its node is dialed",
+        manual: "DNS name that the certificates of all nodes must contain, or `*` for [a certificate for each host](security.md#certificates)",
+        ..SECURITY }
     INSECURE: bool = { name: "insecure", form: Switch, metavar: "INSECURE", default: Fixed("false"),
         help: "Allow connections from other machines without authentication", ..SECURITY }
     ALLOW_HOSTS: String = { name: "allow-hosts", metavar: "NAME,...",
@@ -239,6 +244,14 @@ fn check_cluster_id(name: &str) -> Result<(), String> {
     match (1..=64).contains(&name.len()) && name.bytes().all(is_good) {
         true => Ok(()),
         false => Err("expected 1 to 64 letters, digits, `-`, `_`, or `.`".into()),
+    }
+}
+
+fn check_node_name(name: &str) -> Result<(), String> {
+    let most = limits::MAX_ADDRESS_BYTES;
+    match (1..=most).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        true => Ok(()),
+        false => Err(format!("expected 1 to {most} printable ASCII characters without spaces")),
     }
 }
 

@@ -328,8 +328,9 @@ fn restore_takes_the_settings_of_the_daemon_and_needs_a_name_for_the_cluster() {
 /// Every command that opens a data directory finds it in `BEACHD_DATA_DIR`, as the daemon does.
 #[test]
 fn every_command_finds_the_data_where_the_daemon_does() {
-    // `health` asks a running node, and `demo` has a temporary directory.
-    let has_data = |command: &&clap::Command| !["health", "demo"].contains(&command.get_name());
+    // `health` asks a running node, `demo` has a temporary directory, and `etcd` has other flags.
+    let has_data =
+        |command: &&clap::Command| !["health", "demo", "etcd"].contains(&command.get_name());
     for command in Cli::command().get_subcommands().filter(has_data) {
         let argument = command.get_arguments().find(|a| a.get_long() == Some("data-dir"));
         let variable = argument.and_then(clap::Arg::get_env).and_then(OsStr::to_str);
@@ -356,7 +357,7 @@ fn the_example_of_a_restore_runs_beside_a_node_with_the_default_ports() {
 }
 
 #[test]
-fn a_restore_is_refused_with_others_to_form_a_cluster_with() {
+fn only_the_first_node_restores() {
     let load = |more: &[&str], file: &str| {
         let (_, handles) = sim::env(1);
         handles.disk.write_file(Path::new("/beachd.toml"), file.as_bytes());
@@ -365,10 +366,12 @@ fn a_restore_is_refused_with_others_to_form_a_cluster_with() {
         read(words).unwrap().1.load(&handles.disk)
     };
     let why = "a restore creates a single-node cluster; remove this setting and add members later with `beachctl member add`";
-    let list = "1=a:1,2=b:1";
+    let first = load(&["--initial-cluster", "1=a:1,2=b:1"], "").unwrap();
+    assert!(matches!(first.formation, Formation::Together(_)));
+    let second = load(&["--initial-cluster", "2=b:1,1=a:1"], "").unwrap_err().to_string();
+    assert!(second.contains("only the first node of this list restores"), "{second}");
     for (more, file, place) in [
-        (&["--initial-cluster", list][..], "", "--initial-cluster 1=a:1,2=b:1: "),
-        (&["--join", "--no-start"], "", "--join true: "),
+        (&["--join", "--no-start"][..], "", "--join true: "),
         // The advertised address is not required either.
         (&["--insecure", "--listen", "0.0.0.0:1"], "join = true", "/beachd.toml, line 1: join = "),
     ] {
@@ -469,6 +472,23 @@ fn a_port_that_others_reach_needs_certificates_or_the_word_insecure() {
         let words = restore.iter().chain(&away).chain(&how);
         let result = read(words).unwrap().1.load(&sim::env(1).1.disk);
         assert_eq!(result.is_err(), refused, "{how:?} opens ports, or none");
+    }
+}
+
+#[test]
+fn a_port_has_several_addresses() {
+    let config = load(&["--listen", "127.0.0.1:1, [::1]:1,127.0.0.1:1"], "").unwrap();
+    let all: Vec<String> = config.addresses().listen.iter().map(ToString::to_string).collect();
+    assert_eq!(all, ["127.0.0.1:1", "[::1]:1"]);
+    for (flag, list, why) in [
+        ("--listen", "127.0.0.1:1,", "an address is missing"),
+        ("--listen", "127.0.0.1:1,192.0.2.1:1", "--listen 192.0.2.1:1: without authentication"),
+        ("--peer-listen", "127.0.0.1:1,192.0.2.1:1", "without authentication"),
+        ("--http", "127.0.0.1:1,127.0.0.1:7400", "--listen has the same address"),
+        ("--node-name", "a b", "without spaces"),
+    ] {
+        let e = load(&[flag, list], "").unwrap_err().to_string();
+        assert!(e.contains(why), "{e}");
     }
 }
 

@@ -53,6 +53,8 @@ pub(super) struct Http1 {
     input: BytesMut,
     /// The call of the last request.
     call: CallId,
+    /// The content type of its response.
+    content_type: &'static str,
     reading: Reading,
     writing: Writing,
     /// Output that belongs to no call: `100 Continue`, or a refusal.
@@ -159,6 +161,7 @@ impl Http1 {
             write_head(&mut self.own, (100, "Continue"), &[]);
         }
         self.input.advance(used);
+        self.content_type = opening.content_type();
         self.call = calls.open(now, opening);
         self.reading = Reading::Body(body);
         self.writing = Writing::Head;
@@ -238,7 +241,7 @@ impl Transport for Http1 {
                     }
                     etcd::Output::End(_) => self.chunk(&[], out),
                     etcd::Output::Whole(status, body) => {
-                        self.whole(status, "application/json", &body, out)
+                        self.whole(status, self.content_type, &body, out)
                     }
                 }
                 calls.close(self.call);

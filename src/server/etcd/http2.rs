@@ -197,6 +197,7 @@ enum State {
 struct Stream {
     /// `None`: the request is refused, with a response in plain text.
     codec: Option<Codec>,
+    content_type: &'static str,
     waker: Waker,
     /// `None` after the last byte of the request.
     request: Option<RecvStream>,
@@ -280,14 +281,6 @@ fn add_status(headers: &mut HeaderMap, status: &Status) {
 }
 
 impl Stream {
-    const fn content_type(&self) -> &'static str {
-        match self.codec {
-            Some(Codec::Grpc) => "application/grpc",
-            Some(Codec::Json) => "application/json",
-            None => "text/plain",
-        }
-    }
-
     /// Takes an output of its call.
     fn add(&mut self, output: etcd::Output, total: &Rc<Cell<usize>>) -> Result<(), h2::Error> {
         let (status, bytes) = match output {
@@ -303,7 +296,7 @@ impl Stream {
         };
         self.blocked.push_back(Counted::wrap(bytes, total));
         if self.body.is_none() {
-            self.body = Some(self.reply.send_response(head(status, self.content_type()), false)?);
+            self.body = Some(self.reply.send_response(head(status, self.content_type), false)?);
         }
         Ok(())
     }
@@ -347,7 +340,6 @@ impl Stream {
             };
             return if reset.is_ready() { Err(Reason::CANCEL.into()) } else { Ok(false) };
         };
-        let content_type = self.content_type();
         match (&mut self.body, self.codec) {
             (Some(body), Some(Codec::Json) | None) => body.send_data(Counted::default(), true)?,
             (Some(body), Some(Codec::Grpc)) => {
@@ -356,7 +348,7 @@ impl Stream {
                 body.send_trailers(trailers)?;
             }
             (None, _) => {
-                let mut head = head(200, content_type);
+                let mut head = head(200, self.content_type);
                 add_status(head.headers_mut(), status);
                 self.reply.send_response(head, true)?;
             }
@@ -454,7 +446,9 @@ impl Http2 {
     ) {
         self.accepted_bytes -= head_bytes(&request);
         let (parts, request) = request.into_parts();
-        let (id, codec) = match etcd::route(&RequestHead(parts), |name| host.accepts_name(name)) {
+        let routed = etcd::route(&RequestHead(parts), |name| host.accepts_name(name));
+        let content_type = routed.as_ref().map_or("text/plain", Opening::content_type);
+        let (id, codec) = match routed {
             Ok(opening @ Opening { codec, .. }) => {
                 (calls.open(self.accepted_at, opening), Some(codec))
             }
@@ -462,6 +456,7 @@ impl Http2 {
         };
         let stream = Stream {
             codec,
+            content_type,
             waker: Arc::new(StreamWaker(Arc::clone(&self.woken), id)).into(),
             request: Some(request),
             reply,

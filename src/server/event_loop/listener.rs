@@ -1,8 +1,8 @@
-//! [`Listener`]: the listening socket of the client port, which pauses after an error.
+//! [`Listener`]: the listening sockets of the client port, which pause after an error.
 
-use crate::accept;
+use crate::listeners::Listeners;
 use beachdb_base::Nanos;
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
 use std::io;
 use std::net::SocketAddr;
 
@@ -12,7 +12,7 @@ const PAUSE: u64 = 100_000_000;
 /// Accepts client connections.
 pub(super) struct Listener {
     /// `None` after [`Listener::close`].
-    socket: Option<TcpListener>,
+    socket: Option<Listeners>,
     /// A connection may be waiting. mio reports only the edge, so this lasts until accept blocks.
     is_ready: bool,
     paused_until: Option<Nanos>,
@@ -28,7 +28,7 @@ pub(super) struct Failure {
 }
 
 impl Listener {
-    pub const fn new(socket: TcpListener) -> Self {
+    pub const fn new(socket: Listeners) -> Self {
         Self { socket: Some(socket), is_ready: true, paused_until: None, is_failing: false }
     }
 
@@ -69,7 +69,7 @@ impl Listener {
         if !self.has_work() {
             return Ok(None);
         }
-        match self.socket.as_ref().map_or(Ok(None), |socket| accept::next(|| socket.accept())) {
+        match self.socket.as_mut().map_or(Ok(None), Listeners::accept) {
             Ok(accepted) => {
                 self.is_ready = accepted.is_some();
                 self.is_failing &= accepted.is_none();

@@ -106,7 +106,7 @@ impl<S: Service> EventLoop<S> {
     /// Serves one connection, starting at the time `at`: first its leftover requests, then its new
     /// input.
     pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: ClientKey, input: Input) {
-        let input_bytes = self.clients.input_bytes();
+        let gauges = self.gauges();
         let Some(client) = self.clients.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
         let arrived = match input {
@@ -123,6 +123,7 @@ impl<S: Service> EventLoop<S> {
             service: &mut self.service,
             effects: &mut self.effects,
             counters: &mut self.counters,
+            calls: &self.calls,
             records: &mut self.records,
             recorder: &self.recorder,
             trace_cache: &mut self.trace_cache,
@@ -132,6 +133,8 @@ impl<S: Service> EventLoop<S> {
             questions: &mut self.questions,
             peers: &self.peers,
             reloader: self.reloader.as_ref(),
+            gauges,
+            started: self.started,
             now,
             at,
             conn: key.number(),
@@ -156,7 +159,7 @@ impl<S: Service> EventLoop<S> {
             Input::Socket if client.wants_read() && !client.skipped_read => {
                 // If the server already holds many bytes, every connection continues in small
                 // steps.
-                let is_much = input_bytes > self.settings.memory.input_bytes / 2;
+                let is_much = gauges.input_bytes > self.settings.memory.input_bytes / 2;
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
                 (0, client.read(&mut self.scratch[..budget]))
             }

@@ -211,6 +211,13 @@ fn assemble(
     EventLoop::new(poll, sockets, signals, clock, jobs, driven, settings).unwrap()
 }
 
+/// A client port and a peer port that the system picks.
+fn bind_any(poll: &Poll) -> Ports {
+    let any = vec!["127.0.0.1:0".parse().unwrap()];
+    let at = crate::config::Addresses { listen: any.clone(), peer: any, http: Vec::new() };
+    Ports::bind(poll, &at).unwrap()
+}
+
 /// A loop in a thread of its own.
 struct Running {
     listen: SocketAddr,
@@ -237,8 +244,7 @@ impl Running {
     ) -> Self {
         let signals = Signals::new(signals).unwrap();
         let poll = Poll::new().unwrap();
-        let any = "127.0.0.1:0".parse().unwrap();
-        let ports = Ports::bind(&poll, Addresses { listen: any, peer: any, http: None }).unwrap();
+        let ports = bind_any(&poll);
         let listen = ports.listener.local_addr().unwrap();
         let settings = settings(max_connections, timeouts, None);
         let (tell, told) = mpsc::channel();
@@ -602,8 +608,7 @@ fn one_busy_connection_does_not_starve_the_others() {
 /// A loop whose turns the test runs, with its client address and its peer address.
 fn by_hand(clock: &sim::SimClock) -> (EventLoop<Small>, SocketAddr, SocketAddr) {
     let poll = Poll::new().unwrap();
-    let any = "127.0.0.1:0".parse().unwrap();
-    let ports = Ports::bind(&poll, Addresses { listen: any, peer: any, http: None }).unwrap();
+    let ports = bind_any(&poll);
     let listen = ports.listener.local_addr().unwrap();
     let peer = ports.peer.local_addr().unwrap();
     let signals = Signals::new([0; 0]).unwrap();

@@ -4,6 +4,7 @@ use super::Pages;
 use super::request::{self, Persists, Refusal, Request};
 use crate::http_framing::write_head;
 use crate::metrics::CONTENT_TYPE;
+use beachdb_etcd::{Probe, ReadFailures};
 use beachdb_page::files;
 use http::StatusCode;
 use std::time::{Duration, UNIX_EPOCH};
@@ -104,10 +105,20 @@ impl Page {
 fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
     let Request { method, target, .. } = *request;
     // The path of `http://HOST?x` is empty, which is that of `http://HOST/`.
-    let path = target.split('?').next().filter(|path| !path.is_empty()).unwrap_or("/");
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let path = if path.is_empty() { "/" } else { path };
+    let probe = Probe::parse(path, query);
     match (method, path) {
         ("OPTIONS", "*" | "/" | "/healthz" | "/readyz" | "/status" | "/metrics") => {
             Page::text(200, "")
+        }
+        ("OPTIONS", _) if probe.is_some() => Page::text(200, ""),
+        // Without etcd's options, `/readyz` is the port's own page.
+        ("GET" | "HEAD", _)
+            if let Some(probe) = probe
+                && Some(probe) != plain_readyz(path) =>
+        {
+            probe_page(probe, pages)
         }
         ("GET" | "HEAD" | "OPTIONS", _) => {
             browser_page(request, path, pages).unwrap_or_else(|| page(path, pages))
@@ -117,6 +128,18 @@ fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
         }
         _ => Page::text(501, "no such method; this port answers GET and HEAD\n"),
     }
+}
+
+fn plain_readyz(path: &str) -> Option<Probe> {
+    Probe::parse(path, "").filter(|_| path == "/readyz")
+}
+
+/// This port replies in the turn of the request, so it cannot wait for a read. The loop that
+/// replies also serves the serializable reads, and a node that is ready serves linearizable ones.
+fn probe_page(probe: Probe, pages: &dyn Pages) -> Page {
+    let reads = ReadFailures { serializable: None, linearizable: pages.ready().err() };
+    let (passes, body) = probe.answer(pages.condition(), &reads);
+    Page { status: if passes { 200 } else { 503 }, ..Page::of_type(probe.content_type(), body) }
 }
 
 /// The page, its files, and its events. Another site could read them under its own name, if it let

@@ -2,15 +2,17 @@
 //!
 //! Each component keeps its counters as plain numbers and puts them into a [`Scrape`] on request:
 //! nothing is counted twice, and there is no work between two scrapes. [`Metric`] lists the
-//! metrics; [`table`] is the only place with names, kinds, and meanings.
+//! metrics; [`table`] has their names, kinds, and meanings. `etcd` has a second table, with the
+//! metrics under etcd's names.
 //!
 //! Invariants:
 //! - Every metric of the table has its HELP and TYPE in every scrape, even without a sample.
 //! - A scrape runs on the event loop, and must take far less than a millisecond. It walks each list
 //!   that grows with the data at most once. No label has more values than there are members,
-//!   levels, opcodes, or error codes.
+//!   levels, opcodes, methods, or error codes.
 
 mod collect;
+pub(crate) mod etcd;
 mod page;
 pub mod table;
 #[cfg(test)]
@@ -21,6 +23,7 @@ pub use table::{Info, Kind, Metric, TABLE};
 
 pub(super) use collect::node_metrics;
 
+use etcd::ETCD_TABLE;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{
     DescriptorEncoder, EncodeMetric, LabelSetEncoder, LabelValueEncoder, MetricEncoder, NoLabelSet,
@@ -31,7 +34,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
-use std::fmt;
+use std::fmt::{self, Write};
 
 /// The `Content-Type` of `/metrics`.
 pub const CONTENT_TYPE: &str = prometheus_text::CONTENT_TYPE;
@@ -69,7 +72,11 @@ impl Durations {
     /// Counts one.
     pub fn record(&mut self, ns: u64) {
         self.counts[BOUNDS.partition_point(|&end| end < ns)] += 1;
-        self.sum_ns += ns;
+        self.sum_ns = self.sum_ns.saturating_add(ns);
+    }
+
+    fn value(&self) -> Value {
+        Value::Buckets { counts: self.counts.to_vec(), sum_ns: self.sum_ns }
     }
 }
 
@@ -103,6 +110,28 @@ impl EncodeLabelValue for Label {
     }
 }
 
+/// The value of a label in a sample.
+#[derive(Clone, Copy, Debug)]
+enum LabelValue {
+    Plain(Label),
+    /// A member's id, as etcd shows it.
+    Hex(u64),
+}
+
+impl EncodeLabelValue for LabelValue {
+    fn encode(&self, encoder: &mut LabelValueEncoder<'_>) -> fmt::Result {
+        match self {
+            Self::Plain(label) => label.encode(encoder),
+            Self::Hex(number) => write!(encoder, "{number:x}"),
+        }
+    }
+}
+
+/// The rows of both tables.
+fn rows() -> impl Iterator<Item = &'static Info> {
+    TABLE.iter().chain(ETCD_TABLE)
+}
+
 #[derive(Clone, Debug)]
 enum Value {
     Whole(u64),
@@ -112,8 +141,9 @@ enum Value {
 
 #[derive(Clone, Debug)]
 struct Sample {
-    metric: Metric,
-    labels: [Option<Label>; 2],
+    /// The position of its metric in [`rows`].
+    row: usize,
+    labels: [Option<LabelValue>; 4],
     value: Value,
 }
 
@@ -168,7 +198,7 @@ impl Scrape {
 
     /// Adds a histogram that was counted here.
     pub fn durations(&mut self, metric: Metric, durations: &Durations) {
-        self.histogram(metric, None, durations.counts.to_vec(), durations.sum_ns);
+        self.push(metric, [None; 2], durations.value());
     }
 
     fn push(&mut self, metric: Metric, labels: [Option<Label>; 2], value: Value) {
@@ -178,14 +208,15 @@ impl Scrape {
             "{metric:?} has the labels {:?}",
             metric.info().labels
         );
-        self.samples.push(Sample { metric, labels, value });
+        let labels = [labels[0], labels[1], None, None].map(|label| label.map(LabelValue::Plain));
+        self.samples.push(Sample { row: metric as usize, labels, value });
     }
 
     /// The page.
     #[must_use]
     pub fn page(mut self) -> String {
         // Stable: samples of a metric stay in the order in which they were added.
-        self.samples.sort_by_key(|sample| sample.metric);
+        self.samples.sort_by_key(|sample| sample.row);
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
         let mut page = String::with_capacity(64 << 10);
@@ -197,14 +228,14 @@ impl Scrape {
 impl Collector for Scrape {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut samples = self.samples.as_slice();
-        for (number, info) in TABLE.iter().enumerate() {
+        for (number, info) in rows().enumerate() {
             let kind = match info.kind {
                 Kind::Counter => MetricType::Counter,
                 Kind::Gauge => MetricType::Gauge,
                 Kind::Histogram => MetricType::Histogram,
             };
             let mut encoder = encoder.encode_descriptor(info.name, info.help, None, kind)?;
-            let own = samples.partition_point(|sample| sample.metric as usize <= number);
+            let own = samples.partition_point(|sample| sample.row <= number);
             for sample in &samples[..own] {
                 sample
                     .encode(info, encoder.encode_family(&Labels(info.labels, &sample.labels))?)?;
@@ -239,7 +270,7 @@ pub(super) fn seconds(ns: u64) -> f64 {
 }
 
 /// Names and values.
-struct Labels<'a>(&'a [&'static str], &'a [Option<Label>; 2]);
+struct Labels<'a>(&'a [&'static str], &'a [Option<LabelValue>; 4]);
 
 impl EncodeLabelSet for Labels<'_> {
     fn encode(&self, encoder: &mut LabelSetEncoder<'_>) -> fmt::Result {

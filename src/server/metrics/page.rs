@@ -1,19 +1,18 @@
 //! The docs page of the table.
 
-use super::TABLE;
 use std::fmt::Write;
 
 const HEAD: &str = "\
 # Metrics
 
-A node serves these metrics at `/metrics` on the HTTP port (`beachd --http`), in the text format of Prometheus. A dashboard and
-alerts are in `scripts/deploy/`.
+A node serves these metrics at `/metrics` on the HTTP port (`beachd --http`) and on the client port, in the text format of
+Prometheus. A dashboard and alerts are in `scripts/deploy/`. etcd's own alert rules read the metrics in the last section.
 
-**This page is generated from `src/server/metrics/table.rs`.** Change that file, then run
+**This page is generated from `table.rs` and `etcd.rs` in `src/server/metrics`.** Change these files, then run
 `BEACH_BLESS=1 cargo test -p beachdb-server --lib metrics`.
 
 Counters start at 0 when the process starts. Histograms have `_bucket`, `_sum`, and `_count`, and buckets from 10 µs to 10 s.
-Labels are bounded by the numbers of members, levels, opcodes, and error codes.
+Labels are bounded by the numbers of members, levels, opcodes, methods, and error codes.
 ";
 
 /// `proto-spec/metrics.md`.
@@ -21,7 +20,7 @@ Labels are bounded by the numbers of members, levels, opcodes, and error codes.
 pub fn page() -> String {
     let mut out = HEAD.to_owned();
     let mut group = "";
-    for info in TABLE {
+    for info in super::rows() {
         if info.group != group {
             group = info.group;
             write!(

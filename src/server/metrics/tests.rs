@@ -72,10 +72,18 @@ fn samples_come_in_the_order_of_the_table_with_labels_and_cumulative_buckets() {
         "beachd_loop_turn_seconds_count 5",
     ];
     assert_eq!(&samples[samples.len() - tail.len()..], tail);
-    for info in TABLE {
+    for info in rows() {
         let line = format!("# TYPE {} {}\n", info.full_name(), info.kind.name());
         assert!(page.contains(&line), "{line}");
     }
+}
+
+#[test]
+fn labels_of_members_are_hexadecimal() {
+    let mut scrape = Scrape::default();
+    etcd::add_peer(&mut scrape, beachdb_base::NodeId(0xbeac4), 7, &Durations::default());
+    let page = scrape.page();
+    assert!(page.contains("\netcd_network_peer_sent_failures_total{To=\"beac4\"} 7\n"), "{page}");
 }
 
 /// The names of metrics in a file of rules or a dashboard.

@@ -18,7 +18,6 @@
 
 use super::clusters::may_meet;
 use super::{Dialer, Kind, Peers, Standing};
-use crate::accept;
 use crate::peer_link::PeerLink;
 use crate::tls_config::PeerTls;
 use crate::transport::Transport;
@@ -49,8 +48,8 @@ impl Peers {
             return;
         }
         for _ in 0..ACCEPTS_PER_TURN {
-            let Some(listener) = &self.listener else { return };
-            match accept::next(|| listener.accept()) {
+            let Some(listener) = &mut self.listener else { return };
+            match listener.accept() {
                 Ok(Some((stream, address))) => self.admit(now, stream, address),
                 Ok(None) => {
                     self.accept_ready = false;

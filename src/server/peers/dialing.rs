@@ -27,8 +27,8 @@ use super::clusters::may_meet;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
 use super::{Happened, Kind, Peers, Socket, Standing};
+use crate::metrics::Durations;
 use crate::peer_link::PeerLink;
-use crate::tls_config::PeerTls;
 use crate::transport::Transport;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
@@ -110,6 +110,7 @@ pub struct Slot {
     pub used_at: Nanos,
     pub sent: u64,
     pub dropped: u64,
+    pub dropped_no_link: u64,
     pub dials_failed: u64,
     pub last_error: Option<String>,
 }
@@ -128,6 +129,7 @@ impl Default for Slot {
             used_at: Nanos::ZERO,
             sent: 0,
             dropped: 0,
+            dropped_no_link: 0,
             dials_failed: 0,
             last_error: None,
         }
@@ -176,6 +178,8 @@ pub struct Peer {
     /// this last happened.
     displaced: (u64, Nanos),
     slots: [Slot; 2],
+    /// The round trips of the pings on the lane `raft`.
+    pub round_trips: Durations,
 }
 
 impl Peer {
@@ -556,7 +560,13 @@ impl Peers {
         let link = PeerLink::dialed(now, hello);
         let sent_uid = self.me.cluster_uid;
         let kind = Kind::Dialed { purpose, connected: false, sent_uid };
-        let tls = self.tls.as_ref().map(PeerTls::connect).transpose();
+        // The address before its name was resolved.
+        let endpoint = match purpose {
+            Purpose::Lane(node, _) => self.peers.get(&node).map(Peer::address),
+            Purpose::Introduction(id) => self.introductions.get(&id).map(|it| it.address.as_str()),
+        };
+        let endpoint = endpoint.unwrap_or_default();
+        let tls = self.tls.as_ref().map(|tls| tls.connect_to(endpoint)).transpose();
         let opened = tls.map_err(io::Error::other).and_then(|tls| {
             let stream = Transport::dialed(now, TcpStream::connect(address)?, tls);
             self.insert(now, stream, link, kind)

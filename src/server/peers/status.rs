@@ -2,7 +2,7 @@
 
 use super::dialing::{Dial, Peer};
 use super::{Counts, Kind, Peers, Standing};
-use crate::metrics::{Metric, Scrape, seconds};
+use crate::metrics::{Durations, Metric, Scrape, etcd, seconds};
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::LinkStatus;
 use beachdb_proto::peer::Lane;
@@ -13,6 +13,8 @@ pub struct PeerMetrics {
     counts: Counts,
     links: Vec<LinkStatus>,
     inbound: u64,
+    /// For each member: the failures to send to it, and the round trips.
+    members: Vec<(NodeId, u64, Durations)>,
 }
 
 impl Peers {
@@ -74,7 +76,14 @@ impl Peers {
         let accepted = |s: &&super::Socket| matches!(s.kind, Kind::Accepted { from: Some(_), .. });
         let mut links = self.status(now);
         links.retain(|link| standing.known(NodeId(link.node)) != 0);
+        let members = self.peers.iter().filter(|(node, _)| standing.known(**node) != 0);
+        let members = members.map(|(node, peer)| {
+            let slots = Lane::ALL.into_iter().map(|lane| peer.slot(lane));
+            let failures = slots.map(|it| it.dropped + it.dropped_no_link + it.dials_failed).sum();
+            (*node, failures, peer.round_trips.clone())
+        });
         PeerMetrics {
+            members: members.collect(),
             counts: self.counts,
             links,
             inbound: self.sockets.values().filter(accepted).count() as u64,
@@ -101,6 +110,9 @@ impl PeerMetrics {
         ];
         for (metric, value) in figures {
             out.set(metric, value);
+        }
+        for (node, failures, round_trips) in &self.members {
+            etcd::add_peer(out, *node, *failures, round_trips);
         }
         for link in &self.links {
             let labels = (link.node.into(), link.lane.into());

@@ -38,8 +38,7 @@ impl Turning {
     fn new(timeouts: Timeouts) -> Self {
         let disk = files(&["beach", "alice"]).disk;
         let poll = Poll::new().unwrap();
-        let any = "127.0.0.1:0".parse().unwrap();
-        let ports = Ports::bind(&poll, Addresses { listen: any, peer: any, http: None }).unwrap();
+        let ports = bind_any(&poll);
         let listen = ports.listener.local_addr().unwrap();
         let peer = ports.peer.local_addr().unwrap();
         let tls = ServerTls::load(

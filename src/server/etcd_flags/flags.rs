@@ -1,0 +1,193 @@
+//! [`Flags`]: the values of etcd's flags and variables, and the problems that were found in them.
+//!
+//! As in Go, a flag has one or two dashes, and the last of two equal flags counts. Its value
+//! follows `=`, or is the next word. A switch never takes the next word.
+
+use super::table::{self, Rule};
+use beachdb_base::nearest;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+
+/// The result of reading a command line.
+pub enum Reading {
+    Flags(Flags),
+    Help,
+    Version,
+}
+
+/// A value that is not empty.
+struct Value {
+    text: String,
+    /// The flag with its dashes, or the variable.
+    origin: String,
+    rule: Rule,
+    is_used: bool,
+}
+
+/// The given values, by the names of their flags.
+#[derive(Default)]
+pub struct Flags {
+    values: BTreeMap<String, Value>,
+    /// The variables that begin with `ETCD_` and are no settings.
+    unknown_variables: Vec<String>,
+    problems: Vec<String>,
+}
+
+/// The flag that a variable stands for: `data-dir` for `ETCD_DATA_DIR`.
+pub fn flag_of(variable: &str) -> Option<String> {
+    Some(variable.strip_prefix("ETCD_")?.to_ascii_lowercase().replace('_', "-"))
+}
+
+/// A boolean in any spelling that Go accepts.
+fn parse_switch(text: &str) -> Option<bool> {
+    match text {
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Some(true),
+        "0" | "f" | "F" | "false" | "False" | "FALSE" => Some(false),
+        _ => None,
+    }
+}
+
+/// Whether a word is a flag, and not a value such as `-1`.
+fn is_flag(word: &str) -> bool {
+    word.strip_prefix('-').is_some_and(|rest| !rest.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+impl Flags {
+    /// Reads the variables first, so that a flag overrides its variable.
+    pub fn read(
+        words: &[OsString],
+        variables: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Reading {
+        let mut flags = Self::default();
+        for (variable, value) in variables {
+            let variable = variable.to_string_lossy().into_owned();
+            let Some(name) = flag_of(&variable) else { continue };
+            match table::find(&name) {
+                Some(rule) => {
+                    let text = flags.text_of(&value);
+                    flags.set(&name, rule, variable, text);
+                }
+                None => flags.unknown_variables.push(variable),
+            }
+        }
+        let words: Vec<String> = words.iter().map(|word| flags.text_of(word)).collect();
+        let mut words = words.into_iter().peekable();
+        while let Some(word) = words.next() {
+            if word == "--" && words.peek().is_none() {
+                break;
+            }
+            let Some(flag) = word.strip_prefix("--").or_else(|| word.strip_prefix('-')) else {
+                flags.problems.push(format!(
+                    "`{word}` is not a flag; etcd's subcommands are not supported, and the value of a switch must follow `=`"
+                ));
+                continue;
+            };
+            let (name, value) = match flag.split_once('=') {
+                Some((name, value)) => (name, Some(value.to_owned())),
+                None => (flag, None),
+            };
+            let rule = match name {
+                "h" | "help" => return Reading::Help,
+                "version" => return Reading::Version,
+                name => table::find(name),
+            };
+            // The table does not know which ignored flags are switches.
+            let value = value.or_else(|| match rule {
+                Some(rule) if rule.is_switch() => Some("true".into()),
+                Some(Rule::Ignored) | None => {
+                    words.next_if(|next| !is_flag(next)).or_else(|| Some("true".into()))
+                }
+                Some(_) => words.next(),
+            });
+            match (rule, value) {
+                (Some(rule), Some(value)) => flags.set(name, rule, format!("--{name}"), value),
+                (Some(_), None) => flags.problems.push(format!("--{name} needs a value")),
+                (None, _) => {
+                    let advice = match nearest(name, table::names()) {
+                        Some(meant) => format!("did you mean --{meant}?"),
+                        None => "`beachd etcd --help` lists them".to_owned(),
+                    };
+                    flags.problems.push(format!("--{name} is not a flag of etcd; {advice}"));
+                }
+            }
+        }
+        flags.check();
+        Reading::Flags(flags)
+    }
+
+    fn text_of(&mut self, word: &OsString) -> String {
+        if word.to_str().is_none() {
+            self.problems.push(format!("{word:?} is not UTF-8"));
+        }
+        word.to_string_lossy().into_owned()
+    }
+
+    fn set(&mut self, name: &str, rule: Rule, origin: String, text: String) {
+        if text.is_empty() {
+            self.values.remove(name);
+        } else {
+            self.values.insert(name.to_owned(), Value { text, origin, rule, is_used: false });
+        }
+    }
+
+    /// Gives each switch one spelling, and refuses the flags that are not supported.
+    fn check(&mut self) {
+        for Value { text, origin, rule, is_used } in self.values.values_mut() {
+            if rule.is_switch() {
+                let Some(on) = parse_switch(text) else {
+                    self.problems.push(format!("{origin}={text}: expected true or false"));
+                    continue;
+                };
+                *text = on.to_string();
+            }
+            if let Rule::Refused { harmless, advice } = rule {
+                *is_used = true;
+                if !harmless.contains(&text.as_str()) {
+                    // The value is left out, because a discovery token is a secret.
+                    self.problems.push(format!("{origin} is not supported; {advice}"));
+                }
+            }
+        }
+    }
+
+    /// The value of a flag, which then does not count as ignored.
+    pub fn take(&mut self, name: &str) -> Option<String> {
+        debug_assert!(matches!(table::find(name), Some(Rule::Translated { .. })), "{name}");
+        let value = self.values.get_mut(name)?;
+        value.is_used = true;
+        Some(value.text.clone())
+    }
+
+    /// The value of a flag that may still be ignored.
+    pub fn peek(&self, name: &str) -> Option<&str> {
+        self.values.get(name).map(|value| value.text.as_str())
+    }
+
+    /// Like [`Flags::take`]. A value that `parse` refuses becomes a problem.
+    pub fn parse<T>(
+        &mut self,
+        name: &str,
+        parse: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Option<T> {
+        let text = self.take(name)?;
+        parse(&text).map_err(|why| self.refuse(name, &why)).ok()
+    }
+
+    /// Records a problem with the value of a flag.
+    pub fn refuse(&mut self, name: &str, why: &str) {
+        self.problems.push(match self.values.get(name) {
+            Some(Value { origin, text, .. }) => format!("{origin}={text}: {why}"),
+            None => format!("--{name}: {why}"),
+        });
+    }
+
+    /// Returns the flags and variables that were not used, or else all problems.
+    pub fn finish(mut self) -> Result<Vec<String>, Vec<String>> {
+        if !self.problems.is_empty() {
+            return Err(self.problems);
+        }
+        self.unknown_variables.sort();
+        let unused = self.values.into_values().filter(|value| !value.is_used);
+        Ok(unused.map(|value| value.origin).chain(self.unknown_variables).collect())
+    }
+}

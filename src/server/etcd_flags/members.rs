@@ -1,0 +1,127 @@
+//! The node's number, and how it becomes a member.
+//!
+//! A node's number is a hash of its first peer address, so all nodes compute the same numbers from
+//! `--initial-cluster`, and `etcdctl member add` can name the number in advance.
+//!
+//! | The data directory | `--initial-cluster-state` | The node |
+//! |---|---|---|
+//! | is empty | `new` | forms a cluster with the list |
+//! | is empty | `existing` | waits until the leader adds it |
+//! | is the target of a restore | either | plans the others in the list as members |
+//! | has an `IDENTITY` | either | keeps its number and its cluster, whatever the list says |
+
+use super::flags::Flags;
+use super::urls::Urls;
+use super::words::{DEFAULT_PEER_ADDRESS, Settings};
+use beachdb_base::NodeId;
+use beachdb_base::access::RosterChange;
+use beachdb_base::address::Address;
+use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_node::Identity;
+
+/// A member in `--initial-cluster`, with its first URL.
+struct Entry {
+    name: String,
+    node: NodeId,
+    address: String,
+}
+
+fn node_at(address: &str) -> Result<NodeId, String> {
+    let address = Address::parse_remote(address).map_err(|e| e.to_string())?;
+    Ok(RosterChange::node_at(&address))
+}
+
+/// Reads `NAME=URL,…`. A name is repeated for each further URL of its member.
+fn parse_list(list: &str, listen: &Urls) -> Result<Vec<Entry>, String> {
+    let mut entries: Vec<Entry> = Vec::new();
+    for element in list.split(',').map(str::trim_ascii).filter(|element| !element.is_empty()) {
+        let Some((name, url)) = element.split_once('=') else {
+            return Err(format!("expected NAME=URL, found `{element}`"));
+        };
+        let address = Urls::parse_like(url, listen)?.addresses.remove(0);
+        let node = node_at(&address)?;
+        if entries.iter().any(|entry| entry.name == name) {
+            continue;
+        }
+        if let Some(other) = entries.iter().find(|entry| entry.node == node) {
+            return Err(format!("{} and {name} need different URLs", other.name));
+        }
+        entries.push(Entry { name: name.to_owned(), node, address });
+    }
+    if entries.len() > MAX_MEMBERS {
+        return Err(format!("a cluster has at most {MAX_MEMBERS} members"));
+    }
+    Ok(entries)
+}
+
+/// Finds this node in the list. Its URL must be one of the advertised ones, if there are any.
+fn own_entry<'a>(
+    list: &'a [Entry],
+    name: &str,
+    advertised: Option<&Urls>,
+) -> Result<&'a Entry, String> {
+    let own = list.iter().find(|entry| entry.name == name);
+    let own = own.ok_or_else(|| format!("this member, --name {name}, is not in the list"))?;
+    let is_own = |address: &String| node_at(address) == Ok(own.node);
+    match advertised.is_none_or(|urls| urls.addresses.iter().any(is_own)) {
+        true => Ok(own),
+        false => Err(format!("the URL of {name} is not in --initial-advertise-peer-urls")),
+    }
+}
+
+/// What is known about the node besides the flags of its membership.
+pub struct Member<'a> {
+    pub name: &'a str,
+    /// Where its peer port listens.
+    pub listen: &'a Urls,
+    /// From its data directory.
+    pub identity: Option<Identity>,
+    pub is_restore: bool,
+}
+
+impl Member<'_> {
+    /// Adds the node's number, its peer address, and either the list or `--join`.
+    pub fn translate(self, flags: &mut Flags, out: &mut Settings) {
+        let Self { name, listen, identity, is_restore } = self;
+        let advertised =
+            flags.parse("initial-advertise-peer-urls", |list| Urls::parse_like(list, listen));
+        let address = match &advertised {
+            Some(urls) => urls.addresses[0].clone(),
+            None => listen.reachable(DEFAULT_PEER_ADDRESS),
+        };
+        let is_existing = flags.parse("initial-cluster-state", |state| match state {
+            "new" | "existing" => Ok(state == "existing"),
+            _ => Err("expected new or existing".into()),
+        });
+        let joins = is_existing == Some(true) && !is_restore;
+        let list = match flags.take("initial-cluster") {
+            Some(list) => parse_list(&list, listen),
+            None => node_at(&address)
+                .map(|node| vec![Entry { name: name.to_owned(), node, address: address.clone() }]),
+        };
+        let listed = list.as_ref().map_err(String::clone);
+        let listed =
+            listed.and_then(|list| Ok((list, own_entry(list, name, advertised.as_ref())?)));
+        let node = match (&identity, &listed) {
+            (Some(identity), _) => identity.node_id,
+            (None, Ok((_, own))) => own.node,
+            (None, Err(why)) => return flags.refuse("initial-cluster", why),
+        };
+        out.push(("node-id", node.to_string()));
+        out.push((
+            "advertise-peer",
+            listed.as_ref().map_or(address, |(_, own)| own.address.clone()),
+        ));
+        let has_joined = identity.as_ref().is_some_and(|identity| identity.joining);
+        out.extend(identity.map(|identity| ("cluster-id", identity.cluster_id)));
+        // A node that has stopped before its cluster was formed still needs the list. For a member,
+        // `--join` has no effect.
+        out.push(match listed {
+            Ok((list, own)) if own.node == node && !joins && !has_joined => {
+                let entries = list.iter().map(|entry| format!("{}={}", entry.node, entry.address));
+                ("initial-cluster", entries.collect::<Vec<_>>().join(","))
+            }
+            _ => ("join", "true".into()),
+        });
+    }
+}
