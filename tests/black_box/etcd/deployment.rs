@@ -226,14 +226,13 @@ fn dialed_node_needs_a_certificate_for_its_host() {
     let members = [ca.member("a", 1), ca.member("b", 2)];
     // This replaces the certificate of b.
     ca.member("b", 3);
-    let [a, b] = members.map(|member| ca.start(&member, &list_of(&members), "new"));
+    let [mut a, mut b] = members.map(|member| ca.start(&member, &list_of(&members), "new"));
     wait_until("the refusal", || a.log().contains("but 127.0.0.2 was expected"));
     assert_eq!(get(a.http, "/readyz").0, 503);
     // A renewed certificate needs no signal.
     ca.member("b", 2);
-    for mut daemon in [a, b] {
-        wait_for_page(&mut daemon, "/readyz");
-    }
+    wait_for_page(&mut a, "/readyz");
+    wait_for_page(&mut b, "/readyz");
     assert_eq!(ca.etcdctl(&members[0], "put k v"), "OK\n");
 
     if has_program("curl", "curl") {

@@ -125,7 +125,8 @@ fn full_disk_is_the_alarm_nospace() {
     let daemon = Daemon::start_under(&wrap, disk.at(), &["--memtable-size", "4MiB"]);
     let ports = [daemon.listen, daemon.http];
     assert_statuses(ports, &[("/health", 200)]);
-    disk.fill(0);
+    // The node still creates segments, so the free space is not known in advance.
+    disk.inside("! head -c 64M /dev/zero > \"$0\"/filler");
     wait_until("the refusal of puts", || metric(&daemon, "beachd_read_only") == 1.0);
     assert_statuses(
         ports,
