@@ -95,6 +95,10 @@ pub enum Command {
     History(History),
     /// Write the lines of a file in batches, with progress
     Load(Load),
+    /// Print all keys and values, or those with a prefix, as NDJSON
+    Export(Export),
+    /// Write the keys and values that export has printed
+    Import(Import),
     /// Store, load, and print rows with typed keys and JSON columns
     #[command(subcommand)]
     Table(Table),
@@ -143,6 +147,8 @@ pub enum Command {
     TransferLeader(TransferLeader),
     /// Compact a range of keys now, to reclaim disk space
     Compact(Compact),
+    /// Download all data, history, and users into one file
+    Backup(Backup),
     /// Copy a node's data to a new directory on its machine
     Checkpoint(Checkpoint),
     /// Check every block of the nodes' files
@@ -185,6 +191,8 @@ impl Command {
             Self::Watch(_) => "watch",
             Self::History(_) => "history",
             Self::Load(_) => "load",
+            Self::Export(_) => "export",
+            Self::Import(_) => "import",
             Self::Table(_) => "table",
             Self::Lease(_) => "lease",
             Self::Lock(_) => "lock",
@@ -205,6 +213,7 @@ impl Command {
             Self::Auth(_) => "auth",
             Self::TransferLeader(_) => "transfer-leader",
             Self::Compact(_) => "compact",
+            Self::Backup(_) => "backup",
             Self::Checkpoint(_) => "checkpoint",
             Self::Verify(_) => "verify",
             Self::DeleteRange(_) => "delete-range",
@@ -699,7 +708,39 @@ pub struct Load {
     pub sending: Sending,
 }
 
-/// What `load` and `table load` have in common.
+/// `export`.
+#[derive(ClapArgs, Debug)]
+pub struct Export {
+    /// Print only keys that begin with PREFIX: text with escapes [default: all keys]
+    pub prefix: Option<String>,
+    /// The same, as scan has it
+    #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
+    pub prefix_option: Option<String>,
+    /// Read the state as of this sequence number
+    #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
+    pub snapshot: Option<u64>,
+    /// Read from any node, even if its data is stale; the age of the data is printed to stderr
+    #[arg(long)]
+    pub stale: bool,
+    /// Do not decode escapes in PREFIX
+    #[arg(long)]
+    pub raw: bool,
+}
+
+/// `import`.
+#[derive(ClapArgs, Debug)]
+pub struct Import {
+    /// The output of export; - is stdin
+    pub file: PathBuf,
+    /// Write only keys that do not exist, so that newer values stay
+    #[arg(long, conflicts_with = "pipeline")]
+    pub if_absent: bool,
+    /// How the lines are sent.
+    #[command(flatten)]
+    pub sending: Sending,
+}
+
+/// What `load`, `import`, and `table load` have in common.
 #[derive(ClapArgs, Debug)]
 pub struct Sending {
     /// Maximum number of lines in a batch
@@ -869,6 +910,29 @@ pub struct TransferLeader {
     /// not take over, the next one]
     #[arg(value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub node: Option<u64>,
+}
+
+/// `backup`.
+#[derive(ClapArgs, Debug)]
+pub struct Backup {
+    /// The file to create on this machine; it must not exist. - is stdout
+    pub file: PathBuf,
+    /// Use any node, even without a majority; the age of its data is printed to stderr
+    #[arg(long)]
+    pub stale: bool,
+    /// Maximum download rate, in bytes per second; off means no limit
+    #[arg(long, value_name = "SIZE", default_value = "32MiB", value_parser = parse_rate)]
+    pub rate: u64,
+    /// How long to wait for the node's flush, and then for each piece of the download
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = parse_duration)]
+    pub wait: Duration,
+}
+
+/// At a lower rate, the node would end the backup during the pause between two pieces.
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let rate = if text == "off" { Ok(u64::MAX) } else { parse_bytes(text) };
+    let rate = Some(rate.map_err(|e| format!("{e}; off means no limit"))?);
+    rate.filter(|rate| *rate >= 1 << 10).ok_or_else(|| "expected at least 1KiB, or off".to_owned())
 }
 
 /// `checkpoint`.

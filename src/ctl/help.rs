@@ -28,13 +28,15 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "watch",
             "history",
             "load",
+            "export",
+            "import",
             "table",
         ],
     ),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["status", "member", "transfer-leader", "region"]),
     ("Diagnosis", &["doctor", "top", "ping", "stats", "clients", "slowlog", "monitor", "trace"]),
-    ("Maintenance", &["compact", "checkpoint", "verify"]),
+    ("Maintenance", &["backup", "compact", "checkpoint", "verify"]),
     ("Security", &["user", "auth"]),
     ("Tools", &["frame"]),
 ];
@@ -361,6 +363,47 @@ const PAGES: &[Page] = &[
         no: "a line of the file is invalid",
     },
     Page {
+        command: "export",
+        examples: &[
+            "beachctl export user/ > users.ndjson",
+            "beachctl export user/ --snapshot 42 > deleted.ndjson",
+        ],
+        notes: &[
+            "Prints one line of JSON for each key, from one snapshot in each region. beachctl import \
+             reads these lines. They have no leases, versions, history, or users; beachctl backup \
+             saves those. The number of keys and the snapshot are printed to stderr.",
+            SNAPSHOT,
+            "To recover deleted keys, find the SEQ of the deletion with beachctl history KEY, and \
+             subtract 1:
+  beachctl export user/ --snapshot 42 | beachctl import --if-absent -",
+        ],
+        json: &[
+            "The output is always JSON. Lines: {\"key\"|\"key_base64\",\"value\"|\"value_base64\"}",
+            "\"key\" and \"value\" are the data without escapes. Data that is not UTF-8 is in base64.",
+        ],
+        no: "the snapshot is not in the history",
+    },
+    Page {
+        command: "import",
+        examples: &["beachctl import users.ndjson", "beachctl import --if-absent deleted.ndjson"],
+        notes: &[
+            "Each line is {\"key\":…,\"value\":…}, as beachctl export prints it. For data that is not \
+             UTF-8, use key_base64 or value_base64. Line endings, a byte-order mark, and blank lines \
+             are ignored, and UTF-16 is converted.",
+            "Imported keys have no lease, so they never expire. They get new sequence numbers.",
+            "A line replaces the value of an existing key. With --if-absent, the line is skipped \
+             instead. This option needs read access, too, and sends one batch at a time.",
+            "Lines are sent in batches, as by beachctl load, so an import is not atomic. After an \
+             invalid line or a failure, import reports which lines are durable, and which value of \
+             --resume-from continues the import.",
+        ],
+        json: &[
+            "{\"lines\",\"skipped\",\"batches\",\"first_seq\",\"last_seq\",\"seconds\",\"acknowledged_through\",\"resume_from\"}",
+            "\"lines\" includes the skipped lines.",
+        ],
+        no: "a line of the file is invalid",
+    },
+    Page {
         command: "lease grant",
         examples: &["beachctl lease grant 30s"],
         notes: &[
@@ -649,11 +692,34 @@ const PAGES: &[Page] = &[
         no: "the compaction failed, or waits for disk space",
     },
     Page {
+        command: "backup",
+        examples: &[
+            "beachctl backup monday.backup",
+            "beachctl --endpoints 10.0.0.2:7400 backup rescue.backup --stale --rate off",
+        ],
+        notes: &[
+            "The file has the keys, their history, the leases, and the users. It is not encrypted. \
+             Any node can send it, and only an admin may run this command. Each region is \
+             consistent, and has every write that was acknowledged before the command began. With \
+             --stale, recent writes may be missing.",
+            "The file gets its name only when it is complete and durable. With -, the backup is \
+             written to stdout, and the result to stderr. A script should then use set -o pipefail:
+  beachctl backup - | ssh vault 'cat > monday.backup'",
+            "To check the file, run beachd verify FILE. To restore it, run beachd restore --from \
+             FILE. Both refuse a backup that was interrupted.",
+        ],
+        json: &[
+            "{\"file\",\"bytes\",\"seconds\",\"regions\":[{\"region\",\"endpoint\",\"last_seq\",\"bytes\"}]}",
+        ],
+        no: "FILE exists, the reader of stdout has ended",
+    },
+    Page {
         command: "checkpoint",
         examples: &["beachctl checkpoint /backup/monday"],
         notes: &[
             "The directory is created on the machine of the connected node. Use --endpoints to choose the node. To restore the checkpoint, \
              run beachd restore --from /backup/monday --cluster-id NEW.",
+            "For a copy on another machine, use beachctl backup.",
         ],
         json: &["{\"dir\",\"node\",\"index\",\"last_seq\",\"bytes\"}"],
         no: "",

@@ -17,6 +17,7 @@
 //! | [`lease`] | lease: grant, renew, revoke, list, show; put with a lease |
 //! | [`lock`], [`elect`] | lock, elect: a command that runs only while it has a lock |
 //! | [`load`] | load: pipelined, in order, with progress and a line to resume from |
+//! | [`export`], [`import`] | export, import: keys and values as NDJSON, byte for byte |
 //! | [`chunks`] | the batches of a load |
 //! | [`table`] | table: rows and columns, from and to CSV and NDJSON |
 //! | [`text_lines`] | the lines of text files, as Windows and spreadsheets save them |
@@ -32,6 +33,7 @@
 //! | [`trace`], [`perfetto`] | the flight recorder's events, and as a timeline of several nodes |
 //! | [`members`] | member list, add, promote, remove, replace; transfer-leader |
 //! | [`region`] | region list, split, move, balance, repair; the other commands in all regions |
+//! | [`backup`] | backup: all regions in one file |
 //! | [`upkeep`] | checkpoint, verify |
 //! | [`users`] | user, auth: users and their rights |
 //! | [`frames`] | frame encode, decode, explain: no server needed |
@@ -48,6 +50,7 @@
 extern crate beachdb_terminal;
 
 pub mod args;
+pub mod backup;
 pub mod batch;
 pub mod bytes;
 pub mod chunks;
@@ -59,9 +62,11 @@ pub mod document;
 pub mod elect;
 pub mod exit;
 pub mod explained;
+pub mod export;
 pub mod frames;
 pub mod help;
 pub mod history;
+pub mod import;
 pub mod lease;
 pub mod load;
 pub mod lock;
@@ -284,6 +289,8 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Watch(watch) => watch::run(session, watch),
         Command::History(history) => history::run(session, history),
         Command::Load(load) => load::run(session, load),
+        Command::Export(export) => export::run(session, export),
+        Command::Import(import) => import::run(session, import),
         Command::Table(table) => table::run(session, table),
         Command::Lease(lease) => lease::run(session, lease),
         Command::Lock(lock) => lock::run(session, lock),
@@ -301,6 +308,7 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Member(member) => members::run(session, member),
         Command::Region(region) => region::run(session, region),
         Command::TransferLeader(transfer) => members::transfer(session, transfer),
+        Command::Backup(backup) => backup::run(session, backup),
         Command::Checkpoint(checkpoint) => upkeep::checkpoint(session, checkpoint),
         Command::Verify(verify) => upkeep::verify(session, verify),
         Command::DeleteRange(range) => data::delete_range(session, range),

@@ -15,6 +15,7 @@
 //!   all remarks precede the first write.
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files and times itself")]
 
+mod absent;
 mod pairs;
 pub(crate) mod progress;
 pub(crate) mod record;
@@ -27,6 +28,7 @@ use super::chunks::{Chunk, Chunks, Source};
 use super::exit::Exit;
 use super::output::{Failure, error_document};
 use super::text_lines::TextLines;
+use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_client::{Client, ClientError, Effect, ErrorCode, Pipeline, Regions, Ticket, Written};
 use pairs::{MAX_ROW_BYTES, Pairs};
 use progress::Progress;
@@ -34,12 +36,33 @@ use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// Batches in flight, unless `--pipeline` says otherwise.
 const PIPELINE: u32 = 8;
 const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_millis(500);
+
+/// Which command sends the rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// `load` or `table load`.
+    Load,
+    /// `import`.
+    Import,
+    /// `import --if-absent`: existing keys stay, and one batch is in flight at a time.
+    ImportAbsent,
+}
+
+impl Mode {
+    const fn command(self) -> &'static str {
+        match self {
+            Self::Load => "load",
+            Self::Import | Self::ImportAbsent => "import",
+        }
+    }
+}
 
 pub(super) enum Sent {
     No,
@@ -64,23 +87,28 @@ impl std::fmt::Display for Stop {
 
 /// `load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
-    check_usage(session, &args.sending)?;
+    check_usage(session, &args.sending, Mode::Load)?;
     let open = || TextLines::open(&args.file, MAX_ROW_BYTES).map(|lines| Pairs::new(lines, args));
-    let about = std::fs::metadata(&args.file).ok().filter(|_| args.file.as_os_str() != "-");
-    let bytes = about.filter(|about| about.is_file()).map(|about| about.len());
+    let bytes = length_of(&args.file);
     let mut pairs = open()?;
     if bytes.is_some() {
         remarks::print(&pairs.check(Progress::new("checked", bytes)));
         pairs = open()?.without_remarks();
     }
-    send(session, &mut pairs, bytes, &args.sending)
+    send(session, &mut pairs, bytes, &args.sending, Mode::Load)
+}
+
+/// The length of a regular file; `None` for stdin or a pipe.
+pub fn length_of(file: &Path) -> Option<u64> {
+    let about = std::fs::metadata(file).ok().filter(|_| file.as_os_str() != "-");
+    about.filter(|about| about.is_file()).map(|about| about.len())
 }
 
 /// Refuses options that [`send`] cannot combine.
-pub fn check_usage(session: &Session, args: &Sending) -> Result<(), Failure> {
+pub fn check_usage(session: &Session, args: &Sending, mode: Mode) -> Result<(), Failure> {
     if session.global.exactly_once && args.pipeline.is_some() {
-        let why = "load --exactly-once sends one batch at a time, to keep the order during retries";
-        return Err(Failure::Usage(format!("{why}: remove --pipeline")));
+        let why = "--exactly-once sends one batch at a time, to keep the order during retries";
+        return Err(Failure::Usage(format!("{} {why}: remove --pipeline", mode.command())));
     }
     Ok(())
 }
@@ -92,6 +120,7 @@ pub fn send(
     source: &mut dyn Source,
     file_bytes: Option<u64>,
     args: &Sending,
+    mode: Mode,
 ) -> Result<(), Failure> {
     let json = session.out.json;
     let patience = session.global.timeout;
@@ -106,7 +135,8 @@ pub fn send(
     let mut loader = Loader {
         window: args.pipeline.unwrap_or(PIPELINE) as usize,
         ack_log: ack_log.transpose()?,
-        progress: Progress::new("acknowledged", file_bytes),
+        progress: Progress::new("acknowledged", file_bytes).of_command(mode.command()),
+        mode,
         printed_remarks: 0,
         input: Chunks::new(source, args),
         chunks: VecDeque::new(),
@@ -116,7 +146,7 @@ pub fn send(
     };
     let begun = Instant::now();
     let regions = session.regions()?;
-    let stop = match once || regions.is_split() {
+    let stop = match once || mode == Mode::ImportAbsent || regions.is_split() {
         true => loader.run_serially(regions),
         false => match loader.run(regions.last_client()) {
             // The first split came during the load.
@@ -129,7 +159,7 @@ pub fn send(
     // Their replies were not awaited.
     loader.tally.lost |= loader.chunks.iter().any(|c| matches!(c.sent, Sent::InFlight(_)));
     drop(loader.progress);
-    report(&loader.tally, args, stop.err(), begun.elapsed(), json)
+    report(&loader.tally, args, mode, stop.err(), begun.elapsed(), json)
 }
 
 /// What is known so far.
@@ -144,6 +174,8 @@ struct Tally {
     /// The outcome of a batch is not known.
     lost: bool,
     lines: u64,
+    /// The lines that were not written, because their keys existed.
+    skipped: u64,
     batches: u64,
     first_seq: u64,
     last_seq: u64,
@@ -163,6 +195,7 @@ impl Tally {
 struct Loader<'a> {
     /// Batches in flight at most.
     window: usize,
+    mode: Mode,
     input: Chunks<'a>,
     ack_log: Option<File>,
     progress: Progress,
@@ -196,12 +229,30 @@ impl Loader<'_> {
             };
             let Some(chunk) = chunk else { return self.input_error.take().map_or(Ok(()), Err) };
             self.tally.sent = self.tally.sent.max(chunk.last_line);
-            let written = regions.write_each(&chunk.batch).map_err(|e| {
+            let written = match self.mode {
+                Mode::ImportAbsent => self.write_absent(regions, &chunk),
+                Mode::Load | Mode::Import => regions.write_each(&chunk.batch),
+            };
+            let written = written.map_err(|e| {
                 self.tally.lost |= Exit::of(&e) == Exit::Unknown;
                 Stop::Client(e)
             })?;
             self.note_acknowledged(&chunk, written)?;
         }
+    }
+
+    /// The sequence numbers are 0 if all keys existed.
+    fn write_absent(
+        &mut self,
+        regions: &mut Regions,
+        chunk: &Chunk,
+    ) -> Result<Written, ClientError> {
+        let mut outcome = absent::Outcome::default();
+        absent::write(regions, &chunk.batch, &mut outcome)
+            .inspect_err(|_| self.tally.lost |= outcome.seqs.is_some())?;
+        self.tally.skipped += outcome.skipped;
+        let (first_seq, last_seq) = outcome.seqs.unwrap_or_default();
+        Ok(Written { index: LogIndex::ZERO, first_seq, last_seq })
     }
 
     fn run(&mut self, client: &mut Client) -> Result<(), Stop> {
@@ -299,7 +350,9 @@ impl Loader<'_> {
         if tally.first_seq == 0 {
             tally.first_seq = written.first_seq.0;
         }
-        tally.last_seq = written.last_seq.0;
+        if written.last_seq != SequenceNumber::ZERO {
+            tally.last_seq = written.last_seq.0;
+        }
         self.progress.advance(chunk.end_byte, chunk.last_line);
         let Some(log) = &mut self.ack_log else {
             return Ok(());
@@ -352,10 +405,12 @@ fn retry_after(e: &ClientError) -> Duration {
 fn report(
     tally: &Tally,
     args: &Sending,
+    mode: Mode,
     stop: Option<Stop>,
     took: Duration,
     json: bool,
 ) -> Result<(), Failure> {
+    let command = mode.command();
     let resume_from = tally.acknowledged + 1;
     // A failure is reported even if the output cannot be written.
     let mut printed = Ok(());
@@ -365,6 +420,9 @@ fn report(
             "last_seq": tally.last_seq, "seconds": took.as_secs_f64(),
             "acknowledged_through": tally.acknowledged, "resume_from": resume_from,
         });
+        if mode != Mode::Load {
+            document["skipped"] = tally.skipped.into();
+        }
         if let Some(stop) = &stop {
             document["error"] = stop_document(stop);
             if tally.exit(stop) == Exit::Unknown {
@@ -376,10 +434,14 @@ fn report(
     }
     let Some(stop) = stop else {
         if !json {
+            let skipped = match mode {
+                Mode::ImportAbsent => format!("; skipped {} whose keys exist", tally.skipped),
+                Mode::Load | Mode::Import => String::new(),
+            };
             printed = writeln!(
                 std::io::stdout(),
-                "loaded {} lines in {} batches, sequences {}..{}, {:.2} s",
-                tally.lines,
+                "{command}ed {} lines in {} batches, sequences {}..{}, {:.2} s{skipped}",
+                tally.lines - tally.skipped,
                 tally.batches,
                 tally.first_seq,
                 tally.last_seq,
@@ -388,7 +450,7 @@ fn report(
         }
         return printed.map_err(Failure::after_write);
     };
-    eprintln!("beachctl: load stopped: {stop}");
+    eprintln!("beachctl: {command} stopped: {stop}");
     if tally.lines > 0 {
         let from = args.resume_from;
         let to = tally.acknowledged;
@@ -404,7 +466,7 @@ fn report(
         };
         eprintln!("beachctl: lines {resume_from} to {to} were sent; {fate}");
     }
-    eprintln!("beachctl: to continue, run load again with --resume-from {resume_from}");
+    eprintln!("beachctl: to continue, run {command} again with --resume-from {resume_from}");
     Err(Failure::Printed(tally.exit(&stop)))
 }
 

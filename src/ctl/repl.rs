@@ -108,7 +108,13 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
                     }
                     let only_reads = matches!(
                         parsed.command,
-                        C::Watch(_) | C::Monitor(_) | C::Top(_) | C::Scan(_) | C::Keys(_)
+                        C::Watch(_)
+                            | C::Monitor(_)
+                            | C::Top(_)
+                            | C::Scan(_)
+                            | C::Keys(_)
+                            | C::Export(_)
+                            | C::Backup(_)
                     );
                     run(line, only_reads)?;
                 }

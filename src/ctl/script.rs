@@ -100,6 +100,7 @@ fn reads_stdin(command: &Command) -> bool {
         Command::Batch(batch) => batch.file.as_os_str() == "-",
         Command::Txn(txn) => txn.file.as_os_str() == "-",
         Command::Load(load) => load.file.as_os_str() == "-",
+        Command::Import(import) => import.file.as_os_str() == "-",
         Command::Table(Table::Put(put)) => is_stdin(&put.file),
         Command::Table(Table::Load(load)) => load.file.as_os_str() == "-",
         Command::Frame(Frame::Decode(input) | Frame::Explain(FrameExplain { input, .. })) => {

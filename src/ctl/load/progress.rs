@@ -1,5 +1,5 @@
-//! [`Progress`]: how far a load has come, on stderr. It is a bar on a terminal, and otherwise one
-//! line per second.
+//! [`Progress`]: how far a load or a download has come, on stderr. It is a bar on a terminal, and
+//! otherwise one line per second.
 
 use crate::text_lines::TextLines;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -12,6 +12,8 @@ const STEP_BYTES: u64 = 64 << 10;
 /// The progress of one reading of a file. The bar disappears when the value is dropped.
 pub struct Progress {
     bar: ProgressBar,
+    /// The command that plain lines name.
+    command: &'static str,
     /// What has happened to the lines so far, such as `checked`.
     verb: &'static str,
     is_plain: bool,
@@ -34,7 +36,14 @@ impl Progress {
             bar.set_style(style);
         }
         let is_plain = !io::stderr().is_terminal();
-        Self { bar, verb, is_plain, total, shown: Instant::now(), next_step: STEP_BYTES }
+        let shown = Instant::now();
+        Self { bar, command: "load", verb, is_plain, total, shown, next_step: STEP_BYTES }
+    }
+
+    /// Names another command than `load`.
+    pub fn of_command(mut self, command: &'static str) -> Self {
+        self.command = command;
+        self
     }
 
     /// Shows that the file is done up to this byte and line.
@@ -43,12 +52,26 @@ impl Progress {
         self.bar.set_position(byte);
         self.bar.set_message(format!("line {line} {verb}"));
         if self.take_turn() {
-            match self.total.filter(|total| *total > 0) {
-                Some(total) => {
-                    eprintln!("beachctl: load: line {line} {verb}, {} %", byte * 100 / total);
-                }
-                None => eprintln!("beachctl: load: line {line} {verb}"),
+            self.print(&format!("line {line}"), byte);
+        }
+    }
+
+    /// The same for a file without lines.
+    pub fn advance_bytes(&mut self, byte: u64) {
+        self.bar.set_position(byte);
+        self.bar.set_message(self.verb);
+        if self.take_turn() {
+            self.print(&format!("{byte} bytes"), byte);
+        }
+    }
+
+    fn print(&self, done: &str, byte: u64) {
+        let Self { command, verb, .. } = self;
+        match self.total.filter(|total| *total > 0) {
+            Some(total) => {
+                eprintln!("beachctl: {command}: {done} {verb}, {} %", byte * 100 / total)
             }
+            None => eprintln!("beachctl: {command}: {done} {verb}"),
         }
     }
 

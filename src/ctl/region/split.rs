@@ -175,7 +175,7 @@ fn warn_of_etcd(key: &[u8]) {
     eprintln!(
         "beachctl: warning: after the split, etcd's API refuses the keys from {} on, and ranges \
          and watches that include them. It also refuses etcdctl snapshot save, endpoint hashkv, \
-         and changes of users. Use beachctl checkpoint for backups",
+         and changes of users. Use beachctl backup instead of snapshot save",
         quote(key)
     );
 }

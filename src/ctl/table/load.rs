@@ -13,6 +13,7 @@ use super::visible::{visible, visible_json};
 use super::{ndjson, parts, print, survey};
 use crate::Session;
 use crate::chunks::Source;
+use crate::load::Mode;
 use crate::load::progress::Progress;
 use crate::load::remarks::{self, Remarks};
 use crate::load::repeats::RepeatedKeys;
@@ -55,7 +56,7 @@ pub trait Format {
 
 /// `table load`.
 pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
-    crate::load::check_usage(session, &args.sending)?;
+    crate::load::check_usage(session, &args.sending, Mode::Load)?;
     let table = super::open(session, &args.name)?;
     let refused = |why: String| Failure::Failed(format!("{why}; nothing was written"));
     let input = Input::open(&args.file, args.encoding).map_err(refused)?;
@@ -68,7 +69,7 @@ pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
     // The remembered keys are no longer needed.
     drop(checked.summary);
     let mut puts = Puts { format: checked.format, lines, last: FileRow::default() };
-    crate::load::send(session, &mut puts, Some(input.bytes), &args.sending)
+    crate::load::send(session, &mut puts, Some(input.bytes), &args.sending, Mode::Load)
 }
 
 /// The rows of a file as puts.
