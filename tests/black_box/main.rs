@@ -10,6 +10,7 @@
 
 mod addresses;
 mod backlog;
+mod backup;
 mod bad_data;
 mod bad_input;
 mod beachctl;
@@ -25,6 +26,7 @@ mod disk_limits;
 mod door;
 mod etcd;
 mod explained;
+mod export;
 mod failover;
 mod fair_shares;
 mod full_disk;
