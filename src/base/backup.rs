@@ -377,7 +377,7 @@ mod tests {
             let file = write(&heads).unwrap();
             let sections = read_sections(&file[..]).unwrap();
             assert_eq!([&sections[1].head, &sections[0].head], heads.each_ref());
-            let mut read = Vec::new();
+            let mut read = Vec::<u8>::new();
             while let (at, len @ 1..) = sections[1].locate(read.len() as u64) {
                 read.extend(&file[at as usize..][..len.min(100_000)]);
             }

@@ -1,6 +1,8 @@
 //! Checkpoints of a node, what is made of them, a crash at every step of that, and checks of all
 //! files.
 
+mod from_files;
+
 use super::*;
 use crate::rejoin_tests::{Driver, OLD, files, machine, open, used};
 use beachdb_base::ClusterUid;

@@ -193,8 +193,9 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Backups {
         else {
             return;
         };
-        let response = match *done.output.downcast::<io::Result<Bytes>>().expect("a piece") {
-            Ok(piece) => {
+        let piece = done.output.downcast::<io::Result<(Bytes, u32)>>().expect("a piece");
+        let response = match *piece {
+            Ok((piece, _)) => {
                 self.0.extend(source.map(|source| (conn, Backup::Idle(source, cx.now))));
                 value(piece, cx.replica.machine().last_seq())
             }

@@ -62,6 +62,7 @@ pub fn import(
 ) -> Result<(), RestoreError> {
     let refuse = |why: String| RestoreError::of_source(&plan.from, why);
     Target::begin(env, plan)?.complete(|target| {
+        target.clear_regions()?;
         let mut load =
             BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(target.engine_dir()));
         let ImportedState { last_seq, floor, leases: granted, access } = fill(&mut load)?;

@@ -142,22 +142,28 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// Removes all further regions. Only the restore of a backup may do so, because it replaces
-    /// them, whereas that of a checkpoint concerns one region.
+    /// Removes all further regions. The restore of a file replaces them, whereas that of a
+    /// checkpoint concerns one region.
     pub fn clear_regions(&self) -> IoResult<()> {
         remove_tree(&*self.env.disk, &self.plan.data_dir.join(REGIONS_DIR))
     }
 
-    fn remove(&self) -> IoResult<()> {
+    fn remove(&self) -> Result<(), RestoreError> {
         let (disk, dir) = (&*self.env.disk, &self.plan.data_dir);
-        // The mark stays until the data is gone.
+        // The mark stays until the data is gone. A failed step 4 may already have removed it.
+        if !IdentityFile::read(disk, &dir.join(NAME)).is_ok_and(|file| file.restoring) {
+            IdentityFile { restoring: true, ..self.identity.clone() }.write(disk, dir)?;
+        }
         self.clear()?;
         for part in [ENGINE_DIR, LOG_DIR] {
             // It may be a mount point, which stays empty.
             drop(disk.remove_dir(&dir.join(part)));
         }
         [NAME, LOCK_NAME].iter().try_for_each(|name| disk.remove(&dir.join(name)))?;
-        if self.is_new { disk.remove_dir(dir) } else { Ok(()) }
+        if self.is_new {
+            disk.remove_dir(dir)?;
+        }
+        Ok(())
     }
 
     /// Removes the data of this restore, or of an interrupted one.

@@ -1,0 +1,113 @@
+//! Restores from a backup file and from another database, with a crash or a failure at every step.
+
+use super::*;
+use beachdb_base::KeyVersion;
+use beachdb_base::backup::{BackupRead, BackupWriter, RegionHead};
+use beachdb_env::Env;
+
+const FILE: &str = "/monday.backup";
+
+fn read(driver: &mut Driver, read: BackupRead) -> Result<bytes::Bytes, (ErrorCode, String)> {
+    match ask(driver, Request::Get { key: &read.key(), snapshot: SequenceNumber::ZERO }) {
+        Response::Value { value, .. } => Ok(value),
+        other => Err(error_text(other)),
+    }
+}
+
+/// A disk with a backup of a node that has 60 keys and `last`. Also returns its last sequence
+/// number. The node writes and compacts during the download.
+fn backed_up() -> (SimDisk, SequenceNumber) {
+    let disk = used();
+    let (mut driver, sim) = open(&disk).unwrap();
+    driver.settle();
+    put(&mut driver, "last");
+    let head = RegionHead::decode(&read(&mut driver, BackupRead::Begin).unwrap()).unwrap();
+    assert_eq!(head.last_seq, driver.node.last_seq());
+    put(&mut driver, "after");
+    ask(&mut driver, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
+    driver.pass(3_000);
+    let mut writer = BackupWriter::new(Vec::new()).unwrap();
+    writer.begin_region(head.clone()).unwrap();
+    while let Some(offset) = writer.next_piece() {
+        writer.add_piece(&read(&mut driver, BackupRead::Piece(offset)).unwrap()).unwrap();
+    }
+    let (_, why) = read(&mut driver, BackupRead::Piece(0)).unwrap_err();
+    assert!(why.contains("interrupted"), "the last piece ends the pin: {why}");
+    stop(driver, &sim);
+    let file = disk.open(Path::new(FILE), OpenMode::CreateNew).unwrap();
+    file.write_at(0, &writer.finish().unwrap()).unwrap();
+    file.sync_data().and_then(|()| disk.sync_dir(Path::new("/"))).unwrap();
+    (disk, head.last_seq)
+}
+
+fn from_backup(env: &Env, plan: &RestorePlan, at: Option<SequenceNumber>) -> Result<(), String> {
+    let file = env.disk.open(Path::new(FILE), OpenMode::Read).map_err(|e| e.to_string())?;
+    let options = RestoreOptions { at, ..RestoreOptions::default() };
+    let random = &mut beachdb_env::sim::SimRandom::new(1);
+    BackupFile::open(file)?.restore(env, plan, &options, random).map_err(|e| e.to_string())
+}
+
+fn from_database(env: &Env, plan: &RestorePlan) -> Result<(), String> {
+    let imported = import(env, plan, &RestoreOptions::default(), |load| {
+        let keys = (1..=60).map(|id| format!("key{id:02}")).chain(["last".into()]);
+        for (key, seq) in keys.zip(2..) {
+            load.put_versioned(key.as_bytes(), KeyVersion::first(SequenceNumber(seq)), 0, b"1")?;
+        }
+        let (last_seq, floor) = (SequenceNumber(62), SequenceNumber(1));
+        Ok(ImportedState { last_seq, floor, ..ImportedState::default() })
+    });
+    imported.map_err(|error| error.to_string())
+}
+
+/// Calls `test` with each kind of restore.
+fn each_restore(test: impl Fn(&SimDisk, &dyn Fn(&SimDisk, u64) -> Result<(), String>)) {
+    let (base, last) = backed_up();
+    for at in [None, Some(last)] {
+        test(&base, &|disk, incarnation| from_backup(&machine(disk).0, &plan(incarnation), at));
+    }
+    test(&base, &|disk, incarnation| from_database(&machine(disk).0, &plan(incarnation)));
+}
+
+/// Guarantee: B2, B11
+#[test]
+fn power_loss_at_any_step_is_repaired() {
+    each_restore(|base, restore| {
+        for step in 0.. {
+            let context = format!("step {step}");
+            let disk = base.fork(step);
+            disk.crash_at(disk.op_count() + step);
+            let finished = restore(&disk, 7).is_ok();
+            disk.crash(CrashKind::PowerLoss);
+            disk.restart();
+            let identity = String::from_utf8(disk.read_file("new/IDENTITY").unwrap_or_default());
+            if identity.is_ok_and(|text| text.is_empty() || text.contains("restoring yes")) {
+                assert!(!finished, "{context}: it has reported success");
+                restore(&disk, 8).unwrap_or_else(|error| panic!("{context}: {error}"));
+                if step % 16 == 0 {
+                    check_restored(&disk, 8, &context);
+                }
+            } else {
+                check_restored(&disk, 7, &context);
+            }
+            if finished {
+                return assert!(step > 20, "{context}");
+            }
+        }
+    });
+}
+
+/// Guarantee: B12
+#[test]
+fn failed_write_leaves_nothing() {
+    each_restore(|base, restore| {
+        for nth in 0.. {
+            let disk = base.fork(nth);
+            let on = FailOn::Matching { op: Some(OpKind::Write), path: ".sst".into(), nth };
+            disk.fail(FailPoint { on, error: FailKind::Enospc, forever: true });
+            if restore(&disk, 7).is_ok() {
+                return assert!(nth > 0);
+            }
+            assert!(!disk.exists(Path::new(NEW_DIR)).unwrap(), "write {nth}");
+        }
+    });
+}
