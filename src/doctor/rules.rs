@@ -426,7 +426,7 @@ fn lost_data_dir(survey: &Survey) -> Vec<Finding> {
             Err(why) => format!(
                 "if its files still exist elsewhere, stop the node, move them back, and start it again. If they were deleted, do not stop it yet: \
                      while it runs, it may still have data that the other nodes lack ({why}). First read that data (beachctl scan, with --stale if \
-                     the node is a member of a cluster), then restore a checkpoint"
+                     the node is a member of a cluster), then restore a backup"
             ),
         };
         Some(finding("lost_data_dir", Level::Now, &[node], what).seen(reason).todo(todo))

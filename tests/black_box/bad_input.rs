@@ -187,7 +187,7 @@ fn an_idle_connection_is_told_and_closed() {
 #[test]
 fn other_protocols_are_told_what_this_port_speaks() {
     let (_dir, mut daemon) = daemon();
-    let http = netcat(daemon.listen, b"GET /metrics HTTP/1.1\r\nHost: x\r\nAccept: */*\r\n\r\n");
+    let http = netcat(daemon.listen, b"GET /status HTTP/1.1\r\nHost: x\r\nAccept: */*\r\n\r\n");
     let http = String::from_utf8(http).expect("text");
     assert!(http.starts_with("HTTP/1.1 400 Bad Request\r\n") && http.contains("7402"), "{http}");
     let post = netcat(daemon.listen, b"POST /v3/kv/put HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}");

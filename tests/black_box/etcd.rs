@@ -3,6 +3,7 @@
 
 mod connections;
 mod deletes;
+mod deployment;
 mod election;
 mod guards;
 pub mod json;
@@ -10,6 +11,7 @@ mod leases;
 mod logins;
 mod misbehaving;
 mod outages;
+mod probes;
 mod ranges;
 mod revisions;
 mod snapshot;

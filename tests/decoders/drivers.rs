@@ -15,6 +15,7 @@
 //!
 //! Drivers whose input is a plan and not what a decoder reads are in [`structured`].
 
+pub mod backups;
 pub mod etcd;
 pub mod seeds;
 pub mod structured;
@@ -56,7 +57,7 @@ use std::sync::Arc;
 pub type Driver = fn(&[u8]);
 
 /// All drivers.
-pub const ALL: [(&str, Driver); 21] = [
+pub const ALL: [(&str, Driver); 23] = [
     ("batch", batch),
     ("built_batch", structured::built_batch),
     ("database", structured::database),
@@ -73,6 +74,8 @@ pub const ALL: [(&str, Driver); 21] = [
     ("manifest", manifest_file),
     ("snapshot", snapshot_description),
     ("checkpoint", checkpoint_file),
+    ("backup", backups::backup_file),
+    ("etcd_snapshot", backups::etcd_snapshot),
     ("identity", identity_file),
     ("rows", internal_rows),
     ("sstable", sstable),

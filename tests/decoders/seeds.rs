@@ -42,6 +42,8 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "manifest" => manifests(),
         "snapshot" => hex_fields("snapshots.json", "snapshots"),
         "checkpoint" => checkpoints(),
+        "backup" => crate::backups::backup_seeds(hex_fields("snapshots.json", "snapshots")),
+        "etcd_snapshot" => crate::backups::etcd_snapshot_seeds(),
         "identity" => identities(),
         "rows" => internal_rows(),
         "sstable" => tables(),

@@ -371,7 +371,7 @@ pub fn connection(data: &[u8]) {
     let (cut, from, what) = (1 + plan.below(64), plan.below(256), plan.below(3));
     let stream = &plan.0[..plan.0.len().min(MAX_STREAM_BYTES)];
     if stream.starts_with(b"PRI ")
-        || [&b" /v"[..], b" /health"]
+        || [&b" /v"[..], b" /health", b" /metrics", b" /livez", b" /readyz"]
             .iter()
             .any(|path| stream.windows(path.len()).any(|part| part == *path))
     {

@@ -1,11 +1,11 @@
-//! A snapshot of BeachDB becomes a real etcd.
+//! Snapshots move the data between BeachDB and a real etcd, in both directions.
 
 use super::{Running, etcdctl, has_etcdctl};
 use beachdb::base::batch::WriteBatch;
 use serde_json::Value;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use testkit::{Daemon, has_program, wait_until};
+use testkit::{Daemon, has_program, program, wait_until};
 
 /// Sockets in the working directory of the test.
 const CLIENT_URL: &str = "unix://client:0";
@@ -29,11 +29,17 @@ fn restore(dir: &Path) -> Running {
     // This checks every page.
     at_etcd(dir, &["snapshot", "status", "keys.db"]).expect("the file is sound");
     at_etcd(dir, &["snapshot", "restore", "keys.db", "--data-dir", "etcd"]).expect("it restores");
+    start_etcd(dir)
+}
+
+fn start_etcd(dir: &Path) -> Running {
     let mut etcd = Command::new("etcd");
     etcd.args(["--data-dir", "etcd", "--listen-peer-urls", PEER_URL]).current_dir(dir);
     etcd.args(["--listen-client-urls", CLIENT_URL, "--advertise-client-urls", CLIENT_URL]);
     let etcd = Running(etcd.stderr(Stdio::null()).spawn().expect("etcd runs"));
-    wait_until("the start of etcd", || at_etcd(dir, &["endpoint", "health"]).is_ok());
+    wait_until("the start of etcd", || {
+        at_etcd(dir, &["endpoint", "status"]).is_ok_and(|it| it.contains("true"))
+    });
     etcd
 }
 
@@ -78,4 +84,151 @@ fn etcd_is_restored_from_a_snapshot() {
         .expect("a compaction");
     let rest = json(at_etcd(dir, &READ_ALL));
     assert_eq!((&rest["count"], &rest["kvs"][2]["version"]), (&3.into(), &3.into()));
+}
+
+/// Runs `beachd restore` from `keys.db` into the directory `name`. An error is its message.
+fn import(dir: &Path, name: &str, flags: &[&str]) -> Result<(), String> {
+    let mut restore = program(env!("CARGO_BIN_EXE_beachd"));
+    restore.args(["restore", "--no-start", "--from", "keys.db", "--data-dir", name]).args(flags);
+    let output = restore.current_dir(dir).output().expect("beachd runs");
+    output.status.success().then_some(()).ok_or(String::from_utf8_lossy(&output.stderr).into())
+}
+
+/// Fills an etcd with the revisions 2 to 8, compacts it at 3, and saves it. Returns a lease.
+fn fill_etcd(dir: &Path) -> String {
+    let ctl = |args: &str| at_etcd(dir, &Vec::from_iter(args.split(' '))).expect(args);
+    let lease = ctl("lease grant 600").split(' ').nth(1).expect("its id").to_owned();
+    for args in ["put old 1", "put old 2", "put gone 1", "put old 3", "del gone", "compact 3"] {
+        ctl(args);
+    }
+    ctl(&format!("put app/lock mine --lease {lease}"));
+    ctl(&format!("put app/large {}", "v".repeat(100_000)));
+    ctl("snapshot save keys.db");
+    lease
+}
+
+/// Guarantee: B12
+#[test]
+#[ignore = "long"]
+fn etcd_snapshot_keeps_its_revisions() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let _etcd = start_etcd(dir);
+    let lease = fill_etcd(dir);
+    let at = |revision: &'static str| [&READ_ALL[..], &["--rev", revision]].concat();
+
+    import(dir, "kept", &["--keep-revision"]).expect("it restores");
+    let kept = Daemon::start(&dir.join("kept"), &[]);
+    for revision in ["3", "4", "5", "6", "7", "8", "0"] {
+        let found = json(etcdctl(kept.listen, &at(revision)));
+        assert!(found["kvs"] == json(at_etcd(dir, &at(revision)))["kvs"], "at {revision}");
+        assert_eq!(found["header"]["revision"], 8);
+    }
+    assert!(etcdctl(kept.listen, &at("2")).is_err_and(|why| why.contains("compacted")));
+    let create = serde_json::json!({"key": "AA==", "range_end": "AA==", "start_revision": 3, "prev_kv": true});
+    let mut watch = super::json::Http::watch(kept.listen, &create);
+    etcdctl(kept.listen, &["lease", "revoke", &lease]).expect("the lease exists");
+    let mut events = Vec::new();
+    while events.len() < 7 {
+        events.extend(watch.next()["events"].as_array().into_iter().flatten().cloned());
+    }
+    let revisions = events.iter().map(|event| event["kv"]["mod_revision"].as_str());
+    assert!(revisions.eq(["3", "4", "5", "6", "7", "8", "9"].map(Some)), "{events:?}");
+    assert_eq!(events[3]["type"], "DELETE");
+    assert_eq!(events[6]["prev_kv"]["value"], super::json::b64("mine"));
+
+    for (name, flags, revision) in [("jumped", &[][..], "8"), ("rewound", &["--at", "5"], "5")] {
+        import(dir, name, flags).expect("it restores");
+        let daemon = Daemon::start(&dir.join(name), &[]);
+        let found = json(etcdctl(daemon.listen, &READ_ALL));
+        assert!(found["kvs"] == json(at_etcd(dir, &at(revision)))["kvs"], "{name}");
+        assert!(found["header"]["revision"].as_u64() > Some(1 << 40), "{name}");
+        assert!(etcdctl(daemon.listen, &at("8")).is_err_and(|why| why.contains("compacted")));
+    }
+}
+
+/// Guarantee: B12
+#[test]
+#[ignore = "long"]
+fn etcd_snapshot_refusals_leave_nothing() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let _etcd = start_etcd(dir);
+    fill_etcd(dir);
+    let refused = |flags: &[&str], why: &str| {
+        let error = import(dir, "new", flags).expect_err(why);
+        assert!(error.contains("keys.db") && error.contains(why), "{error}");
+        assert!(!dir.join("new").exists(), "{why}");
+    };
+    refused(&["--at", "2"], "revisions 3 to 8");
+    let path = dir.join("keys.db");
+    let whole = std::fs::read(&path).expect("it was saved");
+    std::fs::write(&path, &whole[..whole.len() - 100]).expect("it is written");
+    refused(&[], "truncated");
+    std::fs::write(&path, [&whole[..9_000], &[!whole[9_000]], &whole[9_001..]].concat())
+        .expect("it is written");
+    refused(&[], "damaged");
+    at_etcd(dir, &["put", &format!("long{}", "g".repeat(9_000)), "1"]).expect("etcd accepts it");
+    at_etcd(dir, &["snapshot", "save", "keys.db"]).expect("it is saved");
+    refused(&[], "key \"longgg");
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_users_move_in_and_out() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let (dir, back) = (dir.path(), dir.path().join("back"));
+    let words = |args: &'static str| Vec::from_iter(args.split(' '));
+    let check = |ctl: &dyn Fn(&[&str]) -> Result<String, String>| {
+        assert_eq!(ctl(&words("--user app:sand put app/a 1")).as_deref(), Ok("OK\n"));
+        for (args, why) in [
+            ("--user app:sand put other 1", "permission denied"),
+            ("--user app:stone get app/a", "authentication failed"),
+            ("get app/a", "user name is empty"),
+        ] {
+            assert!(ctl(&words(args)).is_err_and(|error| error.contains(why)), "{args}");
+        }
+        assert_eq!(ctl(&words("--user root:shell user list")).as_deref(), Ok("app\nroot\n"));
+    };
+    let _etcd = start_etcd(dir);
+    for args in [
+        "user add root:shell",
+        "user add app:sand",
+        "role add writer",
+        "role grant-permission writer readwrite --prefix app/",
+        "user grant-role app writer",
+        "auth enable",
+        "--user root:shell snapshot save keys.db",
+    ] {
+        at_etcd(dir, &words(args)).expect(args);
+    }
+
+    import(dir, "beachd", &[]).expect("it restores");
+    let daemon = Daemon::start(&dir.join("beachd"), &[]);
+    check(&|args| etcdctl(daemon.listen, args));
+
+    std::fs::create_dir(&back).expect("a directory");
+    let file = back.join("keys.db").display().to_string();
+    etcdctl(daemon.listen, &["--user", "root:shell", "snapshot", "save", &file])
+        .expect("it is saved");
+    let _back = restore(&back);
+    check(&|args| at_etcd(&back, args));
+
+    // BeachDB reads its own snapshots, too.
+    import(&back, "again", &[]).expect("it restores");
+    let again = Daemon::start(&back.join("again"), &[]);
+    let read = words("--user app:sand get app/a -w json");
+    assert_eq!(
+        json(etcdctl(again.listen, &read))["kvs"],
+        json(etcdctl(daemon.listen, &read))["kvs"]
+    );
 }
