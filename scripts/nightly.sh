@@ -20,6 +20,7 @@
 # wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior
 # extras    the load generators for etcd and for other engines, the container image, a short run of the benchmarks, and the incidents for doctor
+# kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back
 # coverage  the tests must cover 90 % of all lines
 # browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
 #
@@ -33,7 +34,7 @@ export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets
 . "$(dirname "$0")/lib/script.sh"
 cd "$ROOT" || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras coverage browser)
+ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras kube coverage browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
 HOURS=1 SEED=$((RANDOM + 1)) DRY=no PARTS=()
@@ -123,6 +124,10 @@ part_wire() {
 }
 part_miri() { go bash scripts/miri.sh; }
 part_extras() { go bash .ci/run peers image bench && go python3 -B scripts/incidents.py --seed "$SEED"; }
+part_kube() { # .ci/run reports a skip only in its summary
+  go bash .ci/run kubernetes_full || return 1
+  [ $DRY = yes ] || ! grep SKIPPED target/skips.log || return 3
+}
 part_coverage() {
   if [ $DRY = no ]; then rustup component add llvm-tools || { echo "this part needs rustup, to install llvm-tools"; return 3; }; fi
   go bash scripts/coverage.sh

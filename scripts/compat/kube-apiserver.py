@@ -34,7 +34,7 @@ from pathlib import Path
 from typing import Any
 
 from lib.kube_api import NETWORK_ERRORS, Api
-from lib.kube_load import Load
+from lib.kube_load import Load, wait_for_writes
 from lib.launch import Launcher, isolate, member_flags
 from lib.script import TARGET, help_if_asked, need
 
@@ -177,13 +177,13 @@ def check_events(namespace: str) -> None:
 
 
 def kill_leader(cluster: Cluster, load: Load, mode: str) -> None:
-    load.wait_for_writes(WRITES)
+    wait_for_writes(WRITES, load)
     leader, writes, failures = cluster.leader(), len(load.times), len(load.unknown)
     LAUNCHER.stop(f"node{leader}")
-    load.wait_for_writes(WRITES)
+    wait_for_writes(WRITES, load)
     cluster.start_node(leader)
     cluster.leader()
-    load.wait_for_writes(WRITES)
+    wait_for_writes(WRITES, load)
     load.wait_for_watcher()
     pause = max(later - earlier for earlier, later in itertools.pairwise(load.times[writes - 1:]))
     print(f"{mode}: killed and restarted the leader of {SERVER}: writes paused for {pause:.1f} s, and {len(load.unknown) - failures} failed", flush=True)

@@ -112,6 +112,7 @@ class Load:
         self.acknowledged: dict[Change, int | None] = {}  # The response to a delete has no revision.
         self.unknown: set[Change] = set()  # These have failed, and may or may not have happened.
         self.expected: Objects = {}  # The result of the acknowledged writes that no restore has undone.
+        self.undone_writes = 0
         self.times: list[float] = []  # of the acknowledgments
         self.watcher = Watcher(api, path)
         self.checked_streams = 1
@@ -159,10 +160,6 @@ class Load:
             self.expected[change.name] = Version(change.value, revision)
         self.times.append(time.monotonic())
 
-    def wait_for_writes(self, count: int) -> None:
-        goal = len(self.times) + count
-        self.launcher.wait_for(f"{count} more writes in {self.path}", lambda: len(self.times) >= goal)
-
     def wait_for_watcher(self) -> int:
         """Writes a marker. Returns a revision from that marker on, which the last stream has reached."""
         marker = Change("ADDED", f"marker-{next(self.numbers)}", "1")
@@ -174,9 +171,10 @@ class Load:
     @contextlib.contextmanager
     def undone(self) -> Iterator[None]:
         """A restore will undo the writes of this block. The writers must be stopped at both of its ends."""
-        expected = dict(self.expected)
+        expected, before = dict(self.expected), len(self.acknowledged)
         yield
         self.expected = expected
+        self.undone_writes += len(self.acknowledged) - before
 
     def verify(self, may_list_again: bool = False) -> int:
         """Stops the writers, and checks all records. Returns how often the watcher has listed since the last call."""
@@ -221,4 +219,11 @@ class Load:
 
     def summary(self) -> str:
         events = sum(len(stream.events) for stream in self.watcher.streams)
-        return f"none of {len(self.acknowledged)} acknowledged writes is lost; the watcher has seen {events} changes, each once and in order"
+        writes = len(self.acknowledged) - self.undone_writes
+        return f"none of {writes} acknowledged writes is lost; the watcher has seen {events} changes, each once and in order"
+
+
+def wait_for_writes(count: int, *loads: Load) -> None:
+    """Waits until each load has so many more acknowledged writes."""
+    for load, goal in [(load, len(load.times) + count) for load in loads]:
+        load.launcher.wait_for(f"{count} more writes in {load.path}", lambda: len(load.times) >= goal)
