@@ -98,7 +98,9 @@ fn download(
     let mut client = Client::with_options(session.options(std::slice::from_ref(&endpoint)))?;
     client.set_timeout(args.wait.max(session.global.timeout));
     let head = RegionHead::decode(&read(&mut client, BackupRead::Begin)?).ok_or_else(|| {
-        Failure::Failed(format!("{endpoint} has sent an unknown format; use its own beachctl"))
+        Failure::Failed(format!(
+            "{endpoint} replied in an unknown format; use a beachctl of its version"
+        ))
     })?;
     if head.last_seq < applied {
         let why = format!("{endpoint} was restarted, and has not caught up yet; {NO_BACKUP}");

@@ -11,8 +11,9 @@
 //! | `meta` | the two names of the last compaction | its revision |
 //!
 //! etcd orders `key` by the revision of each change, and sorting would need all keys in memory. All
-//! keys are therefore filed under the snapshot's revision, and the earlier ones are marked as
-//! compacted. Clients see only the `KeyValue`, which has the true revisions.
+//! keys are therefore filed under the snapshot's revision. Clients see only the `KeyValue`, which
+//! has the true revisions. The file lacks the deletes of its revision, so a watch must not start
+//! there. The compaction is therefore at the next revision, at which a restored cluster begins.
 
 mod access;
 pub(crate) mod file;
@@ -89,6 +90,10 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     Ok(())
 }
 
+fn revision_key(revision: SequenceNumber, position: u64) -> Vec<u8> {
+    [&revision.0.to_be_bytes()[..], b"_", &position.to_be_bytes()].concat()
+}
+
 impl Snapshot<'_> {
     fn add_lease(&mut self, id: u64, ttl_s: i64) {
         self.leases.entry(id).or_insert_with(|| {
@@ -119,7 +124,7 @@ impl Snapshot<'_> {
                 if entry.lease.0 != 0 {
                     self.add_lease(entry.lease.0, ENDED_TTL_S);
                 }
-                file.put(self.revision_key(position), key_value(entry).encode_to_vec());
+                file.put(revision_key(self.revision, position), key_value(entry).encode_to_vec());
                 position += 1;
             }
             self.send(&mut file, download.as_deref_mut()).await;
@@ -132,7 +137,7 @@ impl Snapshot<'_> {
         }
         file.end_bucket("lease");
         for name in COMPACTIONS {
-            file.put(name.into(), self.revision_key(0));
+            file.put(name.into(), revision_key(self.revision.next(), 0));
         }
         file.end_bucket("meta");
         let file_bytes = file.finish();
@@ -148,10 +153,6 @@ impl Snapshot<'_> {
         file.end_bucket("authRoles");
         users.iter().for_each(|user| file.put(user.name.clone().into(), user.encode_to_vec()));
         file.end_bucket("authUsers");
-    }
-
-    fn revision_key(&self, position: u64) -> Vec<u8> {
-        [&self.revision.0.to_be_bytes()[..], b"_", &position.to_be_bytes()].concat()
     }
 
     async fn send(&self, file: &mut BoltWriter, download: Option<&mut Download>) {

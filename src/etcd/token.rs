@@ -117,7 +117,9 @@ impl SealedToken {
 
     /// Whether the token has not expired, and contains the password of this verifier.
     pub fn verify(self, verifier: &Verifier, unix_s: u64) -> bool {
+        // A bcrypt verifier fits its own hash, which anyone can copy from a snapshot.
         unix_s < self.expiry_s
+            && verifier.bcrypt().is_none()
             && verifier.fits(&self.masked.masked(verifier, self.expiry_s).password)
     }
 }
@@ -140,6 +142,14 @@ mod tests {
     fn is_valid(bytes: &[u8], unix_s: u64) -> bool {
         let token = SealedToken::parse(&URL_SAFE_NO_PAD.encode(bytes));
         token.is_some_and(|token| token.verify(&verifier(), unix_s))
+    }
+
+    #[test]
+    fn bcrypt_hash_is_no_password() {
+        let stored = beachdb_base::access::BcryptHash { cost: 4, salt: [1; 16], hash: [2; 23] };
+        let credentials = Credentials::new(b"root", &stored.hash).unwrap();
+        let token = SealedToken::new(credentials, &stored.into(), 1_000);
+        assert!(!token.verify(&stored.into(), 1_000));
     }
 
     #[test]

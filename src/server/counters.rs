@@ -56,7 +56,7 @@ pub struct Counters {
     pub turn_time: Durations,
     /// How late the loop woke up for a timer.
     pub wake_lag: Durations,
-    /// How long the jobs took that write the manifest.
+    /// The durations of the jobs that write the manifest.
     pub manifest_time: Durations,
 }
 

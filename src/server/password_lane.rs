@@ -125,3 +125,42 @@ fn stretch(password: &[u8], salt: SlowSalt) -> Vec<u8> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hex(bytes: &[u8]) -> String {
+        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    }
+
+    /// The expected hashes come from libxcrypt.
+    #[test]
+    fn bcrypt_uses_72_bytes() {
+        let hash = |password: &[u8]| hex(&stretch(password, SlowSalt::Bcrypt(4, [7; 16])));
+        assert_eq!(hash(b"sand"), "44f39c2d45a96f764b3e10dc88326b28e52c35c4f94986");
+        for len in [72, 100] {
+            assert_eq!(hash(&vec![b's'; len]), "df3bb91e30b3b6aba6bb85213d8ba73894cd8b80308898");
+        }
+    }
+
+    /// The expected hash comes from the reference implementation of Argon2.
+    #[test]
+    fn stored_hashes_stay_valid() {
+        let hash = stretch(b"sand", SlowSalt::new(7));
+        assert_eq!(hex(&hash), "b1d9cac6b40d93d6675873b574cd1acd9aae519103582c32712bb98720d71b01");
+    }
+
+    #[test]
+    fn addresses_take_turns_and_have_a_limit() {
+        let [busy, quiet] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
+        let mut lane = PasswordLane::default();
+        let call = |conn| Waiter::Call(Origin { conn, request_id: 1 }, Vec::new());
+        (0..MAX_PER_ADDRESS).for_each(|_| lane.push(busy, call(1), SlowSalt::new(0)));
+        assert!(lane.is_full(busy) && !lane.is_full(quiet));
+        lane.push(quiet, call(2), SlowSalt::new(0));
+        let order: Vec<u64> = std::iter::from_fn(|| Some(lane.pop()?.0.parts().0)).collect();
+        assert_eq!((&order[..3], order.len()), (&[1, 2, 1][..], MAX_PER_ADDRESS + 1));
+        assert!(lane.queues.is_empty());
+    }
+}

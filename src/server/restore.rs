@@ -32,7 +32,7 @@ const ONLY_FOR_ETCD: &str = "--keep-revision is only for a snapshot of etcd, bec
 #[derive(clap::Args, Debug)]
 #[command(
     mut_arg("cluster-id", |arg| {
-        arg.help("Name of the new cluster; a checkpoint needs one that differs from its own [default: beachdb]")
+        arg.help("Name of the new cluster; for a checkpoint, it must differ from the old name [default: beachdb]")
     }),
     mut_arg("data-dir", |arg| {
         arg.help("Data directory to create; it must be empty or not exist [default: ./beachd-data]")
@@ -55,7 +55,7 @@ Examples:
          --listen 127.0.0.1:7500 --peer-listen 127.0.0.1:7501 --http 127.0.0.1:7502
   beachctl --endpoints 127.0.0.1:7500 member add 2=127.0.0.1:7601      add a second member
 
-The command first checks all of its source. The revision then jumps, so that clients read their keys again.
+The command first checks all of its source. By default, the revision then jumps, so that clients read their keys again.
 During this time, the ports are open, but the node does not reply to any request, not even to /healthz.
 After the restore, the node runs like beachd with the same settings. To start it again later, omit `restore`.
 If the command is interrupted, run it again. If it reports that the directory is not empty, the restore is complete.

@@ -41,7 +41,7 @@ pub(super) fn write(
         let count = next_count(regions.map(), rest);
         let then_ops = rest[..count].iter().copied().map(put_if_absent).collect();
         let result = match regions.commit(&Txn { then_ops, ..Txn::default() }) {
-            // The refusal has improved the map.
+            // The refusal has updated the map of the regions.
             Err(error)
                 if error.code() == Some(ErrorCode::CrossRegion)
                     && next_count(regions.map(), rest) < count =>

@@ -16,6 +16,7 @@ use beachdb_base::access::{
     ADMIN_ROLE, AccessChange, BcryptHash, Rights, RoleChange, RoleStep, User, Verifier,
 };
 use beachdb_base::batch::prefix_end;
+use beachdb_base::limits::MAX_USER_NAME_BYTES;
 use beachdb_base::region::KeyRange;
 use beachdb_proto::documents::{self, Users};
 use beachdb_proto::{Request, text};
@@ -112,7 +113,7 @@ impl StoredAccess {
         let mut stored = Self::default();
         for user in users {
             let (account, _) = login::inputs(call, &user.name).await?;
-            // Only a password from etcd has a bcrypt hash. Without one, nobody can log in as the
+            // Only a password from etcd has a bcrypt hash. Without one, no client can log in as the
             // user until an admin sets a password.
             let hash = account.and_then(|account| account.verifier.bcrypt());
             let mut own_roles = user.roles.clone();
@@ -121,8 +122,7 @@ impl StoredAccess {
                 own_roles.push(ADMIN_ROLE.into());
             }
             if !user.grants.is_empty() {
-                // No role of BeachDB has a space in its name.
-                let role = format!("user {}", user.name);
+                let role = role_for(&user.name, |name| roles.contains_key(name));
                 roles.insert(role.clone(), user.grants.iter().filter_map(permission).collect());
                 own_roles.push(role);
             }
@@ -147,6 +147,14 @@ impl StoredAccess {
     }
 }
 
+/// An unused name for the role that holds a user's own grants.
+fn role_for(user: &str, is_used: impl Fn(&str) -> bool) -> String {
+    let numbered = (2_u64..).map(|number| format!("user{number}:{user}"));
+    let names = std::iter::once(format!("user:{user}")).chain(numbered);
+    let mut names = names.map(|name| name.chars().take(MAX_USER_NAME_BYTES).collect::<String>());
+    names.find(|name| !is_used(name)).expect("the names never end")
+}
+
 /// A user's rights on a prefix, as the permission of a role.
 fn permission(grant: &documents::Grant) -> Option<Permission> {
     let start = text::unescape(grant.prefix.as_bytes()).ok()?;
@@ -157,6 +165,12 @@ fn permission(grant: &documents::Grant) -> Option<Permission> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn role_for_grants_is_new_and_short() {
+        assert_eq!(role_for("app", |name| name == "user:app"), "user2:app");
+        assert_eq!(role_for(&"a".repeat(64), |_| false).len(), 64);
+    }
 
     #[test]
     fn hash_text_round_trips() {

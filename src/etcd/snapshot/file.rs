@@ -117,6 +117,10 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         self.bolt.each("key", |filed_under, value| {
             let (revision, position, is_delete) = parse_revision(filed_under)?;
             last = last.max(revision);
+            // `etcdutl snapshot restore --bump-revision` leaves a record without a key.
+            if value.is_empty() {
+                return Ok(());
+            }
             visit(change(decode("key", value)?, revision, position, is_delete)?)
         })?;
         Ok(last)
@@ -206,7 +210,8 @@ mod tests {
         file
     }
 
-    /// A database in which each key is put in its own revision, from 2 on.
+    /// A database in which each key is put in its own revision, from 2 on. An empty key stands for
+    /// an empty record.
     fn database(entries: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         let write = |file_bytes| {
             let mut file = BoltWriter::new(file_bytes);
@@ -220,7 +225,8 @@ mod tests {
                     version: 1,
                     lease: 0,
                 };
-                file.put([&revision.to_be_bytes()[..], b"_", &[0; 8]].concat(), kv.encode_to_vec());
+                let record = if kv.key.is_empty() { Vec::new() } else { kv.encode_to_vec() };
+                file.put([&revision.to_be_bytes()[..], b"_", &[0; 8]].concat(), record);
             }
             file.end_bucket("key");
             (file.finish(), file.take_output())
@@ -242,6 +248,15 @@ mod tests {
     fn long_key_is_refused_by_name() {
         let error = read(&seal(database(&[(vec![b'k'; 8_193], vec![])]))).unwrap_err();
         assert!(error.starts_with("key \"kkk") && error.contains("has 8193 bytes"), "{error}");
+    }
+
+    #[test]
+    fn bumped_revision_counts() {
+        let entries = [(b"k".to_vec(), vec![1]), (vec![], vec![])];
+        let file = seal(database(&entries));
+        assert_eq!(read(&file).unwrap(), entries[..1]);
+        let last = SnapshotFile::open(&file[..]).unwrap().each_change::<String>(|_| Ok(()));
+        assert_eq!(last, Ok(SequenceNumber(3)));
     }
 
     fn entries() -> impl Strategy<Value = Vec<(Vec<u8>, Vec<u8>)>> {

@@ -109,7 +109,7 @@ impl BackupFile {
         let body = SnapshotBody::decode(&section.head.description).map_err(|e| e.to_string())?;
         if body.stream_bytes() != section.head.bytes {
             return Err(format!(
-                "the description of region {} has another length",
+                "the description of region {} has a different length",
                 section.head.region
             ));
         }

@@ -52,6 +52,31 @@ pub struct ImportedState {
     pub access: Vec<AccessChange>,
 }
 
+impl ImportedState {
+    /// Checks its users, roles, and leases against BeachDB's limits, as [`import`] does.
+    pub fn check(&self) -> Result<(), String> {
+        user_rows(&self.access).and(grant_all(&self.leases)).map(drop)
+    }
+}
+
+/// Applies the changes. Returns the next free index, the features of the cluster, and the rows.
+fn user_rows(access: &[AccessChange]) -> Result<(LogIndex, u64, Vec<InternalOp>), String> {
+    // The index of a user's entry is the user's id, so each change gets one.
+    let mut index = LogIndex(1);
+    let mut features = IMPORT_FEATURES;
+    let mut users = Users::default();
+    let mut rows = Vec::new();
+    for change in access {
+        let refused = |why: &dyn ToString| format!("cannot {change}: {}", why.to_string());
+        // Only the decoder checks the limits.
+        AccessChange::decode(&change.encode()).map_err(|error| refused(&error))?;
+        features |= features_of(&AccessEntry::Change(change.clone()));
+        users.change(index, change.clone(), &mut rows).map_err(|refusal| refused(&refusal))?;
+        index = index.next();
+    }
+    Ok((index, features, rows))
+}
+
 /// Creates a data directory from another database. `fill` adds the versions of its keys, and is
 /// responsible for `options.at`. Blocks. After an error, nothing is left.
 pub fn import(
@@ -67,24 +92,8 @@ pub fn import(
             BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(target.engine_dir()));
         let ImportedState { last_seq, floor, leases: granted, access } = fill(&mut load)?;
 
-        // The index of a user's entry is the user's id, so each change gets one.
-        let mut index = LogIndex(1);
-        let mut features = IMPORT_FEATURES;
-        let mut users = Users::default();
-        let mut rows = Vec::new();
-        for change in access {
-            let refused =
-                |why: &dyn ToString| refuse(format!("cannot {change}: {}", why.to_string()));
-            // Only the decoder checks the limits.
-            AccessChange::decode(&change.encode()).map_err(|error| refused(&error))?;
-            features |= features_of(&AccessEntry::Change(change.clone()));
-            users.change(index, change.clone(), &mut rows).map_err(|refusal| refused(&refusal))?;
-            index = index.next();
-        }
-        let mut leases = Leases::default();
-        for (id, ttl_ms) in granted {
-            grant(&mut leases, id, ttl_ms.clamp(1, MAX_LEASE_TTL_MS)).map_err(refuse)?;
-        }
+        let (index, features, mut rows) = user_rows(&access).map_err(refuse)?;
+        let leases = grant_all(&granted).map_err(refuse)?;
         // A watch from the floor needs the state before it.
         let (floor, oldest_readable) =
             if options.keeps_revision { (floor, floor.prev()) } else { (last_seq, last_seq) };
@@ -139,6 +148,14 @@ pub(super) fn rewind(
         load.put(key, last, value)?;
     }
     Ok(load.finish(engine.applied(), last, last)?)
+}
+
+fn grant_all(granted: &[(LeaseId, u64)]) -> Result<Leases, String> {
+    let mut leases = Leases::default();
+    for &(id, ttl_ms) in granted {
+        grant(&mut leases, id, ttl_ms.clamp(1, MAX_LEASE_TTL_MS))?;
+    }
+    Ok(leases)
 }
 
 fn grant(leases: &mut Leases, id: LeaseId, ttl_ms: u64) -> Result<(), String> {

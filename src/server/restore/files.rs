@@ -1,8 +1,8 @@
 //! The restore and the check of a file: a backup of BeachDB, or a snapshot of etcd.
 
 use beachdb_base::SequenceNumber;
+use beachdb_base::access::AccessChange;
 use beachdb_base::backup::MAGIC;
-use beachdb_base::units::show_bytes;
 use beachdb_engine::BulkLoad;
 use beachdb_env::{Clock, Disk, Env, File, IoResult, OpenMode, Random};
 use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
@@ -115,8 +115,8 @@ fn describe(backup: &BackupFile) -> String {
         1 => format!("at revision {}", first.last_seq),
         count => format!("with {count} regions"),
     };
-    let bytes = show_bytes(backup.regions().map(|region| region.bytes).sum());
-    format!("a backup of cluster {} {regions}, {bytes}", first.cluster_id)
+    let bytes: u64 = backup.regions().map(|region| region.bytes).sum();
+    format!("a backup of cluster {} {regions}, {bytes} bytes", first.cluster_id)
 }
 
 /// Checks a whole file, and describes it.
@@ -124,10 +124,9 @@ pub(super) fn verify(env: &Env, path: &Path, report: fn(&str)) -> Result<String,
     match open(env, path, report)? {
         Opened::Backup(backup) => Ok(format!("{}, {} tables", describe(&backup), backup.verify()?)),
         Opened::Etcd(file) => {
-            let snapshot = SnapshotFile::open(&file)?;
-            let last = snapshot.each_change::<String>(|_| Ok(()))?;
-            snapshot.leases().and(snapshot.access())?;
-            Ok(format!("a snapshot of etcd with the revisions {} to {last}", snapshot.compacted()?))
+            let state = read_snapshot(&SnapshotFile::open(&file)?, |_| Ok(()))?;
+            let ImportedState { floor, last_seq, .. } = state;
+            Ok(format!("a snapshot of etcd with the revisions {floor} to {last_seq}"))
         }
     }
 }
@@ -152,16 +151,36 @@ pub(super) fn restore(
         }
         Opened::Etcd(file) => {
             let snapshot = SnapshotFile::open(&file).map_err(refuse)?;
-            let mut last = SequenceNumber::ZERO;
+            let mut description = String::new();
             beachdb_node::import(env, plan, options, |load| {
                 let state = load_snapshot(&snapshot, load, options.at).map_err(refuse)?;
-                last = state.last_seq;
+                description = describe_snapshot(&state);
                 report("sorting the keys");
                 Ok(state)
             })?;
-            Ok(format!("a snapshot of etcd at revision {last}"))
+            Ok(description)
         }
     }
+}
+
+fn describe_snapshot(state: &ImportedState) -> String {
+    let has_users = state.access.iter().any(|change| matches!(change, AccessChange::Add(_)));
+    let warning = match has_users && !state.access.contains(&AccessChange::Require(true)) {
+        true => ". Warning: it has users, but logins are off, so every client has all rights",
+        false => "",
+    };
+    format!("a snapshot of etcd at revision {}{warning}", state.last_seq)
+}
+
+/// Checks the small parts first, and then calls `visit` with each version of each key.
+fn read_snapshot(
+    snapshot: &SnapshotFile<'_, Reported>,
+    visit: impl FnMut(StoredChange) -> Result<(), String>,
+) -> Result<ImportedState, String> {
+    let (floor, leases, access) = (snapshot.compacted()?, snapshot.leases()?, snapshot.access()?);
+    let state = ImportedState { last_seq: floor, floor, leases, access };
+    state.check()?;
+    Ok(ImportedState { last_seq: snapshot.each_change(visit)?, ..state })
 }
 
 fn load_snapshot(
@@ -169,8 +188,7 @@ fn load_snapshot(
     load: &mut BulkLoad,
     at: Option<SequenceNumber>,
 ) -> Result<ImportedState, String> {
-    let (floor, leases, access) = (snapshot.compacted()?, snapshot.leases()?, snapshot.access()?);
-    let last_seq = snapshot.each_change(|StoredChange { key, revision, position, put }| {
+    let state = read_snapshot(snapshot, |StoredChange { key, revision, position, put }| {
         let added = match put {
             _ if at.is_some_and(|at| revision > at) => Ok(()),
             Some((version, value)) => load.put_versioned(&key, version, position, &value),
@@ -178,10 +196,11 @@ fn load_snapshot(
         };
         added.map_err(|error| error.to_string())
     })?;
+    let ImportedState { floor, last_seq, .. } = state;
     match at {
         Some(at) if !(floor..=last_seq).contains(&at) => Err(format!(
             "--at {at} is outside its history, which has the revisions {floor} to {last_seq}"
         )),
-        _ => Ok(ImportedState { last_seq, floor, leases, access }),
+        _ => Ok(state),
     }
 }

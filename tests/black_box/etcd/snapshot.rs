@@ -73,7 +73,11 @@ fn etcd_is_restored_from_a_snapshot() {
         restored["kvs"] == saved["kvs"],
         "the keys, their versions, and their leases are equal"
     );
-    assert_eq!(restored["header"]["revision"], saved["header"]["revision"]);
+    // The file lacks the deletes of its revision, so this revision must count as compacted.
+    let revision = saved["header"]["revision"].as_u64().expect("a revision");
+    assert_eq!(restored["header"]["revision"], revision + 1);
+    let old = at_etcd(dir, &["get", "twice", "--rev", &revision.to_string()]);
+    assert!(old.is_err_and(|why| why.contains("compacted")));
     let lives = at_etcd(dir, &["lease", "timetolive", lease, "--keys"]).expect("the lease");
     assert!(lives.contains("TTL(600s)") && lives.contains("[lock]"), "{lives}");
 
@@ -86,12 +90,13 @@ fn etcd_is_restored_from_a_snapshot() {
     assert_eq!((&rest["count"], &rest["kvs"][2]["version"]), (&3.into(), &3.into()));
 }
 
-/// Runs `beachd restore` from `keys.db` into the directory `name`. An error is its message.
-fn import(dir: &Path, name: &str, flags: &[&str]) -> Result<(), String> {
+/// Runs `beachd restore` from `keys.db` into the directory `name`, and returns what it prints.
+fn import(dir: &Path, name: &str, flags: &[&str]) -> Result<String, String> {
     let mut restore = program(env!("CARGO_BIN_EXE_beachd"));
     restore.args(["restore", "--no-start", "--from", "keys.db", "--data-dir", name]).args(flags);
     let output = restore.current_dir(dir).output().expect("beachd runs");
-    output.status.success().then_some(()).ok_or(String::from_utf8_lossy(&output.stderr).into())
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
 /// Fills an etcd with the revisions 2 to 8, compacts it at 3, and saves it. Returns a lease.
@@ -231,4 +236,25 @@ fn etcd_users_move_in_and_out() {
         json(etcdctl(again.listen, &read))["kvs"],
         json(etcdctl(daemon.listen, &read))["kvs"]
     );
+}
+
+#[test]
+#[ignore = "long"]
+fn own_snapshot_keeps_grants_and_warns_of_lost_logins() {
+    if !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let daemon = Daemon::start(&dir.join("beachd"), &[]);
+    let mut add = program(env!("CARGO_BIN_EXE_beachctl"));
+    add.args(["--endpoints", &daemon.listen.to_string(), "user", "add", "app", "--read", "app/"]);
+    assert!(add.output().expect("beachctl runs").status.success());
+    etcdctl(daemon.listen, &["snapshot", "save", dir.join("keys.db").to_str().expect("text")])
+        .expect("it is saved");
+    let said = import(dir, "again", &[]).expect("it restores");
+    assert!(said.contains("logins are off"), "{said}");
+    let again = Daemon::start(&dir.join("again"), &[]);
+    let role = etcdctl(again.listen, &["role", "get", "user:app"]).expect("the role exists");
+    assert!(role.contains("[app/, app0)"), "{role}");
 }

@@ -216,7 +216,7 @@ impl Previous {
     }
 }
 
-/// A key is a slice of the changes' memory, which must not stay for it.
+/// The key is copied, because a slice would keep the changes' whole buffer alive.
 fn detached((seq, key): &ChangeId) -> ChangeId {
     (*seq, Bytes::copy_from_slice(key))
 }
