@@ -4,7 +4,7 @@
 //! | The entry | The leader |
 //! |---|---|
 //! | is planned | probes its address, and adds the node that responds as a learner |
-//! | waits for a promotion or a removal | proposes it |
+//! | waits for a promotion or a removal | proposes it, and withdraws it after [`WITHDRAW_NS`] |
 //!
 //! Raft refuses a change that is not safe yet, such as the promotion of a learner that lags. The
 //! leader then tries again in the next round. All state that matters is in the roster, so a new
@@ -33,6 +33,8 @@ const ROUND_NS: u64 = 250_000_000;
 /// The pause after a probe has reached a node that is already a member. A probe interrupts that
 /// member's link.
 const MEMBER_PAUSE_NS: u64 = 30_000_000_000;
+/// How long a promotion or a removal may wait. Its client has given up by then.
+const WITHDRAW_NS: u64 = 5_000_000_000;
 /// Marks the tokens of these probes. Those of an operator's commands count from 1.
 const TOKEN_BIT: u64 = 1 << 63;
 
@@ -54,6 +56,8 @@ pub(crate) struct RosterKeeper {
     /// By address.
     probes: BTreeMap<String, Probe>,
     last_token: u64,
+    /// The promotions and removals that wait, and since when this node knows them.
+    requested: Vec<((ReplicaId, Pending), Nanos)>,
 }
 
 impl RosterKeeper {
@@ -99,13 +103,14 @@ impl RosterKeeper {
         let mut names = cx.replica.take_requested_names();
         if cx.replica.raft().role() != Role::Leader {
             if let Some(name) = own_name {
-                forwarding::request_entry(cx, name_entry(me, name));
+                forwarding::request_entry(cx, entry_of(me, RosterStep::Name(name)));
             }
             return;
         }
         names.extend(own_name.map(|name| (me, name)));
         if !names.is_empty() && cx.replica.lacks(FEATURE_ROSTER).is_none() {
-            let entries = names.into_iter().map(|(member, name)| name_entry(member, name));
+            let entries =
+                names.into_iter().map(|(member, name)| entry_of(member, RosterStep::Name(name)));
             propose(
                 cx,
                 requests,
@@ -115,8 +120,28 @@ impl RosterKeeper {
         // Until then, the roster may still have a change that an earlier leader has withdrawn.
         if cx.replica.machine().applied().1 == cx.replica.raft().term() {
             self.probe_planned(cx);
+            self.note_requests(cx);
+            let now = cx.now;
+            let late = self.requested.iter().filter(|(_, since)| now.since(*since) >= WITHDRAW_NS);
+            let withdrawals: Vec<_> = late
+                .map(|((member, _), _)| entry_of(*member, RosterStep::Withdraw).into_bytes().into())
+                .collect();
+            if !withdrawals.is_empty() {
+                return propose(cx, requests, Event::Propose(withdrawals));
+            }
             for change in changes(cx) {
                 propose(cx, requests, Event::ProposeChange(change));
+            }
+        }
+    }
+
+    fn note_requests(&mut self, cx: &Context<impl LogStore, impl MachineState>) {
+        let known = std::mem::take(&mut self.requested);
+        for (node, entry) in cx.replica.rows().roster().entries() {
+            if let Some(pending @ (Pending::Promote | Pending::Remove)) = entry.pending {
+                let request = (ReplicaId { node, incarnation: entry.incarnation }, pending);
+                let earlier = known.iter().find(|(it, _)| *it == request);
+                self.requested.push((request, earlier.map_or(cx.now, |(_, since)| *since)));
             }
         }
     }
@@ -182,9 +207,12 @@ impl RosterKeeper {
 /// The addresses of the planned members that are not in the leader's log yet.
 fn planned_addresses(cx: &Context<impl LogStore, impl MachineState>) -> Vec<String> {
     let members = cx.replica.raft().membership();
-    let planned = cx.replica.rows().roster().entries().filter(|(_, entry)| entry.is_planned());
+    let roster = cx.replica.rows().roster();
+    let planned = roster.entries().filter(|(_, entry)| entry.is_planned());
     let addresses = planned.map(|(_, entry)| entry.address.clone());
-    addresses.filter(|address| members.members().all(|it| it.peer_address != *address)).collect()
+    addresses
+        .filter(|address| members.members().all(|it| roster.peer_address(it) != address))
+        .collect()
 }
 
 /// The promotions and removals that wait.
@@ -204,8 +232,8 @@ fn changes(cx: &Context<impl LogStore, impl MachineState>) -> Vec<Change> {
     changes.collect()
 }
 
-fn name_entry(member: ReplicaId, name: String) -> WriteBatch {
-    WriteBatch::access(Secret(&RosterChange { member, step: RosterStep::Name(name) }.encode()))
+fn entry_of(member: ReplicaId, step: RosterStep) -> WriteBatch {
+    WriteBatch::access(Secret(&RosterChange { member, step }.encode()))
 }
 
 /// A later round repeats a proposal that Raft refuses.
@@ -226,8 +254,11 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for RosterKeeper {
 
     /// A client waits for the change that it has just requested.
     fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
-        if matches!(entry.outcome, Outcome::Changed { .. }) && !changes(cx).is_empty() {
-            self.next_round = cx.now;
+        if matches!(entry.outcome, Outcome::Changed { .. }) {
+            self.note_requests(cx);
+            if !changes(cx).is_empty() {
+                self.next_round = cx.now;
+            }
         }
     }
 }

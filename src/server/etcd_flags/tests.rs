@@ -152,6 +152,7 @@ fn problems_name_their_flag() {
         ("etcd --advertise-client-urls https://a:1", "the port listens with http;"),
         (tls, "--key-file: this flag is required"),
         (&format!("{tls} --key-file k --client-cert-auth"), "in --trusted-ca-file"),
+        (&format!("{tls} --key-file k --trusted-ca-file ca"), "add --client-cert-auth"),
         (&KUBEADM.replace("--peer-trusted-ca-file=/ca.crt", ""), "--peer-trusted-ca-file: this"),
         ("etcd --initial-cluster a=http://a:1", "--name default, is not in the list"),
         ("etcd --initial-cluster default=http://a:1,b=http://A:1", "need different URLs"),

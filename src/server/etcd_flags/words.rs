@@ -68,10 +68,17 @@ fn client_port(flags: &mut Flags, out: &mut Settings) {
     }
     required(flags, "cert-file", "tls-cert", out);
     required(flags, "key-file", "tls-key", out);
-    // As in etcd, a CA alone makes the certificates of clients mandatory.
     let ca = flags.take("trusted-ca-file");
-    if flags.take("client-cert-auth").is_some_and(|on| on == "true") && ca.is_none() {
-        flags.refuse("client-cert-auth", "name the CA of the clients in --trusted-ca-file");
+    match (flags.take("client-cert-auth").is_some_and(|on| on == "true"), ca.is_some()) {
+        (true, false) => {
+            flags.refuse("client-cert-auth", "name the CA of the clients in --trusted-ca-file");
+        }
+        (false, true) => flags.refuse(
+            "trusted-ca-file",
+            "BeachDB treats the name in a client's certificate as a login; to accept this, add \
+             --client-cert-auth",
+        ),
+        _ => {}
     }
     out.extend(ca.map(|file| ("tls-client-ca", file)));
     out.extend(flags.take("client-crl-file").map(|file| ("tls-client-crl", file)));

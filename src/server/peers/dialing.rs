@@ -663,7 +663,14 @@ impl Peers {
         };
         match purpose {
             Purpose::Introduction(id) => {
-                let newcomer = self.newcomer(facts);
+                // A probe without a number is for a planned member. The removed member at this
+                // address may still run, and its operator is about to delete its data.
+                let is_planned =
+                    self.introductions.get(&id).is_some_and(|it| it.node == NodeId::ZERO);
+                let newcomer = match is_planned && !facts.blank {
+                    true => Err("it has data; start it on an empty directory".to_owned()),
+                    false => self.newcomer(facts),
+                };
                 self.answer_introduction(now, id, newcomer);
             }
             Purpose::Lane(node, lane) => {

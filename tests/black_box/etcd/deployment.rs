@@ -183,11 +183,15 @@ impl Authority {
     /// The output of a command that succeeds.
     #[track_caller]
     fn etcdctl(&self, at: &Member, line: &str) -> String {
-        let line = format!("--cacert=ca --cert=client.crt --key=key {line}");
-        let words: Vec<&str> = line.split(' ').collect();
-        let (code, said) = run(etcdctl_command(&[at.client], &words).current_dir(self.dir()));
+        let (code, said) = self.try_etcdctl(at, line);
         assert_eq!(code, Some(0), "{line}: {said}");
         said
+    }
+
+    fn try_etcdctl(&self, at: &Member, line: &str) -> (Option<i32>, String) {
+        let line = format!("--cacert=ca --cert=client.crt --key=key {line}");
+        let words: Vec<&str> = line.split(' ').collect();
+        run(etcdctl_command(&[at.client], &words).current_dir(self.dir()))
     }
 
     /// The fields of a member's line in `etcdctl member list`: id, state, name, peer URL, client
@@ -248,6 +252,7 @@ fn dialed_node_needs_a_certificate_for_its_host() {
     }
 }
 
+/// Guarantee: E9
 #[test]
 #[ignore = "long"]
 fn etcdctl_replaces_and_moves_a_member() {
@@ -268,14 +273,17 @@ fn etcdctl_replaces_and_moves_a_member() {
     let Member { name, peer, .. } = replaced;
 
     for is_learner in [true, false] {
-        daemon.kill();
-        fs::remove_dir_all(ca.dir().join(format!("{name}.etcd"))).expect("its directory");
         ca.etcdctl(at, &format!("member remove {id}"));
         assert_eq!(ca.listed(at, replaced), None);
         ca.etcdctl(at, &format!("put k {is_learner}"));
 
         let add = format!("member add {name} --peer-urls=https://{peer} --learner={is_learner}");
+        let before = daemons[0].log().matches("it has data").count();
         let added = ca.etcdctl(at, &add);
+        // The removed member still runs, but it must not take the new member's place.
+        wait_until("its refusal", || daemons[0].log().matches("it has data").count() > before);
+        daemon.kill();
+        fs::remove_dir_all(ca.dir().join(format!("{name}.etcd"))).expect("its directory");
         let planned = ca.listed(at, replaced).expect("it is planned");
         assert_eq!(planned[..3], [id.as_str(), "unstarted", ""]);
         let list = added.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
@@ -301,4 +309,7 @@ fn etcdctl_replaces_and_moves_a_member() {
     // The majority now needs the moved member.
     assert!(daemons.remove(0).terminate().0.success());
     assert_eq!(ca.etcdctl(&moved, "put k moved"), "OK\n");
+    let (code, said) = ca.try_etcdctl(at, &format!("member remove {id}"));
+    assert!(code == Some(1) && said.contains("unhealthy cluster"), "{said}");
+    assert_eq!(ca.etcdctl(&moved, "put k stays"), "OK\n");
 }

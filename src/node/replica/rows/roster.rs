@@ -170,7 +170,8 @@ impl Roster {
             let mut replica = ReplicaId { node, incarnation: entry.incarnation };
             if entry.is_planned() {
                 // The node may have another number than the planned one.
-                let Some(added) = members.members().find(|it| it.peer_address == entry.address)
+                let Some(added) =
+                    members.members().find(|it| self.peer_address(it) == entry.address)
                 else {
                     after.entry(node).or_insert(entry);
                     continue;
@@ -263,6 +264,20 @@ mod tests {
             assert_eq!(roster.0, [(NodeId(3), entry)].into());
             assert_eq!(reread(&rows), roster);
         }
+    }
+
+    #[test]
+    fn old_address_of_a_moved_member_can_be_planned() {
+        let (mut roster, mut rows) = (Roster::default(), Vec::new());
+        for (member, step) in [
+            (replica(3, 7), RosterStep::Address("c:1".into())),
+            (replica(9, 0), RosterStep::PlanVoter("b:1".into())),
+        ] {
+            roster.change(RosterChange { member, step }, &mut rows).unwrap();
+        }
+        let before = roster.clone();
+        roster.follow(&only(replica(3, 7), MemberRole::Voter), &mut rows);
+        assert_eq!(roster, before);
     }
 
     #[test]
