@@ -7,7 +7,8 @@
 //! Layout: `proto-spec/backup.md`.
 //!
 //! Invariants:
-//! - The checksum of a record also covers all earlier records, so no record can be dropped or moved.
+//! - The checksum of a record also covers all earlier records, so no record can be dropped or
+//!   moved.
 //! - END is written only after regions that cover all keys. An interrupted backup has no END.
 
 use crate::batch::RESERVED_KEY_PREFIX;

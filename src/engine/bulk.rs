@@ -6,8 +6,8 @@
 //!                                    more runs ──────┴─ finish: merge ─▶ the bottom level
 //! ```
 //!
-//! This is an external sort. It holds one memtable, and needs disk space for two copies of the data.
-//! All work happens in the caller's thread.
+//! This is an external sort. It holds one memtable, and needs disk space for two copies of the
+//! data. All work happens in the caller's thread.
 
 use crate::compaction::policy::BOTTOM;
 use crate::compaction::{CompactJob, Fault, Pick, Reason};
@@ -147,8 +147,9 @@ impl BulkLoad {
         Ok(())
     }
 
-    /// Merges the runs, and returns the state for [`write_manifest`](crate::checkpoint::write_manifest).
-    /// Versions that no read at `oldest_readable` or later can see are dropped.
+    /// Merges the runs, and returns the state for
+    /// [`write_manifest`](crate::checkpoint::write_manifest). Versions that no read at
+    /// `oldest_readable` or later can see are dropped.
     pub fn finish(
         mut self,
         applied: (LogIndex, Term),

@@ -278,7 +278,7 @@ impl Calls {
             shared.held_bytes -= ask.bytes();
             has_asked_for_document |= ask.is_document();
             if matches!(ask, Ask::Metrics) {
-                shared.keep_reply(task, &Response::Stats(node.metrics().into()), true);
+                shared.keep_reply(task, &Response::Stats(node.metrics()), true);
             } else if task.is_null() || shared.tasks.contains_key(task) {
                 shared.last_request += 1;
                 let id = shared.last_request;

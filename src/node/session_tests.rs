@@ -248,8 +248,8 @@ fn features_in_use_that_this_version_does_not_know_are_refused() {
         [(key, Bytes::copy_from_slice(&bits.to_be_bytes()))]
     };
     assert!(Replicated::from_rows(4, &row(LOG_FEATURES)).is_ok());
-    let error = Replicated::from_rows(4, &row(0x10_0002)).unwrap_err().to_string();
-    assert!(error.contains("features 0000000000100000 are in use"), "{error}");
+    let error = Replicated::from_rows(4, &row(1 << 62 | 2)).unwrap_err().to_string();
+    assert!(error.contains("features 4000000000000000 are in use"), "{error}");
 }
 
 /// Guarantee: S7

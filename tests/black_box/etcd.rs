@@ -82,9 +82,8 @@ fn etcdctl_and_beachdb_clients_share_the_keys() {
     wire.put(b"large", large.as_bytes()).written();
     let read = etcdctl(daemon.listen, &["get", "large", "--print-value-only"]).expect("it exists");
     assert!(read.trim_end() == large, "{} bytes", read.len());
-    let refused =
-        etcdctl(daemon.listen, &["member", "remove", "1"]).expect_err("not through this API");
-    assert!(refused.contains("use beachctl member"), "{refused}");
+    let refused = etcdctl(daemon.listen, &["member", "remove", "1"]).expect_err("the only voter");
+    assert!(refused.contains("not enough started members"), "{refused}");
 }
 
 /// Replaces etcd's own tests of these commands, which sleep instead of waiting for the key.

@@ -1,5 +1,5 @@
-//! [`RosterChange`]: a change of the *roster*. The roster has the members' names, and the changes of
-//! the membership that the leader still has to make.
+//! [`RosterChange`]: a change of the *roster*. The roster has the members' names, and the changes
+//! of the membership that the leader still has to make.
 //!
 //! Layout: `proto-spec/batch.md`, *Roster*.
 

@@ -205,6 +205,8 @@ mod tests {
     use crate::bolt::BoltWriter;
     use proptest::prelude::*;
 
+    type Entries = Vec<(Vec<u8>, Vec<u8>)>;
+
     fn seal(mut file: Vec<u8>) -> Vec<u8> {
         file.extend(ring::digest::digest(&SHA256, &file).as_ref());
         file
@@ -234,7 +236,7 @@ mod tests {
         write(write(0).0).1
     }
 
-    fn read(file: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>, String> {
+    fn read(file: &[u8]) -> Result<Entries, String> {
         let snapshot = SnapshotFile::open(file)?;
         let mut entries = Vec::new();
         snapshot.each_change::<String>(|StoredChange { key, put, .. }| {
@@ -259,7 +261,7 @@ mod tests {
         assert_eq!(last, Ok(SequenceNumber(3)));
     }
 
-    fn entries() -> impl Strategy<Value = Vec<(Vec<u8>, Vec<u8>)>> {
+    fn entries() -> impl Strategy<Value = Entries> {
         let value = prop_oneof![0..50_usize, 3_000..9_000_usize].prop_map(|len| vec![7; len]);
         prop::collection::vec((prop::collection::vec(b'a'..=b'z', 1..20), value), 0..200)
     }

@@ -1,5 +1,5 @@
-//! [`RosterKeeper`]: carries out the changes that wait in the [roster](crate::replica::rows::roster),
-//! and publishes this node's name.
+//! [`RosterKeeper`]: carries out the changes that wait in the
+//! [roster](crate::replica::rows::roster), and publishes this node's name.
 //!
 //! | The entry | The leader |
 //! |---|---|

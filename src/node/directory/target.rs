@@ -13,8 +13,8 @@
 //! - Steps 1 and 4 are one rename each. After a crash between them,
 //!   [`Node::open`](crate::Node::open) refuses with
 //!   [`IdentityError::Unrestored`](crate::IdentityError::Unrestored) until a run has finished.
-//! - The cluster gets a new uid, and the node a new incarnation. So the node and the members that it
-//!   adds refuse the members of the old cluster.
+//! - The cluster gets a new uid, and the node a new incarnation. So the node and the members that
+//!   it adds refuse the members of the old cluster.
 //! - Terms begin [`RECOVERED_TERM_STEP`] above the source's. Sequence numbers then skip the same
 //!   range as after a [`Recovery`](crate::Recovery), unless the restore keeps the revision.
 
