@@ -309,6 +309,8 @@ fn etcdctl_replaces_and_moves_a_member() {
     // The majority now needs the moved member.
     assert!(daemons.remove(0).terminate().0.success());
     assert_eq!(ca.etcdctl(&moved, "put k moved"), "OK\n");
+    // The stopped member counts as responding for one more election timeout.
+    std::thread::sleep(std::time::Duration::from_millis(3_000));
     let (code, said) = ca.try_etcdctl(at, &format!("member remove {id}"));
     assert!(code == Some(1) && said.contains("unhealthy cluster"), "{said}");
     assert_eq!(ca.etcdctl(&moved, "put k stays"), "OK\n");
