@@ -272,8 +272,8 @@ fn wrong_usage_exits_2_and_says_what_is_wrong() {
     };
     let (code, stderr) = restore(None);
     assert!(code == Some(1) && stderr.contains("x: not a checkpoint"), "{code:?}: {stderr}");
-    let (code, stderr) = restore(Some("2=a:1,3=b:1"));
-    let why = "this node, --node-id 1, is not in the list";
+    let (code, stderr) = restore(Some("2=a:1,1=b:1"));
+    let why = "BEACHD_INITIAL_CLUSTER=2=a:1,1=b:1: only the first node of this list restores";
     assert!(code == Some(2) && stderr.contains(why), "{code:?}: {stderr}");
 }
 

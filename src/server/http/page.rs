@@ -107,19 +107,15 @@ fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
     // The path of `http://HOST?x` is empty, which is that of `http://HOST/`.
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let path = if path.is_empty() { "/" } else { path };
-    let probe = Probe::parse(path, query);
+    // `/readyz` is the port's own page, unless the query excludes one of etcd's checks.
+    let is_own = path == "/readyz" && !query.split('&').any(|pair| pair.starts_with("exclude="));
+    let probe = Probe::parse(path, query).filter(|_| !is_own);
     match (method, path) {
         ("OPTIONS", "*" | "/" | "/healthz" | "/readyz" | "/status" | "/metrics") => {
             Page::text(200, "")
         }
         ("OPTIONS", _) if probe.is_some() => Page::text(200, ""),
-        // Without etcd's options, `/readyz` is the port's own page.
-        ("GET" | "HEAD", _)
-            if let Some(probe) = probe
-                && Some(probe) != plain_readyz(path) =>
-        {
-            probe_page(probe, pages)
-        }
+        ("GET" | "HEAD", _) if let Some(probe) = probe => probe_page(probe, pages),
         ("GET" | "HEAD" | "OPTIONS", _) => {
             browser_page(request, path, pages).unwrap_or_else(|| page(path, pages))
         }
@@ -128,10 +124,6 @@ fn route(request: &Request<'_>, pages: &dyn Pages) -> Page {
         }
         _ => Page::text(501, "no such method; this port answers GET and HEAD\n"),
     }
-}
-
-fn plain_readyz(path: &str) -> Option<Probe> {
-    Probe::parse(path, "").filter(|_| path == "/readyz")
 }
 
 /// This port replies in the turn of the request, so it cannot wait for a read. The loop that

@@ -39,7 +39,7 @@ fn page_of_each_path_and_method() {
     for (line, status, body) in [
         ("GET /", 200, "beachd\n\n/healthz\n/readyz\n/status\n/metrics\n"),
         ("GET /healthz", 200, "ok\n"),
-        ("GET /readyz?x", 200, "ready\n"),
+        ("GET /readyz?verbose", 200, "ready\n"),
         ("GET /readyz/non_learner?verbose", 200, "[+]non_learner ok\nok\n"),
         ("GET /readyz?exclude=non_learner", 200, "ok\n"),
         ("GET /livez", 200, "ok\n"),
