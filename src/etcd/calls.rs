@@ -68,8 +68,6 @@ pub struct NodeView {
     pub further_region: Option<RegionId>,
     /// Whether the keys are split into several regions.
     pub has_other_regions: bool,
-    /// Whether a client has raised an alarm.
-    pub has_alarm: bool,
     /// Whether clients use TLS.
     pub is_tls: bool,
     /// Whether the nodes use TLS.

@@ -129,15 +129,12 @@ fn stretch(password: &[u8], salt: SlowSalt) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn hex(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-    }
+    use beachdb_proto::text::to_hex;
 
     /// The expected hashes come from libxcrypt.
     #[test]
     fn bcrypt_uses_72_bytes() {
-        let hash = |password: &[u8]| hex(&stretch(password, SlowSalt::Bcrypt(4, [7; 16])));
+        let hash = |password: &[u8]| to_hex(&stretch(password, SlowSalt::Bcrypt(4, [7; 16])));
         assert_eq!(hash(b"sand"), "44f39c2d45a96f764b3e10dc88326b28e52c35c4f94986");
         for len in [72, 100] {
             assert_eq!(hash(&vec![b's'; len]), "df3bb91e30b3b6aba6bb85213d8ba73894cd8b80308898");
@@ -148,7 +145,10 @@ mod tests {
     #[test]
     fn stored_hashes_stay_valid() {
         let hash = stretch(b"sand", SlowSalt::new(7));
-        assert_eq!(hex(&hash), "b1d9cac6b40d93d6675873b574cd1acd9aae519103582c32712bb98720d71b01");
+        assert_eq!(
+            to_hex(&hash),
+            "b1d9cac6b40d93d6675873b574cd1acd9aae519103582c32712bb98720d71b01"
+        );
     }
 
     #[test]

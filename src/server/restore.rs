@@ -25,9 +25,6 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const ONLY_FOR_ETCD: &str = "--keep-revision is only for a snapshot of etcd, because the cluster \
-    may have used later revisions since this backup";
-
 /// The arguments of `beachd restore`: all those of the daemon, because it continues as one.
 #[derive(clap::Args, Debug)]
 #[command(
@@ -150,7 +147,7 @@ pub fn run(
     let plan = plan(args, config, &at, random);
     let options = options(config);
     if !files::is_file(&*env.disk, &plan.from) {
-        let done = restore_checkpoint(env, &plan, &options)?;
+        let done = node::restore_checkpoint(env, &plan, &options)?;
         return Ok(report(&*env.disk, &plan, &done, out)?);
     }
     let source = files::restore(env, &plan, &options, random, print_progress)?;
@@ -185,17 +182,6 @@ fn options(config: &Config) -> RestoreOptions {
     options
 }
 
-fn restore_checkpoint(
-    env: &Env,
-    plan: &RestorePlan,
-    options: &RestoreOptions,
-) -> Result<Restored, RestoreError> {
-    match options.keeps_revision {
-        true => Err(RestoreError::of_source(&plan.from, ONLY_FOR_ETCD)),
-        false => node::restore_checkpoint(env, plan, options),
-    }
-}
-
 /// A closed stderr is no reason to stop.
 fn print_progress(text: &str) {
     drop(writeln!(io::stderr(), "beachd: {text}"));
@@ -224,7 +210,7 @@ pub(super) fn before_start(
         return Ok(());
     }
     log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
-    let done = restore_checkpoint(&env, &plan, &options)?;
+    let done = node::restore_checkpoint(&env, &plan, &options)?;
     let Restored { description, origin, report, linked, copied_bytes } = done;
     log::info!(
         "restore: done, this node is the only member of a new cluster cluster={} uid={} from_cluster={} entry={} last_seq={} tables={} \

@@ -170,7 +170,6 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
             max_held_bytes: self.config().request_memory.input_bytes / 2,
             further_region: Some(self.region_id()).filter(|id| *id != RegionId::FIRST),
             has_other_regions: self.has_other_regions(),
-            has_alarm: self.has_alarm(),
             is_tls: false,
             is_peer_tls: false,
         }

@@ -14,7 +14,7 @@ use testkit::{Beachd, Daemon, PATIENCE, Ran, beachctl, beachd_program, program};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 
-fn client(at: &impl ToString) -> Client {
+pub fn client(at: &impl ToString) -> Client {
     let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([at.to_string()]) };
     Client::with_options(options).unwrap()
 }

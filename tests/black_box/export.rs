@@ -1,18 +1,14 @@
 //! `beachctl export` and `import`.
 
+use crate::backup::client;
 use beachdb::base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
-use beachdb::client::{Client, ClientOptions, ScanOptions};
+use beachdb::client::ScanOptions;
 use serde_json::Value;
+use testkit::Beachd;
 use testkit::cluster::{Cluster, Place};
-use testkit::{Beachd, PATIENCE};
-
-fn client(node: &Beachd) -> Client {
-    let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([&node.listen]) };
-    Client::with_options(options).unwrap()
-}
 
 fn pairs(node: &Beachd) -> Vec<[Vec<u8>; 2]> {
-    let mut client = client(node);
+    let mut client = client(&node.listen);
     let entries = client.scan(ScanOptions::default()).map(Result::unwrap);
     entries.map(|entry| [entry.key.to_vec(), entry.value.to_vec()]).collect()
 }
@@ -26,7 +22,7 @@ fn bytes_survive_a_move() {
     let (source, target) = (Beachd::start(), Beachd::start());
     let all: Vec<u8> = (0..=255).collect();
     let texts = ["C:\\x41 \"a\"\r\n", "\u{feff}Köln 🏖\u{9b}", " "].map(str::as_bytes);
-    let mut old = client(&source);
+    let mut old = client(&source.listen);
     for bytes in texts.into_iter().chain([&all[..], &all[..128], b"\xff"]) {
         old.put(bytes, bytes).unwrap();
     }
@@ -56,7 +52,7 @@ fn deleted_keys_are_recovered() {
     let node = Beachd::start();
     let lines: String = (0..250).map(|n| line(&format!("user/{n:03}"), "old")).collect();
     node.ctl_with(&["import", "-"], lines.as_bytes()).ok();
-    let before = client(&node).put(b"zone", b"1").unwrap().last_seq.to_string();
+    let before = client(&node.listen).put(b"zone", b"1").unwrap().last_seq.to_string();
     node.ctl(&["del", "--prefix", "user/"]).ok();
     node.ctl(&["put", "user/007", "new"]).ok();
     let deleted = node.ctl(&["export", "user/", "--snapshot", &before]).ok();
@@ -72,8 +68,8 @@ fn deleted_keys_are_recovered() {
     node.ctl_with(&["import", "-"], deleted.as_bytes()).ok();
     assert_eq!(node.ctl(&["export", "user/"]).ok(), lines);
 
-    let last = client(&node).put(b"zone", b"2").unwrap().last_seq;
-    client(&node).trim_history(last).unwrap();
+    let last = client(&node.listen).put(b"zone", b"2").unwrap().last_seq;
+    client(&node.listen).trim_history(last).unwrap();
     let ran = node.ctl(&["export", "user/", "--snapshot", &before]);
     assert_eq!((ran.code, ran.stdout.as_str()), (Some(1), ""), "{ran:?}");
     assert!(ran.stderr.contains("SNAPSHOT_TOO_OLD"), "{ran:?}");

@@ -3,8 +3,9 @@
 //!
 //! Layout: `proto-spec/batch.md`, *Roster*.
 
-use super::{AccessError, FIXED_BYTES, VERSION, array, bad, short, text};
+use super::{AccessError, FIXED_BYTES, Secret, VERSION, array, bad, short, text};
 use crate::address::Address;
+use crate::batch::WriteBatch;
 use crate::limits::MAX_ADDRESS_BYTES;
 use crate::reader::Reader;
 use crate::{NodeId, ReplicaId, checksum};
@@ -46,6 +47,19 @@ impl RosterChange {
     #[must_use]
     pub fn node_at(address: &Address<'_>) -> NodeId {
         NodeId(u64::from(checksum::crc32c(address.normal().as_bytes())).max(1))
+    }
+
+    /// Whether a member may have this name.
+    #[must_use]
+    pub fn is_valid_name(name: &str) -> bool {
+        (1..=MAX_ADDRESS_BYTES).contains(&name.len())
+            && name.bytes().all(|it| it.is_ascii_graphic())
+    }
+
+    /// The entry of the log that makes this change.
+    #[must_use]
+    pub fn to_batch(&self) -> WriteBatch {
+        WriteBatch::access(Secret(&self.encode()))
     }
 
     /// Its bytes, which [`AccessEntry::decode`](super::AccessEntry::decode) reads.

@@ -22,8 +22,7 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::writes::forwarding;
 use crate::types::FEATURE_ROSTER;
-use beachdb_base::access::{RosterChange, RosterStep, Secret};
-use beachdb_base::batch::WriteBatch;
+use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
 use beachdb_raft::{Change, Event, LogStore, Role};
 use std::collections::BTreeMap;
@@ -98,40 +97,53 @@ impl RosterKeeper {
             return;
         }
         self.next_round = cx.now.plus(ROUND_NS);
-        let me = cx.replica.id();
-        let own_name = self.unpublished_name(cx).cloned();
+        self.publish_names(cx, requests);
+        let raft = cx.replica.raft();
+        // Until it has applied an entry of its term, the roster may still have a change that an
+        // earlier leader has withdrawn.
+        if raft.role() == Role::Leader && cx.replica.machine().applied().1 == raft.term() {
+            self.probe_planned(cx);
+            self.propose_changes(cx, requests);
+        }
+    }
+
+    /// A follower sends its name to the leader, which proposes all names.
+    fn publish_names(
+        &self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+    ) {
+        let own = self.unpublished_name(cx).map(|name| (cx.replica.id(), name.clone()));
+        let naming = |(member, name)| RosterChange { member, step: RosterStep::Name(name) };
         let mut names = cx.replica.take_requested_names();
         if cx.replica.raft().role() != Role::Leader {
-            if let Some(name) = own_name {
-                forwarding::request_entry(cx, entry_of(me, RosterStep::Name(name)));
+            if let Some(own) = own {
+                forwarding::request_entry(cx, naming(own).to_batch());
             }
             return;
         }
-        names.extend(own_name.map(|name| (me, name)));
+        names.extend(own);
         if !names.is_empty() && cx.replica.lacks(FEATURE_ROSTER).is_none() {
-            let entries =
-                names.into_iter().map(|(member, name)| entry_of(member, RosterStep::Name(name)));
-            propose(
-                cx,
-                requests,
-                Event::Propose(entries.map(|it| it.into_bytes().into()).collect()),
-            );
+            propose(cx, requests, proposal_of(names.into_iter().map(naming)));
         }
-        // Until then, the roster may still have a change that an earlier leader has withdrawn.
-        if cx.replica.machine().applied().1 == cx.replica.raft().term() {
-            self.probe_planned(cx);
-            self.note_requests(cx);
-            let now = cx.now;
-            let late = self.requested.iter().filter(|(_, since)| now.since(*since) >= WITHDRAW_NS);
-            let withdrawals: Vec<_> = late
-                .map(|((member, _), _)| entry_of(*member, RosterStep::Withdraw).into_bytes().into())
-                .collect();
-            if !withdrawals.is_empty() {
-                return propose(cx, requests, Event::Propose(withdrawals));
-            }
-            for change in changes(cx) {
-                propose(cx, requests, Event::ProposeChange(change));
-            }
+    }
+
+    /// Withdraws the changes that have waited too long. If there are none, it proposes the others.
+    fn propose_changes(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+    ) {
+        self.note_requests(cx);
+        let late = self.requested.iter().filter(|(_, since)| cx.now.since(*since) >= WITHDRAW_NS);
+        let withdrawals: Vec<_> = late
+            .map(|&((member, _), _)| RosterChange { member, step: RosterStep::Withdraw })
+            .collect();
+        if !withdrawals.is_empty() {
+            return propose(cx, requests, proposal_of(withdrawals));
+        }
+        for change in changes(cx) {
+            propose(cx, requests, Event::ProposeChange(change));
         }
     }
 
@@ -232,8 +244,8 @@ fn changes(cx: &Context<impl LogStore, impl MachineState>) -> Vec<Change> {
     changes.collect()
 }
 
-fn entry_of(member: ReplicaId, step: RosterStep) -> WriteBatch {
-    WriteBatch::access(Secret(&RosterChange { member, step }.encode()))
+fn proposal_of(changes: impl IntoIterator<Item = RosterChange>) -> Event {
+    Event::Propose(changes.into_iter().map(|it| it.to_batch().into_bytes().into()).collect())
 }
 
 /// A later round repeats a proposal that Raft refuses.

@@ -58,7 +58,7 @@ impl BackupFile {
         options: &RestoreOptions,
         random: &mut dyn Random,
     ) -> Result<(), RestoreError> {
-        assert!(!options.keeps_revision, "the source may have used later sequence numbers");
+        options.check_for_backup(&plan.from)?;
         let [first, further @ ..] = &self.sections[..] else {
             unreachable!("a backup has a region")
         };

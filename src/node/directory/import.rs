@@ -26,6 +26,7 @@ use beachdb_engine::edit::State;
 use beachdb_engine::{BulkLoad, Engine, EngineOptions, ScanOptions};
 use beachdb_env::Env;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -77,8 +78,8 @@ fn user_rows(access: &[AccessChange]) -> Result<(LogIndex, u64, Vec<InternalOp>)
     Ok((index, features, rows))
 }
 
-/// Creates a data directory from another database. `fill` adds the versions of its keys, and is
-/// responsible for `options.at`. Blocks. After an error, nothing is left.
+/// Creates a data directory from another database. `fill` adds the versions of its keys, except
+/// those after `options.at`. Blocks. After an error, nothing is left.
 pub fn import(
     env: &Env,
     plan: &RestorePlan,
@@ -91,6 +92,7 @@ pub fn import(
         let mut load =
             BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(target.engine_dir()));
         let ImportedState { last_seq, floor, leases: granted, access } = fill(&mut load)?;
+        options.at.map_or(Ok(()), |at| check_in_history(&plan.from, at, floor..=last_seq))?;
 
         let (index, features, mut rows) = user_rows(&access).map_err(refuse)?;
         let leases = grant_all(&granted).map_err(refuse)?;
@@ -121,11 +123,7 @@ pub(super) fn rewind(
     let last = engine.last_seq();
     let floor = replicated.floor().unwrap_or(last).max(replicated.history_from());
     let oldest = floor.max(engine.oldest_readable_seq()).min(last);
-    if !(oldest..=last).contains(&at) {
-        let why =
-            format!("--at {at} is outside its history, which has the revisions {oldest} to {last}");
-        return Err(RestoreError::of_source(from, why));
-    }
+    check_in_history(from, at, oldest..=last)?;
 
     let mut load = BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(dir));
     let mut resume = Some(Vec::new());
@@ -148,6 +146,20 @@ pub(super) fn rewind(
         load.put(key, last, value)?;
     }
     Ok(load.finish(engine.applied(), last, last)?)
+}
+
+fn check_in_history(
+    from: &Path,
+    at: SequenceNumber,
+    history: RangeInclusive<SequenceNumber>,
+) -> Result<(), RestoreError> {
+    if history.contains(&at) {
+        return Ok(());
+    }
+    let (first, last) = history.into_inner();
+    let why =
+        format!("--at {at} is outside its history, which has the revisions {first} to {last}");
+    Err(RestoreError::of_source(from, why))
 }
 
 fn grant_all(granted: &[(LeaseId, u64)]) -> Result<Leases, String> {

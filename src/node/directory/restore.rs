@@ -148,6 +148,15 @@ pub struct RestoreOptions {
     pub planned_voters: Vec<(NodeId, String)>,
 }
 
+impl RestoreOptions {
+    /// Refuses the options that a backup or a checkpoint does not support.
+    pub(super) fn check_for_backup(&self, from: &Path) -> Result<(), RestoreError> {
+        let why = "--keep-revision is only for a snapshot of etcd, because the cluster may have \
+                   used later revisions since this backup";
+        if self.keeps_revision { Err(RestoreError::of_source(from, why)) } else { Ok(()) }
+    }
+}
+
 /// What the new cluster is to be.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RestorePlan {
@@ -201,7 +210,7 @@ pub fn restore_checkpoint(
     plan: &RestorePlan,
     options: &RestoreOptions,
 ) -> Result<Restored, RestoreError> {
-    assert!(!options.keeps_revision, "the source may have used later sequence numbers");
+    options.check_for_backup(&plan.from)?;
     let disk = &*env.disk;
     // All checks come before the first write, so that a refusal changes nothing.
     Target::check(disk, plan)?;

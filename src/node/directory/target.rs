@@ -23,7 +23,7 @@ use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use crate::Identity;
 use crate::identity::{self, IdentityFile, LOCK_NAME, NAME};
 use crate::replica::disk::region_dirs::REGIONS_DIR;
-use beachdb_base::access::{RosterChange, RosterStep, Secret};
+use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::region::KeysChange;
@@ -119,8 +119,7 @@ impl<'a> Target<'a> {
         let shrink = plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end)));
         let planned = options.planned_voters.iter().map(|(node, address)| {
             let member = ReplicaId { node: *node, incarnation: 0 };
-            let change = RosterChange { member, step: RosterStep::PlanVoter(address.clone()) };
-            WriteBatch::access(Secret(&change.encode()))
+            RosterChange { member, step: RosterStep::PlanVoter(address.clone()) }.to_batch()
         });
         let further = shrink.into_iter().chain(planned);
         let reset = Some((state.applied, members));

@@ -21,7 +21,7 @@ use crate::{
     Action, CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus,
     Neighbors, NodeConfig, RegionVersion, Stats, Status, Tuning, status,
 };
-use beachdb_base::access::{Account, AccountKey, Verifier};
+use beachdb_base::access::{Account, AccountKey, RosterChange, Verifier};
 use beachdb_base::backup::BackupRead;
 use beachdb_base::recorder::TraceRing;
 use beachdb_base::region::{Region, RegionMap};
@@ -684,9 +684,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Gives this node a name, which it publishes in the roster while it is a member. The name has
     /// 1 to 260 bytes of printable ASCII without spaces.
     pub fn set_name(&mut self, name: String) {
-        let is_valid = (1..=beachdb_base::limits::MAX_ADDRESS_BYTES).contains(&name.len())
-            && name.bytes().all(|byte| byte.is_ascii_graphic());
-        assert!(is_valid, "{name:?} is not a valid name");
+        assert!(RosterChange::is_valid_name(&name), "{name:?} is not a valid name");
         self.cluster.roster_mut().set_name(name);
     }
 

@@ -249,7 +249,7 @@ fn check_cluster_id(name: &str) -> Result<(), String> {
 
 fn check_node_name(name: &str) -> Result<(), String> {
     let most = limits::MAX_ADDRESS_BYTES;
-    match (1..=most).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic()) {
+    match beachdb_base::access::RosterChange::is_valid_name(name) {
         true => Ok(()),
         false => Err(format!("expected 1 to {most} printable ASCII characters without spaces")),
     }

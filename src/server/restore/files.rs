@@ -144,7 +144,6 @@ pub(super) fn restore(
         return Err(refuse("--range-end is only for the checkpoint of one region".into()));
     }
     match open(env, &plan.from, report).map_err(refuse)? {
-        Opened::Backup(_) if options.keeps_revision => Err(refuse(super::ONLY_FOR_ETCD.into())),
         Opened::Backup(backup) => {
             backup.restore(env, plan, options, random)?;
             Ok(describe(&backup))
@@ -188,19 +187,12 @@ fn load_snapshot(
     load: &mut BulkLoad,
     at: Option<SequenceNumber>,
 ) -> Result<ImportedState, String> {
-    let state = read_snapshot(snapshot, |StoredChange { key, revision, position, put }| {
+    read_snapshot(snapshot, |StoredChange { key, revision, position, put }| {
         let added = match put {
             _ if at.is_some_and(|at| revision > at) => Ok(()),
             Some((version, value)) => load.put_versioned(&key, version, position, &value),
             None => load.delete(&key, revision, position),
         };
         added.map_err(|error| error.to_string())
-    })?;
-    let ImportedState { floor, last_seq, .. } = state;
-    match at {
-        Some(at) if !(floor..=last_seq).contains(&at) => Err(format!(
-            "--at {at} is outside its history, which has the revisions {floor} to {last_seq}"
-        )),
-        _ => Ok(state),
-    }
+    })
 }
