@@ -209,7 +209,8 @@ class Load:
         self.check(all(a < b for a, b in itertools.pairwise(revisions)), "the watcher has seen changes out of order")
         unsent = seen.keys() - self.acknowledged.keys() - self.unknown
         self.check(not unsent, f"the watcher has seen changes that no client has sent, such as {sorted(unsent)[:3]}")
-        # A missed delete has no revision here. It shows as a difference between the list and the watcher.
+        # A missed delete has no revision here. It shows as a difference between the list and the
+        # watcher.
         due = {change: revision for change, revision in self.acknowledged.items() if revision and stream.start < revision <= revisions[-1]}
         missed = sorted(due.items() - seen.items())
         self.check(not missed, f"the watcher has missed {len(missed)} acknowledged changes, such as {missed[:3]}")

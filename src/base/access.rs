@@ -110,7 +110,7 @@ impl Token {
 pub enum SlowSalt {
     /// Argon2id. The first bytes of the salt mark the verifier.
     Argon2([u8; SALT_BYTES]),
-    /// bcrypt with this cost, for a password that was set in etcd.
+    /// bcrypt with this cost. Only passwords that were set in etcd use it.
     Bcrypt(u8, [u8; SALT_BYTES]),
 }
 

@@ -112,7 +112,7 @@ impl List {
         Self::read(call).await
     }
 
-    /// The current list, for a call that changes it.
+    /// Checks that the call may change the members, and returns the current list.
     async fn to_change(call: &Call) -> Result<Self, Status> {
         call.require_admin()?;
         if call.view().has_other_regions {

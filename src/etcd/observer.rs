@@ -1,4 +1,4 @@
-//! [`CallObserver`]: receives the outcome and the duration of each call, for the server's metrics.
+//! [`CallObserver`]: reports the outcome and the duration of each call to the server's metrics.
 //!
 //! As in etcd, a JSON call counts as the gRPC call that it stands for. The pages do not count.
 

@@ -69,7 +69,7 @@ impl CommandLine {
         }
     }
 
-    /// The same as a warning, for a command that has no log.
+    /// The same names as a warning. Commands without a log print it instead.
     #[must_use]
     pub fn ignored_warning(&self) -> Option<String> {
         let names = self.ignored.join(" ");

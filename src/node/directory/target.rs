@@ -78,8 +78,8 @@ impl<'a> Target<'a> {
         let _lock = identity::lock(disk, dir, |path| RestoreError::Locked { path })?;
         // Another process may have used the directory before this one got the lock.
         let (identity, member) = Self::check(disk, plan)?;
-        // The mark comes before any data. So no node starts from a partial restore, and the next
-        // run may delete it.
+        // The mark is written before any data, so no node starts from a partial restore, and the
+        // next run may delete it.
         let identity = IdentityFile::settled(identity);
         IdentityFile { restoring: true, ..identity.clone() }.write(disk, dir)?;
         let target = Self { env, plan, identity, member, is_new, _lock };

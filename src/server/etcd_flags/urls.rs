@@ -26,7 +26,7 @@ impl Urls {
         Ok(Self { is_tls, addresses: urls.into_iter().map(|(_, address)| address).collect() })
     }
 
-    /// Like [`Urls::parse`], for a port whose listen URLs have this scheme.
+    /// Like [`Urls::parse`], but the URLs must have the same scheme as `listen`.
     pub fn parse_like(list: &str, listen: &Self) -> Result<Self, String> {
         let scheme = if listen.is_tls { "https" } else { "http" };
         let urls = Some(Self::parse(list)?).filter(|urls| urls.is_tls == listen.is_tls);

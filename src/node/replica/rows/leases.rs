@@ -354,7 +354,7 @@ impl Leases {
         rows.extend(changed.into_iter().map(|id| self.by_id[&id].row(id)));
     }
 
-    /// The same leases without attachments, for a state whose keys are replaced.
+    /// The same leases without attachments. A restore uses them when it replaces the keys.
     pub fn without_attachments(&self) -> Self {
         let mut leases = self.clone();
         leases.by_id.values_mut().for_each(|lease| lease.attachments = AttachmentCount::default());
