@@ -415,6 +415,8 @@ impl Engine {
     fn spare_bytes(&self, live_bytes: Option<u64>) -> u64 {
         let table_bytes = self.options.compaction.table_bytes.max(1);
         match (live_bytes, self.compaction.room) {
+            // No flush can use the last block, and the edit usually fits in the manifest's block.
+            (Some(..=EDIT_BYTES), _) if self.read_only.is_some() => 0,
             (Some(live_bytes), _) => live_bytes.min(table_bytes / 16).max(EDIT_BYTES),
             (None, Some(_)) => table_bytes / 16,
             (None, None) => table_bytes,

@@ -78,6 +78,29 @@ fn reclaim_needs_no_room_for_hidden_versions() {
     }
 }
 
+/// The simulator found this with seed 21.
+///
+/// Guarantee: F3
+#[test]
+fn reclaim_takes_the_last_block_if_the_flush_is_stuck() {
+    let mut rig = rig(4);
+    rig.put_round(0, std::iter::repeat_n(0, 50));
+    rig.compact_everything();
+    rig.end_history();
+    rig.leave_room(4_096);
+    assert!(rig.reclaim() > 50_000, "the block is kept for an edit");
+    for n in 1..10 {
+        rig.write(&[(&key(n), Some(&value(1)))]);
+    }
+    rig.engine.freeze();
+    rig.engine.start_flush();
+    rig.settle();
+    assert!(rig.engine.read_only_reason().is_some());
+    let bytes = rig.reclaim();
+    assert!(bytes < 15_000, "{bytes} bytes");
+    assert_eq!(rig.get(&key(0)), Some(value(0)));
+}
+
 #[test]
 fn reclaim_rewrites_one_table_at_a_time() {
     let mut rig = rig(4);
