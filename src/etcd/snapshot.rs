@@ -63,7 +63,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     call.ask(Ask::Other(beachdb_proto::Request::Users)).await?;
     if call.view().has_other_regions {
         let message = "the keys are split into regions, and a snapshot would contain only those \
-            of region 1; use beachctl backup, which saves all regions";
+            of region 1; use beachctl checkpoint or beachctl backup, which save all regions";
         return Err(Status::own(Code::FailedPrecondition, message));
     }
     if call.view().has_leader {
