@@ -270,6 +270,10 @@ impl Daemon {
         let pid = self.pid().to_string();
         let sent = Command::new("kill").args(["-s", name, &pid]).status().expect("kill is there");
         assert!(sent.success());
+        if name == "STOP" {
+            // The process stops only when it next gets a processor.
+            wait_until("the stop", || self.is_stopped() || self.stat()[0] == "Z");
+        }
     }
 
     /// SIGTERM: how it ended and how long that took.
