@@ -199,6 +199,10 @@ fn list(session: &mut Session) -> Result<(), Failure> {
             or_dash(member.progress.as_ref().map(|progress| progress.matched)),
         ]);
     }
+    for planned in document.planned() {
+        let row = [&planned.node.to_string(), "planned", "-", &planned.planned_at, "-", "-", "-"];
+        rows.push(row.map(str::to_owned).to_vec());
+    }
     table(&rows)?;
     if rows.len() == 1 {
         eprintln!("beachctl: node {} knows no members; it is waiting to be added", document.node);

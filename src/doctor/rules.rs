@@ -10,7 +10,7 @@ mod syncs;
 
 use super::{Finding, Level};
 use crate::survey::{Answer, Survey, grouped, time};
-use beachdb_proto::documents::{CertificateExpiry, Link, Member, Stalls};
+use beachdb_proto::documents::{CertificateExpiry, Link, Member, RosterEntry, Stalls};
 use beachdb_terminal::text::{or_dash, size};
 use std::collections::{BTreeMap, BTreeSet};
 use syncs::{large_writes, log_syncs, slow_disks};
@@ -77,6 +77,7 @@ const RULES: &[Rule] = &[
     versions,
     learners,
     silent_learners,
+    planned_members,
 ];
 
 /// Everything that is found, worst first.
@@ -1045,4 +1046,19 @@ fn silent_learners(survey: &Survey) -> Vec<Finding> {
         )
     });
     silent.collect()
+}
+
+/// Members that a restore or etcd's API has planned, and that have not joined.
+fn planned_members(survey: &Survey) -> Vec<Finding> {
+    let planned = survey.leader().into_iter().flat_map(|(_, answer)| answer.members.planned());
+    let findings = planned.map(|RosterEntry { node, planned_at, .. }| {
+        let what = format!("a member is planned at {planned_at}, but has not joined");
+        let todo = format!(
+            "start it on an empty data directory, or remove it: etcdctl member remove {node:x}"
+        );
+        finding("planned_member", Level::Soon, &[], what)
+            .seen("the leader's log has the result of its last probe of this address")
+            .todo(todo)
+    });
+    findings.collect()
 }

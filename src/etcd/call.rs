@@ -8,7 +8,7 @@
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::login::{self, CallLogin, Logins};
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
-use crate::observer::EndedCalls;
+use crate::observer::{CallStart, EndedCalls};
 use crate::range::CountCache;
 use crate::route::Method;
 use crate::token::Credentials;
@@ -154,8 +154,8 @@ pub(crate) struct Unsent {
 
 #[derive(Default)]
 pub(crate) struct CallState {
-    /// Its method, and when it began.
-    pub opened: Option<(Method, Nanos)>,
+    /// Its method, when it began, and its timeout.
+    pub opened: Option<CallStart>,
     pub is_json: bool,
     pub is_stream: bool,
     /// The call may never end by itself.
@@ -303,8 +303,8 @@ impl Shared {
     /// The same for a call that ends with this code.
     fn take_call(&mut self, id: CallId, code: Option<Code>) -> Option<Box<CallState>> {
         let call = self.calls.get_mut(id)?.take()?;
-        if let Some((method, began)) = call.opened {
-            self.ended_calls.add(method, code, began);
+        if let Some(start) = call.opened {
+            self.ended_calls.add(start, code);
         }
         self.held_bytes -= call.input.len() + call.deferred_bytes;
         self.reply_bytes -= call.deferred_bytes;

@@ -11,6 +11,7 @@
 
 use crate::call::{Ask, Call, CallId, CallState, Sent, Shared, Unsent};
 use crate::login::Logins;
+use crate::observer::CallStart;
 use crate::route::Method;
 use crate::{
     CallObserver, Code, Codec, Condition, LoginInputs, Opening, Refusal, Rope, Status, alarm,
@@ -153,7 +154,7 @@ impl Calls {
         let is_stream = call.is_stream;
         let is_endless = opening.method.is_long() && opening.method != Method::Snapshot;
         let login = shared.logins.open(id, opening.token.take());
-        let opened = Some((opening.method, now));
+        let opened = Some(CallStart::new(&opening, now));
         shared.has_new_probe |= matches!(opening.method, Method::HttpHealth(_));
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
         let state = CallState {

@@ -69,10 +69,12 @@ impl Entry {
 
 impl List {
     async fn read(call: &Call) -> Result<Self, Status> {
-        let Members { members, roster, committed, .. } = call.document(Request::Members).await?;
-        let will_vote = |pending: &Option<String>| pending.as_deref() == Some("voter");
+        let document: Members = call.document(Request::Members).await?;
+        let Members { members, roster, committed, .. } = &document;
+        let will_vote =
+            |pending: &Option<String>| matches!(pending.as_deref(), Some("voter" | "initial"));
         let mut entries = Vec::new();
-        for member in &members {
+        for member in members {
             let incarnation =
                 u64::from_str_radix(&member.incarnation, 16).map_err(|_| unexpected())?;
             // The roster lags behind a change of members until that change is applied.
@@ -90,10 +92,7 @@ impl List {
                 will_vote: own.is_some_and(|it| will_vote(&it.pending)),
             });
         }
-        let planned = roster.iter().filter(|it| !it.planned_at.is_empty());
-        let planned =
-            planned.filter(|it| members.iter().all(|member| member.peer_address != it.planned_at));
-        entries.extend(planned.map(|it| Entry {
+        entries.extend(document.planned().map(|it| Entry {
             replica: ReplicaId { node: NodeId(it.node), incarnation: 0 },
             // An empty name marks a member that has not started.
             name: String::new(),
@@ -103,7 +102,7 @@ impl List {
             will_vote: will_vote(&it.pending),
         }));
         entries.sort_by_key(|entry| entry.replica.node);
-        Ok(Self { entries, is_committed: committed })
+        Ok(Self { entries, is_committed: *committed })
     }
 
     /// The list after all acknowledged changes.

@@ -2,8 +2,8 @@
 //!
 //! As in etcd, a JSON call counts as the gRPC call that it stands for. The pages do not count.
 
-use crate::Code;
 use crate::route::Method;
+use crate::{Code, Opening};
 use beachdb_base::Nanos;
 use std::rc::Rc;
 
@@ -44,8 +44,32 @@ impl GrpcMethod {
 
 /// Counts the calls of all connections.
 pub trait CallObserver {
-    /// A call has ended after `ns` nanoseconds. `code` is `None` if its client has canceled it.
+    /// A call has ended after `ns` nanoseconds. `code` is `None` if its client has canceled it
+    /// before its deadline.
     fn handled(&self, method: GrpcMethod, code: Option<Code>, ns: u64);
+}
+
+/// The start of a call.
+#[derive(Clone, Copy)]
+pub(crate) struct CallStart {
+    method: Method,
+    at: Nanos,
+    timeout_ns: u64,
+}
+
+impl CallStart {
+    pub const fn new(opening: &Opening, at: Nanos) -> Self {
+        Self { method: opening.method, at, timeout_ns: opening.timeout_ns }
+    }
+
+    /// Whether a client that cancels the call after `ns` nanoseconds has reached its deadline.
+    ///
+    /// A gRPC client cancels a call at its deadline, usually just before the node would refuse it.
+    /// etcd's alert rules ignore canceled calls, so they would miss a node that never answers. The
+    /// client's timer starts earlier than the node's, so the last tenth of the timeout counts, too.
+    const fn has_timed_out(self, ns: u64) -> bool {
+        !self.method.is_long() && ns >= self.timeout_ns - self.timeout_ns / 10
+    }
 }
 
 /// The calls of one connection that have ended and are not reported yet. They wait for the end of
@@ -53,23 +77,55 @@ pub trait CallObserver {
 #[derive(Default)]
 pub(crate) struct EndedCalls {
     pub observer: Option<Rc<dyn CallObserver>>,
-    calls: Vec<(GrpcMethod, Option<Code>, Nanos)>,
+    calls: Vec<(CallStart, Option<Code>)>,
 }
 
 impl EndedCalls {
-    pub fn add(&mut self, method: Method, code: Option<Code>, began: Nanos) {
-        if method.grpc().is_some() {
-            self.calls.push((GrpcMethod(method), code, began));
+    pub fn add(&mut self, start: CallStart, code: Option<Code>) {
+        if start.method.grpc().is_some() {
+            self.calls.push((start, code));
         }
     }
 
     pub fn report(&mut self, now: Nanos) {
-        for (method, code, began) in self.calls.drain(..) {
+        for (start, code) in self.calls.drain(..) {
             if let Some(observer) = &self.observer {
-                observer.handled(method, code, now.since(began));
+                let ns = now.since(start.at);
+                let code = code.or(start.has_timed_out(ns).then_some(Code::DeadlineExceeded));
+                observer.handled(GrpcMethod(start.method), code, ns);
             }
         }
         // A burst of calls must not leave its memory behind.
         self.calls.shrink_to(64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+
+    impl CallObserver for Cell<Option<Code>> {
+        fn handled(&self, _: GrpcMethod, code: Option<Code>, _: u64) {
+            self.set(code);
+        }
+    }
+
+    /// The reported code of a call with a timeout of 1,000 ns that ends after `ns`.
+    fn reported(method: Method, code: Option<Code>, ns: u64) -> Option<Code> {
+        let seen = Rc::new(Cell::new(Some(Code::Internal)));
+        let mut ended = EndedCalls { observer: Some(seen.clone()), calls: Vec::new() };
+        ended.add(CallStart { method, at: Nanos::ZERO, timeout_ns: 1_000 }, code);
+        ended.report(Nanos::ZERO.plus(ns));
+        seen.get()
+    }
+
+    #[test]
+    fn cancel_at_the_deadline_is_a_timeout() {
+        assert_eq!(reported(Method::Put, None, 899), None);
+        assert_eq!(reported(Method::Put, None, 900), Some(Code::DeadlineExceeded));
+        assert_eq!(reported(Method::Put, Some(Code::NotFound), 2_000), Some(Code::NotFound));
+        assert_eq!(reported(Method::Watch, None, 2_000), None);
+        assert_eq!(reported(Method::Lock, None, 2_000), None);
     }
 }

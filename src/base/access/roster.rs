@@ -29,6 +29,9 @@ pub enum RosterStep {
     PlanLearner(String),
     /// The same, but the leader also promotes the node after it has caught up.
     PlanVoter(String),
+    /// The same, for a voter that a restore plans. The cluster accepts writes only after a
+    /// majority of its initial voters has joined.
+    PlanInitialVoter(String),
     /// The member has this name.
     Name(String),
     /// The member has this peer address.
@@ -73,6 +76,7 @@ impl RosterChange {
             RosterStep::Promote => (5, ""),
             RosterStep::Remove => (6, ""),
             RosterStep::Withdraw => (7, ""),
+            RosterStep::PlanInitialVoter(address) => (8, &address[..]),
         };
         let [high, low] = short(text.len());
         let mut out = vec![VERSION, ROSTER, step, 0, high, low, 0, 0];
@@ -99,8 +103,9 @@ impl RosterChange {
             (5, 0) => RosterStep::Promote,
             (6, 0) => RosterStep::Remove,
             (7, 0) => RosterStep::Withdraw,
-            (1..=7, _) => return Err(bad("length of the text", "1 to 260, or 0 without one", len)),
-            _ => return Err(bad("step", "1 to 7", step.into())),
+            (8, 1..=MAX_ADDRESS_BYTES) => RosterStep::PlanInitialVoter(text(r, len, "address")?),
+            (1..=8, _) => return Err(bad("length of the text", "1 to 260, or 0 without one", len)),
+            _ => return Err(bad("step", "1 to 8", step.into())),
         };
         match (node, r.remaining()) {
             (NodeId::ZERO, _) => Err(bad("node", "1 or more", 0)),
@@ -116,6 +121,9 @@ impl fmt::Display for RosterChange {
         match &self.step {
             RosterStep::PlanLearner(address) => write!(f, "plan learner {node} at {address}"),
             RosterStep::PlanVoter(address) => write!(f, "plan voter {node} at {address}"),
+            RosterStep::PlanInitialVoter(address) => {
+                write!(f, "plan initial voter {node} at {address}")
+            }
             RosterStep::Name(name) => write!(f, "node {node} has the name {name}"),
             RosterStep::Address(address) => write!(f, "node {node} has the address {address}"),
             RosterStep::Promote => write!(f, "promote node {node}"),

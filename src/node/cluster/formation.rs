@@ -401,7 +401,7 @@ impl Formation {
         let replay = cx.replica.replay_status();
         let applied = cx.replica.machine().applied().0;
         match replay.to_index {
-            _ if replay.done => None,
+            _ if replay.done => cx.replica.awaits_majority().then(|| cx.replica.why_no_majority()),
             None => {
                 let why = self.why_leader_not_reached(cx);
                 Some(format!("waiting for the commit index of the leader{why}"))

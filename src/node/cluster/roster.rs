@@ -235,7 +235,7 @@ fn changes(cx: &Context<impl LogStore, impl MachineState>) -> Vec<Change> {
         let member = members.replica(ReplicaId { node, incarnation: entry.incarnation })?.replica;
         match entry.pending? {
             Pending::Remove => Some(Change::Remove(member)),
-            Pending::Voter | Pending::Promote if !members.is_voter(member) => {
+            Pending::Voter | Pending::Initial | Pending::Promote if !members.is_voter(member) => {
                 Some(Change::Promote(member))
             }
             _ => None,

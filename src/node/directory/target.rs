@@ -119,7 +119,7 @@ impl<'a> Target<'a> {
         let shrink = plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end)));
         let planned = options.planned_voters.iter().map(|(node, address)| {
             let member = ReplicaId { node: *node, incarnation: 0 };
-            RosterChange { member, step: RosterStep::PlanVoter(address.clone()) }.to_batch()
+            RosterChange { member, step: RosterStep::PlanInitialVoter(address.clone()) }.to_batch()
         });
         let further = shrink.into_iter().chain(planned);
         let reset = Some((state.applied, members));

@@ -752,6 +752,24 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
             && self.core.raft.leader().is_some()
             && !self.receiver.is_installing()
             && !self.cannot_apply()
+            && !self.awaits_majority()
+    }
+
+    /// Whether this cluster was restored, and too few of its initial voters have joined.
+    pub fn awaits_majority(&self) -> bool {
+        self.rows().roster().awaits_majority(self.core.raft.membership())
+    }
+
+    /// Why a restored cluster accepts no writes yet.
+    pub fn why_no_majority(&self) -> String {
+        let members = self.core.raft.membership();
+        let awaited =
+            self.rows().roster().awaited().map(|(node, entry)| match members.member(node) {
+                Some(_) if !entry.is_planned() => format!("node {node} is catching up"),
+                _ => format!("start the node at {} on an empty data directory", entry.address),
+            });
+        let steps = awaited.collect::<Vec<_>>().join("; ");
+        format!("this restored cluster waits for a majority of its initial voters: {steps}")
     }
 
     /// Whether another node should lead, if one can. Raft itself handles a full log.

@@ -92,11 +92,20 @@ pub struct RosterEntry {
     pub name: String,
     /// Where a planned member will listen; empty for a member.
     pub planned_at: String,
-    /// `learner`, `voter`, `promote`, or `remove`; `None` if no change waits.
+    /// `learner`, `voter`, `initial`, `promote`, or `remove`; `None` if no change waits.
     pub pending: Option<String>,
 }
 
 impl Members {
+    /// The planned members that have not joined yet.
+    pub fn planned(&self) -> impl Iterator<Item = &RosterEntry> {
+        // The roster lags behind a change of members until that change is applied.
+        let has_joined = |address| self.members.iter().any(|it| it.peer_address == address);
+        self.roster
+            .iter()
+            .filter(move |it| !it.planned_at.is_empty() && !has_joined(&*it.planned_at))
+    }
+
     /// Whether the leader has replied. Other nodes may lag.
     #[must_use]
     pub fn is_from_leader(&self) -> bool {

@@ -39,7 +39,8 @@ table! {
         connect to it. The label is its node number in hexadecimal.";
     RoundTrip = Histogram "etcd_network_peer_round_trip_time_seconds" ["To"] "Round trips of the pings to a member, one each second.";
     Handled = Counter "grpc_server_handled" ["grpc_code", "grpc_method", "grpc_service", "grpc_type"] "Calls of etcd's API that have \
-        ended, in gRPC or JSON. A series begins with its first call.";
+        ended, in gRPC or JSON. A series begins with its first call. A call that its client cancels at its \
+        deadline counts as DeadlineExceeded.";
     HandlingTime = Histogram "grpc_server_handling_seconds" ["grpc_method", "grpc_service", "grpc_type"] "Time from the turn of the \
         event loop that receives a call to the turn that ends it.";
 }

@@ -87,9 +87,17 @@ fn restore_grows_to_three_voters() {
 
     let mut new = Cluster::prepared(3);
     let list = new.list();
-    // The order of the starts does not matter.
-    new.spawn(2);
     new.spawn_with(1, &["restore", "--from", &file, "--initial-cluster", &list]);
+    let third = new.node(3).peer.to_string();
+    wait_until("the replay", || new.node(1).field("not_ready_reason").contains(&third));
+    let at = new.node(1).listen.to_string();
+    let alone = |args: &[&str]| beachctl(&[&["--endpoints", &at], args].concat(), b"");
+    fails(&alone(&["put", "early", "1"]), 3, "waits for a majority of its initial voters");
+    assert_eq!(alone(&["member", "list"]).ok().matches(" planned ").count(), 2);
+
+    new.spawn(2);
+    new.wait_ready(&[1, 2]);
+    assert!(alone(&["doctor"]).stdout.contains(&format!("planned at {third}")));
     new.spawn(3);
     new.wait_ready(&[1, 2, 3]);
     wait_until("three voters", || {

@@ -40,6 +40,8 @@ pub(crate) enum Pending {
     Voter = 2,
     Promote = 3,
     Remove = 4,
+    /// The same as `Voter`, but the node counts in [`Roster::awaits_majority`].
+    Initial = 5,
 }
 
 /// A member or a planned member.
@@ -85,7 +87,8 @@ impl RosterEntry {
             return None;
         };
         let (name, address) = std::str::from_utf8(text).ok()?.split_once(' ')?;
-        let all = [Pending::Learner, Pending::Voter, Pending::Promote, Pending::Remove];
+        let all =
+            [Pending::Learner, Pending::Voter, Pending::Promote, Pending::Remove, Pending::Initial];
         Some(Self {
             incarnation: u64::from_be_bytes(*incarnation),
             pending: match pending {
@@ -121,6 +124,17 @@ impl Roster {
         moved.map_or(&member.peer_address, |entry| &entry.address)
     }
 
+    /// The initial voters of a restored cluster that do not vote yet.
+    pub fn awaited(&self) -> impl Iterator<Item = (NodeId, &RosterEntry)> {
+        self.entries().filter(|(_, entry)| entry.pending == Some(Pending::Initial))
+    }
+
+    /// Whether the awaited nodes could be a majority of their own. They may still run on their old
+    /// data, and clients would then write to two clusters.
+    pub fn awaits_majority(&self, members: &Membership) -> bool {
+        !self.0.is_empty() && self.awaited().count() >= members.voter_count().max(1)
+    }
+
     /// Applies a change, and adds its row to `rows`.
     pub fn change(
         &mut self,
@@ -129,7 +143,10 @@ impl Roster {
     ) -> Result<(), RosterRefusal> {
         let known = self.get(member).cloned();
         let is_planned = member.incarnation == PLANNED;
-        let is_plan = matches!(step, RosterStep::PlanLearner(_) | RosterStep::PlanVoter(_));
+        let is_plan = matches!(
+            step,
+            RosterStep::PlanLearner(_) | RosterStep::PlanVoter(_) | RosterStep::PlanInitialVoter(_)
+        );
         match (is_plan, is_planned, &known) {
             (true, false, _) | (true, true, Some(_)) => return Err(RosterRefusal::Exists),
             (false, true, None) => return Err(RosterRefusal::NotPlanned),
@@ -145,6 +162,10 @@ impl Roster {
             }
             RosterStep::PlanVoter(address) => {
                 entry.pending = Some(Pending::Voter);
+                entry.address = address;
+            }
+            RosterStep::PlanInitialVoter(address) => {
+                entry.pending = Some(Pending::Initial);
                 entry.address = address;
             }
             RosterStep::Name(name) => entry.name = name,
@@ -278,6 +299,20 @@ mod tests {
         let before = roster.clone();
         roster.follow(&only(replica(3, 7), MemberRole::Voter), &mut rows);
         assert_eq!(roster, before);
+    }
+
+    #[test]
+    fn only_initial_voters_are_awaited() {
+        let (mut roster, mut rows) = (Roster::default(), Vec::new());
+        let alone = only(replica(1, 7), MemberRole::Voter);
+        for (node, step, awaits) in [
+            (2, RosterStep::PlanVoter("c:1".into()), false),
+            (3, RosterStep::PlanInitialVoter("d:1".into()), true),
+            (3, RosterStep::Remove, false),
+        ] {
+            roster.change(RosterChange { member: replica(node, 0), step }, &mut rows).unwrap();
+            assert_eq!(reread(&rows).awaits_majority(&alone), awaits);
+        }
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
 use crate::replica::machine::MachineState;
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::rows::users::features_of;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
@@ -13,8 +14,8 @@ use crate::types::{
     FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER, error_reply,
 };
 use crate::{
-    FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
-    FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
+    Bootstrap, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
+    FEATURE_REGIONS, FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
 };
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
@@ -46,6 +47,7 @@ pub(super) fn check(
 ) -> Result<(), Response> {
     check_uncommitted(cx, arrival.user, batch, backlog.turn_bytes + backlog.proposal_bytes)?;
     check_space(cx, batch)?;
+    check_initial_majority(cx, batch)?;
     backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
     if let Some(txn) = txn {
         cx.check_feature("transactions", FEATURE_TXNS)?;
@@ -161,6 +163,33 @@ pub(super) fn check_space(
         retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
         ..ErrorReply::new(ErrorCode::NoSpace, Effect::NotApplied, message)
     }))
+}
+
+/// A restored cluster that waits for its initial voters accepts only logins and changes of the
+/// roster, with which an admin can remove a voter that will never join.
+fn check_initial_majority(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    batch: &BatchRef<'_>,
+) -> Result<(), Response> {
+    let replica = &cx.replica;
+    // The roster is unknown until the node has applied the entries that the restore has written.
+    let may_await = || {
+        matches!(&replica.config().bootstrap, Bootstrap::Initial(list) if list.len() > 1)
+            && replica.raft().membership().voter_count() == 1
+    };
+    let message = if replica.awaits_majority() {
+        replica.why_no_majority()
+    } else if !replica.has_caught_up() && may_await() {
+        "this node is still replaying its log".to_owned()
+    } else {
+        return Ok(());
+    };
+    if let Some(Op::Access(change)) = batch.internal()
+        && let Ok(AccessEntry::Roster(_) | AccessEntry::TokenUse(_)) = AccessEntry::decode(change.0)
+    {
+        return Ok(());
+    }
+    Err(cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message))
 }
 
 /// Every member must support range deletes. The limit on live ones is checked here, because the
