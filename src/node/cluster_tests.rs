@@ -27,6 +27,7 @@ mod reads;
 mod recover;
 mod restarts;
 mod roles;
+mod roster;
 mod sessions;
 mod space;
 mod txns;
