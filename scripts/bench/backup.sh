@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # backup.sh: measures how much a running backup changes the p99 latency of other clients.
 #
-#   bash scripts/bench/backup.sh              1 GiB of data, 7 rounds: about 90 seconds
+#   bash scripts/bench/backup.sh              1 GiB of data, 5 rounds: about 6 minutes
 #   RATE=off bash scripts/bench/backup.sh     with this --rate instead of the default of beachctl
 #
-# One node gets MB (1024) MiB of 4 KiB values. Each of ROUNDS (7) rounds then runs the same paced
-# load twice for SECONDS_EACH (3) seconds: alone, and during a backup. The measurement includes the
-# flush with which the backup begins. The backup is discarded, because a real one is written on
-# another machine. The result is the median ratio of the two p99 latencies, for each kind of
-# request. The exit code is 1 if a median is 1.5 or more.
+# One node gets MB (1024) MiB of 4 KiB values. Each of ROUNDS (5) rounds then runs the same paced
+# load twice for SECONDS_EACH (30) seconds: alone, and during a backup. That is about as long as one
+# backup, and includes the flush with which it begins. The backup is discarded, because a real one
+# is written on another machine. The result is the median ratio of the two p99 latencies, for each
+# kind of request. The exit code is 1 if a median is 1.5 or more.
 #
 # The load has OPS (2000) requests per second from CLIENTS (16) clients, with the WORKLOAD (a) of
 # beach-loadgen: half reads, half writes. Other variables: BEACHD, BEACHCTL, LOADGEN (those in BIN),
@@ -21,7 +21,7 @@ help_if_asked "$@"
 BIN=${BIN:-target/release} OUT=${OUT:-target/backup}
 BEACHD=${BEACHD:-$BIN/beachd} BEACHCTL=${BEACHCTL:-$BIN/beachctl}
 LOADGEN=${LOADGEN:-$BIN/beach-loadgen}
-MB=${MB:-1024} ROUNDS=${ROUNDS:-7} SECONDS_EACH=${SECONDS_EACH:-3} RATE=${RATE:-}
+MB=${MB:-1024} ROUNDS=${ROUNDS:-5} SECONDS_EACH=${SECONDS_EACH:-30} RATE=${RATE:-}
 OPS=${OPS:-2000} CLIENTS=${CLIENTS:-16} WORKLOAD=${WORKLOAD:-a}
 need "$BEACHD" "$BEACHCTL" "$LOADGEN" python3
 make_work_dir "$OUT"
