@@ -1,0 +1,16 @@
+# shellcheck shell=bash disable=SC2034 # the scripts use these variables
+# The names of a release's files, and how its archives are written. A script sources this file after lib/script.sh.
+
+VERSION=$(sed -n '/^\[workspace.package\]/,/^$/s/^version = "\(.*\)"/\1/p' "$ROOT/Cargo.toml")
+DEBIAN_VERSION=${VERSION/-/\~} # Debian sorts 1.0~dev before 1.0
+ARCHITECTURE=$(dpkg --print-architecture)
+
+ARCHIVE=beachdb-$VERSION-linux-$ARCHITECTURE.tar.gz
+PACKAGE=beachdb_${DEBIAN_VERSION}_$ARCHITECTURE.deb
+IMAGE=beachdb-$VERSION-linux-$ARCHITECTURE.oci.tar
+IMAGE_TAG=beachdb:$VERSION
+
+sha256() { sha256sum "$1" | cut -d ' ' -f 1; } # FILE
+reproducible_tar() { # ARGUMENT…: writes an archive to stdout
+  tar --create --format=gnu --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner "$@"
+}

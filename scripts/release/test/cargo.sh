@@ -1,0 +1,41 @@
+#!/usr/bin/env bash
+# cargo.sh: installs BeachDB with cargo, and stores a key with the installed programs. Each run compiles everything.
+#
+#   bash scripts/release/test/cargo.sh git       from the URL of this repository, so from its last commit
+#   bash scripts/release/test/cargo.sh crates    from the files of `cargo package`, with a directory in place of crates.io
+set -euo pipefail
+. "$(dirname "$0")/../../lib/launch.sh"
+. "$(dirname "$0")/../names.sh"
+help_if_asked "$@"
+[[ $# = 1 && $1 =~ ^(git|crates)$ ]] || usage
+need cargo git jq
+need_namespaces
+# Outside the checkout, so that a crate cannot use a file that its package lacks.
+make_work_dir "${TMPDIR:-/tmp}"
+cd "$WORK_DIR"
+
+install_git() { cargo install --locked --root installed --git "file://$ROOT" beachdb; }
+
+install_crates() {
+  local manifest=(--manifest-path "$ROOT/Cargo.toml") published crate
+  mapfile -t published < <(cargo metadata "${manifest[@]}" --no-deps --format-version 1 | jq -r '.packages[] | select(.publish != []).name')
+  cargo package "${manifest[@]}" --quiet --locked --no-verify --target-dir . "${published[@]/#/--package=}"
+  cargo vendor "${manifest[@]}" --quiet --locked registry
+  for crate in package/*.crate; do
+    tar -xf "$crate" -C registry
+    printf '{"files": {}, "package": "%s"}' "$(sha256 "$crate")" > "registry/$(basename "$crate" .crate)/.cargo-checksum.json"
+  done
+  cargo install --locked --root installed --version "$VERSION" beachdb \
+    --config 'source.crates-io.replace-with="packaged"' --config "source.packaged.directory=\"$PWD/registry\""
+}
+
+store_a_key() {
+  launch beachd.log installed/bin/beachd
+  installed/bin/beachctl --timeout 30s put a b
+  [ "$(installed/bin/beachctl get a)" = b ] || fail_with_logs "the key is missing"
+}
+export -f store_a_key
+
+"install_$1"
+isolated store_a_key
+say "$(installed/bin/beachd --version) from $1 stores a key"
