@@ -131,6 +131,11 @@ pub enum Command {
     /// Encode, decode, and explain protocol frames
     #[command(subcommand)]
     Frame(Frame),
+    /// Print the script with which a shell completes commands
+    Completions {
+        /// The shell that runs the script
+        shell: beachdb_terminal::pages::Shell,
+    },
     /// List, add, promote, remove, and replace members
     #[command(subcommand)]
     Member(Member),
@@ -207,6 +212,7 @@ impl Command {
             Self::Top(_) => "top",
             Self::Monitor(_) => "monitor",
             Self::Frame(_) => "frame",
+            Self::Completions { .. } => "completions",
             Self::Member(_) => "member",
             Self::Region(_) => "region",
             Self::User(_) => "user",

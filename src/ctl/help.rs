@@ -38,7 +38,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ("Diagnosis", &["doctor", "top", "ping", "stats", "clients", "slowlog", "monitor", "trace"]),
     ("Maintenance", &["backup", "compact", "checkpoint", "verify"]),
     ("Security", &["user", "auth"]),
-    ("Tools", &["frame"]),
+    ("Tools", &["frame", "completions"]),
 ];
 
 const OVERVIEW: &str = "\
@@ -637,6 +637,18 @@ const PAGES: &[Page] = &[
         ],
         notes: &["Needs no server."],
         json: &["See beachctl frame decode."],
+        no: "",
+    },
+    Page {
+        command: "completions",
+        examples: &[
+            "beachctl completions bash > ~/.local/share/bash-completion/completions/beachctl",
+            "beachctl completions fish > ~/.config/fish/completions/beachctl.fish",
+        ],
+        notes: &[
+            "Needs no server. For zsh, save the script as _beachctl in a directory of $fpath.",
+        ],
+        json: &["The script, as without --json."],
         no: "",
     },
     Page {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`args`] | the command line, as clap sees it |
 //! | [`help`] | what `--help` shows: the commands by task, and a page for each |
+//! | [`habits`] | tips for the command words of other databases |
 //! | [`bytes`] | keys and values from text with escapes, from hex, and from files |
 //! | [`output`] | text and JSON on stdout; errors on stderr |
 //! | [`exit`] | what the exit code says about a request |
@@ -64,6 +65,7 @@ pub mod exit;
 pub mod explained;
 pub mod export;
 pub mod frames;
+pub mod habits;
 pub mod help;
 pub mod history;
 pub mod import;
@@ -101,7 +103,8 @@ use beachdb_client::{
 };
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
-use clap::CommandFactory;
+use beachdb_terminal::pages;
+use clap::{CommandFactory, Parser};
 use output::{Failure, Output};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -239,11 +242,16 @@ impl Session {
 /// Runs the program. With `--write-pages` it also writes the pages of `others`.
 #[must_use]
 pub fn main(others: &[clap::Command]) -> ExitCode {
-    let Args { global, command } = beachdb_terminal::pages::parse_beside(others);
+    pages::write_if_asked::<Args>(others);
+    let Args { global, command } = Args::try_parse().unwrap_or_else(|e| habits::advise(e).exit());
     for warning in ignored_variables("BEACHCTL_", &Args::command(), std::env::vars_os()) {
         eprintln!("beachctl: warning: {warning}");
     }
     let out = Output { json: global.json };
+    // A shell runs this at its start, so it must not need the files that a session reads.
+    if let Some(Command::Completions { shell }) = command {
+        return print_completions(shell).map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);
+    }
     let mut session = match Session::new(global) {
         Ok(session) => session,
         Err(failure) => return failure.report(out),
@@ -257,6 +265,10 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(session.out),
     }
+}
+
+fn print_completions(shell: pages::Shell) -> Result<(), Failure> {
+    Ok(std::io::stdout().write_all(&pages::completions(Args::command(), shell))?)
 }
 
 /// Runs one command, and explains it if that is wanted.
@@ -305,6 +317,7 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Top(top) => top::run(session, top),
         Command::Monitor(monitor) => monitor::run(session, monitor),
         Command::Frame(frame) => frames::run(session, frame),
+        Command::Completions { shell } => print_completions(*shell),
         Command::Member(member) => members::run(session, member),
         Command::Region(region) => region::run(session, region),
         Command::TransferLeader(transfer) => members::transfer(session, transfer),

@@ -199,7 +199,9 @@ pub(super) fn parse(line: &[u8]) -> Result<Entered, String> {
     match Line::try_parse_from(words) {
         Ok(line) => Ok(Entered::Line(Box::new(line))),
         Err(e) if !e.use_stderr() => Ok(Entered::Help(e.to_string())),
-        Err(e) => Err(words::open_quote(&tokens).unwrap_or_else(|| e.to_string())),
+        Err(e) => {
+            Err(words::open_quote(&tokens).unwrap_or_else(|| super::habits::advise(e).to_string()))
+        }
     }
 }
 

@@ -16,11 +16,13 @@
 
 use clap::builder::Resettable::Reset;
 use clap::{Command, Parser};
-use clap_complete::{Shell, generate_to};
+use clap_complete::{generate, generate_to};
 use clap_mangen::Man;
 use std::fs;
 use std::io;
 use std::path::Path;
+
+pub use clap_complete::Shell;
 
 /// The argument that asks for the pages.
 const FLAG: &str = "--write-pages";
@@ -29,15 +31,16 @@ const FLAG: &str = "--write-pages";
 /// and ends the process.
 #[must_use]
 pub fn parse<C: Parser>() -> C {
-    parse_beside::<C>(&[])
+    write_if_asked::<C>(&[]);
+    C::parse()
 }
 
-/// The same for a program that also writes the pages of others.
-#[must_use]
-pub fn parse_beside<C: Parser>(others: &[Command]) -> C {
+/// With `--write-pages PREFIX`, writes the pages of this program and of `others`, and ends the
+/// process.
+pub fn write_if_asked<C: Parser>(others: &[Command]) {
     let mut words = std::env::args_os().skip(1);
     if words.next().is_none_or(|word| word != FLAG) {
-        return C::parse();
+        return;
     }
     let Some(prefix) = words.next() else {
         eprintln!("{FLAG} needs a directory, as in {FLAG} /usr/local");
@@ -80,6 +83,15 @@ pub fn write(mut command: Command, prefix: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The script with which `shell` completes `command`.
+#[must_use]
+pub fn completions(mut command: Command, shell: Shell) -> Vec<u8> {
+    let name = command.get_name().to_owned();
+    let mut script = Vec::new();
+    generate(shell, &mut command, name, &mut script);
+    script
 }
 
 /// The page of a command, and those of the commands in it.

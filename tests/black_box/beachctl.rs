@@ -837,3 +837,15 @@ fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
 fn man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beachctl"), &["beachctl", "beachd"]);
 }
+
+#[test]
+fn completions_work_in_bash() {
+    let without_login = ["--user=anna", "--token-file=/nowhere", "completions", "bash"];
+    let script = beachctl(&without_login, b"").ok();
+    let ask = "COMP_WORDS=(beachctl member pro) COMP_CWORD=2; _beachctl beachctl pro member";
+    let mut bash = std::process::Command::new("bash");
+    let mut file = tempfile::NamedTempFile::new().unwrap();
+    write!(file, "{script}\n{ask}; echo \"${{COMPREPLY[@]}}\"").unwrap();
+    assert_eq!(bash.arg(file.path()).output().unwrap().stdout, b"promote\n");
+    assert_eq!(beachctl(&["completions", "cmd"], b"").code, Some(2));
+}
