@@ -57,7 +57,7 @@ const EXAMPLES: &str = "\
 Examples:
   beachd                                        a durable single-node database in ./beachd-data
   beachd demo                                   three nodes to watch and to disturb in a browser
-  beachd --data-dir /var/lib/beachdb --listen 0.0.0.0:7400 \\
+  beachd --data-dir /var/lib/beachd --listen 0.0.0.0:7400 \\
          --tls-cert server.pem --tls-key server.key --tls-client-ca ca.pem
   beachd --listen 127.0.0.1:0 --http off        a port chosen by the system, printed in the `ready` line
   BEACHD_MAX_CONNECTIONS=500 beachd --config /etc/beachd.toml
@@ -72,7 +72,7 @@ A fourth node for a running cluster. If the cluster was created with --cluster-i
   beachctl --endpoints 10.0.0.1:7400 member promote 4               the node becomes a voter
 
 In the config file, the settings have the same names without the leading dashes. Write one `name = value` per line:
-  data-dir = \"/var/lib/beachdb\"
+  data-dir = \"/var/lib/beachd\"
   memtable-size = \"128MiB\"
   idle-timeout = \"5m\"
 A flag overrides an environment variable (BEACHD_DATA_DIR, ...), and a variable overrides the config file.

@@ -20,10 +20,10 @@ use std::path::{Path, PathBuf};
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
 #[command(after_help = "\
 Examples:
-  beachd recover --data-dir /var/lib/beachdb --force-new-cluster             show the plan, ask, recover
-  beachd recover --data-dir /var/lib/beachdb --force-new-cluster </dev/null  only show the plan, to compare survivors
-  beachd recover --data-dir /var/lib/beachdb --force-new-cluster --yes --new-cluster-id beachdb-2
-  beachd recover --data-dir /var/lib/beachdb --force-new-cluster --node-id 3 --new-cluster-id beachdb   if IDENTITY is lost
+  beachd recover --data-dir /var/lib/beachd --force-new-cluster             show the plan, ask, recover
+  beachd recover --data-dir /var/lib/beachd --force-new-cluster </dev/null  only show the plan, to compare survivors
+  beachd recover --data-dir /var/lib/beachd --force-new-cluster --yes --new-cluster-id beachdb-2
+  beachd recover --data-dir /var/lib/beachd --force-new-cluster --node-id 3 --new-cluster-id beachdb   if IDENTITY is lost
 
 Use this ONLY if a majority of the voters is permanently lost. Choose the survivor whose last entry has the highest term; if
 several have that term, choose the one with the highest index. Acknowledged writes can be lost. Never start the other members

@@ -33,9 +33,9 @@ pub(super) fn is_confirmed(
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
 #[command(after_help = "\
 Examples:
-  beachd rejoin --data-dir /var/lib/beachdb
-  beachd rejoin --data-dir /var/lib/beachdb --yes
-  beachd rejoin --data-dir /var/lib/beachdb --cluster-id beachdb --node-id 3      if IDENTITY is damaged
+  beachd rejoin --data-dir /var/lib/beachd
+  beachd rejoin --data-dir /var/lib/beachd --yes
+  beachd rejoin --data-dir /var/lib/beachd --cluster-id beachdb --node-id 3      if IDENTITY is damaged
 
 Nothing is deleted: the old data moves to DIR/damaged-<old incarnation>.
 Exit codes: 0 done, 1 failed or not confirmed, 2 usage error.")]

@@ -101,7 +101,7 @@ pub(crate) fn range_end(text: &str) -> Result<Box<[u8]>, String> {
 #[command(after_help = "\
 Examples:
   beachd verify monday.backup                     a file of beachctl backup, or of etcdctl snapshot save
-  beachd verify --data-dir /var/lib/beachdb       a data directory that is not in use; for a running node, use beachctl verify
+  beachd verify --data-dir /var/lib/beachd        a data directory that is not in use; for a running node, use beachctl verify
   beachd verify --data-dir /backup/monday         a checkpoint
 
 The command changes nothing. For each damaged file, stderr shows the offset, the expected value, and the actual value.
