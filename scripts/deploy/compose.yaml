@@ -10,7 +10,7 @@
 x-beachd: &beachd
   image: beachdb
   pull_policy: never # beach1 builds it, for all of them
-  restart: on-failure
+  restart: unless-stopped # also after a reboot of the host
   # The network of this file is open to whoever reaches it. With certificates: BEACHD_TLS_CERT and so on, see `beachd --help`.
   environment: { BEACHD_INSECURE: "true" }
   stop_grace_period: 30s

@@ -1,0 +1,36 @@
+#!/usr/bin/env bash
+# release.sh: builds the files of a release from a clean checkout: an archive, a Debian package, a container image, and SHA256SUMS.
+#
+#   bash scripts/release.sh                  write them to target/dist, for the processor of this machine
+#   sudo bash scripts/release/test.sh        test them
+#
+# It needs Debian or Ubuntu, with Rust from rustup and the packages buildah, gcc, git, jq, and libc6-dev.
+# Every checkout of a commit gives the same bytes, if the versions of Rust and of the system's packages are the same.
+set -euo pipefail
+. "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/release/names.sh"
+help_if_asked "$@"
+[ $# = 0 ] || usage
+need buildah cargo dpkg-deb git jq
+cd "$ROOT"
+changes=$(git status --porcelain)
+[ -z "$changes" ] || { say "the checkout is not clean:"$'\n'"$changes"; exit 1; }
+
+umask 022
+SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+export SOURCE_DATE_EPOCH LC_ALL=C TZ=UTC
+rm -rf target/dist target/staging
+mkdir -p target/staging/dist
+out=target/staging/dist
+tree=target/staging/${ARCHIVE%.tar.gz}
+
+bash scripts/release/programs.sh "$tree/bin"
+bash scripts/release/tree.sh "$tree"
+reproducible_tar -C "${tree%/*}" "${tree##*/}" | gzip -9n > "$out/$ARCHIVE"
+bash scripts/release/package.sh "$tree" "$out/$PACKAGE"
+bash scripts/release/image.sh "$tree/bin" "$out/$IMAGE"
+(cd $out && sha256sum "$ARCHIVE" "$PACKAGE" "$IMAGE" | tee SHA256SUMS)
+
+# A failed run leaves no partial release.
+mv -T $out target/dist
+say "the files are in target/dist"

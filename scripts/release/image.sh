@@ -1,0 +1,47 @@
+#!/usr/bin/env bash
+# image.sh: makes the image of scripts/deploy/Dockerfile, as an OCI archive. scripts/release.sh calls it, and sets SOURCE_DATE_EPOCH.
+#
+#   bash scripts/release/image.sh BIN FILE    BIN has the programs
+#
+# It needs no container engine, no base image, and no network.
+set -euo pipefail
+. "$(dirname "$0")/../lib/launch.sh"
+. "$(dirname "$0")/names.sh"
+help_if_asked "$@"
+[ $# = 2 ] || usage
+out=$(realpath -m "$2")
+make_work_dir "${TMPDIR:-/tmp}"
+install -D -t "$WORK_DIR/context/target/release" "$1"/{beachd,beachctl}
+cd "$WORK_DIR"
+
+store() { buildah --root "$WORK_DIR/store" --runroot "$WORK_DIR/run" --storage-driver vfs "$@"; }
+store build --quiet --isolation chroot --format docker --timestamp "$SOURCE_DATE_EPOCH" --identity-label=false \
+  --target prebuilt --tag beachdb --file "$ROOT/scripts/deploy/Dockerfile" context > /dev/null
+store push --quiet beachdb "oci:layout:$IMAGE_TAG"
+health_check=$(store inspect --type image beachdb | jq -e .Docker.config.Healthcheck)
+store rmi --all > /dev/null # without root, rm could not remove the files of the image's user
+cd layout
+
+blob() { jq -r "$2.digest | \"blobs/\" + sub(\":\"; \"/\")" "$1"; } # FILE DESCRIPTOR: prints the path of the blob
+edit() { # FILE JQ_ARGUMENT…
+  jq -c "${@:2}" "$1" > edited
+  mv edited "$1"
+}
+rehash() { # FILE DESCRIPTOR: renames a blob that was edited, and updates its descriptor
+  local old sum
+  old=$(blob "$1" "$2")
+  sum=$(sha256 "$old")
+  edit "$1" "$2 += {digest: \"sha256:$sum\", size: $(stat -c %s "$old")}"
+  mv "$old" "blobs/sha256/$sum"
+}
+
+# The OCI format has no health check, so buildah has dropped it. Docker's field is added again; other engines ignore unknown fields.
+manifest=$(blob index.json '.manifests[0]')
+edit "$(blob "$manifest" .config)" ".config.Healthcheck = $health_check"
+rehash "$manifest" .config
+# Without containerd, `docker load` reads this file instead of index.json.
+blob "$manifest" '.layers[]' | jq -Rnc --arg config "$(blob "$manifest" .config)" --arg tag "$IMAGE_TAG" \
+  '[{Config: $config, RepoTags: [$tag], Layers: [inputs]}]' > manifest.json
+rehash index.json '.manifests[0]'
+
+reproducible_tar --mode=u=rwX,go=rX -- * > "$out"

@@ -1,0 +1,34 @@
+#!/usr/bin/env bash
+# licenses.sh: collects the licenses of all code that is linked into the programs of a release. It fails if a crate has no license file.
+#
+#   bash scripts/release/licenses.sh DIRECTORY    one subdirectory for each component, and the list INDEX
+set -euo pipefail
+. "$(dirname "$0")/../lib/script.sh"
+help_if_asked "$@"
+[ $# = 1 ] || usage
+out=$(realpath -m "$1")
+cd "$ROOT"
+
+add() { # NAME VERSION LICENSE FILE…
+  install -Dm644 -t "$out/$1-$2" "${@:4}"
+  echo "$1 $2: $3" >> "$out/INDEX"
+}
+debian_version() { dpkg-query --show --showformat '${Version}' "$1:$(dpkg --print-architecture)"; } # PACKAGE
+
+rust=$(rustc --print sysroot)/share/doc/rust
+common=/usr/share/common-licenses
+add rust-std "$(rustc --version | cut -d ' ' -f 2)" 'MIT OR Apache-2.0' "$rust/COPYRIGHT-library.html" "$rust"/licenses/{Apache-2.0,MIT,Unicode-3.0}.txt
+add glibc "$(debian_version libc6-dev)" LGPL-2.1-or-later /usr/share/doc/libc6/copyright $common/LGPL-2.1
+add libgcc "$(debian_version libgcc-s1)" 'GPL-3.0-or-later WITH GCC-exception-3.1' /usr/share/doc/libgcc-s1/copyright $common/GPL-3
+
+linked=$(cargo tree --locked -p beachdb -p beach-loadgen -p beach-dump --edges normal --prefix none | cut -d ' ' -f 1,2)
+crates=$(cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)" | jq -r --arg linked "$linked" '
+  .packages[] | select(.source and ("\(.name) v\(.version)" | IN($linked | splits("\n")))) | [.name, .version, .license, .manifest_path] | @tsv')
+while IFS=$'\t' read -r name version license manifest; do
+  source=${manifest%/*}
+  mapfile -t files < <(find "$source" -type f -iregex '.*/\(licen[cs]e\|unlicense\|copying\|copyright\|notice\)[^/]*' -printf '%P\n')
+  [ ${#files[@]} -gt 0 ] || { say "$name $version has no license file"; exit 1; }
+  # A crate may contain code of others, with a license in a subdirectory.
+  for file in "${files[@]}"; do install -Dm644 "$source/$file" "$out/$name-$version/$file"; done
+  echo "$name $version: $license" >> "$out/INDEX"
+done <<< "$crates"

@@ -1,0 +1,25 @@
+#!/usr/bin/env bash
+# tree.sh: adds all other files of a release to its programs, in the layout of /usr/local. scripts/release.sh calls it.
+#
+#   bash scripts/release/tree.sh TREE    TREE/bin has the programs
+set -euo pipefail
+. "$(dirname "$0")/../lib/script.sh"
+help_if_asked "$@"
+[ $# = 1 ] || usage
+tree=$(realpath "$1")
+doc=$tree/share/doc/beachdb
+cd "$ROOT"
+
+# beachctl also writes the pages of beachd.
+for program in "$tree"/bin/*; do
+  [ "${program##*/}" = beachd ] || "$program" --write-pages "$tree" > /dev/null
+done
+install -t "$tree/bin" scripts/deploy/beachd-backup
+install -Dm644 -t "$tree/lib/systemd/system" scripts/deploy/*.{service,timer}
+install -Dm644 -t "$tree/share/beachdb" scripts/deploy/{alerts.yaml,beachd.toml,grafana.json}
+git ls-files -z CHANGELOG.md LICENSE README.md SECURITY.md docs proto-spec --error-unmatch | xargs -0 -I{} install -Dm644 {} "$doc/{}"
+bash scripts/release/licenses.sh "$doc/licenses"
+
+cd "$tree"
+sums=$(find . -type f -printf '%P\0' | sort -z | xargs -0 sha256sum)
+echo "$sums" > "$doc/SHA256SUMS"
