@@ -1050,15 +1050,19 @@ fn silent_learners(survey: &Survey) -> Vec<Finding> {
 
 /// Members that a restore or etcd's API has planned, and that have not joined.
 fn planned_members(survey: &Survey) -> Vec<Finding> {
-    let planned = survey.leader().into_iter().flat_map(|(_, answer)| answer.members.planned());
-    let findings = planned.map(|RosterEntry { node, planned_at, .. }| {
-        let what = format!("a member is planned at {planned_at}, but has not joined");
-        let todo = format!(
-            "start it on an empty data directory, or remove it: etcdctl member remove {node:x}"
-        );
-        finding("planned_member", Level::Soon, &[], what)
-            .seen("the leader's log has the result of its last probe of this address")
-            .todo(todo)
-    });
+    let Some((_, leader)) = survey.leader() else { return Vec::new() };
+    let findings =
+        leader.members.planned().map(|RosterEntry { node, planned_at, pending, .. }| {
+            // A restored cluster refuses writes until a majority of its initial voters has joined.
+            let blocks_writes = pending.as_deref() == Some("initial") && !leader.status.ready;
+            let level = if blocks_writes { Level::Now } else { Level::Soon };
+            let what = format!("a member is planned at {planned_at}, but has not joined");
+            let todo = format!(
+                "start it on an empty data directory, or remove it: etcdctl member remove {node:x}"
+            );
+            finding("planned_member", level, &[], what)
+                .seen("the leader's log has the result of its last probe of this address")
+                .todo(todo)
+        });
     findings.collect()
 }

@@ -54,7 +54,7 @@ Examples:
 
 The command first checks all of its source. By default, the revision then jumps, so that clients read their keys again.
 During this time, the ports are open, but the node does not reply to any request, not even to /healthz.
-After the restore, the node runs like beachd with the same settings. To start it again later, omit `restore`.
+After the restore, the node runs like beachd with the same settings. To start it again later, omit `restore` and --from.
 If the command is interrupted, run it again. If it reports that the directory is not empty, the restore is complete.
 Under systemd or in a container, run the command once with --no-start, and then start beachd.
 Exit codes: 0 stopped by SIGTERM or SIGINT (with --no-start: done), 1 failed, 2 usage error."
@@ -63,7 +63,7 @@ pub struct RestoreArgs {
     /// Backup file, snapshot of etcd, or checkpoint to restore; it is not changed
     #[arg(long, value_name = "PATH", value_parser = path_parser())]
     pub from: PathBuf,
-    /// Only create the data directory, print the command that starts the node, and exit
+    /// Only create the data directory, print how to start the node, and exit
     #[arg(long)]
     pub no_start: bool,
     /// For a region that was split after the checkpoint: drop its keys from KEY on, which belong to

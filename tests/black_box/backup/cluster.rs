@@ -94,6 +94,7 @@ fn restore_grows_to_three_voters() {
     let alone = |args: &[&str]| beachctl(&[&["--endpoints", &at], args].concat(), b"");
     fails(&alone(&["put", "early", "1"]), 3, "waits for a majority of its initial voters");
     assert_eq!(alone(&["member", "list"]).ok().matches(" planned ").count(), 2);
+    assert_eq!(alone(&["doctor"]).code, Some(1));
 
     new.spawn(2);
     new.wait_ready(&[1, 2]);
