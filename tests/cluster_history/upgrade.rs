@@ -16,22 +16,28 @@ use beachdb_client::RegionRequest;
 use beachdb_client::table::{RowRange, Table};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use testkit::cluster::Cluster;
 use testkit::{Ability, beachctl, or_skip};
 
-/// The commit to come from: the first release.
-const OLD: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
+/// Version 0.1.0.
+const FIRST: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
+/// The first release with transactions, leases, regions, and etcd's API.
+const SECOND: &str = "70f3bfb7b7ec167ea91647622a915e0d2be1fd28";
 
 fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// `beachd` of an earlier commit; built now, unless an earlier run did. The first release also has
-/// `beachctl` beside it. `Err` says why it cannot be.
+/// Builds `beachd` of an earlier commit, with `beachctl` beside it, unless an earlier run did.
 fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
+    // Two tests may need the same commit.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _building = BUILDING.lock().expect("no other build has failed");
     let upgrade = repository().join("target/upgrade");
     let (at, program) = (upgrade.join(commit), upgrade.join(commit).join("beachd"));
-    if program.exists() {
+    let names = ["beachctl", "beachd"];
+    if names.iter().all(|name| at.join(name).exists()) {
         return Ok(program);
     }
     let git = |args: &[&str]| {
@@ -53,10 +59,9 @@ fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     let target = at.join("build");
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--quiet", "--locked", "--package", "beachdb", "--bin", "beachd"]);
-    let mut names = vec!["beachd"];
-    if commit == OLD {
-        cargo.args(["--package", "beach-tools", "--bin", "beachctl"]);
-        names.insert(0, "beachctl");
+    cargo.args(["--bin", "beachctl"]);
+    if commit == FIRST {
+        cargo.args(["--package", "beach-tools"]);
     }
     cargo.arg("--target-dir").arg(&target).current_dir(&sources);
     // Without optimization, most dependencies are built already. The old `beach-register` is not
@@ -81,18 +86,31 @@ fn restart(cluster: &mut Cluster, node: u64, program: Option<PathBuf>) {
 
 #[test]
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
-fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
-    let Some(old) = or_skip(build(OLD)) else { return };
+fn upgrade_from_6bc37d9() {
+    // New features must not be used, because they prevent a downgrade.
+    let habits = Habits { old: true, ..Habits::default() };
+    upgrade_under_load(FIRST, habits, assert_split_is_refused);
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+fn upgrade_from_70f3bfb() {
+    upgrade_under_load(SECOND, Habits::default(), |_, _| ());
+}
+
+/// Upgrades three nodes one by one, downgrades one, and upgrades it again. `check_mixed` gets the
+/// endpoints and the downgraded node.
+fn upgrade_under_load(commit: &str, habits: Habits, check_mixed: fn(&[String], u64)) {
+    let Some(old) = or_skip(build(commit)) else { return };
     let mut cluster = Cluster::prepared(3);
-    // The least that the old one takes.
+    // The least that 0.1.0 accepts.
     cluster.args.extend(["--segment-size", "32MiB"].map(str::to_owned));
     for node in &mut cluster.nodes {
         node.program = Some(old.clone());
     }
     let seed = given_seed().unwrap_or_else(any_seed);
-    // New features must not be used, because they prevent a downgrade.
-    let habits = Habits { old: true, ..Habits::default() };
-    let notes = run_seeded("a rolling upgrade", seed, habits, &mut cluster, |cluster, load| {
+    let name = format!("a rolling upgrade from {commit:.7}");
+    let notes = run_seeded(&name, seed, habits, &mut cluster, |cluster, load| {
         assert_tables_work(&cluster.endpoints());
         assert_new_client_reads_old_reports(&cluster.endpoints());
         // The followers first, and then the leader.
@@ -105,7 +123,7 @@ fn a_cluster_is_upgraded_node_by_node_under_load_and_one_goes_back() {
         // One goes back, and leads the new ones for a while.
         let back = cluster.follower();
         restart(cluster, back, Some(old.clone()));
-        assert_split_is_refused(&cluster.endpoints(), back);
+        check_mixed(&cluster.endpoints(), back);
         crate::faults::move_leader(cluster, back);
         load.goes_on();
         restart(cluster, back, None);

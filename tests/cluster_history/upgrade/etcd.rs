@@ -1,6 +1,6 @@
 //! A rolling upgrade under etcd's Go client, from the first release with etcd's API.
 
-use super::{build, restart};
+use super::{SECOND, build, restart};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex};
 use testkit::cluster::Cluster;
 use testkit::{has_program, or_skip, wait_until};
 
-const OLD: &str = "70f3bfb7b7ec167ea91647622a915e0d2be1fd28";
 const LOGIN: &str = "--user=root:sand-castle";
 
 /// A running `etcdctl`, with the lines that it has printed.
@@ -84,7 +83,7 @@ fn revisions_leases_passwords_and_watches_survive() {
     if !has_program("etcdctl", "etcd-client") || !has_program("curl", "curl") {
         return;
     }
-    let Some(old) = or_skip(build(OLD)) else { return };
+    let Some(old) = or_skip(build(SECOND)) else { return };
     let mut cluster = Cluster::prepared(3);
     cluster.be_patient();
     cluster.nodes.iter_mut().for_each(|node| node.program = Some(old.clone()));
