@@ -1,0 +1,42 @@
+"""The command lines: each subcommand, alias, flag, possible value, and environment variable that `--help` lists."""
+
+import re
+import subprocess
+from pathlib import Path
+
+PROGRAMS = "beachd beachctl beach-loadgen beach-bench beach-sim beach-crash manifest_dump sst_dump wal_dump".split()
+
+
+def options_in(text: str) -> set[str]:
+    """A value has the form `--flag=value`, and a variable the form `--flag=$NAME`."""
+    names = set()
+    for short, flag, rest in re.findall(r"^(?:  (-\w), |      )(--[\w-]+)(.*(?:\n+ {10}.*)*)", text, re.MULTILINE):
+        names |= {flag, short or flag}
+        names |= {f"{flag}=${name}" for name in re.findall(r"\[env: (\w+)", rest)}
+        names |= {f"{flag}={value}" for value in re.findall(r"^ +- ([\w-]+)(?::|$)", rest, re.MULTILINE)}
+        names |= {f"{flag}={value}" for value in listed("possible values", rest)}
+        names |= set(listed("alias(?:es)?", rest))
+    return names
+
+
+def listed(label: str, text: str) -> list[str]:
+    return [word for words in re.findall(rf"\[{label}: (.*?)\]", text) for word in words.split(", ")]
+
+
+def subcommands_in(text: str) -> dict[str, list[str]]:
+    """The aliases of each subcommand. The first page of beachctl has other headings than `Commands:`."""
+    lists = text.split("\nOptions:")[0].split("\nUsage:")[-1]
+    rows = re.findall(r"^  ([a-z][\w-]*)  +(.*)", lists, re.MULTILINE)
+    return {name: listed("alias(?:es)?", about) for name, about in rows if name != "help"}
+
+
+def list_flags(programs: Path) -> dict[str, set[str]]:
+    surface = {}
+    commands = [[program] for program in PROGRAMS]
+    while commands:
+        command = commands.pop()
+        text = subprocess.check_output([programs / command[0], *command[1:], "--help"], env={"NO_COLOR": "1"}, text=True)
+        subcommands = subcommands_in(text)
+        surface[" ".join(command)] = options_in(text).union(subcommands, *subcommands.values())
+        commands += [[*command, name] for name in subcommands]
+    return surface
