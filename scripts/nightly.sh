@@ -19,7 +19,8 @@
 # planted   the simulator and real crashes must find planted bugs
 # wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior
-# extras    the load generators for etcd and for other engines, the container image, a short run of the benchmarks, and the incidents for doctor
+# extras    the load generators for etcd and for other engines, a short run of the benchmarks, and the incidents for doctor
+# dist      the files of a release are built, and each way to install BeachDB is tested (as root, in a clean checkout)
 # kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back
 # coverage  the tests must cover 90 % of all lines
 # browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
@@ -34,7 +35,7 @@ export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets
 . "$(dirname "$0")/lib/script.sh"
 cd "$ROOT" || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras kube coverage browser)
+ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras dist kube coverage browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
 HOURS=1 SEED=$((RANDOM + 1)) DRY=no PARTS=()
@@ -123,7 +124,11 @@ part_wire() {
   go bash scripts/planted.sh --wire
 }
 part_miri() { go bash scripts/miri.sh; }
-part_extras() { go bash .ci/run peers image bench && go python3 -B scripts/incidents.py --seed "$SEED"; }
+part_extras() { go bash .ci/run peers bench && go python3 -B scripts/incidents.py --seed "$SEED"; }
+part_dist() {
+  [ $DRY = yes ] || unshare --net --mount --pid --fork true || { echo "this part needs root, and namespaces"; return 3; }
+  go bash .ci/run dist
+}
 part_kube() { # .ci/run reports a skip only in its summary
   go bash .ci/run kubernetes_full || return 1
   [ $DRY = yes ] || ! grep SKIPPED target/skips.log || return 3

@@ -13,7 +13,7 @@ help_if_asked "$@"
 [ $# = 0 ] || usage
 need buildah cargo dpkg-deb git jq
 cd "$ROOT"
-changes=$(git status --porcelain)
+changes=$(git status --porcelain --untracked-files=no)
 [ -z "$changes" ] || { say "the checkout is not clean:"$'\n'"$changes"; exit 1; }
 
 umask 022

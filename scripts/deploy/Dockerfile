@@ -21,15 +21,14 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["beachd", "healt
 # SIGTERM, Docker's default, drains, for --drain-timeout (15 s) at most; without --stop-timeout Docker kills after 10 s.
 ENTRYPOINT ["beachd"]
 
-# `--target prebuilt` takes the programs that the RUN commands below have built on this machine.
+# `--target prebuilt` takes the programs that the RUN command below has built on this machine. scripts/release.sh uses it.
 FROM base AS prebuilt
 COPY target/release/beachd target/release/beachctl /bin/
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo rustc --locked --release -p beachdb --bin beachd -- -C target-feature=+crt-static -C strip=symbols
-RUN cargo rustc --locked --release -p beachdb --bin beachctl -- -C target-feature=+crt-static -C strip=symbols
+RUN bash scripts/release/programs.sh target/release beachd beachctl
 
 FROM base
 COPY --from=build /src/target/release/beachd /src/target/release/beachctl /bin/

@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
-# programs.sh: builds the programs of a release, static and stripped. scripts/release.sh calls it.
+# programs.sh: builds the programs of a release, static and stripped. scripts/release.sh and the Dockerfile call it.
 #
-#   bash scripts/release/programs.sh DIRECTORY    copy the programs to DIRECTORY; the build is cached in target/static
+#   bash scripts/release/programs.sh DIRECTORY [PROGRAM…]    copy these programs, or all, to DIRECTORY; the build is cached in target/static
 #
 # The programs contain no path of this machine, so every checkout of a commit gives the same bytes with the same compiler and C library.
 set -euo pipefail
 . "$(dirname "$0")/../lib/script.sh"
 help_if_asked "$@"
-[ $# = 1 ] || usage
+[ $# -ge 1 ] || usage
 need cargo cc
 out=$(realpath -m "$1")
 cd "$ROOT"
 
 PROGRAMS=(beachd beachctl beach-loadgen manifest_dump sst_dump wal_dump)
+[ $# = 1 ] || PROGRAMS=("${@:2}")
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
 flags=(-Ctarget-feature=+crt-static -Cstrip=symbols "--remap-path-prefix=$ROOT=/beachdb" "--remap-path-prefix=$cargo_home=/cargo")
 # The caller's settings must not change a release. For example, .ci/run turns LTO off.
