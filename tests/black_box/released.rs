@@ -1,6 +1,8 @@
 //! Data directories of released versions, as `tests/released/make.sh` made them: today's programs
 //! find every key and value in them, know their users, and write on.
 
+mod imported;
+
 use crate::etcd::json::{Http, b64};
 use beachdb::base::NodeId;
 use beachdb::base::access::Token;
@@ -22,6 +24,9 @@ type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 /// The last key that was written to the node that was alone: its log has it, and neither its
 /// checkpoint nor the cluster.
 const LAST: &[u8] = b"only in the log";
+
+/// The header lines of a call without a login.
+const NO_LOGIN: &str = "Host: localhost\r\n";
 
 /// The directories of one release.
 struct Release {
@@ -81,7 +86,7 @@ impl Release {
         all
     }
 
-    /// Restores a checkpoint as the cluster `new`, and returns its data directory.
+    /// Restores a checkpoint or a backup as the cluster `new`, and returns its data directory.
     fn restore(&self, checkpoint: &str) -> PathBuf {
         let data = self.path("restored");
         let mut restore = program(env!("CARGO_BIN_EXE_beachd"));
@@ -91,9 +96,9 @@ impl Release {
         data
     }
 
-    /// The calls that the release answered on the node with a history: path, request, and response.
-    fn calls(&self) -> Vec<(String, Value, Value)> {
-        let calls = fs::read_to_string(self.path("history.calls")).expect("kept");
+    /// The calls that the release answered on this node: path, request, and response.
+    fn calls(&self, node: &str) -> Vec<(String, Value, Value)> {
+        let calls = fs::read_to_string(self.path(&format!("{node}.calls"))).expect("kept");
         let json = |text| serde_json::from_str(text).expect("JSON");
         let call = |line| match str::split(line, '\t').collect::<Vec<_>>()[..] {
             [path, request, response] => (path.to_owned(), json(request), json(response)),
@@ -237,8 +242,12 @@ fn released_embedded_database_has_its_data() {
     }
 }
 
-fn assert_same_response(http: &mut Http, (path, request, expected): &(String, Value, Value)) {
-    let [found, expected] = [http.ok(path, request), expected.clone()].map(|mut response| {
+fn assert_same_response(http: &mut Http, headers: &str, call: &(String, Value, Value)) {
+    let (path, request, expected) = call;
+    let (status, found) = http.post_with(path, headers, &request.to_string());
+    assert_eq!(status, 200, "{path} {request}: {found}");
+    let found: Value = serde_json::from_str(&found).expect("JSON");
+    let [found, expected] = [found, expected.clone()].map(|mut response| {
         // The term and the remaining time of a lease change.
         response
             .as_object_mut()
@@ -254,11 +263,12 @@ fn assert_same_response(http: &mut Http, (path, request, expected): &(String, Va
 #[ignore = "long"]
 fn released_history_leases_and_roles_are_kept() {
     for release in Release::with("history") {
-        let calls = release.calls();
-        assert!(calls.len() > 20, "{} calls", calls.len());
+        let calls = release.calls("history");
+        // Ten revisions change a key, and seven calls are not ranges. 70f3bfb has more revisions.
+        assert!(calls.len() >= 17, "{} calls", calls.len());
         let daemon = Daemon::start(&release.path("history"), &[]);
         let mut http = Http::connect(daemon.listen);
-        calls.iter().for_each(|call| assert_same_response(&mut http, call));
+        calls.iter().for_each(|call| assert_same_response(&mut http, NO_LOGIN, call));
         for (lease, name) in [(1, "flushed"), (2, "logged")] {
             let token = Token::parse(&format!("password-of-{name}")).expect("a token");
             client(daemon.listen, Some(Login { user: name.to_owned(), token })).expect("a login");
@@ -276,12 +286,12 @@ fn released_checkpoint_has_leases_and_roles() {
     for release in Release::with("history-checkpoint") {
         let daemon =
             Daemon::start(&release.restore("history-checkpoint"), &["--cluster-id", "new"]);
-        let mut calls = release.calls();
+        let mut calls = release.calls("history");
         let last_range = calls.iter().rposition(|(path, ..)| path == "kv/range").expect("a range");
         // A restored cluster has no older revisions.
         calls[last_range].1["revision"] = 0.into();
         let mut http = Http::connect(daemon.listen);
-        calls[last_range..].iter().for_each(|call| assert_same_response(&mut http, call));
+        calls[last_range..].iter().for_each(|call| assert_same_response(&mut http, NO_LOGIN, call));
     }
 }
 

@@ -95,8 +95,16 @@ rm -r kept/member-3/damaged-*
 strace -f -o /dev/null -e inject=sync_file_range:signal=SIGKILL:when=1 "$BIN/embedded" kept/embedded >> said || true
 
 # One node with old versions, leases, roles, and an alarm. The first half is in tables, and the second half only in the log.
-call() { curl -sf "127.0.0.1:7400/v3/$1" -d "$2"; } # PATH REQUEST
-keep() { printf '%s\t%s\t%s\n' "$1" "$2" "$(call "$1" "$2")" >> kept/history.calls; }
+call() { curl -sf "127.0.0.1:7400/v3/$1" -d "$2" -H "Authorization: ${token:-}"; } # PATH REQUEST
+keep() { # PATH REQUEST
+  local response
+  response=$(call "$1" "$2")
+  printf '%s\t%s\t%s\n' "$1" "$2" "$response" >> "$calls"
+}
+compact() {
+  ctl compact
+  until "$BIN/beachctl" --json stats | grep -q '"compaction_asked_for":false'; do sleep 0.1; done
+}
 etcd() { etcdctl --endpoints 127.0.0.1:7400 "$@" >> said; }
 features() { # NAME LEASE
   call lease/grant "{\"ID\": $2, \"TTL\": 86400}" >> said
@@ -106,11 +114,10 @@ features() { # NAME LEASE
   etcd user add "$1:password-of-$1"; etcd role add "$1"; etcd user grant-role "$1" "$1"
   etcd role grant-permission "$1" readwrite --prefix "$1/"
 }
-at=127.0.0.1:7400
+at=127.0.0.1:7400 calls=kept/history.calls
 start kept/history 7400; ready 7400
 features flushed 1
-ctl compact
-until "$BIN/beachctl" --json stats | grep -q '"compaction_asked_for":false'; do sleep 0.1; done
+compact
 features logged 2
 call maintenance/alarm '{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": 7}' >> said
 last=$(call kv/range '{"key": "AA=="}' | grep -oP '"revision":"\K[0-9]+')
@@ -135,6 +142,53 @@ ctl region move 2 --from 1 --to 2 --peer 127.0.0.1:8501
 ctl region split m
 ctl put buoy 'after the split'; ctl put net 'after the split'
 crash 7400 8500
+
+# One node that was restored from a snapshot of etcd, and a backup of it. The passwords from etcd
+# have bcrypt hashes. Again, the first half is in tables, and the second half only in the log.
+launch etcd.log env etcd --data-dir etcd-data --{listen,advertise}-client-urls=http://127.0.0.1:7400
+wait_for etcd answers_ok 127.0.0.1:7400 /health
+etcd user add root:password-of-root; etcd user grant-role root root; etcd put from-etcd yes
+etcd auth enable
+etcd --user root:password-of-root snapshot save etcd.snapshot
+stop_all
+"$BIN/beachd" restore --from etcd.snapshot --data-dir kept/imported --no-start >> said
+log_in() { # USER
+  token=$(token='' call auth/authenticate "{\"name\": \"$1\", \"password\": \"password-of-$1\"}" |
+    grep -oP '"token":"\K[^"]+')
+}
+newer_features() { # NAME PORT: a login token, a slow hash, a lease with a base, and a planned member
+  local lease
+  etcd user add "$1:password-of-$1"; etcd user grant-role "$1" root
+  log_in "$1"
+  lease=$(call lease/grant '{"TTL": 86400}' | grep -oP '"ID":"\K[0-9]+')
+  etcd put "$1/changed" first; etcd put "$1/changed" second
+  etcd put "$1/leased" held --lease "$(printf %x "$lease")"
+  etcd put "$1/deleted" first; etcd del --prefix "$1/deleted"
+  call cluster/member/add "{\"peerURLs\": [\"http://127.0.0.1:$2\"], \"isLearner\": true}" >> said
+  keep lease/timetolive "{\"ID\": $lease, \"keys\": true}"
+  keep auth/user/get "{\"name\": \"$1\"}"
+}
+calls=kept/imported.calls
+printf password-of-root > root.password
+export ETCDCTL_USER=root:password-of-root BEACHCTL_USER=root BEACHCTL_TOKEN_FILE=root.password
+start kept/imported 7400; ready 7400
+register() { # USER COUNT: sessions of a new user, who may begin 1,024 at once
+  "$BIN/beachctl" user add "$1" --admin > "$1.token"
+  seq "$2" | xargs -P 16 -n 1 "$BIN/beachctl" --timeout 30s --user "$1" --token-file "$1.token" --exactly-once put session >> said
+}
+register one 1024; register two 1023 # With the next session, the leader turns on session shares.
+newer_features flushed 1
+compact
+ctl --exactly-once put session once
+newer_features logged 2
+last=$(call kv/range '{"key": "AA=="}' | grep -oP '"revision":"\K[0-9]+')
+for revision in $(seq $((last - 10)) "$last"); do keep kv/range "{\"key\": \"AA==\", \"range_end\": \"AA==\", \"revision\": $revision}"; done
+keep cluster/member/list '{}'
+crash 7400
+cp -r --sparse=always kept/imported copy # a backup flushes the log
+start copy 7400; ready 7400
+ctl backup kept/imported.backup
+crash 7400
 
 for current in kept/*/engine/CURRENT; do
   echo "$current"; "$BIN/manifest_dump" "${current%/*}" | sed -n '/^  state after/,$p' | cut -c1-150
