@@ -33,8 +33,8 @@ def start_node(launcher: Launcher, programs: Path, number: int, *flags: str) -> 
     addresses = {flag: f"127.0.0.1:{port}" for flag, port in zip(("listen", "peer-listen", "http"), free_ports(3))}
     flags += tuple(f"--{flag}={address}" for flag, address in addresses.items())
     launcher.start(name, programs / "beachd", f"--node-id={name}", f"--data-dir={launcher.logs / name}", *SETTINGS, *flags, env={})
-    probe = f"http://{addresses['http']}/{'healthz' if '--join' in flags else 'readyz'}"
-    launcher.wait_until_ready(name, lambda: surface_http.is_served("GET", probe))
+    probe = "/healthz" if "--join" in flags else "/readyz"
+    launcher.wait_until_ready(name, lambda: surface_http.is_served("GET", addresses["http"], probe))
     return addresses
 
 

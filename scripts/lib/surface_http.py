@@ -1,14 +1,38 @@
 """The HTTP routes of both ports, and the metrics with their labels."""
 
 import re
+import socket
 import subprocess
 from pathlib import Path
 
+# The frame types and flags of HTTP/2.
+DATA, HEADERS, SETTINGS = 0, 1, 4
+END_STREAM, END_HEADERS = 1, 4
 
-def request(url: str, *options: str, body: bytes = b"") -> str:
+
+def request(url: str, *options: str) -> str:
     """Returns the response with its head."""
     command = ["curl", "--silent", "--include", "--noproxy", "*", "--max-time", "60", *options, url]
-    return subprocess.check_output(command, input=body).decode(errors="replace")
+    return subprocess.check_output(command, text=True, errors="replace")
+
+
+def call_grpc(address: str, path: str) -> bytes:
+    """Sends an invalid message, and returns the encoded head of the response. curl would fail if the response precedes its last frame."""
+
+    def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+        return len(payload).to_bytes(3, "big") + bytes([kind, flags]) + stream.to_bytes(4, "big") + payload
+
+    fields = {":method": "POST", ":scheme": "http", ":authority": address, ":path": path, "content-type": "application/grpc"}
+    head = "".join(f"\0{chr(len(name))}{name}{chr(len(value))}{value}" for name, value in fields.items()).encode()
+    frames = frame(SETTINGS, 0, 0, b"") + frame(HEADERS, END_HEADERS, 1, head) + frame(DATA, END_STREAM, 1, b"\0\0\0\0\1\xff")
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port)), timeout=60) as connection, connection.makefile("rb") as response:
+        connection.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frames)
+        while start := response.read(9):
+            payload = response.read(int.from_bytes(start[:3], "big"))
+            if start[3] == HEADERS:
+                return payload
+    raise SystemExit(f"FAILED: {path} got no response")
 
 
 def list_routes(sources: Path) -> dict[str, set[str]]:
@@ -25,14 +49,13 @@ def list_routes(sources: Path) -> dict[str, set[str]]:
     }
 
 
-def is_served(method: str, url: str) -> bool:
+def is_served(method: str, address: str, path: str) -> bool:
     """A call has an invalid body, so that it does not wait."""
     if method == "GET":
-        return request(url).split()[1] == "200"
+        return request(f"http://{address}{path}").split()[1] == "200"
     if method == "POST":
-        return request(url, "--data", "[").split()[1] in ("200", "400")
-    options = ["--http2-prior-knowledge", "--header", "Content-Type: application/grpc", "--data-binary", "@-"]
-    return "grpc-status: 12" not in request(url, *options, body=b"\0\0\0\0\1\xff")  # 12 is UNIMPLEMENTED.
+        return "Content-Type: application/json" in request(f"http://{address}{path}", "--data", "[")  # An unknown path gets plain text.
+    return call_grpc(address, path) != call_grpc(address, "/no.Such/Call")
 
 
 def find_routes(routes: dict[str, set[str]], addresses: dict[str, str]) -> dict[str, set[str]]:
@@ -40,7 +63,9 @@ def find_routes(routes: dict[str, set[str]], addresses: dict[str, str]) -> dict[
     found = {}
     for group, paths in routes.items():
         port, method = group.split()
-        found[group] = {path for path in paths if is_served(method, f"http://{addresses[port]}{path}")}
+        if is_served(method, addresses[port], "/v3/unknown"):
+            raise SystemExit(f"FAILED: {group} cannot distinguish an unknown path from a known one")
+        found[group] = {path for path in paths if is_served(method, addresses[port], path)}
     return found
 
 
