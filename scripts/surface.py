@@ -27,10 +27,10 @@ KINDS = ["flags", "json", "routes", "metrics", "rust"]
 SETTINGS = ["--slow-log=1us", "--election-timeout=20s", "--segment-size=32MiB"]
 
 
-def start_node(launcher: Launcher, programs: Path, number: int, *flags: str) -> dict[str, str]:
+def start_node(launcher: Launcher, programs: Path, number: int, ports: list[int], *flags: str) -> dict[str, str]:
     """Returns the node's addresses by the names of their flags."""
     name = str(number)
-    addresses = {flag: f"127.0.0.1:{port}" for flag, port in zip(("listen", "peer-listen", "http"), free_ports(3))}
+    addresses = {flag: f"127.0.0.1:{ports.pop()}" for flag in ("listen", "peer-listen", "http")}
     flags += tuple(f"--{flag}={address}" for flag, address in addresses.items())
     launcher.start(name, programs / "beachd", f"--node-id={name}", f"--data-dir={launcher.logs / name}", *SETTINGS, *flags, env={})
     probe = "/healthz" if "--join" in flags else "/readyz"
@@ -41,13 +41,14 @@ def start_node(launcher: Launcher, programs: Path, number: int, *flags: str) -> 
 def observe(programs: Path, routes: Surface, work: Path) -> dict[str, Surface]:
     """Runs the programs, and returns every kind of name but the Rust API."""
     subprocess.run(["tar", "-xzf", RELEASED / "70f3bfb.tar.gz"], cwd=work, check=True)  # for the dump tools
+    ports = list({port % 100: port for port in free_ports(50)}.values())  # A new region takes the ports that are 100 higher.
     with Launcher(work, passing_errors=(subprocess.CalledProcessError,)) as launcher:
-        first, second = start_node(launcher, programs, 1), start_node(launcher, programs, 2, "--join")
+        first, second = start_node(launcher, programs, 1, ports), start_node(launcher, programs, 2, ports, "--join")
         env = {"PATH": f"{programs}:{os.environ['PATH']}", "CLIENT": first["listen"], "HTTP": first["http"], "PEER": second["peer-listen"]}
         fields = surface_json.list_fields(surface_json.COMMANDS, env, work)
         metrics = surface_http.list_metrics(first["http"])
         fields |= surface_json.list_fields(surface_json.LAST_COMMANDS, env, work)
-        routes = surface_http.find_routes(routes, start_node(launcher, programs, 3))
+        routes = surface_http.find_routes(routes, start_node(launcher, programs, 3, ports))
     return {"flags": surface_flags.list_flags(programs), "json": fields, "routes": routes, "metrics": metrics}
 
 
