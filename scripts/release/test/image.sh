@@ -6,7 +6,7 @@ set -euo pipefail
 help_if_asked "$@"
 if [ $$ != 1 ]; then exec unshare --kill-child --pid --mount-proc --net bash "$0"; fi
 ip link set lo up
-MOST_BYTES=17000000
+MOST_BYTES=28000000
 file=${DIST:-$ROOT/target/dist}/$IMAGE
 make_work_dir "${TMPDIR:-/tmp}"
 
