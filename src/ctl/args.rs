@@ -131,7 +131,7 @@ pub enum Command {
     /// Encode, decode, and explain protocol frames
     #[command(subcommand)]
     Frame(Frame),
-    /// Print the script with which a shell completes commands
+    /// Print a shell completion script
     Completions {
         /// The shell that runs the script
         shell: beachdb_terminal::pages::Shell,

@@ -13,11 +13,11 @@ const HABITS: &[(&[&str], &str)] = &[
     ),
     (
         &["restore"],
-        "to restore a backup, run beachd restore --from FILE; for keys, beachctl import",
+        "to restore a backup, run beachd restore --from FILE; to load exported keys, run beachctl import",
     ),
     (
         &["dump"],
-        "to print keys and values, run beachctl export; for all data, beachctl backup FILE",
+        "to print keys and values, run beachctl export; to save all data, run beachctl backup FILE",
     ),
     (
         &["info", "endpoint"],

@@ -654,7 +654,7 @@ const PAGES: &[Page] = &[
     Page {
         command: "member list",
         examples: &["beachctl member list"],
-        notes: &[],
+        notes: &["A planned member was added by a restore or through etcd's API, and has not joined yet."],
         json: &["{\"node\",\"leader\",\"term\",\"index\",\"committed\",\"members\":[…]}"],
         no: "",
     },

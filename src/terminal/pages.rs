@@ -12,7 +12,7 @@
 //! ```
 //!
 //! `beachd` does not include this, to stay small: `beachctl` writes the pages of both.
-//! `scripts/install-pages.sh` runs them all.
+//! `scripts/release/tree.sh` writes the pages of all programs.
 
 use clap::builder::Resettable::Reset;
 use clap::{Command, Parser};
