@@ -23,7 +23,7 @@ add libgcc "$(debian_version libgcc-s1)" 'GPL-3.0-or-later WITH GCC-exception-3.
 
 linked=$(cargo tree --locked -p beachdb -p beach-loadgen -p beach-dump --edges normal --prefix none | cut -d ' ' -f 1,2)
 crates=$(cargo metadata --locked --format-version 1 --filter-platform "$(rustc --print host-tuple)" | jq -r --arg linked "$linked" '
-  .packages[] | select(.source and ("\(.name) v\(.version)" | IN($linked | splits("\n")))) | [.name, .version, .license, .manifest_path] | @tsv')
+  .packages[] | select(.source and ("\(.name) v\(.version)" | IN($linked | split("\n")[]))) | [.name, .version, .license, .manifest_path] | @tsv')
 while IFS=$'\t' read -r name version license manifest; do
   source=${manifest%/*}
   mapfile -t files < <(find "$source" -type f -iregex '.*/\(licen[cs]e\|unlicense\|copying\|copyright\|notice\)[^/]*' -printf '%P\n')

@@ -8,6 +8,7 @@ new_machine "two commands lead to a put"
 start_without_systemd
 must "tar -xf $ARCHIVE -C /usr/local --strip-components=1"
 must 'beachd > log 2>&1 &'
+wait_for_port
 must 'beachctl --timeout 30s put a b'
 expect b 'beachctl get a'
 
@@ -25,7 +26,9 @@ say "the service runs as docs/install.md describes"
 boot
 must 'useradd --system --user-group beachdb && cp /usr/local/share/beachdb/beachd.toml /etc/'
 must 'echo BEACHD_JOIN=false > /run/beachd-first-start && systemctl enable --now beachd'
+wait_for_port
 must 'beachctl --timeout 30s put c d'
 boot
+wait_for_port
 expect d 'beachctl --timeout 30s get c'
 must 'systemctl start beachd-backup && beachd verify /var/lib/beachd-backups/*'

@@ -44,4 +44,5 @@ expect 'beachd-0-by-hand.backup beachd-2???????T??????Z.backup' "cd $BACKUPS && 
 must 'beachctl put a changed && systemctl stop beachd && rm -r /var/lib/beachd'
 must "beachd restore --no-start --config /etc/beachd.toml --from $BACKUPS/beachd-2*"
 must 'chown -R beachdb: /var/lib/beachd && systemctl start beachd'
+wait_for_port
 expect b 'beachctl --timeout 30s get a'

@@ -31,6 +31,7 @@ install_crates() {
 
 store_a_key() {
   launch beachd.log installed/bin/beachd
+  wait_for "the node" is_listening 127.0.0.1:7400
   installed/bin/beachctl --timeout 30s put a b
   [ "$(installed/bin/beachctl get a)" = b ] || fail_with_logs "the key is missing"
 }

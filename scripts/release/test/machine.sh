@@ -56,6 +56,7 @@ run() { # COMMAND: a line for the shell of root in the machine
   nsenter --target "$init" --all --root --wdns=/root env -i HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin \
     bash -euo pipefail -c "$1" < /dev/null
 }
+wait_for_port() { wait_for "the node" run ': < /dev/tcp/127.0.0.1/7400'; } # beachctl does not wait for a closed port
 must() { # COMMAND: the test fails unless the command succeeds. Its output is in $output
   output=$(run "$1" 2>&1) && return
   echo "$output" >&2

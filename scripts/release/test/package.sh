@@ -11,6 +11,7 @@ new_machine "without systemd, two commands lead to a put"
 start_without_systemd
 must "$INSTALL"
 must 'beachd > log 2>&1 &'
+wait_for_port
 must 'beachctl --timeout 30s put a b'
 must 'apt-get purge -y beachdb'
 
@@ -33,6 +34,7 @@ must 'sed -i /^mistake/d /etc/beachd.toml'
 say "an upgrade restarts the node, and keeps its settings"
 before=$(run "$MAIN_PID")
 must "dpkg --install $PACKAGE && [ \$($MAIN_PID) != $before ] && grep 77 /etc/beachd.toml"
+wait_for_port
 expect b 'beachctl --timeout 30s get a'
 
 say "a node without its data forms no cluster"
@@ -44,12 +46,14 @@ must 'systemctl stop beachd && rm -r /var/lib/beachd && mv disk /var/lib/beachd'
 
 say "the node starts after a reboot"
 boot
+wait_for_port
 expect b 'beachctl --timeout 30s get a'
 
 say "a purge keeps the data"
 must 'apt-get purge -y beachdb'
 must_fail 'systemctl is-active beachd || ls /etc/beachd.toml || ls /etc/systemd/system/*.wants/beachd*'
 must "$INSTALL && systemctl enable --now beachd"
+wait_for_port
 expect b 'beachctl --timeout 30s get a'
 
 new_machine "an empty mount point keeps the package from starting a node"
@@ -66,7 +70,9 @@ for node in 1 3; do
   must "beachd --node-id $node --data-dir $node --listen 127.0.0.1:74${node}0 --peer-listen 127.0.0.1:74${node}1 --http off --initial-cluster $members &> $node.log &"
 done
 must "printf '%s\n' BEACHD_JOIN=false BEACHD_INITIAL_CLUSTER=$members > /run/beachd-first-start && systemctl enable --now beachd"
+wait_for_port
 must 'beachctl --timeout 30s put a b'
 must 'rm /run/beachd-first-start && systemctl restart beachd'
+wait_for_port
 expect b 'beachctl --timeout 30s get a'
 expect 3 'beachctl member list | grep -c voter'

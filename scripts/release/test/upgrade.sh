@@ -10,7 +10,7 @@ INSTALL="apt-get install -y ./$PACKAGE"
 CTL='beachctl --timeout 30s --user root --token-file 70f3bfb/root.token'
 PROGRAM='readlink /proc/$(systemctl show --value --property MainPID beachd)/exe'
 
-expect_old_data() { must "$CTL scan --hex | cmp - 70f3bfb/alone.scan"; }
+expect_old_data() { wait_for_port; must "$CTL scan --hex | cmp - 70f3bfb/alone.scan"; }
 
 new_machine "the package opens a data directory of 70f3bfb"
 boot
