@@ -37,7 +37,8 @@ rehash() { # FILE DESCRIPTOR: renames a blob that was edited, and updates its de
 
 # The OCI format has no health check, so buildah has dropped it. Docker's field is added again; other engines ignore unknown fields.
 manifest=$(blob index.json '.manifests[0]')
-edit "$(blob "$manifest" .config)" ".config.Healthcheck = $health_check"
+# The comments in the history name intermediate images, whose ids differ in each build.
+edit "$(blob "$manifest" .config)" ".config.Healthcheck = $health_check | del(.history[].comment)"
 rehash "$manifest" .config
 # Without containerd, `docker load` reads this file instead of index.json.
 blob "$manifest" '.layers[]' | jq -Rnc --arg config "$(blob "$manifest" .config)" --arg tag "$IMAGE_TAG" \
