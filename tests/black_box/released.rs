@@ -303,7 +303,11 @@ fn released_split_node_serves_its_regions() {
         let data = release.path("split");
         let moved = fs::read_to_string(data.join("regions/2/IDENTITY")).expect("kept");
         assert!(moved.starts_with("beachdb-identity 3\n"), "{moved}");
-        let daemon = Daemon::start(&data, &["--cluster-id", "shore"]);
+        // On 127.0.0.1, a connection of another test may have a port of the child.
+        let place = testkit::cluster::Place::for_regions();
+        let [listen, peer, http] = [place.listen, place.peer, place.http].map(|at| at.to_string());
+        let ports = ["--listen", &listen, "--peer-listen", &peer, "--http", &http];
+        let daemon = Daemon::start(&data, &[&["--cluster-id", "shore"], &ports[..]].concat());
         // The stored map has the addresses of the release's run, so the log names the child's.
         let mut child = None;
         wait_until("the child", || {
