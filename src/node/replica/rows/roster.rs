@@ -191,9 +191,12 @@ impl Roster {
             let mut replica = ReplicaId { node, incarnation: entry.incarnation };
             if entry.is_planned() {
                 // The node may have another number than the planned one.
-                let Some(added) =
-                    members.members().find(|it| self.peer_address(it) == entry.address)
-                else {
+                let at_address =
+                    members.members().find(|it| self.peer_address(it) == entry.address);
+                // An operator may have added an initial voter at another address.
+                let by_number =
+                    members.member(node).filter(|_| entry.pending == Some(Pending::Initial));
+                let Some(added) = at_address.or(by_number) else {
                     after.entry(node).or_insert(entry);
                     continue;
                 };
@@ -313,6 +316,16 @@ mod tests {
             roster.change(RosterChange { member: replica(node, 0), step }, &mut rows).unwrap();
             assert_eq!(reread(&rows).awaits_majority(&alone), awaits);
         }
+    }
+
+    #[test]
+    fn initial_voter_may_join_elsewhere() {
+        let (mut roster, mut rows) = (Roster::default(), Vec::new());
+        let step = RosterStep::PlanInitialVoter("typo:1".into());
+        roster.change(RosterChange { member: replica(3, 0), step }, &mut rows).unwrap();
+        roster.follow(&only(replica(3, 7), MemberRole::Voter), &mut rows);
+        let entry = RosterEntry { incarnation: 7, ..RosterEntry::default() };
+        assert_eq!(reread(&rows).0, [(NodeId(3), entry)].into());
     }
 
     #[test]

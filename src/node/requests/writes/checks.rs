@@ -174,8 +174,11 @@ fn check_initial_majority(
     let replica = &cx.replica;
     // The roster is unknown until the node has applied the entries that the restore has written.
     let may_await = || {
-        matches!(&replica.config().bootstrap, Bootstrap::Initial(list) if list.len() > 1)
-            && replica.raft().membership().voter_count() == 1
+        let expects_others = match &replica.config().bootstrap {
+            Bootstrap::Initial(list) => list.len() > 1,
+            other => matches!(other, Bootstrap::Join),
+        };
+        expects_others && replica.raft().membership().voters().eq([replica.id()])
     };
     let message = if replica.awaits_majority() {
         replica.why_no_majority()
