@@ -34,7 +34,7 @@ in_own_cgroups() { # COMMAND…: so that the host needs no systemd
 }
 start_without_systemd() {
   start_container --as-pid2 --kill-signal=SIGKILL sleep infinity
-  wait_for "the container" run 'grep -qx sleep /proc/2/comm'
+  wait_for "the container" run 'grep -qsx sleep /proc/[0-9]*/comm' # this probe may itself get the number 2
 }
 boot() { # also reboots
   shut_down
