@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # release.sh: builds the files of a release from a clean checkout: an archive, a Debian package, a container image, and SHA256SUMS.
 #
-#   bash scripts/release.sh                  write them to target/dist, for the processor of this machine
+#   bash scripts/release.sh                  write them to target/dist; they match this machine's architecture
 #   sudo bash scripts/release/test.sh        test them
 #
 # It needs Debian or Ubuntu, with Rust from rustup and the packages buildah, gcc, git, jq, and libc6-dev.

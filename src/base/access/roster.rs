@@ -29,7 +29,7 @@ pub enum RosterStep {
     PlanLearner(String),
     /// The same, but the leader also promotes the node after it has caught up.
     PlanVoter(String),
-    /// The same, for a voter that a restore plans. The cluster accepts writes only after a
+    /// Like `PlanVoter`, but a restore plans it. The cluster accepts writes only after a
     /// majority of its initial voters has joined.
     PlanInitialVoter(String),
     /// The member has this name.
