@@ -28,7 +28,7 @@ bash scripts/release/programs.sh "$tree/bin"
 bash scripts/release/tree.sh "$tree"
 reproducible_tar -C "${tree%/*}" "${tree##*/}" | gzip -9n > "$out/$ARCHIVE"
 bash scripts/release/package.sh "$tree" "$out/$PACKAGE"
-bash scripts/release/image.sh "$tree/bin" "$out/$IMAGE"
+bash scripts/release/image.sh "$tree" "$out/$IMAGE"
 (cd $out && sha256sum "$ARCHIVE" "$PACKAGE" "$IMAGE" | tee SHA256SUMS)
 
 # A failed run leaves no partial release.

@@ -21,9 +21,13 @@ HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["beachd", "healt
 # SIGTERM, Docker's default, drains, for --drain-timeout (15 s) at most; without --stop-timeout Docker kills after 10 s.
 ENTRYPOINT ["beachd"]
 
-# `--target prebuilt` takes the programs that the RUN command below has built on this machine. scripts/release.sh uses it.
+# `--target prebuilt` takes the programs that the RUN command below has built on this machine.
 FROM base AS prebuilt
 COPY target/release/beachd target/release/beachctl /bin/
+
+# scripts/release.sh builds this stage. An image that is given to others must have the licenses of the linked code.
+FROM prebuilt AS release
+COPY licenses.tar.gz /
 
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src

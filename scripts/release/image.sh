@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # image.sh: makes the image of scripts/deploy/Dockerfile, as an OCI archive. scripts/release.sh calls it, and sets SOURCE_DATE_EPOCH.
 #
-#   bash scripts/release/image.sh BIN FILE    BIN has the programs
+#   bash scripts/release/image.sh TREE FILE    TREE is the result of tree.sh
 #
 # It needs no container engine, no base image, and no network.
 set -euo pipefail
@@ -11,12 +11,13 @@ help_if_asked "$@"
 [ $# = 2 ] || usage
 out=$(realpath -m "$2")
 make_work_dir "${TMPDIR:-/tmp}"
-install -D -t "$WORK_DIR/context/target/release" "$1"/{beachd,beachctl}
+install -D -t "$WORK_DIR/context/target/release" "$1"/bin/{beachd,beachctl}
+reproducible_tar -C "$1/share/doc/beachdb" LICENSE licenses | gzip -9n > "$WORK_DIR/context/licenses.tar.gz"
 cd "$WORK_DIR"
 
 store() { buildah --root "$WORK_DIR/store" --runroot "$WORK_DIR/run" --storage-driver vfs "$@"; }
 store build --quiet --isolation chroot --format docker --timestamp "$SOURCE_DATE_EPOCH" --identity-label=false \
-  --target prebuilt --tag beachdb --file "$ROOT/scripts/deploy/Dockerfile" context > /dev/null
+  --target release --tag beachdb --file "$ROOT/scripts/deploy/Dockerfile" context > /dev/null
 store push --quiet beachdb "oci:layout:$IMAGE_TAG"
 health_check=$(store inspect --type image beachdb | jq -e .Docker.config.Healthcheck)
 store rmi --all > /dev/null # without root, rm could not remove the files of the image's user

@@ -30,7 +30,9 @@ mapfile -t health_check < <(jq -r '.Healthcheck.Test[1:][]' <<< "$config")
 store rmi --all > /dev/null
 
 container=$(store from --quiet "oci-archive:$file")
-bytes=$(du -sb "$(store mount "$container")" | cut -f1)
+files=$(store mount "$container")
+tar -tf "$files/licenses.tar.gz" LICENSE licenses/INDEX > /dev/null || fail_with_logs "the image has no licenses"
+bytes=$(du -sb "$files" | cut -f1)
 [ "$bytes" -lt $MOST_BYTES ] || fail_with_logs "the image has $bytes bytes, more than $MOST_BYTES"
 
 start_node
