@@ -40,6 +40,9 @@ pub const CURRENT: &str = "CURRENT";
 const CURRENT_VERSION: u64 = 1;
 /// Longer than any `CURRENT`; a longer file is not one.
 const CURRENT_BYTES_MAX: u64 = 256;
+/// The zeros after the last edit. A full disk only gets space back through edits, so they must not
+/// need any. This is enough for dozens of them.
+const PREALLOCATED_BYTES: u64 = 8 << 10;
 /// Where files are written before they get their name.
 pub(super) const TMP_SUFFIX: &str = ".tmp";
 const SSTABLE_SUFFIX: &str = ".sst";
@@ -359,6 +362,12 @@ impl Manifest {
             other => other?,
         }
         Ok(())
+    }
+
+    /// Takes disk space for the next edits, if there is some. An error is final.
+    pub(crate) fn preallocate(&mut self) -> Result<(), EngineError> {
+        let Some(open) = &mut self.open else { return Ok(()) };
+        Ok(open.writer.preallocate(PREALLOCATED_BYTES)?)
     }
 
     /// Creates manifest `number` with a full edit, and further edits if the state is large, and

@@ -8,12 +8,15 @@ use super::format::{
     self, GROUP_ROW, LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordKind,
     SEGMENT_HEADER_BYTES, SegmentHeader, record_bytes,
 };
+use super::job::fill_with_zeros;
 use beachdb_env::{Disk, File, IoError, IoResult, OpenMode};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Bytes read at a time.
 const WINDOW_BYTES: usize = 256 << 10;
+/// File systems allocate space in blocks of this size.
+const BLOCK_BYTES: u64 = 4 << 10;
 /// Positions hold 32 bits of offset, a multiple of 8: nothing behind that is part of a log.
 const MAX_FILE_BYTES: u64 = 0xffff_fff8;
 
@@ -288,6 +291,8 @@ pub struct SegmentWriter {
     id: u64,
     /// The end of what is durable, which is where the next group goes.
     durable_to: u64,
+    /// The end of the zeros that [`SegmentWriter::preallocate`] has written.
+    filled_to: u64,
     group: Vec<u8>,
     failed: bool,
 }
@@ -325,7 +330,7 @@ impl SegmentWriter {
         file.sync_data()?;
         let path = path.to_path_buf();
         let durable_to = header.born_durable_to;
-        Ok(Self { file, path, id, durable_to, group: new_group(), failed: false })
+        Ok(Self { file, path, id, durable_to, filled_to: 0, group: new_group(), failed: false })
     }
 
     /// The file has another name now: errors are to say that one.
@@ -338,32 +343,58 @@ impl SegmentWriter {
         format::put_record(&mut self.group, kind, index, aux, payload);
     }
 
+    /// Writes zeros up to at least `bytes` after the last group, so that later groups can be
+    /// written when the disk is full. It stops without an error if the disk is full already. After
+    /// any other error the writer accepts no more groups.
+    pub fn preallocate(&mut self, bytes: u64) -> Result<(), WalError> {
+        self.check_not_failed()?;
+        let from = self.filled_to.max(self.durable_to);
+        let to = (self.durable_to + bytes).next_multiple_of(BLOCK_BYTES);
+        match fill_with_zeros(&*self.file, from, to) {
+            Ok(()) => self.filled_to = from.max(to),
+            Err(error) if error.is_disk_full() => {}
+            Err(error) => return Err(self.fail(error)),
+        }
+        Ok(())
+    }
+
     /// Writes the group and syncs the file. After [`WalError::DiskFull`] it may be called again
     /// with the same group. After any other error the writer accepts no more groups.
     pub fn commit(&mut self) -> Result<(), WalError> {
+        self.check_not_failed()?;
+        let pos = LogPos::new(self.id, self.durable_to);
+        format::set_watermark(&mut self.group, pos);
+        format::seal(&mut self.group, pos);
+        match self.file.write_at(self.durable_to, &self.group) {
+            Ok(()) => {}
+            Err(error) if error.is_disk_full() => {
+                return Err(WalError::DiskFull { source: self.named(error) });
+            }
+            Err(error) => return Err(self.fail(error)),
+        }
+        self.file.sync_data().map_err(|error| self.fail(error))?;
+        self.durable_to += self.group.len() as u64;
+        self.group.truncate(RECORD_HEADER_BYTES);
+        Ok(())
+    }
+
+    fn check_not_failed(&self) -> Result<(), WalError> {
         if self.failed {
             return Err(WalError::Poisoned {
                 first: format!("{}: an earlier commit failed", self.path().display()),
             });
         }
-        let pos = LogPos::new(self.id, self.durable_to);
-        format::set_watermark(&mut self.group, pos);
-        format::seal(&mut self.group, pos);
-        let named = |error: IoError| IoError { path: self.path.clone(), ..error };
-        if let Err(source) = self.file.write_at(self.durable_to, &self.group).map_err(named) {
-            if source.is_disk_full() {
-                return Err(WalError::DiskFull { source });
-            }
-            self.failed = true;
-            return Err(source.into());
-        }
-        if let Err(error) = self.file.sync_data().map_err(named) {
-            self.failed = true;
-            return Err(error.into());
-        }
-        self.durable_to += self.group.len() as u64;
-        self.group.truncate(RECORD_HEADER_BYTES);
         Ok(())
+    }
+
+    fn fail(&mut self, error: IoError) -> WalError {
+        self.failed = true;
+        self.named(error).into()
+    }
+
+    /// The error with the present name of the file.
+    fn named(&self, error: IoError) -> IoError {
+        IoError { path: self.path.clone(), ..error }
     }
 
     /// The file's path.

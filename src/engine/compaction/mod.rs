@@ -73,8 +73,8 @@ const AVOID_NS: u64 = 60_000_000_000;
 const QUIET_NS: u64 = 1_000_000_000;
 /// How many file numbers are reserved at a time. A compaction may need many, but most need few.
 const NUMBERS_AT_ONCE: u64 = 1_024;
-/// The disk space that the edit of a compaction may need: one block.
-const EDIT_BYTES: u64 = 4_096;
+/// The least disk space that a file takes.
+const BLOCK_BYTES: u64 = 4_096;
 /// How often the wait after a full disk is doubled at most.
 const RETRY_DOUBLINGS: u32 = 6;
 
@@ -415,9 +415,9 @@ impl Engine {
     fn spare_bytes(&self, live_bytes: Option<u64>) -> u64 {
         let table_bytes = self.options.compaction.table_bytes.max(1);
         match (live_bytes, self.compaction.room) {
-            // No flush can use the last block, and the edit usually fits in the manifest's block.
-            (Some(..=EDIT_BYTES), _) if self.read_only.is_some() => 0,
-            (Some(live_bytes), _) => live_bytes.min(table_bytes / 16).max(EDIT_BYTES),
+            // No flush can use the last block, and the manifest has its own room for the edit.
+            (Some(..=BLOCK_BYTES), _) if self.read_only.is_some() => 0,
+            (Some(live_bytes), _) => live_bytes.min(table_bytes / 16).max(BLOCK_BYTES),
             (None, Some(_)) => table_bytes / 16,
             (None, None) => table_bytes,
         }

@@ -158,6 +158,7 @@ impl InstallJob {
     pub fn run(mut self) -> Installed {
         let may = self.first_failure.check();
         let result = may.and_then(|()| self.manifest.install(&self.change, self.rotate_bytes));
+        let result = result.and_then(|()| self.manifest.preallocate());
         Installed { manifest: self.manifest, result }
     }
 }

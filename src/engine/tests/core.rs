@@ -313,7 +313,8 @@ fn the_manifest_is_rotated_when_large_and_at_every_open() {
         rig.flush();
         let found = manifests(&rig);
         assert_eq!(found.len(), 1, "{found:?}");
-        assert!(names.len() < 10 && found[0].len < 8_000, "rotated, not grown: {found:?}");
+        let used = used_bytes(&rig.sim.disk, &format!("db/engine/{}", found[0].name));
+        assert!(names.len() < 10 && used < 8_000, "rotated, not grown: {found:?}");
         names.insert(found[0].name.clone());
     }
     assert!(names.len() > 1, "never rotated");

@@ -176,3 +176,13 @@ impl Rig {
         Ok(())
     }
 }
+
+/// The length of a manifest without the zeros at its end.
+pub(crate) fn used_bytes(disk: &sim::SimDisk, path: &str) -> u64 {
+    use beachdb_wal::segment::{SegmentReader, scan};
+    let file = beachdb_env::Disk::open(disk, path.as_ref(), beachdb_env::OpenMode::Read).unwrap();
+    let mut reader = SegmentReader::open(file, None).unwrap();
+    let end = scan(&mut reader, &mut |_| Ok(())).unwrap().end;
+    assert!(reader.rest_is_zero().unwrap());
+    end
+}

@@ -88,7 +88,7 @@ fn reclaim_takes_the_last_block_if_the_flush_is_stuck() {
     rig.compact_everything();
     rig.end_history();
     rig.leave_room(4_096);
-    assert!(rig.reclaim() > 50_000, "the block is kept for an edit");
+    assert!(rig.reclaim() > 50_000, "the block is kept for a flush");
     for n in 1..10 {
         rig.write(&[(&key(n), Some(&value(1)))]);
     }
@@ -99,6 +99,35 @@ fn reclaim_takes_the_last_block_if_the_flush_is_stuck() {
     let bytes = rig.reclaim();
     assert!(bytes < 15_000, "{bytes} bytes");
     assert_eq!(rig.get(&key(0)), Some(value(0)));
+}
+
+/// Another writer takes the last free block between a rewrite and its edit. In some of the rounds
+/// the edit crosses the end of a block. The simulator found this with seed 172004000059.
+///
+/// Guarantee: F3
+#[test]
+fn reclaim_ends_although_the_disk_fills_before_its_edit() {
+    let mut rig = rig(100);
+    for round in 0..10 {
+        rig.sim.disk.set_capacity(None);
+        // An edit contains the first and the last key of its sstable.
+        let long_key = format!("{round:0600}");
+        for _ in 0..50 {
+            rig.write(&[(&long_key, Some(&value(round)))]);
+        }
+        flush_all(&mut rig);
+        rig.end_history();
+        let before = rig.engine.version.bytes();
+        rig.engine.set_short_of_space(true);
+        while rig.engine.start_compaction() {
+            rig.sim.disk.set_capacity(None);
+            rig.run_one_round();
+            rig.leave_room(0);
+            rig.settle();
+        }
+        assert_eq!(rig.engine.read_only_reason(), None, "round {round}");
+        assert!(rig.engine.version.bytes() < before - 40_000, "round {round}");
+    }
 }
 
 #[test]

@@ -79,6 +79,12 @@ fn proven(disk: &SimDisk, path: &Path) -> Option<Range<u64>> {
     (!bytes.is_empty()).then_some(bytes)
 }
 
+/// The bytes of a file, without the zeros that are preallocated at its end.
+fn before_zeros(disk: &SimDisk, path: &Path) -> Option<Range<u64>> {
+    let last = disk.read_file(path)?.iter().rposition(|byte| *byte != 0)?;
+    Some(0..last as u64 + 1)
+}
+
 /// Where a bit may flip, of the `kind`-th kind of file.
 fn targets(disk: &SimDisk, dir: &Path, kind: u64) -> Vec<Target> {
     let files = |name: &str, extension: &str, mark| -> Vec<Target> {
@@ -98,7 +104,10 @@ fn targets(disk: &SimDisk, dir: &Path, kind: u64) -> Vec<Target> {
         log
     };
     let tables = || files("engine", "sst", ROTTEN[2]);
-    let manifests = || files("engine", LogKind::Manifest.extension(), ROTTEN[1]);
+    let manifests = || -> Vec<Target> {
+        let all = files("engine", LogKind::Manifest.extension(), ROTTEN[1]).into_iter();
+        all.filter_map(|t| before_zeros(disk, &t.path).map(|bytes| Target { bytes, ..t })).collect()
+    };
     match kind {
         0 => log(),
         1 => tables(),

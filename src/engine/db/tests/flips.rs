@@ -3,6 +3,7 @@
 //! group without a watermark, is not here: a clean stop leaves none; see `wal::tests`.)
 
 use super::*;
+use crate::tests::used_bytes;
 use crate::{Scrub, checkpoint};
 use beachdb_sstable::Compression;
 use beachdb_wal::RECORD_HEADER_BYTES;
@@ -61,7 +62,10 @@ fn every_flipped_byte_of_every_kind_of_file_is_an_error_or_harmless() {
         }
         for path in files {
             let bytes = rig.sim.disk.read_file(&path).unwrap();
-            let used_to = bytes.len() as u64;
+            let used_to = match path.ends_with(".manifest") {
+                true => used_bytes(&rig.sim.disk, &path),
+                false => bytes.len() as u64,
+            };
             let mut refused = 0_u32;
             let mut harmless_at = Vec::new();
             for offset in 0..used_to {
