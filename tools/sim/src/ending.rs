@@ -225,9 +225,6 @@ impl World {
             // stopped, and no new failure is of this kind.
             s.crash_on_start = None;
             s.slow = (1, now);
-            for lane in &mut s.lanes {
-                lane.hung_until = now;
-            }
             let life = s.life;
             core.resume(slot, life);
         }

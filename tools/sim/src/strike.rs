@@ -51,6 +51,13 @@ const fn kind_of(power: bool) -> CrashKind {
 }
 
 impl Core {
+    /// The jobs of a lane wait. They are scheduled for the end of the wait, so it must not outlast
+    /// the faults.
+    fn hang(&mut self, slot: usize, lane: usize, ms: u64) {
+        let until = self.now.plus(Nanos::from_millis(ms).0);
+        self.slots[slot].lanes[lane].hung_until = until.min(self.calm_at);
+    }
+
     /// Whether the data (or the membership) of this slot may be lost now.
     pub(super) fn may_lose(&self, slot: usize) -> bool {
         let missing = |s: &super::slot::Slot| {
@@ -241,14 +248,10 @@ impl World {
             }
             Fault::HungLeader { ms } => {
                 if let Some(slot) = core.leader() {
-                    let until = core.now.plus(Nanos::from_millis(ms).0);
-                    core.slots[slot].lanes[Lane::Log as usize].hung_until = until;
+                    core.hang(slot, Lane::Log as usize, ms);
                 }
             }
-            Fault::HungLane { slot, lane, ms } => {
-                let until = core.now.plus(Nanos::from_millis(ms).0);
-                core.slots[slot].lanes[lane].hung_until = until;
-            }
+            Fault::HungLane { slot, lane, ms } => core.hang(slot, lane, ms),
             Fault::Eio { slot, op, nth, .. } => core.fail_io(slot, op, nth),
             Fault::DiskFull { slot, spare_bytes, ms } => core.fill_disk(slot, spare_bytes, ms),
             Fault::BitRot { slot, kind, at, repair_ms } => self.rot(slot, kind, at, repair_ms),

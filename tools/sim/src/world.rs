@@ -131,6 +131,8 @@ pub struct Core {
     clients_at: Nanos,
     pub(super) first_members: Membership,
     pub(super) calm: bool,
+    /// When the faults stop.
+    pub(super) calm_at: Nanos,
     /// A majority has committed something: there is a cluster, and it can spare a minority.
     pub(super) established: bool,
     /// A disk was lost before there was a cluster.
@@ -440,6 +442,7 @@ impl World {
             callers: Callers::default(),
             clients_at: Nanos::MAX,
             calm: false,
+            calm_at: Nanos(options.duration_ns()),
             established: options.begin == Begin::Given,
             lost_early: false,
             recovers: options.begin == Begin::Recovers,
