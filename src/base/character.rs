@@ -1,6 +1,8 @@
 //! Decides which characters are visible. It also describes the characters that editors, chat
 //! programs, and spreadsheets put into settings, so that an error can suggest a replacement.
 
+use unicode_properties::{GeneralCategoryGroup, UnicodeGeneralCategory};
+
 /// The character as an error message contains it: `;`, or its code if it looks like another
 /// character.
 #[must_use]
@@ -51,8 +53,8 @@ pub fn is_visible(found: char) -> bool {
     if found.is_ascii() || is_blank {
         return matches!(found, ' '..='~');
     }
-    // The standard library has the tables. It accepts an accent only after another character.
-    String::from_iter(['a', found]).escape_debug().count() == 2
+    let group = found.general_category_group();
+    !matches!(group, GeneralCategoryGroup::Other | GeneralCategoryGroup::Separator)
 }
 
 #[cfg(test)]
