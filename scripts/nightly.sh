@@ -56,7 +56,7 @@ shares=0
 for part in "${PARTS[@]}"; do shares=$((shares + ${SHARE[$part]:-0})); done
 
 # Runs a command, or prints it with --dry-run.
-go() { if [ $DRY = yes ]; then printf '  %s\n' "$*"; else "$@"; fi; }
+execute() { if [ $DRY = yes ]; then printf '  %s\n' "$*"; else "$@"; fi; }
 
 # Each part gets its directory, its time in seconds, and the number of the hour. All seeds follow from SEED and the hour. If a part cannot run here,
 # it prints the reason as the last line and returns 3.
@@ -64,7 +64,7 @@ crash() { # MODE DIRECTORY SECONDS SEED ARGUMENTS…
   local end=$((SECONDS + $3)) seed=$4
   [ $DRY = yes ] || mkdir -p "$2/files"
   while :; do
-    go env TMPDIR="$(realpath -m "$2/files")" target/release/beach-crash run --mode "$1" --cycles "$CRASH_CYCLES" --seed "$seed" "${@:5}" || return
+    execute env TMPDIR="$(realpath -m "$2/files")" target/release/beach-crash run --mode "$1" --cycles "$CRASH_CYCLES" --seed "$seed" "${@:5}" || return
     seed=$((seed + 1))
     [ $DRY = no ] && [ $SECONDS -lt $end ] || return 0
   done
@@ -75,10 +75,10 @@ part_kill() {
   [ "$3" = 1 ] || return 0
   local point
   for point in $([ $DRY = yes ] || target/release/beach-crash points | sed -n '/^snapshot_/!s/^\([a-z_0-9]*\).*/\1/p'); do
-    go env TMPDIR="$(realpath -m "$1/files")" target/release/beach-crash run --seed $((SEED * 1000000 + 999)) --cycles 10 --at "$point" || return
+    execute env TMPDIR="$(realpath -m "$1/files")" target/release/beach-crash run --seed $((SEED * 1000000 + 999)) --cycles 10 --at "$point" || return
   done
   # Only a follower that receives a snapshot reaches the remaining points, which a test with clusters covers.
-  go env BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 cargo test --locked --test black_box -- --include-ignored \
+  execute env BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 cargo test --locked --test black_box -- --include-ignored \
     --exact a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up --nocapture
 }
 part_power() {
@@ -92,50 +92,50 @@ part_power() {
   [ $xfs = 0 ] || echo "on XFS:"
   [ $xfs = 0 ] || crash power "$1" $xfs $((seed + 500)) --file-system xfs || [ $? = 3 ]
 }
-part_swarm() { go env BUILD=no OUT="$1" SECONDS_TOTAL="$2" START_SEED=$(((SEED * 1000 + $3) * 4000000)) bash scripts/swarm.sh; }
-part_soak() { go env OUT="$1" bash scripts/soak.sh --seed $((SEED * 1000000 + $3 * 1000)) --minutes $((($2 + 59) / 60)); }
+part_swarm() { execute env BUILD=no OUT="$1" SECONDS_TOTAL="$2" START_SEED=$(((SEED * 1000 + $3) * 4000000)) bash scripts/swarm.sh; }
+part_soak() { execute env OUT="$1" bash scripts/soak.sh --seed $((SEED * 1000000 + $3 * 1000)) --minutes $((($2 + 59) / 60)); }
 part_fuzz() {
   local targets=(tests/fuzz/fuzz_targets/*.rs)
-  go bash scripts/fuzz.sh --seed $((SEED * 1000 + $3)) --seconds $(($2 / ${#targets[@]} + 1))
+  execute bash scripts/fuzz.sh --seed $((SEED * 1000 + $3)) --seconds $(($2 / ${#targets[@]} + 1))
 }
 part_socket() {
-  go env BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" cargo test --locked --test black_box -- --include-ignored random_bytes:: --nocapture --test-threads 3
+  execute env BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" cargo test --locked --test black_box -- --include-ignored random_bytes:: --nocapture --test-threads 3
 }
 part_mutants() { # small samples until the time is over
   local end=$((SECONDS + $2)) seed=$((SEED * 1000000 + $3 * 1000))
   while :; do
-    go bash scripts/mutants.sh --seed "$seed" --sample 5 || return
+    execute bash scripts/mutants.sh --seed "$seed" --sample 5 || return
     seed=$((seed + 1))
     [ $DRY = no ] && [ $SECONDS -lt $end ] || return 0
   done
 }
 part_faults() {
-  go cargo test --locked --test black_box -- --include-ignored syscalls:: full_disk:: bad_data:: --nocapture &&
-    go cargo test --locked --test cluster_history -- disks:: rot:: --nocapture
+  execute cargo test --locked --test black_box -- --include-ignored syscalls:: full_disk:: bad_data:: --nocapture &&
+    execute cargo test --locked --test cluster_history -- disks:: rot:: --nocapture
 }
 # Always start with the simulator's first seed. So if a bug is no longer found, the cause is a change of the code and not chance.
-part_planted() { go bash scripts/planted.sh && go bash scripts/planted.sh --crash; }
+part_planted() { execute bash scripts/planted.sh && execute bash scripts/planted.sh --crash; }
 part_wire() {
   # Faults that are not possible here would be skipped, and bugs that need them would count as not found.
   if [ $DRY = no ]; then
     [ -e /dev/net/tun ] && python3 -V > /dev/null && unshare --net ip link > /dev/null && strace -qq -o /dev/null true ||
       { echo "this part needs root, /dev/net/tun, ip, python3, and strace"; return 3; }
   fi
-  go bash scripts/planted.sh --wire
+  execute bash scripts/planted.sh --wire
 }
-part_miri() { go bash scripts/miri.sh; }
-part_extras() { go bash .ci/run peers bench && go python3 -B scripts/incidents.py --seed "$SEED"; }
+part_miri() { execute bash scripts/miri.sh; }
+part_extras() { execute bash .ci/run peers bench && execute python3 -B scripts/incidents.py --seed "$SEED"; }
 part_dist() {
   [ $DRY = yes ] || unshare --net --mount --pid --fork true || { echo "this part needs root, and namespaces"; return 3; }
-  go bash .ci/run dist
+  execute bash .ci/run dist
 }
 part_kube() { # .ci/run reports a skip only in its summary
-  go bash .ci/run kubernetes_full || return 1
+  execute bash .ci/run kubernetes_full || return 1
   [ $DRY = yes ] || ! grep SKIPPED target/skips.log || return 3
 }
 part_coverage() {
   if [ $DRY = no ]; then rustup component add llvm-tools || { echo "this part needs rustup, to install llvm-tools"; return 3; }; fi
-  go bash scripts/coverage.sh
+  execute bash scripts/coverage.sh
 }
 part_browser() {
   if [ $DRY = yes ]; then echo "  loadgen/tests/check_page.py with pages of six runs"; return; fi
@@ -207,7 +207,7 @@ fi
 running=
 trap 'kill $running 2>/dev/null; echo "nightly.sh: interrupted; to continue: $again"; exit 130' INT TERM
 export SEED DRY CRASH_CYCLES
-export -f go crash "${ALL[@]/#/part_}"
+export -f execute crash "${ALL[@]/#/part_}"
 
 step() { # HOUR PART
   local dir seconds verdict start=$SECONDS
