@@ -41,7 +41,7 @@ const CURRENT_VERSION: u64 = 1;
 /// Longer than any `CURRENT`; a longer file is not one.
 const CURRENT_BYTES_MAX: u64 = 256;
 /// The zeros after the last edit. A full disk only gets space back through edits, so they must not
-/// need any. This is enough for dozens of them.
+/// need any. This is enough for dozens of edits with short keys.
 const PREALLOCATED_BYTES: u64 = 8 << 10;
 /// Where files are written before they get their name.
 pub(super) const TMP_SUFFIX: &str = ".tmp";
@@ -183,7 +183,7 @@ pub fn replay(
     let mut edits = 0;
     let mut fault = None;
     let mut removed = Vec::new();
-    let end = scan(&mut reader, &mut |record| {
+    let mut read = |record: beachdb_wal::Record<'_>| {
         if record.kind != RecordKind::Data || fault.is_some() {
             return Ok(());
         }
@@ -197,7 +197,13 @@ pub fn replay(
             Err(e) => fault = Some(e),
         }
         Ok(())
-    })?;
+    };
+    let mut end = scan(&mut reader, &mut read)?;
+    // A running engine may have written edits over zeros that were read already.
+    while end.is_damage() && reader.has_grown(&end)? {
+        reader.seek(end.end);
+        end = scan(&mut reader, &mut read)?;
+    }
     if let Some(fault) = fault {
         return Err(fault);
     }

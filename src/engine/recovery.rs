@@ -73,6 +73,7 @@ impl Engine {
             Ok(number) => {
                 // Step 5.
                 remove_orphans(env, &options, &files, &state, (number, &BTreeSet::new()));
+                manifest.preallocate()?;
             }
             Err(e) if e.is_disk_full() && current.is_some() => {
                 // `Engine::tick` retries step 4 before any flush, and step 5 follows it. Until

@@ -550,6 +550,33 @@ mod tests {
     }
 
     #[test]
+    fn groups_fit_into_preallocated_zeros_on_a_full_disk() {
+        let disk = SimDisk::new(1);
+        let mut writer =
+            SegmentWriter::create(&disk, "/a".as_ref(), LogKind::Manifest, 1, &[]).unwrap();
+        disk.set_capacity(Some(disk.used_bytes() + BLOCK_BYTES));
+        writer.preallocate(3 * BLOCK_BYTES).expect("a part of it fits");
+        writer.append(RecordKind::Data, 1, 0, &[7; 6_000]);
+        writer.commit().unwrap();
+        writer.preallocate(3 * BLOCK_BYTES).expect("nothing more fits");
+        let end = end_of(&disk.read_file("/a").unwrap());
+        assert_eq!((end.end, end.fault), (writer.durable_bytes(), RecordFault::Zeros));
+        writer.append(RecordKind::Data, 2, 0, &[7; 6_000]);
+        assert!(matches!(writer.commit(), Err(WalError::DiskFull { .. })));
+    }
+
+    #[test]
+    fn a_failed_preallocation_is_final() {
+        let disk = SimDisk::new(1);
+        let mut writer =
+            SegmentWriter::create(&disk, "/a".as_ref(), LogKind::Manifest, 1, &[]).unwrap();
+        let on = FailOn::Matching { op: Some(OpKind::Write), path: String::new(), nth: 0 };
+        disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+        assert!(writer.preallocate(BLOCK_BYTES).is_err());
+        assert!(matches!(writer.commit(), Err(WalError::Poisoned { .. })));
+    }
+
+    #[test]
     fn a_file_is_read_once_also_behind_damage() {
         let whole = segment_with(&[64; 20]);
         let mut damaged = whole.clone();

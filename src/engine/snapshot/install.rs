@@ -467,6 +467,7 @@ impl Engine {
         let first_failure = self.first_failure.clone();
         let job = self.submit(Lane::Manifest, move || {
             let result = first_failure.check().and_then(|()| manifest.rotate(number, &state));
+            let result = result.and_then(|()| manifest.preallocate());
             EngineOutput::Snapshot(Step::Replaced { manifest: Box::new(manifest), state, result })
         });
         self.incoming = Some(Incoming::Installing { job, staged });

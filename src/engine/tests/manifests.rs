@@ -135,3 +135,24 @@ fn what_an_edit_without_a_watermark_took_away_may_return() {
         assert!(found.may_return.iter().eq(sstables), "{:?}", found.may_return);
     }
 }
+
+/// The reader's first window of 256 KiB ends within the zeros.
+#[test]
+fn edits_that_replace_zeros_during_a_read_are_no_damage() {
+    let (env, sim) = sim::env(1);
+    let (mut manifest, change) = with_an_sstable(&env);
+    let change = Change { edit: VersionEdit::default(), ..change };
+    let path = Path::new("db").join(LogKind::Manifest.file_name(7));
+    let mut edits = 1;
+    while sim.disk.read_file(&path).unwrap().len() < 254 << 10 {
+        manifest.install(&change, u64::MAX).unwrap();
+        edits += 1;
+    }
+    manifest.preallocate().unwrap();
+    let found = manifest::replay(&*env.disk, &path, Some(7), &mut |found, _| {
+        if found.number == 1 {
+            (0..50).for_each(|_| manifest.install(&change, u64::MAX).unwrap());
+        }
+    });
+    assert_eq!(found.unwrap().edits, edits + 50);
+}

@@ -107,6 +107,12 @@ fn reclaim_takes_the_last_block_if_the_flush_is_stuck() {
 /// Guarantee: F3
 #[test]
 fn reclaim_ends_although_the_disk_fills_before_its_edit() {
+    for reopens in [false, true] {
+        fill_the_disk_before_each_edit(reopens);
+    }
+}
+
+fn fill_the_disk_before_each_edit(reopens: bool) {
     let mut rig = rig(100);
     for round in 0..10 {
         rig.sim.disk.set_capacity(None);
@@ -116,6 +122,9 @@ fn reclaim_ends_although_the_disk_fills_before_its_edit() {
             rig.write(&[(&long_key, Some(&value(round)))]);
         }
         flush_all(&mut rig);
+        if reopens {
+            rig.reopen().unwrap();
+        }
         rig.end_history();
         let before = rig.engine.version.bytes();
         rig.engine.set_short_of_space(true);

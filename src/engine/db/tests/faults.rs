@@ -486,7 +486,10 @@ fn a_flipped_byte_in_any_file_is_never_a_wrong_answer() {
         files.extend(found);
     }
     for path in files {
-        let len = rig.sim.disk.read_file(&path).unwrap().len() as u64;
+        let len = match path.ends_with(".manifest") {
+            true => crate::tests::used_bytes(&rig.sim.disk, &path),
+            false => rig.sim.disk.read_file(&path).unwrap().len() as u64,
+        };
         let mut refused = 0;
         let step = (len / 400).max(1);
         for offset in (0..len).step_by(step as usize) {
