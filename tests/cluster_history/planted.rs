@@ -158,7 +158,7 @@ fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
         Bug::ExpiredSaysNotApplied => {
             (3, vec![Fault::Paused(vec![Who::Node(2), Who::Node(3)]), Fault::LeadsOnAlone(1)])
         }
-        Bug::VoteTwice | Bug::TruncationNotLogged | Bug::ReadBeforeOwnCommit => {
+        Bug::TruncationNotLogged | Bug::ReadBeforeOwnCommit => {
             let both = Fault::Both(leader_apart(), Box::new(killed(&[1, 2, 3])));
             (3, vec![both, Fault::Network(leader_apart()), leader_dies()])
         }
@@ -201,6 +201,9 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         }
         Bug::ProposalOfOldTerm => {
             "no fault delays a message until its receiver has won another election"
+        }
+        Bug::TruncateAlways => {
+            "a leader sends entries again only after a loss, and no fault duplicates a message"
         }
         Bug::KeepsLogForNobody => "it costs space, and changes no answer",
         Bug::NeedsRoomForGarbage => "other files fill the disks of these rounds, not the history",

@@ -295,28 +295,30 @@ fn in_session(id: u64, sequence: u64) -> WriteBatch {
     batch
 }
 
-/// The one that was used last stays.
+/// Of the sessions of the user who must give one up, the one that was used last stays.
 fn there_is_one_session_too_many(wrap: &[String]) {
     let cluster = formed(1, wrap);
-    let mut wire = cluster.node(1).connect();
-    let used = wire.register();
+    cluster.node(1).connect().register();
     // With these there are as many as there can be. No user may begin so many alone.
     let users = ["a", "b", "c", "d", "e"];
     let (each, rest) = ((MAX_SESSIONS - 1) / users.len(), (MAX_SESSIONS - 1) % users.len());
     assert_eq!(rest, 0);
-    for user in users {
+    let fill = |user| {
         let secret = cluster.ctl(&["user", "add", user, "--admin"]).ok();
         let auth = AuthRequest { user, token: Secret(secret.trim().as_bytes()) };
         let mut wire = cluster.node(1).connect();
         assert_eq!(wire.ask(&Request::Auth(auth)).response, Response::LoggedIn);
-        for _ in 0..each {
+        let first = wire.register();
+        for _ in 1..each {
             wire.send(&Request::Register).expect("it reads");
         }
-        for _ in 0..each {
+        for _ in 1..each {
             let response = wire.reply().response;
             assert!(matches!(response, Response::Registered(_)), "{response:?}");
         }
-    }
+        (wire, first)
+    };
+    let [.., (mut wire, used)] = users.map(fill);
     wire.write(&in_session(used, 1)).written();
     wire.register();
     wire.write(&in_session(used, 2)).written();

@@ -13,6 +13,7 @@ use beachdb_base::planted::Bug;
 use beachdb_client::AdminRequest;
 use beachdb_proto::{ErrorCode, Request, Response};
 use serde_json::Value;
+use std::process::Command;
 use std::time::Duration;
 use testkit::cluster::{Cluster, Node};
 use testkit::preload::{LITTLE_SPACE, preload};
@@ -40,6 +41,23 @@ pub fn of(bug: Bug) -> Option<Scenario> {
         _ => return None,
     };
     Some(scenario)
+}
+
+/// A node that an earlier version has created. It has no history, so its flushes and compactions
+/// drop old versions at once.
+fn without_history(wrap: &[String]) -> Cluster {
+    let mut cluster = prepared(1, wrap);
+    let dir = cluster.dir.path().to_owned();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/0.1.0.tar.gz");
+    let mut tar = Command::new("tar");
+    tar.args(["--strip-components=1", "-xzf", archive, "-C"]).arg(&dir);
+    assert!(tar.status().expect("tar is there").success());
+    cluster.nodes[0].data = dir.join("alone");
+    cluster.spawn_with(1, &[]);
+    cluster.wait_ready(&[1]);
+    let token = dir.join("root.token").display().to_string();
+    cluster.ctl(&["--user", "root", "--token-file", &token, "auth", "disable"]).ok();
+    cluster
 }
 
 /// Holds the edits of a node's manifest until the result is dropped, before anything of them is
@@ -105,26 +123,29 @@ fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
     has_it(&cluster, 1);
 }
 
-/// A small database has no level between the first and the last one, except when there is no room
-/// to rewrite the last one: then the tombstone goes into the level above it, and must stay there.
+/// A node with little space looks for garbage in each sstable by itself, the newest first. The
+/// tombstone is none, because the last level has its key.
 fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
-    let mut cluster = formed(1, wrap);
+    let mut cluster = without_history(wrap);
     cluster.put(KEY, &vec![7_u8; 3 * LARGE]);
     cluster.ctl(&["compact"]).ok();
     cluster.kill(1);
     let library = preload(cluster.dir.path(), LITTLE_SPACE).expect("a C compiler");
     cluster.nodes[0].wrap.splice(0..0, ["env".to_owned(), library]);
-    cluster.spawn(1);
+    cluster.spawn_with(1, &[]);
     cluster.wait_ready(&[1]);
     cluster.node(1).connect().delete(KEY).written();
     // What is applied is flushed every second while there is little space.
-    wait_until("a compaction", || engine_stats(&cluster)["compactions"].as_u64() > Some(0));
+    wait_until("a compaction", || {
+        let stats = engine_stats(&cluster);
+        ["compactions", "tables_dropped"].iter().any(|count| stats[count].as_u64() > Some(0))
+    });
     assert!(cluster.get(1, KEY).is_none(), "a deleted key is there again");
 }
 
 /// The key is in a table already when the range delete is flushed.
 fn a_range_of_a_table_is_deleted(wrap: &[String]) {
-    let cluster = formed(1, wrap);
+    let cluster = without_history(wrap);
     cluster.put(KEY, VALUE);
     cluster.ctl(&["compact"]).ok();
     let mut batch = WriteBatch::new();
@@ -137,7 +158,7 @@ fn a_range_of_a_table_is_deleted(wrap: &[String]) {
 /// The versions that it would find were dropped: the reply must say so, and not that the key is
 /// missing.
 fn a_read_comes_too_late(wrap: &[String]) {
-    let cluster = formed(1, wrap);
+    let cluster = without_history(wrap);
     let mut wire = cluster.node(1).connect();
     let first = wire.put(KEY, VALUE).response;
     let Response::Written { last_seq: snapshot, .. } = first else { panic!("{first:?}") };

@@ -44,10 +44,10 @@ const DEADLINE_MS: u32 = 120_000;
 pub fn of(bug: Bug) -> Option<Scenario> {
     let scenario: Scenario = match bug {
         Bug::SpeakBeforeSync | Bug::VoteNotPersisted => a_voter_dies_after_its_vote,
+        Bug::VoteTwice => two_candidates_ask_in_one_term,
         Bug::LongerLogWins => a_leader_that_was_left_alone_returns,
         Bug::LeaderCountsUnsynced => a_leader_dies_whose_log_hangs,
         Bug::CommitOldTermByCount => an_old_write_reaches_a_majority,
-        Bug::TruncateAlways => entries_are_sent_again,
         Bug::OldWriteProvesNew => what_is_being_written_is_cut_off,
         Bug::AnyAnswerConfirms => an_old_answer_comes_late,
         Bug::LearnersCount => a_learner_dies,
@@ -132,6 +132,10 @@ fn slow_log(cluster: &Cluster, node: u64, by: Duration) -> Strace {
     delay(node, "pwrite64", by, &of_kind(&node.data, "rlog"))
 }
 
+fn signal(cluster: &Cluster, node: u64, name: &str) {
+    cluster.node(node).daemon.as_ref().expect("it runs").signal(name);
+}
+
 /// Two nodes that were down come back, and one is elected by the other, which is killed before it
 /// has more of the new term on its disk than its vote.
 fn elect(cluster: &mut Cluster, candidate: u64, voter: u64) {
@@ -157,6 +161,37 @@ fn a_voter_dies_after_its_vote(wrap: &[String]) {
     cluster.kill(1);
     cluster.spawn(2);
     cluster.spawn(3);
+    cluster.leader();
+    cluster.put(KEY, VALUE);
+    cluster.spawn(1);
+    cluster.wait_ready(&[1]);
+    has_it(&cluster, 1);
+}
+
+/// Node 3 is a candidate, and its requests wait for its disk. Meanwhile node 2 elects node 1 in the
+/// same term. If it then elects node 3 too, two different entries have one place and one term.
+fn two_candidates_ask_in_one_term(wrap: &[String]) {
+    let mut cluster = led_by_first(3, wrap, &[2]);
+    for node in 1..=3 {
+        cluster.kill(node);
+    }
+    // The election of node 1 fits into one timeout of node 3.
+    cluster.nodes[2].own = ["--election-timeout", "15s"].map(str::to_owned).to_vec();
+    cluster.spawn(2);
+    cluster.spawn(3);
+    wait_until("it starts", || cluster.node(3).status().is_some());
+    let hung = slow_log(&cluster, 3, HANGS);
+    wait_until("a candidate", || cluster.node(3).field("role") == "candidate");
+    signal(&cluster, 3, "STOP");
+    cluster.kill(2);
+    elect(&mut cluster, 1, 2);
+    log_at(&cluster, 1, &put(&batch_of(&[(KEY, b"another")])));
+    cluster.kill(1);
+    cluster.spawn(2);
+    signal(&cluster, 3, "CONT");
+    // They connect.
+    thread::sleep(SLOW);
+    drop(hung);
     cluster.leader();
     cluster.put(KEY, VALUE);
     cluster.spawn(1);
@@ -222,17 +257,14 @@ fn an_old_write_reaches_a_majority(wrap: &[String]) {
     for bytes in [MAX_APPEND_BYTES, MAX_VALUE_BYTES] {
         log_at(&cluster, 1, &put(&batch_of(&[(b"large", &vec![7; bytes])])));
     }
-    let signal = |cluster: &Cluster, name| {
-        cluster.node(1).daemon.as_ref().expect("it runs").signal(name);
-    };
-    signal(&cluster, "STOP");
+    signal(&cluster, 1, "STOP");
     elect(&mut cluster, 3, 2);
     cluster.kill(3);
     cluster.spawn(2);
     wait_until("it starts", || cluster.node(2).status().is_some());
     let pid = cluster.node(2).daemon.as_ref().expect("it runs").pid();
     let slow = slow_syncs(pid, SLOW).expect("strace");
-    signal(&cluster, "CONT");
+    signal(&cluster, 1, "CONT");
     writer.socket.set_read_timeout(Some(2 * PATIENCE)).expect("a timeout");
     let answer = writer.receive();
     cluster.kill(2);
@@ -245,33 +277,6 @@ fn an_old_write_reaches_a_majority(wrap: &[String]) {
         cluster.spawn(3);
         cluster.wait_ready(&[3]);
         has_it(&cluster, 3);
-    }
-}
-
-/// While node 2 writes a small entry it is sent a large one and the write, and, for want of an
-/// answer, all three again and again. If it cuts off each time what it has, its next group, which
-/// is full with two of the large ones, ends with a cut. The group makes the write before the cut
-/// durable, which is acknowledged. The one after the cut is in the next group.
-fn entries_are_sent_again(wrap: &[String]) {
-    let mut cluster = led_by_first(3, wrap, &[1]);
-    // Groups that fit in the present segment are one write each: it must be a long one.
-    wait_until("a spare segment", || log_of(&cluster, 2)["spare_segments"].as_u64() > Some(0));
-    cluster.put(b"large", &vec![7; MAX_APPEND_BYTES]);
-    cluster.settle();
-    let slow = slow_log(&cluster, 2, 3 * SLOW);
-    cluster.kill(3);
-    log_at(&cluster, 1, &put(&batch_of(&[(b"small", b"")])));
-    wait_until("node 2 has it", || end_of_log(&cluster, 2) == end_of_log(&cluster, 1));
-    log_at(&cluster, 1, &put(&batch_of(&[(b"large", &vec![7; 7 * MAX_APPEND_BYTES])])));
-    let acknowledged = acknowledges(&cluster, 1);
-    cluster.kill(2);
-    cluster.kill(1);
-    drop(slow);
-    if acknowledged {
-        cluster.spawn(2);
-        cluster.spawn(3);
-        cluster.wait_ready(&[2]);
-        has_it(&cluster, 2);
     }
 }
 

@@ -20,12 +20,14 @@ use std::time::Duration;
 /// A run that takes longer than this, in wall time, hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// All but those that no simulated cluster shows. For `CompactionIgnoresPins` the judge accepts
-/// `snapshot too old` for any later page of a scan. The engine's own tests find it, and the clients
-/// of real nodes (`scripts/planted.sh --wire`).
+/// All but the two that no simulated cluster shows. The clients of real nodes find these
+/// (`scripts/planted.sh --wire`).
+/// - `CompactionIgnoresPins`: the judge accepts `snapshot too old` for any later page of a scan.
+/// - `OldestReadableNotRaised`: a new cluster has a history, whose floor refuses such reads first.
 #[must_use]
 pub fn prey() -> Vec<Bug> {
-    Bug::ALL.iter().copied().filter(|bug| *bug != Bug::CompactionIgnoresPins).collect()
+    let unseen = [Bug::CompactionIgnoresPins, Bug::OldestReadableNotRaised];
+    Bug::ALL.iter().copied().filter(|bug| !unseen.contains(bug)).collect()
 }
 
 /// How long to hunt, and how.
