@@ -40,13 +40,15 @@ use beachdb_base::region::{Misplaced, Region, RegionMap, first_key};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_env::Clock;
-use beachdb_env::os::OsClock;
+use beachdb_env::os::{OsClock, pause};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, MultiGetReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Most times that one request is sent to another region.
 pub const MAX_MOVES: usize = 4;
+/// The time between two requests for the address of a region that has none yet.
+const ADDRESS_PAUSE: Duration = Duration::from_millis(50);
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -313,6 +315,18 @@ impl Regions {
         if self.is_fixed || !self.is_split() || self.reach(region, left(clock, deadline)) {
             return false;
         }
+        self.ask_others_for(region, (clock, deadline));
+        // A restored region has no address until it has started.
+        while self.map.get(region).is_some_and(|record| record.endpoints().is_empty())
+            && left(clock, deadline) > ADDRESS_PAUSE
+        {
+            pause(ADDRESS_PAUSE);
+            self.ask_others_for(region, (clock, deadline));
+        }
+        true
+    }
+
+    fn ask_others_for(&mut self, region: RegionId, (clock, deadline): (&OsClock, Nanos)) {
         let others: Vec<RegionId> =
             self.map.iter().map(|other| other.id).filter(|id| *id != region).collect();
         for other in others {
@@ -326,7 +340,6 @@ impl Regions {
                 break;
             }
         }
-        true
     }
 
     /// Connects to a region, with one attempt at each address, and in a part of the time that is

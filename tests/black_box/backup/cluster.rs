@@ -2,7 +2,10 @@
 
 use super::{client, ctl, entries, fails, fill, path_in, restore, verify};
 use serde_json::Value;
+use std::net::TcpListener;
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 use testkit::cluster::{Cluster, Place};
 use testkit::{Beachd, beachctl, wait_until};
 
@@ -69,9 +72,15 @@ fn regions_share_one_file() {
     ctl(&at, &["put", "pear", "later"]).ok();
 
     let mut new = Cluster::at([Place::for_regions()]);
+    // Region 2 starts late, because its port is in use. A client waits for it.
+    let listen = new.node(1).listen;
+    let taken = TcpListener::bind((listen.ip(), listen.port() + 100)).unwrap();
     new.spawn_with(1, &["restore", "--from", &file]);
     new.wait_ready(&[1]);
-    assert_eq!(new.ctl(&["scan"]).ok(), "apple\t1\npear\t3\nzebra\t2\n");
+    let scan = thread::spawn(move || ctl(&listen, &["scan"]).ok());
+    thread::sleep(Duration::from_millis(300));
+    drop(taken);
+    assert_eq!(scan.join().unwrap(), "apple\t1\npear\t3\nzebra\t2\n");
     new.ctl(&["put", "zebra", "4"]).ok();
     assert_eq!(new.ctl(&["--json", "region", "list"]).ok().lines().count(), 2);
 }
