@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # miri.sh: runs unit tests of the code that reads and writes bytes in Miri, to find undefined behavior in it and in its dependencies.
 #
-#   bash scripts/miri.sh [CRATE::TEST…]      run the tests that match; default: a selection that takes a few minutes
+#   bash scripts/miri.sh [CRATE::TEST…]      run the tests that match; default: a selection that takes about half an hour
 #
 # Miri is hundreds of times slower than a normal run. This needs rustup, to install a nightly toolchain with Miri. Exit code 3: that failed. The last
 # line is `N passed, N failed`.
