@@ -406,10 +406,11 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "two threads are the point")]
     fn events_are_read_whole_while_others_are_written() {
+        const EVENTS: u64 = if cfg!(miri) { 500 } else { 200_000 };
         let mut ring = TraceRing::new(4);
         let reader = ring.reader();
         let reading = std::thread::spawn(move || {
-            while reader.recorded() < 200_000 {
+            while reader.recorded() < EVENTS {
                 for TraceRecord { number, at, event } in reader.records() {
                     let expected =
                         TraceEvent::LogSync { records: number, bytes: number, ns: number };
@@ -417,7 +418,7 @@ mod tests {
                 }
             }
         });
-        for n in 0..200_000 {
+        for n in 0..EVENTS {
             ring.record(Nanos(n), TraceEvent::LogSync { records: n, bytes: n, ns: n });
         }
         reading.join().expect("it sees whole events");
