@@ -3,14 +3,13 @@
 use beachdb::client::{AdminRequest, Client};
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 use testkit::Daemon;
 
-/// `beachd` with these words and variables and no others, in this directory: exit code, stdout, and
+/// `beachd` with these words and settings and no others, in this directory: exit code, stdout, and
 /// stderr.
 fn run(dir: &Path, variables: &[(&str, &str)], words: &[&str]) -> (Option<i32>, String, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_beachd"));
-    command.env_clear().envs(variables.iter().copied()).current_dir(dir).args(words);
+    let mut command = testkit::program(env!("CARGO_BIN_EXE_beachd"));
+    command.envs(variables.iter().copied()).current_dir(dir).args(words);
     let output = command.output().expect("it runs");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("UTF-8");
     (output.status.code(), text(output.stdout), text(output.stderr))
