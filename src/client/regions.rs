@@ -47,8 +47,8 @@ use std::time::Duration;
 
 /// Most times that one request is sent to another region.
 pub const MAX_MOVES: usize = 4;
-/// The time between two requests for the address of a region that has none yet.
-const ADDRESS_PAUSE: Duration = Duration::from_millis(50);
+/// The first and the longest pause between requests for the address of a region that has none yet.
+const ADDRESS_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// See the [module](self).
 #[derive(Debug)]
@@ -310,17 +310,19 @@ impl Regions {
     }
 
     /// Asks the other regions for the addresses of a region that cannot be reached, because it may
-    /// have moved. Returns whether it had to.
+    /// have moved. Waits until the deadline if it has no address. Returns whether it had to ask.
     fn find_if_away(&mut self, region: RegionId, (clock, deadline): (&OsClock, Nanos)) -> bool {
         if self.is_fixed || !self.is_split() || self.reach(region, left(clock, deadline)) {
             return false;
         }
         self.ask_others_for(region, (clock, deadline));
         // A restored region has no address until it has started.
+        let (mut wait, longest) = ADDRESS_PAUSES;
         while self.map.get(region).is_some_and(|record| record.endpoints().is_empty())
-            && left(clock, deadline) > ADDRESS_PAUSE
+            && left(clock, deadline) > wait
         {
-            pause(ADDRESS_PAUSE);
+            pause(wait);
+            wait = longest.min(2 * wait);
             self.ask_others_for(region, (clock, deadline));
         }
         true
