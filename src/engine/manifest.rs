@@ -40,8 +40,8 @@ pub const CURRENT: &str = "CURRENT";
 const CURRENT_VERSION: u64 = 1;
 /// Longer than any `CURRENT`; a longer file is not one.
 const CURRENT_BYTES_MAX: u64 = 256;
-/// The zeros after the last edit. A full disk only gets space back through edits, so they must not
-/// need any. This is enough for dozens of edits with short keys.
+/// The zeros after the last edit. A full disk regains space only through edits, so an edit must not
+/// need a new block. This is enough for dozens of edits with short keys.
 const PREALLOCATED_BYTES: u64 = 8 << 10;
 /// Where files are written before they get their name.
 pub(super) const TMP_SUFFIX: &str = ".tmp";

@@ -295,7 +295,7 @@ fn in_session(id: u64, sequence: u64) -> WriteBatch {
     batch
 }
 
-/// Of the sessions of the user who must give one up, the one that was used last stays.
+/// Eviction keeps the user's most recently used session.
 fn there_is_one_session_too_many(wrap: &[String]) {
     let cluster = formed(1, wrap);
     cluster.node(1).connect().register();

@@ -124,7 +124,7 @@ fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
 }
 
 /// A node with little space looks for garbage in each sstable by itself, the newest first. The
-/// tombstone is none, because the last level has its key.
+/// tombstone is not garbage, because the last level has its key.
 fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     let mut cluster = without_history(wrap);
     cluster.put(KEY, &vec![7_u8; 3 * LARGE]);

@@ -169,7 +169,7 @@ fn a_voter_dies_after_its_vote(wrap: &[String]) {
 }
 
 /// Node 3 is a candidate, and its requests wait for its disk. Meanwhile node 2 elects node 1 in the
-/// same term. If it then elects node 3 too, two different entries have one place and one term.
+/// same term. If it then elects node 3 too, two different entries have the same index and term.
 fn two_candidates_ask_in_one_term(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[2]);
     for node in 1..=3 {
@@ -189,7 +189,7 @@ fn two_candidates_ask_in_one_term(wrap: &[String]) {
     cluster.kill(1);
     cluster.spawn(2);
     signal(&cluster, 3, "CONT");
-    // They connect.
+    // Nodes 2 and 3 need time to connect.
     thread::sleep(SLOW);
     drop(hung);
     cluster.leader();
