@@ -151,7 +151,7 @@ fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
             (3, vec![Fault::LeadsOnAlone(1), Fault::Network(leader_apart())])
         }
         Bug::AckBeforeSync | Bug::OutboxIgnoresGates => (3, vec![Fault::KilledInSync(all())]),
-        Bug::DuplicateApplied | Bug::ProposesAgainEarly => (3, vec![unheard]),
+        Bug::ProposesAgainEarly => (3, vec![unheard]),
         Bug::SessionsNotInstalled => {
             (3, vec![Fault::FellBehind(Who::Node(1)), Fault::LeadMoved(1), unheard])
         }

@@ -57,6 +57,7 @@ pub fn of(bug: Bug) -> Option<Scenario> {
         Bug::EvictsTheWrongSession => there_is_one_session_too_many,
         Bug::EvictedApplied => a_write_has_an_unknown_session,
         Bug::RefusesARegisteredSession => a_session_writes_on,
+        Bug::DuplicateApplied => an_applied_write_is_sent_again,
         Bug::FailureForgotten => a_write_that_failed_is_sent_again,
         Bug::CompactionIgnoresPins => a_scan_goes_on_after_a_compaction,
         Bug::NoPreVote => a_follower_is_left_alone,
@@ -340,6 +341,17 @@ fn a_session_writes_on(wrap: &[String]) {
     for sequence in 1..=50 {
         wire.write(&in_session(id, sequence)).written();
     }
+}
+
+/// The retry must not overwrite what was written after the first attempt.
+fn an_applied_write_is_sent_again(wrap: &[String]) {
+    let cluster = formed(1, wrap);
+    let mut wire = cluster.node(1).connect();
+    let batch = in_session(wire.register(), 1);
+    wire.write(&batch).written();
+    wire.put(KEY, b"later").written();
+    wire.write(&batch).written();
+    assert_eq!(cluster.get(1, KEY).as_deref(), Some(&b"later"[..]), "the value after a retry");
 }
 
 /// It gets the first answer, even if its condition would hold now.
