@@ -310,18 +310,20 @@ impl Regions {
     }
 
     /// Asks the other regions for the addresses of a region that cannot be reached, because it may
-    /// have moved. Waits until the deadline if it has no address. Returns whether it had to ask.
+    /// have moved. Retries until the deadline while the region has no address. Returns whether it
+    /// had to ask.
     fn find_if_away(&mut self, region: RegionId, (clock, deadline): (&OsClock, Nanos)) -> bool {
         if self.is_fixed || !self.is_split() || self.reach(region, left(clock, deadline)) {
             return false;
         }
         self.ask_others_for(region, (clock, deadline));
         // A restored region has no address until it has started.
-        let (mut wait, longest) = ADDRESS_PAUSES;
+        let (shortest, longest) = ADDRESS_PAUSES;
+        let mut wait = shortest;
         while self.map.get(region).is_some_and(|record| record.endpoints().is_empty())
-            && left(clock, deadline) > wait
+            && left(clock, deadline) > shortest
         {
-            pause(wait);
+            pause(wait.min(left(clock, deadline) / 2));
             wait = longest.min(2 * wait);
             self.ask_others_for(region, (clock, deadline));
         }

@@ -194,8 +194,6 @@ impl Session {
     /// The connection to the region that has `key`.
     fn client_for(&mut self, key: &[u8]) -> Result<&mut Client, ClientError> {
         let regions = self.mapped_regions()?;
-        // This finds a region that has moved or is starting. If not, the next request fails.
-        drop(regions.route(key, |_| Ok(())));
         let owner = regions.map().owner(key).map_or(regions.home(), |owner| owner.id);
         regions.client(owner)
     }
