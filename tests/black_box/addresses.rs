@@ -5,8 +5,8 @@ use std::fs;
 use std::path::Path;
 use testkit::Daemon;
 
-/// `beachd` with these words and settings and no others, in this directory: exit code, stdout, and
-/// stderr.
+/// Runs `beachd` in `dir` with only these arguments and settings. Returns the exit code, stdout,
+/// and stderr.
 fn run(dir: &Path, variables: &[(&str, &str)], words: &[&str]) -> (Option<i32>, String, String) {
     let mut command = testkit::program(env!("CARGO_BIN_EXE_beachd"));
     command.envs(variables.iter().copied()).current_dir(dir).args(words);
