@@ -2,7 +2,7 @@
 """patroni.py: lets three PostgreSQL servers fail over with Patroni, on three beachd in the place of etcd.
 
     sudo python3 scripts/compat/patroni.py
-    sudo python3 scripts/compat/patroni.py --from-etcd    begins on etcd, and first moves to beachd as docs/etcd.md describes
+    sudo python3 scripts/compat/patroni.py --from-etcd    begins on etcd, and first moves to beachd as docs/moving.md describes
 
 Each of three network namespaces has one beachd, one Patroni, and one PostgreSQL in synchronous mode. A client inserts rows into every server
 that accepts them. The script kills the primary, kills the leader of beachd, and cuts the primary's host off from the other two. It checks:
