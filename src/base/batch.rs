@@ -55,6 +55,8 @@ pub const FLAG_SESSION_SHARES: u8 = 0x04;
 /// Flag of a transaction: it has the limits and the lease compares of etcd
 /// ([`WriteBatch::large_txn`]).
 pub const FLAG_LARGE_TXN: u8 = 0x08;
+/// A MEMBERSHIP is followed by the numbers of a new history.
+pub(crate) const FLAG_NEW_HISTORY: u8 = 0x20;
 /// Keys with this prefix hold replicated internal state (sessions, membership); user requests
 /// cannot name them.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\x00beach\x00";

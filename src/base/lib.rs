@@ -61,6 +61,8 @@ pub mod membership;
 mod membership_history;
 pub mod memory;
 mod nearest;
+#[doc(hidden)]
+pub mod new_history;
 pub mod planted;
 mod reader;
 pub mod recorder;

@@ -285,9 +285,8 @@ pub const MAX_STORED_RANGE_DELETES: usize = 4 * MAX_RANGE_DELETES;
 /// Earlier builds used steps of 2^20 and skipped none, and the result of such a log must not
 /// change. So this value must never decrease.
 pub const RECOVERED_TERM_STEP: u64 = 1 << 24;
-/// How many sequence numbers a recovered cluster skips at its start, because lost writes may have
-/// used some of them. A million writes a second need twelve days for as many. [`MAX_STORED_SEQ`]
-/// allows 32,000 such steps. After a step, sstables with tombstones count as old and are compacted
+/// How many sequence numbers a restored or recovered cluster skips if its first entry has no time,
+/// as in the logs of 0.2.0. After a step, sstables with tombstones count as old and are compacted
 /// once.
 pub const RECOVERED_SEQ_STEP: u64 = 1 << 40;
 /// The largest log index and term that is accepted from a file, so that the next one fits. A larger

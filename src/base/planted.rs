@@ -175,6 +175,8 @@ bugs! {
     SessionsNotCopied: "a child forgets the outcomes of its parent's sessions, so a retry is applied again",
     OldMapWins: "a map of regions keeps the last range that it received, not the one with the highest epoch",
     SessionIdReused: "two regions issue the same session id",
+    FixedRevisionJump: "each restore skips the same number of revisions, so a second restore repeats those of the first",
+    SessionIdsRepeat: "a restored cluster issues the session ids of lost entries again",
 }
 
 impl Bug {

@@ -87,6 +87,12 @@ pub type IoResult<T> = Result<T, IoError>;
 pub trait Clock: Send + Sync {
     /// The present time, in nanoseconds since an arbitrary origin. It never decreases.
     fn now(&self) -> Nanos;
+
+    /// The time of day in milliseconds since 1970, if this clock knows it. It may jump in both
+    /// directions. Only restores and recoveries use it, to choose their first revision.
+    fn wall_ms(&self) -> Option<u64> {
+        None
+    }
 }
 
 /// A source of random numbers.

@@ -165,6 +165,9 @@ pub const FEATURE_DENSE_TABLES: u64 = 1 << 18;
 pub const FEATURE_BCRYPT: u64 = 1 << 19;
 /// The feature of nodes that apply changes of the roster, and carry them out while they lead.
 pub const FEATURE_ROSTER: u64 = 1 << 20;
+/// The feature of nodes that take revisions and session ids from the first entry of a restored or
+/// recovered cluster.
+pub const FEATURE_NEW_HISTORY: u64 = 1 << 21;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -184,7 +187,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_LEASE_IDS
     | FEATURE_DENSE_TABLES
     | FEATURE_BCRYPT
-    | FEATURE_ROSTER;
+    | FEATURE_ROSTER
+    | FEATURE_NEW_HISTORY;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");

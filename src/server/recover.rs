@@ -102,6 +102,7 @@ pub fn run(
         return Err(RecoverCommandError::NotConfirmed);
     }
     let plan = recovery.carry_out()?;
+    crate::restore::warn_of_jump(env, &args.data_dir, &Default::default());
     report(&*env.disk, &args.data_dir, &plan, out)?;
     Ok(())
 }

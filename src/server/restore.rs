@@ -13,7 +13,9 @@ use super::next_steps::{Host, split_region};
 use super::{Advertised, advertised};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::{ClusterUid, NodeId, RegionId, SequenceNumber};
+use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::os::{self, OsRandom, path_parser};
 use beachdb_env::{Disk, Env, Random};
 use beachdb_node::{
@@ -41,6 +43,9 @@ use std::sync::Arc;
         .display_order(0).help("Rewind the keys to this revision, which must be in the history"),
     arg = Arg::new("keep-revision").long("keep-revision").action(ArgAction::SetTrue).conflicts_with("at")
         .display_order(0).help("For a snapshot of etcd whose writers have stopped: keep the history, so that watches continue"),
+    arg = Arg::new("bump-revision").long("bump-revision").value_name("COUNT").conflicts_with("keep-revision")
+        .value_parser(clap::value_parser!(u64).range(..NewHistory::MAX_BASE.0))
+        .display_order(0).help("Skip this many further revisions, in addition to the jump that the clock determines"),
     // Refused here.
     mut_arg("join", |arg| arg.hide(true)),
     after_help = "\
@@ -83,6 +88,7 @@ pub(crate) fn options_in(matches: &ArgMatches) -> RestoreOptions {
     let mut options = RestoreOptions::default();
     options.at = matches.get_one("at").copied().map(SequenceNumber);
     options.keeps_revision = matches.get_flag("keep-revision");
+    options.bump_revision = matches.get_one("bump-revision").copied().unwrap_or(0);
     options
 }
 
@@ -148,9 +154,11 @@ pub fn run(
     let options = options(config);
     if !files::is_file(&*env.disk, &plan.from) {
         let done = node::restore_checkpoint(env, &plan, &options)?;
+        warn_of_jump(env, &plan.data_dir, &options);
         return Ok(report(&*env.disk, &plan, &done, out)?);
     }
     let source = files::restore(env, &plan, &options, random, print_progress)?;
+    warn_of_jump(env, &plan.data_dir, &options);
     let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
     let (from, dir) = (from.display(), data_dir.display());
     let revision = match (options.at, options.keeps_revision) {
@@ -182,6 +190,21 @@ fn options(config: &Config) -> RestoreOptions {
     options
 }
 
+/// Prints a warning if the revision of the new cluster in `dir` jumps in an unusual way.
+pub(crate) fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
+    if options.keeps_revision {
+        return;
+    }
+    // The start of the node reports an engine that cannot be read.
+    let Ok(engine) = Engine::open_to_look(env, EngineOptions::new(dir.join("engine"))) else {
+        return;
+    };
+    let history = NewHistory::new(ClusterUid::NONE, env.clock.wall_ms(), options.bump_revision);
+    if let Some(warning) = history.warning(engine.last_seq()) {
+        print_progress(&format!("warning: {warning}"));
+    }
+}
+
 /// A closed stderr is no reason to stop.
 fn print_progress(text: &str) {
     drop(writeln!(io::stderr(), "beachd: {text}"));
@@ -202,6 +225,7 @@ pub(super) fn before_start(
     if files::is_file(&*env.disk, &plan.from) {
         let progress = |text: &str| log::info!("restore: in progress state={text:?}");
         let source = files::restore(&env, &plan, &options, &mut OsRandom::new(), progress)?;
+        warn_of_jump(&env, &plan.data_dir, &options);
         log::info!(
             "restore: done, this node is the only member of a new cluster cluster={} uid={} source={source:?}",
             plan.cluster_id,
@@ -211,6 +235,7 @@ pub(super) fn before_start(
     }
     log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
     let done = node::restore_checkpoint(&env, &plan, &options)?;
+    warn_of_jump(&env, &plan.data_dir, &options);
     let Restored { description, origin, report, linked, copied_bytes } = done;
     log::info!(
         "restore: done, this node is the only member of a new cluster cluster={} uid={} from_cluster={} entry={} last_seq={} tables={} \

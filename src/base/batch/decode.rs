@@ -3,8 +3,9 @@
 
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_CREATION, FLAG_LARGE_TXN,
-    FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX, check_bound_len, check_key_len,
-    check_range, check_session, check_value_len, kind, range_delete_cost,
+    FLAG_NEW_HISTORY, FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX,
+    check_bound_len, check_key_len, check_range, check_session, check_value_len, kind,
+    range_delete_cost,
 };
 use crate::SequenceNumber;
 use crate::access::Secret;
@@ -14,6 +15,7 @@ use crate::limits::{
     MAX_ACCESS_CHANGE_BYTES, MAX_BATCH_BYTES, MAX_BATCH_OPS, MAX_BATCH_RANGE_DELETES,
     MAX_MEMBERSHIP_BYTES,
 };
+use crate::new_history::NewHistory;
 use crate::reader::decode_slice;
 use crate::region::KeysChange;
 use crate::txn::{self, Txn};
@@ -93,6 +95,7 @@ impl<'a> BatchRef<'a> {
         let optional = match bytes[BATCH_HEADER_BYTES..] {
             [kind::NO_OP] => FLAG_CONDITIONS | FLAG_SESSION_SHARES | FLAG_CREATION,
             [kind::TXN, ..] if bytes[1] & FLAG_CONDITIONS == 0 => FLAG_LARGE_TXN,
+            [kind::MEMBERSHIP, ..] if bytes[1] == FLAG_NEW_HISTORY => FLAG_NEW_HISTORY,
             _ => FLAG_CONDITIONS,
         };
         expect("flags", (bytes[1] & !(optional | FLAG_RANGE_DELETES)).into(), 0)?;
@@ -125,6 +128,13 @@ impl<'a> BatchRef<'a> {
             }
             range_deletes += usize::from(bytes[offset] == kind::DELETE_RANGE);
             offset = next;
+        }
+        if bytes[1] == FLAG_NEW_HISTORY {
+            expect("operations", ops.into(), 1)?;
+            offset += NewHistory::BYTES;
+            if offset > bytes.len() {
+                return Err(BatchError::Truncated { offset: bytes.len() });
+            }
         }
         if offset != bytes.len() {
             return Err(BatchError::TrailingBytes { extra: bytes.len() - offset });
@@ -288,6 +298,16 @@ impl<'a> BatchRef<'a> {
         self.bytes[1] & FLAG_CREATION != 0
     }
 
+    /// The numbers in the first entry of a restored or recovered cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn new_history(&self) -> Option<NewHistory> {
+        if self.bytes[1] != FLAG_NEW_HISTORY {
+            return None;
+        }
+        self.bytes.last_chunk().map(NewHistory::decode)
+    }
+
     /// Whether an operation deletes a range.
     #[must_use]
     pub const fn has_range_deletes(&self) -> bool {
@@ -341,7 +361,11 @@ impl<'a> BatchRef<'a> {
     /// The operations, in order. The i-th gets the batch's first sequence number + i.
     #[must_use]
     pub const fn ops(&self) -> Ops<'a> {
-        Ops { bytes: self.bytes, offset: self.ops_at }
+        let mut bytes = self.bytes;
+        if bytes[1] == FLAG_NEW_HISTORY {
+            bytes = bytes.split_at(bytes.len() - NewHistory::BYTES).0;
+        }
+        Ops { bytes, offset: self.ops_at }
     }
 
     /// Whether it is applied only if something is true of some keys.

@@ -74,6 +74,10 @@ impl Clock for OsClock {
     fn now(&self) -> Nanos {
         Nanos(read_clock().since(self.origin))
     }
+
+    fn wall_ms(&self) -> Option<u64> {
+        u64::try_from(wall_clock().as_millis()).ok()
+    }
 }
 
 fn read_clock() -> Nanos {

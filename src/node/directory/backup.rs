@@ -62,7 +62,7 @@ impl BackupFile {
         let [first, further @ ..] = &self.sections[..] else {
             unreachable!("a backup has a region")
         };
-        if !further.is_empty() && *options != RestoreOptions::default() {
+        if !further.is_empty() && (options.at.is_some() || !options.planned_voters.is_empty()) {
             let why = "it has several regions, each with its own revisions and members, so --at \
                        and --initial-cluster are not possible";
             return Err(RestoreError::of_source(&plan.from, why));

@@ -29,7 +29,7 @@
 //! - The old voter no longer exists, because the other nodes address its old incarnation. It has
 //!   not voted in the new membership's terms, which begin [`RECOVERED_TERM_STEP`] above the highest
 //!   term that this node has seen.
-//! - Every replica skips [a range](beachdb_base::limits::RECOVERED_SEQ_STEP) of sequence numbers
+//! - Every replica skips [a range](NewHistory) of sequence numbers
 //!   after the new membership. Lost writes had some of them, and a client that has kept one must
 //!   not confuse it with a new write. Replicas recognize the entry by its term, which is far above
 //!   the previous one.
@@ -53,6 +53,7 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
     DEFAULT_SEGMENT_BYTES, MAX_SESSIONS, MAX_STORED_INDEX, RECOVERED_TERM_STEP,
 };
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::region::KeysChange;
 use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, MembershipError, NodeId, ReplicaId, Term,
@@ -62,6 +63,7 @@ use beachdb_env::{Disk, Env, IoError, LockGuard};
 use beachdb_raft::LogStore;
 use beachdb_raft::LogView;
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
+use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
 /// The incarnation of a node without a readable IDENTITY, until it is found in the log. No real
@@ -383,17 +385,25 @@ fn write_log(
     let reset = reset.map(|membership| (plan.applied, membership));
     let shrink = plan.range_end.clone().map(KeysChange::Shrink);
     let shrink = shrink.map(|change| WriteBatch::keys(&change));
-    Ok(append_alone(env, dir, plan.cluster, &plan.member, at, reset, shrink)?)
+    let first = new_history(env, plan.cluster, 0).to_entry(&only(&plan.member));
+    Ok(append_first(env, dir, plan.cluster, first, at, reset, shrink)?)
 }
 
-/// Appends the entry that makes `member` the only member, with the index and term `at`. The log in
+/// The numbers of a cluster that begins now.
+pub(super) fn new_history(env: &Env, cluster: ClusterUid, bump: u64) -> NewHistory {
+    let wall_ms =
+        if beachdb_base::planted!(FixedRevisionJump) { None } else { env.clock.wall_ms() };
+    NewHistory::new(cluster, wall_ms, bump)
+}
+
+/// Appends the `first` entry of a new cluster, with the index and term `at`. The log in
 /// `dir` first restarts at `reset`, if that is given. `further` become the next entries, and the
 /// log then belongs to `cluster`. All of this is durable on return.
-pub(crate) fn append_alone(
+pub(crate) fn append_first(
     env: &Env,
     dir: &Path,
     cluster: ClusterUid,
-    member: &Member,
+    first: Bytes,
     at: (LogIndex, Term),
     reset: Option<((LogIndex, Term), (LogIndex, Membership))>,
     further: impl IntoIterator<Item = WriteBatch>,
@@ -403,7 +413,7 @@ pub(crate) fn append_alone(
         log.reset(baseline, membership);
     }
     let further = further.into_iter().map(|batch| batch.into_bytes().into());
-    let payloads = std::iter::once(only(member).to_entry()).chain(further).collect();
+    let payloads = std::iter::once(first).chain(further).collect();
     append_entries(&mut log, cluster, at, payloads);
     log.close_blocking()
 }

@@ -144,6 +144,8 @@ pub struct RestoreOptions {
     pub at: Option<SequenceNumber>,
     /// No sequence numbers are skipped. Only an [import](super::import::import) supports this.
     pub keeps_revision: bool,
+    /// This many further sequence numbers are skipped.
+    pub bump_revision: u64,
     /// The node adds these nodes when they respond at their peer addresses, and promotes them.
     pub planned_voters: Vec<(NodeId, String)>,
 }

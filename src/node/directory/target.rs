@@ -18,7 +18,7 @@
 //! - Terms begin [`RECOVERED_TERM_STEP`] above the source's. Sequence numbers then skip the same
 //!   range as after a [`Recovery`](crate::Recovery), unless the restore keeps the revision.
 
-use super::recover::append_alone;
+use super::recover::{append_first, new_history, only};
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use crate::Identity;
 use crate::identity::{self, IdentityFile, LOCK_NAME, NAME};
@@ -26,8 +26,9 @@ use crate::replica::disk::region_dirs::REGIONS_DIR;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::region::KeysChange;
-use beachdb_base::{LogIndex, Member, MemberRole, Membership, ReplicaId, Term};
+use beachdb_base::{LogIndex, Member, MemberRole, Membership, ReplicaId, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
 use beachdb_engine::edit::State;
 use beachdb_env::{Disk, Env, IoResult, LockGuard};
@@ -111,6 +112,11 @@ impl<'a> Target<'a> {
         let (env, plan) = (self.env, self.plan);
         let (index, term) = state.applied;
         check_room(&plan.from, state.applied)?;
+        let history = new_history(env, plan.cluster, options.bump_revision);
+        if !options.keeps_revision {
+            check_jump(&plan.from, history, state.last_seq)?;
+        }
+
         remove_tree(&*env.disk, &self.scratch_dir())?;
         checkpoint::write_manifest(&env.disk, &self.engine_dir(), state)
             .map_err(CheckpointError::from)?;
@@ -123,8 +129,10 @@ impl<'a> Target<'a> {
         });
         let further = shrink.into_iter().chain(planned);
         let reset = Some((state.applied, members));
-        let first = (index.next(), term);
-        append_alone(env, &plan.data_dir, plan.cluster, &self.member, first, reset, further)?;
+        let first = history.to_entry(&only(&self.member));
+        let at = (index.next(), term);
+        append_first(env, &plan.data_dir, plan.cluster, first, at, reset, further)?;
+
         // The mark is removed last, because this allows the node to start.
         Ok(self.identity.write(&*env.disk, &plan.data_dir)?)
     }
@@ -181,6 +189,20 @@ pub(super) fn check_room(from: &Path, (index, term): (LogIndex, Term)) -> Result
         return Err(RestoreError::NoRoom { dir: from.into(), index: index.0, term: term.0 });
     }
     Ok(())
+}
+
+/// Refuses a jump after which clients would round revisions. Data that has such revisions already
+/// can still be restored.
+fn check_jump(from: &Path, history: NewHistory, last: SequenceNumber) -> Result<(), RestoreError> {
+    let (base, max) = (history.base(last), NewHistory::MAX_BASE);
+    if base < max || base.0 - last.0 < last.0 {
+        return Ok(());
+    }
+    let why = format!(
+        "the revision would jump to {base}, and the limit is {max}. Check the clock of this \
+         machine, or lower --bump-revision"
+    );
+    Err(RestoreError::of_source(from, why))
 }
 
 /// The directory may be missing, empty, or what an interrupted restore left.

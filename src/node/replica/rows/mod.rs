@@ -46,14 +46,15 @@ use crate::replica::rows::sessions::{
 use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS,
-    FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS, FEATURE_SEQ_STEP,
-    FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
+    FEATURE_LEASES, FEATURE_NEW_HISTORY, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
+    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
 };
 use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
 use beachdb_base::conditions::FailedCondition;
 use beachdb_base::lease::LeaseChange;
-use beachdb_base::limits::{MAX_SESSION_WINDOW, RECOVERED_SEQ_STEP, RECOVERED_TERM_STEP};
+use beachdb_base::limits::{MAX_SESSION_WINDOW, RECOVERED_TERM_STEP};
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::txn::TxnRefusal;
 use beachdb_base::{
     InternalOp, LeaseId, LogIndex, Membership, MembershipHistory, RegionId, SequenceNumber, Term,
@@ -85,6 +86,8 @@ const FEATURES_ROW: u8 = b'f';
 const HISTORY_ROW: u8 = b'h';
 /// The byte after [`RESERVED_KEY_PREFIX`] in the key of the history floor.
 const FLOOR_ROW: u8 = b'c';
+/// The byte after [`RESERVED_KEY_PREFIX`] in the key of the offset of session ids.
+const SESSION_OFFSET_ROW: u8 = b'i';
 
 /// The verdict on an entry that is [taken](Replicated::takes). It depends on the state before the
 /// entry.
@@ -337,6 +340,7 @@ impl Replicated {
             Some([OTHER_ROWS, ..] | [OWN_ROW]) => self.regions.take_row(key, value)?,
             Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
             Some([HISTORY_ROW]) => self.history_from = SequenceNumber(decode_number(key, value)?),
+            Some([SESSION_OFFSET_ROW]) => self.sessions.set_offset(decode_number(key, value)?),
             Some([FLOOR_ROW]) => self.floor = Some(SequenceNumber(decode_number(key, value)?)),
             _ => return Err(RowError::new(key, "this version has no row with such a key")),
         }
@@ -476,8 +480,12 @@ impl Replicated {
                 // is a no-op.
                 let gap = term.0.saturating_sub(machine.applied().1.0);
                 let begins = gap >= RECOVERED_TERM_STEP;
+                let history = batch.new_history();
+                if let Some(history) = history {
+                    self.renumber_sessions(history.session_offset());
+                }
                 if begins {
-                    self.begin_history(machine.last_seq());
+                    self.begin_history(history.unwrap_or_default(), machine.last_seq());
                     self.regions.forget_addresses(&mut self.rows);
                     self.roster.clear(&mut self.rows);
                 }
@@ -641,11 +649,18 @@ impl Replicated {
 
     /// Skips the sequence numbers that lost entries after `last` may have used, because clients may
     /// have kept some of them.
-    fn begin_history(&mut self, last: SequenceNumber) {
+    fn begin_history(&mut self, history: NewHistory, last: SequenceNumber) {
         self.uses(FEATURE_SEQ_STEP);
-        self.history_from = SequenceNumber(last.0 + RECOVERED_SEQ_STEP);
+        self.history_from = history.base(last);
         let from = self.history_from.0.to_be_bytes();
         self.rows.push(InternalOp::put(&[HISTORY_ROW], from.to_vec()));
+    }
+
+    /// New sessions get ids that the lost entries have not used.
+    fn renumber_sessions(&mut self, offset: u64) {
+        self.uses(FEATURE_NEW_HISTORY);
+        self.sessions.set_offset(offset);
+        self.rows.push(InternalOp::put(&[SESSION_OFFSET_ROW], offset.to_be_bytes().to_vec()));
     }
 
     fn begin_session(
@@ -793,6 +808,11 @@ impl Replicated {
     /// [released](Self::release_members).
     pub(crate) fn members_at(&self, index: LogIndex) -> Option<&(LogIndex, Membership)> {
         self.members.at(index).or_else(|| self.members.oldest())
+    }
+
+    /// The last applied membership, and the entry that set it.
+    pub(crate) fn members(&self) -> Option<&(LogIndex, Membership)> {
+        self.members.newest()
     }
 
     /// Forgets the memberships that only entries below `index` need.

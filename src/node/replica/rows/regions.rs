@@ -6,6 +6,7 @@ use crate::replica::machine::Writer;
 use crate::replica::rows::region_rows::RegionRefusal;
 use crate::types::{FEATURE_RANGE_DELETES, FEATURE_REGIONS};
 use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, Term};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
@@ -108,7 +109,7 @@ impl Replicated {
                 if beachdb_base::planted!(SessionsNotCopied) {
                     self.sessions.forget_outcomes();
                 }
-                self.begin_history(machine.last_seq());
+                self.begin_history(NewHistory::default(), machine.last_seq());
                 (None, Some(lost))
             }
         })

@@ -25,6 +25,8 @@
 //!   duplicate changes nothing, and *acked below* is the highest value in the session's outcomes.
 //!   The outcome with that value is dropped only for a later one with a higher value.
 //! - An evicted id never becomes valid again, because ids are log indexes.
+//! - A restored or recovered cluster adds a random offset to the index, because clients may still
+//!   have the ids of lost entries.
 //! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may
 //!   issue the same id.
 //! - There are at most `max_sessions` sessions, each with at most [`MAX_SESSION_WINDOW`] outcomes.
@@ -53,6 +55,8 @@ pub(crate) const SESSION_ROWS: u8 = b's';
 const ROW_VERSION: u8 = 1;
 /// The first byte in the row of a session that has an owner.
 const OWNED: u8 = 2;
+/// The first byte in the row of a session whose id has an offset. Its index and its owner follow.
+const WITH_INDEX: u8 = 3;
 const KIND_WRITTEN: u8 = 1;
 const KIND_CONDITION_FAILED: u8 = 2;
 const KIND_TXN: u8 = 3;
@@ -177,6 +181,7 @@ pub(crate) enum KeptTxn {
 struct Session {
     /// The user who began it.
     owner: Option<Box<str>>,
+    registered: LogIndex,
     last_used: LogIndex,
     acked_below: u64,
     outcomes: BTreeMap<u64, Kept>,
@@ -193,6 +198,8 @@ pub(crate) struct Sessions {
     max_sessions: usize,
     /// `None` if the cluster has never used regions.
     region: Option<RegionId>,
+    /// The difference between a new id and its log index.
+    offset: u64,
 }
 
 impl Default for Sessions {
@@ -212,6 +219,7 @@ impl Sessions {
             outcomes: 0,
             max_sessions,
             region: None,
+            offset: 0,
         }
     }
 
@@ -220,18 +228,30 @@ impl Sessions {
         self.region = region;
     }
 
+    /// Sets the offset of the ids that are issued from now on.
+    pub fn set_offset(&mut self, offset: u64) {
+        if !beachdb_base::planted!(SessionIdsRepeat) {
+            self.offset = offset & INDEX_MASK;
+        }
+    }
+
     /// The id of a session that begins at `index`.
     pub fn id_at(&self, index: LogIndex) -> u64 {
         let region = self.region.filter(|_| !beachdb_base::planted!(SessionIdReused));
-        index.0 + region.map_or(0, |region| (region.0 - 1) << INDEX_BITS)
+        index.0 + self.offset + region.map_or(0, |region| (region.0 - 1) << INDEX_BITS)
     }
 
     /// The entry of this log that begins a session; 0 if another region has issued the id.
     pub fn begins_at(&self, id: u64) -> LogIndex {
-        match self.region {
-            None => LogIndex(id),
-            Some(region) if id >> INDEX_BITS == region.0 - 1 => LogIndex(id & INDEX_MASK),
-            Some(_) => LogIndex::ZERO,
+        let number = match self.region {
+            None => id,
+            Some(region) if id >> INDEX_BITS == region.0 - 1 => id & INDEX_MASK,
+            Some(_) => return LogIndex::ZERO,
+        };
+        // A session from before a restore has a different offset.
+        match self.by_id.get(&id) {
+            Some(session) => session.registered,
+            None => LogIndex(number.saturating_sub(self.offset)),
         }
     }
 
@@ -246,22 +266,18 @@ impl Sessions {
     pub fn take_row(&mut self, key: &[u8], value: &[u8]) -> Result<(), RowError> {
         match RowKey::decode(key)? {
             Some(RowKey { id, sequence: None }) => {
-                let owner = match value.split_first() {
-                    Some((&ROW_VERSION, [])) => None,
-                    Some((&OWNED, name)) if name.is_ascii() && !name.is_empty() => {
-                        Some(name.iter().copied().map(char::from).collect())
-                    }
-                    _ => return Err(RowError::new(key, "not version 1 or 2 of a session")),
+                let Some((registered, owner)) = decode_session(id, value) else {
+                    return Err(RowError::new(key, "not version 1, 2, or 3 of a session"));
                 };
-                self.insert(id, owner);
+                self.insert(id, registered, owner);
             }
             Some(RowKey { id, sequence: Some(sequence) }) => {
                 let (kept, value) = decode_txn(key, value)?;
                 let (outcome, acked_below) = decode_outcome(key, sequence, value)?;
-                if !self.by_id.contains_key(&id) {
+                let Some(session) = self.by_id.get(&id) else {
                     return Err(RowError::new(key, "the outcome of a session without a row"));
-                }
-                if outcome.index.0 <= id & INDEX_MASK {
+                };
+                if outcome.index <= session.registered {
                     let problem = format!("written at {}, before the session", outcome.index);
                     return Err(RowError::new(key, problem));
                 }
@@ -276,7 +292,8 @@ impl Sessions {
     pub fn judge(&self, index: LogIndex, write: SessionWrite) -> Verdict {
         let SessionWrite { client_id, sequence, .. } = write;
         let Some(session) = self.by_id.get(&client_id) else {
-            let never = self.begins_at(client_id) >= index;
+            // After a restore, any id may have been issued by the lost cluster.
+            let never = self.offset == 0 && self.begins_at(client_id) >= index;
             return Verdict::Refused(if never { Refusal::NeverIssued } else { Refusal::Unknown });
         };
         let acked_below = session.acked_below;
@@ -345,26 +362,39 @@ impl Sessions {
         shares: Option<&Users>,
         rows: &mut Vec<InternalOp>,
     ) -> Option<u64> {
+        let id = self.id_at(index);
         let mut evicted = None;
-        while self.by_id.len() >= self.max_sessions {
-            let id = self.choose_evicted(owner, shares);
-            let session = self.by_id.remove(&id).expect("by_use names sessions");
-            self.by_use.remove(&session.last_used);
-            self.counts.remove(session.owner.as_deref());
-            self.outcomes -= session.outcomes.len();
-            rows.push(InternalOp::delete(&session_row(id)));
-            let outcomes = session.outcomes.into_keys();
-            rows.extend(outcomes.map(|s| InternalOp::delete(&outcome_row(id, s))));
+        if self.by_id.contains_key(&id) {
+            // The random offsets of two restores are close together. The row is replaced below.
+            self.evict(id, rows);
             evicted = Some(id);
         }
-        let value = match owner {
+        while self.by_id.len() >= self.max_sessions {
+            let oldest = self.choose_evicted(owner, shares);
+            rows.push(InternalOp::delete(&session_row(oldest)));
+            self.evict(oldest, rows);
+            evicted = Some(oldest);
+        }
+
+        let mut value = match owner {
+            _ if self.offset != 0 => [&[WITH_INDEX][..], &index.0.to_be_bytes()].concat(),
             None => vec![ROW_VERSION],
-            Some(owner) => [&[OWNED], owner.as_bytes()].concat(),
+            Some(_) => vec![OWNED],
         };
-        let id = self.id_at(index);
+        value.extend(owner.unwrap_or_default().bytes());
         rows.push(InternalOp::put(&session_row(id), value));
-        self.insert(id, owner.map(Box::from));
+        self.insert(id, index, owner.map(Box::from));
         evicted
+    }
+
+    /// Forgets a session, and deletes the rows of its outcomes.
+    fn evict(&mut self, id: u64, rows: &mut Vec<InternalOp>) {
+        let session = self.by_id.remove(&id).expect("the caller has found it");
+        self.by_use.remove(&session.last_used);
+        self.counts.remove(session.owner.as_deref());
+        self.outcomes -= session.outcomes.len();
+        let outcomes = session.outcomes.into_keys();
+        rows.extend(outcomes.map(|s| InternalOp::delete(&outcome_row(id, s))));
     }
 
     /// The session that makes room for a new one of `owner`.
@@ -415,10 +445,11 @@ impl Sessions {
         }
     }
 
-    fn insert(&mut self, id: u64, owner: Option<Box<str>>) {
-        let last_used = LogIndex(id & INDEX_MASK);
+    fn insert(&mut self, id: u64, registered: LogIndex, owner: Option<Box<str>>) {
+        let last_used = registered;
         self.counts.add(owner.as_deref());
-        let session = Session { owner, last_used, acked_below: 0, outcomes: BTreeMap::new() };
+        let session =
+            Session { owner, registered, last_used, acked_below: 0, outcomes: BTreeMap::new() };
         self.by_id.insert(id, session);
         self.by_use.insert(last_used, id);
     }
@@ -435,6 +466,20 @@ impl Sessions {
         session.outcomes.insert(sequence, kept);
         self.outcomes += 1;
     }
+}
+
+/// The entry that registered the session `id`, and its owner.
+fn decode_session(id: u64, value: &[u8]) -> Option<(LogIndex, Option<Box<str>>)> {
+    let (index, name) = match value.split_first()? {
+        (&ROW_VERSION, name @ []) | (&OWNED, name @ [_, ..]) => (id & INDEX_MASK, name),
+        (&WITH_INDEX, rest) => {
+            let (index, name) = rest.split_first_chunk()?;
+            (u64::from_be_bytes(*index), name)
+        }
+        _ => return None,
+    };
+    let name = std::str::from_utf8(name).ok().filter(|name| name.is_ascii())?;
+    Some((LogIndex(index), (!name.is_empty()).then(|| name.into())))
 }
 
 struct RowKey {

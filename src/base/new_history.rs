@@ -1,0 +1,182 @@
+//! [`NewHistory`]: the numbers with which a restored or recovered cluster continues.
+//!
+//! Clients keep revisions and session ids of the lost cluster, and perhaps of an earlier restore
+//! that the backup knows nothing about. The time of day is all that two restores share, so the
+//! first revision comes from the *revision clock*:
+//!
+//! ```text
+//!  revision │                        ╱ the revision clock
+//!           │                     ╱●━━━━  second restore
+//!           │             ╱●━━━━━━        first restore
+//!           │     ╱
+//!           │━━━━━━━━━━━━                 the original cluster
+//!           └──────────────────────────▶ time
+//! ```
+//!
+//! The clock must outrun a cluster, but Lua's cjson writes only 14 digits of a number. At 200,000
+//! revisions a second, the clock has at most 14 digits until the year 2041.
+//!
+//! Layout: `proto-spec/batch.md`, *New history*.
+
+use crate::batch::FLAG_NEW_HISTORY;
+use crate::hash::key_hash;
+use crate::limits::RECOVERED_SEQ_STEP;
+use crate::{ClusterUid, Membership, SequenceNumber};
+use byteorder::{BigEndian, ByteOrder};
+use bytes::Bytes;
+
+/// The start of the year 2026 in Unix time. An earlier time is wrong.
+const EPOCH_MS: u64 = 1_767_225_600_000;
+const REVISIONS_PER_MS: u64 = 200;
+/// The first revision that Lua's cjson rounds.
+const FIFTEEN_DIGITS: u64 = 100_000_000_000_000;
+/// The smallest jump. In an upgraded cluster, the rows of the entry itself take numbers.
+const MIN_JUMP: u64 = 4_096;
+/// The lowest offset of session ids, and the number of different offsets.
+const SESSION_OFFSETS: u64 = 1 << 46;
+
+/// The choices of the node that has restored or recovered a cluster. The first entry of the new
+/// cluster carries them to all replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct NewHistory {
+    /// The reading of the revision clock; 0 if the time was unknown.
+    clock: u64,
+    bump: u64,
+    session_offset: u64,
+}
+
+impl NewHistory {
+    /// The highest revision to which a restore jumps. A cluster then stays below 2^53, up to which
+    /// floating-point numbers are exact.
+    pub const MAX_BASE: SequenceNumber = SequenceNumber(1 << 52);
+    pub(crate) const BYTES: usize = 24;
+
+    /// For a cluster that begins at the Unix time `wall_ms`, and skips `bump` further revisions.
+    #[must_use]
+    pub fn new(cluster: ClusterUid, wall_ms: Option<u64>, bump: u64) -> Self {
+        let random = key_hash(&cluster.0.to_le_bytes());
+        Self {
+            clock: wall_ms.map_or(0, Self::clock_at),
+            bump: bump.min(Self::MAX_BASE.0),
+            session_offset: SESSION_OFFSETS + random % SESSION_OFFSETS,
+        }
+    }
+
+    /// The reading of the revision clock at a Unix time. Before the epoch, it only counts
+    /// milliseconds.
+    #[must_use]
+    pub fn clock_at(wall_ms: u64) -> u64 {
+        let before = RECOVERED_SEQ_STEP + wall_ms.min(EPOCH_MS);
+        let since = wall_ms.saturating_sub(EPOCH_MS).saturating_mul(REVISIONS_PER_MS);
+        before.saturating_add(since).min(Self::MAX_BASE.0)
+    }
+
+    /// The last revision that is skipped, if the data ends at `last`.
+    #[must_use]
+    pub fn base(self, SequenceNumber(last): SequenceNumber) -> SequenceNumber {
+        let base = if self.clock == 0 {
+            last + RECOVERED_SEQ_STEP
+        } else if self.clock < last {
+            // The sum still grows with each restore of this data.
+            last + self.clock.max(MIN_JUMP)
+        } else {
+            self.clock.max(last + MIN_JUMP)
+        };
+        SequenceNumber(base + self.bump)
+    }
+
+    /// What the operator must know about the jump from `last`, if it is unusual.
+    #[must_use]
+    pub fn warning(self, last: SequenceNumber) -> Option<String> {
+        let base = self.base(last);
+        let mut warnings = Vec::new();
+        if self.clock != 0 && self.clock < last.0.max(Self::clock_at(EPOCH_MS)) {
+            warnings.push(format!(
+                "the clock of this machine is behind the data, which ends at revision {last}. If \
+                 the clock is wrong, the new revisions may be lower than those of another restore"
+            ));
+        }
+        if base.0 >= FIFTEEN_DIGITS {
+            warnings.push(
+                "the new revisions have more than 14 digits, which Lua clients such as APISIX \
+                 round. Check the clock of this machine, and --bump-revision"
+                    .to_owned(),
+            );
+        }
+        (!warnings.is_empty()).then(|| warnings.join("; "))
+    }
+
+    /// The number that is added to a log index to get the id of a session.
+    #[must_use]
+    pub const fn session_offset(self) -> u64 {
+        self.session_offset
+    }
+
+    /// The first entry of the new cluster, which has these members.
+    #[must_use]
+    pub fn to_entry(self, members: &Membership) -> Bytes {
+        let mut entry = members.to_entry().to_vec();
+        entry[1] |= FLAG_NEW_HISTORY;
+        for number in [self.clock, self.bump, self.session_offset] {
+            entry.extend(number.to_be_bytes());
+        }
+        entry.into()
+    }
+
+    /// Each number is cut to its limit, so that no entry can cause an overflow.
+    pub(crate) fn decode(bytes: &[u8; Self::BYTES]) -> Self {
+        Self {
+            clock: BigEndian::read_u64(bytes).min(Self::MAX_BASE.0),
+            bump: BigEndian::read_u64(&bytes[8..]).min(Self::MAX_BASE.0),
+            session_offset: BigEndian::read_u64(&bytes[16..]).min(2 * SESSION_OFFSETS),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::BatchRef;
+
+    const YEAR_MS: u64 = 31_557_600_000;
+
+    fn at(wall_ms: u64) -> NewHistory {
+        NewHistory::new(ClusterUid(7), Some(wall_ms), 0)
+    }
+
+    /// Guarantee: B3
+    #[test]
+    fn later_restore_of_an_older_backup_jumps_further() {
+        let first = at(EPOCH_MS + YEAR_MS).base(SequenceNumber(9_000_000));
+        let second = at(EPOCH_MS + YEAR_MS + 1_000).base(SequenceNumber(5));
+        assert_eq!(second.0 - first.0, 200_000);
+    }
+
+    #[test]
+    fn late_clock_still_jumps_and_warns() {
+        let last = at(EPOCH_MS + YEAR_MS).base(SequenceNumber(5));
+        for wrong in [0, EPOCH_MS + YEAR_MS / 2] {
+            assert!(at(wrong).base(last).0 >= last.0 + RECOVERED_SEQ_STEP);
+            assert!(at(wrong + 1).base(last) > at(wrong).base(last));
+            assert!(at(wrong).warning(last).unwrap().contains("is behind the data"));
+        }
+    }
+
+    #[test]
+    fn revisions_have_14_digits_until_2041() {
+        let last = SequenceNumber(5);
+        assert_eq!(at(EPOCH_MS + 15 * YEAR_MS).warning(last), None);
+        assert!(at(EPOCH_MS + 16 * YEAR_MS).warning(last).unwrap().contains("14 digits"));
+        assert_eq!(at(u64::MAX).base(last), NewHistory::MAX_BASE);
+    }
+
+    #[test]
+    fn entry_round_trips() {
+        let history = NewHistory::new(ClusterUid(7), Some(EPOCH_MS), 9);
+        let entry = history.to_entry(&Membership::new());
+        assert_eq!(BatchRef::parse(&entry).unwrap().new_history(), Some(history));
+        for len in 0..entry.len() {
+            BatchRef::parse(&entry[..len]).unwrap_err();
+        }
+    }
+}
