@@ -3,9 +3,8 @@
 use crate::replica::core::Core;
 use crate::replica::machine::MachineState;
 use crate::types::{
-    FEATURE_DENSE_TABLES, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS, FEATURE_LEASES,
-    FEATURE_LOGIN_TOKENS, FEATURE_PRESSURE, FEATURE_PROPOSE, FEATURE_REVISIONS, FEATURE_ROLES,
-    FEATURE_SESSIONS, FEATURE_TXNS, PeerFacts,
+    FEATURE_DENSE_TABLES, FEATURE_NEW_HISTORY, FEATURE_PRESSURE, FEATURE_PROPOSE,
+    FEATURE_REVISIONS, FEATURE_SESSIONS, LOG_FEATURES, PeerFacts,
 };
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId};
@@ -16,14 +15,13 @@ use std::collections::BTreeMap;
 /// The retry delay for a client that found no leader: about the duration of an election.
 pub(crate) const NO_LEADER_RETRY_MS: u32 = 100;
 
-/// The features that a node with [`FEATURE_REVISIONS`] also has, and that etcd's API needs.
-const IMPLIED_BY_REVISIONS: u64 = FEATURE_TXNS
-    | FEATURE_LEASES
-    | FEATURE_ROLES
-    | FEATURE_LOGIN_TOKENS
-    | FEATURE_LARGE_TXNS
-    | FEATURE_LEASE_IDS
-    | FEATURE_DENSE_TABLES;
+/// The first entry of a new cluster uses one of these features. Every release that has one of them
+/// also has all features that a running cluster can begin to use.
+const FOUNDING_FEATURES: u64 = FEATURE_REVISIONS | FEATURE_NEW_HISTORY;
+const _: () = assert!(
+    LOG_FEATURES < 2 * FEATURE_NEW_HISTORY,
+    "the first entry of a new cluster must record the new feature, because no older one implies it"
+);
 
 /// Why a feature cannot be used. The last one is the strongest reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -117,9 +115,11 @@ impl Peers {
         core.config.raft.lease_drift_ppm.is_some() && core.raft.membership().members().all(keeps)
     }
 
-    /// Whether the log is empty, and all members can apply the first entry of a new cluster.
+    /// Whether the log is empty, and no member is known to lack the first entry of a new cluster.
+    /// A member that this node has not met does not count, because it may never return.
     pub fn may_mark_creation(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
-        core.log.last().0 == LogIndex::ZERO && self.lacks(core, FEATURE_REVISIONS).is_none()
+        core.log.last().0 == LogIndex::ZERO
+            && !matches!(self.lacks(core, FEATURE_REVISIONS), Some(Lack::Feature(_)))
     }
 
     /// Whether new sstables may be dense. Any sstable can become part of a snapshot, so every
@@ -148,11 +148,11 @@ impl Peers {
         }
         let members = core.raft.membership().members().map(|member| member.replica);
         let others = members.filter(|replica| *replica != core.id());
-        let has_revisions = core.replicated.numbers_keys_only();
+        let is_implied = core.replicated.features() & FOUNDING_FEATURES != 0;
         let lack = others.map(|replica| match self.features.get(&replica) {
             Some(features) if features & feature != 0 => None,
             Some(_) => Some(Lack::Feature(replica)),
-            None if feature & IMPLIED_BY_REVISIONS == feature && has_revisions => None,
+            None if is_implied => None,
             None => Some(Lack::Unknown(replica)),
         });
         lack.flatten().max()
