@@ -32,8 +32,12 @@ pub(crate) fn errors(status: &documents::Status) -> Vec<String> {
 
 pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let AlarmRequest { action, member_id, alarm } = request;
+    if action == GET {
+        return list(call, alarm).await;
+    }
+    call.require_admin()?;
+
     let on = match (action, alarm) {
-        (GET, _) => return list(call, alarm).await,
         (ACTIVATE, NOSPACE) => Some(true),
         (ACTIVATE, _) => {
             return Err(Status::own(
@@ -48,11 +52,8 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
         (DEACTIVATE, _) => None,
         _ => return Err(Status::own(Code::InvalidArgument, "unknown action for an alarm")),
     };
-    match on {
-        Some(on) => {
-            call.change_access(AccessChange::Alarm { member: member_id, on }).await?;
-        }
-        None => call.require_admin()?,
+    if let Some(on) = on {
+        call.change_access(AccessChange::Alarm { member: member_id, on }).await?;
     }
     let alarms = on.map(|_| AlarmMember { member_id, alarm }).into_iter().collect();
     Ok(AlarmResponse { header: call.last_header(), alarms })

@@ -460,6 +460,7 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
             Code::FailedPrecondition,
             format!("this port belongs to region {region}, but only region 1 serves the etcd API"),
         )),
+        Method::AuthStatus => call.unary(login::status).await,
         method => {
             login::identify(call).await?;
             // etcd refuses each watch of a stream separately, and their requests are short.
@@ -476,6 +477,11 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
 
 /// The calls that need a login if the cluster requires one.
 async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
+    // These calls can end without a request for which the node would require an admin.
+    if matches!(method, Method::Compact | Method::Hash | Method::HashKv | Method::MoveLeader) {
+        call.require_admin()?;
+    }
+
     match method {
         Method::Range => call.unary_in_pieces(range::serve).await,
         Method::RangeStream => Box::pin(range::stream(call)).await,
@@ -507,7 +513,6 @@ async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
         Method::Leader => call.unary(election::leader).await,
         Method::Observe => Box::pin(election::observe(call)).await,
         Method::Resign => call.unary(election::resign).await,
-        Method::AuthStatus => call.unary(login::status).await,
         Method::AuthEnable => call.unary(users::enable).await,
         Method::AuthDisable => call.unary(users::disable).await,
         Method::UserAdd => call.unary(users::add).await,

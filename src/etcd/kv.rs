@@ -601,9 +601,8 @@ pub(crate) async fn compact(
         None => {}
         Some(true) => return Err(Status::COMPACTED),
         Some(false) => {
-            // In etcd, every user may compact. The read above has checked the login.
             let trim = Ask::Other(Request::Admin(AdminRequest::TrimHistory(revision)));
-            match call.as_server().ask(trim).await {
+            match call.ask(trim).await {
                 Err(_) if is_compacted() == Some(true) => return Err(Status::COMPACTED),
                 result => drop(result?),
             }

@@ -311,8 +311,8 @@ async fn respond(call: &Call, token: String) -> AuthenticateResponse {
     AuthenticateResponse { header: call.last_header(), token }
 }
 
+/// Needs no login, so that a client can find out whether it must log in.
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<AuthStatusResponse, Status> {
-    call.require_admin()?;
     Ok(AuthStatusResponse { header: call.last_header(), enabled: call.view().requires_login })
 }
 

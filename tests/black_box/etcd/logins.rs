@@ -185,10 +185,83 @@ fn etcd_roles_combine_and_users_see_their_own() {
         call(http, &a, "lease/timetolive", json!({"ID": lease, "keys": true}))
     });
     assert_eq!(statuses, [200, 403], "the keys of a lease are listed completely, or not at all");
-    let compact = |header| call(http, header, "kv/compaction", json!({"revision": 2}));
-    assert_eq!(["", &a].map(compact), [400, 200]);
     assert_eq!(call(http, &root, "auth/user/grant", json!({"user": "b", "role": "root"})), 200);
     assert_eq!(call(http, &root, "auth/user/delete", json!({"name": "root"})), 400);
+}
+
+/// The expected rights are those of etcd 3.7.1, except that leases need a right to write.
+///
+/// Guarantee: U1
+#[test]
+fn etcd_calls_need_their_rights() {
+    let (_dir, daemon, mut http) = super::json::start();
+    let root = require_logins(daemon.listen);
+    let http = &mut http;
+    let all_keys = json!({"permType": "READWRITE", "key": "AA==", "range_end": "AA=="});
+    for (path, body) in [
+        ("auth/role/grant", json!({"name": "a", "perm": all_keys})),
+        ("auth/user/revoke", json!({"name": "b", "role": "b"})),
+    ] {
+        assert_eq!(call(http, &root, path, body), 200);
+    }
+    assert_eq!([(); 2].map(|()| put(http, &root, "k")), [200; 2]);
+
+    // The clients have no login, no right, and all rights on keys.
+    let clients = [String::new(), log_in(http, "b", "b"), log_in(http, "a", "a")];
+    let mut check = |expected: &[u16], paths: &str, body: Value| {
+        for path in paths.split(' ') {
+            for (client, expected) in clients.iter().zip(expected) {
+                let (status, text) = http.post_with(path, client, &body.to_string());
+                assert_eq!(status, *expected, "{path} {body} {client}: {text}");
+                assert!(status != 400 || text.contains("user name is empty"), "{path}: {text}");
+            }
+        }
+    };
+    check(&[200, 200, 200], "auth/status", json!({}));
+    check(&[400, 200, 200], "cluster/member/list maintenance/status maintenance/alarm", json!({}));
+
+    let key = b64("k");
+    let nested = json!({"request_txn": {"failure": [{"request_put": {"key": key}}]}});
+    let leader = json!({"name": key, "key": key, "rev": 2, "lease": 7});
+    for (paths, body) in [
+        ("kv/range kv/put kv/deleterange lock/unlock", json!({"key": key})),
+        ("kv/txn", json!({"failure": [nested]})),
+        ("lease/grant lease/leases", json!({"TTL": 60})),
+        ("lease/revoke lease/timetolive", json!({"ID": 7})),
+        ("lock/lock election/campaign election/leader", json!({"name": key, "lease": 7})),
+        ("election/proclaim election/resign", json!({"leader": leader})),
+    ] {
+        check(&[400, 403], paths, body);
+    }
+
+    // The rights are checked first, so invalid arguments change nothing.
+    let member = json!({"ID": 1, "peerURLs": ["http://127.0.0.1:1"]});
+    let names = json!({"name": "root", "user": "a", "role": "root", "password": "x"});
+    for (paths, body) in [
+        ("kv/compaction", json!({"revision": 0})),
+        ("kv/compaction", json!({"revision": 3})),
+        ("kv/compaction maintenance/hashkv", json!({"revision": 1_000})),
+        ("maintenance/hash maintenance/hashkv maintenance/defragment", json!({})),
+        ("maintenance/transfer-leadership", json!({"targetID": 0})),
+        ("maintenance/transfer-leadership", json!({"targetID": 1})),
+        ("maintenance/alarm", json!({"action": "ACTIVATE", "alarm": "NOSPACE"})),
+        ("maintenance/alarm", json!({"action": "ACTIVATE", "alarm": "CORRUPT"})),
+        ("maintenance/alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"})),
+        ("cluster/member/add cluster/member/update", member.clone()),
+        ("cluster/member/promote cluster/member/remove", member),
+        ("auth/enable auth/disable auth/user/list auth/role/list", json!({})),
+        ("auth/user/add auth/user/get auth/user/delete auth/user/changepw", names.clone()),
+        ("auth/user/grant auth/user/revoke auth/role/grant auth/role/revoke", names.clone()),
+        ("auth/role/add auth/role/get auth/role/delete", names),
+    ] {
+        check(&[400, 403, 403], paths, body);
+    }
+
+    let old = json!({"key": key, "revision": 2});
+    assert_eq!(call(http, &root, "kv/range", old.clone()), 200, "the history is kept");
+    assert_eq!(call(http, &root, "maintenance/hashkv", json!({})), 200);
+    assert_eq!(call(http, &root, "kv/compaction", json!({"revision": 3})), 200);
+    assert_eq!(call(http, &root, "kv/range", old), 400);
 }
 
 /// Guarantee: E3

@@ -124,11 +124,6 @@ var differentRights = []differentRight{
 		}
 		return false
 	}},
-	// etcd 3.5.16 lets anyone who can connect drop the history.
-	{"compaction without a login", func(r *round, part proto.Message, user string) bool {
-		_, isCompaction := part.(*pb.CompactionRequest)
-		return isCompaction && !r.isLoggedIn[user]
-	}},
 	// An empty range reveals and changes nothing, so BeachDB checks no right for it.
 	{"empty range", func(_ *round, part proto.Message, _ string) bool { return anyKey(part, isEmptyRange) }},
 	// BeachDB refuses a call without a login before it decodes the request, to bound its memory.
@@ -148,6 +143,26 @@ var differentRights = []differentRight{
 		}
 		return false
 	}},
+}
+
+// askWithNewestRights returns etcd's answer, with the rights that etcd 3.7.1 requires for a call.
+// In etcd 3.5.16, anyone may compact, and only an admin may ask whether logins are required.
+func (r *round) askWithNewestRights(c call, via route) answer {
+	etcd := r.reference.nodes[0]
+	if r.hasAuth && via.user != "root" && !*isControl {
+		switch c.method {
+		case "Auth/AuthStatus":
+			totals.add("difference: AuthStatus needs no login", 1)
+			via.user = "root"
+		case "KV/Compact":
+			forAdmins := call{"Auth/UserList", "auth/user/list", &pb.AuthUserListRequest{}, &pb.AuthUserListResponse{}}
+			if refusal := r.reference.ask(etcd, forAdmins, via); !refusal.ok() {
+				totals.add("difference: Compact needs an admin", 1)
+				return refusal
+			}
+		}
+	}
+	return r.reference.ask(etcd, c, via)
 }
 
 func (r *round) askEtcdAsRoot(c call) proto.Message {

@@ -164,7 +164,7 @@ func (r *round) compare(c call, via route) answer {
 		totals.add("difference: "+allowed.name, 1)
 		return actual
 	}
-	expected := r.reference.ask(r.reference.nodes[0], forReference(c, actual), via)
+	expected := r.askWithNewestRights(forReference(c, actual), via)
 	if !*isControl {
 		expected = hideMissingPassword(expected)
 	}
