@@ -21,7 +21,7 @@ pub use bcrypt::BcryptHash;
 pub use entry::AccessEntry;
 pub use login::{
     Account, AccountKey, COMMON_NAME, SEALED_TOKEN_S, SERVER_USER, TOKEN_IDLE_S, TOKEN_USE_STEP_S,
-    TokenHash, TokenUse,
+    TokenHash, TokenUse, common_name_mark,
 };
 pub use refusal::AccessRefusal;
 pub use role::{ADMIN_ROLE, RoleChange, RoleStep};
@@ -250,7 +250,7 @@ pub struct User {
     /// The data that verifies the user's token.
     pub token: Option<Verifier>,
     /// A client with a certificate for this name is this user. It is a DNS name in lower case, at
-    /// most [`MAX_CERTIFICATE_NAME_BYTES`].
+    /// most [`MAX_CERTIFICATE_NAME_BYTES`], or the user's [`common_name_mark`].
     pub certificate: Option<String>,
     /// The user's rights for the keys with each prefix. The rights of all matching prefixes add up.
     pub grants: BTreeMap<Vec<u8>, Rights>,

@@ -7,7 +7,9 @@ use crate::messages::{
     UsersResponse,
 };
 use crate::{Code, Status, login};
-use beachdb_base::access::{ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier};
+use beachdb_base::access::{
+    ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier, common_name_mark,
+};
 use beachdb_base::limits::MAX_TOKEN_BYTES;
 use beachdb_base::txn::Txn;
 use beachdb_proto::Request;
@@ -102,14 +104,14 @@ pub(crate) fn require_admin_or(
     if is_allowed { Ok(()) } else { Err(Status::PERMISSION_DENIED) }
 }
 
-/// A user without a password logs in with a certificate for the user's name.
+/// A user without a password logs in with a certificate whose common name is the user's name.
 pub(crate) async fn add(call: &Call, request: UserAddRequest) -> Result<HeaderResponse, Status> {
     let UserAddRequest { name, password, options } = request;
     if name.is_empty() {
         return call.require_admin().and(Err(Status::NO_USER));
     }
     let (token, certificate) = match options.is_some_and(|options| options.no_password) {
-        true => (None, Some(name.to_ascii_lowercase())),
+        true => (None, Some(common_name_mark(&name))),
         false => (Some(verifier(call, &name, &password).await?), None),
     };
     change(

@@ -21,6 +21,21 @@ pub const TOKEN_IDLE_S: u64 = 3_600 + TOKEN_USE_STEP_S;
 /// The lifetime of a token that is sealed with the user's fast verifier, and is not stored.
 pub const SEALED_TOKEN_S: u64 = 3_600;
 
+/// The [certificate name](super::User::certificate) of a user who is identified only by a
+/// certificate's common name. It matches no DNS name, because it contains `=`.
+#[must_use]
+pub fn common_name_mark(user: &str) -> String {
+    let mut mark = String::from("cn=");
+    for character in user.chars() {
+        // A stored name is unique and in lower case, but `App` and `app` are different users.
+        if character.is_ascii_uppercase() || character == '^' {
+            mark.push('^');
+        }
+        mark.push(character.to_ascii_lowercase());
+    }
+    mark
+}
+
 /// The SHA-256 of a login token. It does not reveal the token.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TokenHash(pub [u8; 32]);

@@ -14,6 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use beachdb_base::access::{
     ADMIN_ROLE, AccessChange, BcryptHash, Rights, RoleChange, RoleStep, User, Verifier,
+    common_name_mark,
 };
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_USER_NAME_BYTES;
@@ -79,7 +80,7 @@ impl StoredAccess {
         for StoredUser { name, password, roles, options } in self.users {
             let (token, certificate) = match &password[..] {
                 _ if options.is_some_and(|it| it.no_password) => {
-                    (None, Some(name.to_ascii_lowercase()))
+                    (None, Some(common_name_mark(&name)))
                 }
                 "" => (Some(Verifier::NOBODY), None),
                 text => {

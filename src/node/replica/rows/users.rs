@@ -21,8 +21,8 @@ use crate::types::{
 };
 use beachdb_base::NodeId;
 use beachdb_base::access::{
-    ADMIN_ROLE, AccessChange, AccessEntry, AccessRefusal, Rights, RoleChange, RoleStep,
-    SERVER_USER, TokenHash, TokenUse, USER_ROWS, User, Verifier,
+    ADMIN_ROLE, AccessChange, AccessEntry, AccessRefusal, COMMON_NAME, Rights, RoleChange,
+    RoleStep, SERVER_USER, TokenHash, TokenUse, USER_ROWS, User, Verifier, common_name_mark,
 };
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
 use beachdb_base::{InternalOp, LogIndex};
@@ -329,11 +329,20 @@ impl Users {
         self.by_name.get(name).and_then(|known| known.user.token).unwrap_or(Verifier::NOBODY)
     }
 
-    /// The user whom a certificate with these names belongs to; the first name that belongs to a
-    /// user counts.
+    /// The user of a certificate with these names. The first DNS name that is assigned to a user
+    /// counts. Otherwise the common name counts, if its user has the [`common_name_mark`].
     pub fn of_certificate(&self, names: &[String]) -> Option<&Known> {
-        let name = names.iter().find_map(|name| self.certificates.get(name))?;
-        self.by_name.get(name)
+        if let Some(name) = names.iter().find_map(|name| self.certificates.get(name)) {
+            return self.get(name);
+        }
+        let known = self.of_common_name(names)?;
+        let is_marked = *known.user.certificate.as_ref()? == common_name_mark(&known.user.name);
+        is_marked.then_some(known)
+    }
+
+    /// The user whose name is the common name among these names of a certificate.
+    pub fn of_common_name(&self, names: &[String]) -> Option<&Known> {
+        self.get(names.iter().find_map(|name| name.strip_prefix(COMMON_NAME))?)
     }
 
     /// The reply to USERS.

@@ -36,7 +36,7 @@ use crate::requests::reads::ReadWork;
 use crate::types::error_reply;
 use account::Account;
 use beachdb_base::LogIndex;
-use beachdb_base::access::{AccessChange, COMMON_NAME, Rights, SERVER_USER, Secret, User};
+use beachdb_base::access::{AccessChange, Rights, SERVER_USER, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, Txn, TxnOp};
 use beachdb_proto as proto;
@@ -117,9 +117,7 @@ impl ConnectionAuth {
     /// no DNS name is assigned to a user.
     pub fn certified<'u>(&self, conn: u64, users: &'u Users) -> Option<&'u Known> {
         let names = &self.by_connection.get(&conn)?.certificate;
-        users
-            .of_certificate(names)
-            .or_else(|| names.iter().find_map(|name| users.get(name.strip_prefix(COMMON_NAME)?)))
+        users.of_certificate(names).or_else(|| users.of_common_name(names))
     }
 
     /// The connection with its last user, for reports and for the limits before a login.
