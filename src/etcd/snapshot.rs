@@ -2,7 +2,7 @@
 //! `etcdctl snapshot restore` creates an etcd. [`file`](mod@file) reads such files.
 //!
 //! The file is a [bbolt database](crate::bolt), followed by its SHA-256. It has the buckets of
-//! [`access`], and these:
+//! [`access`] and [`own_logins`], and these:
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -17,6 +17,7 @@
 
 mod access;
 pub(crate) mod file;
+mod own_logins;
 
 use crate::bolt::BoltWriter;
 use crate::call::{Ask, Call, MemoryReservation};
@@ -73,8 +74,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     outage::try_to_catch_up(call).await;
     let revision = call.commit(Txn::default(), true).await?.seq;
     let access = StoredAccess::of_cluster(call).await?;
-    let sizes = access.users.iter().map(Message::encoded_len);
-    let held = call.hold(sizes.chain(access.roles.iter().map(Message::encoded_len)).sum());
+    let held = call.hold(access.bytes());
     let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), access, held };
     for lease in lease::all(call).await?.leases {
         snapshot.add_lease(lease.id.0, lease.ttl_ms.div_ceil(1_000) as i64);
@@ -146,13 +146,15 @@ impl Snapshot<'_> {
     }
 
     fn write_access(&self, file: &mut BoltWriter) {
-        let StoredAccess { is_enabled, roles, users } = &self.access;
+        let StoredAccess { is_enabled, roles, users, own, .. } = &self.access;
         file.put(AUTH_ENABLED.into(), vec![u8::from(*is_enabled)]);
         file.end_bucket("auth");
         roles.iter().for_each(|role| file.put(role.name.clone().into(), role.encode_to_vec()));
         file.end_bucket("authRoles");
         users.iter().for_each(|user| file.put(user.name.clone().into(), user.encode_to_vec()));
         file.end_bucket("authUsers");
+        own.records().for_each(|(key, value)| file.put(key, value));
+        file.end_bucket(own_logins::BUCKET);
     }
 
     async fn send(&self, file: &mut BoltWriter, download: Option<&mut Download>) {

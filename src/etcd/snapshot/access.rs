@@ -5,7 +5,12 @@
 //! | `auth` | `authEnabled` | 1 if clients must log in |
 //! | `authRoles` | the name | a [`StoredRole`] |
 //! | `authUsers` | the name | a [`StoredUser`], whose password is a bcrypt hash |
+//!
+//! Invariant: these buckets take precedence over [`OwnLogins`]. A user's own login applies only
+//! while its password in `authUsers` is the one that BeachDB wrote. A login that was changed or
+//! deleted in etcd therefore never returns.
 
+use super::own_logins::OwnLogins;
 use crate::call::Call;
 use crate::messages::{Permission, StoredRole, StoredUser, UserAddOptions};
 use crate::users::ROOT_USER;
@@ -21,20 +26,27 @@ use beachdb_base::limits::MAX_USER_NAME_BYTES;
 use beachdb_base::region::KeyRange;
 use beachdb_proto::documents::{self, Users};
 use beachdb_proto::{Request, text};
+use prost::Message;
 use std::collections::BTreeMap;
 
 const BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::BCRYPT, NO_PAD.with_decode_allow_trailing_bits(true));
 /// The characters of the salt in a hash.
 const SALT_CHARS: usize = 22;
+/// The password of a user without a bcrypt hash. No known input has this hash. An empty password
+/// would hide changes, because etcd can store one, too.
+const PLACEHOLDER: BcryptHash = BcryptHash { cost: 4, salt: [0; 16], hash: [0; 23] };
 
-/// The contents of the three buckets.
+/// The contents of the buckets about users.
 #[derive(Default)]
 pub(super) struct StoredAccess {
     pub is_enabled: bool,
     /// Both by name.
     pub roles: Vec<StoredRole>,
     pub users: Vec<StoredUser>,
+    pub own: OwnLogins,
+    /// Whether etcd saved the file.
+    pub is_from_etcd: bool,
 }
 
 /// Reads `$2a$COST$` with the salt and the hash.
@@ -54,7 +66,45 @@ fn show_hash(BcryptHash { cost, salt, hash }: BcryptHash) -> String {
     format!("$2a${cost:02}${}{}", BASE64.encode(salt), BASE64.encode(hash))
 }
 
+/// The hash that etcd gets as a user's password.
+fn hash_for_etcd(user: &User) -> BcryptHash {
+    user.token.and_then(|verifier| verifier.bcrypt()).unwrap_or(PLACEHOLDER)
+}
+
+fn without_rights(name: &str, token: Option<Verifier>, certificate: Option<String>) -> User {
+    User { name: name.into(), admin: false, token, certificate, grants: [].into() }
+}
+
 impl StoredAccess {
+    /// Its approximate memory.
+    pub fn bytes(&self) -> usize {
+        let users = self.users.iter().map(Message::encoded_len);
+        let roles = self.roles.iter().map(Message::encoded_len);
+        let own = self.own.records().map(|(key, value)| key.len() + value.len());
+        users.chain(roles).chain(own).sum()
+    }
+
+    /// A user with its current login, and without rights.
+    fn login_of(&self, stored: &StoredUser) -> Result<User, String> {
+        let StoredUser { name, password, options, .. } = stored;
+        let hash = parse_hash(password);
+        if let Some(own) = self.own.users.get(name)
+            && hash == Some(hash_for_etcd(own))
+        {
+            return Ok(without_rights(name, own.token, own.certificate.clone()));
+        }
+        if options.as_ref().is_some_and(|options| options.no_password) {
+            return Ok(without_rights(name, None, Some(common_name_mark(name))));
+        }
+
+        let verifier = match hash {
+            Some(hash) => hash.into(),
+            None if password.is_empty() => Verifier::NOBODY,
+            None => return Err(format!("user {name} has no bcrypt hash")),
+        };
+        Ok(without_rights(name, Some(verifier), None))
+    }
+
     /// The changes that create these users and roles in an empty cluster.
     pub fn changes(self) -> Result<Vec<AccessChange>, String> {
         let of_role = |role: &str, step| AccessChange::Role(RoleChange { role: role.into(), step });
@@ -77,32 +127,24 @@ impl StoredAccess {
                 of_role(name, RoleStep::Permit(KeyRange { start, end }, rights))
             }));
         }
-        for StoredUser { name, password, roles, options } in self.users {
-            let (token, certificate) = match &password[..] {
-                _ if options.is_some_and(|it| it.no_password) => {
-                    (None, Some(common_name_mark(&name)))
-                }
-                "" => (Some(Verifier::NOBODY), None),
-                text => {
-                    let hash = parse_hash(text).ok_or(format!("user {name} has no bcrypt hash"))?;
-                    (Some(hash.into()), None)
-                }
-            };
-            let user =
-                User { name: name.clone(), admin: false, token, certificate, grants: [].into() };
-            changes.push(AccessChange::Add(user));
+
+        for user @ StoredUser { name, roles, .. } in &self.users {
+            changes.push(AccessChange::Add(self.login_of(user)?));
             let exists = |role: &&String| {
                 *role == ADMIN_ROLE || self.roles.iter().any(|it| it.name == **role)
             };
             let assigned = roles.iter().filter(exists);
             changes.extend(assigned.map(|role| of_role(role, RoleStep::Assign(name.clone()))));
         }
-        changes.extend(self.is_enabled.then_some(AccessChange::Require(true)));
+
+        // After a move to etcd, the clients depend on etcd's setting.
+        if self.is_enabled || self.own.is_required && !self.is_from_etcd {
+            changes.push(AccessChange::Require(true));
+        }
         Ok(changes)
     }
 
-    /// The users and roles of this cluster, as far as etcd can represent them. Only an admin may
-    /// list them.
+    /// The users and roles of this cluster. Only an admin may list them.
     pub async fn of_cluster(call: &Call) -> Result<Self, Status> {
         let Users { users, roles, required, .. } = call.document(Request::Users).await?;
         let mut roles: BTreeMap<String, Vec<Permission>> = roles
@@ -112,11 +154,14 @@ impl StoredAccess {
             })
             .collect();
         let mut stored = Self::default();
+        stored.own.is_required = required;
         for user in users {
             let (account, _) = login::inputs(call, &user.name).await?;
-            // Only a password from etcd has a bcrypt hash. Without one, no client can log in as the
-            // user until an admin sets a password.
-            let hash = account.and_then(|account| account.verifier.bcrypt());
+            let verifier = account.map_or(Verifier::NOBODY, |account| account.verifier);
+            let own = without_rights(&user.name, user.token.then_some(verifier), user.certificate);
+            let hash = hash_for_etcd(&own);
+            stored.own.users.insert(user.name.clone(), own);
+
             let mut own_roles = user.roles.clone();
             if user.admin {
                 roles.entry(ADMIN_ROLE.into()).or_default();
@@ -128,11 +173,12 @@ impl StoredAccess {
                 own_roles.push(role);
             }
             own_roles.sort();
+
             // Nobody could manage an etcd whose root cannot log in.
-            let can_log_in = hash.is_some() || !user.token;
+            let can_log_in = hash != PLACEHOLDER || !user.token;
             stored.is_enabled |= required && user.name == ROOT_USER && user.admin && can_log_in;
             stored.users.push(StoredUser {
-                password: hash.map(show_hash).unwrap_or_default(),
+                password: show_hash(hash),
                 roles: own_roles,
                 options: Some(UserAddOptions { no_password: !user.token }),
                 name: user.name,
@@ -171,6 +217,26 @@ mod tests {
     fn role_for_grants_is_new_and_short() {
         assert_eq!(role_for("app", |name| name == "user:app"), "user2:app");
         assert_eq!(role_for(&"a".repeat(64), |_| false).len(), 64);
+    }
+
+    #[test]
+    fn own_login_ends_with_any_change_in_etcd() {
+        let verifier = Verifier::of_password(b"sand", || 7);
+        let own = without_rights("app", Some(verifier), Some("app.example".into()));
+        let mut access = StoredAccess::default();
+        access.own.users.insert("app".into(), own.clone());
+        let login = |password, no_password| {
+            let options = Some(UserAddOptions { no_password });
+            access.login_of(&StoredUser { name: "app".into(), password, roles: vec![], options })
+        };
+        let new = BcryptHash { cost: 10, salt: [1; 16], hash: [2; 23] };
+        let app = |token, certificate| Ok(without_rights("app", token, certificate));
+
+        assert_eq!(login(show_hash(PLACEHOLDER), false), Ok(own));
+        assert_eq!(login(show_hash(new), false), app(Some(new.into()), None));
+        assert_eq!(login(String::new(), false), app(Some(Verifier::NOBODY), None));
+        assert_eq!(login(String::new(), true), app(None, Some("cn=app".into())));
+        assert_eq!(access.changes(), Ok(vec![]), "a deleted user does not return");
     }
 
     #[test]

@@ -4,7 +4,7 @@
 //! SHA-256 matches. Each error is a message for the operator.
 
 use super::access::StoredAccess;
-use super::{AUTH_ENABLED, COMPACTIONS};
+use super::{AUTH_ENABLED, COMPACTIONS, own_logins};
 use crate::bolt::{BoltReader, Source};
 use crate::messages::{KeyValue, StoredLease};
 use beachdb_base::access::AccessChange;
@@ -142,12 +142,15 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         let mut access = StoredAccess::default();
         self.bolt.each::<String>("auth", |name, value| {
             access.is_enabled |= name == AUTH_ENABLED.as_bytes() && value == [1];
+            // etcd writes this key when it starts, and BeachDB never does.
+            access.is_from_etcd |= name == b"authRevision";
             Ok(())
         })?;
         self.bolt
             .each("authRoles", |_, value| decode("role", value).map(|it| access.roles.push(it)))?;
         self.bolt
             .each("authUsers", |_, value| decode("user", value).map(|it| access.users.push(it)))?;
+        self.bolt.each(own_logins::BUCKET, |key, value| access.own.take_record(key, value))?;
         access.changes()
     }
 }

@@ -1,6 +1,8 @@
 //! Snapshots move the data between BeachDB and a real etcd, in both directions.
 
 use super::{Running, etcdctl, has_etcdctl};
+use crate::certs::Authority;
+use crate::users::{as_user, guarded, token};
 use beachdb::base::batch::WriteBatch;
 use serde_json::Value;
 use std::path::Path;
@@ -240,7 +242,7 @@ fn etcd_users_move_in_and_out() {
 
 #[test]
 #[ignore = "long"]
-fn own_snapshot_keeps_grants_and_warns_of_lost_logins() {
+fn own_snapshot_keeps_grants_and_warns_if_logins_are_off() {
     if !has_etcdctl() {
         return;
     }
@@ -257,4 +259,181 @@ fn own_snapshot_keeps_grants_and_warns_of_lost_logins() {
     let again = Daemon::start(&dir.join("again"), &[]);
     let role = etcdctl(again.listen, &["role", "get", "user:app"]).expect("the role exists");
     assert!(role.contains("[app/, app0)"), "{role}");
+}
+
+/// Runs `etcdctl` with the words of `line`.
+fn at_beachd(daemon: &Daemon, line: &str) -> Result<String, String> {
+    etcdctl(daemon.listen, &Vec::from_iter(line.split(' ')))
+}
+
+/// The flag with which a user of [`guarded`] logs in.
+fn login(name: &str) -> String {
+    format!("--user={name}:{}", token(name).reveal())
+}
+
+#[track_caller]
+fn assert_refused(result: Result<String, String>, why: &str) {
+    assert!(result.as_ref().is_err_and(|error| error.contains(why)), "{why}: {result:?}");
+}
+
+/// Guarantee: U7
+#[test]
+#[ignore = "long"]
+fn own_snapshot_keeps_logins() {
+    if !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let mut daemon = guarded(&dir.join("beachd"));
+    // The only admin has a slow verifier, and is not named `root`. The other verifiers are fast.
+    for line in ["user add boss:sand", "user grant-role boss root"] {
+        at_beachd(&daemon, &format!("{} {line}", login("root"))).expect(line);
+    }
+    let delete = beachdb::base::access::AccessChange::Delete("root".into());
+    as_user(daemon.listen, "root").change_users(&delete).expect("another admin exists");
+
+    for name in ["first", "second"] {
+        let save = format!("--user=boss:sand snapshot save {}/keys.db", dir.display());
+        at_beachd(&daemon, &save).expect("it is saved");
+        let said = import(dir, name, &[]).expect("it restores");
+        assert!(!said.contains("logins are off"), "{said}");
+        daemon = Daemon::start(&dir.join(name), &[]);
+
+        let put = |login: &str| at_beachd(&daemon, &format!("{login} put his/a 1"));
+        put("--user=boss:sand").expect("the password works");
+        put(&login("writer")).expect("the token works");
+        assert_refused(put(&login("reader")), "permission denied");
+        assert_refused(put("--user=boss:stone"), "authentication failed");
+        assert_refused(at_beachd(&daemon, "get his/a"), "user name is empty");
+    }
+}
+
+/// Guarantee: U7
+#[test]
+#[ignore = "long"]
+fn logins_changed_in_etcd_stay_changed() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let daemon = guarded(&dir.join("beachd"));
+    at_beachd(&daemon, &format!("{} snapshot save {}/keys.db", login("root"), dir.display()))
+        .expect("it is saved");
+    let _etcd = restore(dir);
+    let ctl = |line: &str| at_etcd(dir, &Vec::from_iter(line.split(' ')));
+
+    // This etcd requires no logins, because it cannot check the token of `root`.
+    ctl("snapshot save keys.db").expect("it is saved");
+    assert!(import(dir, "open", &[]).expect("it restores").contains("logins are off"));
+
+    std::fs::write(dir.join("password"), "shell\n").expect("it is written");
+    let mut passwd = Command::new("etcdctl");
+    passwd.args(["--endpoints", CLIENT_URL, "--command-timeout=60s"]).current_dir(dir);
+    passwd.args(["user", "passwd", "root", "--interactive=false"]);
+    passwd.stdin(std::fs::File::open(dir.join("password")).expect("it exists"));
+    assert!(passwd.output().expect("etcdctl runs").status.success());
+    for line in [
+        "user delete reader",
+        "user delete writer",
+        "user add writer --no-password",
+        "user revoke-role both user:both",
+        "user grant-role both user:reader",
+        "defrag",
+        "auth enable",
+        "--user=root:shell snapshot save keys.db",
+    ] {
+        ctl(line).expect(line);
+    }
+    assert_refused(ctl(&format!("{} get his/a", login("both"))), "authentication failed");
+
+    import(dir, "again", &[]).expect("it restores");
+    let again = Daemon::start(&dir.join("again"), &[]);
+    let run = |name, line| at_beachd(&again, &format!("{} {line}", login(name)));
+    at_beachd(&again, "--user=root:shell get his/a").expect("the new password works");
+    for name in ["root", "reader", "writer"] {
+        assert_refused(run(name, "get his/a"), "authentication failed");
+    }
+    run("both", "get his/a").expect("a change of roles keeps the token");
+    assert_refused(run("both", "put his/a 1"), "permission denied");
+}
+
+/// Guarantee: U6
+#[test]
+#[ignore = "long"]
+fn certificate_users_are_the_same_after_a_restore() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    // Each user may write the key with its name.
+    let add = |ctl: &dyn Fn(&str) -> Result<String, String>, name| {
+        for line in [
+            "user add @ --no-password",
+            "role add @",
+            "role grant-permission @ write @",
+            "user grant-role @ @",
+        ] {
+            ctl(&line.replace('@', name)).expect(line);
+        }
+    };
+    let _etcd = start_etcd(dir);
+    for name in ["root", "imported"] {
+        add(&|line| at_etcd(dir, &Vec::from_iter(line.split(' '))), name);
+    }
+    at_etcd(dir, &["snapshot", "save", "keys.db"]).expect("it is saved");
+
+    let ca = Authority::new(dir, "ca");
+    let server = ca.issue("server", &["127.0.0.1"]);
+    let [cert, key, ca_file] =
+        [&server.cert, &server.key, &ca.file].map(|file| file.to_str().expect("UTF-8"));
+    let start = |name| {
+        import(dir, name, &[]).expect("it restores");
+        let tls = ["--tls-cert", cert, "--tls-key", key, "--tls-client-ca", ca_file];
+        Daemon::start(&dir.join(name), &tls)
+    };
+    // All of `names` are DNS names, and the first one is also the common name.
+    let by_etcdctl = |daemon: &Daemon, names: &[&str], line: &str| {
+        let client = ca.issue("client", names);
+        let (cert, key) = (client.cert.display(), client.key.display());
+        at_beachd(daemon, &format!("--cacert={ca_file} --cert={cert} --key={key} {line}"))
+    };
+    let by_beachctl = |daemon: &Daemon, names: &[&str], line: &str| {
+        let client = ca.issue("client", names);
+        let mut beachctl = program(env!("CARGO_BIN_EXE_beachctl"));
+        beachctl.args(["--endpoints", &daemon.listen.to_string(), "--tls-ca", ca_file]);
+        beachctl.arg("--tls-cert").arg(&client.cert).arg("--tls-key").arg(&client.key);
+        beachctl.args(line.split(' ')).output().expect("beachctl runs").status.success()
+    };
+    let check = |daemon: &Daemon| {
+        for (names, user) in [
+            (&["imported", "app"][..], Some("imported")),
+            (&["App", "root", "imported"], Some("App")),
+            (&["app"], Some("app")),
+            (&["nobody", "root", "imported", "app", "native"], None),
+            (&["nobody", "host.example"], Some("native")),
+            (&["app", "host.example"], Some("native")),
+        ] {
+            for key in ["imported", "app", "App", "native"] {
+                let put = format!("put {key} 1");
+                let accepted =
+                    [by_etcdctl(daemon, names, &put).is_ok(), by_beachctl(daemon, names, &put)];
+                assert_eq!(accepted, [user == Some(key); 2], "{names:?}: {put}");
+            }
+        }
+    };
+
+    let first = start("first");
+    let as_root = |line: &str| by_etcdctl(&first, &["root"], line);
+    add(&as_root, "app");
+    add(&as_root, "App");
+    as_root("auth enable").expect("root is an admin");
+    let native = "user add native --certificate host.example --write native";
+    assert!(by_beachctl(&first, &["root"], native));
+    check(&first);
+
+    as_root(&format!("snapshot save {}/keys.db", dir.display())).expect("it is saved");
+    check(&start("second"));
 }
