@@ -67,6 +67,8 @@ pub mod planted;
 mod reader;
 pub mod recorder;
 pub mod region;
+#[doc(hidden)]
+pub mod shell;
 pub mod text_reader;
 pub mod trace;
 pub mod txn;

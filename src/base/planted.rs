@@ -177,6 +177,8 @@ bugs! {
     SessionIdReused: "two regions issue the same session id",
     FixedRevisionJump: "each restore skips the same number of revisions, so a second restore repeats those of the first",
     SessionIdsRepeat: "a restored cluster issues the session ids of lost entries again",
+    IgnoresClaims: "a wiped first member founds and serves a second cluster, although the old members claim it",
+    RestoredServesAlone: "a restored member serves before a majority of its initial voters has joined",
 }
 
 impl Bug {

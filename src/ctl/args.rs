@@ -765,6 +765,7 @@ pub struct Sending {
 
 /// `member`.
 #[derive(Subcommand, Debug)]
+#[command(subcommands = [crate::members::update::command()])]
 pub enum Member {
     /// List the members, as known to the leader
     List,
@@ -773,7 +774,7 @@ pub enum Member {
     Add(MemberAdd),
     /// Make a learner a voter, after it has caught up
     Promote(Promote),
-    /// Remove a node from the cluster, even if it is the leader
+    /// Remove a node from the cluster, even if it is the leader or only planned
     Remove(Remove),
     /// Replace a member that lost its disk: remove it, add it, wait until it has caught up, and
     /// promote it

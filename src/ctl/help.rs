@@ -690,6 +690,13 @@ const PAGES: &[Page] = &[
         no: "",
     },
     Page {
+        command: "member update",
+        examples: &["beachctl member update 3=10.0.0.13:7401"],
+        notes: &["At each start, a member publishes the address from its own settings. So change these, too."],
+        json: &["{\"node\",\"index\"}"],
+        no: "",
+    },
+    Page {
         command: "transfer-leader",
         examples: &["beachctl transfer-leader", "beachctl transfer-leader 2"],
         notes: &[],

@@ -104,7 +104,7 @@ use beachdb_client::{
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
 use beachdb_terminal::pages;
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use output::{Failure, Output};
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -243,7 +243,15 @@ impl Session {
 #[must_use]
 pub fn main(others: &[clap::Command]) -> ExitCode {
     pages::write_if_asked::<Args>(others);
-    let Args { global, command } = Args::try_parse().unwrap_or_else(|e| habits::advise(e).exit());
+    let line = Args::command().try_get_matches().unwrap_or_else(|e| habits::advise(e).exit());
+    let update = members::update::argument(&line);
+    let args = match update {
+        Some(_) => {
+            args::Global::from_arg_matches(&line).map(|global| Args { global, command: None })
+        }
+        None => Args::from_arg_matches(&line),
+    };
+    let Args { global, command } = args.unwrap_or_else(|e| habits::advise(e).exit());
     for warning in ignored_variables("BEACHCTL_", &Args::command(), std::env::vars_os()) {
         eprintln!("beachctl: warning: {warning}");
     }
@@ -258,6 +266,7 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
     };
     let result = match command {
         Some(command) => run(&mut session, &command),
+        None if let Some(update) = update => members::update::run(&mut session, update),
         None if std::io::stdin().is_terminal() => repl::run(&mut session),
         None => script::run(&mut session),
     };

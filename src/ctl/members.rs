@@ -14,6 +14,8 @@
 //! a member only after its replacement has replied.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
+pub(crate) mod update;
+
 use super::args::{Member, MemberAdd, Replace, TransferLeader, Wait};
 use super::nodes::{ask_node, table};
 use super::output::Failure;
@@ -121,7 +123,8 @@ pub(super) fn change(
 /// it, and since which entry.
 fn has_role(session: &mut Session, node: NodeId, role: Option<&str>) -> Option<LogIndex> {
     let document = ask(session.client().ok()?).ok()?;
-    let now = document.member(node.0).map(|member| &*member.role);
+    let planned = document.planned().any(|planned| planned.node == node.0).then_some("planned");
+    let now = document.member(node.0).map(|member| &*member.role).or(planned);
     (document.is_from_leader() && document.committed && now == role)
         .then_some(LogIndex(document.index))
 }

@@ -64,7 +64,9 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
         match document {
             Ok(document) => {
                 rows.push(status_row(endpoint, document));
+                let state = document.state.clone().filter(|state| state != "serving");
                 for (name, why) in [
+                    ("state", &state),
                     ("not ready reason", &document.not_ready_reason),
                     ("read only", &document.read_only),
                     ("read fault", &document.read_fault),

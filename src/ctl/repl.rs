@@ -196,7 +196,11 @@ pub(super) fn parse(line: &[u8]) -> Result<Entered, String> {
             _ => super::bytes::show(&token.bytes, false),
         });
     }
-    match Line::try_parse_from(words) {
+    match Line::try_parse_from(&words) {
+        Err(e) if e.use_stderr() && words.starts_with(&["member".into(), "update".into()]) => {
+            Err("member update works only on the command line: beachctl member update N=HOST:PORT"
+                .into())
+        }
         Ok(line) => Ok(Entered::Line(Box::new(line))),
         Err(e) if !e.use_stderr() => Ok(Entered::Help(e.to_string())),
         Err(e) => {

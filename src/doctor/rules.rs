@@ -6,6 +6,7 @@
 
 mod clients;
 mod directories;
+pub(crate) mod states;
 mod syncs;
 
 use super::{Finding, Level};
@@ -43,6 +44,7 @@ type Rule = fn(&Survey) -> Vec<Finding>;
 
 /// All rules. Findings of equal urgency are printed in this order.
 const RULES: &[Rule] = &[
+    states::out_of_service,
     directories::new_cluster,
     directories::no_member,
     voters,
@@ -78,6 +80,7 @@ const RULES: &[Rule] = &[
     learners,
     silent_learners,
     planned_members,
+    states::revisions_ahead,
 ];
 
 /// Everything that is found, worst first.
@@ -563,7 +566,7 @@ fn refused(survey: &Survey) -> Vec<Finding> {
 fn not_ready(survey: &Survey) -> Vec<Finding> {
     each(survey, |node, answer| {
         let reason = answer.status.not_ready_reason.as_deref()?;
-        if answer.status.data_dir_lost.is_some() {
+        if answer.status.data_dir_lost.is_some() || states::is_out_of_service(answer) {
             return None;
         }
         let is_explained = !leader(survey).is_empty()
@@ -955,6 +958,7 @@ fn mixed_clusters(survey: &Survey) -> Vec<Finding> {
     let clusters: BTreeSet<String> = survey
         .answers()
         .filter(|(node, answer)| !directories::is_without_data(survey, *node, answer))
+        .filter(|(_, answer)| !states::is_out_of_service(answer))
         .map(|(_, a)| {
             let [name, uid] = [&a.status.cluster, &a.status.cluster_uid]
                 .map(|part| part.as_deref().unwrap_or("null"));
@@ -1058,7 +1062,7 @@ fn planned_members(survey: &Survey) -> Vec<Finding> {
             let level = if blocks_writes { Level::Now } else { Level::Soon };
             let what = format!("a member is planned at {planned_at}, but has not joined");
             let todo = format!(
-                "start it on an empty data directory, or remove it: etcdctl member remove {node:x}"
+                "start it on an empty data directory, or remove it: beachctl member remove {node}"
             );
             finding("planned_member", level, &[], what)
                 .seen("the leader's log has the result of its last probe of this address")

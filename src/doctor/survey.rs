@@ -1,5 +1,6 @@
 //! [`Survey`]: the documents of all nodes of a cluster, and their changes since an earlier survey.
 
+use crate::rules::states::is_out_of_service;
 use beachdb_base::trace::Stage;
 use beachdb_proto::documents::{Clients, Document, Member, Members, Stats, Status};
 use serde::{Deserialize, Serialize};
@@ -88,7 +89,9 @@ impl Survey {
     /// The leader, if it has answered. If several nodes claim to lead, the highest term decides.
     #[must_use]
     pub fn leader(&self) -> Option<(u64, &Answer)> {
-        let leaders = self.answers().filter(|(_, answer)| answer.status.is_leader());
+        let leaders = self
+            .answers()
+            .filter(|(_, answer)| answer.status.is_leader() && !is_out_of_service(answer));
         leaders.max_by_key(|(_, answer)| answer.status.term)
     }
 

@@ -219,6 +219,8 @@ pub(crate) struct Shared {
     pub counts: CountCache,
     /// The node's condition in the first run after the last probe was opened.
     pub condition: Condition,
+    /// See [`Backend::barrier`](crate::Backend::barrier).
+    pub barrier: Option<&'static str>,
     pub has_new_probe: bool,
     pub ended_calls: EndedCalls,
 }

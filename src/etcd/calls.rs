@@ -107,6 +107,11 @@ pub trait Backend {
     fn condition(&self) -> Condition {
         Condition::default()
     }
+
+    /// The name of the node's state, if that state refuses linearizable requests even with a leader.
+    fn barrier(&self) -> Option<&'static str> {
+        None
+    }
     /// The page `/metrics`.
     fn metrics(&self) -> String {
         String::new()
@@ -242,9 +247,14 @@ impl Calls {
 
     /// Lets the tasks continue, and passes their requests to the node.
     pub fn run(&mut self, now: Nanos, node: &mut impl Backend) {
+        let barrier = node.barrier();
+        if barrier.is_some() {
+            self.end_endless();
+        }
         {
             let mut shared = self.shared.borrow_mut();
             shared.now = now;
+            shared.barrier = barrier;
             shared.view = node.view();
             shared.decoded_bytes = 0;
             if std::mem::take(&mut shared.has_new_probe) {

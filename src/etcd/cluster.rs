@@ -28,6 +28,7 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
     let db_size = (table_bytes.unwrap_or(0) + memtable_bytes) as i64;
     let mut errors = crate::alarm::errors(&status);
     errors.extend(status.leader.is_none().then(|| Status::NO_LEADER.message.into_owned()));
+    errors.extend(call.shared().barrier.map(crate::probe::in_state));
     Ok(StatusResponse {
         header: call.last_header(),
         version: ETCD_VERSION.to_owned(),

@@ -85,7 +85,8 @@ impl List {
             let name = own.map(|it| it.name.clone()).filter(|name| !name.is_empty());
             entries.push(Entry {
                 replica: ReplicaId { node: NodeId(member.node), incarnation },
-                name: name.unwrap_or_else(|| format!("node{}", member.node)),
+                name: name
+                    .unwrap_or_else(|| default_name(NodeId(member.node), &member.peer_address)),
                 peer_address: member.peer_address.clone(),
                 client_address: member.client_address.clone(),
                 is_voter: !member.is_learner(),
@@ -138,6 +139,22 @@ impl List {
     }
 }
 
+/// The ids of a new member, in the order of preference. The first one is the hash of its address,
+/// but a member that has moved away from there still has this id.
+fn ids_at(address: &Address<'_>) -> impl Iterator<Item = NodeId> + use<> {
+    let NodeId(hash) = RosterChange::node_at(address);
+    (0..=MAX_MEMBERS as u64).map(move |taken| NodeId(hash + (taken << 32)))
+}
+
+/// The name of a member that has published none. A node with etcd's flags is about to do so, and
+/// has no name until then. The name of any other node follows from its number.
+fn default_name(node: NodeId, peer_address: &str) -> String {
+    if Address::parse(peer_address).is_ok_and(|at| ids_at(&at).any(|id| id == node)) {
+        return String::new();
+    }
+    format!("node{node}")
+}
+
 /// The address in a member's peer URLs.
 fn peer_address<'a>(call: &Call, urls: &'a [String]) -> Result<Address<'a>, Status> {
     let url = match urls {
@@ -172,7 +189,16 @@ async fn change_and_wait(
     refusal: Status,
 ) -> Result<MemberListResponse, Status> {
     let is_done = |list: &List| is_done(list.entries.iter().find(|it| it.replica == member));
-    change(call, member, step).await?;
+    if let Err(status) = change(call, member, step).await {
+        // This node may learn of its own removal before it has applied the request for it.
+        let list = List::read(call).await?;
+        return if is_done(&list) && list.is_committed {
+            Ok(list.response(call))
+        } else {
+            Err(status)
+        };
+    }
+
     let began = call.now();
     for check in 0.. {
         // This fails while a removed leader's successor is elected, and at a removed node.
@@ -213,13 +239,10 @@ pub(crate) async fn add(
 ) -> Result<MemberAddResponse, Status> {
     let list = List::to_change(call).await?;
     let address = peer_address(call, &request.peer_urls)?;
-    let node = RosterChange::node_at(&address);
     if list.at(&address).is_some() {
         return Err(Status::PEER_URLS_EXIST);
     }
-    if list.find(node.0).is_ok() {
-        return Err(Status::MEMBER_EXISTS);
-    }
+    let node = ids_at(&address).find(|id| list.find(id.0).is_err()).ok_or(Status::MEMBER_EXISTS)?;
     if list.entries.len() >= MAX_MEMBERS {
         let message = format!("a cluster has at most {MAX_MEMBERS} members");
         return Err(Status::own(Code::FailedPrecondition, message));

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | is starting | calls wait | calls wait |
 //! | has no leader | requests that need one wait | new calls fail, and streams end soon |
+//! | is restored and waits, in conflict, or removed | requests fail, and streams end | the same |
 //!
 //! The server [ticks](crate::Calls::tick) when the node becomes ready, which ends these waits.
 
@@ -68,7 +69,9 @@ async fn wait_for_election(call: &Call) -> bool {
 
 /// Whether the node might refuse this request only because it has no leader.
 pub(crate) fn must_wait(call: &Call, ask: &Ask) -> bool {
-    !call.shared().view.has_leader
+    let shared = call.shared();
+    !shared.view.has_leader
+        && shared.barrier.is_none()
         && !call.needs_leader
         && match ask {
             Ask::Txn { is_stale, .. } => !is_stale,

@@ -170,11 +170,20 @@ impl Probe {
 
 /// Why a read fails. A node that refuses it because the login is missing is healthy.
 pub(crate) async fn read_failure(call: &Call, is_serializable: bool) -> Option<String> {
+    let barrier = call.shared().barrier;
+    if let Some(state) = barrier {
+        return Some(in_state(state));
+    }
     if !is_serializable && !call.view().has_leader {
         return Some(Status::NO_LEADER.message.into_owned());
     }
     let failed = call.commit(Txn::default(), is_serializable).await.err();
     failed.filter(|status| *status != Status::NO_USER).map(|status| status.message.into_owned())
+}
+
+/// The failure of a node whose state refuses clients.
+pub(crate) fn in_state(state: &str) -> String {
+    format!("the state of this member is `{state}`; run beachctl doctor")
 }
 
 /// Answers a probe on the client port, with real reads.
@@ -184,8 +193,10 @@ pub(crate) async fn serve(call: &Call, probe: Probe) -> Result<(), Status> {
     let mut reads = ReadFailures::default();
     // `/health` reports only the first failure.
     let needs_reads = probe.body != Body::Health || probe.answer(condition, &reads).0;
-    // A node that waits for its first leader refuses all reads, but a restart would not help.
-    let is_waiting = view.is_starting && probe.body != Body::Health;
+    // A node that waits for its first leader or for an operator refuses reads, but
+    // a restart would not help.
+    let is_waiting =
+        view.is_starting && probe.body != Body::Health || call.shared().barrier.is_some();
     if needs_reads && probe.has(Serializable) && !is_waiting {
         reads.serializable = read_failure(call, true).await;
     }

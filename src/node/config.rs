@@ -23,7 +23,7 @@ const DEFAULT_LOG_BYTES_BEFORE_FLUSH: u64 = 512 << 20;
 const DEFAULT_MAX_HELD_LOG_BYTES: u64 = 1 << 30;
 
 /// The members of the cluster before its log names any. It is read once, when the data directory is
-/// new.
+/// new or newly restored.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Bootstrap {
     /// A cluster of this node alone.
@@ -31,12 +31,22 @@ pub enum Bootstrap {
     /// These members. Each of them starts with the same list.
     Members(Membership),
     /// The nodes of this list, with their peer addresses. The cluster forms as soon as all of them
-    /// are connected. Each node starts with the same list, which has two or more nodes and includes
-    /// this one.
+    /// are connected. Each node starts with the same list, which includes this one.
     Initial(BTreeMap<NodeId, String>),
     /// A cluster exists. The node waits until its leader sends a log or a snapshot, and never
     /// campaigns before that.
     Join,
+}
+
+impl Bootstrap {
+    /// Whether a blank node founds a cluster without other nodes.
+    pub(crate) fn is_lone(&self) -> bool {
+        match self {
+            Self::Alone => true,
+            Self::Initial(list) => list.len() == 1,
+            Self::Members(_) | Self::Join => false,
+        }
+    }
 }
 
 /// Settings of a node. [`NodeConfig::new`] has the defaults.

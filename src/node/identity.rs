@@ -10,12 +10,13 @@
 //! - [`rejoin`](crate::rejoin()), [`restore`](crate::restore()),
 //!   [`Recovery`](crate::Recovery), and a split each add their line before they change any data,
 //!   and remove it when they have finished. The line of a removed replica stays.
-//! - The only other change is made by the first start. It removes *beginning* before the node sends
-//!   any message.
+//! - The first start removes *beginning* and sets the [`Origin`], before the node sends any message.
+//! - A running node changes the file only after a [`Claim`], or to take another number while it is
+//!   blank.
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
 
-use beachdb_base::{NodeId, ReplicaId, checksum};
+use beachdb_base::{ClusterUid, NodeId, ReplicaId, checksum};
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
 use std::fmt::Write as _;
 use std::io;
@@ -24,8 +25,10 @@ use std::path::{Path, PathBuf};
 pub(crate) use beachdb_engine::db::NODE_FILE as NAME;
 
 const MAGIC: &str = "beachdb-identity";
-/// The newest format version: with *splitting* or *removed*.
-const VERSION: u32 = 3;
+/// The newest format version: with *origin*.
+const VERSION: u32 = 4;
+/// The one with *splitting* or *removed*.
+const REGIONS_VERSION: u32 = 3;
 /// The one with *beginning*.
 const BEGINNING_VERSION: u32 = 2;
 /// The one without, which older versions read as well.
@@ -40,6 +43,8 @@ pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 pub(crate) const LOST_FOUND: &str = "lost+found";
 /// Names that do not count as data: the files of an interrupted first start, and of a new ext4.
 const NOTHING: [&str; 3] = [LOCK_NAME, TEMP_NAME, LOST_FOUND];
+/// The plain file that keeps etcd out of the directory. It is no data either.
+const ETCD_GUARD: &str = "member";
 /// Longest file that is read.
 const MAX_BYTES: u64 = 4 << 10;
 /// Longest cluster id.
@@ -60,6 +65,7 @@ pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
     for entry in disk.list(dir)? {
         let is_nothing = match entry.is_dir && PARTS.contains(&entry.name.as_str()) {
             true => is_empty_part(disk, &dir.join(&entry.name))?,
+            false if entry.name == ETCD_GUARD => !entry.is_dir,
             false => NOTHING.contains(&entry.name.as_str()),
         };
         if !is_nothing {
@@ -227,6 +233,48 @@ pub(crate) struct IdentityFile {
     pub splitting: bool,
     /// The replica was removed from its region.
     pub removed: bool,
+    pub origin: Option<Origin>,
+}
+
+/// How the cluster in a directory began, as long as this affects the node's state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Origin {
+    /// The node founds or has founded it alone, without data.
+    Empty,
+    /// The same, and another cluster has claimed the node since then.
+    Claimed(Claim),
+    /// A restore without other members has created it, and the node has not started yet.
+    Restore,
+}
+
+/// A cluster has called this node as one of its members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Claim {
+    /// The member's number in that cluster.
+    pub member: NodeId,
+    pub by: ClusterUid,
+}
+
+impl Origin {
+    fn encode(self) -> String {
+        match self {
+            Self::Empty => "empty".to_owned(),
+            Self::Claimed(Claim { member, by }) => format!("claimed {member} {:016x}", by.0),
+            Self::Restore => "restore".to_owned(),
+        }
+    }
+
+    fn decode(text: &str) -> Option<Self> {
+        match text.split(' ').collect::<Vec<_>>()[..] {
+            ["empty"] => Some(Self::Empty),
+            ["claimed", member, by] => Some(Self::Claimed(Claim {
+                member: NodeId(member.parse().ok()?),
+                by: ClusterUid(u64::from_str_radix(by, 16).ok()?),
+            })),
+            ["restore"] => Some(Self::Restore),
+            _ => None,
+        }
+    }
 }
 
 impl Identity {
@@ -314,6 +362,7 @@ impl IdentityFile {
             beginning: false,
             splitting: false,
             removed: false,
+            origin: None,
         }
     }
 
@@ -336,10 +385,14 @@ impl IdentityFile {
 
     /// The oldest format version that has all of these lines.
     const fn version(&self) -> u32 {
-        match self.splitting || self.removed {
-            true => VERSION,
-            false if self.beginning => BEGINNING_VERSION,
-            false => PLAIN_VERSION,
+        if self.origin.is_some() {
+            VERSION
+        } else if self.splitting || self.removed {
+            REGIONS_VERSION
+        } else if self.beginning {
+            BEGINNING_VERSION
+        } else {
+            PLAIN_VERSION
         }
     }
 
@@ -366,6 +419,9 @@ impl IdentityFile {
         ];
         for (name, _) in marks.into_iter().filter(|(_, is_set)| *is_set) {
             writeln!(text, "{name} yes").expect("writing to a string");
+        }
+        if let Some(origin) = self.origin {
+            writeln!(text, "origin {}", origin.encode()).expect("writing to a string");
         }
         let crc = checksum::crc32c(text.as_bytes());
         writeln!(text, "crc32c {crc:08x}").expect("writing to a string");
@@ -404,6 +460,11 @@ impl IdentityFile {
         let splitting = lines.optional_yes("splitting")?;
         let removed = lines.optional_yes("removed")?;
         let at = lines.offset;
+        let origin = lines.optional_field("origin")?.map(|text| {
+            Origin::decode(text).ok_or_else(|| lines.corrupt(at, "an origin".into(), text))
+        });
+        let origin = origin.transpose()?;
+        let at = lines.offset;
         let expected = format!("{:08x}", checksum::crc32c(&text[..at]));
         let found = lines.field("crc32c")?;
         if found != expected {
@@ -413,7 +474,8 @@ impl IdentityFile {
             return Err(lines.corrupt(lines.offset, "the end of the file".into(), "more bytes"));
         }
         let identity = Identity { cluster_id, node_id, incarnation, joining };
-        let file = Self { identity, moving, recovering, restoring, beginning, splitting, removed };
+        let file =
+            Self { identity, moving, recovering, restoring, beginning, splitting, removed, origin };
         if version != file.version() {
             return Err(lines.corrupt(0, format!("version {}", file.version()), stated));
         }
@@ -575,8 +637,10 @@ mod tests {
             beginning: true,
             splitting: true,
             removed: true,
+            origin: Some(Origin::Claimed(Claim { member: NodeId(3), by: ClusterUid(0xab) })),
         };
         let text = file.encode().into_bytes();
+        assert_eq!(IdentityFile::decode(Path::new("I"), &text).unwrap(), file);
         for at in 0..text.len() {
             let mut flipped = text.clone();
             flipped[at] ^= 0x04;
@@ -587,8 +651,8 @@ mod tests {
 
     #[test]
     fn a_newer_version_says_what_to_do() {
-        let error = decode("beachdb-identity 4\nwhatever\n").unwrap_err();
-        assert!(matches!(error, IdentityError::NewerVersion { found: 4, .. }));
+        let error = decode("beachdb-identity 5\nwhatever\n").unwrap_err();
+        assert!(matches!(error, IdentityError::NewerVersion { found: 5, .. }));
         assert!(
             error.to_string().contains("use the newer beachd that wrote this directory"),
             "{error}"

@@ -112,6 +112,7 @@ pub use replica::apply::ReplayStatus;
 pub use replica::apply::conditions::ConditionStats;
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::engine_machine::EngineMachine;
+pub use replica::lifecycle::NodeState;
 pub use replica::neighbors::{Neighbors, RegionVersion};
 pub use replica::raft::outbox::PeerCounters;
 pub use replica::rows::Replicated;

@@ -107,6 +107,7 @@ pub fn node(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Value 
     json!({
         "node": node.replica().node.0,
         "state": "up",
+        "lifecycle": node.state().name(),
         "raft": {
             "role": figures.raft.role.name(),
             "member": member.map(|member| member.role.name()),

@@ -73,7 +73,7 @@ pub fn report(
         json!({"id": region.id.0, "leader": region.leader, "voters": region.addresses, "is_own": is_own})
     });
     let report = Report {
-        status,
+        status: node.with_state(status),
         stats,
         members: node.members(),
         node: part,

@@ -53,6 +53,9 @@ use std::path::PathBuf;
 /// File descriptors that are not connections: listeners, epoll, log segments, sstables.
 pub const RESERVED_DESCRIPTORS: u64 = 1_024;
 
+/// The hidden flag that marks a command line as a translation of etcd's flags.
+pub(crate) const TRANSLATED: &str = "translated-from-etcd";
+
 const EXAMPLES: &str = "\
 Examples:
   beachd                                        a durable single-node database in ./beachd-data
@@ -93,6 +96,7 @@ Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
     version = beachdb_version::TEXT,
     about = "The BeachDB daemon: a durable key-value database over TCP",
     after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
+    arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
     args_conflicts_with_subcommands = true,
     subcommands = [
         <DemoArgs as clap::CommandFactory>::command(),
@@ -169,6 +173,7 @@ pub struct Config {
     addresses: Addresses,
     warnings: Vec<String>,
     restore_options: RestoreOptions,
+    has_etcd_flags: bool,
 }
 
 /// What the settings are for.
@@ -333,6 +338,7 @@ impl Config {
             advertise_peer,
             warnings,
             restore_options: RestoreOptions::default(),
+            has_etcd_flags: false,
         })
     }
 
@@ -346,6 +352,17 @@ impl Config {
             peer: with(self.peer_listen, &self.addresses.peer),
             http: self.http.map(|first| with(first, &self.addresses.http)).unwrap_or_default(),
         }
+    }
+
+    /// Whether the settings were translated from etcd's flags.
+    pub(crate) const fn has_etcd_flags(&self) -> bool {
+        self.has_etcd_flags
+    }
+
+    /// Whether the operator has chosen an address at which other nodes reach this one.
+    pub(crate) fn has_peer_address(&self) -> bool {
+        let is_given = self.settings.origin(settings::PEER_LISTEN.setting.name) != Origin::Default;
+        self.advertise_peer.is_some() || is_given && self.peer_listen.port() != 0
     }
 
     /// The name of the node, if it has one.

@@ -42,6 +42,7 @@ use beachdb_base::limits::{
 };
 use beachdb_etcd::CallObserver;
 pub use beachdb_etcd::{Condition, NodeView};
+use beachdb_node::NodeState;
 use beachdb_proto::frame::{self, CrcPolicy};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, Wire, classify};
 use binary::Binary;
@@ -137,6 +138,11 @@ pub trait Sink {
     /// The state that etcd's probes report.
     fn condition(&self) -> Condition {
         Condition::default()
+    }
+
+    /// The node's relation to its cluster.
+    fn state(&self) -> NodeState {
+        NodeState::Serving
     }
     /// The page `/metrics`.
     fn metrics(&self) -> String {
@@ -801,8 +807,10 @@ impl Connection {
             Wire::Http if let Some(etcd) = EtcdPort::of_request(bytes) => {
                 // A gRPC client sends no call before the server's first frame. If the connection
                 // ends without one, the client uses its other nodes.
-                let is_refused =
-                    etcd.is_http2() && (self.is_winding_down || sink.view().is_starting);
+                let is_refused = etcd.is_http2()
+                    && (self.is_winding_down
+                        || sink.view().is_starting
+                        || sink.state().is_out_of_service());
                 self.protocol = Protocol::Etcd(Box::new(etcd));
                 if is_refused {
                     self.close_gently();

@@ -27,6 +27,7 @@ use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
 use beachdb_env::os::{OsRandom, wall_clock};
 use beachdb_etcd::{Backend, CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
+use beachdb_node::NodeState;
 use beachdb_proto::{Request, Response};
 use http1::Http1;
 use http2::Http2;
@@ -128,6 +129,11 @@ impl<S: Sink> Backend for Node<'_, S> {
 
     fn condition(&self) -> Condition {
         self.sink.condition()
+    }
+
+    fn barrier(&self) -> Option<&'static str> {
+        let state = self.sink.state();
+        (state == NodeState::Restored || state.is_out_of_service()).then(|| state.name())
     }
 
     fn metrics(&self) -> String {

@@ -109,6 +109,7 @@ pub fn translate(
     };
     let settings = settings.into_iter().filter(|(name, _)| !is_given(name));
     let settings = settings.map(|(name, value)| format!("--{name}={value}").into());
+    let settings = settings.chain([format!("--{}", crate::config::TRANSLATED).into()]);
     let words = ["beachd".into()].into_iter().chain(own.iter().cloned()).chain(settings).collect();
     Invocation::Run(CommandLine { words, warnings: Vec::new(), ignored })
 }

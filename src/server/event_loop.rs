@@ -37,6 +37,7 @@ mod clients;
 mod draining;
 mod listener;
 mod logins;
+mod membership;
 mod neighbors;
 mod ports;
 mod recording;
@@ -46,6 +47,7 @@ mod serving;
 mod shedding;
 mod viewers;
 
+use beachdb_node::NodeState;
 use client_table::Clients;
 use clients::{Question, Questions};
 use draining::{LINGER, Stopping};
@@ -137,6 +139,8 @@ pub struct LoopConfig {
     pub tls: TlsConfig,
     /// Whether to try a [`SocketBatch`].
     pub io_uring: bool,
+    /// Whether the process ends after the removal of its node, as etcd does.
+    pub exits_when_removed: bool,
 }
 
 /// The loop with everything it owns.
@@ -196,6 +200,7 @@ pub struct EventLoop<S> {
     announced: bool,
     /// When the loop next logs why the node is not ready.
     explain_at: Option<Nanos>,
+    leaving: membership::Leaving,
     stopping: Stopping,
 }
 
@@ -299,6 +304,10 @@ impl<S: Service> Sink for Front<'_, S> {
             Event::EndWait(Origin { conn: self.conn, request_id }),
             self.effects,
         );
+    }
+
+    fn state(&self) -> NodeState {
+        self.service.state()
     }
 
     fn condition(&self) -> Condition {
@@ -501,6 +510,7 @@ impl<S: Service> EventLoop<S> {
             awake: None,
             announced: false,
             explain_at: None,
+            leaving: membership::Leaving::default(),
             stopping: Stopping::default(),
         })
     }
@@ -582,6 +592,7 @@ impl<S: Service> EventLoop<S> {
             self.service.step(self.clock.now(), Event::Tick, &mut self.effects);
         }
         self.service.step(self.clock.now(), Event::EndOfTurn, &mut self.effects);
+        self.follow_state(now);
         self.continue_drain(self.clock.now());
         self.trace_cache = TraceCache::default();
 
@@ -650,6 +661,7 @@ impl<S: Service> EventLoop<S> {
             self.sweep_at,
             self.listener.next_wakeup(),
             self.explain_at,
+            self.leaving.next_wakeup(),
             self.rounds.next_wakeup(self.has_viewers()),
             self.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.settings.drain_timeout),
@@ -682,6 +694,14 @@ impl<S: Service> EventLoop<S> {
                 Happened::Event(event) => event,
                 Happened::Died(peer) => {
                     self.service.peer_died(read_at, peer);
+                    continue;
+                }
+                Happened::Claimed { member, by } => {
+                    self.service.claimed(read_at, member, by);
+                    continue;
+                }
+                Happened::Offered(node) => {
+                    self.take_number(node)?;
                     continue;
                 }
                 Happened::Up { token, facts } => {

@@ -255,6 +255,7 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     } else {
         log::info!("regions: the first region of this node was moved away, its ports stay closed");
         beachdb_node::clear_removed(&*disk, &dir)?;
+        etcd_dir::guard(&*disk, &dir);
         started();
     }
     // 5. Wait until the other regions have drained too.

@@ -18,6 +18,7 @@
 //! | `names` | Name resolution, members first |
 //! | `accepting` | The listener, and the checks of HELLO |
 //! | `places` | The limits on connections and memory, for members and for other nodes |
+//! | `claims` | Why a node calls: to reach a member, or to add one |
 //! | `clusters` | Keeps the nodes of different clusters apart |
 //! | `reports` | The frames for the page |
 //! | `backoff`, `quiet` | The delay before a retry; the suppression of repeated log lines |
@@ -54,6 +55,7 @@ macro_rules! log_once {
 
 mod accepting;
 mod backoff;
+mod claims;
 mod clusters;
 mod deaths;
 mod dialing;
@@ -63,6 +65,8 @@ mod quiet;
 mod reports;
 mod status;
 
+pub use claims::LISTEN_NS;
+
 use super::client::{EVENTS, ShortReads};
 use super::listeners::Listeners;
 use super::peer_link::{Broken, Class, NotTaken, PeerLink, Received};
@@ -70,7 +74,7 @@ use super::tls_config::PeerTls;
 use super::transport::Transport;
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::{Jobs, Random};
-use beachdb_node::{Event, PeerFacts, wire};
+use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::peer::{Lane, PeerFrame, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -122,6 +126,14 @@ pub trait Standing {
     fn has_members(&self) -> bool;
     /// Calls `visit` with each node that this one should reach, and with its known address.
     fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str));
+    /// The node's relation to its cluster.
+    fn state(&self) -> NodeState {
+        NodeState::Serving
+    }
+    /// Whether a call to this node at this address is a claim.
+    fn claims(&self, _node: NodeId, _address: &str) -> bool {
+        false
+    }
 }
 
 /// An event that the loop passes to the node.
@@ -135,6 +147,10 @@ pub enum Happened {
     },
     /// The process of this peer has died.
     Died(ReplicaId),
+    /// A cluster has called this node as one of its members.
+    Claimed { member: NodeId, by: ClusterUid },
+    /// A leader wants to add this node under another number.
+    Offered(NodeId),
     /// All other events, as the node receives them.
     Event(Event<'static>),
 }
@@ -191,6 +207,7 @@ struct Counts {
 /// All links of a node, with the listener of the peer port and the state of dialing.
 pub struct Peers {
     me: Me,
+    has_derived_number: bool,
     /// `None` if nodes do not use TLS.
     tls: Option<PeerTls>,
     /// Whether this node has promised nothing yet, as of this turn.
@@ -208,6 +225,8 @@ pub struct Peers {
     peers: BTreeMap<NodeId, Peer>,
     /// `--initial-cluster`, as this process was started.
     list_of_start: BTreeMap<NodeId, String>,
+    /// Whether the node has not found its cluster since it started, as of this turn.
+    is_searching: bool,
     introductions: BTreeMap<u64, Introduction>,
     introduced: u64,
     names: Names,
@@ -232,6 +251,7 @@ impl Peers {
     ) -> Self {
         Self {
             me,
+            has_derived_number: false,
             tls: None,
             blank: false,
             list: 0,
@@ -245,6 +265,7 @@ impl Peers {
             next_token: FIRST,
             peers: BTreeMap::new(),
             list_of_start: BTreeMap::new(),
+            is_searching: false,
             introductions: BTreeMap::new(),
             introduced: 0,
             names: Names::default(),
@@ -309,6 +330,7 @@ impl Peers {
     ) {
         self.blank = standing.is_blank();
         self.list = standing.list();
+        self.is_searching = standing.state() == NodeState::Replaying;
         self.follow(now, standing);
         self.accept(now);
         self.tick(now);

@@ -5,7 +5,7 @@ use crate::config::{Addresses, Config, Formation, settings};
 use crate::connection::Timeouts;
 use crate::event_loop::{self, Driven, EventLoop, LoopConfig, Ports, RegionHandle};
 use crate::last_look::LastLook;
-use crate::peers::{Me, Peers};
+use crate::peers::{LISTEN_NS, Me, Peers};
 use crate::recorder::{self, Dumper, Recorder};
 use crate::regions::Regions;
 use crate::reload::Reloader;
@@ -121,6 +121,9 @@ impl Unopened {
         let budget = Budget::new(config, regions.count());
         // 1. Recover the node. This may take long, and clients wait in the listen queue.
         let mut node = open_node(config, budget, &place, &env)?;
+        if place.further.is_none() {
+            crate::etcd_dir::guard(&*env.disk, &place.dir);
+        }
         let last_look = LastLook::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());
         if let Some(name) = config.node_name().filter(|_| place.further.is_none()) {
@@ -140,6 +143,10 @@ impl Unopened {
         let registry = poll.registry().try_clone()?;
         let mut peers = Peers::new(me, ports.peer, registry, Arc::clone(&env.jobs), random);
         peers.set_tls(certificates.peer);
+        let is_etcd_member = config.has_etcd_flags() && place.further.is_none();
+        if is_etcd_member {
+            peers.set_derived_number();
+        }
         if let Formation::Together(members) = place.formation {
             peers.set_list(members);
         }
@@ -160,6 +167,7 @@ impl Unopened {
             tls: TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client)
                 .polling(fingerprint),
             io_uring: config.get(&settings::IO_URING),
+            exits_when_removed: is_etcd_member,
         };
         // 3. Take over the stop signals before `opened` disarms their handlers, so that none is
         //    lost. From now on, they start a drain.
@@ -323,6 +331,10 @@ fn open_node(
     node.peer_address.clone_from(&place.advertised.peer);
     node.client_address.clone_from(&place.advertised.client);
     node.bootstrap = match &place.formation {
+        // An existing cluster may know this address, so the node listens before it founds one.
+        Formation::Alone if config.has_peer_address() => {
+            Bootstrap::Initial([(node_id, place.advertised.peer.clone())].into())
+        }
         Formation::Alone => Bootstrap::Alone,
         Formation::Together(members) => Bootstrap::Initial(members.clone()),
         Formation::Join => Bootstrap::Join,
@@ -330,5 +342,13 @@ fn open_node(
     node.raft.heartbeat_ns = nanos(config.get(&settings::HEARTBEAT));
     node.raft.election_timeout_ns = nanos(config.get(&settings::ELECTION_TIMEOUT));
     node.raft.lease_drift_ppm = config.get(&settings::LEASE_READS).then_some(LEASE_DRIFT_PPM);
-    Node::open(node, env.clone())
+
+    // With a list of several nodes, all of them would have to lose their disks at once.
+    let listen_ns = match place.formation {
+        Formation::Alone => LISTEN_NS,
+        _ => LISTEN_NS.min(node.raft.election_timeout_ns * 3 / 2),
+    };
+    let mut node = Node::open(node, env.clone())?;
+    node.listen_for_claims(listen_ns);
+    Ok(node)
 }

@@ -155,10 +155,12 @@ pub fn run(
     if !files::is_file(&*env.disk, &plan.from) {
         let done = node::restore_checkpoint(env, &plan, &options)?;
         warn_of_jump(env, &plan.data_dir, &options);
+        crate::etcd_dir::guard(&*env.disk, &plan.data_dir);
         return Ok(report(&*env.disk, &plan, &done, out)?);
     }
     let source = files::restore(env, &plan, &options, random, print_progress)?;
     warn_of_jump(env, &plan.data_dir, &options);
+    crate::etcd_dir::guard(&*env.disk, &plan.data_dir);
     let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
     let (from, dir) = (from.display(), data_dir.display());
     let revision = match (options.at, options.keeps_revision) {

@@ -2,6 +2,7 @@
 
 use super::metrics::{Scrape, etcd, node_metrics};
 use super::peers::Standing;
+use beachdb_base::ClusterUid;
 use beachdb_base::access::{Account, AccountKey, Verifier};
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::region::Region;
@@ -12,6 +13,7 @@ use beachdb_node::{
     Action, CertificateExpiry, Event, LinkStatus, Neighbors, Node, RegionVersion, StateMachine,
     Tuning,
 };
+use beachdb_node::{IdentityError, NodeState};
 use beachdb_page::{live, roles};
 use beachdb_proto::{Opcode, Request, Response};
 use beachdb_raft::LogStore;
@@ -59,6 +61,12 @@ pub trait Service: Standing {
     fn stood_still(&mut self, now: Nanos);
     /// The process of another node has died.
     fn peer_died(&mut self, _now: Nanos, _peer: ReplicaId) {}
+    /// Another cluster has called this node as one of its members.
+    fn claimed(&mut self, _now: Nanos, _member: NodeId, _by: ClusterUid) {}
+    /// Gives the directory of a blank node another number, and stops the node.
+    fn renumber(&mut self, _node: NodeId) -> Result<(), IdentityError> {
+        Ok(())
+    }
     /// Adds its figures.
     fn metrics(&self, now: Nanos, out: &mut Scrape);
 
@@ -139,6 +147,14 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
 
     fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
         self.peer_died(now, peer);
+    }
+
+    fn claimed(&mut self, now: Nanos, member: NodeId, by: ClusterUid) {
+        self.claimed(now, member, by);
+    }
+
+    fn renumber(&mut self, node: NodeId) -> Result<(), IdentityError> {
+        self.renumber(node)
     }
 
     fn standing(&self) -> Option<roles::Standing> {
@@ -281,7 +297,8 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
     fn status(&self, now: Nanos) -> String {
         let mut status = self.status(now);
         status.settings = serde_json::Value::Null;
-        serde_json::to_string(&status).expect("the status has string keys and finite numbers")
+        serde_json::to_string(&self.with_state(status))
+            .expect("the status has string keys and finite numbers")
     }
 
     fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64) {
@@ -322,6 +339,14 @@ impl<L: LogStore, S: StateMachine> Standing for Node<L, S> {
 
     fn known(&self, node: NodeId) -> u64 {
         self.raft().membership().member(node).map_or(0, |member| member.replica.incarnation)
+    }
+
+    fn state(&self) -> NodeState {
+        self.state()
+    }
+
+    fn claims(&self, node: NodeId, address: &str) -> bool {
+        self.claims(node, address)
     }
 
     fn has_members(&self) -> bool {

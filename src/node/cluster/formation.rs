@@ -1,4 +1,4 @@
-//! [`Formation`]: forms a new cluster of several nodes, and explains why a node is not ready.
+//! [`Formation`]: forms a new cluster from the list in `--initial-cluster`.
 //!
 //! ```text
 //!  the blank node with the lowest number in --initial-cluster
@@ -24,6 +24,8 @@
 //!   incarnation.
 //! - Only the node with the lowest number in the list forms the cluster, and only if *every* other
 //!   one is linked and blank. So a node that finds an existing cluster never forms a second one.
+//! - That node first listens for a while, because the list may lack members that were added later.
+//!   Such members dial it, and know its earlier incarnation.
 //! - A node that has joined the cluster sends its initial members to each linked member that is
 //!   blank, *before* anything else on that link. So the order in which nodes start, and crashes in
 //!   between, do not matter.
@@ -46,7 +48,7 @@
 //! another uid. A member that has begun with the first uid is refused, and has to be replaced.
 //! There are never two majorities.
 
-use crate::replica::apply::has_too_many_range_deletes;
+use super::readiness::Readiness;
 use crate::replica::machine::MachineState;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -56,19 +58,36 @@ use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::types::PeerFacts;
-use crate::{Action, Bootstrap, LinkStatus};
-use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId};
+use crate::{Action, Bootstrap, NodeState};
+use beachdb_base::{
+    ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, ReplicaId,
+};
 use beachdb_raft as raft;
 use beachdb_raft::LogStore;
-use std::fmt::Write;
+use std::collections::BTreeMap;
 
 /// The state of a node that may have to form or join a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Formation {
     /// The last reason not to form the cluster that was logged.
     logged_reason: String,
-    /// The links to other nodes, as the driver last reported them.
-    links: Vec<LinkStatus>,
+    readiness: Readiness,
+    listening: Listening,
+}
+
+/// The wait for the members of an existing cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Listening {
+    /// It lasts this many nanoseconds from the node's first step.
+    For(u64),
+    Until(Nanos),
+    Over,
+}
+
+impl Default for Listening {
+    fn default() -> Self {
+        Self::For(0)
+    }
 }
 
 fn names_and_addresses(members: &Membership) -> String {
@@ -77,12 +96,37 @@ fn names_and_addresses(members: &Membership) -> String {
 }
 
 impl Formation {
-    pub fn links(&self) -> &[LinkStatus] {
-        &self.links
+    pub const fn readiness(&self) -> &Readiness {
+        &self.readiness
     }
 
-    pub fn set_links(&mut self, links: Vec<LinkStatus>) {
-        self.links = links;
+    pub const fn readiness_mut(&mut self) -> &mut Readiness {
+        &mut self.readiness
+    }
+
+    pub const fn listen_for(&mut self, ns: u64) {
+        self.listening = Listening::For(ns);
+    }
+
+    /// Forms the cluster if the node has listened for long enough.
+    pub fn end_turn(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+    ) {
+        if self.listening != Listening::Over {
+            self.try_to_form(cx, requests);
+        }
+    }
+
+    fn has_listened(&mut self, now: Nanos) -> bool {
+        if let Listening::For(ns) = self.listening {
+            self.listening = Listening::Until(now.plus(ns));
+        }
+        if matches!(self.listening, Listening::Until(end) if end <= now) {
+            self.listening = Listening::Over;
+        }
+        self.listening == Listening::Over
     }
 
     /// A link to this replica is up.
@@ -140,15 +184,17 @@ impl Formation {
     }
 
     /// Forms the cluster, if this node has to do that and every other node is connected.
-    fn try_to_form(
+    pub fn try_to_form(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
     ) {
-        let Bootstrap::Initial(list) = &cx.replica.config().bootstrap else { return };
+        if !self.has_listened(cx.now) {
+            return;
+        }
+        let Some(list) = founding_list(&cx.replica) else { return };
         let me = cx.replica.id();
-        let forms = list.keys().next() == Some(&me.node) && !cx.replica.identity().joining;
-        if !forms || !cx.replica.is_blank() || cx.replica.phase() != Phase::Running {
+        if list.keys().next() != Some(&me.node) || cx.replica.phase() != Phase::Running {
             return;
         }
         let others = list.keys().filter(|node| **node != me.node);
@@ -161,7 +207,9 @@ impl Formation {
         // without this node, and will send its members.
         let is_new = |facts: &&PeerFacts| facts.blank && facts.cluster.is_none();
         let all_new = cx.replica.cluster_uid().is_none() && facts.iter().all(is_new);
-        if !all_new && !beachdb_base::planted!(FormsBesideOthers) {
+        let is_known = cx.replica.peers().linked().values().any(|facts| facts.known != 0)
+            && !beachdb_base::planted!(IgnoresClaims);
+        if (!all_new || is_known) && !beachdb_base::planted!(FormsBesideOthers) {
             self.log_why_not_formed(cx);
             return;
         }
@@ -193,7 +241,7 @@ impl Formation {
     }
 
     fn log_why_not_formed(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
-        let reason = self.waits_to_belong(cx).unwrap_or_default();
+        let reason = self.readiness.waits_to_belong(cx).unwrap_or_default();
         if self.logged_reason != reason {
             log::warn!("cluster: not formed by this node reason={reason:?}");
             self.logged_reason = reason;
@@ -209,14 +257,20 @@ impl Formation {
         members: Membership,
         why: &str,
     ) {
-        // A node that was started on the wrong directory also gets here.
-        log::warn!(
-            "cluster: formed a new cluster without data, use --join and --advertise-peer instead of --initial-cluster from now on name={:?} \
+        if members.voter_count() == 1 {
+            log::info!(
+                "cluster: founded a cluster of one, no other cluster has claimed this node uid={cluster}"
+            );
+        } else {
+            // A node that was started on the wrong directory also gets here.
+            log::warn!(
+                "cluster: formed a new cluster without data, use --join and --advertise-peer instead of --initial-cluster from now on name={:?} \
              uid={cluster} dir={:?} reason={why:?} members={}",
-            cx.replica.identity().cluster_id,
-            cx.replica.config().dir,
-            names_and_addresses(&members)
-        );
+                cx.replica.identity().cluster_id,
+                cx.replica.config().dir,
+                names_and_addresses(&members)
+            );
+        }
         cx.replica.begin_cluster(cx.now, cluster, members, &mut cx.out);
         let blank = cx.replica.peers().linked().values().filter(|f| f.blank).map(|f| f.replica);
         for to in blank.collect::<Vec<_>>() {
@@ -226,195 +280,29 @@ impl Formation {
         requests.tell_raft(cx, raft::Event::Tick);
         cx.replica.kick_log(cx.now);
     }
+}
 
-    /// What a node without members waits for, and what to do about it; `None` when it knows its
-    /// members.
-    pub fn waits_to_belong(
-        &self,
-        cx: &Context<impl LogStore, impl StateMachine>,
-    ) -> Option<String> {
-        if !cx.replica.raft().membership().is_empty() {
-            return None;
-        }
-        let me = cx.replica.id();
-        let linked = cx.replica.peers().linked().values();
-        if let Some(facts) = linked.clone().find(|f| f.known != 0 && f.known != me.incarnation) {
-            return Some(format!(
-                "the cluster knows node {} with incarnation {:016x}, but this directory has incarnation {:016x}. If the data of the node \
-                 is in another directory than {}, start it with that --data-dir. If its disk is new or was wiped, run beachctl member \
-                 replace {}",
-                me.node,
-                facts.known,
-                me.incarnation,
-                cx.replica.config().dir.display(),
-                me.node
-            ));
-        }
-        let peer_address = &cx.replica.config().peer_address;
-        let add = format!("beachctl member add {}={peer_address}", me.node);
-        if let Some(facts) = linked.clone().find(|f| !f.blank) {
-            return Some(format!(
-                "node {} at {} already belongs to a cluster, and this node is not a member of it: add it there with {add}",
-                facts.replica.node, facts.peer_address
-            ));
-        }
-        let cluster = &cx.replica.identity().cluster_id;
-        let list = match &cx.replica.config().bootstrap {
-            Bootstrap::Initial(list) if !cx.replica.identity().joining => list,
-            Bootstrap::Join => {
-                return Some(format!("waiting to be added to cluster {cluster}: run {add}"));
-            }
-            _ if cx.replica.identity().joining => {
-                return Some(format!("waiting to be added to cluster {cluster}: run {add}"));
-            }
-            _ => {
-                return Some(format!(
-                    "this directory was created for a cluster of several nodes, but the node never became a member of one. Start beachd \
-                     with the original --initial-cluster, or add the node to cluster {cluster} with {add}"
-                ));
-            }
+impl<L: LogStore, S: MachineState> Feature<L, S> for Formation {
+    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+        let due = match self.listening {
+            Listening::Over => return None,
+            Listening::For(_) => Nanos::ZERO,
+            Listening::Until(end) => end,
         };
-        match list.first_key_value() {
-            Some((first, address)) if *first != me.node => Some(format!(
-                "waiting for node {first} at {address} to form the cluster: it has the lowest node id in --initial-cluster"
-            )),
-            _ => {
-                let missing = list
-                    .iter()
-                    .filter(|(node, _)| **node != me.node)
-                    .filter(|(node, _)| !cx.replica.peers().linked().contains_key(node));
-                let mut text =
-                    "waiting for every node of --initial-cluster before the cluster is formed:"
-                        .to_owned();
-                for (n, (node, address)) in missing.clone().enumerate() {
-                    let comma = if n == 0 { "" } else { "," };
-                    write!(text, "{comma} node {node} at {address}").expect("a String takes it");
-                }
-                text.push_str(" not reached yet");
-                Some(text + &self.why_not_reached(missing.map(|(node, _)| *node)))
-            }
-        }
-    }
-
-    /// Why there is no leader, as far as this node can tell.
-    fn why_no_leader(&self, cx: &Context<impl LogStore, impl StateMachine>) -> String {
-        let me = cx.replica.id();
-        let members = cx.replica.raft().membership();
-        let voters = members.voter_count();
-        let reached = |m: &&Member| {
-            let linked = cx.replica.peers().linked().get(&m.replica.node);
-            m.replica == me || linked.is_some_and(|facts| facts.replica == m.replica)
-        };
-        let needed = voters / 2 + 1;
-        let (here, missing): (Vec<&Member>, Vec<&Member>) =
-            members.members().filter(|m| m.role == MemberRole::Voter).partition(reached);
-        // A member that was down when it was removed never learns of that, but a majority of the
-        // others knows.
-        let others = here.iter().chain(&missing).filter(|m| m.replica != me).count();
-        let denies = |m: &&&Member| {
-            let linked = cx.replica.peers().linked().get(&m.replica.node);
-            m.replica != me && linked.is_some_and(|f| !f.blank && f.known != me.incarnation)
-        };
-        if here.iter().filter(denies).count() > others / 2 {
-            return format!(
-                "this node is no longer a member of its cluster: it was removed, or replaced by a node with another disk. Stop it. To add \
-                 it again, run beachd rejoin --data-dir {}",
-                cx.replica.config().dir.display()
-            );
-        }
-        if here.len() >= needed {
-            return "no leader is elected yet".to_owned();
-        }
-        let mut text = format!(
-            "no leader can be elected: {needed} of the {voters} voters are needed, but this node reaches only {}, including itself; start \
-             or reconnect one of:",
-            here.len()
-        );
-        for (n, m) in missing.iter().enumerate() {
-            let comma = if n == 0 { "" } else { "," };
-            let node = m.replica.node;
-            write!(text, "{comma} node {node} at {}", m.peer_address).expect("a String takes it");
-        }
-        text + &self.why_not_reached(missing.iter().map(|m| m.replica.node))
-    }
-
-    /// Why this node cannot reach the leader from which it receives messages. The text is empty if
-    /// the link is up, or has not failed yet.
-    fn why_leader_not_reached(&self, cx: &Context<impl LogStore, impl StateMachine>) -> String {
-        let leader = cx.replica.raft().leader().map(|leader| leader.node);
-        let leader = leader.filter(|node| !cx.replica.peers().linked().contains_key(node));
-        let is_to = |link: &&LinkStatus| {
-            link.lane == "raft" && leader.is_some_and(|leader| leader.0 == link.node)
-        };
-        match self.links.iter().find(is_to) {
-            Some(LinkStatus { node, address, .. }) if address.is_empty() => format!(
-                "; node {node} is the leader, but does not advertise an address to other nodes: restart it with --advertise-peer HOST:PORT"
-            ),
-            Some(LinkStatus { node, address, last_error: Some(why), .. }) => format!(
-                "; node {node} is the leader, but is not reached at {address}: {why}. If other nodes cannot reach it there, restart it \
-                 with another --peer-listen, or with --advertise-peer"
-            ),
-            _ => String::new(),
-        }
-    }
-
-    /// The driver's errors from dialing these nodes. A node may be running and refuse this one.
-    fn why_not_reached(&self, nodes: impl Iterator<Item = NodeId>) -> String {
-        let mut text = String::new();
-        for node in nodes {
-            let link = self.links.iter().find(|link| link.node == node.0 && link.lane == "raft");
-            if let Some(why) = link.and_then(|link| link.last_error.as_ref()) {
-                write!(text, "; node {node}: {why}").expect("a String takes it");
-            }
-        }
-        text
-    }
-
-    pub fn not_ready_reason(
-        &self,
-        cx: &Context<impl LogStore, impl StateMachine>,
-    ) -> Option<String> {
-        match cx.replica.phase() {
-            Phase::Draining | Phase::Closing => {
-                return Some("shutting down".to_owned());
-            }
-            Phase::Stopped => return Some("stopped".to_owned()),
-            Phase::Running => {}
-        }
-        if let Some(lost) = cx.replica.space().data_dir().lost() {
-            return Some(lost.to_owned());
-        }
-        if cx.replica.raft().leader().is_none() {
-            return Some(self.waits_to_belong(cx).unwrap_or_else(|| self.why_no_leader(cx)));
-        }
-        if let Some(reason) = cx.replica.apply().stuck() {
-            return Some(reason.to_owned());
-        }
-        if has_too_many_range_deletes(cx.replica.machine()) {
-            return Some(
-                "log entries are not applied until compaction catches up with range deletes".into(),
-            );
-        }
-        if cx.replica.receiver().is_installing() {
-            return Some("installing a snapshot".to_owned());
-        }
-        let replay = cx.replica.replay_status();
-        let applied = cx.replica.machine().applied().0;
-        match replay.to_index {
-            _ if replay.done => cx.replica.awaits_majority().then(|| cx.replica.why_no_majority()),
-            None => {
-                let why = self.why_leader_not_reached(cx);
-                Some(format!("waiting for the commit index of the leader{why}"))
-            }
-            Some(to) => Some(format!(
-                "replaying the log: at entry {applied} of {to}, started at {}",
-                replay.from_index
-            )),
-        }
+        founding_list(&cx.replica).and(Some(due))
     }
 }
 
-impl<L, S> Feature<L, S> for Formation {}
+/// The list in `--initial-cluster`, while this node may form a cluster from it.
+fn founding_list(
+    replica: &Replica<impl LogStore, impl MachineState>,
+) -> Option<&BTreeMap<NodeId, String>> {
+    let may_form = matches!(replica.state(), NodeState::Blank | NodeState::Forming);
+    match &replica.config().bootstrap {
+        Bootstrap::Initial(list) if may_form && replica.is_blank() => Some(list),
+        _ => None,
+    }
+}
 
 /// The nodes to connect to, with their addresses: the other members, or those of
 /// `--initial-cluster` while no members are known.
@@ -436,13 +324,9 @@ pub(crate) fn wants_links(
 /// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form the
 /// cluster from that list. Otherwise it is 0.
 pub(crate) fn list_check(replica: &Replica<impl LogStore, impl MachineState>) -> u32 {
-    match &replica.config().bootstrap {
-        Bootstrap::Initial(list) if replica.is_blank() && !replica.identity().joining => {
-            let numbers: Vec<u8> = list.keys().flat_map(|node| node.0.to_be_bytes()).collect();
-            checksum::crc32c(&numbers).max(1)
-        }
-        _ => 0,
-    }
+    let Some(list) = founding_list(replica) else { return 0 };
+    let numbers: Vec<u8> = list.keys().flat_map(|node| node.0.to_be_bytes()).collect();
+    checksum::crc32c(&numbers).max(1)
 }
 
 /// Logs that `--initial-cluster` is ignored, if it differs from the members in the directory.

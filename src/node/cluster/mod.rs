@@ -2,6 +2,7 @@
 //! checkpoints, and checks of all files.
 
 use crate::Admin;
+use crate::PeerFacts;
 use crate::replica::apply::Applied;
 use crate::replica::jobs::JobOwner;
 use crate::replica::state_machine::StateMachine;
@@ -9,30 +10,38 @@ use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::{Feature, features};
-use crate::requests::writes::commands;
+use crate::requests::writes::commands::{change_users, trim_history};
 use backup::Backups;
-use beachdb_base::Nanos;
+use beachdb_base::access::AccessEntry;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::region::{KeysChange, Region};
+use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_env::Completion;
 use beachdb_proto::{AdminRequest, RegionRequest, Response};
-use beachdb_raft::LogStore;
+use beachdb_raft::message::Proposal;
+use beachdb_raft::{Change, LogStore};
+use claims::Claims;
 use formation::Formation;
 use leadership::LeadershipOffers;
 use maintenance::Maintenance;
 use members::Members;
 use regions::Hosting;
-use roster::RosterKeeper;
+use removals::Removals;
 use split::Splits;
+use transfers::Transfers;
 
 pub mod backup;
+pub mod claims;
+mod commands;
 pub mod formation;
 pub mod leadership;
 pub mod maintenance;
 pub mod members;
+pub mod readiness;
 pub mod regions;
-pub mod roster;
+pub mod removals;
 pub mod split;
+pub mod transfers;
 pub mod wire;
 
 features! {
@@ -41,7 +50,9 @@ features! {
         formation: Formation,
         offers: LeadershipOffers,
         members: Members,
-        roster: RosterKeeper,
+        transfers: Transfers,
+        claims: Claims,
+        removals: Removals,
         maintenance: Maintenance,
         backups: Backups,
         splits: Splits,
@@ -58,21 +69,24 @@ impl Cluster {
         arrival: &Arrival,
         request: AdminRequest<'_>,
     ) -> Result<(), Response> {
-        let Self { members, maintenance, .. } = self;
+        let Self { members, transfers, maintenance, .. } = self;
         match request {
             AdminRequest::Add { node, peer_address } => {
-                members.introduce(cx, arrival, node, peer_address)?
+                members.add(cx, arrival, node, peer_address)?
             }
-            AdminRequest::Promote(node) => {
-                members.admin(cx, requests, arrival, Admin::Promote(node))
+            AdminRequest::Promote(node) => members::promote(cx, requests, arrival, node)?,
+            AdminRequest::Remove(node) => members::remove(cx, requests, arrival, node)?,
+            AdminRequest::Transfer(to) => transfers.begin(cx, requests, arrival, to)?,
+            AdminRequest::Access(change)
+                if let Ok(AccessEntry::Roster(change)) = AccessEntry::decode(change.0) =>
+            {
+                members::request(cx, requests, arrival, &change)?
             }
-            AdminRequest::Remove(node) => members.admin(cx, requests, arrival, Admin::Remove(node)),
-            AdminRequest::Transfer(to) => members.admin(cx, requests, arrival, Admin::Transfer(to)),
             AdminRequest::Access(change) => {
-                commands::change_users(cx, requests.writes_mut(), arrival, change)?
+                change_users(cx, requests.writes_mut(), arrival, change)?
             }
             AdminRequest::TrimHistory(floor) => {
-                commands::trim_history(cx, requests.writes_mut(), arrival, floor)?
+                trim_history(cx, requests.writes_mut(), arrival, floor)?
             }
             AdminRequest::Checkpoint { dir } => maintenance.checkpoint(cx, arrival, dir),
             AdminRequest::Verify { rate } => maintenance.verify(cx, arrival, rate),
@@ -83,6 +97,53 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// The same for the command of a driver.
+    pub fn command(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+        arrival: &Arrival,
+        command: Admin,
+    ) -> Result<(), Response> {
+        match command {
+            Admin::AddLearner(member) => {
+                commands::check_leader(cx, requests)?;
+                members::command(cx, requests, arrival, Change::AddLearner(member))
+            }
+            Admin::Promote(node) => members::promote(cx, requests, arrival, node),
+            Admin::Remove(node) => members::remove(cx, requests, arrival, node),
+            Admin::Transfer(to) => self.transfers.begin(cx, requests, arrival, to),
+        }
+    }
+
+    /// A link is up, or its peer has reported new facts.
+    pub fn peer_up(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+        facts: PeerFacts,
+    ) {
+        // An older version sends no claims, but its reply names this node's earlier incarnation.
+        let me = cx.replica.id();
+        if cx.replica.is_blank() && ![0, me.incarnation].contains(&facts.known) {
+            self.claims.claimed(cx, me.node, facts.cluster);
+        }
+        self.formation.peer_up(cx, requests, facts);
+        self.removals.review(cx);
+    }
+
+    /// Takes a PROPOSE without a number, which may concern the members.
+    pub fn take_unnumbered(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        from: ReplicaId,
+        term: Term,
+        proposal: &Proposal,
+    ) {
+        removals::take_notice(cx, term, proposal);
+        self.members.announcements_mut().take_request(cx, from, proposal);
     }
 
     fn region_request(
@@ -121,14 +182,15 @@ impl Cluster {
         requests.writes_mut().admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))
     }
 
-    /// Continues the splits, backups, and changes of members that wait.
+    /// Continues the formation, splits, backups, and changes of members that wait.
     pub fn end_turn(
         &mut self,
         cx: &mut Context<impl LogStore, impl StateMachine>,
         requests: &mut Requests,
     ) {
         self.splits.end_turn(cx, requests, &self.maintenance);
-        self.roster.end_turn(cx, requests);
+        self.formation.end_turn(cx, requests);
+        self.members.end_turn(cx, requests);
         self.backups.end_turn(cx);
     }
 
@@ -152,8 +214,12 @@ impl Cluster {
         &mut self.members
     }
 
-    pub const fn roster_mut(&mut self) -> &mut RosterKeeper {
-        &mut self.roster
+    pub const fn transfers_mut(&mut self) -> &mut Transfers {
+        &mut self.transfers
+    }
+
+    pub const fn claims_mut(&mut self) -> &mut Claims {
+        &mut self.claims
     }
 
     pub const fn backups_mut(&mut self) -> &mut Backups {

@@ -5,19 +5,19 @@
 //! usual, has the old replica *drop* itself, and has the other regions *locate* the new addresses.
 //! Each step can be repeated.
 
+use crate::cluster::commands::busy;
 use crate::cluster::split::refusal;
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::MachineState;
-use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
-use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::{Action, FatalError, Identity};
 use beachdb_base::RegionId;
 use beachdb_base::hash::key_hash;
 use beachdb_env::{Completion, Job, Lane};
-use beachdb_proto::{Effect, Response};
+use beachdb_proto::Response;
 use beachdb_raft::LogStore;
 
 /// The output of a job: what the driver has to do next.
@@ -94,10 +94,6 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Hosting {
     }
 }
 
-fn busy(cx: &mut Context<impl LogStore, impl MachineState>, why: &str) -> Response {
-    cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, why)
-}
-
 fn host(cx: &Context<impl LogStore, impl MachineState>, region: RegionId) -> Result<Job, Response> {
     let node_id = cx.replica.identity().node_id;
     // Any other replica may not know the users, so it could not recognize an admin.
@@ -155,8 +151,11 @@ fn drop_replica(
             "this replica of node {node} is new, and has no data to delete"
         )));
     }
-    // A removed member may never learn of its removal, but it no longer hears a leader.
-    if cx.replica.is_member() && cx.replica.raft().leader().is_some() {
+    // A removed member may not have learned of its removal, but it no longer hears a leader.
+    if cx.replica.lifecycle().removal().is_none()
+        && cx.replica.is_member()
+        && cx.replica.raft().leader().is_some()
+    {
         return Err(busy(
             cx,
             &format!("node {node} is still a member of this region, as far as it knows"),

@@ -18,8 +18,8 @@
 //! passes this check. Naming the key is safe, because only admins can split and they may read all
 //! keys.
 
+use super::commands::check_admin_again;
 use super::maintenance::Maintenance;
-use super::members::check_admin_again;
 use crate::identity::is_cluster_id;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;

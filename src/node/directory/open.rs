@@ -23,10 +23,12 @@
 //!   lost, and the hard state with it.
 //! - The log is *missing*, whatever the engine contains. IDENTITY records whether there was one.
 
+use super::target::initial_voter;
 use crate::StateMachine;
 use crate::identity;
-use crate::identity::IdentityFile;
+use crate::identity::{IdentityFile, Origin};
 use crate::node::Node;
+use crate::replica::disk::region_dirs::append_entries;
 use crate::{
     Bootstrap, EngineMachine, Identity, IdentityError, NodeConfig, Parts, Replicated, RowError,
 };
@@ -225,6 +227,8 @@ fn begin(
             form(log);
             members
         }
+        // The node listens for claims first. Its log stays empty, so a restart listens again.
+        Bootstrap::Initial(_) if config.bootstrap.is_lone() => return Ok(()),
         // The node with the lowest number asks the others first; see `formation`.
         Bootstrap::Initial(_) => Membership::new(),
         Bootstrap::Members(members) => {
@@ -278,6 +282,25 @@ fn members_at_snapshot(
     replicated.members_at(index).cloned().or_else(first).unwrap_or_default()
 }
 
+/// Makes a newly restored cluster wait for the other nodes in `--initial-cluster`. They may have
+/// restored the same data, and each would otherwise lead a cluster of its own. A repetition after a
+/// crash has no effect, because the roster refuses a second plan.
+fn plan_listed_voters(config: &NodeConfig, env: &Env) -> Result<(), RaftLogError> {
+    let Bootstrap::Initial(list) = &config.bootstrap else { return Ok(()) };
+    let others = list.iter().filter(|(node, _)| **node != config.node_id);
+    let plans: Vec<_> =
+        others.map(|(node, at)| initial_voter(*node, at).into_bytes().into()).collect();
+    if plans.is_empty() {
+        return Ok(());
+    }
+
+    // No election has happened yet, so the entries continue the term of the restore.
+    let (mut log, found) = RaftLog::open(env, &config.dir.join("raft"), config.segment_bytes)?;
+    let (last, term) = log.last();
+    append_entries(&mut log, found.cluster, (last.next(), term), plans);
+    log.close_blocking()
+}
+
 /// Whether a segment of a log is in `dir`.
 fn has_log(env: &Env, dir: &Path) -> Result<bool, IoError> {
     let is_segment = |name: &str| LogKind::RaftLog.parse_file_name(name).is_some();
@@ -323,16 +346,23 @@ impl Node<RaftLog, EngineMachine> {
             false => error.into(),
         };
         let engine = Engine::open(&env, options).map_err(of_engine)?;
-        let opened = RaftLog::open(&env, &log_dir, config.segment_bytes);
+        let mut origin = IdentityFile::read(&*env.disk, &dir.join(identity::NAME))?.origin;
+        let is_restored = origin.take_if(|origin| *origin == Origin::Restore).is_some();
+        let planned = if is_restored { plan_listed_voters(&config, &env) } else { Ok(()) };
+        let opened = planned.and_then(|()| RaftLog::open(&env, &log_dir, config.segment_bytes));
         let (mut log, recovery) = opened.map_err(|error| match error.is_corruption() {
             true => damaged("raft log", Box::new(error)),
             false => error.into(),
         })?;
         // 4. Remove *beginning* from IDENTITY. This follows the creation of the log, or a crash
         //    would look like a lost log. It precedes the first message, which may promise
-        //    something.
-        if beginning {
-            IdentityFile::settled(identity.clone()).write(&*env.disk, &dir)?;
+        //    something. After this step, the flags no longer decide the members of a restore.
+        if beginning && config.bootstrap.is_lone() && !identity.joining {
+            origin = Some(Origin::Empty);
+        }
+        if beginning || is_restored {
+            let file = IdentityFile { origin, ..IdentityFile::settled(identity.clone()) };
+            file.write(&*env.disk, &dir)?;
         }
         // 5. Read the replicated rows. The next step may need the row of the members.
         let (index, term) = engine.applied();
@@ -371,7 +401,7 @@ impl Node<RaftLog, EngineMachine> {
             format!("engine: {tables} tables, applied entry {index} of term {term}"),
             format!("raft log: {report}"),
         ];
-        if memberships.last().is_none_or(|(_, members)| members.is_empty()) {
+        if memberships.last().is_some_and(|(_, members)| members.is_empty()) {
             lines.push("members: none yet; this node waits to become a member of a cluster".into());
         }
         // 7. Build the node, which keeps the lock.
@@ -388,13 +418,16 @@ impl Node<RaftLog, EngineMachine> {
             recovery: lines,
         };
         let mut node = Self::from_parts(config, env, parts);
+        node.cx.replica.lifecycle_mut().set_origin(origin);
         if node.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node
             // has promised nothing to that cluster, which will send its uid again.
             node.cx.replica.forget_cluster();
         }
         crate::cluster::formation::compare_list(&node.cx.replica);
-        if let Some(waits) = node.cluster.formation().waits_to_belong(&node.cx) {
+        if node.state() != crate::NodeState::Blank
+            && let Some(waits) = node.cluster.formation().readiness().waits_to_belong(&node.cx)
+        {
             log::warn!("cluster: this node is not a member of a cluster yet reason={waits:?}");
         }
         Ok(node)

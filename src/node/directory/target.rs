@@ -21,14 +21,16 @@
 use super::recover::{append_first, new_history, only};
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use crate::Identity;
-use crate::identity::{self, IdentityFile, LOCK_NAME, NAME};
+use crate::identity::{self, IdentityFile, LOCK_NAME, NAME, Origin};
 use crate::replica::disk::region_dirs::REGIONS_DIR;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::region::KeysChange;
-use beachdb_base::{LogIndex, Member, MemberRole, Membership, ReplicaId, SequenceNumber, Term};
+use beachdb_base::{
+    LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, SequenceNumber, Term,
+};
 use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
 use beachdb_engine::edit::State;
 use beachdb_env::{Disk, Env, IoResult, LockGuard};
@@ -123,10 +125,7 @@ impl<'a> Target<'a> {
         // The log begins after the last entry in the sstables, so the engine comes first.
         let term = Term(term.0 + if options.keeps_revision { 1 } else { RECOVERED_TERM_STEP });
         let shrink = plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end)));
-        let planned = options.planned_voters.iter().map(|(node, address)| {
-            let member = ReplicaId { node: *node, incarnation: 0 };
-            RosterChange { member, step: RosterStep::PlanInitialVoter(address.clone()) }.to_batch()
-        });
+        let planned = options.planned_voters.iter().map(|(node, at)| initial_voter(*node, at));
         let further = shrink.into_iter().chain(planned);
         let reset = Some((state.applied, members));
         let first = history.to_entry(&only(&self.member));
@@ -134,7 +133,8 @@ impl<'a> Target<'a> {
         append_first(env, &plan.data_dir, plan.cluster, first, at, reset, further)?;
 
         // The mark is removed last, because this allows the node to start.
-        Ok(self.identity.write(&*env.disk, &plan.data_dir)?)
+        let origin = options.planned_voters.is_empty().then_some(Origin::Restore);
+        Ok(IdentityFile { origin, ..self.identity.clone() }.write(&*env.disk, &plan.data_dir)?)
     }
 
     /// Runs the steps after the first one. If they fail, it removes what the restore has written.
@@ -181,6 +181,12 @@ impl<'a> Target<'a> {
         }
         remove_tree(disk, &self.scratch_dir())
     }
+}
+
+/// The entry that makes a restored cluster wait for the node at this address.
+pub(super) fn initial_voter(node: NodeId, address: &str) -> WriteBatch {
+    let member = ReplicaId { node, incarnation: 0 };
+    RosterChange { member, step: RosterStep::PlanInitialVoter(address.to_owned()) }.to_batch()
 }
 
 /// Refuses a source whose index or term leaves no room for a new log.

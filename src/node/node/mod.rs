@@ -1,8 +1,9 @@
 //! [`Node`]: routes each event to its owner, and its consequences to the others.
 
 use crate::cluster::Cluster;
+use crate::cluster::claims;
 use crate::cluster::formation;
-use crate::cluster::roster::RosterKeeper;
+use crate::identity::IdentityFile;
 use crate::replica::Stored;
 use crate::replica::apply::Applier;
 use crate::replica::jobs::JobOwner;
@@ -13,6 +14,7 @@ use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{access, hello, regions};
+use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::leadership;
 use crate::types::FEATURE_LOGIN_TOKENS;
@@ -21,6 +23,7 @@ use crate::{
     Action, CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus,
     Neighbors, NodeConfig, RegionVersion, Stats, Status, Tuning, status,
 };
+use crate::{IdentityError, NodeState};
 use beachdb_base::access::{Account, AccountKey, RosterChange, Verifier};
 use beachdb_base::backup::BackupRead;
 use beachdb_base::recorder::TraceRing;
@@ -120,6 +123,40 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.peer_died(now, peer);
     }
 
+    /// Makes a blank node wait this long before it forms a cluster from
+    /// [`Bootstrap::Initial`](crate::Bootstrap::Initial). The members of an existing cluster must
+    /// dial it within this time. Call it before the first step.
+    pub const fn listen_for_claims(&mut self, ns: u64) {
+        self.cluster.formation_mut().listen_for(ns);
+    }
+
+    /// Whether a call to `node` at `address` is a claim: this cluster has that member there. The
+    /// driver passes a claim to the [called node](Node::claimed).
+    #[must_use]
+    pub fn claims(&self, node: NodeId, address: &str) -> bool {
+        claims::is_claim(&self.cx.replica, node, address)
+    }
+
+    /// Reports that the cluster `by`, which has this cluster's name, has called this node as its
+    /// `member`. A claim counts even if the driver refuses the connection.
+    pub fn claimed(&mut self, now: Nanos, member: NodeId, by: ClusterUid) {
+        self.cx.now = now;
+        self.cluster.claims_mut().claimed(&mut self.cx, member, by);
+    }
+
+    /// Gives the data directory of a blank node another number, and stops the node. The driver then
+    /// opens the directory again. Blocks.
+    ///
+    /// # Panics
+    /// If the node is not blank.
+    #[doc(hidden)]
+    pub fn renumber(&mut self, node_id: NodeId) -> Result<(), IdentityError> {
+        assert!(self.is_blank(), "other nodes rely on the number of a member");
+        self.cx.replica.set_phase(Phase::Stopped);
+        let identity = Identity { node_id, joining: true, ..self.identity().clone() };
+        IdentityFile::settled(identity).write(&*self.cx.replica.env().disk, &self.config().dir)
+    }
+
     /// Handles one event, and appends its actions to `out`.
     pub fn step(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
         if self.cx.replica.phase() == Phase::Stopped {
@@ -160,13 +197,14 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             }
             Event::JobDone(done) => return self.job_done(done),
             Event::Peer { message, cluster, after } => self.peer(message, cluster, after),
-            Event::PeerUp(facts) => cluster.formation_mut().peer_up(cx, requests, facts),
+            Event::PeerUp(facts) => cluster.peer_up(cx, requests, facts),
             Event::Begin { from, cluster: uid, members } => {
                 cluster.formation_mut().asked_to_begin(cx, requests, from, uid, members)
             }
             Event::PeerUnreachable(peer) => {
                 cx.replica.peer_down(cx.now, peer);
                 requests.tell_raft(cx, raft::Event::PeerUnreachable(peer));
+                cluster.formation_mut().try_to_form(cx, requests);
             }
             Event::PartArrived(peer) => requests.tell_raft(cx, raft::Event::PartArrived(peer)),
             Event::BulkLinkLost(peer) => {
@@ -175,10 +213,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             }
             Event::Admin { origin, command, deadline } => {
                 let arrival = Arrival::of_command(cx.now, origin, deadline);
-                cluster.members_mut().admin(cx, requests, &arrival, command);
-            }
-            Event::Introduced { token, result } if RosterKeeper::owns(token) => {
-                cluster.roster_mut().introduced(cx, requests, token, result)
+                if let Err(refused) = cluster.command(cx, requests, &arrival, command) {
+                    cx.reply_unadmitted(&arrival, refused);
+                }
             }
             Event::Introduced { token, result } => {
                 cluster.members_mut().introduced(cx, requests, token, result)
@@ -194,7 +231,10 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// the position of the event's first action.
     fn end_event(&mut self, result: Result<(), FatalError>, first: usize) {
         let Self { cx, requests, cluster, .. } = self;
-        cluster.members_mut().check_handover(cx, requests);
+        cluster.transfers_mut().check_handover(cx, requests);
+        if cx.replica.lifecycle().barrier().is_some() {
+            requests.refuse_waiting(cx);
+        }
         match cx.take_fatal().map_or(result, Err) {
             Ok(()) => requests.drain(cx),
             Err(fatal) => cx.replica.fail(cx.now, fatal, &mut cx.out),
@@ -366,7 +406,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             }
             Request::Regions => regions::reply(cx, conn),
             Request::Ping => Response::Pong,
-            Request::Status => Response::Status(status::json(&self.status(now))),
+            Request::Status => Response::Status(status::json(&self.with_state(self.status(now)))),
             Request::Stats => Response::Stats(status::json(&self.stats(now))),
             Request::Members => Response::Members(report::members_document(&self.cx.replica)),
             // The driver knows the connections, and answers these before they reach the node.
@@ -375,6 +415,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             | Request::Admin(AdminRequest::Disconnect(_)) => {
                 let message = "this server keeps no record of requests";
                 error_reply(ErrorCode::BadRequest, proto::Effect::None, message)
+            }
+            _ if barrier::refuses(&cx.replica, &request) => {
+                barrier::refusal(cx, proto::Effect::refused(arrival.opcode))
             }
             _ if cx.replica.phase() != Phase::Running
                 && !leadership::waits_for_leader(cx, arrival.opcode) =>
@@ -417,6 +460,10 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let Message { from, term, .. } = message;
         let mut leaders_commit = None;
         match &message.body {
+            Body::Propose(proposal) if proposal.number == 0 && message.check().is_ok() => {
+                self.cluster.take_unnumbered(cx, from, term, proposal);
+                return requests.forwarded_message(cx, message);
+            }
             Body::Propose(_) | Body::ProposeReply(_) => {
                 return requests.forwarded_message(cx, message);
             }
@@ -480,6 +527,19 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cx.replica.is_ready()
     }
 
+    /// The node's relation to its cluster.
+    #[must_use]
+    pub fn state(&self) -> NodeState {
+        self.cx.replica.state()
+    }
+
+    /// The document of STATUS, which has the fields of [`Status`] and the [state](Node::state).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_state(&self, status: Status) -> impl serde::Serialize + use<L, S> {
+        report::StatusDocument { status, state: self.state().name() }
+    }
+
     /// Whether the node has not caught up with a leader since it started. If its own state serves
     /// stale reads, this ends after three election timeouts.
     #[must_use]
@@ -487,7 +547,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let Context { replica, now, .. } = &self.cx;
         let patience_ns = leadership::patience_ns(replica.config());
         let is_new = || self.opened_at.is_none_or(|at| now.since(at) < patience_ns);
-        !replica.has_caught_up() && (is_new() || replica.lacks_replay().is_some())
+        !replica.has_caught_up()
+            && !replica.state().is_out_of_service()
+            && (is_new() || replica.lacks_replay().is_some())
     }
 
     /// Whether the node refuses all writes that need space. Reads and deletes still work.
@@ -685,7 +747,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// 1 to 260 bytes of printable ASCII without spaces.
     pub fn set_name(&mut self, name: String) {
         assert!(RosterChange::is_valid_name(&name), "{name:?} is not a valid name");
-        self.cluster.roster_mut().set_name(name);
+        self.cluster.members_mut().announcements_mut().set_name(name);
     }
 
     /// Takes what the driver knows about the regions of its process.
@@ -826,7 +888,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Sets the links to other nodes and the wall clock that STATUS shows. Only the driver knows
     /// them.
     pub fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64) {
-        self.cluster.formation_mut().set_links(links);
+        self.cluster.formation_mut().readiness_mut().set_links(links);
         self.wall_ms = Some(wall_ms);
     }
 

@@ -17,6 +17,14 @@ use beachdb_engine::EngineStats;
 use beachdb_raft::{LogStore, RaftStatus};
 use std::collections::BTreeMap;
 
+/// The reply to STATUS. [`Status`] cannot get more fields, because programs may name all of them.
+#[derive(serde::Serialize)]
+pub(super) struct StatusDocument {
+    #[serde(flatten)]
+    pub status: Status,
+    pub state: &'static str,
+}
+
 pub(super) fn status(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Status {
     let (queue, log, raft) = (
         node.requests.writes().queue_status(&node.cx, now),
@@ -41,12 +49,12 @@ pub(super) fn status(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) 
         term: node.cx.replica.raft().term().0,
         leader: node.cx.replica.raft().leader().map(|id| id.node.0),
         ready: node.cx.replica.is_ready(),
-        not_ready_reason: node.cluster.formation().not_ready_reason(&node.cx),
+        not_ready_reason: node.cluster.formation().readiness().not_ready_reason(&node.cx),
         members: member_status(&node.cx.replica, &raft),
         transfer_target: raft.transfer.map(|to| to.node.0),
         snapshots: snapshots(&node.cx.replica, now),
         peers: node.cx.replica.io().counters(),
-        links: node.cluster.formation().links().to_vec(),
+        links: node.cluster.formation().readiness().links().to_vec(),
         commit: node.cx.replica.raft().commit().0,
         applied: node.cx.replica.machine().applied().0.0,
         age_ms: node.cx.freshness.age_ms(now),
@@ -181,7 +189,9 @@ fn member_status(
             .to_owned(),
         progress: progress(member.replica),
     };
-    replica.raft().membership().members().map(status).collect()
+    // The log of a removed member usually lacks its removal.
+    let remaining = replica.lifecycle().removal().and_then(|removal| removal.members.as_ref());
+    remaining.unwrap_or(replica.raft().membership()).members().map(status).collect()
 }
 
 fn snapshots<L, S>(replica: &Replica<L, S>, now: Nanos) -> SnapshotStatus {

@@ -4,6 +4,7 @@ use crate::replica::Phase;
 use crate::replica::apply::txn_facts::Before;
 use crate::replica::disk::read_faults::ReadFaults;
 use crate::replica::jobs::OwnedJobs;
+use crate::replica::lifecycle::Lifecycle;
 use crate::replica::machine::MachineState;
 use crate::replica::rows::Replicated;
 use crate::{Identity, NodeConfig, Tally};
@@ -22,6 +23,7 @@ pub(crate) struct Core<L, S> {
     pub env: Env,
     pub jobs: OwnedJobs,
     pub phase: Phase,
+    pub lifecycle: Lifecycle,
     /// Only [`Replica`](super::Replica) steps it.
     pub raft: Raft,
     pub log: L,
@@ -42,9 +44,16 @@ impl<L, S: MachineState> Core<L, S> {
         self.identity.replica()
     }
 
-    /// Whether this node leads, and is not about to stop.
+    /// Whether this node leads, may serve, and is not about to stop.
     pub fn is_running_leader(&self) -> bool {
-        self.raft.role() == Role::Leader && self.phase == Phase::Running
+        self.raft.role() == Role::Leader
+            && self.phase == Phase::Running
+            && self.lifecycle.barrier().is_none()
+    }
+
+    /// Updates the node's state after the members or the roster may have changed.
+    pub fn follow_rows(&mut self) {
+        self.lifecycle.follow(self.identity.replica(), &self.replicated, self.raft.membership());
     }
 
     /// Whether no other node votes.

@@ -39,6 +39,7 @@ use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
 use disk::space::Space;
 use jobs::{JobOwner, OwnedJobs};
+use lifecycle::{Lifecycle, NodeState};
 use machine::MachineState;
 use neighbors::{Neighbors, RegionView};
 use rows::Replicated;
@@ -54,6 +55,7 @@ mod core;
 pub mod disk;
 pub mod engine_machine;
 pub mod jobs;
+pub mod lifecycle;
 pub mod machine;
 pub mod neighbors;
 pub mod pace;
@@ -66,7 +68,7 @@ pub mod step;
 /// Trace events kept in memory; the oldest is overwritten.
 const TRACE_EVENTS: usize = 4_096;
 
-/// The stage of a node's life, from start to stop.
+/// The stage of a node's process, from start to stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     Running,
@@ -106,8 +108,6 @@ pub(crate) struct Replica<L, S> {
     retention: LogRetention,
     space: Space,
     neighbors: Neighbors,
-    /// The names that members have asked this leader to publish in the roster.
-    requested_names: std::collections::BTreeMap<ReplicaId, String>,
 }
 
 /// Events.
@@ -122,6 +122,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         // What the state machine has on the disk is committed, even if the log has no record of it.
         log.applied_to(applied);
         let committed = log.committed();
+        let lifecycle = Lifecycle::new(&config.bootstrap, identity.joining, memberships.is_empty());
         let start = Start {
             hard_state: parts.hard_state,
             applied: applied.max(committed.unwrap_or_default()),
@@ -138,6 +139,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             jobs: OwnedJobs::new(env.jobs.clone()),
             env,
             phase: Phase::Running,
+            lifecycle,
             raft,
             log,
             machine,
@@ -147,6 +149,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             trace: TraceRing::new(TRACE_EVENTS),
             tally: Tally::default(),
         };
+        core.follow_rows();
         Self {
             io: RaftIo::new(core.log.last().0),
             peers: Peers::default(),
@@ -158,7 +161,6 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             retention: LogRetention::default(),
             space: Space::new(core.config.reserve_bytes, data_dir),
             neighbors: Neighbors::default(),
-            requested_names: Default::default(),
             core,
         }
     }
@@ -281,7 +283,6 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             fetches: _,
             shares: _,
             neighbors: _,
-            requested_names: _,
         } = self;
         let timeout = core.config.raft.election_timeout_ns;
         let is_open = core.phase != Phase::Closing;
@@ -627,7 +628,9 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         out: &mut Vec<Action>,
     ) {
         debug_assert!(self.is_blank());
-        self.peers.formed(now);
+        if members.voter_count() > 1 {
+            self.peers.formed(now);
+        }
         self.belong(cluster, out);
         let core = &mut self.core;
         core.log.bootstrap(members.clone());
@@ -636,6 +639,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         let start =
             Start { hard_state: HardState::default(), applied: LogIndex::ZERO, memberships };
         core.raft = Raft::new(&core.config.raft_config(core.id()), start, &core.log);
+        core.follow_rows();
     }
 
     /// This node is still blank after a restart, so it belongs to no cluster.
@@ -691,7 +695,9 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
             self.io.counters_mut().misaddressed += 1;
             return false;
         }
-        if !self.is_of_this_cluster(cluster, message, out) {
+        // A blank node must not be added by mistake, and a conflict must not reach learners.
+        let is_apart = matches!(self.state(), NodeState::Blank | NodeState::Conflict);
+        if is_apart || !self.is_of_this_cluster(cluster, message, out) {
             self.io.counters_mut().other_cluster += 1;
             return false;
         }
@@ -740,6 +746,16 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         self.core.raft.role() == Role::Leader
     }
 
+    pub fn state(&self) -> NodeState {
+        self.core.lifecycle.state(&self.core.raft, self.has_caught_up())
+    }
+
+    /// The entry that set the newest membership.
+    pub fn membership_index(&self) -> LogIndex {
+        let newest = self.core.raft.membership_at(LogIndex(u64::MAX));
+        newest.map_or(LogIndex::ZERO, |(set_at, _)| *set_at)
+    }
+
     /// Whether the node is about to stop, or may have to.
     pub fn is_stopping(&self) -> bool {
         self.core.phase != Phase::Running || self.space.data_dir().is_in_doubt()
@@ -748,28 +764,10 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
     /// Whether the node serves reads, and writes itself or through a known leader.
     pub fn is_ready(&self) -> bool {
         !self.is_stopping()
-            && self.has_caught_up()
+            && self.state() == NodeState::Serving
             && self.core.raft.leader().is_some()
             && !self.receiver.is_installing()
             && !self.cannot_apply()
-            && !self.awaits_majority()
-    }
-
-    /// Whether this cluster was restored, and too few of its initial voters have joined.
-    pub fn awaits_majority(&self) -> bool {
-        self.rows().roster().awaits_majority(self.core.raft.membership())
-    }
-
-    /// Why a restored cluster accepts no writes yet.
-    pub fn why_no_majority(&self) -> String {
-        let members = self.core.raft.membership();
-        let awaited =
-            self.rows().roster().awaited().map(|(node, entry)| match members.member(node) {
-                Some(_) if !entry.is_planned() => format!("node {node} is catching up"),
-                _ => format!("start the node at {} on an empty data directory", entry.address),
-            });
-        let steps = awaited.collect::<Vec<_>>().join("; ");
-        format!("this restored cluster waits for a majority of its initial voters: {steps}")
     }
 
     /// Whether another node should lead, if one can. Raft itself handles a full log.
@@ -924,6 +922,14 @@ impl<L, S> Replica<L, S> {
         self.core.phase
     }
 
+    pub const fn lifecycle(&self) -> &Lifecycle {
+        &self.core.lifecycle
+    }
+
+    pub const fn lifecycle_mut(&mut self) -> &mut Lifecycle {
+        &mut self.core.lifecycle
+    }
+
     pub const fn cluster_uid(&self) -> ClusterUid {
         self.core.cluster_uid
     }
@@ -1038,18 +1044,6 @@ impl<L, S> Replica<L, S> {
 
     pub const fn neighbors(&self) -> &Neighbors {
         &self.neighbors
-    }
-
-    pub fn request_name(&mut self, member: ReplicaId, name: String) {
-        self.requested_names.insert(member, name);
-    }
-
-    pub fn has_requested_names(&self) -> bool {
-        !self.requested_names.is_empty()
-    }
-
-    pub fn take_requested_names(&mut self) -> std::collections::BTreeMap<ReplicaId, String> {
-        std::mem::take(&mut self.requested_names)
     }
 
     pub const fn neighbors_mut(&mut self) -> &mut Neighbors {

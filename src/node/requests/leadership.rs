@@ -84,6 +84,10 @@ impl Leadership {
         self.until.is_some()
     }
 
+    pub const fn lost_at(&self) -> Option<Nanos> {
+        self.lost_at
+    }
+
     /// When the move is given up at the latest.
     pub const fn until(&self) -> Option<Nanos> {
         self.until

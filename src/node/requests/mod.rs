@@ -24,7 +24,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Membership, Nanos, Term};
 use beachdb_env::Completion;
-use beachdb_proto::{Request, Response};
+use beachdb_proto::{Effect, Request, Response};
 use beachdb_raft::message::Body;
 use beachdb_raft::{Entry, Event, LogStore, Message};
 use bytes::Bytes;
@@ -38,6 +38,7 @@ use watches::Watches;
 use writes::Writes;
 
 pub mod admission;
+pub mod barrier;
 pub mod context;
 pub mod feature;
 pub mod freshness;
@@ -299,6 +300,24 @@ impl Requests {
             self.tell_raft(cx, Event::Read(round));
         }
         self.reads.end_turn(cx, &mut Others { txns: &mut self.txns, listings: &mut self.listings });
+    }
+
+    /// Answers the requests that cannot finish, because the node is at a [`barrier`].
+    #[cold]
+    pub fn refuse_waiting(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        let mut refused = self.renewals.take_tickets();
+        if cx.replica.state().is_out_of_service() {
+            refused.extend(self.writes.take_unproposed());
+            refused.extend(self.reads.take_unconfirmed());
+            for ticket in self.writes.take_undecided() {
+                let unknown = barrier::refusal(cx, Effect::lost(ticket.opcode));
+                cx.end(&ticket, unknown);
+            }
+        }
+        for ticket in refused {
+            let refusal = barrier::refusal(cx, Effect::refused(ticket.opcode));
+            cx.end(&ticket, refusal);
+        }
     }
 
     /// Continues a move of leadership, and the drain. Called after every event.

@@ -23,8 +23,10 @@ export function leaderOf({ nodes }) {
 export const termColor = (term) => `term-${term % 6}`;
 
 /** @param {Member} member */
-function roleOf({ state, raft }) {
+function roleOf({ state, raft, lifecycle }) {
   if (state !== "up" || !raft) return state;
+  // A replaying node takes part in elections, so its role matters more.
+  if (lifecycle && lifecycle !== "serving" && lifecycle !== "replaying") return lifecycle;
   return raft.member === "learner" ? "learner" : raft.role;
 }
 

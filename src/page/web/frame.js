@@ -17,6 +17,7 @@
  * @typedef {object} NodeState A node that is not up may have the figures that were last seen.
  * @property {number} node
  * @property {string} state "up", "paused", "down", or "no reply".
+ * @property {string} [lifecycle] The state in STATUS, such as "serving" or "removed".
  * @property {string} [address]
  * @property {Raft} [raft]
  * @property {number | null} [disk_free_bytes]

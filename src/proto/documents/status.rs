@@ -20,7 +20,10 @@ pub struct Status {
     pub role: Option<String>,
     pub term: Option<u64>,
     pub leader: Option<u64>,
+    /// Such as `serving`, `restored`, `conflict`, or `removed`. An older node has none.
+    pub state: Option<String>,
     pub ready: bool,
+    pub last_seq: Option<u64>,
     pub not_ready_reason: Option<String>,
     /// Empty while the node waits to be added to a cluster.
     pub members: Vec<Member>,

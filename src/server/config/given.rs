@@ -76,6 +76,7 @@ pub struct Given {
     warnings: Vec<String>,
     /// The source and the options of a restore.
     restore: Option<(PathBuf, RestoreOptions)>,
+    has_etcd_flags: bool,
 }
 
 impl Given {
@@ -114,14 +115,15 @@ impl Given {
             }
             _ => Self::of(&cli.settings, cli.config.as_ref()),
         };
-        Ok((cli, given))
+        let has_etcd_flags = own_matches.get_flag(super::TRANSLATED);
+        Ok((cli, Self { has_etcd_flags, ..given }))
     }
 
     fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
         let settings = settings.clone();
         let file = file.cloned();
         let warnings = ignored_variables("BEACHD_", &Cli::command(), std::env::vars_os());
-        Self { settings, file, purpose: Purpose::Run, warnings, restore: None }
+        Self { settings, file, purpose: Purpose::Run, warnings, ..Self::default() }
     }
 
     /// Warnings about environment variables that look like settings but are ignored, one sentence
@@ -171,6 +173,9 @@ impl Given {
         let checked = Config::new(&settings, purpose, resolve, memory_limit(disk));
         let (mut config, mut errors) =
             checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
+        if let Some(config) = &mut config {
+            config.has_etcd_flags = self.has_etcd_flags;
+        }
         if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
             config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
             let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;

@@ -7,8 +7,8 @@
 //! |---|---|---|
 //! | is empty | `new` | forms a cluster with the list |
 //! | is empty | `existing` | waits until the leader adds it |
-//! | is the target of a restore | either | plans the others in the list as members |
-//! | has an `IDENTITY` | either | keeps its number and its cluster, whatever the list says |
+//! | is newly restored | either | plans the others in the list as members |
+//! | has an `IDENTITY` | either | keeps its number and its cluster, and takes only addresses |
 
 use super::flags::Flags;
 use super::urls::Urls;
@@ -112,16 +112,29 @@ impl Member<'_> {
             "advertise-peer",
             listed.as_ref().map_or(address, |(_, own)| own.address.clone()),
         ));
+        let has_directory = identity.is_some();
         let has_joined = identity.as_ref().is_some_and(|identity| identity.joining);
         out.extend(identity.map(|identity| ("cluster-id", identity.cluster_id)));
-        // A node that has stopped before its cluster was formed still needs the list. For a member,
-        // `--join` has no effect.
+
+        // A member finds moved members through the list, and a newly restored one waits for them.
+        // A node that has stopped before its cluster was formed still needs the list, too.
+        let may_found = !joins && !has_joined;
         out.push(match listed {
-            Ok((list, own)) if own.node == node && !joins && !has_joined => {
-                let entries = list.iter().map(|entry| format!("{}={}", entry.node, entry.address));
-                ("initial-cluster", entries.collect::<Vec<_>>().join(","))
+            Ok((list, own)) if may_found || has_directory && list.len() > 1 => {
+                ("initial-cluster", numbered(list, own.node, node))
             }
             _ => ("join", "true".into()),
         });
     }
+}
+
+/// The list as `beachd` takes it. This node's `number` differs from the `hash` of its address if it
+/// has moved. Another entry may have that number as its hash, so the two swap.
+fn numbered(list: &[Entry], hash: NodeId, number: NodeId) -> String {
+    let entries = list.iter().map(|Entry { node, address, .. }| match *node {
+        node if node == hash => format!("{number}={address}"),
+        node if node == number => format!("{hash}={address}"),
+        node => format!("{node}={address}"),
+    });
+    entries.collect::<Vec<_>>().join(",")
 }

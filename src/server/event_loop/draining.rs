@@ -155,12 +155,17 @@ impl<S: Service> EventLoop<S> {
         }
         self.stopping.asked = Some(now);
         self.stopping.notice_until = Some(now);
+        self.wind_down_clients(now);
+        self.end_notice(now);
+    }
+
+    /// Asks the clients of etcd's API to use another node.
+    pub(super) fn wind_down_clients(&mut self, now: Nanos) {
         for key in self.clients.keys() {
             self.clients[key].connection.wind_down();
             self.clients.recount(key);
             self.requeue(now, key);
         }
-        self.end_notice(now);
     }
 
     /// Begins the node's drain after the clients of etcd's API have left, or their time has passed.

@@ -166,6 +166,7 @@ impl Standing for Small {
 
 fn settings(max_connections: usize, timeouts: Timeouts, tls: Option<ServerTls>) -> LoopConfig {
     LoopConfig {
+        exits_when_removed: false,
         io_uring: true,
         max_connections,
         memory: RequestMemory::default(),

@@ -6,6 +6,7 @@
 //! | has a different cluster name, or the same name and a different uid | `WRONG_CLUSTER` |
 //! | is about to form a cluster with a different `--initial-cluster` | `WRONG_CLUSTER` |
 //! | is about to form a cluster, while this node waits to be added to one | `WRONG_CLUSTER` |
+//! | wants to add this node, which is about to found a cluster | `WRONG_CLUSTER` |
 //! | has this node's id | `DUPLICATE_NODE` |
 //! | meant to dial a different node | `WRONG_NODE` |
 //! | exceeds a [connection limit](super::places) | `TOO_MANY_CONNECTIONS` |
@@ -99,7 +100,8 @@ impl Peers {
         standing: &dyn Standing,
     ) {
         let known = standing.known(hello.replica.node);
-        let answer = self.check_hello(&hello, standing).and_then(|()| {
+        let answer = self.take_purpose(&hello, standing).and_then(|()| {
+            self.check_hello(&hello, standing)?;
             self.supersede(now, token, &hello);
             self.find_place(now, &hello.replica, standing)
         });

@@ -3,7 +3,7 @@
 //! ```text
 //!  Idle ─▶ Resolving (a name; `names`) ─▶ Open: connecting ─▶ greeting ─▶ up
 //!    ▲                    │failed                     │failed, refused, ended
-//!    └── the time comes ──┴──── Waiting, 50 ms … 2 s ◀┘
+//!    └── the time comes ──┴──── Waiting, 50 ms … 1 s ◀┘
 //! ```
 //!
 //! The first attempts after the end of a link follow sooner (`deaths`).
@@ -15,14 +15,17 @@
 //! incarnation becomes the member, the address and the connections of the old one are no longer
 //! used.
 //!
-//! While the peer is not reached there, every second attempt uses a different address:
+//! While the peer is not reached there, further attempts use other addresses in turn:
 //! - To the node that has dialed us under its node id, if the member itself has not. That node may
 //!   have replaced the member, and may lead, while this node was down or has yet to catch up.
 //!   Without an answer to that node, this one would never learn of it.
-//! - Else to its address in `--initial-cluster`: if all nodes have moved, none of them can dial
+//! - To its address in `--initial-cluster`: if all nodes have moved, none of them can dial
 //!   first.
+//! - After a start, to each address in that list whose number is no member's. Under etcd's flags,
+//!   these numbers are hashes of the new addresses. A wrong node refuses the call.
 
 use super::backoff::Backoff;
+use super::claims::{CLAIM, INVITATION};
 use super::clusters::may_meet;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
@@ -168,6 +171,8 @@ pub struct Peer {
     stated: Option<String>,
     /// Its incarnation in the membership, or 0 if it is not a member.
     known: u64,
+    /// Whether calls to its own addresses are claims.
+    is_claimed: bool,
     /// The address for the next attempt, because the other addresses have failed.
     elsewhere: Option<String>,
     /// The replica that has dialed this node, and the address that it sent.
@@ -259,14 +264,21 @@ impl Peer {
         self.astray(|replica| replica != member, is_elsewhere)
     }
 
-    /// An attempt to reach a member has failed. The next attempt uses the first of `others` that
-    /// differs, and the one after it returns to the usual address.
-    fn look_elsewhere(&mut self, others: [Option<String>; 2]) {
-        let was_elsewhere = self.elsewhere.take().is_some();
-        if !was_elsewhere && self.is_stated() {
-            let tried = self.address();
-            self.elsewhere = others.into_iter().flatten().find(|other| other != tried);
+    /// An attempt to reach a member has failed. The next attempts use each of `others` that
+    /// differs, and then return to the usual address.
+    fn look_elsewhere(&mut self, mut others: Vec<String>) {
+        let tried = self.elsewhere.take();
+        if !self.is_stated() {
+            return;
         }
+        others.retain(|other| other != self.address());
+        let next = match tried {
+            None => 0,
+            Some(tried) => {
+                others.iter().rposition(|it| *it == tried).map_or(usize::MAX, |at| at + 1)
+            }
+        };
+        self.elsewhere = others.into_iter().nth(next);
     }
 
     /// The address changed: try it now.
@@ -326,6 +338,7 @@ impl Peers {
         standing.each_wanted(&mut |node, address| {
             wanted += 1;
             let peer = self.peers.entry(node).or_default();
+            peer.is_claimed = standing.claims(node, address);
             astray.extend(peer.set_stated(address, standing.known(node)));
         });
         for token in astray {
@@ -546,7 +559,7 @@ impl Peers {
             min_version: PEER_PROTOCOL_VERSION,
             max_version: PEER_PROTOCOL_VERSION,
             lane,
-            features: self.me.features,
+            features: self.me.features | self.purpose_bit(purpose),
             replica: self.me.replica,
             wanted,
             blank: self.blank,
@@ -589,6 +602,15 @@ impl Peers {
                 self.dial_ended(now, purpose, &e.to_string(), 0);
             }
         }
+    }
+
+    /// The bit of HELLO that states why this node calls. A guessed address is never claimed.
+    fn purpose_bit(&self, purpose: Purpose) -> u64 {
+        let Purpose::Lane(node, _) = purpose else { return INVITATION };
+        let Some(peer) = self.peers.get(&node) else { return 0 };
+        let is_guess =
+            peer.elsewhere.as_ref().is_some_and(|at| self.list_of_start.get(&node) != Some(at));
+        if peer.is_claimed && !is_guess { CLAIM } else { 0 }
     }
 
     /// Checks whether the TCP handshake of a dialed connection is complete.
@@ -831,12 +853,23 @@ impl Peers {
             let line = cannot_reach(node, &address, why);
             log_once!(warn, self, now, "{line}");
             if lane == Lane::Raft {
-                let others = [self.other_dialer(node), self.list_of_start.get(&node).cloned()];
+                let others = self.other_addresses(node);
                 if let Some(peer) = self.peers.get_mut(&node) {
                     peer.look_elsewhere(others);
                 }
             }
         }
+    }
+
+    /// Where a member may be if it does not answer at its usual address.
+    fn other_addresses(&self, node: NodeId) -> Vec<String> {
+        let is_member = |listed: &NodeId| {
+            *listed == self.me.replica.node || self.peers.get(listed).is_some_and(Peer::is_stated)
+        };
+        let listed = self.list_of_start.iter();
+        let listed = listed
+            .filter(|(listed, _)| **listed == node || self.is_searching && !is_member(listed));
+        self.other_dialer(node).into_iter().chain(listed.map(|(_, at)| at.clone())).collect()
     }
 
     /// The address of the last replica that dialed this node with that node id, unless the member

@@ -18,6 +18,7 @@
 //! - Between two entries, the clock advances by at most the time between their proposals.
 //! - An entry contains all renewals that wait here. So a lease does not end while its renewal waits
 //!   for an entry.
+//! - The clock stops while the state of the node refuses renewals.
 //! - Without leases and renewals nothing is proposed.
 
 use crate::replica::Phase;
@@ -169,7 +170,8 @@ impl LeaseClock {
         let leads = self.leads.is_some_and(|(term, _)| term == core.raft.term());
         // With one entry in flight at a time, a slow disk gets larger entries and not more of them.
         let is_free = self.proposed <= core.machine.applied().0;
-        let runs = matches!(core.phase, Phase::Running | Phase::Draining);
+        let runs = matches!(core.phase, Phase::Running | Phase::Draining)
+            && core.lifecycle.barrier().is_none();
         (leads && is_free && runs).then_some(self.next_entry)
     }
 
@@ -225,6 +227,12 @@ impl LeaseClock {
 
     /// Entries were applied.
     pub fn follow(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
+        if core.lifecycle.barrier().is_some() {
+            // The clock later continues from the time of the last entry.
+            self.set = None;
+            return;
+        }
+
         let leases = core.replicated.leases();
         let (index, term) = core.machine.applied();
         self.set.get_or_insert_with(|| (leases.clock_ms(), self.stopwatch.read(now)));

@@ -299,6 +299,9 @@ impl Applier {
             self.wait.forget_fault();
 
             // 3. Update what is derived from the state, before the next entry is judged by it.
+            if matches!(outcome, Outcome::Changed { .. }) {
+                core.follow_rows();
+            }
             if self.keeps_changes(core) && self.recent_changes.from() == SequenceNumber::ZERO {
                 // The entry has begun the history.
                 self.recent_changes.reset(before);
@@ -528,6 +531,7 @@ impl Applier {
         now: Nanos,
         index: LogIndex,
     ) {
+        core.follow_rows();
         self.committed(index);
         self.has_client_data = true;
         self.wait = DiskWait::default();

@@ -2,7 +2,7 @@
 //!
 //! etcd's API adds a member before it runs, and accepts changes at any node. Raft needs the
 //! member's incarnation, and accepts changes only at the leader. The roster bridges this gap: any
-//! node writes the request here, and [the leader](crate::cluster::roster) carries it out.
+//! node writes the request here, and [the leader](crate::cluster::members) carries it out.
 //!
 //! ```text
 //!  plan ─▶ planned ─ a MEMBERSHIP with its address ─▶ learner ─ promoted ─▶ voter

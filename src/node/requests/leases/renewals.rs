@@ -224,6 +224,11 @@ impl Rounds {
         }
     }
 
+    /// Takes out all renewals.
+    pub fn take_tickets(&mut self) -> Vec<Ticket> {
+        self.take_all().into_iter().map(|renewal| renewal.ticket).collect()
+    }
+
     /// Sends all clients to another node.
     fn refuse_renewals(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
         self.leaderless_since = None;

@@ -26,6 +26,7 @@ use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Versioned};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::admission::{access, regions};
+use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::freshness::StaleView;
@@ -271,10 +272,15 @@ impl Reads {
         if !cx.replica.space().data_dir().has_left_cluster() || cx.replica.confirms_reads_alone() {
             return;
         }
-        let asked = self.round.take().map(|round| round.reads).unwrap_or_default();
-        for (ticket, _) in asked.into_iter().chain(std::mem::take(&mut self.turn)) {
+        for ticket in self.take_unconfirmed() {
             cx.end(&ticket, cx.refuse_in_doubt(ticket.opcode));
         }
+    }
+
+    /// Takes out the reads that wait for a read index, or for its entries.
+    pub fn take_unconfirmed(&mut self) -> Vec<Ticket> {
+        let asked = self.round.take().map(|round| round.reads).unwrap_or_default();
+        asked.into_iter().chain(std::mem::take(&mut self.turn)).map(|(ticket, _)| ticket).collect()
     }
 
     pub fn admit(
@@ -409,7 +415,8 @@ impl Reads {
             cx.expired_in_queue(ticket);
             return cx.admission.finish(ticket);
         }
-        let checked = access::check_read_again(cx, ticket, &work);
+        let checked = access::check_read_again(cx, ticket, &work)
+            .and_then(|()| barrier::check_read(cx, ticket.opcode, &work, stale.is_some()));
         if let Err(denied) = checked.and_then(|()| regions::check_read_region(cx, ticket, &work)) {
             return cx.end(ticket, denied);
         }

@@ -42,6 +42,7 @@ use crate::replica::state_machine::{Lookup, ReadFault};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::admission::{access, regions};
+use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership;
@@ -255,8 +256,7 @@ impl Watches {
     /// Serves the ready watches, up to the turn's share of steps and bytes.
     pub fn serve(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
         self.ready.extend(self.waiting.take_changed(cx.now, cx.replica.apply().recent_changes()));
-        let is_stopping = cx.replica.is_stopping();
-        if is_stopping {
+        if cx.replica.is_stopping() || cx.replica.lifecycle().barrier().is_some() {
             self.ready.extend(self.waiting.take_rest(cx.now));
             self.ready.extend(self.searches.take_rest());
             self.ready.extend(self.pacing.take_rest());
@@ -316,7 +316,9 @@ impl Watches {
             cx.expired_in_queue(ticket);
             return cx.admission.finish(ticket);
         }
-        if let Err(denied) = check_again(cx, &watch) {
+        if let Err(denied) =
+            check_again(cx, &watch).and_then(|()| barrier::check(cx, ticket.opcode))
+        {
             return cx.end(ticket, denied);
         }
         let is_stopping = cx.replica.is_stopping();

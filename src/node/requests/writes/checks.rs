@@ -4,18 +4,18 @@
 use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
 use crate::replica::machine::MachineState;
-use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::replica::rows::users::features_of;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
+use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::types::{
     FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER, error_reply,
 };
 use crate::{
-    Bootstrap, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES,
-    FEATURE_REGIONS, FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
+    FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
+    FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
 };
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
@@ -47,7 +47,7 @@ pub(super) fn check(
 ) -> Result<(), Response> {
     check_uncommitted(cx, arrival.user, batch, backlog.turn_bytes + backlog.proposal_bytes)?;
     check_space(cx, batch)?;
-    check_initial_majority(cx, batch)?;
+    barrier::check_write(cx, batch.as_bytes())?;
     backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
     if let Some(txn) = txn {
         cx.check_feature("transactions", FEATURE_TXNS)?;
@@ -79,7 +79,7 @@ pub(super) fn check(
                     ("login tokens", FEATURE_LOGIN_TOKENS),
                     ("roles and alarms", FEATURE_ROLES),
                     ("bcrypt passwords", FEATURE_BCRYPT),
-                    ("changes of members through etcd's API", FEATURE_ROSTER),
+                    ("planned members and changes of addresses", FEATURE_ROSTER),
                 ]
                 .into_iter()
                 .filter(|(_, feature)| needed & feature != 0)
@@ -163,36 +163,6 @@ pub(super) fn check_space(
         retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
         ..ErrorReply::new(ErrorCode::NoSpace, Effect::NotApplied, message)
     }))
-}
-
-/// A restored cluster that waits for its initial voters accepts only logins and changes of the
-/// roster, with which an admin can remove a voter that will never join.
-fn check_initial_majority(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    batch: &BatchRef<'_>,
-) -> Result<(), Response> {
-    let replica = &cx.replica;
-    // The roster is unknown until the node has applied the entries that the restore has written.
-    let may_await = || {
-        let expects_others = match &replica.config().bootstrap {
-            Bootstrap::Initial(list) => list.len() > 1,
-            other => matches!(other, Bootstrap::Join),
-        };
-        expects_others && replica.raft().membership().voters().eq([replica.id()])
-    };
-    let message = if replica.awaits_majority() {
-        replica.why_no_majority()
-    } else if !replica.has_caught_up() && may_await() {
-        "this node is still replaying its log".to_owned()
-    } else {
-        return Ok(());
-    };
-    if let Some(Op::Access(change)) = batch.internal()
-        && let Ok(AccessEntry::Roster(_) | AccessEntry::TokenUse(_)) = AccessEntry::decode(change.0)
-    {
-        return Ok(());
-    }
-    Err(cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message))
 }
 
 /// Every member must support range deletes. The limit on live ones is checked here, because the

@@ -23,11 +23,7 @@ pub(crate) fn change_users(
     let decoded = match AccessEntry::decode(change.0) {
         Ok(AccessEntry::Change(decoded)) => decoded,
         Ok(AccessEntry::TokenUse(_)) => return admit_access(cx, writes, arrival, change),
-        Ok(AccessEntry::Roster(decoded)) => {
-            admit_access(cx, writes, arrival, change)?;
-            log::info!("members: change requested change={:?}", decoded.to_string());
-            return Ok(());
-        }
+        Ok(AccessEntry::Roster(_)) => unreachable!("`Cluster` takes the changes of members"),
         Err(e) => return refused(format!("invalid change of users: {e}")),
     };
     if let AccessChange::Session(_) = decoded {

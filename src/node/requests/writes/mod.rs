@@ -18,6 +18,7 @@ use crate::replica::rows::Outcome;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::admission::{QueueStatus, access};
+use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership;
@@ -127,12 +128,16 @@ impl Writes {
         self.turn.add(ticket, batch);
     }
 
-    /// Whether writes wait until the node knows the leader, the users' rights, or the outcomes of
-    /// earlier writes.
+    /// Whether writes wait until the node knows the leader, its own state, the users' rights, or
+    /// the outcomes of earlier writes.
     pub fn are_held(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
         let replica = &cx.replica;
-        let is_sure =
-            || replica.knows_users() && replica.is_member() && !self.awaits_user_change(cx);
+        let is_sure = || {
+            replica.has_caught_up()
+                && replica.knows_users()
+                && replica.is_member()
+                && !self.awaits_user_change(cx)
+        };
         // A write of an earlier term may have to be proposed again, before the later ones of its
         // connection.
         cx.leadership.is_moving()
@@ -227,6 +232,7 @@ impl Writes {
                 cx.expired_in_queue(&ticket);
                 cx.admission.finish(&ticket);
             } else if let Err(refused) = check_space_again(cx, &batch)
+                .and_then(|()| barrier::check_write(cx, &batch))
                 .and_then(|()| access::check_write_again(cx, &ticket, &batch, place))
             {
                 cx.end(&ticket, refused);
@@ -348,15 +354,13 @@ impl Writes {
     /// The data directory is in doubt, so nothing is proposed any more. After the handover, nothing
     /// is applied either.
     pub fn answer_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
-        for ticket in self.forwarding.take_waiting().into_iter().chain(self.turn.take_tickets()) {
+        for ticket in self.take_unproposed() {
             cx.end(&ticket, cx.refuse_in_doubt(ticket.opcode));
         }
         if !cx.replica.space().data_dir().has_left_cluster() {
             return;
         }
-        let proposed = self.proposed.drain(..).map(|(_, ticket)| ticket);
-        let orphans = std::mem::take(&mut self.orphans).into_values();
-        for ticket in proposed.chain(orphans).chain(self.forwarding.take_undecided()) {
+        for ticket in self.take_undecided() {
             let message = format!(
                 "this node has lost its data directory, and the write may or may not have been \
                  applied: {}",
@@ -365,6 +369,18 @@ impl Writes {
             let unknown = proto::Effect::lost(ticket.opcode);
             cx.end(&ticket, error_reply(ErrorCode::Internal, unknown, message));
         }
+    }
+
+    /// Takes out the writes that are in no log.
+    pub fn take_unproposed(&mut self) -> Vec<Ticket> {
+        self.forwarding.take_waiting().into_iter().chain(self.turn.take_tickets()).collect()
+    }
+
+    /// Takes out the writes that may still be applied.
+    pub fn take_undecided(&mut self) -> Vec<Ticket> {
+        let proposed = self.proposed.drain(..).map(|(_, ticket)| ticket);
+        let orphans = std::mem::take(&mut self.orphans).into_values();
+        proposed.chain(orphans).chain(self.forwarding.take_undecided()).collect()
     }
 
     /// Decides another node's proposal. The caller proposes its payloads, and then calls

@@ -505,7 +505,8 @@ pub(crate) fn request_entry(
     true
 }
 
-fn send(
+/// Sends a PROPOSE.
+pub(crate) fn send(
     cx: &mut Context<impl LogStore, impl MachineState>,
     (to, term): (ReplicaId, Term),
     (run, number): (u64, u64),

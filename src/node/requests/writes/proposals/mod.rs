@@ -34,7 +34,6 @@ use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
 use crate::types::error_reply;
 use crate::{FEATURE_HISTORY, FEATURE_LEASES, Origin};
-use beachdb_base::access::RosterStep;
 use beachdb_base::access::{AccessEntry, changes_users};
 use beachdb_base::batch::{BatchError, BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
@@ -262,11 +261,6 @@ impl Proposals {
                 if cx.replica.lacks(FEATURE_HISTORY).is_none() {
                     cx.replica.await_history();
                 }
-            } else if let Some(Op::Access(change)) = batch.internal()
-                && let Ok(AccessEntry::Roster(change)) = AccessEntry::decode(change.0)
-                && let RosterStep::Name(name) = change.step
-            {
-                cx.replica.request_name(from, name);
             } else if let Some(LeaseChange::Clock { renewals, .. }) = batch.lease() {
                 let is_unknown = cx.replica.requires_login()
                     && self.grants.after(proposal.applied, renewals.ids.clone()).is_some();

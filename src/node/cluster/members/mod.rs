@@ -1,0 +1,341 @@
+//! [`Members`]: every change of the membership, from BeachDB's protocol and from etcd's API.
+//!
+//! A request either waits on its connection to the leader, or in the replicated
+//! [roster](crate::replica::rows::roster). The roster accepts requests at any node, and for a node
+//! that does not run yet. Both kinds take the same steps:
+//!
+//! ```text
+//!  ADMIN add ───────┬─▶ probe the address ─▶ AddLearner ─┐
+//!  a planned member ┘                                    ├─▶ Raft ─▶ applied ─▶ the reply, and
+//!  ADMIN promote, remove ───────┬─▶ Promote, Remove ─────┘                      the roster follows
+//!  a pending entry of the roster┘
+//! ```
+//!
+//! Raft refuses a change that is not safe yet, such as the promotion of a learner that lags. An
+//! operator gets this refusal. A request in the roster is repeated in the next round, and withdrawn
+//! after [`WITHDRAW_NS`]. A new leader simply continues with the roster.
+
+use super::commands::{busy, check_admin_again, check_leader};
+use super::split::refusal;
+use crate::replica::Phase;
+use crate::replica::apply::Applied;
+use crate::replica::machine::MachineState;
+use crate::replica::rows::Outcome;
+use crate::replica::rows::roster::Pending;
+use crate::replica::state_machine::StateMachine;
+use crate::requests::Requests;
+use crate::requests::admission::Arrival;
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use announcements::Announcements;
+use beachdb_base::access::{RosterChange, RosterStep};
+use beachdb_base::address::Address;
+use beachdb_base::batch::BatchRef;
+use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
+use beachdb_proto::{ErrorCode, Response};
+use beachdb_raft::{self as raft, Change, Event, LogStore, Raft};
+use probes::Probes;
+
+mod announcements;
+mod probes;
+
+/// The time between two rounds while something waits.
+const ROUND_NS: u64 = 250_000_000;
+/// How long a promotion or a removal may wait in the roster. Its client has given up by then.
+const WITHDRAW_NS: u64 = 5_000_000_000;
+
+/// The changes of members that are in progress.
+#[derive(Debug, Default)]
+pub(crate) struct Members {
+    probes: Probes,
+    announcements: Announcements,
+    next_round: Nanos,
+    /// The promotions and removals in the roster, and since when this node knows them.
+    requested: Vec<((ReplicaId, Pending), Nanos)>,
+}
+
+impl Members {
+    pub const fn announcements_mut(&mut self) -> &mut Announcements {
+        &mut self.announcements
+    }
+
+    /// Adds the running node at `address` as a learner.
+    ///
+    /// The probe runs even if the number belongs to a silent member, and Raft refuses afterwards.
+    /// So `beachctl member replace` learns whether the new incarnation can be added before it
+    /// removes the old one.
+    pub fn add(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        arrival: &Arrival,
+        node: NodeId,
+        address: &str,
+    ) -> Result<(), Response> {
+        if !cx.replica.leads() {
+            return Err(cx.no_leader(arrival.opcode));
+        }
+        let members = cx.replica.raft().membership();
+        let is_member = members.member(node).is_some();
+        if is_member && hears(cx.replica.raft(), node) {
+            // A handshake would close the link on which the member receives the log, because it
+            // keeps one link to each node.
+            return Err(refusal(format!(
+                "node {node} is already a member, and it responds; remove it first"
+            )));
+        }
+        if !is_member && members.members().count() >= MAX_MEMBERS {
+            return Err(refusal(format!(
+                "the cluster already has {MAX_MEMBERS} members, which is the maximum"
+            )));
+        }
+        if let Some((other, at)) = self.probes.commanded() {
+            return Err(busy(
+                cx,
+                &format!("another node is being added, node {other} at {at}; retry"),
+            ));
+        }
+
+        let ticket = cx.admission.admit(cx.now, arrival)?;
+        self.probes.begin(cx, node, address, Some(ticket));
+        Ok(())
+    }
+
+    /// A probe has ended.
+    pub fn introduced(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+        token: u64,
+        result: Result<Member, String>,
+    ) {
+        let Some((learner, ticket)) = self.probes.end(cx, token, result) else { return };
+        let proposal = Event::ProposeChange(Change::AddLearner(learner));
+        match ticket {
+            None => propose(cx, requests, proposal),
+            Some(ticket) if !cx.admission.is_open(&ticket) => cx.admission.finish(&ticket),
+            Some(ticket) => match check_admin_again(cx, requests, &ticket) {
+                Ok(()) => requests.propose_command(cx, ticket, proposal),
+                Err(refused) => cx.end(&ticket, refused),
+            },
+        }
+    }
+
+    /// The server is shutting down: no node is added any more.
+    pub fn cancel_introduction(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+        if let Some(ticket) = self.probes.cancel_commanded() {
+            cx.end(&ticket, ticket.refusal(ErrorCode::ShuttingDown, "the server is shutting down"));
+        }
+    }
+
+    fn has_work(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+        let mut entries = cx.replica.rows().roster().entries();
+        let has_work = cx.replica.leads() && entries.any(|(_, entry)| entry.pending.is_some())
+            || self.announcements.has_work(cx);
+        has_work && cx.replica.phase() == Phase::Running && !cx.replica.state().is_out_of_service()
+    }
+
+    /// Runs a round if one is due.
+    pub fn end_turn(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+    ) {
+        if self.next_round > cx.now || !self.has_work(cx) {
+            return;
+        }
+        self.next_round = cx.now.plus(ROUND_NS);
+
+        let announced = self.announcements.round(cx);
+        if !announced.is_empty() {
+            propose(cx, requests, proposal_of(announced));
+        }
+
+        // Until it has applied an entry of its term, the roster may still have a change that an
+        // earlier leader has withdrawn.
+        if cx.replica.leads() && cx.replica.machine().applied().1 == cx.replica.raft().term() {
+            self.probes.probe_planned(cx);
+            self.propose_changes(cx, requests);
+        }
+    }
+
+    /// Withdraws the changes that have waited too long. If there are none, it proposes the others.
+    fn propose_changes(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl StateMachine>,
+        requests: &mut Requests,
+    ) {
+        self.note_requests(cx);
+        let late = self.requested.iter().filter(|(_, since)| cx.now.since(*since) >= WITHDRAW_NS);
+        let withdrawals: Vec<_> = late
+            .map(|&((member, _), _)| RosterChange { member, step: RosterStep::Withdraw })
+            .collect();
+        if !withdrawals.is_empty() {
+            return propose(cx, requests, proposal_of(withdrawals));
+        }
+        for change in changes(cx) {
+            propose(cx, requests, Event::ProposeChange(change));
+        }
+    }
+
+    fn note_requests(&mut self, cx: &Context<impl LogStore, impl MachineState>) {
+        let known = std::mem::take(&mut self.requested);
+        for (node, entry) in cx.replica.rows().roster().entries() {
+            if let Some(pending @ (Pending::Promote | Pending::Remove)) = entry.pending {
+                let request = (ReplicaId { node, incarnation: entry.incarnation }, pending);
+                let earlier = known.iter().find(|(it, _)| *it == request);
+                self.requested.push((request, earlier.map_or(cx.now, |(_, since)| *since)));
+            }
+        }
+    }
+}
+
+/// Proposes the change of an operator, who gets the reply when it is applied.
+pub(super) fn command(
+    cx: &mut Context<impl LogStore, impl StateMachine>,
+    requests: &mut Requests,
+    arrival: &Arrival,
+    change: Change,
+) -> Result<(), Response> {
+    let ticket = cx.admission.admit(cx.now, arrival)?;
+    requests.propose_command(cx, ticket, Event::ProposeChange(change));
+    Ok(())
+}
+
+/// Makes a learner a voter.
+pub(super) fn promote(
+    cx: &mut Context<impl LogStore, impl StateMachine>,
+    requests: &mut Requests,
+    arrival: &Arrival,
+    node: NodeId,
+) -> Result<(), Response> {
+    check_leader(cx, requests)?;
+    let member = find(cx, node)?;
+    if member.incarnation == 0 {
+        return Err(refusal(format!("node {node} is only planned; start it first")));
+    }
+    command(cx, requests, arrival, Change::Promote(member))
+}
+
+/// Removes a member or a planned member.
+pub(super) fn remove(
+    cx: &mut Context<impl LogStore, impl StateMachine>,
+    requests: &mut Requests,
+    arrival: &Arrival,
+    node: NodeId,
+) -> Result<(), Response> {
+    check_leader(cx, requests)?;
+    let member = find(cx, node)?;
+    if member.incarnation == 0 {
+        let change = RosterChange { member, step: RosterStep::Remove };
+        return request(cx, requests, arrival, &change);
+    }
+    command(cx, requests, arrival, Change::Remove(member))
+}
+
+/// Admits a change of the roster, at any node.
+pub(super) fn request(
+    cx: &mut Context<impl LogStore, impl StateMachine>,
+    requests: &mut Requests,
+    arrival: &Arrival,
+    change: &RosterChange,
+) -> Result<(), Response> {
+    if let RosterStep::Address(address) = &change.step {
+        let address = Address::parse_remote(address).map_err(|error| refusal(error.to_string()))?;
+        let is_there = |at| Address::parse(at).is_ok_and(|at| at.normal() == address.normal());
+        if let Some((other, _)) = all(cx).find(|(it, at)| *it != change.member && is_there(at)) {
+            return Err(refusal(format!("node {} already has the address {address}", other.node)));
+        }
+    }
+
+    let batch = change.to_batch();
+    requests.writes_mut().admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))?;
+    log::info!("members: change requested change={:?}", change.to_string());
+    Ok(())
+}
+
+/// The members, and then the planned members, each with its peer address. The incarnation of a
+/// planned member is 0.
+fn all(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item = (ReplicaId, &str)> {
+    let roster = cx.replica.rows().roster();
+    let members = cx.replica.raft().membership().members();
+    let planned = planned(cx).map(|(node, at)| (ReplicaId { node, incarnation: 0 }, at));
+    members.map(|member| (member.replica, roster.peer_address(member))).chain(planned)
+}
+
+/// The planned members that are not in this node's log yet.
+fn planned(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item = (NodeId, &str)> {
+    let members = cx.replica.raft().membership();
+    let roster = cx.replica.rows().roster();
+    let planned = roster.entries().filter(|(_, entry)| entry.is_planned());
+    planned
+        .map(|(node, entry)| (node, entry.address.as_str()))
+        .filter(|(_, address)| members.members().all(|it| roster.peer_address(it) != *address))
+}
+
+fn find(
+    cx: &Context<impl LogStore, impl MachineState>,
+    node: NodeId,
+) -> Result<ReplicaId, Response> {
+    let found = all(cx).map(|(replica, _)| replica).find(|replica| replica.node == node);
+    found.ok_or_else(|| refusal(format!("node {node} is not a member of the cluster")))
+}
+
+/// Whether `node` is this leader, or a member that it has heard recently.
+fn hears(raft: &Raft, node: NodeId) -> bool {
+    let heard = |f: &raft::FollowerStatus| f.replica.node == node && f.recent;
+    node == raft.id().node || raft.status().followers.iter().any(heard)
+}
+
+/// The promotions and removals that wait.
+fn changes(cx: &Context<impl LogStore, impl MachineState>) -> Vec<Change> {
+    let members = cx.replica.raft().membership();
+    let entries = cx.replica.rows().roster().entries();
+    let changes = entries.filter_map(|(node, entry)| {
+        let member = members.replica(ReplicaId { node, incarnation: entry.incarnation })?.replica;
+        match entry.pending? {
+            Pending::Remove => Some(Change::Remove(member)),
+            Pending::Voter | Pending::Initial | Pending::Promote if !members.is_voter(member) => {
+                Some(Change::Promote(member))
+            }
+            _ => None,
+        }
+    });
+    changes.collect()
+}
+
+fn proposal_of(changes: impl IntoIterator<Item = RosterChange>) -> Event {
+    Event::Propose(changes.into_iter().map(|it| it.to_batch().into_bytes().into()).collect())
+}
+
+/// A later round repeats a proposal that Raft refuses.
+fn propose(
+    cx: &mut Context<impl LogStore, impl StateMachine>,
+    requests: &mut Requests,
+    proposal: Event,
+) {
+    if requests.step_raft(cx, proposal).is_ok() {
+        cx.replica.kick_log(cx.now);
+    }
+}
+
+impl<L: LogStore, S: MachineState> Feature<L, S> for Members {
+    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+        self.has_work(cx).then_some(self.next_round)
+    }
+
+    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+        self.probes.expire(cx)
+    }
+
+    /// A client waits for the change that it has just requested.
+    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+        if matches!(entry.outcome, Outcome::Changed { .. }) {
+            self.announcements.note_published(cx);
+            self.note_requests(cx);
+            if !changes(cx).is_empty() {
+                self.next_round = cx.now;
+            }
+        }
+    }
+}

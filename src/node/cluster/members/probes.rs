@@ -1,0 +1,173 @@
+//! [`Probes`]: asks the node at an address for its identity, so that it can be added.
+//!
+//! Only that node knows its incarnation and its client address. The driver makes the handshake
+//! after [`Action::Introduce`], and reports it with [`Event::Introduced`](crate::Event::Introduced).
+
+use super::planned;
+use crate::Action;
+use crate::replica::machine::MachineState;
+use crate::requests::admission::Ticket;
+use crate::requests::context::Context;
+use beachdb_base::access::RosterChange;
+use beachdb_base::address::Address;
+use beachdb_base::{Member, MemberRole, Nanos, NodeId};
+use beachdb_proto::ErrorCode;
+use beachdb_raft::LogStore;
+use std::collections::BTreeMap;
+
+/// The pause after a probe has reached a member, because it interrupts that member's link.
+const MEMBER_PAUSE_NS: u64 = 30_000_000_000;
+
+#[derive(Debug)]
+struct Probe {
+    token: u64,
+    /// The number that the node must have; 0: any.
+    node: NodeId,
+    address: String,
+    /// The operator who waits; `None` for a planned member.
+    ticket: Option<Ticket>,
+}
+
+/// The failed probes of one planned address.
+#[derive(Debug, Default)]
+struct Failures {
+    count: u64,
+    paused_until: Nanos,
+    /// The last reason in the log.
+    logged: String,
+}
+
+/// The probes in flight: one for each planned address, and one for an operator.
+#[derive(Debug, Default)]
+pub(super) struct Probes {
+    in_flight: Vec<Probe>,
+    last_token: u64,
+    failures: BTreeMap<String, Failures>,
+}
+
+impl Probes {
+    pub fn begin(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        node: NodeId,
+        address: &str,
+        ticket: Option<Ticket>,
+    ) {
+        self.last_token += 1;
+        let token = self.last_token;
+        cx.out.push(Action::Introduce { token, node, address: address.to_owned() });
+        self.in_flight.push(Probe { token, node, address: address.to_owned(), ticket });
+    }
+
+    /// The node and the address for which an operator waits.
+    pub fn commanded(&self) -> Option<(NodeId, &str)> {
+        let probe = self.in_flight.iter().find(|probe| probe.ticket.is_some())?;
+        Some((probe.node, &probe.address))
+    }
+
+    pub fn cancel_commanded(&mut self) -> Option<Ticket> {
+        self.in_flight.extract_if(.., |probe| probe.ticket.is_some()).next()?.ticket
+    }
+
+    /// Answers an operator whose deadline has passed. Returns the deadline of one who waits.
+    pub fn expire(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) -> Nanos {
+        let mut deadline = Nanos::MAX;
+        self.in_flight.retain(|Probe { node, address, ticket, .. }| {
+            let Some(ticket) = ticket else { return true };
+            if ticket.deadline > cx.now {
+                deadline = ticket.deadline;
+                return true;
+            }
+            let message = format!("node {node} at {address} did not answer in time");
+            cx.end(ticket, ticket.refusal(ErrorCode::DeadlineExceeded, message));
+            false
+        });
+        deadline
+    }
+
+    /// Probes each planned address that is due.
+    pub fn probe_planned(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        let plans: BTreeMap<String, NodeId> =
+            planned(cx).map(|(node, address)| (address.to_owned(), node)).collect();
+        self.failures.retain(|address, _| plans.contains_key(address));
+
+        for (address, node) in plans {
+            let failures = self.failures.entry(address.clone()).or_default();
+            if failures.paused_until > cx.now
+                || self.in_flight.iter().any(|it| it.address == address)
+            {
+                continue;
+            }
+            // A node with etcd's flags derives its number from its address. If that number is taken,
+            // it adopts the one in a probe. Every second probe accepts a node with a fixed number.
+            let offers_number = failures.count.is_multiple_of(2) && is_hash_taken(cx, &address);
+            self.begin(cx, if offers_number { node } else { NodeId::ZERO }, &address, None);
+        }
+    }
+
+    /// Takes the result of a probe, and reports a failure. Otherwise, it returns the learner to
+    /// add, and the operator who waits for that.
+    pub fn end(
+        &mut self,
+        cx: &mut Context<impl LogStore, impl MachineState>,
+        token: u64,
+        result: Result<Member, String>,
+    ) -> Option<(Member, Option<Ticket>)> {
+        let probe = self.in_flight.extract_if(.., |probe| probe.token == token).next()?;
+        if probe.ticket.is_none() && planned(cx).all(|(_, address)| address != probe.address) {
+            return None;
+        }
+        let reason = match result.and_then(|found| self.check(cx, &probe, found)) {
+            Ok(learner) => return Some((learner, probe.ticket)),
+            Err(reason) => reason,
+        };
+
+        let Probe { node, address, ticket, .. } = probe;
+        if let Some(ticket) = ticket {
+            let is_member = cx.replica.raft().membership().member(node).is_some();
+            let also = if is_member { "; it is already a member" } else { "" };
+            let message = format!("node {node} at {address} cannot be added: {reason}{also}");
+            cx.end(&ticket, ticket.refusal(ErrorCode::BadRequest, message));
+        } else if let Some(failures) = self.failures.get_mut(&address) {
+            failures.count += 1;
+            if failures.logged != reason {
+                log::info!("members: waiting for a planned member at={address} reason={reason:?}");
+                failures.logged = reason;
+            }
+        }
+        None
+    }
+
+    /// Turns the node that has answered into a learner.
+    fn check(
+        &mut self,
+        cx: &Context<impl LogStore, impl MachineState>,
+        probe: &Probe,
+        mut found: Member,
+    ) -> Result<Member, String> {
+        let node = found.replica.node;
+        if ![NodeId::ZERO, node].contains(&probe.node) {
+            return Err(format!("this address belongs to node {node}"));
+        }
+        if probe.ticket.is_none() {
+            if let Some(member) = cx.replica.raft().membership().member(node) {
+                if member.replica == found.replica
+                    && let Some(failures) = self.failures.get_mut(&probe.address)
+                {
+                    failures.paused_until = cx.now.plus(MEMBER_PAUSE_NS);
+                }
+                return Err(format!("node {node} is already a member; remove it first"));
+            }
+            // The roster recognizes the new member by this address.
+            found.peer_address.clone_from(&probe.address);
+        }
+        found.check().map_err(|error| error.to_string())?;
+        Ok(Member { role: MemberRole::Learner, ..found })
+    }
+}
+
+/// Whether a member has the number that follows from this address.
+fn is_hash_taken(cx: &Context<impl LogStore, impl MachineState>, address: &str) -> bool {
+    let members = cx.replica.raft().membership();
+    Address::parse(address).is_ok_and(|at| members.member(RosterChange::node_at(&at)).is_some())
+}

@@ -1,0 +1,146 @@
+//! [`Removals`]: how a member learns that it was removed.
+//!
+//! The leader sends no more entries to a member once it has appended its removal. So only a leader
+//! finds its own removal in its log. Any other removed member keeps dialing its old peers, and
+//! learns of it from them:
+//!
+//! - Each member sends a *notice* with its applied membership to the linked nodes of its cluster
+//!   that are not members.
+//! - A replaced member gets no notice, because its number belongs to its successor. It counts the
+//!   voters whose handshakes name another incarnation.
+//!
+//! Invariant: a lagging peer, which does not know yet that a node was added, never makes that node
+//! count as removed.
+
+use crate::replica::apply::Applied;
+use crate::replica::lifecycle::Removal;
+use crate::replica::machine::MachineState;
+use crate::replica::rows::Outcome;
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use crate::requests::writes::forwarding;
+use beachdb_base::{Membership, Nanos, ReplicaId, Term};
+use beachdb_raft::LogStore;
+use beachdb_raft::message::Proposal;
+
+/// The time between two notices to the same node.
+const REPEAT_NS: u64 = 1_000_000_000;
+/// The *run* in the notice of a leader. A follower sends 0.
+const FROM_LEADER: u64 = 1;
+/// No fact about a link is older than this, because a link ends after 3 s without a reply to PING.
+const FACTS_AGE_NS: u64 = 5_000_000_000;
+
+/// The timer of the notices.
+#[derive(Debug, Default)]
+pub(crate) struct Removals {
+    /// `None` while no linked node needs a notice.
+    next_notice: Option<Nanos>,
+}
+
+impl Removals {
+    /// The links or the members have changed.
+    pub fn review(&mut self, cx: &Context<impl LogStore, impl MachineState>) {
+        if non_members(cx).next().is_some() {
+            self.next_notice = Some(cx.now);
+        }
+    }
+
+    fn send_notices(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+        let receivers: Vec<ReplicaId> = non_members(cx).collect();
+        self.next_notice = (!receivers.is_empty()).then(|| cx.now.plus(REPEAT_NS));
+
+        // The notice needs the newest membership of this term to be committed.
+        let (applied, term) = cx.replica.machine().applied();
+        if term != cx.replica.raft().term()
+            || applied < cx.replica.membership_index()
+            || !cx.replica.is_member()
+        {
+            return;
+        }
+        let members = cx.replica.raft().membership().to_entry();
+        let run = if cx.replica.leads() { FROM_LEADER } else { 0 };
+        for to in receivers {
+            forwarding::send(cx, (to, term), (run, 0), vec![members.clone()]);
+        }
+    }
+}
+
+/// The linked nodes that have data of this cluster, and are not members.
+fn non_members(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item = ReplicaId> {
+    let linked = cx.replica.peers().linked().values();
+    let with_data =
+        linked.filter(|facts| !facts.blank && facts.cluster == cx.replica.cluster_uid());
+    let members = cx.replica.raft().membership();
+    with_data.map(|facts| facts.replica).filter(|replica| members.replica(*replica).is_none())
+}
+
+/// Takes a PROPOSE without a number, which may be a notice.
+pub(crate) fn take_notice(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    term: Term,
+    notice: &Proposal,
+) {
+    let [entry] = &notice.batches[..] else { return };
+    let Some(Ok(members)) = Membership::from_entry(entry) else { return };
+    if members.replica(cx.replica.id()).is_some() {
+        return;
+    }
+
+    // The sender must know the entry that has added this node. If this log lacks that entry, only
+    // the present leader is certain to have it. A leader of a later term has all committed entries.
+    let own_term = cx.replica.raft().term();
+    let is_newer = notice.applied >= cx.replica.membership_index();
+    let is_from_leader = notice.run == FROM_LEADER && term >= own_term;
+    if is_newer && (cx.replica.is_member() || is_from_leader) || is_from_leader && term > own_term {
+        let removal = Removal { at: notice.applied, members: Some(members) };
+        cx.replica.lifecycle_mut().removed(removal);
+    }
+}
+
+/// Whether most of the other voters have another incarnation under this node's number.
+///
+/// A majority of the voters has this node's committed membership, so one of these voters has a later
+/// one. A leader adds the successor only after the removal is committed.
+fn is_replaced(cx: &Context<impl LogStore, impl MachineState>) -> bool {
+    let (me, raft) = (cx.replica.id(), cx.replica.raft());
+    if raft.leader().is_some()
+        || !cx.replica.is_member()
+        || cx.replica.membership_index() > raft.commit()
+    {
+        return false;
+    }
+    // Earlier facts may be from before this node was added.
+    if cx.leadership.lost_at().is_some_and(|at| cx.now.since(at) < FACTS_AGE_NS) {
+        return false;
+    }
+
+    let others = || raft.membership().voters().filter(|voter| *voter != me);
+    let denies = |voter: &ReplicaId| {
+        let facts = cx.replica.peers().linked().get(&voter.node);
+        facts.is_some_and(|it| it.replica == *voter && ![0, me.incarnation].contains(&it.known))
+    };
+    others().filter(denies).count() > others().count() / 2
+}
+
+impl<L: LogStore, S: MachineState> Feature<L, S> for Removals {
+    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+        self.next_notice
+    }
+
+    fn tick(&mut self, cx: &mut Context<L, S>) {
+        if self.next_notice.is_some_and(|at| at <= cx.now) {
+            self.send_notices(cx);
+        }
+        if is_replaced(cx) {
+            let removal = Removal { at: cx.replica.membership_index(), members: None };
+            cx.replica.lifecycle_mut().removed(removal);
+        }
+    }
+
+    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+        if matches!(entry.outcome, Outcome::Changed { index, .. } if index == cx.replica.membership_index())
+        {
+            self.review(cx);
+        }
+    }
+}

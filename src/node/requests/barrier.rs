@@ -1,0 +1,153 @@
+//! The requests that pass a [barrier](crate::replica::lifecycle::Lifecycle::barrier), and the
+//! refusal of all others.
+//!
+//! | State | Besides the status, it serves | Refusal |
+//! |---|---|---|
+//! | restored | stale reads, logins, and an admin's commands for members and files | `BUSY` |
+//! | conflict, removed | the command that drops the replica of a region | `NOT_LEADER` |
+
+use crate::NodeState;
+use crate::identity::Claim;
+use crate::replica::Replica;
+use crate::replica::machine::MachineState;
+use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
+use crate::requests::admission::BusyReason;
+use crate::requests::context::Context;
+use crate::requests::reads::ReadWork;
+use beachdb_base::access::AccessEntry;
+use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::shell::shell_word;
+use beachdb_base::txn::Txn;
+use beachdb_proto::{
+    AdminRequest, Effect, ErrorCode, ErrorReply, Opcode, RegionRequest, Request, Response,
+};
+use beachdb_raft::LogStore;
+
+/// Refuses a request at any barrier.
+pub(crate) fn check(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    opcode: Opcode,
+) -> Result<(), Response> {
+    match cx.replica.lifecycle().barrier() {
+        None => Ok(()),
+        Some(_) => Err(refusal(cx, Effect::refused(opcode))),
+    }
+}
+
+/// Whether a new request is refused without a look at its contents.
+pub(crate) fn refuses(
+    replica: &Replica<impl LogStore, impl MachineState>,
+    request: &Request<'_>,
+) -> bool {
+    let Some(state) = replica.lifecycle().barrier() else { return false };
+    match request {
+        Request::Admin(AdminRequest::Region(RegionRequest::Drop(_))) => false,
+        Request::Admin(AdminRequest::Region(_)) | Request::Lease(_) | Request::Get { .. } => true,
+        _ => state.is_out_of_service(),
+    }
+}
+
+/// Checks a write at its admission, and before it is proposed. An admin of a restored cluster must
+/// be able to log in, and to remove a voter that will never join.
+pub(crate) fn check_write(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    batch: &[u8],
+) -> Result<(), Response> {
+    if cx.replica.lifecycle().barrier() == Some(NodeState::Restored)
+        && let Some(Op::Access(change)) = BatchRef::of_valid(batch).internal()
+        && let Ok(AccessEntry::Roster(_) | AccessEntry::TokenUse(_)) = AccessEntry::decode(change.0)
+    {
+        return Ok(());
+    }
+    check(cx, Opcode::Write)
+}
+
+/// Checks a read before it is executed. Logins and changes of members in etcd's API begin with an
+/// empty transaction, which reads no key.
+pub(crate) fn check_read(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    opcode: Opcode,
+    work: &ReadWork,
+    is_stale: bool,
+) -> Result<(), Response> {
+    if cx.replica.lifecycle().barrier() == Some(NodeState::Restored)
+        && (is_stale || matches!(work, ReadWork::Txn(it) if Txn::default().eq(it)))
+    {
+        return Ok(());
+    }
+    check(cx, opcode)
+}
+
+/// The reply of a node at a barrier.
+#[cold]
+pub(crate) fn refusal(
+    cx: &mut Context<impl LogStore, impl MachineState>,
+    effect: Effect,
+) -> Response {
+    let message = reason(&cx.replica).expect("the caller has found a barrier");
+    if cx.replica.state() == NodeState::Restored {
+        return cx.admission.busy(effect, BusyReason::Turn, NO_LEADER_RETRY_MS, message);
+    }
+    Response::Error(ErrorReply {
+        retry_after_ms: NO_LEADER_RETRY_MS,
+        leader: cx.replica.leader_address().to_owned(),
+        ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
+    })
+}
+
+/// Why the node is at a barrier, and what to do next.
+pub(crate) fn reason(replica: &Replica<impl LogStore, impl MachineState>) -> Option<String> {
+    let dir = shell_word(&replica.config().dir.to_string_lossy());
+    Some(match replica.lifecycle().barrier()? {
+        NodeState::Conflict => {
+            let claim = replica.lifecycle().claim().expect("a claim has caused the conflict");
+            format!(
+                "this node has founded a cluster on an empty directory, but it is member {} of \
+                 another cluster, uid {}. It serves nothing, and has erased nothing. Stop it. If \
+                 its old data still exists, start it on that directory. Otherwise run `beachd \
+                 rejoin --data-dir {dir}`, start it, and {}. To keep the new cluster instead, run \
+                 `beachd recover --data-dir {dir} --force-new-cluster`",
+                claim.member,
+                claim.by,
+                replacement(replica, claim)
+            )
+        }
+        NodeState::Removed => format!(
+            "this node is no longer a member of its cluster: it was removed, or replaced by a node \
+             with another disk. Stop it. Before you add it again, run `beachd rejoin --data-dir {dir}`"
+        ),
+        _ => awaited_voters(replica),
+    })
+}
+
+/// The commands that put this node in the place of the claimed member.
+pub(crate) fn replacement(
+    replica: &Replica<impl LogStore, impl MachineState>,
+    Claim { member, .. }: Claim,
+) -> String {
+    let me = replica.id().node;
+    if member == me {
+        return format!("run `beachctl member replace {me}` against the other members");
+    }
+    format!(
+        "run `beachctl member remove {member}` and `beachctl member replace {me} --peer {}` \
+         against the other members",
+        shell_word(&replica.config().peer_address)
+    )
+}
+
+fn awaited_voters(replica: &Replica<impl LogStore, impl MachineState>) -> String {
+    let mut steps = Vec::new();
+    for (node, entry) in replica.rows().roster().awaited() {
+        steps.push(if entry.is_planned() {
+            format!("start the node at {} on an empty data directory", entry.address)
+        } else {
+            format!("node {node} is catching up")
+        });
+    }
+    format!(
+        "this restored cluster waits for a majority of its initial voters: {}. If several members \
+         have restored the data, keep it on one of them",
+        steps.join("; ")
+    )
+}

@@ -1,0 +1,58 @@
+//! The purpose of a call, which HELLO states in two of its feature bits.
+//!
+//! - A *claim* calls a member of the sender's cluster. It reaches the node even if the handshake is
+//!   refused, because that node may have founded a second cluster after it lost its disk.
+//! - An *invitation* calls a node that is to be added.
+//!
+//! Under etcd's flags, the number of a new node is only the hash of its address. A member that has
+//! moved keeps its old number. So such a node takes a claim for any number, and it adopts the
+//! number in an invitation.
+
+use super::{Happened, Peers, Standing, backoff};
+use beachdb_base::NodeId;
+use beachdb_node::NodeState;
+use beachdb_proto::peer::PeerHello;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+
+pub(super) const CLAIM: u64 = 1 << 46;
+pub(super) const INVITATION: u64 = 1 << 47;
+/// Each running member dials a missing one within this time.
+pub const LISTEN_NS: u64 = backoff::MOST_NS * 3 / 2;
+
+impl Peers {
+    /// This node's number is the hash of its address.
+    pub const fn set_derived_number(&mut self) {
+        self.has_derived_number = true;
+    }
+
+    /// Reports a claim or an offered number. Refuses an invitation to a node that founds a cluster.
+    pub(super) fn take_purpose(
+        &mut self,
+        hello: &PeerHello,
+        standing: &dyn Standing,
+    ) -> Result<(), ErrorReply> {
+        if hello.cluster != self.me.cluster {
+            return Ok(());
+        }
+        let me = self.me.replica.node;
+        if hello.features & CLAIM != 0 && (hello.wanted == me || self.has_derived_number) {
+            self.happened.push(Happened::Claimed { member: hello.wanted, by: hello.cluster_uid });
+        }
+
+        // An older version invites a planned member without the bit, and without a number.
+        if hello.features & INVITATION == 0 && hello.wanted != NodeId::ZERO {
+            return Ok(());
+        }
+        if standing.state() == NodeState::Blank {
+            let message = format!(
+                "node {me} is about to found a cluster of its own; to add it, start it on an empty \
+                 directory with --join, or with --initial-cluster-state existing"
+            );
+            return Err(ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message));
+        }
+        if self.has_derived_number && ![NodeId::ZERO, me].contains(&hello.wanted) {
+            self.happened.push(Happened::Offered(hello.wanted));
+        }
+        Ok(())
+    }
+}
