@@ -68,7 +68,6 @@ pub(crate) async fn move_leader(
             if request.target_id != call.view().member_id {
                 return Err(bad_target);
             }
-            call.require_admin()?;
         }
         Err(status) if status == Status::NO_LEADER => return Err(Status::NOT_LEADER),
         Err(status) => return Err(status),
