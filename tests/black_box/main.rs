@@ -34,6 +34,7 @@ mod health;
 mod http_requests;
 mod kill;
 mod leases;
+mod lifecycle;
 mod lost_directory;
 mod metrics;
 mod monitor;

@@ -1,0 +1,115 @@
+//! Restored members that wait for each other, and the numbers after a restore.
+
+use super::{Host, follow, list, lone, start_all, succeed};
+use serde_json::json;
+use testkit::wait_until;
+
+fn back_up(host: &Host, name: &str) -> String {
+    let file = host.dir.path().join(name).display().to_string();
+    host.ctl(&format!("backup {file}")).ok();
+    file
+}
+
+/// Returns the warnings.
+fn restore(host: &Host, file: &str, flags: &str) -> String {
+    succeed(&mut host.beachd(&format!("restore --no-start --from {file} {flags}")))
+}
+
+/// Guarantee: B13
+#[test]
+#[ignore = "long"]
+fn restore_on_each_member_gives_one_cluster() {
+    let source = lone("source");
+    let file = back_up(&source, "backup");
+    let mut hosts = ["a", "b", "c"].map(Host::new);
+    for host in &hosts {
+        restore(host, &file, "");
+    }
+    start_all(&mut hosts);
+    for host in &hosts {
+        host.wait_for("restored");
+        host.assert_refuses();
+    }
+
+    let all = list(&hosts);
+    for host in &mut hosts[..2] {
+        host.wipe();
+        host.start(&all, "new");
+        host.wait_for("serving");
+        assert_eq!(host.ctl("get k").ok(), "real\n");
+    }
+    hosts[0].wait_for_voters(3);
+}
+
+/// Guarantee: B13
+#[test]
+#[ignore = "long"]
+fn leases_stand_still_while_a_restore_waits() {
+    let (mut a, absent) = (lone("a"), Host::new("b"));
+    let lease = json!({"ID": a.call("lease/grant", &json!({"TTL": 5}))["ID"]});
+    let put = a.call("kv/put", &json!({"key": "aw==", "value": "aw==", "lease": lease["ID"]}));
+    assert!(put["header"].is_object(), "{put}");
+    let file = back_up(&a, "backup");
+    a.wipe();
+    restore(&a, &file, &format!("-- {}", a.flags(&list([&a, &absent]), "new")));
+
+    // The log decides, although these flags list no other member.
+    a.start_alone();
+    a.wait_for("restored");
+    a.assert_refuses();
+    assert!(a.call("lease/keepalive", &lease)["result"].is_null());
+    wait_until("the TTL", || a.status()["uptime_ms"].as_u64() > Some(6_000));
+    assert_eq!(a.ctl("get --stale k").ok(), "k\n");
+
+    follow(&a.ctl("--json doctor").stdout, "beachctl member remove", a.client);
+    assert_eq!(a.call("lease/keepalive", &lease)["result"]["TTL"], "5");
+}
+
+/// Guarantee: B3
+#[test]
+#[ignore = "long"]
+fn each_restore_raises_the_revision() {
+    fn restart(host: &mut Host, file: &str, flags: &str) -> (u64, String) {
+        host.wipe();
+        let warnings = restore(host, file, flags);
+        host.start_alone();
+        host.wait_for("serving");
+        host.ctl("put k new").ok();
+        (host.status()["last_seq"].as_u64().unwrap(), warnings)
+    }
+    let mut a = lone("a");
+    let older = back_up(&a, "older");
+    let (first, warnings) = restart(&mut a, &older, "");
+    assert_eq!(warnings, "");
+    let (second, _) = restart(&mut a, &older, "");
+    let (bumped, _) = restart(&mut a, &older, "--bump-revision 1000000000");
+    assert!(first < second && second + 1_000_000_000 < bumped, "{first} {second} {bumped}");
+
+    // The cluster is ahead of the clock now.
+    let newer = back_up(&a, "newer");
+    let doctor = a.ctl("--json doctor").stdout;
+    let (_, advice) = doctor.split_once("now, pass ").expect("a finding");
+    let (advised, _) = restart(&mut a, &older, advice.split_once(" or more").unwrap().0);
+    let (last, warnings) = restart(&mut a, &newer, "");
+    assert!(bumped < advised && advised < last, "{bumped} {advised} {last}");
+    assert!(warnings.contains("is behind the data"), "{warnings}");
+}
+
+/// Guarantee: B14
+#[test]
+#[ignore = "long"]
+fn session_ids_differ_after_each_restore() {
+    let mut a = lone("a");
+    let file = back_up(&a, "backup");
+    let mut ids = std::collections::BTreeSet::new();
+    for _ in 0..3 {
+        let mut wire = a.daemon.as_ref().unwrap().connect();
+        for _ in 0..8 {
+            assert!(ids.insert(wire.register()), "{ids:?}");
+        }
+        a.wipe();
+        restore(&a, &file, "");
+        a.start_alone();
+        a.wait_for("serving");
+    }
+}
