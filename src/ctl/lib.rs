@@ -50,6 +50,7 @@
 #[macro_use]
 extern crate beachdb_terminal;
 
+mod any_command;
 pub mod args;
 pub mod backup;
 pub mod batch;
@@ -96,6 +97,7 @@ pub mod users;
 pub mod watch;
 pub mod words;
 
+use any_command::AnyCommand;
 use args::{Args, Command};
 use beachdb_base::{Nanos, RegionId, ignored_variables};
 use beachdb_client::{
@@ -239,25 +241,23 @@ impl Session {
     }
 }
 
+fn read_command_line() -> Result<(args::Global, Option<AnyCommand>), clap::Error> {
+    let line = Args::command().try_get_matches()?;
+    let command = line.subcommand().map(|_| AnyCommand::from_arg_matches(&line)).transpose()?;
+    Ok((args::Global::from_arg_matches(&line)?, command))
+}
+
 /// Runs the program. With `--write-pages` it also writes the pages of `others`.
 #[must_use]
 pub fn main(others: &[clap::Command]) -> ExitCode {
     pages::write_if_asked::<Args>(others);
-    let line = Args::command().try_get_matches().unwrap_or_else(|e| habits::advise(e).exit());
-    let update = members::update::argument(&line);
-    let args = match update {
-        Some(_) => {
-            args::Global::from_arg_matches(&line).map(|global| Args { global, command: None })
-        }
-        None => Args::from_arg_matches(&line),
-    };
-    let Args { global, command } = args.unwrap_or_else(|e| habits::advise(e).exit());
+    let (global, command) = read_command_line().unwrap_or_else(|e| habits::advise(e).exit());
     for warning in ignored_variables("BEACHCTL_", &Args::command(), std::env::vars_os()) {
         eprintln!("beachctl: warning: {warning}");
     }
     let out = Output { json: global.json };
     // A shell runs this at its start, so it must not need the files that a session reads.
-    if let Some(Command::Completions { shell }) = command {
+    if let Some(&Command::Completions { shell }) = command.as_ref().and_then(AnyCommand::released) {
         return print_completions(shell).map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);
     }
     let mut session = match Session::new(global) {
@@ -265,8 +265,7 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
         Err(failure) => return failure.report(out),
     };
     let result = match command {
-        Some(command) => run(&mut session, &command),
-        None if let Some(update) = update => members::update::run(&mut session, update),
+        Some(command) => command.run(&mut session),
         None if std::io::stdin().is_terminal() => repl::run(&mut session),
         None => script::run(&mut session),
     };

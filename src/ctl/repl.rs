@@ -4,10 +4,11 @@
 mod saved_lines;
 mod worker;
 
+use super::any_command::AnyCommand;
 use super::args::Command;
 use super::completion::Completion;
 use super::output::{Failure, Output};
-use super::{Session, run as run_command, words};
+use super::{Session, words};
 use beachdb_proto::text::Token;
 use clap::{Args as ClapArgs, CommandFactory, Parser};
 use rustyline::Editor;
@@ -27,7 +28,7 @@ pub(super) struct Line {
     #[command(flatten)]
     flags: Flags,
     #[command(subcommand)]
-    pub(super) command: Command,
+    pub(super) command: AnyCommand,
 }
 
 /// Options of all commands that one line may add to those of the session. The others are about the
@@ -103,18 +104,22 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
                 Ok(Entered::Line(parsed)) => {
                     use Command as C;
                     // A frame may be that of AUTH.
-                    if !typed.starts_with(' ') && !matches!(parsed.command, C::Frame(_)) {
+                    if !typed.starts_with(' ')
+                        && !matches!(parsed.command.released(), Some(C::Frame(_)))
+                    {
                         saved.add(line);
                     }
                     let only_reads = matches!(
-                        parsed.command,
-                        C::Watch(_)
-                            | C::Monitor(_)
-                            | C::Top(_)
-                            | C::Scan(_)
-                            | C::Keys(_)
-                            | C::Export(_)
-                            | C::Backup(_)
+                        parsed.command.released(),
+                        Some(
+                            C::Watch(_)
+                                | C::Monitor(_)
+                                | C::Top(_)
+                                | C::Scan(_)
+                                | C::Keys(_)
+                                | C::Export(_)
+                                | C::Backup(_)
+                        )
                     );
                     run(line, only_reads)?;
                 }
@@ -147,7 +152,7 @@ impl Line {
         session.global.exactly_once |= self.flags.exactly_once;
         session.global.explain |= self.flags.explain;
         session.out.json |= self.flags.json;
-        let result = run_command(session, &self.command);
+        let result = self.command.run(session);
         let result = result.map_err(|failure| (Box::new(failure), session.out));
         session.global.exactly_once = global.exactly_once;
         session.global.explain = global.explain;
@@ -196,11 +201,7 @@ pub(super) fn parse(line: &[u8]) -> Result<Entered, String> {
             _ => super::bytes::show(&token.bytes, false),
         });
     }
-    match Line::try_parse_from(&words) {
-        Err(e) if e.use_stderr() && words.starts_with(&["member".into(), "update".into()]) => {
-            Err("member update works only on the command line: beachctl member update N=HOST:PORT"
-                .into())
-        }
+    match Line::try_parse_from(words) {
         Ok(line) => Ok(Entered::Line(Box::new(line))),
         Err(e) if !e.use_stderr() => Ok(Entered::Help(e.to_string())),
         Err(e) => {
@@ -215,6 +216,11 @@ mod tests {
     use std::path::PathBuf;
 
     fn command(line: &str) -> Command {
+        let AnyCommand::Released(command) = any_command(line) else { panic!("{line}") };
+        *command
+    }
+
+    fn any_command(line: &str) -> AnyCommand {
         match parse(line.as_bytes()) {
             Ok(Entered::Line(line)) => line.command,
             Ok(_) => panic!("{line}: no command"),
@@ -260,7 +266,7 @@ mod tests {
         let lines: Vec<&str> = examples.filter(|line| !is_shells(line)).collect();
         assert!(lines.len() >= 30, "{lines:?}");
         for line in lines {
-            command(&format!("beachctl {line}"));
+            any_command(&format!("beachctl {line}"));
         }
     }
 

@@ -52,17 +52,17 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
                 continue;
             }
         };
-        if reads_stdin(&entered.command) {
+        if entered.command.released().is_some_and(reads_stdin) {
             return Err(refused("the script itself is stdin: name a file".into()));
         }
         let result = entered.run(session).map_err(|(failure, out)| (*failure, out));
         // The answer may be waited for.
         let flushed = std::io::stdout().flush().map_err(|e| (Failure::from(e), session.out));
-        match (result.and(flushed), &entered.command) {
+        match (result.and(flushed), entered.command.released()) {
             (Ok(()), _) => {}
             (
                 Err((failure @ Failure::Silent, _)),
-                Command::Get(_) | Command::Mget(_) | Command::Table(Table::Get(_)),
+                Some(Command::Get(_) | Command::Mget(_) | Command::Table(Table::Get(_))),
             ) => {
                 missing = missing.or(Some(failure));
             }

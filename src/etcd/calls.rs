@@ -108,7 +108,7 @@ pub trait Backend {
         Condition::default()
     }
 
-    /// The name of the node's state, if that state refuses linearizable requests even with a leader.
+    /// The name of the node's state, if it refuses linearizable requests even with a leader.
     fn barrier(&self) -> Option<&'static str> {
         None
     }

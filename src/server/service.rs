@@ -80,7 +80,7 @@ pub trait Service: Standing {
         b"null".into()
     }
 
-    /// Whether the node is the only voter, and has not elected itself yet.
+    /// Whether the node is or will be the only voter, and has not elected itself yet.
     fn is_about_to_lead(&self) -> bool {
         false
     }
@@ -166,7 +166,8 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
     }
 
     fn is_about_to_lead(&self) -> bool {
-        self.raft().leader().is_none() && self.raft().membership().voters().eq([self.replica()])
+        let is_only_voter = self.raft().membership().voters().eq([self.replica()]);
+        self.state() == NodeState::Blank || is_only_voter && self.raft().leader().is_none()
     }
 
     fn view(&self) -> NodeView {

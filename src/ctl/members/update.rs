@@ -1,7 +1,4 @@
 //! `member update`: changes the peer address of a member or a planned member.
-//!
-//! [`Member`](crate::args::Member) has no variant for it, because programs may name all of its
-//! variants. So the command line is checked for it before the other commands are read.
 
 use super::{NodeAt, changed, members, parse_node_at};
 use crate::Session;

@@ -127,6 +127,17 @@ impl Readiness {
         let needed = voters / 2 + 1;
         let (here, missing): (Vec<&Member>, Vec<&Member>) =
             members.members().filter(|m| m.role == MemberRole::Voter).partition(reached);
+
+        // Older versions send no notice of a removal. Their handshakes suggest it, but they may
+        // reflect an entry that is not committed.
+        let others = here.iter().chain(&missing).filter(|m| m.replica != me).count();
+        let denies = |m: &&&Member| {
+            let linked = cx.replica.peers().linked().get(&m.replica.node);
+            m.replica != me && linked.is_some_and(|f| !f.blank && f.known != me.incarnation)
+        };
+        if here.iter().filter(denies).count() > others / 2 {
+            return barrier::removal_advice(&cx.replica);
+        }
         if here.len() >= needed {
             return "no leader is elected yet".to_owned();
         }

@@ -83,12 +83,12 @@ fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_
     }
 }
 
-/// Sessions begin only after every member has reported support, because a stopped member may have
-/// old software.
+/// In an upgraded cluster, sessions begin only after every member has reported support, because a
+/// stopped member may have old software.
 /// Guarantee: N8
 #[test]
 fn sessions_begin_when_every_member_has_said_that_it_knows_them_and_then_for_ever() {
-    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let (mut cluster, leader) = Cluster::upgraded(3, |_| {});
     let [other, down] = cluster.others(leader)[..] else { panic!() };
     // Known to lack it, also by a learner, also while it is down.
     cluster.link(leader, down, 0);

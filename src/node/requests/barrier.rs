@@ -112,12 +112,17 @@ pub(crate) fn reason(replica: &Replica<impl LogStore, impl MachineState>) -> Opt
                 replacement(replica, claim)
             )
         }
-        NodeState::Removed => format!(
-            "this node is no longer a member of its cluster: it was removed, or replaced by a node \
-             with another disk. Stop it. Before you add it again, run `beachd rejoin --data-dir {dir}`"
-        ),
+        NodeState::Removed => removal_advice(replica),
         _ => awaited_voters(replica),
     })
+}
+
+pub(crate) fn removal_advice(replica: &Replica<impl LogStore, impl MachineState>) -> String {
+    let dir = shell_word(&replica.config().dir.to_string_lossy());
+    format!(
+        "this node is no longer a member of its cluster: it was removed, or replaced by a node \
+         with another disk. Stop it. Before you add it again, run `beachd rejoin --data-dir {dir}`"
+    )
 }
 
 /// The commands that put this node in the place of the claimed member.

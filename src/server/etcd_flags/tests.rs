@@ -187,7 +187,7 @@ fn identity_overrides_the_list() {
     Identity::open_or_create(&disk, dir, own).unwrap();
     for (command, address, has_list) in [
         (KUBEADM.to_owned(), "192.0.2.2:2380", true),
-        (KUBEADM.replace("192.0.2.2", "192.0.2.9"), "192.0.2.9:2380", false),
+        (KUBEADM.replace("192.0.2.2", "192.0.2.9"), "192.0.2.9:2380", true),
         (format!("{KUBEADM} --initial-cluster=nonsense"), "192.0.2.2:2380", false),
     ] {
         let line = line_on(&command, &disk);

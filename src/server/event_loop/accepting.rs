@@ -38,7 +38,7 @@ const LONG_HANDSHAKE: u64 = 1_000_000_000;
 const LOOK_AGAIN: u64 = 100_000_000;
 /// The first clients of a single node wait this long at most until it has elected itself. A node
 /// with a failing disk must still report its status.
-const FIRST_ELECTION: u64 = 3_000_000_000;
+const FIRST_ELECTION: u64 = crate::peers::LISTEN_NS + 3_000_000_000;
 /// The time between two checks of that election.
 const ELECTION_CHECK: u64 = 1_000_000;
 

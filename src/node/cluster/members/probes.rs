@@ -1,7 +1,8 @@
 //! [`Probes`]: asks the node at an address for its identity, so that it can be added.
 //!
 //! Only that node knows its incarnation and its client address. The driver makes the handshake
-//! after [`Action::Introduce`], and reports it with [`Event::Introduced`](crate::Event::Introduced).
+//! after [`Action::Introduce`], and reports it with
+//! [`Event::Introduced`](crate::Event::Introduced).
 
 use super::planned;
 use crate::Action;
@@ -98,8 +99,8 @@ impl Probes {
             {
                 continue;
             }
-            // A node with etcd's flags derives its number from its address. If that number is taken,
-            // it adopts the one in a probe. Every second probe accepts a node with a fixed number.
+            // A node with etcd's flags derives its number from its address. If that number is
+            // taken, it adopts the one in a probe. Every second probe accepts any number.
             let offers_number = failures.count.is_multiple_of(2) && is_hash_taken(cx, &address);
             self.begin(cx, if offers_number { node } else { NodeId::ZERO }, &address, None);
         }

@@ -628,3 +628,27 @@ mod tests {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The check of a session's owner relies on this entry.
+    /// Guarantee: B14
+    #[test]
+    fn session_keeps_its_entry_across_restores() {
+        let (mut sessions, mut rows) = (Sessions::new(4), Vec::new());
+        for (offset, index, owner) in [(0, 5, None), (900, 6, Some("ann")), (700, 7, None)] {
+            sessions.set_offset(offset);
+            sessions.register(LogIndex(index), owner, None, &mut rows);
+        }
+        assert_eq!([5, 906, 707, 708].map(|id| sessions.begins_at(id).0), [5, 6, 7, 8]);
+
+        let mut reread = Sessions::new(4);
+        reread.set_offset(700);
+        for row in &rows {
+            reread.take_row(row.key(), row.value().unwrap()).unwrap();
+        }
+        assert_eq!(reread, sessions);
+    }
+}

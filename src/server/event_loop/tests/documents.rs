@@ -135,6 +135,7 @@ fn status_fields_are_written() {
         read_fault: why(),
         ..healthy.clone()
     };
+    let healthy = single_node().node.with_state(healthy);
     assert_reads::<documents::Status>(&[json!(healthy), json!(troubled)]);
     // STATUS has these as a `Document`, whose JSON does not show the fields of its type.
     assert_reads::<documents::WaitingTransfer>(&[json!(waiting)]);
