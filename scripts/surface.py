@@ -1,28 +1,26 @@
 #!/usr/bin/env python3
-"""surface.py: checks that no flag, JSON field, HTTP route, metric, or public Rust name of a release is gone.
+"""surface.py: checks that the flags, JSON fields, HTTP routes, metrics, and Rust API of the releases still exist.
 
     bash .ci/run release surface                 builds the workspace, and runs the check
-    python3 scripts/surface.py check [DIR]       DIR has the programs and libbeachdb.rlib; default: target/release
+    python3 scripts/surface.py check [DIR]       DIR has the programs; default: target/release
+    python3 scripts/surface.py rust              checks only the Rust API, which needs no programs
     python3 scripts/surface.py record COMMIT     builds the commit in target/surface, and writes tests/released/COMMIT/*.txt
 
-Each line of these files is a group, a tab, and the names in the group. The check prints each name that is gone, and then exits with 1.
-It compares names only, and no types, values, or signatures.
+The check prints each break, and then exits with 1. tests/released/README.md describes what it compares.
 """
 
-import json
 import os
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from lib import surface_flags, surface_http, surface_json, surface_rust
+from lib import rustdoc, surface_flags, surface_http, surface_json, surface_rust
 from lib.launch import Launcher, free_ports
 from lib.script import ROOT, TARGET, help_if_asked, need
 
 Surface = dict[str, set[str]]
 RELEASED = ROOT / "tests/released"
-KINDS = ["flags", "json", "routes", "metrics", "rust"]
 # Every request enters the slow log, and a busy machine causes no election.
 SETTINGS = ["--slow-log=1us", "--election-timeout=20s", "--segment-size=32MiB"]
 
@@ -57,40 +55,75 @@ def record(commit: str, work: Path) -> None:
     sources.mkdir(parents=True, exist_ok=True)
     archive = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
     subprocess.run(["tar", "-x"], input=archive, cwd=sources, check=True)
-    build = "cargo build --locked --workspace --bins --message-format=json --config profile.dev.opt-level=0 --config profile.dev.debug=false"
-    messages = map(json.loads, subprocess.check_output(build.split(), cwd=sources).splitlines())
-    crates = surface_rust.Crates([message for message in messages if message["reason"] == "compiler-artifact"], work)
-    surfaces = observe(sources / "target/debug", surface_http.list_routes(sources), work) | {"rust": surface_rust.list_names(crates)}
+    build = "cargo build --locked --workspace --bins --config profile.dev.opt-level=0 --config profile.dev.debug=false"
+    crates = rustdoc.Crates(rustdoc.document(sources, build.split(), work))
+    surfaces = observe(sources / "target/debug", surface_http.list_routes(sources), work)
+
     (RELEASED / commit).mkdir(exist_ok=True)
+    if commit != "70f3bfb":  # 3e393a0 has all of its Rust names, and is the first release whose signatures are kept.
+        (RELEASED / commit / "rust.txt").write_text(surface_rust.to_text(surface_rust.list_facts(crates)))
     for kind, surface in surfaces.items():
         lines = [f"{group}\t{' '.join(sorted(names))}\n" for group, names in sorted(surface.items()) if names]
         (RELEASED / commit / f"{kind}.txt").write_text("".join(lines))
 
 
 def read(file: Path) -> Surface:
+    """Each line is a group, a tab, and the names in the group."""
     return {group: set(names.split()) for group, names in (line.split("\t") for line in file.read_text().splitlines())}
 
 
-def check(release: Path, programs: Path, work: Path) -> bool:
-    released = {kind: read(release / f"{kind}.txt") for kind in KINDS}
-    present = observe(programs, released["routes"], work) | {"rust": surface_rust.find_names(released["rust"], programs, work)}
-    is_complete = True
-    for kind, surface in released.items():
-        gone = [f"{group}: {name}" for group, names in surface.items() for name in sorted(names - present[kind].get(group, set()))]
-        print(f"{kind} of {release.name}: {sum(map(len, surface.values()))} names, {len(gone)} gone", *gone, sep="\n  GONE ")
-        is_complete &= not gone
-    return is_complete
+def files_of(kind: str) -> list[Path]:
+    files = sorted(RELEASED.glob(f"*/{kind}.txt"))
+    if not files:
+        raise SystemExit(f"FAILED: no release in {RELEASED} has {kind}.txt")
+    return files
+
+
+def report(file: Path, released: Surface, breaks: list[str]) -> int:
+    print(f"{file.stem} of {file.parent.name}: {sum(map(len, released.values()))} checked, {len(breaks)} broken", *breaks, sep="\n  ")
+    return len(breaks)
+
+
+def check_programs(programs: Path, work: Path) -> int:
+    """Returns the number of breaks."""
+    routes: Surface = {}
+    for file in files_of("routes"):
+        for group, paths in read(file).items():
+            routes.setdefault(group, set()).update(paths)
+
+    count = 0
+    for kind, present in observe(programs, routes, work).items():
+        for file in files_of(kind):
+            released = read(file)
+            gone = [f"GONE {group}: {name}" for group, names in released.items() for name in sorted(names - present.get(group, set()))]
+            count += report(file, released, gone)
+    return count
+
+
+def check_rust(work: Path) -> int:
+    """Returns the number of breaks."""
+    # CI's `doc` part needs the same files in this directory.
+    build = ["cargo", "check", "--locked", "--workspace", "--lib", f"--target-dir={TARGET / 'lint'}"]
+    crates = rustdoc.Crates(rustdoc.document(ROOT, build, work))
+    count = 0
+    for file in files_of("rust"):
+        released = surface_rust.from_text(file.read_text())
+        count += report(file, released, list(surface_rust.find_breaks(crates, released)))
+    return count
 
 
 def main() -> None:
     arguments = sys.argv[1:]
-    help_if_asked(__doc__, (arguments[:1], len(arguments)) not in ((["check"], 1), (["check"], 2), (["record"], 2)))
-    need("curl", "rustc")
+    help_if_asked(__doc__, (arguments[:1], len(arguments)) not in ((["check"], 1), (["check"], 2), (["rust"], 1), (["record"], 2)))
+    need("cargo", "curl", "rustdoc")
     with tempfile.TemporaryDirectory() as work:
         if arguments[0] == "record":
             record(arguments[1], Path(work))
-        elif not check(RELEASED / "70f3bfb", Path(arguments[1]).resolve() if arguments[1:] else TARGET / "release", Path(work)):
-            sys.exit(1)
+            return
+        breaks = check_rust(Path(work))
+        if arguments[0] == "check":
+            breaks += check_programs(Path(arguments[1]).resolve() if arguments[1:] else TARGET / "release", Path(work))
+    sys.exit(1 if breaks else 0)
 
 
 if __name__ == "__main__":
