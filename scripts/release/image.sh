@@ -45,5 +45,7 @@ rehash "$manifest" .config
 blob "$manifest" '.layers[]' | jq -Rnc --arg config "$(blob "$manifest" .config)" --arg tag "$IMAGE_TAG" \
   '[{Config: $config, RepoTags: [$tag], Layers: [inputs]}]' > manifest.json
 rehash index.json '.manifests[0]'
+# containerd stores this name as it is, but `docker run` expands a short name before it searches.
+edit index.json ".manifests[0].annotations[\"io.containerd.image.name\"] = \"docker.io/library/$IMAGE_TAG\""
 
 reproducible_tar --mode=u=rwX,go=rX -- * > "$out"

@@ -22,6 +22,10 @@ stop_node() { # with SIGTERM for the node itself, as from an engine
   reap $node || fail_with_logs "beachd ended with $?"
 }
 
+# With the containerd store, `docker run beachdb:VERSION` finds the image only under its full name.
+name=$(tar -xOf "$file" index.json | jq -r '.manifests[0].annotations["io.containerd.image.name"]')
+[ "$name" = "docker.io/library/beachdb:$VERSION" ] || fail_with_logs "the image's name for containerd is $name"
+
 # Read as Docker's format, the archive must have the health check.
 config=$(store inspect --type image "$(store pull --quiet "docker-archive:$file")" | jq .Docker.config)
 jq -e '.User == "7400:7400" and .Healthcheck.Test[0] == "CMD"' <<< "$config" > /dev/null || fail_with_logs "wrong settings: $config"
