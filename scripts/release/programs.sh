@@ -16,6 +16,8 @@ PROGRAMS=(beachd beachctl beach-loadgen manifest_dump sst_dump wal_dump)
 [ $# = 1 ] || PROGRAMS=("${@:2}")
 cargo_home=${CARGO_HOME:-$HOME/.cargo}
 flags=(-Ctarget-feature=+crt-static -Cstrip=symbols "--remap-path-prefix=$ROOT=/beachdb" "--remap-path-prefix=$cargo_home=/cargo")
+# By default, the crate getrandom searches for its system call with dlsym. That fails in a static program, which would then need /dev/urandom.
+flags+=('--cfg=getrandom_backend="linux_getrandom"')
 # The caller's settings must not change a release. For example, .ci/run turns LTO off.
 unset "${!CARGO_PROFILE_@}" CARGO_INCREMENTAL CFLAGS
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}")

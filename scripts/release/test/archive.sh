@@ -12,6 +12,9 @@ wait_for_port
 must 'beachctl --timeout 30s put a b'
 expect b 'beachctl get a'
 
+say "the client needs no file of the system, not even /dev/urandom"
+expect b 'chroot /usr/local/bin /beachctl get a'
+
 say "the archive is complete"
 must 'cd /usr/local && sha256sum --quiet --check share/doc/beachdb/SHA256SUMS'
 for program in beachd beachctl beach-loadgen manifest_dump sst_dump wal_dump; do
