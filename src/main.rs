@@ -25,6 +25,7 @@ fn main() {
     // The event loop runs in this thread.
     CachingAllocator::cache_in_this_thread();
     os::release_large_blocks();
+    os::use_builtin_name_lookup();
     std::process::exit(run());
 }
 

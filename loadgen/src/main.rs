@@ -192,6 +192,7 @@ impl TargetName {
 }
 
 fn main() -> ExitCode {
+    beachdb_env::os::use_builtin_name_lookup();
     let args = beachdb_terminal::pages::parse::<Args>();
     if let Some(Command::Compare { a, b }) = &args.command {
         return compare(a, b);

@@ -4,6 +4,7 @@ use clap::CommandFactory;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    beachdb_env::os::use_builtin_name_lookup();
     beachdb_server::end_by_signals();
     beachdb_ctl::main(&[beachdb_server::Cli::command()])
 }

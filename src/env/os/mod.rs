@@ -20,6 +20,7 @@ mod home;
 mod in_place;
 mod jobs;
 mod lane_limit;
+mod name_lookup;
 #[cfg(target_os = "linux")]
 mod turns;
 mod usage;
@@ -30,6 +31,7 @@ pub use disk::OsDisk;
 pub use home::{expand_home, path_parser};
 pub use jobs::OsJobs;
 pub use lane_limit::LaneLimit;
+pub use name_lookup::use_builtin_name_lookup;
 #[cfg(target_os = "linux")]
 pub use turns::take_turns;
 pub use usage::{Usage, boot_id, usage, wall_clock};
