@@ -9,18 +9,20 @@
 # package       installation, first start, reboot, and removal of the package, under systemd
 # upgrade       the package over the data and the unit of commit 70f3bfb
 # backup        the timer for nightly backups
+# lookup        host names, on a system that has a further NSS module
 # image         the container image
 # git           cargo install from a git URL
 # crates        cargo install from the packaged crates
 # reproducible  a second build gives the same bytes
 #
-# The last three tests compile everything. The first four need the packages debootstrap and systemd-container, and keep an empty Debian system
-# in $DEBIAN (target/debian). They install nothing on this machine. The release is in $DIST (target/dist).
+# The last three tests compile everything. The first five run once for each of $SUITES (bookworm trixie), which are Debian 12 and 13.
+# They need the packages debootstrap and systemd-container, and keep the empty systems in $DEBIAN (target/debian).
+# They install nothing on this machine. The release is in $DIST (target/dist).
 # The last line is `N passed, N failed`. The exit code is 1 if a test failed, and 3 if the tests cannot run here.
 set -euo pipefail
 . "$(dirname "$0")/../lib/script.sh"
 help_if_asked "$@"
-ALL=(archive package upgrade backup image git crates reproducible)
+ALL=(archive package upgrade backup lookup image git crates reproducible)
 [ $# -gt 0 ] || set -- "${ALL[@]}"
 for test; do [[ " ${ALL[*]} " = *" $test "* ]] || usage; done
 DIST=$(realpath -m "${DIST:-$ROOT/target/dist}") DEBIAN=$(realpath -m "${DEBIAN:-$ROOT/target/debian}")
@@ -28,28 +30,35 @@ export DIST DEBIAN
 cd "$ROOT/scripts/release/test"
 unshare --net --mount --pid --fork true || cannot_run "the tests need root, and namespaces"
 
-make_debian() {
-  local mirror
+make_debian() { # SUITE
+  local mirror partial=$DEBIAN/$1.partial
   # shellcheck disable=SC2016 # apt-get expands it
   mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Label: Debian' | sed -n 1p)
-  rm -rf "$DEBIAN.partial"
-  # Without a Debian mirror in apt's sources, debootstrap uses its default.
-  unshare --mount debootstrap --variant=minbase --include=systemd,systemd-sysv bookworm "$DEBIAN.partial" ${mirror:+"$mirror"}
-  mv "$DEBIAN.partial" "$DEBIAN"
+  rm -rf "$partial"
+  mkdir -p "$DEBIAN"
+  # Without a Debian mirror in apt's sources, debootstrap uses its default. The last two packages are for lookup.sh.
+  unshare --mount debootstrap --variant=minbase --include=systemd,systemd-sysv,libnss-myhostname,dnsmasq-base "$1" "$partial" ${mirror:+"$mirror"}
+  mv "$partial" "$DEBIAN/$1"
 }
-if [[ $* =~ archive|package|upgrade|backup ]]; then
-  need debootstrap systemd-nspawn
-  [ -d "$DEBIAN" ] || make_debian
-fi
 
 passed=0 failed=0
+run_test() { # TITLE SCRIPT ARGUMENT…
+  echo "=== $1"
+  if bash "${@:2}"; then passed=$((passed + 1)); else failed=$((failed + 1)); echo "$1 FAILED"; fi
+}
+
 for test; do
-  echo "=== $test"
   case $test in
-    git | crates) command=(cargo.sh "$test") ;;
-    *) command=("$test.sh") ;;
+    git | crates) run_test "$test" cargo.sh "$test" ;;
+    image | reproducible) run_test "$test" "$test.sh" ;;
+    *)
+      need debootstrap systemd-nspawn
+      for suite in ${SUITES:-bookworm trixie}; do
+        [ -d "$DEBIAN/$suite" ] || make_debian "$suite"
+        SUITE=$suite run_test "$test on $suite" "$test.sh"
+      done
+      ;;
   esac
-  if bash "${command[@]}"; then passed=$((passed + 1)); else failed=$((failed + 1)); echo "$test FAILED"; fi
 done
 echo "$passed passed, $failed failed"
 [ $failed = 0 ]

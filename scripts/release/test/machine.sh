@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# A disposable Debian system for the tests of a release: a copy of $DEBIAN in a container without a network. This file includes launch.sh.
+# A disposable Debian system for the tests of a release: a copy of $DEBIAN/$SUITE in a container without a network. This file includes launch.sh.
 
 # shellcheck source=../../lib/launch.sh
 . "$(dirname "${BASH_SOURCE[0]}")/../../lib/launch.sh"
@@ -8,6 +8,7 @@
 
 DIST=${DIST:-$ROOT/target/dist}
 DEBIAN=${DEBIAN:-$ROOT/target/debian}
+SUITE=${SUITE:-bookworm}
 make_work_dir "${TMPDIR:-/tmp}"
 MACHINE=$WORK_DIR/root
 mapfile -t CGROUPS < <(awk -v name=beach-$$ '$3 == "cgroup2" || $4 ~ /name=systemd/ { print $2 "/" name }' /proc/mounts)
@@ -18,7 +19,7 @@ new_machine() { # TITLE: the release's files are in /root, which is the director
   say "$1"
   shut_down
   rm -rf "$MACHINE"
-  cp -a "$DEBIAN" "$MACHINE"
+  cp -a "$DEBIAN/$SUITE" "$MACHINE"
   cp "$DIST"/{"$ARCHIVE","$PACKAGE"} "$ROOT/tests/released/70f3bfb.tar.gz" "$MACHINE/root"
 }
 

@@ -36,8 +36,9 @@ expect_old_data
 expect /usr/local/bin/beachd "$PROGRAM"
 
 say "the steps of docs/install.md switch it to the package"
+must 'systemctl stop beachd && chown -R beachdb: /var/lib/beachd/' # on Debian 13, the old unit's files belong to nobody
 must 'rm /etc/systemd/system/beachd.service /usr/local/bin/beachd'
-must 'systemctl reenable beachd && systemctl restart beachd'
+must 'systemctl reenable beachd && systemctl start beachd'
 expect_old_data
 expect /usr/bin/beachd "$PROGRAM"
 expect 'directory beachdb' 'stat -c "%F %U" /var/lib/beachd'
