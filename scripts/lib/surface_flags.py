@@ -30,12 +30,22 @@ def subcommands_in(text: str) -> dict[str, list[str]]:
     return {name: listed("alias(?:es)?", about) for name, about in rows if name != "help"}
 
 
+def etcd_flags_in(text: str) -> set[str]:
+    """The flags that `beachd etcd` accepts. A translated flag has a second entry, so that it cannot become an ignored one."""
+    translated = re.findall(r"^  (--[\w-]+)", text.split("\nTranslated:")[1].split("\n\n")[0], re.MULTILINE)
+    ignored = text.split("\nIgnored")[1].split(":\n", 1)[1].split("\n\n")[0].split()
+    return {*translated, *(f"{flag}=translated" for flag in translated), *(f"--{name}" for name in ignored)}
+
+
 def list_flags(programs: Path) -> dict[str, set[str]]:
     surface = {}
     commands = [[program] for program in PROGRAMS]
     while commands:
         command = commands.pop()
         text = subprocess.check_output([programs / command[0], *command[1:], "--help"], env={"NO_COLOR": "1"}, text=True)
+        if command == ["beachd", "etcd"]:
+            surface["beachd etcd"] = etcd_flags_in(text)
+            continue
         subcommands = subcommands_in(text)
         surface[" ".join(command)] = options_in(text).union(subcommands, *subcommands.values())
         commands += [[*command, name] for name in subcommands]

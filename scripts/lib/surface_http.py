@@ -41,9 +41,13 @@ def list_routes(sources: Path) -> dict[str, set[str]]:
     etcd = (sources / "src/etcd/route.rs").read_text().split("#[cfg(test)]")[0]
     table = etcd.split("\nmethods! {")[1].split("}")[0]
     prefixes = re.findall(r'"(/v3\w*/)"', etcd)
+    # The requests of `find_routes` show which port serves each of these.
+    paths = set(re.findall(r'"(/\w*)"', pages + etcd))
+    checks = re.findall(r'"([a-z]+_[a-z]+)"', (sources / "src/etcd/probe.rs").read_text().split("#[cfg(test)]")[0])
+    paths |= {f"/{probe}/{check}" for probe in ("livez", "readyz") for check in checks}
     return {
-        "http GET": set(re.findall(r'"(/\w*)" =>', pages)),
-        "listen GET": set(re.findall(r'"(/\w+)" =>', etcd)),
+        "http GET": paths,
+        "listen GET": paths,
         "listen POST": {prefix + path for prefix in prefixes for path in re.findall(r'"(\w[^"\s]*)"', table)},
         "listen gRPC": set(re.findall(r'"(/\S+)"', table)),
     }
@@ -52,7 +56,7 @@ def list_routes(sources: Path) -> dict[str, set[str]]:
 def is_served(method: str, address: str, path: str) -> bool:
     """A call has an invalid body, so that it does not wait."""
     if method == "GET":
-        return request(f"http://{address}{path}").split()[1] == "200"
+        return request(f"http://{address}{path}", "--head", "--request", "GET").split()[1] == "200"  # The body of /events never ends.
     if method == "POST":
         return "Content-Type: application/json" in request(f"http://{address}{path}", "--data", "[")  # An unknown path gets plain text.
     return call_grpc(address, path) != call_grpc(address, "/no.Such/Call")

@@ -31,6 +31,8 @@ ctl history c
 ctl lease revoke $(number lease < lease)
 ctl history trim $(ctl put e 1 | number last_seq)
 ctl load --tsv - <<< $'f\t1'
+ctl export f | tee exported
+ctl import exported
 ctl elect chief --leader
 until_first_line lock door
 until_first_line elect chief me
@@ -60,6 +62,7 @@ ctl ping
 ctl compact
 ctl verify
 ctl checkpoint copy
+ctl backup saved
 ctl trace dump events
 ctl member add 2=$PEER
 ctl member list
