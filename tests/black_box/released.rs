@@ -2,12 +2,16 @@
 //! find every key and value in them, know their users, and write on.
 
 mod imported;
+mod ranges;
+mod restored;
 
 use crate::etcd::json::{Http, b64};
 use beachdb::base::NodeId;
 use beachdb::base::access::Token;
 use beachdb::client::{AdminRequest, Client, ClientError, ClientOptions, Login, ScanOptions};
+use beachdb::engine::manifest::{self, Replay};
 use beachdb::engine::{Db, DbOptions};
+use beachdb::env::os::OsDisk;
 use beachdb::proto::{ErrorCode, text};
 use serde_json::{Value, json};
 use std::any::type_name;
@@ -123,6 +127,18 @@ fn client(at: SocketAddr, login: Option<Login>) -> Result<Client, ClientError> {
 fn dump(client: &mut Client) -> Contents {
     let entries = client.scan(ScanOptions::default()).map(|entry| entry.expect("a scan"));
     entries.map(|entry| (entry.key.to_vec(), entry.value.to_vec())).collect()
+}
+
+/// Reads the manifest of a node that is not running. Also returns the highest version of its edits.
+fn read_manifest(data: &Path) -> (Replay, u8) {
+    let (disk, dir) = (OsDisk::new(), data.join("engine"));
+    let number = manifest::read_current(&disk, &dir).expect("valid").expect("a manifest");
+    let path = dir.join(format!("{number:016x}.manifest"));
+    let mut version = 0;
+    let replay = manifest::replay(&disk, &path, Some(number), &mut |found, _| {
+        version = version.max(found.edit.version());
+    });
+    (replay.expect("valid"), version)
 }
 
 /// Not by `assert_eq`, which would print megabytes.

@@ -63,6 +63,11 @@ scan() { # DIR NODE SETTING…: what the release finds in a copy of the director
   crash 7400
   rm -r copy
 }
+pack() { # DIR ARCHIVE
+  mkdir -p sparse
+  cp -r --sparse=always "$1" sparse # the log's zeros take no space
+  tar --create --sparse --owner=0 --group=0 --sort=name -C sparse "$1" | gzip -9 > "$2"
+}
 
 # One node, whose clients must log in, and a checkpoint of it.
 at=127.0.0.1:7400
@@ -189,9 +194,43 @@ cp -r --sparse=always kept/imported copy # a backup flushes the log
 start copy 7400; ready 7400
 ctl backup kept/imported.backup
 crash 7400
+rm -r copy
+unset ETCDCTL_USER BEACHCTL_USER BEACHCTL_TOKEN_FILE token
+
+# Two restored nodes. One has never run, so the entry that begins its new history is only in the log. The other has flushed this entry,
+# and was killed after a put.
+"$BIN/beachd" restore --from kept/history-checkpoint --data-dir kept/restored-unstarted --cluster-id new --no-start >> said
+cp -r --sparse=always kept/restored-unstarted kept/restored-killed
+calls=kept/restored.calls
+start kept/restored-killed 7400 --cluster-id new; ready 7400
+keep maintenance/alarm '{"action": "DEACTIVATE", "alarm": "NOSPACE", "memberID": 7}'
+keep kv/put '{"key": "YWZ0ZXI=", "value": "aXQ="}'
+keep kv/range '{"key": "AA==", "range_end": "AA=="}'
+crash 7400
+
+# One node whose range deletes share a sequence number, and two backups of it. The keys of a/ have 8 MiB, which is all that a
+# transaction deletes with tombstones. Therefore b/ and c/ get range deletes.
+mkdir ranges
+memtable=64MiB start ranges/node 7400 --compression lz4; ready 7400
+seq -f $'a/%08190g\tv' 1024 | ctl load --tsv -
+for key in b/1 c/1 d/1; do ctl put $key v; done
+compact
+printf '\ndel a/ a0\ndel b/ b0\ndel c/ c0\n\n\n' | etcd txn
+ctl backup ranges/snapshot-4.backup
+crash 7400
+# The first and last keys of these tables exceed 8 MiB, so the description omits them.
+cp -r --sparse=always ranges/node copy
+memtable=64MiB start copy 7400 --compression lz4 --history 1d; ready 7400
+for table in $(seq 100 619); do
+  ctl put "$(printf 'e/%d%08187d' "$table" 0)" v
+  ctl compact "e/$table" "e/$((table + 1))"
+done
+ctl backup ranges/snapshot-5.backup
+crash 7400
+pack ranges kept/ranges.tar.gz # large when unpacked, so only its own tests do that
 
 for current in kept/*/engine/CURRENT; do
   echo "$current"; "$BIN/manifest_dump" "${current%/*}" | sed -n '/^  state after/,$p' | cut -c1-150
 done
-cp -r --sparse=always kept "$NAME" # the log's zeros take no space
-tar --create --sparse --owner=0 --group=0 --sort=name "$NAME" | gzip -9 > "$HERE/$NAME.tar.gz"
+mv kept "$NAME"
+pack "$NAME" "$HERE/$NAME.tar.gz"
