@@ -1,6 +1,6 @@
-//! A rolling upgrade under etcd's Go client, from the first release with etcd's API.
+//! A rolling upgrade under etcd's Go client, from each release with etcd's API.
 
-use super::{SECOND, build, restart};
+use super::{SECOND, THIRD, build, restart};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -80,10 +80,20 @@ fn post(endpoint: &str, path: &str, token: &str, body: &str) -> Value {
 #[test]
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
 fn revisions_leases_passwords_and_watches_survive() {
+    upgrade_under_etcdctl(SECOND);
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+fn etcd_clients_survive_from_3e393a0() {
+    upgrade_under_etcdctl(THIRD);
+}
+
+fn upgrade_under_etcdctl(commit: &str) {
     if !has_program("etcdctl", "etcd-client") || !has_program("curl", "curl") {
         return;
     }
-    let Some(old) = or_skip(build(SECOND)) else { return };
+    let Some(old) = or_skip(build(commit)) else { return };
     let mut cluster = Cluster::prepared(3);
     cluster.be_patient();
     cluster.nodes.iter_mut().for_each(|node| node.program = Some(old.clone()));
@@ -130,7 +140,8 @@ fn revisions_leases_passwords_and_watches_survive() {
         assert_eq!(etcdctl.get("load", revision), value);
     }
     let has_dot = |token: &Value| token.as_str().expect("a token").contains('.');
-    assert!(!has_dot(&old_token) && has_dot(&log_in()), "the two versions have different tokens");
+    assert_eq!(has_dot(&old_token), commit != SECOND, "only 70f3bfb has the older kind of token");
+    assert!(has_dot(&log_in()));
     let read = post(&endpoint, "kv/range", old_token.as_str().unwrap(), r#"{"key": "bG9hZA=="}"#);
     assert_eq!(read["count"], "1", "the token of the old version: {read}");
     etcdctl.run(&[LOGIN, "lease", "keep-alive", "--once", lease]).unwrap();
