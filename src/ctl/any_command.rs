@@ -26,7 +26,10 @@ impl AnyCommand {
     pub fn run(&self, session: &mut Session) -> Result<(), Failure> {
         match self {
             Self::Released(command) => crate::run(session, command),
-            Self::MemberUpdate(member) => update::run(session, member),
+            Self::MemberUpdate(member) => {
+                session.enter_region()?;
+                update::run(session, member)
+            }
         }
     }
 }

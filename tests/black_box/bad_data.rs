@@ -205,14 +205,14 @@ fn a_newer_format_is_refused_with_the_version_it_has() {
         copy_dir(&good, &data);
         let file = pick(&data, what);
         edit(&file, |bytes| match what {
-            "IDENTITY" => text(bytes, "identity 1", "identity 4"),
+            "IDENTITY" => text(bytes, "identity 4", "identity 5"),
             "CURRENT" => text(bytes, "current 1", "current 2"),
             "sst" => table(bytes),
             _ => segment(bytes),
         });
         match what {
             "sst" => assert_found_by_reading(&data, &name(&file), &["version", "4"]),
-            "IDENTITY" => assert_refused(&data, &name(&file), &["version", "4"]),
+            "IDENTITY" => assert_refused(&data, &name(&file), &["version", "5"]),
             _ => assert_refused(&data, &name(&file), &["version", "2"]),
         }
     }

@@ -207,7 +207,7 @@ fn a_wiped_node_is_replaced_by_one_command_and_one_that_is_only_down_is_not() {
     // removed.
     let others = cluster.nodes.iter().filter(|node| node.id != wiped);
     let others: Vec<String> = others.map(|node| node.listen.to_string()).collect();
-    cluster.spawn_with(wiped, &[]);
+    cluster.spawn_with(wiped, &["--cluster-id", "unclaimed"]);
     wait_until("a cluster of its own", || {
         let ran = ctl_at(&others.join(","), &["member", "replace", &name]);
         assert!(ran.code == Some(1) && ran.stderr.contains("nothing was changed"), "{ran:?}");

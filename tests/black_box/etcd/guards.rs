@@ -263,8 +263,8 @@ fn etcd_commands_without_effect_need_an_admin() {
         let header = user.map_or(String::new(), |name| login_header(&daemon, name));
         Http::connect(daemon.listen).post_with(path, &header, &request.to_string()).0
     };
+    assert_eq!(call(None, "auth/status", &json!({})), 200, "as in etcd 3.7");
     for (path, request) in [
-        ("auth/status", json!({})),
         ("maintenance/transfer-leadership", json!({"targetID": 1})),
         ("maintenance/alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"})),
         ("maintenance/alarm", json!({"action": "DEACTIVATE", "alarm": "CORRUPT"})),

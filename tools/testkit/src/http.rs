@@ -13,7 +13,7 @@ pub fn http_get(to: SocketAddr, path: &str) -> String {
 pub fn try_http_get(to: SocketAddr, path: &str) -> std::io::Result<String> {
     let mut socket = TcpStream::connect(to)?;
     socket.set_read_timeout(Some(PATIENCE))?;
-    write!(socket, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n")?;
+    write!(socket, "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")?;
     let mut text = String::new();
     socket.read_to_string(&mut text)?;
     Ok(text)
