@@ -16,6 +16,9 @@
 //! The clock must outrun a cluster, but Lua's cjson writes only 14 digits of a number. At 200,000
 //! revisions a second, the clock has at most 14 digits until the year 2041.
 //!
+//! A bump or a split puts a history ahead of the clock. Its data records this *lead*, and each
+//! restore of that data keeps it.
+//!
 //! Layout: `proto-spec/batch.md`, *New history*.
 
 use crate::batch::FLAG_NEW_HISTORY;
@@ -27,6 +30,8 @@ use bytes::Bytes;
 
 /// The start of the year 2026 in Unix time. An earlier time is wrong.
 const EPOCH_MS: u64 = 1_767_225_600_000;
+/// December 2026. No history recorded its clock before this time.
+const FIRST_RECORD_MS: u64 = 1_796_083_200_000;
 const REVISIONS_PER_MS: u64 = 200;
 /// The first revision that Lua's cjson rounds.
 const FIFTEEN_DIGITS: u64 = 100_000_000_000_000;
@@ -71,18 +76,33 @@ impl NewHistory {
         before.saturating_add(since).min(Self::MAX_BASE.0)
     }
 
+    /// The reading of the revision clock; 0 if the time was unknown.
+    #[must_use]
+    pub const fn clock(self) -> u64 {
+        self.clock
+    }
+
+    /// Adds the lead of the previous history, which skipped to `base` at this reading of the clock.
+    #[must_use]
+    pub fn after(self, base: SequenceNumber, clock: u64) -> Self {
+        if self.clock == 0 {
+            return self;
+        }
+        let lead = base.0.saturating_sub(clock.max(Self::clock_at(FIRST_RECORD_MS)));
+        Self { bump: self.bump + lead, ..self }
+    }
+
     /// The last revision that is skipped, if the data ends at `last`.
     #[must_use]
     pub fn base(self, SequenceNumber(last): SequenceNumber) -> SequenceNumber {
-        let base = if self.clock == 0 {
-            last + RECOVERED_SEQ_STEP
-        } else if self.clock < last {
-            // The sum still grows with each restore of this data.
+        SequenceNumber(if self.clock == 0 {
+            last + RECOVERED_SEQ_STEP + self.bump
+        } else if self.clock + self.bump < last {
+            // The sum grows with each restore, until the clock has passed the data.
             last + self.clock.max(MIN_JUMP)
         } else {
-            self.clock.max(last + MIN_JUMP)
-        };
-        SequenceNumber(base + self.bump)
+            (self.clock + self.bump).max(last + MIN_JUMP)
+        })
     }
 
     /// What the operator must know about the jump from `last`, if it is unusual.
@@ -90,11 +110,18 @@ impl NewHistory {
     pub fn warning(self, last: SequenceNumber) -> Option<String> {
         let base = self.base(last);
         let mut warnings = Vec::new();
-        if self.clock != 0 && self.clock < last.0.max(Self::clock_at(EPOCH_MS)) {
+        if self.clock != 0 && self.clock + self.bump < last.0 {
             warnings.push(format!(
-                "the clock of this machine is behind the data, which ends at revision {last}. If \
-                 the clock is wrong, the new revisions may be lower than those of another restore"
+                "the clock of this machine is behind the data, so the revision jumps far ahead. If \
+                 the clock is wrong, correct it, and repeat a restore before you start the node. \
+                 Otherwise, a later restore of this or older data needs --bump-revision {last}"
             ));
+        } else if (1..Self::clock_at(EPOCH_MS)).contains(&self.clock) {
+            warnings.push(
+                "the clock of this machine is before 2026, so the new revisions may be lower than \
+                 those of an earlier restore. Correct it, and repeat a restore before you start the node"
+                    .to_owned(),
+            );
         }
         if base.0 >= FIFTEEN_DIGITS {
             warnings.push(
@@ -150,6 +177,20 @@ mod tests {
         let first = at(EPOCH_MS + YEAR_MS).base(SequenceNumber(9_000_000));
         let second = at(EPOCH_MS + YEAR_MS + 1_000).base(SequenceNumber(5));
         assert_eq!(second.0 - first.0, 200_000);
+    }
+
+    /// Guarantee: B3
+    #[test]
+    fn restores_keep_the_lead_of_their_data() {
+        let now = EPOCH_MS + YEAR_MS;
+        let bumped = NewHistory::new(ClusterUid(7), Some(now), 2_000_000);
+        let base = bumped.base(SequenceNumber(5));
+        // The clock passes the data after 10 s.
+        for seconds in 1..20 {
+            let next = at(now + seconds * 1_000).after(base, bumped.clock());
+            assert_eq!(next.base(base.next()).0, base.0 + seconds * 200_000);
+            assert_eq!(next.warning(base.next()), None);
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use super::config::{Config, Formation, Values};
 use super::next_steps::{Host, split_region};
 use super::{Advertised, advertised};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
+use beachdb_base::limits::{MAX_SESSIONS, MAX_SPLIT_KEY_BYTES};
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::{ClusterUid, NodeId, RegionId, SequenceNumber};
 use beachdb_engine::{Engine, EngineOptions};
@@ -169,7 +169,9 @@ pub fn run(
         (None, false) => "The revision jumps, and older ones count as compacted".to_owned(),
     };
     let others = match options.planned_voters.is_empty() {
-        true => "Then add other nodes, which start on empty directories",
+        true => {
+            "Restore no other node. Start the others on empty directories, and add them unless --initial-cluster lists them"
+        }
         false => "Then start the other nodes on empty directories. This node adds them",
     };
     Ok(writeln!(
@@ -197,13 +199,20 @@ pub(crate) fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
     if options.keeps_revision {
         return;
     }
-    // The start of the node reports an engine that cannot be read.
-    let Ok(engine) = Engine::open_to_look(env, EngineOptions::new(dir.join("engine"))) else {
-        return;
-    };
     let history = NewHistory::new(ClusterUid::NONE, env.clock.wall_ms(), options.bump_revision);
-    if let Some(warning) = history.warning(engine.last_seq()) {
-        print_progress(&format!("warning: {warning}"));
+    // The start of the node reports files that cannot be read.
+    let warning = |dir: &Path| {
+        let engine = Engine::open_to_look(env, EngineOptions::new(dir.join("engine"))).ok()?;
+        let rows = node::Replicated::from_rows(MAX_SESSIONS, &engine.internal_rows().ok()?).ok()?;
+        rows.with_lead(history).warning(engine.last_seq())
+    };
+
+    let further = node::hosted(&*env.disk, dir).unwrap_or_default();
+    let further = further.into_iter().map(|region| node::region_dir(dir, region));
+    for dir in std::iter::once(dir.to_path_buf()).chain(further) {
+        if let Some(warning) = warning(&dir) {
+            print_progress(&format!("warning: {}: {warning}", dir.display()));
+        }
     }
 }
 

@@ -92,7 +92,7 @@ fn each_restore_raises_the_revision() {
     let (advised, _) = restart(&mut a, &older, advice.split_once(" or more").unwrap().0);
     let (last, warnings) = restart(&mut a, &newer, "");
     assert!(bumped < advised && advised < last, "{bumped} {advised} {last}");
-    assert!(warnings.contains("is behind the data"), "{warnings}");
+    assert!(last < bumped + 1_000_000_000 && warnings.is_empty(), "{last} {warnings}");
 }
 
 /// Guarantee: B14

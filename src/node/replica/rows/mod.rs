@@ -88,6 +88,8 @@ const HISTORY_ROW: u8 = b'h';
 const FLOOR_ROW: u8 = b'c';
 /// The byte after [`RESERVED_KEY_PREFIX`] in the key of the offset of session ids.
 const SESSION_OFFSET_ROW: u8 = b'i';
+/// The byte after [`RESERVED_KEY_PREFIX`] in the key of the revision clock at the last restore.
+const HISTORY_CLOCK_ROW: u8 = b'w';
 
 /// The verdict on an entry that is [taken](Replicated::takes). It depends on the state before the
 /// entry.
@@ -293,6 +295,8 @@ pub struct Replicated {
     /// The last sequence number that `beachd recover` or `restore` has skipped; 0 if neither
     /// created this cluster.
     history_from: SequenceNumber,
+    /// The revision clock at the last restore or recovery; 0 if it is unknown.
+    history_clock: u64,
     /// The versions from this sequence number on are kept
     /// ([`history`](crate::replica::apply::history)); `None`: an earlier version has created the
     /// cluster, and its history has not begun.
@@ -341,6 +345,7 @@ impl Replicated {
             Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
             Some([HISTORY_ROW]) => self.history_from = SequenceNumber(decode_number(key, value)?),
             Some([SESSION_OFFSET_ROW]) => self.sessions.set_offset(decode_number(key, value)?),
+            Some([HISTORY_CLOCK_ROW]) => self.history_clock = decode_number(key, value)?,
             Some([FLOOR_ROW]) => self.floor = Some(SequenceNumber(decode_number(key, value)?)),
             _ => return Err(RowError::new(key, "this version has no row with such a key")),
         }
@@ -651,9 +656,21 @@ impl Replicated {
     /// have kept some of them.
     fn begin_history(&mut self, history: NewHistory, last: SequenceNumber) {
         self.uses(FEATURE_SEQ_STEP);
-        self.history_from = history.base(last);
+        self.history_from = self.with_lead(history).base(last);
         let from = self.history_from.0.to_be_bytes();
         self.rows.push(InternalOp::put(&[HISTORY_ROW], from.to_vec()));
+        if history.clock() != 0 {
+            self.history_clock = history.clock();
+            let clock = self.history_clock.to_be_bytes();
+            self.rows.push(InternalOp::put(&[HISTORY_CLOCK_ROW], clock.to_vec()));
+        }
+    }
+
+    /// The next history, which keeps this one's lead over the revision clock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_lead(&self, next: NewHistory) -> NewHistory {
+        next.after(self.history_from, self.history_clock)
     }
 
     /// New sessions get ids that the lost entries have not used.
