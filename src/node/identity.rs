@@ -11,12 +11,12 @@
 //!   [`Recovery`](crate::Recovery), and a split each add their line before they change any data,
 //!   and remove it when they have finished. The line of a removed replica stays.
 //! - The first start removes *beginning* and sets the [`Origin`], before the node sends any message.
-//! - A running node changes the file only after a [`Claim`], or to take another number while it is
-//!   blank.
+//! - A running node changes the file only to record a [`Claim`] or its removal, or to take another
+//!   number while it is blank.
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
 
-use beachdb_base::{ClusterUid, NodeId, ReplicaId, checksum};
+use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, checksum};
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
 use std::fmt::Write as _;
 use std::io;
@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 pub(crate) use beachdb_engine::db::NODE_FILE as NAME;
 
 const MAGIC: &str = "beachdb-identity";
-/// The newest format version: with *origin*.
+/// The newest format version: with *origin* or *left*.
 const VERSION: u32 = 4;
 /// The one with *splitting* or *removed*.
 const REGIONS_VERSION: u32 = 3;
@@ -234,6 +234,8 @@ pub(crate) struct IdentityFile {
     /// The replica was removed from its region.
     pub removed: bool,
     pub origin: Option<Origin>,
+    /// The node is no longer a member, as of this entry. It keeps its data.
+    pub left: Option<LogIndex>,
 }
 
 /// How the cluster in a directory began, as long as this affects the node's state.
@@ -363,6 +365,7 @@ impl IdentityFile {
             splitting: false,
             removed: false,
             origin: None,
+            left: None,
         }
     }
 
@@ -385,7 +388,7 @@ impl IdentityFile {
 
     /// The oldest format version that has all of these lines.
     const fn version(&self) -> u32 {
-        if self.origin.is_some() {
+        if self.origin.is_some() || self.left.is_some() {
             VERSION
         } else if self.splitting || self.removed {
             REGIONS_VERSION
@@ -422,6 +425,9 @@ impl IdentityFile {
         }
         if let Some(origin) = self.origin {
             writeln!(text, "origin {}", origin.encode()).expect("writing to a string");
+        }
+        if let Some(at) = self.left {
+            writeln!(text, "left {at}").expect("writing to a string");
         }
         let crc = checksum::crc32c(text.as_bytes());
         writeln!(text, "crc32c {crc:08x}").expect("writing to a string");
@@ -465,6 +471,11 @@ impl IdentityFile {
         });
         let origin = origin.transpose()?;
         let at = lines.offset;
+        let left = lines.optional_field("left")?.map(|text| {
+            text.parse().map(LogIndex).map_err(|_| lines.corrupt(at, "a number".into(), text))
+        });
+        let left = left.transpose()?;
+        let at = lines.offset;
         let expected = format!("{:08x}", checksum::crc32c(&text[..at]));
         let found = lines.field("crc32c")?;
         if found != expected {
@@ -474,8 +485,17 @@ impl IdentityFile {
             return Err(lines.corrupt(lines.offset, "the end of the file".into(), "more bytes"));
         }
         let identity = Identity { cluster_id, node_id, incarnation, joining };
-        let file =
-            Self { identity, moving, recovering, restoring, beginning, splitting, removed, origin };
+        let file = Self {
+            identity,
+            moving,
+            recovering,
+            restoring,
+            beginning,
+            splitting,
+            removed,
+            origin,
+            left,
+        };
         if version != file.version() {
             return Err(lines.corrupt(0, format!("version {}", file.version()), stated));
         }
@@ -637,6 +657,7 @@ mod tests {
             beginning: true,
             splitting: true,
             removed: true,
+            left: Some(LogIndex(9)),
             origin: Some(Origin::Claimed(Claim { member: NodeId(3), by: ClusterUid(0xab) })),
         };
         let text = file.encode().into_bytes();

@@ -359,6 +359,11 @@ impl Config {
         self.has_etcd_flags
     }
 
+    /// Whether etcd's flags name no peer address for a member, so that this one is only a guess.
+    pub(crate) fn guesses_peer_address(&self) -> bool {
+        self.has_etcd_flags && self.settings.find(&settings::ADVERTISE_PEER).is_none()
+    }
+
     /// Whether the operator has chosen an address at which other nodes reach this one.
     pub(crate) fn has_peer_address(&self) -> bool {
         let is_given = self.settings.origin(settings::PEER_LISTEN.setting.name) != Origin::Default;

@@ -36,7 +36,8 @@ impl fmt::Display for BelongsToEtcd {
             "{dir} is a data directory of etcd, which beachd neither reads nor changes. Move the data to another directory with a snapshot:
   etcdctl snapshot save etcd.db                              while etcd runs
   beachd restore --from etcd.db --data-dir NEW --no-start    on one member only; to keep etcd's settings, add `--` and its flags
-Then start that member with --data-dir NEW, and all others on empty directories. Its --initial-cluster must list all members.
+Then start that member with --data-dir NEW, and with all members in --initial-cluster. Start the others on empty directories,
+with --initial-cluster-state existing.
 If the cluster already runs BeachDB, start this node on an empty directory instead."
         )
     }

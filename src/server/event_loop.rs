@@ -824,7 +824,8 @@ impl<S: Service> EventLoop<S> {
                         self.peers.begin(now, to, cluster, members);
                     }
                     Action::Introduce { token, node, address } => {
-                        self.peers.introduce(now, node, &address, token);
+                        let is_claim = self.service.claims(beachdb_base::NodeId::ZERO, &address);
+                        self.peers.introduce(now, node, &address, token, is_claim);
                     }
                     Action::StartRegion(region) => self.start_region(region)?,
                     Action::Removed => self.removed(now),

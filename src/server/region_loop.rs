@@ -350,5 +350,8 @@ fn open_node(
     };
     let mut node = Node::open(node, env.clone())?;
     node.listen_for_claims(listen_ns);
+    if config.guesses_peer_address() {
+        node.keep_published_address();
+    }
     Ok(node)
 }

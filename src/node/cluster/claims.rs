@@ -9,42 +9,38 @@
 //! | has founded a cluster without data, and is its only voter | It stops serving |
 //! | belongs to any other cluster | It logs a warning |
 //!
-//! Invariants:
-//! - A node claims only members of its Raft membership. They have answered a handshake, so the
-//!   address in a mistyped `member add` is never claimed.
-//! - The first two effects begin at once, and a job then records them in IDENTITY. If the job
-//!   fails, the next claim repeats it.
+//! A node claims the members of its Raft membership. They have answered a handshake, so the address
+//! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
+//! that it invites, but the driver reports such a claim only to a blank node.
 
-use crate::identity::{Claim, IdentityFile, Origin};
+use crate::NodeState;
+use crate::identity::Claim;
 use crate::replica::Replica;
-use crate::replica::jobs::JobOwner;
 use crate::replica::machine::MachineState;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use crate::{IdentityError, NodeState};
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId};
-use beachdb_env::{Completion, Lane};
 use beachdb_raft::LogStore;
 
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;
 
-/// The record of a claim on its way to the disk.
+/// The pace of the warnings.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
-    /// The new IDENTITY, until it is durable.
-    unwritten: Option<IdentityFile>,
-    is_writing: bool,
     next_warning: Nanos,
 }
 
-/// Whether a call to `node` at `address` is a claim.
+/// Whether a call to `node` at `address` is a claim. The number of a planned member is 0.
 pub(crate) fn is_claim(
     replica: &Replica<impl LogStore, impl MachineState>,
     node: NodeId,
     address: &str,
 ) -> bool {
+    if node == NodeId::ZERO {
+        return replica.rows().roster().awaited().any(|(_, entry)| entry.address == address);
+    }
     let Some(member) = replica.raft().membership().member(node) else { return false };
     replica.is_member()
         && !replica.state().is_out_of_service()
@@ -65,9 +61,8 @@ impl Claims {
         }
 
         let claim = Claim { member, by };
-        let (state, is_only_voter) = (cx.replica.state(), cx.replica.is_alone());
-        if cx.replica.lifecycle_mut().claimed(claim, state, is_only_voter) {
-            self.unwritten = Some(yield_to(cx, claim));
+        if cx.replica.claimed(claim) {
+            yield_to(cx, claim);
         } else if !cx.replica.is_blank() && self.next_warning <= cx.now {
             self.next_warning = cx.now.plus(WARNING_NS);
             log::warn!(
@@ -75,26 +70,14 @@ impl Claims {
                  serve clients too; stop its nodes if it is obsolete uid={by} member={member}"
             );
         }
-
-        if !self.is_writing
-            && let Some(file) = self.unwritten.clone()
-        {
-            self.is_writing = true;
-            let disk = cx.replica.env().disk.clone();
-            let dir = cx.replica.config().dir.clone();
-            let job = Box::new(move || Box::new(file.write(&*disk, &dir)) as _);
-            cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Maintenance, job);
-        }
     }
 }
 
-/// Logs the new state, and returns the IDENTITY that keeps it across a restart.
-fn yield_to(cx: &mut Context<impl LogStore, impl MachineState>, claim: Claim) -> IdentityFile {
-    let mut file = IdentityFile::settled(cx.replica.identity().clone());
+/// A claim has changed the state of this node.
+fn yield_to(cx: &mut Context<impl LogStore, impl MachineState>, claim: Claim) {
     if cx.replica.state() == NodeState::Conflict {
         let reason = barrier::reason(&cx.replica).unwrap_or_default();
         log::error!("cluster: stopped serving because of a conflict reason={reason:?}");
-        file.origin = Some(Origin::Claimed(claim));
     } else {
         log::warn!(
             "cluster: an existing cluster has this node as a member, so it founds no new one \
@@ -104,20 +87,7 @@ fn yield_to(cx: &mut Context<impl LogStore, impl MachineState>, claim: Claim) ->
         );
         // The log begins like that of any node that joins.
         cx.replica.log_mut().bootstrap(Membership::new());
-        file.identity.joining = true;
     }
-    file
 }
 
-impl<L, S> Feature<L, S> for Claims {
-    fn job_done(&mut self, _cx: &mut Context<L, S>, done: Completion) {
-        self.is_writing = false;
-        match *done.output.downcast::<Result<(), IdentityError>>().expect("the job's output") {
-            Ok(()) => self.unwritten = None,
-            Err(error) => log::error!(
-                "cluster: cannot record a claim, so a restart forgets it error={:?}",
-                error.to_string()
-            ),
-        }
-    }
-}
+impl<L, S> Feature<L, S> for Claims {}

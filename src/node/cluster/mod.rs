@@ -28,6 +28,7 @@ use members::Members;
 use regions::Hosting;
 use removals::Removals;
 use split::Splits;
+use state_record::StateRecord;
 use transfers::Transfers;
 
 pub mod backup;
@@ -41,6 +42,7 @@ pub mod readiness;
 pub mod regions;
 pub mod removals;
 pub mod split;
+pub mod state_record;
 pub mod transfers;
 pub mod wire;
 
@@ -53,6 +55,7 @@ features! {
         transfers: Transfers,
         claims: Claims,
         removals: Removals,
+record: StateRecord,
         maintenance: Maintenance,
         backups: Backups,
         splits: Splits,
@@ -192,6 +195,7 @@ impl Cluster {
         self.formation.end_turn(cx, requests);
         self.members.end_turn(cx, requests);
         self.backups.end_turn(cx);
+        self.record.end_turn(cx);
     }
 
     pub const fn formation(&self) -> &Formation {

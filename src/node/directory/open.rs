@@ -28,7 +28,7 @@ use crate::StateMachine;
 use crate::identity;
 use crate::identity::{IdentityFile, Origin};
 use crate::node::Node;
-use crate::replica::disk::region_dirs::append_entries;
+use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries};
 use crate::{
     Bootstrap, EngineMachine, Identity, IdentityError, NodeConfig, Parts, Replicated, RowError,
 };
@@ -282,6 +282,18 @@ fn members_at_snapshot(
     replicated.members_at(index).cloned().or_else(first).unwrap_or_default()
 }
 
+/// Refuses a list of several nodes for a restore with further regions, which would not wait.
+fn check_one_region(config: &NodeConfig, env: &Env) -> Result<(), OpenError> {
+    let lists_others = matches!(&config.bootstrap, Bootstrap::Initial(list) if list.len() > 1);
+    if !lists_others || !env.disk.exists(&config.dir.join(REGIONS_DIR))? {
+        return Ok(());
+    }
+    let problem = "this restored directory has several regions, so it cannot wait for the other \
+                   nodes in --initial-cluster. Keep the restored data on one node only, and start \
+                   that node without the list. Then add the others, which start on empty directories";
+    Err(OpenError::Bootstrap { dir: config.dir.clone(), problem: problem.to_owned() })
+}
+
 /// Makes a newly restored cluster wait for the other nodes in `--initial-cluster`. They may have
 /// restored the same data, and each would otherwise lead a cluster of its own. A repetition after a
 /// crash has no effect, because the roster refuses a second plan.
@@ -329,6 +341,12 @@ impl Node<RaftLog, EngineMachine> {
         if !beginning && !has_log(&env, &log_dir)? {
             return Err(OpenError::Unfit { dir, fault: UnfitError::NoLog });
         }
+        let IdentityFile { mut origin, left, .. } =
+            IdentityFile::read(&*env.disk, &dir.join(identity::NAME))?;
+        let is_restored = origin.take_if(|origin| *origin == Origin::Restore).is_some();
+        if is_restored {
+            check_one_region(&config, &env)?;
+        }
         // 3. Open the engine and the log. Each recovers from its own files.
         let mut options = EngineOptions::new(dir.join("engine"));
         options.memtable_bytes = config.memtable_bytes;
@@ -346,8 +364,6 @@ impl Node<RaftLog, EngineMachine> {
             false => error.into(),
         };
         let engine = Engine::open(&env, options).map_err(of_engine)?;
-        let mut origin = IdentityFile::read(&*env.disk, &dir.join(identity::NAME))?.origin;
-        let is_restored = origin.take_if(|origin| *origin == Origin::Restore).is_some();
         let planned = if is_restored { plan_listed_voters(&config, &env) } else { Ok(()) };
         let opened = planned.and_then(|()| RaftLog::open(&env, &log_dir, config.segment_bytes));
         let (mut log, recovery) = opened.map_err(|error| match error.is_corruption() {
@@ -418,13 +434,16 @@ impl Node<RaftLog, EngineMachine> {
             recovery: lines,
         };
         let mut node = Self::from_parts(config, env, parts);
-        node.cx.replica.lifecycle_mut().set_origin(origin);
+        let members_at = node.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
+        node.cx.replica.lifecycle_mut().resume(origin, left, members_at);
         if node.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node
             // has promised nothing to that cluster, which will send its uid again.
             node.cx.replica.forget_cluster();
         }
-        crate::cluster::formation::compare_list(&node.cx.replica);
+        if !is_restored {
+            crate::cluster::formation::compare_list(&node.cx.replica);
+        }
         if node.state() != crate::NodeState::Blank
             && let Some(waits) = node.cluster.formation().readiness().waits_to_belong(&node.cx)
         {

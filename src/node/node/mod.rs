@@ -750,6 +750,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.cluster.members_mut().announcements_mut().set_name(name);
     }
 
+    /// Keeps the node from publishing its peer address, because the driver has only guessed it.
+    #[doc(hidden)]
+    pub const fn keep_published_address(&mut self) {
+        self.cluster.members_mut().announcements_mut().keep_address();
+    }
+
     /// Takes what the driver knows about the regions of its process.
     pub fn set_neighbors(&mut self, neighbors: Neighbors) {
         *self.cx.replica.neighbors_mut() = neighbors;

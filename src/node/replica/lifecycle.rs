@@ -22,10 +22,11 @@
 //! - Three states are [barriers](Lifecycle::barrier). Raft could serve in them, but must not. A
 //!   request is checked again when it is executed, because the state may change while it waits.
 //! - A replaying leader holds its writes, because the rest of its log may end in a barrier.
-//! - A conflict ends only with a new IDENTITY. A removal ends if the replica is added again.
+//! - A conflict and a removal [survive a restart](crate::cluster::state_record). A conflict ends
+//!   only with a new incarnation. A removal also ends if the replica is added again.
 
 use crate::Bootstrap;
-use crate::identity::{Claim, Origin};
+use crate::identity::{Claim, Identity, IdentityFile, Origin};
 use crate::replica::rows::Replicated;
 use beachdb_base::{LogIndex, Membership, ReplicaId};
 use beachdb_raft::Raft;
@@ -89,13 +90,15 @@ pub(crate) struct Removal {
 pub(crate) struct Lifecycle {
     /// The state while the node knows no members.
     without_members: NodeState,
-    is_founded_empty: bool,
+    origin: Option<Origin>,
     /// The claim that has stopped the founding or the service.
     claim: Option<Claim>,
     removal: Option<Removal>,
     /// An applied membership has included this replica since the start.
     was_member: bool,
     barrier: Option<NodeState>,
+    /// The data directory does not record the state yet.
+    has_changed: bool,
 }
 
 impl Lifecycle {
@@ -110,7 +113,8 @@ impl Lifecycle {
         };
         Self {
             without_members,
-            is_founded_empty: false,
+            origin: None,
+            has_changed: false,
             claim: None,
             removal: None,
             was_member: false,
@@ -118,16 +122,38 @@ impl Lifecycle {
         }
     }
 
-    /// Takes the origin that the data directory records.
-    pub const fn set_origin(&mut self, origin: Option<Origin>) {
-        match origin {
-            Some(Origin::Empty) => self.is_founded_empty = true,
-            Some(Origin::Claimed(claim)) => {
-                self.claim = Some(claim);
-                self.barrier = Some(NodeState::Conflict);
-            }
-            Some(Origin::Restore) | None => {}
+    /// Takes the state that the data directory records. `members_at` is the index of the last
+    /// applied membership.
+    pub fn resume(&mut self, origin: Option<Origin>, left: Option<LogIndex>, members_at: LogIndex) {
+        self.origin = origin;
+        if let Some(Origin::Claimed(claim)) = origin {
+            self.claim = Some(claim);
+            self.barrier = Some(NodeState::Conflict);
         }
+        match left {
+            Some(at) if at < members_at && self.was_member => self.has_changed = true,
+            Some(at) => self.removed(Removal { at, members: None }),
+            None => {}
+        }
+    }
+
+    /// Whether IDENTITY has to be written.
+    pub const fn has_changed(&self) -> bool {
+        self.has_changed
+    }
+
+    /// The same, for the caller that writes it.
+    pub const fn take_change(&mut self) -> bool {
+        std::mem::replace(&mut self.has_changed, false)
+    }
+
+    /// The IDENTITY that keeps the state across a restart.
+    pub fn record(&self, mut identity: Identity) -> IdentityFile {
+        identity.joining |= self.claim.is_some()
+            && self.without_members == NodeState::Joining
+            && self.origin.is_none();
+        let left = self.removal.as_ref().map(|removal| removal.at);
+        IdentityFile { origin: self.origin, left, ..IdentityFile::settled(identity) }
     }
 
     pub fn state(&self, raft: &Raft, has_caught_up: bool) -> NodeState {
@@ -157,19 +183,31 @@ impl Lifecycle {
         self.removal.as_ref()
     }
 
-    /// Another cluster has claimed this node, which has `state`. Returns whether the node yields.
-    pub fn claimed(&mut self, claim: Claim, state: NodeState, is_only_voter: bool) -> bool {
+    /// Another cluster has claimed this node, which has `state`. Returns whether the state changes.
+    ///
+    /// A claim for another number never stops a cluster, because its address may be mistyped.
+    pub fn claimed(&mut self, claim: Claim, state: NodeState, raft: &Raft) -> bool {
+        let has_own_number = claim.member == raft.id().node;
+        let is_lone_founder =
+            self.origin == Some(Origin::Empty) && raft.membership().voters().eq([raft.id()]);
         match state {
             NodeState::Blank => {
                 self.without_members = NodeState::Joining;
-                self.is_founded_empty = false;
+                self.origin = None;
             }
-            NodeState::Replaying | NodeState::Serving if self.is_founded_empty && is_only_voter => {
+            NodeState::Replaying | NodeState::Serving if is_lone_founder && has_own_number => {
                 self.barrier = Some(NodeState::Conflict);
+                self.origin = Some(Origin::Claimed(claim));
+            }
+            NodeState::Forming | NodeState::Joining if !has_own_number => {
+                // No handshake shows this number, and the advice for the operator needs it.
+                self.claim = Some(claim);
+                return false;
             }
             _ => return false,
         }
         self.claim = Some(claim);
+        self.has_changed = true;
         true
     }
 
@@ -183,6 +221,7 @@ impl Lifecycle {
             removal.at
         );
         self.removal = Some(removal);
+        self.has_changed = true;
         self.barrier = Some(NodeState::Removed);
     }
 
@@ -196,7 +235,7 @@ impl Lifecycle {
         // A node that joins also applies memberships from before it was added.
         if members.replica(me).is_some() {
             self.was_member = true;
-            self.removal.take_if(|removal| removal.at < *set_at);
+            self.has_changed |= self.removal.take_if(|removal| removal.at < *set_at).is_some();
         } else if self.was_member && newest.replica(me).is_none() {
             self.removed(Removal { at: *set_at, members: Some(members.clone()) });
         }

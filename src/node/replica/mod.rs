@@ -610,6 +610,12 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         }
     }
 
+    /// Another cluster has claimed this node. Returns whether its state changes.
+    pub fn claimed(&mut self, claim: crate::identity::Claim) -> bool {
+        let state = self.state();
+        self.core.lifecycle.claimed(claim, state, &self.core.raft)
+    }
+
     pub fn peer_down(&mut self, now: Nanos, peer: ReplicaId) {
         self.peers.down(peer);
         self.core.trace.record(now, TraceEvent::PeerDown { node: peer.node.0 });

@@ -94,7 +94,9 @@ impl Member<'_> {
             _ => Err("expected new or existing".into()),
         });
         let joins = is_existing == Some(true) && !is_restore;
-        let list = match flags.take("initial-cluster") {
+        let list = flags.take("initial-cluster");
+        let is_address_given = advertised.is_some() || list.is_some();
+        let list = match list {
             Some(list) => parse_list(&list, listen),
             None => node_at(&address)
                 .map(|node| vec![Entry { name: name.to_owned(), node, address: address.clone() }]),
@@ -108,32 +110,46 @@ impl Member<'_> {
             (None, Err(why)) => return flags.refuse("initial-cluster", why),
         };
         out.push(("node-id", node.to_string()));
-        out.push((
-            "advertise-peer",
-            listed.as_ref().map_or(address, |(_, own)| own.address.clone()),
-        ));
+        let address = listed.as_ref().map_or(address, |(_, own)| own.address.clone());
+        // As in etcd, a member that starts without these flags keeps its published address.
         let has_directory = identity.is_some();
+        let keeps_address = has_directory && !is_address_given;
+        if !keeps_address {
+            out.push(("advertise-peer", address.clone()));
+        }
         let has_joined = identity.as_ref().is_some_and(|identity| identity.joining);
         out.extend(identity.map(|identity| ("cluster-id", identity.cluster_id)));
 
         // A member finds moved members through the list, and a newly restored one waits for them.
         // A node that has stopped before its cluster was formed still needs the list, too.
-        let may_found = !joins && !has_joined;
-        out.push(match listed {
-            Ok((list, own)) if may_found || has_directory && list.len() > 1 => {
-                ("initial-cluster", numbered(list, own.node, node))
+        let may_found = listed.is_ok() && !joins && !has_joined;
+        out.push(match (&list, node_at(&address)) {
+            (Ok(list), Ok(hash))
+                if may_found || keeps_address || has_directory && list.len() > 1 =>
+            {
+                let own = Entry { name: name.to_owned(), node: hash, address };
+                ("initial-cluster", numbered(list, &own, node))
             }
             _ => ("join", "true".into()),
         });
     }
 }
 
-/// The list as `beachd` takes it. This node's `number` differs from the `hash` of its address if it
-/// has moved. Another entry may have that number as its hash, so the two swap.
-fn numbered(list: &[Entry], hash: NodeId, number: NodeId) -> String {
-    let entries = list.iter().map(|Entry { node, address, .. }| match *node {
-        node if node == hash => format!("{number}={address}"),
-        node if node == number => format!("{hash}={address}"),
+/// The list as `beachd` takes it, with the `own` entry even if the flags have an outdated one.
+///
+/// This node's `number` differs from the hash of its address if it has moved. Another entry may
+/// have that number as its hash, so the two swap.
+fn numbered(list: &[Entry], own: &Entry, number: NodeId) -> String {
+    let by_address = list.iter().position(|entry| entry.node == own.node);
+    let mut entries: Vec<&Entry> = list.iter().collect();
+    match by_address.or_else(|| list.iter().position(|entry| entry.name == own.name)) {
+        Some(at) => entries[at] = own,
+        None => entries.insert(0, own),
+    }
+
+    let entries = entries.iter().take(MAX_MEMBERS).map(|Entry { node, address, .. }| match *node {
+        node if node == own.node => format!("{number}={address}"),
+        node if node == number => format!("{}={address}", own.node),
         node => format!("{node}={address}"),
     });
     entries.collect::<Vec<_>>().join(",")

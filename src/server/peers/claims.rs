@@ -2,11 +2,12 @@
 //!
 //! - A *claim* calls a member of the sender's cluster. It reaches the node even if the handshake is
 //!   refused, because that node may have founded a second cluster after it lost its disk.
-//! - An *invitation* calls a node that is to be added.
+//! - An *invitation* calls a node that is to be added. A restored cluster sets both bits for its
+//!   initial voters, because kubeadm's first member would otherwise found a cluster.
 //!
 //! Under etcd's flags, the number of a new node is only the hash of its address. A member that has
-//! moved keeps its old number. So such a node takes a claim for any number, and it adopts the
-//! number in an invitation.
+//! moved keeps its old number. So while such a node is blank, it takes a claim for any number, and
+//! adopts the number in an invitation.
 
 use super::{Happened, Peers, Standing, backoff};
 use beachdb_base::NodeId;
@@ -35,15 +36,20 @@ impl Peers {
             return Ok(());
         }
         let me = self.me.replica.node;
-        if hello.features & CLAIM != 0 && (hello.wanted == me || self.has_derived_number) {
-            self.happened.push(Happened::Claimed { member: hello.wanted, by: hello.cluster_uid });
-        }
+        let (is_claim, by) = (hello.features & CLAIM != 0, hello.cluster_uid);
 
         // An older version invites a planned member without the bit, and without a number.
         if hello.features & INVITATION == 0 && hello.wanted != NodeId::ZERO {
+            if is_claim && (hello.wanted == me || self.has_derived_number) {
+                self.happened.push(Happened::Claimed { member: hello.wanted, by });
+            }
             return Ok(());
         }
         if standing.state() == NodeState::Blank {
+            if is_claim {
+                self.happened.push(Happened::Claimed { member: me, by });
+                return Ok(());
+            }
             let message = format!(
                 "node {me} is about to found a cluster of its own; to add it, start it on an empty \
                  directory with --join, or with --initial-cluster-state existing"

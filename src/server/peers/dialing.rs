@@ -230,7 +230,10 @@ impl Peer {
         if !was_other && self.stated.as_deref() == Some(address) {
             return Vec::new();
         }
-        // Otherwise it is still dialed at the address that it sent.
+        // While it is connected, it is still dialed at the address that it sent.
+        if self.inbound == 0 {
+            self.reported = None;
+        }
         let is_elsewhere = was_other || self.reported.is_none();
         self.stated = Some(address.to_owned());
         self.elsewhere = None;
@@ -297,6 +300,7 @@ impl Peer {
 #[derive(Debug)]
 pub struct Introduction {
     callback: u64,
+    is_claim: bool,
     node: NodeId,
     pub address: String,
     pub addresses: VecDeque<SocketAddr>,
@@ -310,7 +314,14 @@ pub struct Introduction {
 impl Peers {
     /// Dials the expected address of a node once, to learn which replica is there. The result is an
     /// [`Event::Introduced`] with `callback`.
-    pub fn introduce(&mut self, now: Nanos, node: NodeId, address: &str, callback: u64) {
+    pub fn introduce(
+        &mut self,
+        now: Nanos,
+        node: NodeId,
+        address: &str,
+        callback: u64,
+        is_claim: bool,
+    ) {
         if self.introductions.len() >= MAX_INTRODUCTIONS {
             let result = Err("too many addresses are being checked; retry".to_owned());
             self.happened.push(Happened::Event(Event::Introduced { token: callback, result }));
@@ -319,6 +330,7 @@ impl Peers {
         self.introduced += 1;
         let introduction = Introduction {
             callback,
+            is_claim,
             node,
             address: address.to_owned(),
             addresses: VecDeque::new(),
@@ -606,7 +618,13 @@ impl Peers {
 
     /// The bit of HELLO that states why this node calls. A guessed address is never claimed.
     fn purpose_bit(&self, purpose: Purpose) -> u64 {
-        let Purpose::Lane(node, _) = purpose else { return INVITATION };
+        let node = match purpose {
+            Purpose::Lane(node, _) => node,
+            Purpose::Introduction(id) => {
+                let is_claim = self.introductions.get(&id).is_some_and(|it| it.is_claim);
+                return if is_claim { INVITATION | CLAIM } else { INVITATION };
+            }
+        };
         let Some(peer) = self.peers.get(&node) else { return 0 };
         let is_guess =
             peer.elsewhere.as_ref().is_some_and(|at| self.list_of_start.get(&node) != Some(at));

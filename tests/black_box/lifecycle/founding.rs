@@ -165,3 +165,18 @@ fn guard_file_is_no_data() {
     fs::write(data.join("member"), "").unwrap();
     testkit::Daemon::start(&data, &[]).assert_well();
 }
+
+/// Guarantee: N12
+#[test]
+#[ignore = "long"]
+fn mistyped_member_update_stops_nobody() {
+    let ([a, _b, mut c], other) = (super::three(), lone("other"));
+    let id = c.status()["node"].to_string();
+    c.kill();
+    wait_for_loss(&a);
+    a.ctl(&format!("member update {id}={}", other.peer)).ok();
+    wait_until("a claim", || {
+        other.daemon.as_ref().unwrap().log().contains("may serve clients too")
+    });
+    other.ctl("put k own").ok();
+}

@@ -24,10 +24,16 @@ fn removed_member_answers_and_exits() {
 #[test]
 #[ignore = "long"]
 fn removed_member_learns_of_it_after_a_restart() {
-    let [a, b, mut c] = three();
+    let [mut a, mut b, mut c] = three();
     let id = c.status()["node"].clone();
     c.kill();
     a.ctl(&format!("member remove {id}")).ok();
+    c.start(&list([&a, &b, &c]), "new");
+    c.wait_for_exit();
+
+    // It remembers this without its peers.
+    a.kill();
+    b.kill();
     c.start(&list([&a, &b, &c]), "new");
     c.wait_for_exit();
 }
@@ -119,4 +125,22 @@ fn dead_member_blocks_no_feature() {
         let response = rest_of(post(cluster.node(1).listen, path, &body));
         assert!(body_of(&response)["header"].is_object(), "{response}");
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn restart_without_initial_flags_keeps_the_url() {
+    let mut a = super::lone("a");
+    a.kill();
+    let Host { client, http, .. } = a;
+    let command = a.beachd(&format!(
+        "etcd --name renamed --listen-client-urls http://{client} --listen-peer-urls http://{} \
+         --listen-metrics-urls http://{http}",
+        free_address()
+    ));
+    a.daemon = Some(testkit::Daemon::spawn(command, &a.data(), client, http));
+    a.wait_for("serving");
+    // An address would be published together with the name.
+    wait_until("its name", || a.ctl("--json member list").ok().contains("renamed"));
+    assert!(a.ctl("member list").ok().contains(&a.peer.to_string()));
 }

@@ -113,3 +113,32 @@ fn session_ids_differ_after_each_restore() {
         a.wait_for("serving");
     }
 }
+
+/// Guarantee: N4
+#[test]
+#[ignore = "long"]
+fn member_that_lists_only_itself_joins_a_restore() {
+    let (mut a, mut b) = (lone("a"), Host::new("b"));
+    restore(&b, &back_up(&a, "backup"), "");
+    a.wipe();
+    // The list counts even if it has another name for this member.
+    b.start(&list([&a, &b]).replace("b=", "old="), "existing");
+    b.wait_for("restored");
+    a.start_alone();
+    a.wait_for("serving");
+    assert_eq!(a.ctl("get k").ok(), "real\n");
+}
+
+/// Guarantee: B13
+#[test]
+#[ignore = "long"]
+fn restored_regions_refuse_a_list() {
+    let (mut a, b) = (lone("a"), Host::new("b"));
+    let file = back_up(&a, "backup");
+    a.wipe();
+    restore(&a, &file, "");
+    std::fs::create_dir_all(a.data().join("regions/2")).unwrap();
+    let both = format!("1={},2={}", a.peer, b.peer);
+    let (code, error) = testkit::refused(&a.data(), &["--initial-cluster", &both]);
+    assert!(code == Some(1) && error.contains("has several regions"), "{error}");
+}

@@ -18,6 +18,7 @@ use std::mem::discriminant;
 #[derive(Debug, Default)]
 pub(crate) struct Announcements {
     own_name: Option<String>,
+    keeps_address: bool,
     is_published: bool,
     /// The requests of followers to this leader: at most one name and one address of each.
     requested: Vec<RosterChange>,
@@ -27,6 +28,10 @@ impl Announcements {
     pub fn set_name(&mut self, name: String) {
         self.own_name = Some(name);
         self.is_published = false;
+    }
+
+    pub const fn keep_address(&mut self) {
+        self.keeps_address = true;
     }
 
     /// Takes a PROPOSE without a number, which may have the sender's name or address.
@@ -104,6 +109,7 @@ impl Announcements {
         let own = cx.replica.raft().membership().replica(member);
         if own.is_some_and(|own| rows.roster().peer_address(own) != address)
             && RosterChange::is_valid_name(address)
+            && !self.keeps_address
             && rows.numbers_keys_only()
         {
             steps.push(RosterStep::Address(address.clone()));
