@@ -627,11 +627,6 @@ mod tests {
             }
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     /// The check of a session's owner relies on this entry.
     /// Guarantee: B14
