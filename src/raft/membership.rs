@@ -80,6 +80,13 @@ impl Memberships {
         self.is_voter(replica) || (self.index() > commit && before())
     }
 
+    /// Whether `replica` is a learner only through an entry that may not be committed.
+    pub fn is_being_added(&self, replica: ReplicaId, commit: LogIndex) -> bool {
+        let is_new =
+            || self.history.before_newest().is_some_and(|(_, m)| m.replica(replica).is_none());
+        self.index() > commit && !self.is_voter(replica) && is_new()
+    }
+
     /// Whether `replica` is all the voters there are.
     pub fn is_lone_voter(&self, replica: ReplicaId) -> bool {
         self.voters == [replica]
@@ -254,7 +261,8 @@ impl Raft {
     }
 
     /// Followers are exactly the members but this replica. A new one gets a session of its own
-    /// (pitfall 11).
+    /// (pitfall 11). A new learner gets nothing until its addition is committed, so it stays blank
+    /// if that entry is lost.
     pub(super) fn follow_membership(&mut self, ctx: &mut Context<'_>) {
         let members: Vec<ReplicaId> = self
             .memberships
@@ -270,7 +278,9 @@ impl Raft {
             self.lead.followers.remove(&follower);
         }
         for member in members {
-            if !self.lead.followers.contains_key(&member) {
+            if !self.lead.followers.contains_key(&member)
+                && !self.memberships.is_being_added(member, self.commit)
+            {
                 self.sessions = self.sessions.wrapping_add(1);
                 let next = self.lead.no_op;
                 let last = self.last.0;

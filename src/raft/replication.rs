@@ -139,7 +139,11 @@ impl Raft {
             return;
         }
         self.lead.uncommitted.committed(reached);
+        let commits_change = (self.commit.next()..=reached).contains(&self.memberships.index());
         self.commit_to(reached, ctx);
+        if commits_change {
+            self.follow_membership(ctx);
+        }
         self.reads_after_commit(ctx);
     }
 
