@@ -61,6 +61,12 @@ pub fn checkpoint(session: &mut Session, args: &Checkpoint) -> Result<(), Failur
 fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Result<(), Failure> {
     let timeout = session.global.timeout;
     let mut client = this_node(session)?;
+
+    // A linearizable read makes the node apply all acknowledged writes. It has its own client,
+    // because it may be sent on to the leader.
+    let reader = Client::with_options(session.options(&[client.endpoint().to_owned()]));
+    let acknowledged = reader.and_then(|mut reader| reader.txn().commit()).map(|read| read.seq.0);
+
     let request = AdminRequest::Checkpoint { dir };
     let index = client.with_timeout(args.wait.max(timeout), |client| client.admin(&request))?;
     let status = status(&mut client)?;
@@ -68,7 +74,13 @@ fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Resul
     let checkpoint = status.checkpoint.as_ref();
     let dir = checkpoint.map_or(dir, |checkpoint| &checkpoint.dir);
     let node = or_dash(status.node);
-    let seq = json!(checkpoint.and_then(|checkpoint| checkpoint.last_seq));
+    let last_seq = checkpoint.and_then(|checkpoint| checkpoint.last_seq);
+    if !acknowledged.is_ok_and(|acknowledged| Some(acknowledged) <= last_seq) {
+        eprintln!(
+            "beachctl: warning: this checkpoint may lack acknowledged writes, because node {node} could not confirm that it is current"
+        );
+    }
+    let seq = json!(last_seq);
     let text = format!(
         "OK {dir} on the machine of node {node} ({endpoint}) contains all data up to log index {index}, sequence number {seq}"
     );

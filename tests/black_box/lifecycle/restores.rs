@@ -142,3 +142,17 @@ fn restored_regions_refuse_a_list() {
     let (code, error) = testkit::refused(&a.data(), &["--initial-cluster", &both]);
     assert!(code == Some(1) && error.contains("has several regions"), "{error}");
 }
+
+/// Guarantee: B1
+#[test]
+#[ignore = "long"]
+fn checkpoint_without_a_majority_warns() {
+    let mut hosts = super::three();
+    for host in &hosts {
+        let current = host.ctl("checkpoint current");
+        assert_eq!((current.code, &current.stderr[..]), (Some(0), ""));
+    }
+    hosts[1..].iter_mut().for_each(Host::kill);
+    let alone = hosts[0].ctl("--timeout 2s checkpoint alone");
+    assert!(alone.code == Some(0) && alone.stderr.contains("may lack acknowledged"), "{alone:?}");
+}
