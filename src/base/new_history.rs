@@ -113,13 +113,13 @@ impl NewHistory {
         if self.clock != 0 && self.clock + self.bump < last.0 {
             warnings.push(format!(
                 "the clock of this machine is behind the data, so the revision jumps far ahead. If \
-                 the clock is wrong, correct it, and repeat a restore before you start the node. \
+                 the clock is wrong, correct it, and restore again before clients connect. \
                  Otherwise, a later restore of this or older data needs --bump-revision {last}"
             ));
         } else if (1..Self::clock_at(EPOCH_MS)).contains(&self.clock) {
             warnings.push(
                 "the clock of this machine is before 2026, so the new revisions may be lower than \
-                 those of an earlier restore. Correct it, and repeat a restore before you start the node"
+                 those of an earlier restore. Correct it, and restore again before clients connect"
                     .to_owned(),
             );
         }

@@ -692,7 +692,7 @@ const PAGES: &[Page] = &[
     Page {
         command: "member update",
         examples: &["beachctl member update 3=10.0.0.13:7401"],
-        notes: &["At each start, a member publishes the address from its own settings. So change these, too."],
+        notes: &["At each start, a member publishes the address from its own settings. Change the address there too, or the next start undoes this command."],
         json: &["{\"node\",\"index\"}"],
         no: "",
     },

@@ -1062,7 +1062,7 @@ fn planned_members(survey: &Survey) -> Vec<Finding> {
             let level = if blocks_writes { Level::Now } else { Level::Soon };
             let what = format!("a member is planned at {planned_at}, but has not joined");
             let todo = format!(
-                "start it on an empty data directory. If it runs with data of its own, its removal leaves two clusters. If it is permanently \
+                "start it on an empty data directory. Do not remove it while it runs with its own data, because that leaves two clusters. If it is permanently \
                  gone, remove it: beachctl member remove {node}"
             );
             finding("planned_member", level, &[], what)

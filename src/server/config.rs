@@ -361,7 +361,7 @@ impl Config {
 
     /// Whether etcd's flags name no peer address for a member, so that this one is only a guess.
     pub(crate) fn guesses_peer_address(&self) -> bool {
-        self.has_etcd_flags && self.settings.find(&settings::ADVERTISE_PEER).is_none()
+        self.has_etcd_flags && self.settings.origin(ADVERTISE_PEER.setting.name) == Origin::Default
     }
 
     /// Whether the operator has chosen an address at which other nodes reach this one.

@@ -45,7 +45,7 @@ use std::sync::Arc;
         .display_order(0).help("For a snapshot of etcd whose writers have stopped: keep the history, so that watches continue"),
     arg = Arg::new("bump-revision").long("bump-revision").value_name("COUNT").conflicts_with("keep-revision")
         .value_parser(clap::value_parser!(u64).range(..NewHistory::MAX_BASE.0))
-        .display_order(0).help("Skip this many further revisions, in addition to the jump that the clock determines"),
+        .display_order(0).help("Skip this many extra revisions. Use it if beachctl doctor or an earlier restore has recommended it"),
     // Refused here.
     mut_arg("join", |arg| arg.hide(true)),
     after_help = "\

@@ -35,7 +35,7 @@ pub(super) fn revisions_ahead(survey: &Survey) -> Vec<Finding> {
         let lead = status.last_seq?.checked_sub(NewHistory::clock_at(status.wall_ms?))?;
         let what = "the revisions are ahead of the clock from which a restore takes new ones";
         let todo = format!(
-            "check the clock. If you restore a backup now, pass --bump-revision {lead} or more"
+            "check this node's time of day. If you restore a backup now, pass --bump-revision {lead} or more"
         );
         Some(
             finding("revisions_ahead", Level::Note, &[], what)

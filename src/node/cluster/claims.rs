@@ -67,7 +67,7 @@ impl Claims {
             self.next_warning = cx.now.plus(WARNING_NS);
             log::warn!(
                 "cluster: another cluster with the same name has this node as a member, and may \
-                 serve clients too; stop its nodes if it is obsolete uid={by} member={member}"
+                 serve clients too; if that cluster is obsolete, stop its nodes uid={by} member={member}"
             );
         }
     }

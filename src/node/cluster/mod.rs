@@ -146,7 +146,7 @@ impl Cluster {
         proposal: &Proposal,
     ) {
         removals::take_notice(cx, term, proposal);
-        self.members.announcements_mut().take_request(cx, from, proposal);
+        self.members.take_announcement(cx, from, proposal);
     }
 
     fn region_request(

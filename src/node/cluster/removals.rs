@@ -99,8 +99,8 @@ pub(crate) fn take_notice(
 
 /// Whether most of the other voters have another incarnation under this node's number.
 ///
-/// A majority of the voters has this node's committed membership, so one of these voters has a later
-/// one. A leader adds the successor only after the removal is committed.
+/// A majority of the voters has this node's committed membership, so one of these voters has a
+/// later one. A leader adds the successor only after the removal is committed.
 fn is_replaced(cx: &Context<impl LogStore, impl MachineState>) -> bool {
     let (me, raft) = (cx.replica.id(), cx.replica.raft());
     if raft.leader().is_some()
@@ -110,7 +110,7 @@ fn is_replaced(cx: &Context<impl LogStore, impl MachineState>) -> bool {
         return false;
     }
     // Earlier facts may be from before this node was added.
-    if cx.leadership.lost_at().is_some_and(|at| cx.now.since(at) < FACTS_AGE_NS) {
+    if cx.leadership.had_leader_within(cx.now, FACTS_AGE_NS) {
         return false;
     }
 

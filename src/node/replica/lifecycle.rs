@@ -142,7 +142,7 @@ impl Lifecycle {
         self.has_changed
     }
 
-    /// The same, for the caller that writes it.
+    /// Returns whether IDENTITY has to be written, and clears the flag.
     pub const fn take_change(&mut self) -> bool {
         std::mem::replace(&mut self.has_changed, false)
     }

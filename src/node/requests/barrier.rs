@@ -152,7 +152,8 @@ fn awaited_voters(replica: &Replica<impl LogStore, impl MachineState>) -> String
     }
     format!(
         "this restored cluster waits for a majority of its initial voters: {}. If several members \
-         have restored the data, keep it on one of them",
+         have restored the data, keep it on the first one in --initial-cluster, and restart only the \
+         others on empty directories",
         steps.join("; ")
     )
 }

@@ -84,8 +84,9 @@ impl Leadership {
         self.until.is_some()
     }
 
-    pub const fn lost_at(&self) -> Option<Nanos> {
-        self.lost_at
+    /// Whether this node has known a leader within the last `ns`, as of the last event.
+    pub fn had_leader_within(&self, now: Nanos, ns: u64) -> bool {
+        self.known || self.lost_at.is_some_and(|at| now.since(at) < ns)
     }
 
     /// When the move is given up at the latest.

@@ -1,4 +1,4 @@
-//! What the process does when its node leaves the service, or joins under another number.
+//! Disconnects etcd's clients from a node that is out of service, and restarts a renumbered node.
 
 use super::EventLoop;
 use crate::ServerError;

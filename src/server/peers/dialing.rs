@@ -21,8 +21,8 @@
 //!   Without an answer to that node, this one would never learn of it.
 //! - To its address in `--initial-cluster`: if all nodes have moved, none of them can dial
 //!   first.
-//! - After a start, to each address in that list whose number is no member's. Under etcd's flags,
-//!   these numbers are hashes of the new addresses. A wrong node refuses the call.
+//! - After a start, to each address in that list whose number belongs to no member. Under etcd's
+//!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
 use super::backoff::Backoff;
 use super::claims::{CLAIM, INVITATION};

@@ -102,7 +102,7 @@ fn new_member_takes_the_old_url_of_a_moved_one() {
     d.start(&list([&a, &b, &c, &d]), "existing");
     wait_until("its name", || {
         let members = a.call("cluster/member/list", &json!({})).to_string();
-        assert!(!members.contains(r#""name":"node"#), "{members}");
+        assert!(!members.contains(&format!("node{id}")), "{members}");
         members.contains(r#""name":"d""#)
     });
     a.wait_for_voters(4);

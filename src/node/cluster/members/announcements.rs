@@ -1,7 +1,7 @@
 //! [`Announcements`]: publishes the name and the peer address from a member's flags in the roster.
 //!
-//! A follower repeats its request to the leader until it has applied the change. It does this once
-//! after each start, so it never undoes a `member update` that prepares its next start.
+//! A follower repeats its request to the leader until it has applied the change. It publishes only
+//! once after each start, so it never undoes a `member update` that prepares its next start.
 
 use crate::replica::machine::MachineState;
 use crate::requests::context::Context;
@@ -34,15 +34,16 @@ impl Announcements {
         self.keeps_address = true;
     }
 
-    /// Takes a PROPOSE without a number, which may have the sender's name or address.
-    pub fn take_request(
+    /// Takes a PROPOSE without a number, which may have the sender's name or address. Returns
+    /// whether a request waits.
+    pub(super) fn take_request(
         &mut self,
         cx: &Context<impl LogStore, impl MachineState>,
         member: ReplicaId,
         proposal: &Proposal,
-    ) {
+    ) -> bool {
         if !cx.replica.leads() || cx.replica.raft().membership().replica(member).is_none() {
-            return;
+            return false;
         }
         for batch in proposal.batches.iter().filter_map(|payload| BatchRef::parse(payload).ok()) {
             if let Some(Op::Access(change)) = batch.internal()
@@ -56,6 +57,7 @@ impl Announcements {
                 self.requested.push(RosterChange { member, step });
             }
         }
+        !self.requested.is_empty()
     }
 
     pub(super) fn has_work(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {

@@ -101,6 +101,18 @@ impl Members {
         Ok(())
     }
 
+    /// Takes a PROPOSE without a number. A member's name or address is proposed in this turn.
+    pub fn take_announcement(
+        &mut self,
+        cx: &Context<impl LogStore, impl MachineState>,
+        from: ReplicaId,
+        proposal: &raft::message::Proposal,
+    ) {
+        if self.announcements.take_request(cx, from, proposal) {
+            self.next_round = cx.now;
+        }
+    }
+
     /// A probe has ended.
     pub fn introduced(
         &mut self,
@@ -212,7 +224,9 @@ pub(super) fn promote(
     check_leader(cx, requests)?;
     let member = find(cx, node)?;
     if member.incarnation == 0 {
-        return Err(refusal(format!("node {node} is only planned; start it first")));
+        return Err(refusal(format!(
+            "node {node} has not joined yet; start it on an empty data directory first"
+        )));
     }
     command(cx, requests, arrival, Change::Promote(member))
 }
