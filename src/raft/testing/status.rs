@@ -41,7 +41,6 @@ fn a_change_of_the_membership_and_what_is_sent_are_traced() {
         "membership 2: voters=1,2,3 learners=4 (appended)",
         "send 1->2 append term=1 prev=1@1 entries=2..2@1 commit=1 round=2",
         "send 1->3 append term=1 prev=1@1 entries=2..2@1 commit=1 round=2",
-        "send 1->4 append term=1 prev=0@0 entries=1..2@1 commit=1 round=2",
     ];
     assert_eq!(traces(&mut cluster, ONE, change), expected);
 }

@@ -232,7 +232,7 @@ impl Peer {
         }
         // While it is connected, it is still dialed at the address that it sent.
         if self.inbound == 0 {
-            self.reported = None;
+            self.reported.take_if(|(_, reported)| reported != address);
         }
         let is_elsewhere = was_other || self.reported.is_none();
         self.stated = Some(address.to_owned());
