@@ -14,9 +14,9 @@ use crate::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_
 use crate::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
 use crate::check::users::What;
 use crate::hooks::{Verdict, Violation};
-use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::{Txn, TxnResult};
+use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{
     DeleteRangeResponse, PutResponse, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
@@ -148,6 +148,15 @@ impl KvCall {
         Ok(())
     }
 
+    /// The lease of a Put whose entry was refused for a missing key. If this lease is missing too,
+    /// the call reports the lease, as etcd does.
+    fn lease_of_put_without_key(&self, history: &History) -> Option<LeaseId> {
+        let put = self.single()?.request_put.as_ref()?;
+        let after = self.began.1.index;
+        history.model.check_txn_refused(self.write?, after, ErrorCode::KeyNotFound).ok()?;
+        (put.lease != 0).then_some(LeaseId(put.lease as u64))
+    }
+
     /// Only some errors leave the outcome of a write unknown. After all others, it must never be
     /// applied.
     pub fn failed(&self, status: &Status, history: &mut History) -> Verdict {
@@ -164,6 +173,12 @@ impl KvCall {
             );
         };
         match code {
+            Some(ErrorCode::LeaseNotFound)
+                if let Some(lease) = self.lease_of_put_without_key(history) =>
+            {
+                history.txn_refused(write, floor, ErrorCode::KeyNotFound);
+                history.model.leases.check_not_found(lease, floor)?;
+            }
             Some(code) if is_refusal_of_apply(code) => history.txn_refused(write, floor, code),
             Some(_) => history.refused(write),
             // It was applied, but its result cannot be read.
@@ -195,4 +210,39 @@ fn check_dense(result: &TxnResult, history: &History) -> Verdict {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use beachdb_base::txn::TxnOp;
+    use beachdb_base::{LogIndex, NodeId, ReplicaId, Term};
+    use beachdb_node::EntryOutcome;
+
+    /// Judges the reply "lease not found" to a Put whose entry was refused for its missing key.
+    fn judge_put_without_key(lease: LeaseId) -> Verdict {
+        let update = TxnOp::Update { key: b"k".into(), value: None, lease: Some(lease) };
+        let mut txn = Txn { then_ops: vec![update], ..Txn::default() };
+        let request = request_of(&mut txn, &mut SimRandom::new(1));
+        let payload: bytes::Bytes = WriteBatch::txn(&txn).unwrap().into_bytes().into();
+        let write = WriteId::of(BatchRef::of_valid(&payload));
+
+        let mut history = History::default();
+        let began = (history.moment(), history.floor());
+        history.sent(write);
+        let replica = ReplicaId { node: NodeId(1), incarnation: 1 };
+        let outcome = EntryOutcome::Refused(ErrorCode::KeyNotFound);
+        history.model.apply(replica, Term(1), (LogIndex(1), Term(1)), &payload, outcome).unwrap();
+
+        let call = KvCall { operation: 1, request, txn, write: Some(write), began };
+        call.failed(&Status::LEASE_NOT_FOUND, &mut history)?;
+        history.verdict()
+    }
+
+    #[test]
+    fn put_reports_a_missing_lease_before_a_missing_key() {
+        assert_eq!(judge_put_without_key(LeaseId(7)), Ok(()));
+        let without_lease = judge_put_without_key(LeaseId::ZERO);
+        assert_eq!(without_lease.unwrap_err().rule, "acknowledged-is-applied");
+    }
 }
