@@ -92,7 +92,7 @@ part_power() {
   [ $xfs = 0 ] || echo "on XFS:"
   [ $xfs = 0 ] || crash power "$1" $xfs $((seed + 500)) --file-system xfs || [ $? = 3 ]
 }
-part_swarm() { execute env BUILD=no OUT="$1" SECONDS_TOTAL="$2" START_SEED=$(((SEED * 1000 + $3) * 4000000)) bash scripts/swarm.sh; }
+part_swarm() { execute env BUILD=no OUT="$1" SECONDS_TOTAL="$2" START_SEED=$(((SEED * 1000 + $3) * 5000000)) bash scripts/swarm.sh; }
 part_soak() { execute env OUT="$1" bash scripts/soak.sh --seed $((SEED * 1000000 + $3 * 1000)) --minutes $((($2 + 59) / 60)); }
 part_fuzz() {
   local targets=(tests/fuzz/fuzz_targets/*.rs)

@@ -196,6 +196,9 @@ fn unseen(bug: Bug) -> Option<&'static str> {
             "these clients send no transaction that must be refused"
         }
         _ if beach_sim::regions::BUGS.contains(&bug) => "these rounds do not split",
+        _ if beach_sim::lifecycle::BUGS.contains(&bug) => {
+            "these rounds restore no backup, and no node lists only itself"
+        }
         Bug::HeaderHasLastRevision | Bug::LockSkipsQueue => {
             "the clients of these rounds do not use etcd's API"
         }

@@ -208,7 +208,7 @@ impl World {
     }
 
     /// No fault from here on.
-    fn calm(&mut self) {
+    pub(super) fn calm(&mut self) {
         let core = &mut self.core;
         core.calm = true;
         core.operator.rests = true;

@@ -8,6 +8,7 @@
 //! Each class is on or off with its own mean interval per seed, so that runs differ in kind: some
 //! have no fault at all, some have one class, some have all of them at once.
 
+use super::lifecycle::Task;
 use beachdb_env::Lane;
 use beachdb_env::sim::SimRandom;
 
@@ -96,6 +97,8 @@ pub enum Fault {
     /// The operator makes a cluster of its own of this node, once it has begun; only in worlds that
     /// have this.
     Recover { slot: usize },
+    /// The operator of [`super::lifecycle`] does this after its earlier tasks.
+    Task(Task),
 }
 
 impl Fault {
@@ -135,6 +138,7 @@ impl Fault {
             Self::Checkpoint { .. } => "checkpoint",
             Self::NewUser => "new-user",
             Self::Recover { .. } => RECOVER,
+            Self::Task(_) => "task",
         }
     }
 }

@@ -17,6 +17,7 @@
 //! - [`slow_disks`]: disks that are slow on all nodes
 //! - [`small_disks`]: disks that the history fills
 //! - [`ending`]: the end of a run: is the cluster available, and are all nodes equal?
+//! - [`lifecycle`], [`flags`]: an operator who founds, changes, restores, and recovers clusters
 //! - [`regions`]: a world of its own, in which machines have several regions
 //! - [`mod@run`], [`trace`], [`api`]: one run, its report, its hash, and its text
 //! - [`film`]: a run as a page that replays it
@@ -44,9 +45,12 @@ pub mod ending;
 pub mod excuses;
 pub mod faults;
 pub mod film;
+pub mod flags;
 mod goodbyes;
 pub mod hooks;
+mod introductions;
 pub mod late_copies;
+pub mod lifecycle;
 pub mod links;
 pub mod logins;
 pub mod net;

@@ -22,14 +22,15 @@
 //! - A connection of an earlier incarnation is not closed by the next one: what it carried may
 //!   still arrive.
 //!
-//! What it does not do: bytes, versions, and addresses (`server::peers` has its own tests of
-//! those).
+//! What it does not do: bytes and versions (`server::peers` has its own tests of those).
 
 use super::api;
+use super::flags::peer_address;
 use super::hooks::{SimNode, StepKind, Verdict};
-use super::slot::Item;
+use super::operator::node_of;
+use super::slot::{Item, Slot};
 use super::world::{Core, What, World};
-use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
+use beachdb_base::{ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::Random;
 use beachdb_env::sim::SimRandom;
 use beachdb_node::{Bootstrap, Event, FEATURES, NodeConfig, PeerFacts};
@@ -59,6 +60,13 @@ pub struct Hello {
     replica: ReplicaId,
     cluster: ClusterUid,
     blank: bool,
+    cluster_name: &'static str,
+    peer_address: String,
+    /// The member that the dialer's membership has at the dialed address, unless the dialer has
+    /// left its cluster.
+    expected: Option<Member>,
+    /// Whether the dialer claims that address for this member.
+    claims: bool,
 }
 
 /// What happens to connections.
@@ -70,7 +78,7 @@ pub enum LinkEvent {
     /// It is time to ping.
     Ping { slot: usize, life: u64 },
     /// HELLO arrives.
-    Hello { to: usize, life: u64, hello: Hello },
+    Hello { to: usize, life: u64, hello: Box<Hello> },
     /// WELCOME or PONG arrives.
     Facts { at: usize, life: u64, session: u64, facts: PeerFacts },
     /// A message arrives.
@@ -102,6 +110,8 @@ struct Link {
     floor: Nanos,
     /// What the other end has accepted and not closed: session, who dialed, in which of its lives.
     accepted: Vec<(u64, ReplicaId, u64)>,
+    /// The dialer's address in the last accepted HELLO.
+    reported: String,
 }
 
 /// The simulated connections between the nodes.
@@ -117,17 +127,13 @@ pub struct Links {
 }
 
 /// Whether nodes of these clusters may talk; as in `server::peers`.
-fn may_meet(one: (ClusterUid, bool), other: (ClusterUid, bool)) -> bool {
+pub(super) fn may_meet(one: (ClusterUid, bool), other: (ClusterUid, bool)) -> bool {
     let is_free = |(cluster, blank): (ClusterUid, bool)| cluster.is_none() && blank;
     one.0 == other.0 || is_free(one) || is_free(other)
 }
 
-fn standing(node: &SimNode) -> (ClusterUid, bool) {
+pub(super) fn standing(node: &SimNode) -> (ClusterUid, bool) {
     (node.cluster(), node.is_blank())
-}
-
-fn peer_address(slot: usize) -> String {
-    format!("n{}:1", slot + 1)
 }
 
 fn client_address(slot: usize) -> String {
@@ -148,14 +154,14 @@ impl Links {
         if self.nodes == 1 {
             return Bootstrap::Alone;
         }
-        let node = |slot| (NodeId(slot as u64 + 1), peer_address(slot));
+        let node = |slot| (NodeId(slot as u64 + 1), peer_address(slot, 1));
         Bootstrap::Initial((0..self.nodes).map(node).collect())
     }
 
     /// What a node's command line says besides: its addresses, and the number that a start draws.
-    pub fn configure(&mut self, slot: usize, config: &mut NodeConfig) {
-        config.peer_address = peer_address(slot);
-        config.client_address = client_address(slot);
+    pub fn configure(&mut self, slot: &Slot, config: &mut NodeConfig) {
+        config.peer_address.clone_from(&slot.flags.peer_address);
+        config.client_address = client_address(slot.number);
         config.new_cluster = ClusterUid::drawn(self.random.next_u64());
     }
 
@@ -262,33 +268,74 @@ impl Core {
             blank,
             known: known.map_or(0, |member| member.replica.incarnation),
             features: node.config().features(),
-            peer_address: peer_address(slot),
+            peer_address: node.config().peer_address.clone(),
             client_address: client_address(slot),
         })
     }
 
+    /// Whether the node of `slot` wants a link to `to`, and knows its current address. The address
+    /// comes from a HELLO, from the membership, or from `--initial-cluster`.
+    fn finds(&self, slot: usize, to: usize) -> bool {
+        let dialer = &self.slots[slot];
+        let (Some(links), Some(node)) = (&self.links, &dialer.node) else { return false };
+        let address = &self.slots[to].flags.peer_address;
+        let reported = &links.links[to * links.nodes + slot].reported;
+        if links.has_dialed(to, slot, dialer.life) && reported == address {
+            return true;
+        }
+
+        let Some((_, stated)) = node.wants_links().find(|(id, _)| *id == node_of(to)) else {
+            return false;
+        };
+        // Only the operator of `lifecycle` gives addresses to the members that it adds.
+        stated.is_empty() || stated == address || dialer.flags.lists(address)
+    }
+
+    fn hello(&self, slot: usize, to: usize, session: u64) -> Hello {
+        let dialer = &self.slots[slot];
+        let node = dialer.node.as_ref().expect("only a running node dials");
+        let address = self.slots[to].flags.peer_address.as_str();
+        let is_member = node.raft().membership().replica(node.replica()).is_some()
+            && !node.state().is_out_of_service();
+        let mut expected = None;
+        if is_member && node.wants_links().any(|wanted| wanted == (node_of(to), address)) {
+            expected = node.raft().membership().member(node_of(to)).cloned();
+        }
+
+        Hello {
+            from: slot,
+            life: dialer.life,
+            session,
+            replica: node.replica(),
+            cluster: node.cluster(),
+            blank: node.is_blank(),
+            cluster_name: dialer.flags.cluster_name,
+            peer_address: dialer.flags.peer_address.clone(),
+            expected,
+            claims: node.claims(node_of(to), address),
+        }
+    }
+
     fn dial(&mut self, slot: usize, life: u64) {
-        let Some(node) = self.slots[slot].node.as_ref() else { return };
-        let (replica, (cluster, blank)) = (node.replica(), standing(node));
-        let wanted: Vec<usize> = node.wants_links().map(|(node, _)| node.0 as usize - 1).collect();
         let now = self.now;
         for to in 0..self.slots.len() {
             let Some(links) = self.links.as_mut() else { return };
-            let dialed_by = links.has_dialed(to, slot, life);
             let waits = match links.link(slot, to).state {
                 State::Idle => false,
                 State::Dialing(since) => now.since(since) < DIAL_TIMEOUT_NS,
                 State::Up { .. } => true,
             };
-            if to == slot || waits || !(wanted.contains(&to) || dialed_by) {
+            if to == slot || waits || !self.finds(slot, to) {
                 continue;
             }
+
+            let Some(links) = self.links.as_mut() else { return };
             links.sessions += 1;
             let session = links.sessions;
             let link = links.link(slot, to);
             (link.session, link.state, link.floor) = (session, State::Dialing(now), Nanos::ZERO);
             if let Some(delay) = self.way(slot, to) {
-                let hello = Hello { from: slot, life, session, replica, cluster, blank };
+                let hello = Box::new(self.hello(slot, to, session));
                 let life = self.slots[to].life;
                 self.link_event(delay, LinkEvent::Hello { to, life, hello });
             }
@@ -298,9 +345,9 @@ impl Core {
         self.link_event(pause, LinkEvent::Dial { slot, life });
     }
 
-    /// HELLO is read: the answer says what this node was when the turn began.
-    pub(super) fn take_hello(&mut self, slot: usize, hello: &Hello) {
-        let Hello { from, life, session, replica, cluster, blank } = *hello;
+    /// The answer to HELLO says what this node was when the turn began.
+    fn welcome(&mut self, slot: usize, hello: &Hello) {
+        let Hello { from, life, session, replica, cluster, blank, .. } = *hello;
         let here = self.slots[slot].life;
         let Some(node) = self.slots[slot].node.as_ref() else { return };
         let now = node.cluster();
@@ -309,6 +356,7 @@ impl Core {
         if !may_meet((now, was_blank), (cluster, blank)) {
             return;
         }
+        links.link(from, slot).reported.clone_from(&hello.peer_address);
         let accepted = &mut links.link(from, slot).accepted;
         accepted.retain(|(_, of, life)| *of != replica && *life == here);
         accepted.push((session, replica, here));
@@ -465,7 +513,7 @@ impl Core {
                 blank: false,
                 known: 0,
                 features: FEATURES,
-                peer_address: peer_address(number),
+                peer_address: peer_address(number, 1),
                 client_address: client_address(number),
             };
             self.give(slot, Item::Facts { session, facts });
@@ -531,6 +579,24 @@ impl World {
             | LinkEvent::Hello { .. }
             | LinkEvent::Facts { .. } => {}
         }
+    }
+
+    /// HELLO is read. Its claim counts even if the handshake is refused for a different uid.
+    pub(super) fn take_hello(&mut self, slot: usize, hello: &Hello) {
+        let s = &mut self.core.slots[slot];
+        if hello.cluster_name != s.flags.cluster_name {
+            return;
+        }
+
+        if let Some(member) = &hello.expected {
+            self.observer.dialed(&s.view(), hello.cluster, member);
+        }
+        if hello.claims
+            && let Some(node) = &mut s.node
+        {
+            node.claimed(s.clock.local(self.core.now), node_of(slot), hello.cluster);
+        }
+        self.core.welcome(slot, hello);
     }
 
     /// WELCOME or PONG is read.

@@ -3,6 +3,7 @@
 //! asking around (here: by looking), and sometimes asks the wrong node.
 
 use super::hooks::SlotState;
+use super::lifecycle::Task;
 use super::slot::{Goal, Health, Item};
 use super::world::{Core, OPERATOR_CONN, World};
 use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId};
@@ -24,6 +25,10 @@ pub struct Operator {
     pub users: u64,
     /// Commands besides those that the members need.
     pub queue: VecDeque<Admin>,
+    /// The tasks of [`super::lifecycle`] that are due.
+    pub tasks: VecDeque<Task>,
+    /// The reply to the newest request that has one, with its request id.
+    pub last_reply: Option<(u64, Response)>,
     /// Sends nothing.
     pub rests: bool,
     /// Commands that were done, and that were refused or lost.
@@ -40,7 +45,10 @@ impl Operator {
     }
 
     /// A word on a command.
-    pub fn reply(&mut self, response: &Response) {
+    pub fn reply(&mut self, request_id: u64, response: &Response) {
+        if self.last_reply.as_ref().is_none_or(|(id, _)| *id < request_id) {
+            self.last_reply = Some((request_id, response.clone()));
+        }
         if matches!(response, Response::Error(_)) {
             self.refused += 1;
         } else {

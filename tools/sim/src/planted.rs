@@ -110,15 +110,14 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
     while hunt.found_by.is_none() && elapsed(&clock, began) < options.time {
         let seed = options.start_seed + hunt.seeds;
         let nodes = nodes_of(seed);
-        let run = match super::regions::BUGS.contains(&bug) {
+        let run = if super::regions::BUGS.contains(&bug) {
             // Most of its faults are aimed at a few splits, so many short runs find more than a
             // long one.
-            true => {
-                RunOptions { seed, nodes, minutes: options.minutes / 15.0, begin: Begin::Regions }
-            }
-            false => {
-                RunOptions { seed, nodes, minutes: options.minutes, begin: begin_of(seed, nodes) }
-            }
+            RunOptions { seed, nodes, minutes: options.minutes / 15.0, begin: Begin::Regions }
+        } else if super::lifecycle::BUGS.contains(&bug) {
+            RunOptions { seed, nodes, minutes: options.minutes / 4.0, begin: Begin::Operator }
+        } else {
+            RunOptions { seed, nodes, minutes: options.minutes, begin: begin_of(seed, nodes) }
         };
         let job = Job { options: run, plan: None };
         let report = worker.run(&job)?;

@@ -10,13 +10,13 @@
 //! clusters are not one history. They also have no membership changes.
 
 use super::hooks::{StopKind, Verdict, Violation};
-use super::slot::Health;
+use super::slot::{Health, Slot};
 use super::strike::Undo;
 use super::world::{What, World};
 use beachdb_base::{ClusterUid, Nanos};
-use beachdb_env::Random;
 use beachdb_env::sim::{CrashKind, SimRandom};
-use beachdb_node::{NewCluster, RecoverError, Recovery};
+use beachdb_env::{Env, Random};
+use beachdb_node::{NewCluster, RecoverError, Recovery, RecoveryPlan};
 
 /// The mark of a node that became a cluster of its own.
 pub const RECOVERED: &str = "recovered as a cluster of its own";
@@ -27,6 +27,35 @@ pub const RECOVER_CRASHED: &str = "crashed while recovering";
 const PATIENCE_NS: u64 = 10_000_000;
 /// So often.
 const LOOKS: u64 = 1_000;
+
+/// Runs `beachd recover` on a stopped node, and again after a crash. Also returns whether it
+/// crashed.
+pub(super) fn recover_directory(
+    s: &Slot,
+    env: &Env,
+    random: &mut SimRandom,
+) -> (Result<RecoveryPlan, RecoverError>, bool) {
+    s.disk.clear_faults();
+    s.disk.set_capacity(None);
+    s.disk.restart();
+    if random.chance(1, 2) {
+        s.disk.crash_at(s.disk.op_count() + random.below(40));
+    }
+
+    let mut crashed = false;
+    loop {
+        let fresh = (random.next_u64() | 1, ClusterUid::drawn(random.next_u64()));
+        let outcome = Recovery::prepare(env, &s.dir, fresh, &NewCluster::default())
+            .and_then(Recovery::carry_out);
+        if !s.disk.is_down() {
+            return (outcome, crashed);
+        }
+        crashed = true;
+        let power = random.chance(2, 3);
+        s.disk.crash(if power { CrashKind::PowerLoss } else { CrashKind::Process });
+        s.disk.restart();
+    }
+}
 
 impl World {
     /// The operator makes a cluster of this node, as soon as it has begun.
@@ -54,26 +83,7 @@ impl World {
         let kind = if random.chance(1, 2) { CrashKind::PowerLoss } else { CrashKind::Process };
         self.stop(slot, StopKind::Crash(kind), kind, 1 + random.below(500))?;
         let s = &mut self.core.slots[slot];
-        s.disk.clear_faults();
-        s.disk.set_capacity(None);
-        s.disk.restart();
-        if random.chance(1, 2) {
-            s.disk.crash_at(s.disk.op_count() + random.below(40));
-        }
-        let env = s.env();
-        let mut crashed = false;
-        let plan = loop {
-            let fresh = (random.next_u64() | 1, ClusterUid::drawn(random.next_u64()));
-            let outcome = Recovery::prepare(&env, &s.dir, fresh, &NewCluster::default())
-                .and_then(Recovery::carry_out);
-            if !s.disk.is_down() {
-                break outcome;
-            }
-            crashed = true;
-            let power = random.chance(2, 3);
-            s.disk.crash(if power { CrashKind::PowerLoss } else { CrashKind::Process });
-            s.disk.restart();
-        };
+        let (plan, crashed) = recover_directory(s, &s.env(), &mut random);
         let plan = match plan {
             Ok(plan) => plan,
             // What it had begun was not durable.

@@ -20,7 +20,7 @@
 //! disk.
 
 use super::hooks::{SimNode, StopKind, Verdict, Violation};
-use super::slot::{CLUSTER, Health, Slot, new_disk};
+use super::slot::{Health, Slot, new_disk};
 use super::strike::Undo;
 use super::world::{What, World};
 use beachdb_base::Nanos;
@@ -211,7 +211,10 @@ impl World {
             s.disk.crash_at(s.disk.op_count() + random.below(40));
         }
         let mut incarnation = s.replica.incarnation;
-        let stated = Stated { cluster_id: Some(CLUSTER.to_owned()), node_id: Some(s.replica.node) };
+        let stated = Stated {
+            cluster_id: Some(s.flags.cluster_name.to_owned()),
+            node_id: Some(s.replica.node),
+        };
         let (rejoined, crashed) = loop {
             incarnation += 1;
             let rejoined = rejoin(&s.disk, &s.dir, incarnation, &stated);

@@ -41,6 +41,9 @@ pub fn run(
     if options.begin == Begin::Regions {
         return super::regions::run(options, text, None);
     }
+    if options.begin == Begin::Operator {
+        return super::lifecycle::run(options, plan, text, None);
+    }
     World::new(options, plan, harness, text).run(options)
 }
 
@@ -56,6 +59,9 @@ pub fn record(
     if options.begin == Begin::Regions {
         return super::regions::run(options, text, Some(reel));
     }
+    if options.begin == Begin::Operator {
+        return super::lifecycle::run(options, plan, text, Some(reel));
+    }
     let mut world = World::new(options, plan, harness, text);
     world.core.film = Some(Film::new(reel));
     world.run(options)
@@ -64,13 +70,11 @@ pub fn record(
 impl World {
     fn run(mut self, options: &RunOptions) -> RunReport {
         let verdict = self.run_until(Nanos(options.duration_ns())).and_then(|()| self.finish());
-        if let Some(film) = &mut self.core.film {
-            film.shoot(self.core.now, &self.core.slots, &self.core.net);
-        }
-        self.report(options, verdict.err())
+        let marks = self.fault_marks();
+        self.report(options, verdict.err(), marks)
     }
 
-    fn report(&self, options: &RunOptions, violation: Option<Violation>) -> RunReport {
+    fn fault_marks(&self) -> Marks {
         let core = &self.core;
         let mut marks = Marks::default();
         for class in super::faults::classes().chain([super::faults::STRANGER]) {
@@ -108,6 +112,21 @@ impl World {
         }
         marks.add("operator: done", core.operator.done);
         marks.add("operator: refused", core.operator.refused);
+        marks
+    }
+
+    /// Ends the run. The report has the observer's marks in addition to `marks`.
+    pub(super) fn report(
+        mut self,
+        options: &RunOptions,
+        violation: Option<Violation>,
+        mut marks: Marks,
+    ) -> RunReport {
+        let core = &mut self.core;
+        if let Some(film) = &mut core.film {
+            film.shoot(core.now, &core.slots, &core.net);
+        }
+
         self.observer.marks(&mut marks);
         RunReport {
             options: options.clone(),
@@ -141,7 +160,8 @@ mod tests {
     #[test]
     fn recording_changes_nothing() {
         let given = RunOptions::given(1, 3, 0.05);
-        for options in [RunOptions { begin: Begin::Regions, ..given.clone() }, given] {
+        for begin in [Begin::Regions, Begin::Operator, Begin::Given] {
+            let options = RunOptions { begin, ..given };
             let reel = Reel::new(&options);
             let recorded = record(&options, None, steady::harness, false, &reel);
             assert_eq!(recorded, run(&options, None, steady::harness, false));

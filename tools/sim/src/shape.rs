@@ -43,6 +43,9 @@ pub enum Begin {
     /// One or three members that split and move regions, with faults aimed at the splits; 0.07
     /// minutes are enough
     Regions,
+    /// An operator founds, changes, restores, and recovers clusters on the nodes, and makes
+    /// mistakes; 0.25 minutes are enough
+    Operator,
 }
 
 impl Begin {
@@ -80,7 +83,7 @@ impl RunOptions {
     pub fn duration_ns(&self) -> u64 {
         let minutes = match self.begin {
             Begin::Recovers => self.minutes.min(RECOVERS_MINUTES),
-            Begin::Given | Begin::Forms | Begin::Regions => self.minutes,
+            Begin::Given | Begin::Forms | Begin::Regions | Begin::Operator => self.minutes,
         };
         (minutes * 60e9) as u64
     }
@@ -137,7 +140,8 @@ pub struct Shape {
     pub change_buffer_bytes: usize,
 }
 
-fn pick<T: Copy>(random: &mut SimRandom, from: &[T]) -> T {
+/// One of the values, at random.
+pub fn pick<T: Copy>(random: &mut SimRandom, from: &[T]) -> T {
     from[random.below(from.len() as u64) as usize]
 }
 

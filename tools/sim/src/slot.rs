@@ -1,10 +1,11 @@
 //! A place for a node: its machine (disk, clock, lanes of jobs) and, while it is up, the process on
 //! it.
 
+use super::flags::Flags;
 use super::hooks::{SimNode, SlotState, SlotView};
 use super::links::Hello;
 use super::shape::{Shape, between};
-use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_base::{ClusterUid, Member, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimHandles, SimJobs, SimRandom};
 use beachdb_env::{Completion, Env, Jobs, Lane, Random};
 use beachdb_node::{Admin, Bootstrap, NodeConfig, Origin, PeerFacts};
@@ -12,7 +13,7 @@ use beachdb_raft::Message;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
-/// The name of every simulated cluster.
+/// The name of a simulated cluster, until a restore changes it.
 pub const CLUSTER: &str = "sim";
 
 /// What waits for the node's next turn.
@@ -27,7 +28,7 @@ pub enum Item {
     /// A message of a peer, which said that it is of this cluster.
     Peer { message: Box<Message>, cluster: ClusterUid },
     /// A peer dials.
-    Hello(Hello),
+    Hello(Box<Hello>),
     /// A peer says what it is.
     Facts { session: u64, facts: PeerFacts },
     /// A peer sends the first members of its cluster.
@@ -42,6 +43,8 @@ pub enum Item {
     Up(Box<PeerFacts>),
     /// A command of the operator.
     Admin { origin: Origin, command: Admin, deadline_ms: u64 },
+    /// The result of an introduction.
+    Introduced { token: u64, result: Result<Member, String> },
     /// A finished job.
     Job(Completion),
     /// SIGTERM.
@@ -152,6 +155,8 @@ pub struct Slot {
     pub disk: SimDisk,
     /// The data directory.
     pub dir: PathBuf,
+    /// The command line of the node.
+    pub flags: Flags,
     /// The clock.
     pub clock: LocalClock,
     /// The same, as the node's environment sees it.
@@ -208,6 +213,7 @@ impl Slot {
             node: None,
             disk: new_disk(random.next_u64()),
             dir: PathBuf::from("data"),
+            flags: Flags::new(number),
             clock: LocalClock::new(Nanos::ZERO, Nanos::ZERO, 1_000_000),
             jobs: SimJobs::new(sim_clock.clone(), random.next_u64()),
             sim_clock,
@@ -282,8 +288,12 @@ impl Slot {
 
     /// The settings of the next process.
     pub fn config(&mut self, shape: &Shape, bootstrap: Bootstrap) -> NodeConfig {
-        let mut config =
-            NodeConfig::new(&self.dir, CLUSTER, self.replica.node, self.replica.incarnation);
+        let mut config = NodeConfig::new(
+            &self.dir,
+            self.flags.cluster_name,
+            self.replica.node,
+            self.replica.incarnation,
+        );
         config.memtable_bytes = shape.memtable_bytes;
         config.compaction = shape.compaction;
         config.cache_bytes = shape.cache_bytes;

@@ -281,6 +281,7 @@ impl World {
             Fault::Checkpoint { slot } => core.ask_for_copy(slot),
             Fault::NewUser => core.add_user(),
             Fault::Recover { slot } => return self.recover(slot, 0),
+            Fault::Task(task) => core.operator.tasks.push_back(task),
             Fault::Stranger { slot, number, ms } => core.meet_stranger(slot, number, ms),
         }
         Ok(())

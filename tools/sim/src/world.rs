@@ -56,6 +56,7 @@ pub(super) enum What {
     JobDone { slot: usize, life: u64, done: Completion },
     Deliver(Box<Message>),
     Link(LinkEvent),
+    Introduction(super::introductions::Introduction),
     Part { from: usize, to: usize },
     Unreachable { slot: usize, life: u64, peer: usize },
     Refusal(super::refusals::Refusal),
@@ -279,7 +280,7 @@ impl Core {
             return self.login_answered(origin, &response);
         }
         if origin.conn & OPERATOR_CONN != 0 {
-            self.operator.reply(&response);
+            self.operator.reply(origin.request_id, &response);
             if origin.conn == super::copies::COPY_CONN {
                 self.copy_answered(slot, origin, &response);
             }
@@ -295,7 +296,9 @@ impl Core {
 
     /// The members for a new data directory of this slot.
     fn bootstrap(&self, slot: usize) -> Bootstrap {
-        if self.slots[slot].joins {
+        if let Some(bootstrap) = &self.slots[slot].flags.bootstrap {
+            bootstrap.clone()
+        } else if self.slots[slot].joins {
             Bootstrap::Join
         } else if let Some(links) = &self.links {
             links.initial()
@@ -406,7 +409,10 @@ impl World {
         let events = root.fork();
         let mut users = root.fork();
         let connections = root.fork();
-        let shape = Shape::of(&mut shapes);
+        let mut shape = Shape::of(&mut shapes);
+        if options.begin == Begin::Operator {
+            super::lifecycle::adjust(&mut shape);
+        }
         let nodes = options.nodes;
         let plan = plan.unwrap_or_else(|| draw_plan(options, &shape, &mut faults));
         let slots: Vec<Slot> =
@@ -522,6 +528,7 @@ impl World {
                 self.core.give(to, Item::Peer { message, cluster: ClusterUid::NONE });
             }
             What::Link(event) => self.link_happens(event),
+            What::Introduction(introduction) => self.core.finish_introduction(&introduction),
             What::Part { from, to } => self.core.part_arrives(from, to),
             What::Unreachable { slot, life, peer } => {
                 if self.core.is(slot, life) {
@@ -659,7 +666,7 @@ impl World {
                 self.step(slot, StepKind::ConnectionClosed(conn), Event::ConnectionClosed { conn })
             }
             Item::Hello(hello) => {
-                self.core.take_hello(slot, &hello);
+                self.take_hello(slot, &hello);
                 Ok(())
             }
             Item::Facts { session, facts } => self.take_facts(slot, session, facts),
@@ -693,6 +700,10 @@ impl World {
                 self.core.note(format_args!("n{} <- operator: {command:?}", slot + 1));
                 let deadline = local.plus(Nanos::from_millis(deadline_ms).0);
                 self.step(slot, StepKind::Admin, Event::Admin { origin, command, deadline })
+            }
+            Item::Introduced { token, result } => {
+                self.core.note(format_args!("n{} <- introduced: {result:?}", slot + 1));
+                self.step(slot, StepKind::Admin, Event::Introduced { token, result })
             }
             Item::Job(done) => self.step(slot, StepKind::Job(done.lane), Event::JobDone(done)),
             Item::Drain => self.step(slot, StepKind::Tick, Event::Drain),
@@ -774,9 +785,10 @@ impl World {
                     self.core.send_begin(slot, to, cluster, members);
                 }
                 Action::Belongs(cluster) => self.core.links_belong(slot, cluster),
-                // The simulated operator names members by their replicas, so no node must be asked
-                // for its identity.
-                Action::Observed(_) | Action::Introduce { .. } => {}
+                Action::Introduce { token, node, address } => {
+                    self.core.begin_introduction(slot, token, node, address);
+                }
+                Action::Observed(_) => {}
                 Action::StartRegion(_) | Action::Removed => {
                     unreachable!("only `regions` splits and moves")
                 }
@@ -909,11 +921,12 @@ impl World {
         let env = s.boot(now, drift);
         let mut config = s.config(&self.core.shape, bootstrap);
         if let Some(links) = self.core.links.as_mut() {
-            links.configure(slot, &mut config);
+            links.configure(s, &mut config);
         }
         match SimNode::open(config, env) {
             Ok(mut node) => {
                 node.limit_tombstones(super::shape::MAX_TOMBSTONES);
+                s.flags.apply(&mut node);
                 let mut early = Vec::new();
                 s.jobs.poll(&mut early);
                 s.inbox.extend(early.into_iter().map(Item::Job));
@@ -976,6 +989,9 @@ fn draw_plan(options: &RunOptions, shape: &Shape, random: &mut SimRandom) -> Vec
         plan.extend(super::faults::early(&mut random.fork(), nodes));
         if options.begin == Begin::Recovers {
             plan.extend(super::faults::impatient(&mut random.fork(), nodes));
+        }
+        if options.begin == Begin::Operator {
+            super::lifecycle::add_tasks(&mut plan, &mut random.fork(), options);
         }
         plan.retain(|f| f.at_ms < duration / 1_000_000);
         plan.sort_by_key(|f| f.at_ms);

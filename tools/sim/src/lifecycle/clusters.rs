@@ -1,0 +1,196 @@
+//! [`Clusters`]: all clusters of a run, and the rules that hold across restores and recoveries.
+//!
+//! The first cluster that applies an entry, and all that are made from its data, are *related*.
+//! Related clusters never give out a revision, a session id, or a lease id twice.
+
+use super::broken;
+use super::clients::Call;
+use super::timeline::{Reply, Source, Timeline, Write};
+use crate::hooks::{SimNode, Verdict};
+use beachdb_base::{ClusterUid, LeaseId, LogIndex, Membership, Nanos, ReplicaId, SequenceNumber};
+use beachdb_node::EntryOutcome;
+use beachdb_proto::Response;
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// What the world knows about one cluster.
+#[derive(Default)]
+pub struct Cluster {
+    timeline: Timeline,
+    is_related: bool,
+    /// A later restore or recovery has a greater generation. A cluster that was founded has 0.
+    generation: usize,
+    /// The newest committed membership, and its entry.
+    members: (LogIndex, Membership),
+    /// The replicas whose removal was committed at some time.
+    removed: BTreeSet<ReplicaId>,
+    /// The replicas that have belonged to it.
+    joined: BTreeSet<ReplicaId>,
+    /// The length of the list with which it was restored.
+    expected_voters: usize,
+    /// The time of its backup, until a majority of that list has joined.
+    waits_since: Option<Nanos>,
+}
+
+impl Cluster {
+    pub const fn members(&self) -> &Membership {
+        &self.members.1
+    }
+
+    pub fn has_removed(&self, replica: ReplicaId) -> bool {
+        self.removed.contains(&replica)
+    }
+
+    pub const fn was_founded_empty(&self) -> bool {
+        self.generation == 0
+    }
+
+    pub const fn is_related(&self) -> bool {
+        self.is_related
+    }
+
+    pub const fn is_waiting(&self) -> bool {
+        self.waits_since.is_some()
+    }
+
+    /// The operator shortens the list of a restored cluster.
+    pub const fn expect_voters(&mut self, voters: usize) {
+        self.expected_voters = voters;
+    }
+
+    /// One of its nodes has taken a step.
+    pub fn observe(&mut self, now: Nanos, node: &SimNode) {
+        self.joined.insert(node.replica());
+        if 2 * self.joined.len() > self.expected_voters
+            && let Some(since) = self.waits_since.take()
+        {
+            self.timeline.extend_leases(now.since(since));
+        }
+
+        let raft = node.raft();
+        let Some((index, members)) = raft.membership_at(raft.commit()) else { return };
+        if *index > self.members.0 || self.members.1.is_empty() {
+            let before = self.members.1.members().map(|member| member.replica);
+            self.removed.extend(before.filter(|replica| members.replica(*replica).is_none()));
+            self.members = (*index, members.clone());
+        }
+    }
+}
+
+/// An acknowledged acquisition of the lock.
+#[derive(Debug)]
+struct Fence {
+    number: SequenceNumber,
+    generation: usize,
+    acknowledged_at: Nanos,
+}
+
+/// The clusters, and the numbers that the related ones have given out.
+#[derive(Default)]
+pub struct Clusters {
+    clusters: BTreeMap<ClusterUid, Cluster>,
+    has_first: bool,
+    revisions: BTreeMap<SequenceNumber, Write>,
+    sessions: BTreeSet<u64>,
+    leases: BTreeSet<LeaseId>,
+    fences: Vec<Fence>,
+}
+
+impl Clusters {
+    pub fn get(&self, uid: ClusterUid) -> &Cluster {
+        &self.clusters[&uid]
+    }
+
+    pub fn get_mut(&mut self, uid: ClusterUid) -> &mut Cluster {
+        self.clusters.entry(uid).or_default()
+    }
+
+    /// A restore or a recovery has made the cluster `uid`.
+    pub fn derive(&mut self, uid: ClusterUid, source: Source, expected_voters: usize) {
+        let parent = self.get(source.cluster);
+        let cluster = Cluster {
+            timeline: parent.timeline.prefix(source),
+            is_related: parent.is_related,
+            generation: self.clusters.len(),
+            expected_voters,
+            waits_since: Some(source.taken_at),
+            ..Cluster::default()
+        };
+        self.clusters.insert(uid, cluster);
+    }
+
+    pub fn apply(
+        &mut self,
+        uid: ClusterUid,
+        now: Nanos,
+        index: LogIndex,
+        payload: &[u8],
+        outcome: EntryOutcome,
+    ) -> Verdict {
+        let cluster = self.clusters.entry(uid).or_default();
+        if !self.has_first {
+            self.has_first = true;
+            cluster.is_related = true;
+        }
+        let Some((seq, write)) = cluster.timeline.apply(now, index, payload, outcome)? else {
+            return Ok(());
+        };
+
+        if cluster.is_waiting() {
+            return broken(
+                "restored-node-waits",
+                format!("it applied {write:?} without its majority"),
+            );
+        }
+        if cluster.is_related
+            && let Some(earlier) = self.revisions.insert(seq, write.clone())
+        {
+            let what = format!("revision {seq} was {earlier:?}, and is now {write:?}");
+            return broken("revisions-have-one-meaning", what);
+        }
+        Ok(())
+    }
+
+    pub fn check_reply(&mut self, uid: ClusterUid, reply: &Reply<'_>) -> Verdict {
+        let cluster = self.get_mut(uid);
+        if cluster.is_waiting() && !matches!(reply.call, Call::StaleGet(_) | Call::Watch(_)) {
+            return broken("restored-node-waits", "a majority of its list has not joined".into());
+        }
+        cluster.timeline.check_reply(reply)?;
+        if !cluster.is_related {
+            return Ok(());
+        }
+
+        let generation = cluster.generation;
+        let is_new = match (reply.call, reply.response) {
+            (_, Response::Registered(session)) => self.sessions.insert(session.client_id),
+            (Call::Grant, Response::Leases(granted)) => self.leases.insert(granted.leases[0].id),
+            (Call::Lock { .. }, Response::Txn(result)) if result.succeeded => {
+                let fence = Fence { number: result.seq, generation, acknowledged_at: reply.now };
+                return self.check_fence(fence, reply.sent_at);
+            }
+            _ => true,
+        };
+        if !is_new {
+            return broken("ids-never-repeat", "an earlier reply had the same id".into());
+        }
+        Ok(())
+    }
+
+    /// An old cluster that still runs must stay below its successors, so that a resource refuses
+    /// its holders.
+    fn check_fence(&mut self, fence: Fence, sent_at: Nanos) -> Verdict {
+        for known in &self.fences {
+            let is_in_order = match known.generation.cmp(&fence.generation) {
+                Ordering::Less => known.number < fence.number,
+                Ordering::Equal => known.number < fence.number || known.acknowledged_at >= sent_at,
+                Ordering::Greater => known.number > fence.number,
+            };
+            if !is_in_order {
+                return broken("fencing-numbers-grow", format!("{fence:?} follows {known:?}"));
+            }
+        }
+        self.fences.push(fence);
+        Ok(())
+    }
+}

@@ -1,0 +1,110 @@
+//! The tasks in which the operator risks a second cluster, or the end of an unrelated one.
+
+use super::site::Site;
+use super::{Remedy, broken, members, restores};
+use crate::flags::LISTEN_NS;
+use crate::hooks::Verdict;
+use beachdb_node::{Bootstrap, NodeState};
+
+pub const REPLACED: &str = "operator: replaced a wiped member";
+pub const CLAIMED: &str = "wiped first member waited to be replaced";
+pub const CONFLICT: &str = "wiped first member founded a cluster, and stopped serving";
+pub const OVERRIDDEN: &str = "operator: overrode a conflict";
+pub const MISTYPED: &str = "operator: added the node of a different cluster";
+pub const MARKS: [&str; 5] = [REPLACED, CLAIMED, CONFLICT, OVERRIDDEN, MISTYPED];
+
+const LISTEN_MS: u64 = LISTEN_NS / 1_000_000;
+
+pub fn wipe(site: &mut Site, is_cut_off: bool, remedy: Remedy) -> Verdict {
+    if site.members.len() < 3 {
+        return members::grow(site);
+    }
+    let first = site.members.iter().copied().find(|slot| lists_only_itself(site, *slot));
+    let slot = first.unwrap_or_else(|| site.any_member());
+
+    site.erase(slot)?;
+    if is_cut_off {
+        site.cut_off(slot, 2 * LISTEN_MS);
+    }
+    site.start_again(slot)?;
+    if first.is_some() {
+        resolve_claim(site, slot, remedy)?;
+    } else {
+        site.pause_up_to(2 * LISTEN_MS)?;
+    }
+
+    site.marks.add(REPLACED, 1);
+    members::remove(site, slot)?;
+    members::add(site, slot)
+}
+
+fn lists_only_itself(site: &Site, slot: usize) -> bool {
+    matches!(&site.slot(slot).flags.bootstrap, Some(Bootstrap::Initial(list)) if list.len() == 1)
+}
+
+/// The number of faults so far that can make a write fail.
+fn disk_faults(site: &Site) -> u64 {
+    ["eio", "disk-full"].iter().filter_map(|class| site.world.core.struck.get(class)).sum()
+}
+
+/// Waits until the old members have reached a wiped first member, and prepares its replacement.
+fn resolve_claim(site: &mut Site, slot: usize, remedy: Remedy) -> Verdict {
+    let earlier_faults = disk_faults(site);
+
+    // The claim is durable after the node's jobs have ended, unless its disk has failed.
+    site.wait("wiped-member-is-claimed", |site| {
+        let s = site.slot(slot);
+        let is_idle = s.inbox.is_empty() && s.lanes.iter().all(|lane| lane.busy == 0);
+        is_idle && matches!(site.state(slot), Some(NodeState::Joining | NodeState::Conflict))
+    })?;
+    let before = site.state(slot);
+    if disk_faults(site) > earlier_faults {
+        site.erase(slot)?;
+        return site.start(slot, Bootstrap::Join);
+    }
+
+    // The node must remember the claim while no member can repeat it.
+    site.pause_up_to(1_000)?;
+    site.stop(slot)?;
+    site.cut_off(slot, 500);
+    site.start_again(slot)?;
+    site.wait("node-starts", |site| site.slot(slot).is_up())?;
+    if site.state(slot) != before {
+        let what = format!("n{} was {before:?}, but restarted as {:?}", slot + 1, site.state(slot));
+        return broken("claims-are-durable", what);
+    }
+    if before == Some(NodeState::Joining) {
+        site.marks.add(CLAIMED, 1);
+        return Ok(());
+    }
+
+    site.marks.add(CONFLICT, 1);
+    if remedy == Remedy::Override {
+        restores::recover_node(site, slot)?;
+        site.pause(LISTEN_MS)?;
+        site.wait("override-is-permanent", |site| site.state(slot) == Some(NodeState::Serving))?;
+        site.marks.add(OVERRIDDEN, 1);
+    }
+    site.rejoin(slot)?;
+    site.start_again(slot)
+}
+
+/// The other cluster has the same name. Its node may still be blank when the leader dials it.
+pub fn mistype_address(site: &mut Site) -> Verdict {
+    let Some(slot) = site.any_spare() else { return Ok(()) };
+    site.erase(slot)?;
+    site.change_address(slot);
+    let plain = site.random.chance(1, 3);
+    site.start(slot, if plain { Bootstrap::Alone } else { site.list(&[slot]) })?;
+
+    site.pause_up_to(LISTEN_MS)?;
+    members::request_addition(site, slot, false)?;
+    site.pause_up_to(LISTEN_MS)?;
+    site.wait("mistyped-address-stops-nobody", |site| {
+        site.node(slot).is_some_and(|node| node.is_ready() && node.cluster() != site.cluster)
+    })?;
+
+    site.marks.add(MISTYPED, 1);
+    members::remove_planned(site, slot)?;
+    site.stop(slot)
+}

@@ -1,0 +1,241 @@
+//! The tasks that back up, restore, and recover. Nodes of the old cluster run until the operator
+//! needs their machines.
+
+use super::site::Site;
+use super::timeline::Source;
+use super::{Restore, broken, members};
+use crate::hooks::{Verdict, Violation, WorldView};
+use crate::operator::node_of;
+use crate::recover::recover_directory;
+use crate::slot::CLUSTER;
+use beachdb_base::ClusterUid;
+use beachdb_env::sim::{CrashKind, SimDisk};
+use beachdb_env::{Env, Random};
+use beachdb_node::{Bootstrap, RestoreOptions, RestorePlan, restore_checkpoint};
+use beachdb_proto::{AdminRequest, Request, Response};
+
+pub const RESTORED_AGAIN: &str = "operator: restored a backup again";
+pub const RESTORED_OLDER: &str = "operator: restored an older backup";
+pub const RESTORED_ON_EACH: &str = "operator: restored on each member";
+pub const RESTORED_UNLISTED: &str = "operator: gave the list only to the start after a restore";
+pub const WRONG_CLOCK: &str = "operator: restored with a wrong clock and --bump-revision";
+pub const GAVE_UP: &str = "operator: removed the planned members of a restore";
+pub const RECOVERED: &str = "operator: recovered a member";
+pub const MARKS: [&str; 7] = [
+    RESTORED_AGAIN,
+    RESTORED_OLDER,
+    RESTORED_ON_EACH,
+    RESTORED_UNLISTED,
+    WRONG_CLOCK,
+    GAVE_UP,
+    RECOVERED,
+];
+
+/// The error of a wrong clock.
+const BEHIND_MS: u64 = 3_600_000;
+/// A restore whose clock is behind its data doubles the revision. Correct clocks have passed that
+/// revision after this time.
+const CATCH_UP_MS: u64 = 2 * 365 * 24 * 3_600_000;
+/// The rate of the revision clock.
+const REVISIONS_PER_MS: u64 = 200;
+/// How long a restored node may have to wait for the others. Most leases are shorter.
+const LONGEST_WAIT_MS: u64 = 4_000;
+
+/// A checkpoint, on a copy of the disk that it was written to.
+pub struct Backup {
+    disk: SimDisk,
+    dir: String,
+    cluster_name: &'static str,
+    source: Source,
+    was_restored: bool,
+}
+
+fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
+    Env {
+        clock: site.wall_clock.of_command(site.world.core.now, behind_ms),
+        ..site.slot(slot).env()
+    }
+}
+
+pub fn back_up(site: &mut Site) -> Verdict {
+    let backup = site.repeat("backup-is-made", |site| {
+        let slot = site.any_member();
+        let dir = format!("/backup-{}", site.next_number());
+        let reply = site.ask(slot, &Request::Admin(AdminRequest::Checkpoint { dir: &dir }))?;
+        let Some(Response::Written { index, .. }) = reply else { return Ok(None) };
+
+        let seed = site.random.next_u64();
+        let disk = site.slot(slot).disk.fork(seed);
+        let taken_at = site.world.core.fastest_clock();
+        let source = Source { cluster: site.cluster, committed: index, last: index, taken_at };
+        Ok(Some(Backup { disk, dir, cluster_name: site.cluster_name, source, was_restored: false }))
+    })?;
+    site.backups.push(backup);
+
+    // A restore then loses at least this write.
+    site.await_write()
+}
+
+pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verdict {
+    if site.backups.is_empty() {
+        back_up(site)?;
+    }
+    let newest = site.backups.len() - 1;
+    let backup = newest.saturating_sub(age);
+    let was_restored = std::mem::replace(&mut site.backups[backup].was_restored, true);
+    site.marks.add(RESTORED_AGAIN, was_restored.into());
+    site.marks.add(RESTORED_OLDER, (backup < newest).into());
+
+    // A restore needs a new name. With only two names, old members often have the same one.
+    site.cluster_name =
+        if site.backups[backup].cluster_name == CLUSTER { "restored" } else { CLUSTER };
+    site.members.clear();
+    while site.members.len() < voters.max(1)
+        && let Some(slot) = site.any_spare()
+    {
+        site.members.push(slot);
+    }
+    let others = site.members[1..].to_vec();
+
+    site.cluster = restore_node(site, site.members[0], backup)?;
+    if others.is_empty() {
+        return site.await_write();
+    }
+    if how == Restore::OnEach {
+        for slot in &others {
+            site.pause_up_to(300)?;
+            restore_node(site, *slot, backup)?;
+        }
+        site.marks.add(RESTORED_ON_EACH, 1);
+    }
+    site.pause_up_to(LONGEST_WAIT_MS)?;
+
+    if how == Restore::WithoutOthers {
+        give_up(site, &others)?;
+    } else {
+        start_empty(site, &others)?;
+    }
+    site.await_write()
+}
+
+/// Restores a backup on a machine, and starts its node with the list of all members.
+fn restore_node(site: &mut Site, slot: usize, backup: usize) -> Result<ClusterUid, Violation> {
+    site.erase(slot)?;
+    let data_dir = format!("data-{}", site.next_number());
+    let backup = &site.backups[backup];
+    let source = backup.source;
+    let s = &mut site.world.core.slots[slot];
+    s.dir = data_dir.into();
+    s.disk = backup.disk.fork(site.random.next_u64());
+    s.disk.clear_faults();
+    s.disk.set_capacity(None);
+    s.disk.crash(CrashKind::PowerLoss);
+    s.disk.restart();
+
+    let plan = RestorePlan {
+        from: backup.dir.clone().into(),
+        data_dir: s.dir.clone(),
+        cluster_id: site.cluster_name.to_owned(),
+        node_id: s.replica.node,
+        incarnation: s.replica.incarnation,
+        cluster: ClusterUid::drawn(site.random.next_u64()),
+        peer_address: s.flags.peer_address.clone(),
+        client_address: String::new(),
+        range_end: None,
+    };
+    run_restore(site, slot, &plan)?;
+
+    site.world.core.note(format_args!("=== n{} is restored from {source:?}", slot + 1));
+    site.judge.borrow_mut().clusters.derive(plan.cluster, source, site.members.len());
+    site.start(slot, site.list(&site.members))?;
+    Ok(plan.cluster)
+}
+
+/// Runs `beachd restore`, with or without the list of members.
+fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan) -> Verdict {
+    let mut options = RestoreOptions::default();
+    if site.random.chance(1, 2) {
+        let others = site.members.iter().filter(|other| **other != slot);
+        options.planned_voters =
+            others.map(|other| (node_of(*other), site.address(*other))).collect();
+    } else if site.members.len() > 1 {
+        site.marks.add(RESTORED_UNLISTED, 1);
+    }
+
+    // A run has at most one wrong clock, and the operator compensates for it.
+    let is_clock_wrong = !site.marks.0.contains_key(WRONG_CLOCK) && site.random.chance(1, 8);
+    let behind_ms = if is_clock_wrong { BEHIND_MS } else { 0 };
+    options.bump_revision = behind_ms * REVISIONS_PER_MS;
+    if let Err(error) = restore_checkpoint(&command_env(site, slot, behind_ms), plan, &options) {
+        return broken("checkpoints-can-be-restored", format!("n{}: {error}", slot + 1));
+    }
+
+    if is_clock_wrong {
+        site.marks.add(WRONG_CLOCK, 1);
+        site.wall_clock.skip(CATCH_UP_MS);
+    }
+    Ok(())
+}
+
+/// Starts the other members of a restored cluster on empty directories.
+fn start_empty(site: &mut Site, others: &[usize]) -> Verdict {
+    // All stop first, because any restored node would add an empty one to its own cluster.
+    for slot in others {
+        site.erase(*slot)?;
+    }
+    for slot in others {
+        let joins = site.random.chance(1, 2);
+        site.start(*slot, if joins { Bootstrap::Join } else { site.list(&site.members) })?;
+        site.pause_up_to(500)?;
+    }
+    Ok(())
+}
+
+/// Removes the members for which a restored node waits.
+fn give_up(site: &mut Site, others: &[usize]) -> Verdict {
+    for slot in others {
+        site.members.retain(|member| member != slot);
+        site.judge.borrow_mut().clusters.get_mut(site.cluster).expect_voters(site.members.len());
+        members::remove_planned(site, *slot)?;
+    }
+    site.marks.add(GAVE_UP, 1);
+    Ok(())
+}
+
+pub fn recover(site: &mut Site) -> Verdict {
+    // A node that was cut off lags, or has entries that the others will never commit.
+    let slot = site.any_member();
+    site.cut_off(slot, 1_000);
+    site.pause_up_to(1_000)?;
+
+    site.cluster = recover_node(site, slot)?;
+    site.members = vec![slot];
+    site.marks.add(RECOVERED, 1);
+    site.await_write()
+}
+
+/// Runs `beachd recover`, and starts the node with its old flags.
+pub fn recover_node(site: &mut Site, slot: usize) -> Result<ClusterUid, Violation> {
+    site.stop(slot)?;
+    let env = command_env(site, slot, 0);
+    let s = &mut site.world.core.slots[slot];
+    let (plan, _) = recover_directory(s, &env, &mut site.random);
+    let plan =
+        plan.map_err(|error| Violation::new("recover-refused", format!("n{}: {error}", slot + 1)))?;
+    let before = std::mem::replace(&mut s.replica, plan.identity.replica());
+
+    let (cluster, synced) = site.judge.borrow().synced(before);
+    if plan.last.0 < synced {
+        let what =
+            format!("{before} had synced entry {synced}, but its recovery ends at {}", plan.last.0);
+        broken("recovery-keeps-the-log", what)?;
+    }
+
+    let taken_at = site.world.core.fastest_clock();
+    let source =
+        Source { cluster, committed: synced.max(plan.applied.0), last: plan.last.0, taken_at };
+    site.world.core.note(format_args!("=== n{} is recovered from {source:?}", slot + 1));
+    site.judge.borrow_mut().clusters.derive(plan.cluster, source, 1);
+    site.start_again(slot)?;
+    Ok(plan.cluster)
+}

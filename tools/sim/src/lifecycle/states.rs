@@ -1,0 +1,147 @@
+//! [`StateRules`]: compares the state of a node with what has reached it.
+//!
+//! The world decides from dials and committed entries whether a node must refuse clients. So a node
+//! that ignores a claim or its removal breaks a rule, whatever state it reports.
+
+use super::broken;
+use super::clusters::Cluster;
+use crate::flags::LISTEN_NS;
+use crate::hooks::{SimNode, Step, StepKind, Verdict};
+use beachdb_base::{ClusterUid, Member, MemberRole, Nanos, Term};
+use beachdb_node::{Bootstrap, NodeState};
+
+/// What is known about the running process of a replica.
+#[derive(Default)]
+struct Process {
+    /// Its own clock at its first step.
+    began_at: Option<Nanos>,
+    state: Option<NodeState>,
+    term: Term,
+    /// It started blank, with a list of only itself, and has no members yet.
+    may_found: bool,
+    /// A cluster has dialed it that has an earlier incarnation as a voter.
+    is_claimed: bool,
+}
+
+/// The rules for one replica.
+#[derive(Default)]
+pub struct StateRules {
+    process: Process,
+    /// A different cluster has expected an earlier incarnation here, during any process.
+    was_expected: bool,
+}
+
+fn is_sole_voter(node: &SimNode) -> bool {
+    node.raft().membership().voters().eq([node.replica()])
+}
+
+impl StateRules {
+    pub fn started(&mut self, node: &SimNode) {
+        let is_lone =
+            matches!(&node.config().bootstrap, Bootstrap::Initial(list) if list.len() == 1);
+        let may_found = is_lone && node.is_blank();
+        self.process = Process { may_found, term: node.raft().term(), ..Process::default() };
+    }
+
+    /// A node of the cluster `by` expects `member` at this node's address.
+    pub fn dialed(&mut self, node: &SimNode, own: &Cluster, by: ClusterUid, member: &Member) {
+        if member.replica == node.replica() || by == node.cluster() {
+            return;
+        }
+        self.was_expected = true;
+
+        let is_founder = self.process.may_found || is_sole_voter(node) && own.was_founded_empty();
+        if is_founder && member.role == MemberRole::Voter {
+            self.process.is_claimed = true;
+        }
+    }
+
+    /// The rule that the node would break if it served a client now.
+    pub fn ban(&self, node: &SimNode, cluster: &Cluster) -> Option<&'static str> {
+        if self.process.is_claimed || node.state() == NodeState::Conflict {
+            return Some("claimed-node-serves-nothing");
+        }
+
+        let (raft, me) = (node.raft(), node.replica());
+        let has_applied_removal = cluster.has_removed(me)
+            && raft.membership().replica(me).is_none()
+            && raft.membership_index() <= node.applied();
+        if has_applied_removal || node.state() == NodeState::Removed {
+            return Some("removed-node-serves-nothing");
+        }
+        None
+    }
+
+    pub fn check(&mut self, step: &Step<'_>, node: &SimNode, cluster: &Cluster) -> Verdict {
+        self.check_founding(step, node)?;
+        self.check_state(node, cluster)?;
+
+        let term = std::mem::replace(&mut self.process.term, node.raft().term());
+        if let StepKind::Peer(from) = step.kind
+            && from != node.cluster()
+            && term != self.process.term
+        {
+            return broken("clusters-never-mix", format!("it took the term of cluster {from}"));
+        }
+
+        if step.kind == StepKind::EndOfTurn && node.is_ready() {
+            if cluster.is_waiting() {
+                return broken("restored-node-waits", "it is ready without its majority".into());
+            }
+            if let Some(rule) = self.ban(node, cluster) {
+                return broken(rule, "it reports that it is ready".into());
+            }
+        }
+        Ok(())
+    }
+
+    fn check_founding(&mut self, step: &Step<'_>, node: &SimNode) -> Verdict {
+        let process = &mut self.process;
+        let listened_ns = step.local.since(*process.began_at.get_or_insert(step.local));
+        if !process.may_found || node.is_blank() {
+            return Ok(());
+        }
+        process.may_found = false;
+
+        if !is_sole_voter(node) {
+            // A cluster has added it.
+            process.is_claimed = false;
+        } else if process.is_claimed {
+            return broken(
+                "cluster-forms-once",
+                "it founded a cluster after a member had dialed it".into(),
+            );
+        } else if listened_ns < LISTEN_NS {
+            return broken(
+                "cluster-forms-once",
+                format!("it founded a cluster after only {listened_ns} ns"),
+            );
+        }
+        Ok(())
+    }
+
+    /// A node needs a reason to stop serving.
+    fn check_state(&mut self, node: &SimNode, cluster: &Cluster) -> Verdict {
+        let (state, me) = (node.state(), node.replica());
+        if self.process.state.replace(state) == Some(state) {
+            return Ok(());
+        }
+
+        let may_conflict = self.was_expected && cluster.was_founded_empty() && is_sole_voter(node);
+        if state == NodeState::Conflict && !may_conflict {
+            let what =
+                "it is in conflict, but it is not a claimed node that founded an empty cluster";
+            return broken("conflicts-have-a-cause", what.into());
+        }
+
+        // A replica that was added again may still learn of its earlier removal.
+        let is_member = cluster.members().replica(me).is_some() && !cluster.has_removed(me);
+        if state == NodeState::Removed && is_member {
+            return broken(
+                "members-are-not-removed",
+                "it reports a removal that was never committed".into(),
+            );
+        }
+        Ok(())
+    }
+}

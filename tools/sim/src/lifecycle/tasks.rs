@@ -1,0 +1,118 @@
+//! [`Task`]: the operator's work. Tasks are part of the schedule of faults, so an artifact keeps
+//! them, and a failure is reduced to the tasks that it needs.
+
+use crate::faults::{Fault, TimedFault};
+use crate::shape::{RunOptions, pick};
+use beachdb_env::sim::SimRandom;
+use serde::{Deserialize, Serialize};
+
+/// The mean time between two tasks.
+const INTERVAL_MS: u64 = 2_500;
+
+/// The flags and commands that the operator uses.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Tools {
+    /// All first members have the same list, and `beachctl` changes the members.
+    Native,
+    /// The first member lists only itself, and the roster changes the members.
+    Kubeadm,
+}
+
+/// What the operator does with a node that is in conflict.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Remedy {
+    /// `beachd rejoin`.
+    Rejoin,
+    /// `beachd recover`, after which the node serves its own cluster.
+    Override,
+}
+
+/// Where a backup is restored.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Restore {
+    /// On one member. The others start later, on empty directories.
+    OnOne,
+    /// On each member. The operator later empties all directories but one.
+    OnEach,
+    /// On one member. The others never start, and the operator removes them.
+    WithoutOthers,
+}
+
+/// One piece of work. The operator skips a task that the cluster's size does not allow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[expect(missing_docs, reason = "each variant explains its fields")]
+pub enum Task {
+    /// Found the cluster. With `one_dies`, a member is lost before the first election.
+    Found { tools: Tools, voters: usize, one_dies: bool },
+    /// Add a voter.
+    Grow,
+    /// Remove a member, perhaps while it `is_down`. It runs afterwards, and perhaps `returns`.
+    Shrink { is_down: bool, returns: bool },
+    /// Restart one member, or `all` at once, at a new address.
+    Move { all: bool },
+    /// Restart a member on an empty disk with its old flags, perhaps while it `is_cut_off`.
+    Wipe { is_cut_off: bool, remedy: Remedy },
+    /// Add a member with the address of a different cluster's only node.
+    MistypeAddress,
+    /// Make a checkpoint.
+    BackUp,
+    /// Restore a backup for this many `voters`. The newest backup has the `age` 0.
+    Restore { age: usize, voters: usize, how: Restore },
+    /// Make a new cluster of one member. The others continue to run.
+    Recover,
+}
+
+/// Adds the tasks to a schedule, and removes the faults that would change data or members.
+pub fn add_tasks(plan: &mut Vec<TimedFault>, random: &mut SimRandom, options: &RunOptions) {
+    plan.retain(|timed| is_temporary(&timed.fault));
+
+    let mut task = Task::Found {
+        tools: pick(random, &[Tools::Native, Tools::Kubeadm]),
+        voters: pick(random, &[1, 2, 3, 3, 3, 4]),
+        one_dies: random.chance(1, 3),
+    };
+    let mut at_ms = 0;
+    while at_ms < options.duration_ns() / 1_000_000 {
+        plan.push(TimedFault { at_ms, fault: Fault::Task(task) });
+        at_ms += 1 + random.below(2 * INTERVAL_MS);
+        task = draw(random);
+    }
+}
+
+const fn is_temporary(fault: &Fault) -> bool {
+    match *fault {
+        Fault::BitRot { .. }
+        | Fault::Wipe { .. }
+        | Fault::LostLog { .. }
+        | Fault::Leave { .. }
+        | Fault::Transfer { .. }
+        | Fault::Checkpoint { .. }
+        | Fault::NewUser => false,
+        Fault::Stranger { slot, number, .. } => slot != number,
+        _ => true,
+    }
+}
+
+fn draw(random: &mut SimRandom) -> Task {
+    match random.below(18) {
+        0..=1 => Task::Grow,
+        2..=4 => Task::Shrink { is_down: random.chance(1, 2), returns: random.chance(1, 3) },
+        5..=6 => Task::Move { all: random.chance(1, 2) },
+        7..=9 => Task::Wipe {
+            is_cut_off: random.chance(1, 2),
+            remedy: pick(random, &[Remedy::Rejoin, Remedy::Override]),
+        },
+        10 => Task::MistypeAddress,
+        11..=12 => Task::BackUp,
+        13..=16 => Task::Restore {
+            age: pick(random, &[0, 0, 1, 2]),
+            voters: pick(random, &[1, 1, 2, 3, 3, 3, 4]),
+            how: pick(random, &[Restore::OnOne, Restore::OnEach, Restore::WithoutOthers]),
+        },
+        _ => Task::Recover,
+    }
+}

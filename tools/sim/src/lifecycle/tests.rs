@@ -1,0 +1,111 @@
+//! Each task once without faults, and a few seeds with faults.
+
+use super::*;
+use crate::faults::Fault;
+use crate::shape::Begin;
+use crate::swarm::nodes_of;
+
+const BOTH_TOOLS: [Tools; 2] = [Tools::Native, Tools::Kubeadm];
+
+/// Runs the tasks on five machines. No rule may break, and all `expected` events must happen.
+#[track_caller]
+fn check(tasks: &[Task], expected: &[&str]) {
+    let plan = tasks.iter().map(|task| TimedFault { at_ms: 0, fault: Fault::Task(*task) });
+    let options = RunOptions { seed: 1, nodes: 5, minutes: 0.01, begin: Begin::Operator };
+    let report = run(&options, Some(plan.collect()), false, None);
+
+    assert_eq!(report.violation, None, "{tasks:?}");
+    for mark in expected {
+        assert!(report.marks.0[*mark] > 0, "{mark}: {tasks:?}");
+    }
+}
+
+const fn found(tools: Tools) -> Task {
+    Task::Found { tools, voters: 3, one_dies: false }
+}
+
+/// Guarantee: N8
+#[test]
+fn founding_survives_a_dead_member() {
+    check(
+        &[Task::Found { tools: Tools::Native, voters: 3, one_dies: true }],
+        &[members::FOUNDER_LOST],
+    );
+}
+
+/// Guarantee: N3
+#[test]
+fn addresses_change() {
+    for tools in BOTH_TOOLS {
+        let tasks = [found(tools), Task::Move { all: false }, Task::Move { all: true }];
+        check(&tasks, &[members::MOVED, members::MOVED_ALL]);
+    }
+}
+
+/// Guarantee: N4
+#[test]
+fn wiped_first_member_waits() {
+    let wipe = Task::Wipe { is_cut_off: false, remedy: Remedy::Rejoin };
+    check(&[found(Tools::Kubeadm), wipe], &[mistakes::CLAIMED]);
+}
+
+/// Guarantee: N4
+#[test]
+fn late_claim_stops_a_second_cluster() {
+    let wipe = Task::Wipe { is_cut_off: true, remedy: Remedy::Override };
+    check(&[found(Tools::Kubeadm), wipe], &[mistakes::CONFLICT, mistakes::OVERRIDDEN]);
+}
+
+#[test]
+fn mistyped_address_stops_nobody() {
+    for tools in BOTH_TOOLS {
+        check(&[found(tools), Task::MistypeAddress], &[mistakes::MISTYPED]);
+    }
+}
+
+/// Guarantee: E9
+#[test]
+fn removed_members_stop_serving() {
+    for tools in BOTH_TOOLS {
+        let shrink = |is_down| Task::Shrink { is_down, returns: is_down };
+        check(
+            &[found(tools), shrink(true), shrink(false)],
+            &[members::REMOVED_DOWN, members::REMOVED],
+        );
+    }
+}
+
+/// Guarantee: B3, B4
+#[test]
+fn restores_make_one_cluster_each() {
+    for how in [Restore::OnOne, Restore::OnEach, Restore::WithoutOthers] {
+        let restore = |age| Task::Restore { age, voters: 3, how };
+        let tasks = [found(Tools::Kubeadm), restore(0), Task::BackUp, restore(1)];
+        check(
+            &tasks,
+            &[restores::RESTORED_AGAIN, restores::RESTORED_OLDER, judge::REFUSED_RESTORED],
+        );
+    }
+}
+
+/// Guarantee: B6, N5
+#[test]
+fn recovered_member_ignores_its_old_cluster() {
+    for tools in BOTH_TOOLS {
+        check(&[found(tools), Task::Recover, Task::Grow], &[restores::RECOVERED]);
+    }
+}
+
+/// Guarantee: L1, L5, S3
+#[test]
+fn seeds_keep_every_rule() {
+    let mut marks = Marks::default();
+    for seed in 1..=12 {
+        let options =
+            RunOptions { seed, nodes: nodes_of(seed), minutes: 0.25, begin: Begin::Operator };
+        let report = run(&options, None, false, None);
+        assert_eq!(report.violation, None, "seed {seed}");
+        marks.merge(&report.marks);
+    }
+    assert!(marks.0[judge::LOCKED] > 0 && marks.0[judge::UNKNOWN_SESSION] > 0, "{marks:?}");
+}
