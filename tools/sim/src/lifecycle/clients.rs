@@ -18,7 +18,7 @@ use beachdb_proto::{ErrorCode, LeaseIds, LeaseRequest, Opcode, Request, Response
 pub const LOCK: &[u8] = b"lock";
 const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
 const CLIENTS: usize = 4;
-const THINK_MS: u64 = 120;
+const THINK_MS: u64 = 160;
 const TTL_MS: u64 = 2_000;
 const WATCH_MS: u32 = 200;
 

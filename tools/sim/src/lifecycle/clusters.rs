@@ -24,11 +24,9 @@ pub struct Cluster {
     members: (LogIndex, Membership),
     /// The replicas whose removal was committed at some time.
     removed: BTreeSet<ReplicaId>,
-    /// The replicas that have belonged to it.
-    joined: BTreeSet<ReplicaId>,
     /// The length of the list with which it was restored.
     expected_voters: usize,
-    /// The time of its backup, until a majority of that list has joined.
+    /// The time of its backup, until a majority of that list votes.
     waits_since: Option<Nanos>,
 }
 
@@ -60,13 +58,18 @@ impl Cluster {
 
     /// One of its nodes has taken a step.
     pub fn observe(&mut self, now: Nanos, node: &SimNode) {
-        self.joined.insert(node.replica());
-        if 2 * self.joined.len() > self.expected_voters
+        self.follow_members(node);
+
+        let (index, members) = &self.members;
+        let voters = if *index > self.timeline.inherited() { members.voter_count() } else { 1 };
+        if 2 * voters > self.expected_voters
             && let Some(since) = self.waits_since.take()
         {
             self.timeline.extend_leases(now.since(since));
         }
+    }
 
+    fn follow_members(&mut self, node: &SimNode) {
         let raft = node.raft();
         let Some((index, members)) = raft.membership_at(raft.commit()) else { return };
         if *index > self.members.0 || self.members.1.is_empty() {
@@ -90,7 +93,8 @@ struct Fence {
 pub struct Clusters {
     clusters: BTreeMap<ClusterUid, Cluster>,
     has_first: bool,
-    revisions: BTreeMap<SequenceNumber, Write>,
+    /// Each write, with the generation of its cluster.
+    revisions: BTreeMap<SequenceNumber, (usize, Write)>,
     sessions: BTreeSet<u64>,
     leases: BTreeSet<LeaseId>,
     fences: Vec<Fence>,
@@ -142,19 +146,31 @@ impl Clusters {
                 format!("it applied {write:?} without its majority"),
             );
         }
-        if cluster.is_related
-            && let Some(earlier) = self.revisions.insert(seq, write.clone())
-        {
+        if !cluster.is_related {
+            return Ok(());
+        }
+
+        let generation = cluster.generation;
+        if let Some((_, earlier)) = self.revisions.get(&seq) {
             let what = format!("revision {seq} was {earlier:?}, and is now {write:?}");
             return broken("revisions-have-one-meaning", what);
         }
+        if let Some((earlier, _)) =
+            self.revisions.range(seq..).find(|(_, (of, _))| *of <= generation)
+        {
+            return broken("revisions-grow", format!("revision {seq} follows revision {earlier}"));
+        }
+        self.revisions.insert(seq, (generation, write));
         Ok(())
     }
 
     pub fn check_reply(&mut self, uid: ClusterUid, reply: &Reply<'_>) -> Verdict {
         let cluster = self.get_mut(uid);
-        if cluster.is_waiting() && !matches!(reply.call, Call::StaleGet(_) | Call::Watch(_)) {
-            return broken("restored-node-waits", "a majority of its list has not joined".into());
+        if cluster.is_waiting() && !matches!(reply.call, Call::StaleGet(_)) {
+            return broken(
+                "restored-node-waits",
+                "a majority of its list does not vote yet".into(),
+            );
         }
         cluster.timeline.check_reply(reply)?;
         if !cluster.is_related {

@@ -5,8 +5,6 @@ use super::site::Site;
 use crate::hooks::{Verdict, Violation};
 use crate::operator::node_of;
 use beachdb_base::access::{RosterChange, RosterStep, Secret};
-use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::txn::Txn;
 use beachdb_base::{Member, MemberRole, ReplicaId};
 use beachdb_node::{Bootstrap, NodeState};
 use beachdb_proto::documents::Members;
@@ -74,8 +72,12 @@ pub fn shrink(site: &mut Site, is_down: bool, returns: bool) -> Verdict {
     if is_down && site.members.len() >= 3 {
         site.stop(slot)?;
         remove(site, slot)?;
-        site.start_again(slot)?;
         site.marks.add(REMOVED_DOWN, 1);
+        if !returns && site.random.chance(1, 2) {
+            // A later task may start it, when the cluster has changed further.
+            return Ok(());
+        }
+        site.start_again(slot)?;
     } else {
         remove(site, slot)?;
         site.marks.add(REMOVED, 1);
@@ -201,10 +203,7 @@ fn committed_member(site: &Site, slot: usize) -> Option<Member> {
 /// `None` if the command fails.
 fn is_listed(site: &mut Site, slot: usize) -> Result<Option<bool>, Violation> {
     let Some((leader, _)) = site.leader() else { return Ok(None) };
-    let life = site.slot(leader).life;
-    let empty = WriteBatch::txn(&Txn::default()).expect("within the limits");
-    let barrier = site.ask(leader, &Request::Txn(BatchRef::of_valid(empty.as_bytes())))?;
-    if !matches!(barrier, Some(Response::Txn(_))) || !site.world.core.is(leader, life) {
+    if !site.catch_up(leader)? {
         return Ok(None);
     }
 

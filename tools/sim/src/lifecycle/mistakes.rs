@@ -11,7 +11,8 @@ pub const CLAIMED: &str = "wiped first member waited to be replaced";
 pub const CONFLICT: &str = "wiped first member founded a cluster, and stopped serving";
 pub const OVERRIDDEN: &str = "operator: overrode a conflict";
 pub const MISTYPED: &str = "operator: added the node of a different cluster";
-pub const MARKS: [&str; 5] = [REPLACED, CLAIMED, CONFLICT, OVERRIDDEN, MISTYPED];
+pub const OLD_STARTED: &str = "operator: started a forgotten node";
+pub const MARKS: [&str; 6] = [REPLACED, CLAIMED, CONFLICT, OVERRIDDEN, MISTYPED, OLD_STARTED];
 
 const LISTEN_MS: u64 = LISTEN_NS / 1_000_000;
 
@@ -79,6 +80,7 @@ fn resolve_claim(site: &mut Site, slot: usize, remedy: Remedy) -> Verdict {
     }
 
     site.marks.add(CONFLICT, 1);
+    site.pause_up_to(2_000)?;
     if remedy == Remedy::Override {
         restores::recover_node(site, slot)?;
         site.pause(LISTEN_MS)?;
@@ -87,6 +89,16 @@ fn resolve_claim(site: &mut Site, slot: usize, remedy: Remedy) -> Verdict {
     }
     site.rejoin(slot)?;
     site.start_again(slot)
+}
+
+pub fn start_old_nodes(site: &mut Site) -> Verdict {
+    for slot in 0..site.world.core.slots.len() {
+        if site.slot(slot).held_down && site.slot(slot).flags.bootstrap.is_some() {
+            site.start_again(slot)?;
+            site.marks.add(OLD_STARTED, 1);
+        }
+    }
+    Ok(())
 }
 
 /// The other cluster has the same name. Its node may still be blank when the leader dials it.
@@ -105,6 +117,10 @@ pub fn mistype_address(site: &mut Site) -> Verdict {
     })?;
 
     site.marks.add(MISTYPED, 1);
+    if site.random.chance(1, 2) {
+        // This backup may contain the planned member.
+        restores::back_up(site)?;
+    }
     members::remove_planned(site, slot)?;
     site.stop(slot)
 }

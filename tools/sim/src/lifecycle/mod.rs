@@ -109,6 +109,7 @@ fn operate(site: &mut Site) -> Verdict {
             Task::Move { all } => members::readdress(site, all)?,
             Task::Wipe { is_cut_off, remedy } => mistakes::wipe(site, is_cut_off, remedy)?,
             Task::MistypeAddress => mistakes::mistype_address(site)?,
+            Task::StartOldNodes => mistakes::start_old_nodes(site)?,
             Task::BackUp => restores::back_up(site)?,
             Task::Restore { age, voters, how } => restores::restore(site, age, voters, how)?,
             Task::Recover => restores::recover(site)?,

@@ -11,7 +11,7 @@ use crate::slot::CLUSTER;
 use beachdb_base::ClusterUid;
 use beachdb_env::sim::{CrashKind, SimDisk};
 use beachdb_env::{Env, Random};
-use beachdb_node::{Bootstrap, RestoreOptions, RestorePlan, restore_checkpoint};
+use beachdb_node::{Bootstrap, NodeState, RestoreOptions, RestorePlan, restore_checkpoint};
 use beachdb_proto::{AdminRequest, Request, Response};
 
 pub const RESTORED_AGAIN: &str = "operator: restored a backup again";
@@ -59,7 +59,12 @@ fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
 
 pub fn back_up(site: &mut Site) -> Verdict {
     let backup = site.repeat("backup-is-made", |site| {
+        // `beachctl checkpoint` reads first, because a node copies only what it has applied.
         let slot = site.any_member();
+        if !site.catch_up(slot)? {
+            return Ok(None);
+        }
+
         let dir = format!("/backup-{}", site.next_number());
         let reply = site.ask(slot, &Request::Admin(AdminRequest::Checkpoint { dir: &dir }))?;
         let Some(Response::Written { index, .. }) = reply else { return Ok(None) };
@@ -110,10 +115,16 @@ pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verd
     }
     site.pause_up_to(LONGEST_WAIT_MS)?;
 
-    if how == Restore::WithoutOthers {
-        give_up(site, &others)?;
-    } else {
-        start_empty(site, &others)?;
+    match how {
+        Restore::OnOne | Restore::OnEach => start_empty(site, &others)?,
+        Restore::WithoutOthers => give_up(site, &others)?,
+        Restore::ThenRecover => {
+            site.members.truncate(1);
+            site.wait("restored-node-waits", |site| {
+                site.state(site.members[0]) == Some(NodeState::Restored)
+            })?;
+            return recover(site);
+        }
     }
     site.await_write()
 }

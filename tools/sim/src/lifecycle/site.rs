@@ -14,6 +14,8 @@ use crate::operator::node_of;
 use crate::shape::pick;
 use crate::slot::{CLUSTER, Slot};
 use crate::world::{OPERATOR_CONN, World};
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::txn::Txn;
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::{Bootstrap, NodeState};
@@ -239,6 +241,14 @@ impl Site {
             _ if site.world.core.is(slot, life) => Ok(None),
             _ => Ok(Some(None)),
         })
+    }
+
+    /// Makes a linearizable read. Returns whether the node has all acknowledged writes now.
+    pub fn catch_up(&mut self, slot: usize) -> Result<bool, Violation> {
+        let life = self.slot(slot).life;
+        let empty = WriteBatch::txn(&Txn::default()).expect("within the limits");
+        let reply = self.ask(slot, &Request::Txn(BatchRef::of_valid(empty.as_bytes())))?;
+        Ok(matches!(reply, Some(Response::Txn(_))) && self.world.core.is(slot, life))
     }
 
     /// Sends a command to the leader, if there is one. The caller checks its effect.

@@ -39,9 +39,11 @@ pub enum Restore {
     OnEach,
     /// On one member. The others never start, and the operator removes them.
     WithoutOthers,
+    /// On one member. The others never start, and the operator runs `beachd recover`.
+    ThenRecover,
 }
 
-/// One piece of work. The operator skips a task that the cluster's size does not allow.
+/// One piece of work. The operator skips or adapts a task that the cluster's size does not allow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 #[expect(missing_docs, reason = "each variant explains its fields")]
@@ -50,7 +52,7 @@ pub enum Task {
     Found { tools: Tools, voters: usize, one_dies: bool },
     /// Add a voter.
     Grow,
-    /// Remove a member, perhaps while it `is_down`. It runs afterwards, and perhaps `returns`.
+    /// Remove a member, perhaps while it `is_down`. Perhaps it `returns` as a member.
     Shrink { is_down: bool, returns: bool },
     /// Restart one member, or `all` at once, at a new address.
     Move { all: bool },
@@ -58,6 +60,8 @@ pub enum Task {
     Wipe { is_cut_off: bool, remedy: Remedy },
     /// Add a member with the address of a different cluster's only node.
     MistypeAddress,
+    /// Start all stopped machines with the data and the flags that they had.
+    StartOldNodes,
     /// Make a checkpoint.
     BackUp,
     /// Restore a backup for this many `voters`. The newest backup has the `age` 0.
@@ -79,7 +83,11 @@ pub fn add_tasks(plan: &mut Vec<TimedFault>, random: &mut SimRandom, options: &R
     while at_ms < options.duration_ns() / 1_000_000 {
         plan.push(TimedFault { at_ms, fault: Fault::Task(task) });
         at_ms += 1 + random.below(2 * INTERVAL_MS);
-        task = draw(random);
+
+        // The first member loses its flags in most other tasks, so it is often wiped early.
+        let has_lone_founder = matches!(task, Task::Found { tools: Tools::Kubeadm, .. });
+        task =
+            if has_lone_founder && random.chance(1, 3) { draw_wipe(random) } else { draw(random) };
     }
 }
 
@@ -97,22 +105,28 @@ const fn is_temporary(fault: &Fault) -> bool {
     }
 }
 
+fn draw_wipe(random: &mut SimRandom) -> Task {
+    let remedy = pick(random, &[Remedy::Rejoin, Remedy::Override]);
+    Task::Wipe { is_cut_off: random.chance(1, 2), remedy }
+}
+
 fn draw(random: &mut SimRandom) -> Task {
-    match random.below(18) {
+    match random.below(20) {
         0..=1 => Task::Grow,
         2..=4 => Task::Shrink { is_down: random.chance(1, 2), returns: random.chance(1, 3) },
         5..=6 => Task::Move { all: random.chance(1, 2) },
-        7..=9 => Task::Wipe {
-            is_cut_off: random.chance(1, 2),
-            remedy: pick(random, &[Remedy::Rejoin, Remedy::Override]),
-        },
+        7..=9 => draw_wipe(random),
         10 => Task::MistypeAddress,
         11..=12 => Task::BackUp,
         13..=16 => Task::Restore {
             age: pick(random, &[0, 0, 1, 2]),
             voters: pick(random, &[1, 1, 2, 3, 3, 3, 4]),
-            how: pick(random, &[Restore::OnOne, Restore::OnEach, Restore::WithoutOthers]),
+            how: pick(
+                random,
+                &[Restore::OnOne, Restore::OnEach, Restore::WithoutOthers, Restore::ThenRecover],
+            ),
         },
+        17..=18 => Task::StartOldNodes,
         _ => Task::Recover,
     }
 }

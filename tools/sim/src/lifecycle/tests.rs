@@ -49,13 +49,14 @@ fn wiped_first_member_waits() {
     check(&[found(Tools::Kubeadm), wipe], &[mistakes::CLAIMED]);
 }
 
-/// Guarantee: N4
+/// Guarantee: N12
 #[test]
 fn late_claim_stops_a_second_cluster() {
     let wipe = Task::Wipe { is_cut_off: true, remedy: Remedy::Override };
     check(&[found(Tools::Kubeadm), wipe], &[mistakes::CONFLICT, mistakes::OVERRIDDEN]);
 }
 
+/// Guarantee: N12
 #[test]
 fn mistyped_address_stops_nobody() {
     for tools in BOTH_TOOLS {
@@ -63,7 +64,7 @@ fn mistyped_address_stops_nobody() {
     }
 }
 
-/// Guarantee: E9
+/// Guarantee: E9, N13
 #[test]
 fn removed_members_stop_serving() {
     for tools in BOTH_TOOLS {
@@ -75,10 +76,10 @@ fn removed_members_stop_serving() {
     }
 }
 
-/// Guarantee: B3, B4
+/// Guarantee: B3, B4, B13
 #[test]
 fn restores_make_one_cluster_each() {
-    for how in [Restore::OnOne, Restore::OnEach, Restore::WithoutOthers] {
+    for how in [Restore::OnOne, Restore::OnEach, Restore::WithoutOthers, Restore::ThenRecover] {
         let restore = |age| Task::Restore { age, voters: 3, how };
         let tasks = [found(Tools::Kubeadm), restore(0), Task::BackUp, restore(1)];
         check(
@@ -96,7 +97,7 @@ fn recovered_member_ignores_its_old_cluster() {
     }
 }
 
-/// Guarantee: L1, L5, S3
+/// Guarantee: B14, L1, L5, S3
 #[test]
 fn seeds_keep_every_rule() {
     let mut marks = Marks::default();

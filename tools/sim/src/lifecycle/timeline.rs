@@ -107,6 +107,10 @@ impl Timeline {
         prefix
     }
 
+    pub const fn inherited(&self) -> LogIndex {
+        self.inherited
+    }
+
     /// The leases last longer by a time in which no client could renew them.
     pub fn extend_leases(&mut self, ns: u64) {
         for renewal in &mut self.renewals {
