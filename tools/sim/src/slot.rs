@@ -2,7 +2,7 @@
 //! it.
 
 use super::flags::Flags;
-use super::hooks::{SimNode, SlotState, SlotView};
+use super::hooks::{SimNode, SlotState, SlotView, StopKind};
 use super::links::Hello;
 use super::shape::{Shape, between};
 use beachdb_base::{ClusterUid, Member, Membership, Nanos, NodeId, ReplicaId};
@@ -149,6 +149,8 @@ pub struct Slot {
     pub life: u64,
     /// What it does.
     pub state: SlotState,
+    /// Why its last process ended.
+    pub last_stop: Option<StopKind>,
     /// The node, while it is up.
     pub node: Option<SimNode>,
     /// The disk.
@@ -210,6 +212,7 @@ impl Slot {
             replica: ReplicaId { node: NodeId(number as u64 + 1), incarnation },
             life: 0,
             state: SlotState::Down,
+            last_stop: None,
             node: None,
             disk: new_disk(random.next_u64()),
             dir: PathBuf::from("data"),

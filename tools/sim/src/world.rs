@@ -895,6 +895,7 @@ impl World {
             film.event(self.core.now, format!("Node {} {how}", slot + 1));
         }
         self.core.slots[slot].kill();
+        self.core.slots[slot].last_stop = Some(why);
         self.core.slots[slot].disk.crash(kind);
         self.core.break_connections(slot, false);
         self.core.peers_notice(slot);

@@ -39,6 +39,11 @@ impl ChangeRules {
         self.heard.retain(|(receiver, _), _| *receiver != replica);
     }
 
+    /// The first entry that added a replica. The first members of a cluster have none.
+    pub fn added_at(&self, replica: ReplicaId) -> Option<LogIndex> {
+        self.added.get(&replica).copied()
+    }
+
     pub fn check(&mut self, step: &Step<'_>, node: &SimNode) -> Verdict {
         for effect in step.effects {
             match effect {

@@ -166,7 +166,13 @@ impl Clusters {
 
     pub fn check_reply(&mut self, uid: ClusterUid, reply: &Reply<'_>) -> Verdict {
         let cluster = self.get_mut(uid);
-        if cluster.is_waiting() && !matches!(reply.call, Call::StaleGet(_)) {
+        let needs_majority = match reply.call {
+            Call::StaleGet(_) => false,
+            // A node that joins may not have the entries yet that make its cluster wait.
+            Call::Watch(_) => !reply.is_joining,
+            _ => true,
+        };
+        if cluster.is_waiting() && needs_majority {
             return broken(
                 "restored-node-waits",
                 "a majority of its list does not vote yet".into(),

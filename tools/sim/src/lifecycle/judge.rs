@@ -140,7 +140,9 @@ impl Judge {
             *self.session_writes.entry(node.cluster()).or_default() += 1;
         }
 
-        let reply = Reply { call, response, sent_at, now, applied: node.applied() };
+        let applied = node.applied();
+        let is_joining = self.changes.added_at(node.replica()).is_some_and(|at| applied < at);
+        let reply = Reply { call, response, sent_at, now, applied, is_joining };
         let verdict = match ban {
             Some(rule) => broken(rule, "expected a refusal".into()),
             None => self.clusters.check_reply(node.cluster(), &reply),

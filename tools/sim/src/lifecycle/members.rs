@@ -100,12 +100,15 @@ pub fn shrink(site: &mut Site, is_down: bool, returns: bool) -> Verdict {
 
 pub fn readdress(site: &mut Site, all: bool) -> Verdict {
     let moved = if all { site.members.clone() } else { vec![site.any_member()] };
+    // After a crash, a node may have forgotten the newest addresses of the others.
+    let needs_list = all || site.random.chance(1, 3) || !site.terminate(moved[0])?;
+
     for slot in &moved {
         site.stop(*slot)?;
         site.change_address(*slot);
     }
     for slot in moved {
-        if all {
+        if needs_list {
             site.start(slot, site.list(&site.members))?;
         } else {
             site.start_again(slot)?;

@@ -9,10 +9,10 @@ use super::wall_clock::WallClock;
 use super::{Task, Tools, broken};
 use crate::ending::LIVENESS_TIMEOUTS;
 use crate::flags::peer_address;
-use crate::hooks::{Marks, SimNode, Verdict, Violation};
+use crate::hooks::{Marks, SimNode, StopKind, Verdict, Violation};
 use crate::operator::node_of;
 use crate::shape::pick;
-use crate::slot::{CLUSTER, Slot};
+use crate::slot::{CLUSTER, Item, Slot};
 use crate::world::{OPERATOR_CONN, World};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::Txn;
@@ -140,6 +140,15 @@ impl Site {
     pub fn stop(&mut self, slot: usize) -> Verdict {
         self.world.core.slots[slot].held_down = true;
         self.world.crash(slot, self.random.chance(1, 2), 0)
+    }
+
+    /// Sends SIGTERM to a node that serves. Returns whether it stopped in good order.
+    pub fn terminate(&mut self, slot: usize) -> Result<bool, Violation> {
+        self.wait("members-serve", |site| site.is_settled(slot))?;
+        self.world.core.slots[slot].held_down = true;
+        self.world.core.give(slot, Item::Drain);
+        self.wait("node-stops", |site| !site.slot(slot).is_up())?;
+        Ok(self.slot(slot).last_stop == Some(StopKind::Drained))
     }
 
     /// Stops a node, and replaces its disk by an empty one.

@@ -61,6 +61,8 @@ pub struct Reply<'a> {
     pub now: Nanos,
     /// The last entry that the node has applied.
     pub applied: LogIndex,
+    /// The node began empty, and has not applied its own addition yet.
+    pub is_joining: bool,
 }
 
 /// The entries of one cluster, and its promises to clients.
