@@ -45,7 +45,7 @@ impl Core {
         }
     }
 
-    fn identify(&self, introduction: &Introduction) -> Result<Member, &'static str> {
+    fn identify(&mut self, introduction: &Introduction) -> Result<Member, &'static str> {
         let from = &self.slots[introduction.slot];
         let to = self.slots.iter().find(|s| s.flags.peer_address == introduction.address);
         let to = to.ok_or("no machine has this address")?;
@@ -62,7 +62,10 @@ impl Core {
         if !has_same_name || !may_meet(standing(leader), standing(node)) {
             return Err("it belongs to a different cluster");
         }
-        if node.state() == NodeState::Blank {
+        let may_found = node.state() == NodeState::Blank;
+        let is_invited =
+            introduction.is_planned && leader.claims(NodeId::ZERO, &introduction.address);
+        if may_found && !is_invited {
             return Err("it is about to found a cluster");
         }
         let knows_leader = node.raft().membership().replica(leader.replica()).is_some();
@@ -70,11 +73,17 @@ impl Core {
             return Err("it has data");
         }
 
-        Ok(Member {
+        let member = Member {
             replica: node.replica(),
             role: MemberRole::Learner,
             peer_address: node.config().peer_address.clone(),
             client_address: node.config().client_address.clone(),
-        })
+        };
+        if may_found {
+            let slot = to.number;
+            self.claim(slot, leader.cluster());
+            self.plan_turn(slot);
+        }
+        Ok(member)
     }
 }

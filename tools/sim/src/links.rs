@@ -345,6 +345,14 @@ impl Core {
         self.link_event(pause, LinkEvent::Dial { slot, life });
     }
 
+    /// The cluster `by` calls the node of this slot as its member.
+    pub(super) fn claim(&mut self, slot: usize, by: ClusterUid) {
+        let s = &mut self.slots[slot];
+        if let Some(node) = &mut s.node {
+            node.claimed(s.clock.local(self.now), node_of(slot), by);
+        }
+    }
+
     /// The answer to HELLO says what this node was when the turn began.
     fn welcome(&mut self, slot: usize, hello: &Hello) {
         let Hello { from, life, session, replica, cluster, blank, .. } = *hello;
@@ -583,7 +591,7 @@ impl World {
 
     /// HELLO is read. Its claim counts even if the handshake is refused for a different uid.
     pub(super) fn take_hello(&mut self, slot: usize, hello: &Hello) {
-        let s = &mut self.core.slots[slot];
+        let s = &self.core.slots[slot];
         if hello.cluster_name != s.flags.cluster_name {
             return;
         }
@@ -591,10 +599,8 @@ impl World {
         if let Some(member) = &hello.expected {
             self.observer.dialed(&s.view(), hello.cluster, member);
         }
-        if hello.claims
-            && let Some(node) = &mut s.node
-        {
-            node.claimed(s.clock.local(self.core.now), node_of(slot), hello.cluster);
+        if hello.claims {
+            self.core.claim(slot, hello.cluster);
         }
         self.core.welcome(slot, hello);
     }

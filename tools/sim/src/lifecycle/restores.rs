@@ -4,7 +4,7 @@
 use super::site::Site;
 use super::timeline::Source;
 use super::{Restore, broken, members};
-use crate::hooks::{Verdict, Violation, WorldView};
+use crate::hooks::{SimNode, Verdict, Violation, WorldView};
 use crate::operator::node_of;
 use crate::recover::recover_directory;
 use crate::slot::CLUSTER;
@@ -19,23 +19,22 @@ pub const RESTORED_OLDER: &str = "operator: restored an older backup";
 pub const RESTORED_ON_EACH: &str = "operator: restored on each member";
 pub const RESTORED_UNLISTED: &str = "operator: gave the list only to the start after a restore";
 pub const WRONG_CLOCK: &str = "operator: restored with a wrong clock and --bump-revision";
+pub const INVITED: &str = "restored cluster claimed a node that listed only itself";
 pub const GAVE_UP: &str = "operator: removed the planned members of a restore";
 pub const RECOVERED: &str = "operator: recovered a member";
-pub const MARKS: [&str; 7] = [
+pub const MARKS: [&str; 8] = [
     RESTORED_AGAIN,
     RESTORED_OLDER,
     RESTORED_ON_EACH,
     RESTORED_UNLISTED,
     WRONG_CLOCK,
+    INVITED,
     GAVE_UP,
     RECOVERED,
 ];
 
 /// The error of a wrong clock.
 const BEHIND_MS: u64 = 3_600_000;
-/// A restore whose clock is behind its data doubles the revision. Correct clocks have passed that
-/// revision after this time.
-const CATCH_UP_MS: u64 = 2 * 365 * 24 * 3_600_000;
 /// The rate of the revision clock.
 const REVISIONS_PER_MS: u64 = 200;
 /// How long a restored node may have to wait for the others. Most leases are shorter.
@@ -48,6 +47,8 @@ pub struct Backup {
     cluster_name: &'static str,
     source: Source,
     was_restored: bool,
+    /// A later bump puts clusters ahead of the revision clock, so B3 does not cover this backup.
+    lacks_bump: bool,
 }
 
 fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
@@ -73,7 +74,14 @@ pub fn back_up(site: &mut Site) -> Verdict {
         let disk = site.slot(slot).disk.fork(seed);
         let taken_at = site.world.core.fastest_clock();
         let source = Source { cluster: site.cluster, committed: index, last: index, taken_at };
-        Ok(Some(Backup { disk, dir, cluster_name: site.cluster_name, source, was_restored: false }))
+        Ok(Some(Backup {
+            disk,
+            dir,
+            cluster_name: site.cluster_name,
+            source,
+            was_restored: false,
+            lacks_bump: false,
+        }))
     })?;
     site.backups.push(backup);
 
@@ -82,6 +90,7 @@ pub fn back_up(site: &mut Site) -> Verdict {
 }
 
 pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verdict {
+    site.backups.retain(|backup| !backup.lacks_bump);
     if site.backups.is_empty() {
         back_up(site)?;
     }
@@ -173,8 +182,8 @@ fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan) -> Verdict {
         site.marks.add(RESTORED_UNLISTED, 1);
     }
 
-    // A run has at most one wrong clock, and the operator compensates for it.
-    let is_clock_wrong = !site.marks.0.contains_key(WRONG_CLOCK) && site.random.chance(1, 8);
+    // The operator compensates for a wrong clock.
+    let is_clock_wrong = site.random.chance(1, 10);
     let behind_ms = if is_clock_wrong { BEHIND_MS } else { 0 };
     options.bump_revision = behind_ms * REVISIONS_PER_MS;
     if let Err(error) = restore_checkpoint(&command_env(site, slot, behind_ms), plan, &options) {
@@ -183,7 +192,9 @@ fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan) -> Verdict {
 
     if is_clock_wrong {
         site.marks.add(WRONG_CLOCK, 1);
-        site.wall_clock.skip(CATCH_UP_MS);
+        for backup in &mut site.backups {
+            backup.lacks_bump = true;
+        }
     }
     Ok(())
 }
@@ -195,11 +206,31 @@ fn start_empty(site: &mut Site, others: &[usize]) -> Verdict {
         site.erase(*slot)?;
     }
     for slot in others {
-        let joins = site.random.chance(1, 2);
-        site.start(*slot, if joins { Bootstrap::Join } else { site.list(&site.members) })?;
+        match site.random.below(3) {
+            0 => site.start(*slot, Bootstrap::Join)?,
+            1 => site.start(*slot, site.list(&site.members))?,
+            _ => start_as_first_member(site, *slot)?,
+        }
         site.pause_up_to(500)?;
     }
     Ok(())
+}
+
+/// Starts a node that lists only itself. If the restored cluster does not reach it in time, it
+/// founds its own cluster, and the operator starts over with `--join`.
+fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
+    site.start(slot, site.list(&[slot]))?;
+    let cluster = site.repeat("member-is-added", |site| {
+        let node = site.node(slot).filter(|node| !node.is_blank());
+        Ok(node.map(SimNode::cluster))
+    })?;
+
+    if cluster == site.cluster {
+        site.marks.add(INVITED, 1);
+        return Ok(());
+    }
+    site.erase(slot)?;
+    site.start(slot, Bootstrap::Join)
 }
 
 /// Removes the members for which a restored node waits.

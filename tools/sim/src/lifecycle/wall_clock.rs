@@ -23,10 +23,6 @@ impl WallClock {
     pub fn of_command(&self, now: Nanos, behind_ms: u64) -> Arc<dyn Clock> {
         Arc::new(Self { now, behind_ms, ..self.clone() })
     }
-
-    pub fn skip(&self, ms: u64) {
-        self.skipped_ms.fetch_add(ms, Ordering::Relaxed);
-    }
 }
 
 impl Clock for WallClock {
@@ -35,8 +31,8 @@ impl Clock for WallClock {
     }
 
     fn wall_ms(&self) -> Option<u64> {
-        self.skip(COMMAND_MS);
-        let passed_ms = self.now.0 / 1_000_000 + self.skipped_ms.load(Ordering::Relaxed);
+        let skipped_ms = self.skipped_ms.fetch_add(COMMAND_MS, Ordering::Relaxed);
+        let passed_ms = self.now.0 / 1_000_000 + skipped_ms;
         Some(START_MS + passed_ms - self.behind_ms)
     }
 }
