@@ -60,7 +60,7 @@ fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
 
 pub fn back_up(site: &mut Site) -> Verdict {
     let backup = site.repeat("backup-is-made", |site| {
-        // The operator reads first, because a node copies only what it has applied.
+        // `beachctl checkpoint` reads first, because a node copies only what it has applied.
         let slot = site.any_member();
         if !site.catch_up(slot)? {
             return Ok(None);
