@@ -10,7 +10,7 @@
 //! - [`rejoin`](crate::rejoin()), [`restore`](crate::restore()),
 //!   [`Recovery`](crate::Recovery), and a split each add their line before they change any data,
 //!   and remove it when they have finished. The line of a removed replica stays.
-//! - The first start removes *beginning* and sets the [`Origin`], before the node sends any message.
+//! - The first start removes *beginning* and sets the [`Origin`], before any message is sent.
 //! - A running node changes the file only to record a [`Claim`] or its removal, or to take
 //!   another number while it is blank.
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
