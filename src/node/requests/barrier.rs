@@ -152,8 +152,8 @@ fn awaited_voters(replica: &Replica<impl LogStore, impl MachineState>) -> String
     }
     format!(
         "this restored cluster waits for a majority of its initial voters: {}. If several members \
-         have restored the data, keep it on the first one in --initial-cluster, and restart only the \
-         others on empty directories",
+         have restored the data, keep it on the first one in --initial-cluster. Stop all of the \
+         others, and only then start them on empty directories",
         steps.join("; ")
     )
 }

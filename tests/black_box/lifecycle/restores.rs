@@ -31,9 +31,11 @@ fn restore_on_each_member_gives_one_cluster() {
         host.assert_refuses();
     }
 
+    // A blank node joins the first restored member that calls it, so only one of them may be left.
+    assert!(hosts[0].reason().contains("Stop all of the others, and only then start them"));
     let all = list(&hosts);
-    for host in &mut hosts[..2] {
-        host.wipe();
+    hosts[1..].iter_mut().for_each(Host::wipe);
+    for host in &mut hosts[1..] {
         host.start(&all, "new");
         host.wait_for("serving");
         assert_eq!(host.ctl("get k").ok(), "real\n");
