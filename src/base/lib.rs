@@ -3,6 +3,7 @@
 //! - [`access`]: users, their rights, and changes of them.
 //! - [`address`]: `HOST:PORT` as people write it. [`character`]: how an error shows a wrong
 //!   character.
+//! - `backoff`: the delays between retries.
 //! - [`ids`]: newtypes for numbers that must not mix.
 //! - [`varint`]: LEB128 integers. `reader`: the bounds-checked reads of all decoders.
 //! - [`change`]: what happened to the keys of a range.
@@ -41,6 +42,8 @@ macro_rules! planted {
 
 pub mod access;
 pub mod address;
+#[doc(hidden)]
+pub mod backoff;
 pub mod backup;
 pub mod batch;
 pub mod breakdown;
