@@ -55,7 +55,18 @@
 //! The server owns bytes and connections, Raft decides what a quorum is, and the engine stores the
 //! data. The driver carries messages between nodes.
 
+/// The `self` of `self` or `mut self`.
+macro_rules! receiver {
+    ($this:ident) => {
+        $this
+    };
+    (mut $this:ident) => {
+        $this
+    };
+}
+
 mod cluster;
+mod compat;
 mod config;
 mod directory;
 mod figures;
@@ -94,6 +105,7 @@ mod trace_tests;
 
 pub use cluster::maintenance::{CheckpointStatus, VerifyStatus};
 pub use cluster::wire;
+pub use compat::state_machine::StateMachine;
 pub use config::{Bootstrap, Logins, NodeConfig, Tuning};
 pub use directory::backup::BackupFile;
 pub use directory::import::{ImportedState, import};
@@ -111,8 +123,13 @@ pub use node::{Node, Parts};
 pub use replica::apply::ReplayStatus;
 pub use replica::apply::conditions::ConditionStats;
 pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
-pub use replica::engine_machine::EngineMachine;
 pub use replica::lifecycle::NodeState;
+pub use replica::machine::engine::EngineMachine;
+pub use replica::machine::{
+    DiskRead, Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, SeqRead, SinkFault,
+    SinkJob, Slice, SliceRange, SnapshotCheck, SnapshotRead, SnapshotSink, SnapshotSource,
+    Versioned, VersionedSlice,
+};
 pub use replica::neighbors::{Neighbors, RegionVersion};
 pub use replica::raft::outbox::PeerCounters;
 pub use replica::rows::Replicated;
@@ -120,11 +137,6 @@ pub use replica::rows::leases::LeaseStats;
 pub use replica::rows::sessions::{RowError, SessionStats};
 pub use replica::snapshots::receive::SnapshotReceiveCounters;
 pub use replica::snapshots::send::{SnapshotSendCounters, TransferStatus, WaitingStatus};
-pub use replica::state_machine::{
-    DiskRead, Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, SeqRead, SinkFault,
-    SinkJob, Slice, SliceRange, SnapshotCheck, SnapshotRead, SnapshotSink, SnapshotSource,
-    StateMachine, Versioned, VersionedSlice,
-};
 pub use requests::admission::service_rate::ServiceRate;
 pub use requests::admission::{BusyCounts, BusyReason, QueueStatus, RequestCounters};
 pub use status::{

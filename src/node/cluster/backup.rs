@@ -14,8 +14,7 @@
 //!   connection, or after [`IDLE_NS`] without a request.
 
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::MachineState;
-use crate::replica::state_machine::{SnapshotSource, StateMachine};
+use crate::replica::machine::SnapshotSource;
 use crate::requests::admission::{Arrival, BusyReason, Ticket, access};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -56,7 +55,7 @@ impl Backups {
     /// An error is the reply.
     pub fn admit(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         arrival: &Arrival,
         read: BackupRead,
     ) -> Result<(), Response> {
@@ -102,7 +101,7 @@ impl Backups {
     }
 
     /// Answers the backups whose flush has ended, or cannot end.
-    pub fn end_turn(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn end_turn(&mut self, cx: &mut Context) {
         if self.0.is_empty() {
             return;
         }
@@ -129,9 +128,7 @@ impl Backups {
 }
 
 /// Pins the sstables of the last flush.
-fn pin(
-    cx: &mut Context<impl LogStore, impl StateMachine>,
-) -> Option<(RegionHead, Box<dyn SnapshotSource>)> {
+fn pin(cx: &mut Context) -> Option<(RegionHead, Box<dyn SnapshotSource>)> {
     let members = cx.replica.durable_membership().filter(|(_, all)| !all.is_empty())?.clone();
     let source = cx.replica.machine_mut().file_snapshot(members.clone())?;
     let meta = source.meta();
@@ -148,8 +145,8 @@ fn pin(
     Some((head, source))
 }
 
-impl<L: LogStore, S: MachineState> Feature<L, S> for Backups {
-    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Backups {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         let wakeup = |backup: &Backup| match backup {
             Backup::Idle(_, since) => Some(since.plus(IDLE_NS)),
             Backup::Flushing(_, through) => {
@@ -160,13 +157,13 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Backups {
         self.0.values().filter_map(wakeup).min()
     }
 
-    fn tick(&mut self, cx: &mut Context<L, S>) {
+    fn tick(&mut self, cx: &mut Context) {
         self.0.retain(
             |_, it| !matches!(it, Backup::Idle(_, since) if cx.now.since(*since) >= IDLE_NS),
         );
     }
 
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         let mut earliest = Nanos::MAX;
         self.0.retain(|_, backup| match backup {
             Backup::Flushing(ticket, _) | Backup::Reading(ticket, ..)
@@ -185,7 +182,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Backups {
         earliest
     }
 
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let is_done =
             |_: &u64, it: &mut Backup| matches!(it, Backup::Reading(_, job, _) if *job == done.id);
         let Some((conn, Backup::Reading(ticket, _, source))) =
@@ -204,7 +201,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Backups {
         cx.end(&ticket, response);
     }
 
-    fn connection_closed(&mut self, cx: &mut Context<L, S>, conn: u64) {
+    fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
         if let Some(Backup::Flushing(ticket, _) | Backup::Reading(ticket, ..)) =
             self.0.remove(&conn)
         {

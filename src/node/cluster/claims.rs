@@ -16,7 +16,6 @@
 use crate::NodeState;
 use crate::identity::Claim;
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -33,11 +32,7 @@ pub(crate) struct Claims {
 }
 
 /// Whether a call to `node` at `address` is a claim. The number of a planned member is 0.
-pub(crate) fn is_claim(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    node: NodeId,
-    address: &str,
-) -> bool {
+pub(crate) fn is_claim(replica: &Replica, node: NodeId, address: &str) -> bool {
     if node == NodeId::ZERO {
         return replica.rows().roster().awaited().any(|(_, entry)| entry.address == address);
     }
@@ -49,12 +44,7 @@ pub(crate) fn is_claim(
 
 impl Claims {
     /// The cluster `by` has called this node as its `member`.
-    pub fn claimed(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        member: NodeId,
-        by: ClusterUid,
-    ) {
+    pub fn claimed(&mut self, cx: &mut Context, member: NodeId, by: ClusterUid) {
         let is_own = by == cx.replica.cluster_uid() && !cx.replica.is_blank();
         if is_own || cx.replica.is_stopping() || beachdb_base::planted!(IgnoresClaims) {
             return;
@@ -74,7 +64,7 @@ impl Claims {
 }
 
 /// A claim has changed the state of this node.
-fn yield_to(cx: &mut Context<impl LogStore, impl MachineState>, claim: Claim) {
+fn yield_to(cx: &mut Context, claim: Claim) {
     if cx.replica.state() == NodeState::Conflict {
         let reason = barrier::reason(&cx.replica).unwrap_or_default();
         log::error!("cluster: stopped serving because of a conflict reason={reason:?}");
@@ -90,4 +80,4 @@ fn yield_to(cx: &mut Context<impl LogStore, impl MachineState>, claim: Claim) {
     }
 }
 
-impl<L, S> Feature<L, S> for Claims {}
+impl Feature for Claims {}

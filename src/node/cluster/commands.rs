@@ -1,20 +1,15 @@
 //! The checks and refusals that the commands of an operator share.
 
 use crate::replica::Phase;
-use crate::replica::machine::MachineState;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::admission::{BusyReason, Ticket, access};
 use crate::requests::context::Context;
 use crate::requests::{Requests, barrier};
 use crate::types::error_reply;
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
-use beachdb_raft::LogStore;
 
 /// Refuses a command unless this node leads, and can judge the rights of its sender.
-pub(super) fn check_leader(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    requests: &Requests,
-) -> Result<(), Response> {
+pub(super) fn check_leader(cx: &mut Context, requests: &Requests) -> Result<(), Response> {
     if cx.replica.phase() != Phase::Running {
         let message = "the server is shutting down";
         return Err(error_reply(ErrorCode::ShuttingDown, Effect::NotApplied, message));
@@ -30,7 +25,7 @@ pub(super) fn check_leader(
 
 /// Authorizes an admin's command again after it has waited for another node or for a job.
 pub(super) fn check_admin_again(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     requests: &Requests,
     ticket: &Ticket,
 ) -> Result<(), Response> {
@@ -40,10 +35,7 @@ pub(super) fn check_admin_again(
 
 /// Refuses an admin's command while another node may have acknowledged a change of users that this
 /// leader has not applied.
-fn check_forwarded_users(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    requests: &Requests,
-) -> Result<(), Response> {
+fn check_forwarded_users(cx: &mut Context, requests: &Requests) -> Result<(), Response> {
     match requests.writes().awaits_user_change(cx) {
         true => Err(access::users_unknown(cx, Opcode::Admin)),
         false => Ok(()),
@@ -51,6 +43,6 @@ fn check_forwarded_users(
 }
 
 /// The command has to wait for another one.
-pub(super) fn busy(cx: &mut Context<impl LogStore, impl MachineState>, why: &str) -> Response {
+pub(super) fn busy(cx: &mut Context, why: &str) -> Response {
     cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, why)
 }

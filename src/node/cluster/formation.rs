@@ -49,12 +49,10 @@
 //! There are never two majorities.
 
 use super::readiness::Readiness;
-use crate::replica::machine::MachineState;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::checksum;
 
-use crate::replica::state_machine::StateMachine;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::types::PeerFacts;
@@ -109,11 +107,7 @@ impl Formation {
     }
 
     /// Forms the cluster if the node has listened for long enough.
-    pub fn end_turn(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
         if self.listening != Listening::Over {
             self.try_to_form(cx, requests);
         }
@@ -130,12 +124,7 @@ impl Formation {
     }
 
     /// A link to this replica is up.
-    pub fn peer_up(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-        facts: PeerFacts,
-    ) {
+    pub fn peer_up(&mut self, cx: &mut Context, requests: &mut Requests, facts: PeerFacts) {
         let blank = facts.blank;
         let other = facts.replica;
         cx.replica.peer_up(cx.now, facts);
@@ -148,7 +137,7 @@ impl Formation {
     /// Handles the initial members that another member has sent.
     pub fn asked_to_begin(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         from: ReplicaId,
         cluster: ClusterUid,
@@ -184,11 +173,7 @@ impl Formation {
     }
 
     /// Forms the cluster, if this node has to do that and every other node is connected.
-    pub fn try_to_form(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    pub fn try_to_form(&mut self, cx: &mut Context, requests: &mut Requests) {
         if !self.has_listened(cx.now) {
             return;
         }
@@ -240,7 +225,7 @@ impl Formation {
         }
     }
 
-    fn log_why_not_formed(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    fn log_why_not_formed(&mut self, cx: &mut Context) {
         let reason = self.readiness.waits_to_belong(cx).unwrap_or_default();
         if self.logged_reason != reason {
             log::warn!("cluster: not formed by this node reason={reason:?}");
@@ -251,7 +236,7 @@ impl Formation {
     /// Begins the log with these initial members.
     fn begin(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         cluster: ClusterUid,
         members: Membership,
@@ -282,8 +267,8 @@ impl Formation {
     }
 }
 
-impl<L: LogStore, S: MachineState> Feature<L, S> for Formation {
-    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Formation {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         let due = match self.listening {
             Listening::Over => return None,
             Listening::For(_) => Nanos::ZERO,
@@ -294,9 +279,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Formation {
 }
 
 /// The list in `--initial-cluster`, while this node may form a cluster from it.
-fn founding_list(
-    replica: &Replica<impl LogStore, impl MachineState>,
-) -> Option<&BTreeMap<NodeId, String>> {
+fn founding_list(replica: &Replica) -> Option<&BTreeMap<NodeId, String>> {
     let may_form = matches!(replica.state(), NodeState::Blank | NodeState::Forming);
     match &replica.config().bootstrap {
         Bootstrap::Initial(list) if may_form && replica.is_blank() => Some(list),
@@ -306,9 +289,7 @@ fn founding_list(
 
 /// The nodes to connect to, with their addresses: the other members, or those of
 /// `--initial-cluster` while no members are known.
-pub(crate) fn wants_links(
-    replica: &Replica<impl LogStore, impl MachineState>,
-) -> impl Iterator<Item = (NodeId, &str)> {
+pub(crate) fn wants_links(replica: &Replica) -> impl Iterator<Item = (NodeId, &str)> {
     let members = replica.raft().membership();
     let list = match &replica.config().bootstrap {
         Bootstrap::Initial(list) if members.is_empty() => Some(list),
@@ -323,14 +304,14 @@ pub(crate) fn wants_links(
 
 /// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form the
 /// cluster from that list. Otherwise it is 0.
-pub(crate) fn list_check(replica: &Replica<impl LogStore, impl MachineState>) -> u32 {
+pub(crate) fn list_check(replica: &Replica) -> u32 {
     let Some(list) = founding_list(replica) else { return 0 };
     let numbers: Vec<u8> = list.keys().flat_map(|node| node.0.to_be_bytes()).collect();
     checksum::crc32c(&numbers).max(1)
 }
 
 /// Logs that `--initial-cluster` is ignored, if it differs from the members in the directory.
-pub(crate) fn compare_list(replica: &Replica<impl LogStore, impl MachineState>) {
+pub(crate) fn compare_list(replica: &Replica) {
     let (Bootstrap::Initial(list), members) =
         (&replica.config().bootstrap, replica.raft().membership())
     else {
@@ -348,14 +329,14 @@ pub(crate) fn compare_list(replica: &Replica<impl LogStore, impl MachineState>) 
 /// The initial members, if they are still known and this replica is one of them. A replica that
 /// `recover` has turned into a new cluster is not. They are sent even if the start of the log is
 /// gone, because no entry names them.
-fn first_members(replica: &Replica<impl LogStore, impl MachineState>) -> Option<&Membership> {
+fn first_members(replica: &Replica) -> Option<&Membership> {
     let (set_at, members) = replica.raft().membership_at(LogIndex::ZERO)?;
     let mine = members.is_voter(replica.id()) || beachdb_base::planted!(BeginByRecovered);
     (*set_at == LogIndex::ZERO && mine).then_some(members)
 }
 
 /// Sends the initial members to a blank replica, if it is one of them and is still a member.
-fn send_begin(cx: &mut Context<impl LogStore, impl MachineState>, to: ReplicaId) {
+fn send_begin(cx: &mut Context, to: ReplicaId) {
     let belongs = beachdb_base::planted!(BeginByRecovered)
         || cx.replica.raft().membership().replica(to).is_some();
     let first = first_members(&cx.replica).filter(|members| belongs && members.is_voter(to));

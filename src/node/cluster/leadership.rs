@@ -19,13 +19,12 @@
 //! asks one voter each time that it finds the damage.
 
 use crate::replica::Phase;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_raft as raft;
-use beachdb_raft::{LogStore, ProgressState, Role};
+use beachdb_raft::{ProgressState, Role};
 
 /// The time between offers. During an offer, which lasts at most an election timeout, the leader
 /// accepts no writes.
@@ -44,11 +43,7 @@ pub(crate) struct LeadershipOffers {
 impl LeadershipOffers {
     /// A leader that serves badly offers leadership to the next voter that keeps up with the log.
     /// Called every tick.
-    pub fn offer_lead(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    pub fn offer_lead(&mut self, cx: &mut Context, requests: &mut Requests) {
         if self.leads_since != cx.replica.io().leads_since() {
             let leads_since = cx.replica.io().leads_since();
             let next_at = cx.replica.io().leads_since().plus(OFFER_EVERY_NS);
@@ -83,4 +78,4 @@ impl LeadershipOffers {
 
 // Offers need no wakeup, because a leader gets a tick for each heartbeat. The node calls
 // `offer_lead` itself, because an offer must precede the proposals of that tick.
-impl<L, S> Feature<L, S> for LeadershipOffers {}
+impl Feature for LeadershipOffers {}

@@ -30,7 +30,6 @@ use crate::identity;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Files;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -142,12 +141,7 @@ impl Maintenance {
     }
 
     /// ADMIN checkpoint arrived.
-    pub fn checkpoint(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Files>,
-        arrival: &Arrival,
-        dir: &str,
-    ) {
+    pub fn checkpoint(&mut self, cx: &mut Context, arrival: &Arrival, dir: &str) {
         match self.begin_checkpoint(cx, arrival, dir) {
             Ok(()) => self.advance(cx),
             Err(refused) => {
@@ -158,7 +152,7 @@ impl Maintenance {
 
     fn begin_checkpoint(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Files>,
+        cx: &mut Context,
         arrival: &Arrival,
         dir: &str,
     ) -> Result<(), Response> {
@@ -198,7 +192,7 @@ impl Maintenance {
 
     /// Continues a paused check, or a checkpoint that waits for its flush. Called every tick and
     /// after every flush.
-    pub fn advance(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
+    pub fn advance(&mut self, cx: &mut Context) {
         if let Some(Verifying { next: Next::Pause(until, _), .. }) = &self.verify
             && *until <= cx.now
         {
@@ -219,7 +213,7 @@ impl Maintenance {
         }
     }
 
-    fn start_copying(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
+    fn start_copying(&mut self, cx: &mut Context) {
         let dir = self.checkpoint.as_ref().map(|c| c.dir.clone()).unwrap_or_default();
         let origin = cx
             .replica
@@ -241,11 +235,7 @@ impl Maintenance {
         }
     }
 
-    fn submit_checkpoint(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Files>,
-        work: Box<CheckpointWork>,
-    ) {
+    fn submit_checkpoint(&mut self, cx: &mut Context, work: Box<CheckpointWork>) {
         let (done, bytes) = work.progress();
         let job = Box::new(move || -> JobOutput { Box::new(work.step()) });
         let job = cx.replica.jobs().submit(JobOwner::of::<Maintenance>(), Lane::Checkpoint, job);
@@ -260,12 +250,7 @@ impl Maintenance {
         }
     }
 
-    fn checkpoint_failed(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Files>,
-        code: ErrorCode,
-        message: String,
-    ) {
+    fn checkpoint_failed(&mut self, cx: &mut Context, code: ErrorCode, message: String) {
         let Some(Checkpointing { ticket, dir, began, .. }) = self.checkpoint.take() else {
             return;
         };
@@ -279,7 +264,7 @@ impl Maintenance {
         cx.end(&ticket, response);
     }
 
-    fn checkpoint_done(&mut self, cx: &mut Context<impl LogStore, impl Files>, done: &Checkpoint) {
+    fn checkpoint_done(&mut self, cx: &mut Context, done: &Checkpoint) {
         let Some(Checkpointing { ticket, began, .. }) = self.checkpoint.take() else {
             return;
         };
@@ -302,12 +287,7 @@ impl Maintenance {
     }
 
     /// ADMIN compact arrived.
-    pub fn compact(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Files>,
-        arrival: &Arrival,
-        (start, end): (&[u8], &[u8]),
-    ) {
+    pub fn compact(&mut self, cx: &mut Context, arrival: &Arrival, (start, end): (&[u8], &[u8])) {
         let not_applied = proto::Effect::NotApplied;
         let response = if cx.replica.phase() != Phase::Running {
             let message = "the server is shutting down";
@@ -326,17 +306,12 @@ impl Maintenance {
     }
 
     /// ADMIN verify arrived.
-    pub fn verify(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Files>,
-        arrival: &Arrival,
-        rate: u64,
-    ) {
+    pub fn verify(&mut self, cx: &mut Context, arrival: &Arrival, rate: u64) {
         let response = self.begin_verify(cx, rate);
         cx.reply_unadmitted(arrival, response);
     }
 
-    fn begin_verify(&mut self, cx: &mut Context<impl LogStore, impl Files>, rate: u64) -> Response {
+    fn begin_verify(&mut self, cx: &mut Context, rate: u64) -> Response {
         let not_applied = proto::Effect::NotApplied;
         if self.verify.is_some() {
             let message =
@@ -360,7 +335,7 @@ impl Maintenance {
         Response::Written { index, first_seq: seq, last_seq: seq }
     }
 
-    fn continue_verify(&mut self, cx: &mut Context<impl LogStore, impl Files>) {
+    fn continue_verify(&mut self, cx: &mut Context) {
         if cx.replica.phase() != Phase::Running {
             self.verify = None;
             return;
@@ -405,21 +380,21 @@ fn code_of(error: &CheckpointError) -> ErrorCode {
     }
 }
 
-impl<L: LogStore, S: Files> Feature<L, S> for Maintenance {
-    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Maintenance {
+    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
         match &self.verify.as_ref()?.next {
             Next::Step(_) => None,
             Next::Pause(until, _) => Some(*until),
         }
     }
 
-    fn tick(&mut self, cx: &mut Context<L, S>) {
+    fn tick(&mut self, cx: &mut Context) {
         self.advance(cx);
     }
 
     /// Answers an operator whose deadline passed during a checkpoint, which continues. Returns the
     /// deadline of an operator who still waits.
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         let Some(Checkpointing { ticket, .. }) = &self.checkpoint else {
             return Nanos::MAX;
         };
@@ -438,7 +413,7 @@ impl<L: LogStore, S: Files> Feature<L, S> for Maintenance {
     }
 
     /// Takes the completion of a step.
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         if let Some(Checkpointing { stage: Stage::Copying(job), .. }) = &self.checkpoint
             && *job == done.id
         {

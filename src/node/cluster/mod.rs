@@ -5,7 +5,6 @@ use crate::Admin;
 use crate::PeerFacts;
 use crate::replica::apply::Applied;
 use crate::replica::jobs::JobOwner;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
@@ -18,8 +17,8 @@ use beachdb_base::region::{KeysChange, Region};
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_env::Completion;
 use beachdb_proto::{AdminRequest, RegionRequest, Response};
+use beachdb_raft::Change;
 use beachdb_raft::message::Proposal;
-use beachdb_raft::{Change, LogStore};
 use claims::Claims;
 use formation::Formation;
 use leadership::LeadershipOffers;
@@ -67,7 +66,7 @@ impl Cluster {
     /// Passes an ADMIN request to its feature. An error is the answer.
     pub fn admin_request(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         arrival: &Arrival,
         request: AdminRequest<'_>,
@@ -105,7 +104,7 @@ impl Cluster {
     /// The same for the command of a driver.
     pub fn command(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         arrival: &Arrival,
         command: Admin,
@@ -122,12 +121,7 @@ impl Cluster {
     }
 
     /// A link is up, or its peer has reported new facts.
-    pub fn peer_up(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-        facts: PeerFacts,
-    ) {
+    pub fn peer_up(&mut self, cx: &mut Context, requests: &mut Requests, facts: PeerFacts) {
         // An older version sends no claims, but its reply names this node's earlier incarnation.
         let me = cx.replica.id();
         if cx.replica.is_blank() && ![0, me.incarnation].contains(&facts.known) {
@@ -140,7 +134,7 @@ impl Cluster {
     /// Takes a PROPOSE without a number, which may concern the members.
     pub fn take_unnumbered(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         from: ReplicaId,
         term: Term,
         proposal: &Proposal,
@@ -151,7 +145,7 @@ impl Cluster {
 
     fn region_request(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         arrival: &Arrival,
         request: RegionRequest<'_>,
@@ -186,11 +180,7 @@ impl Cluster {
     }
 
     /// Continues the formation, splits, backups, and changes of members that wait.
-    pub fn end_turn(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
         self.splits.end_turn(cx, requests, &self.maintenance);
         self.formation.end_turn(cx, requests);
         self.members.end_turn(cx, requests);

@@ -2,7 +2,6 @@
 
 use crate::replica::Phase;
 use crate::replica::apply::has_too_many_range_deletes;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::{Bootstrap, LinkStatus, NodeState};
@@ -31,10 +30,7 @@ impl Readiness {
 
     /// What a node without members waits for, and what to do about it; `None` when it knows its
     /// members.
-    pub fn waits_to_belong(
-        &self,
-        cx: &Context<impl LogStore, impl StateMachine>,
-    ) -> Option<String> {
+    pub fn waits_to_belong(&self, cx: &Context) -> Option<String> {
         if !cx.replica.raft().membership().is_empty() {
             return None;
         }
@@ -116,7 +112,7 @@ impl Readiness {
     }
 
     /// Why there is no leader, as far as this node can tell.
-    fn why_no_leader(&self, cx: &Context<impl LogStore, impl StateMachine>) -> String {
+    fn why_no_leader(&self, cx: &Context) -> String {
         let me = cx.replica.id();
         let members = cx.replica.raft().membership();
         let voters = members.voter_count();
@@ -156,7 +152,7 @@ impl Readiness {
 
     /// Why this node cannot reach the leader from which it receives messages. The text is empty if
     /// the link is up, or has not failed yet.
-    fn why_leader_not_reached(&self, cx: &Context<impl LogStore, impl StateMachine>) -> String {
+    fn why_leader_not_reached(&self, cx: &Context) -> String {
         let leader = cx.replica.raft().leader().map(|leader| leader.node);
         let leader = leader.filter(|node| !cx.replica.peers().linked().contains_key(node));
         let is_to = |link: &&LinkStatus| {
@@ -186,10 +182,7 @@ impl Readiness {
         text
     }
 
-    pub fn not_ready_reason(
-        &self,
-        cx: &Context<impl LogStore, impl StateMachine>,
-    ) -> Option<String> {
+    pub fn not_ready_reason(&self, cx: &Context) -> Option<String> {
         match cx.replica.phase() {
             Phase::Draining | Phase::Closing => {
                 return Some("shutting down".to_owned());

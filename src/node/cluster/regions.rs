@@ -9,7 +9,6 @@ use crate::cluster::commands::busy;
 use crate::cluster::split::refusal;
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::MachineState;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -34,7 +33,7 @@ impl Hosting {
     /// Creates an empty replica of another region.
     pub fn host(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         arrival: &Arrival,
         region: RegionId,
     ) -> Result<(), Response> {
@@ -49,7 +48,7 @@ impl Hosting {
     /// Marks this replica as removed.
     pub fn drop_replica(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         arrival: &Arrival,
         incarnation: u64,
     ) -> Result<(), Response> {
@@ -57,12 +56,7 @@ impl Hosting {
         self.submit(cx, arrival, job)
     }
 
-    fn submit(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        arrival: &Arrival,
-        job: Job,
-    ) -> Result<(), Response> {
+    fn submit(&mut self, cx: &mut Context, arrival: &Arrival, job: Job) -> Result<(), Response> {
         if self.waiting.is_some() {
             return Err(busy(cx, "this node is creating or removing another replica"));
         }
@@ -72,9 +66,9 @@ impl Hosting {
     }
 }
 
-impl<L: LogStore, S: MachineState> Feature<L, S> for Hosting {
+impl Feature for Hosting {
     /// Takes the completion of *host* or *drop*.
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let ticket: Ticket = self.waiting.take().expect("an operator waits for the job");
         let answer = match *done.output.downcast::<Hosted>().expect("the output of hosting") {
             Ok(next) => {
@@ -94,7 +88,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Hosting {
     }
 }
 
-fn host(cx: &Context<impl LogStore, impl MachineState>, region: RegionId) -> Result<Job, Response> {
+fn host(cx: &Context, region: RegionId) -> Result<Job, Response> {
     let node_id = cx.replica.identity().node_id;
     // Any other replica may not know the users, so it could not recognize an admin.
     let Some(own) =
@@ -130,10 +124,7 @@ fn host(cx: &Context<impl LogStore, impl MachineState>, region: RegionId) -> Res
     }))
 }
 
-fn drop_replica(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    incarnation: u64,
-) -> Result<Job, Response> {
+fn drop_replica(cx: &mut Context, incarnation: u64) -> Result<Job, Response> {
     let identity = cx.replica.identity().clone();
     let node = identity.node_id;
     if incarnation != identity.incarnation {

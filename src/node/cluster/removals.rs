@@ -14,13 +14,11 @@
 
 use crate::replica::apply::Applied;
 use crate::replica::lifecycle::Removal;
-use crate::replica::machine::MachineState;
 use crate::replica::rows::Outcome;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::writes::forwarding;
 use beachdb_base::{Membership, Nanos, ReplicaId, Term};
-use beachdb_raft::LogStore;
 use beachdb_raft::message::Proposal;
 
 /// The time between two notices to the same node.
@@ -39,13 +37,13 @@ pub(crate) struct Removals {
 
 impl Removals {
     /// The links or the members have changed.
-    pub fn review(&mut self, cx: &Context<impl LogStore, impl MachineState>) {
+    pub fn review(&mut self, cx: &Context) {
         if non_members(cx).next().is_some() {
             self.next_notice = Some(cx.now);
         }
     }
 
-    fn send_notices(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn send_notices(&mut self, cx: &mut Context) {
         let receivers: Vec<ReplicaId> = non_members(cx).collect();
         self.next_notice = (!receivers.is_empty()).then(|| cx.now.plus(REPEAT_NS));
 
@@ -66,7 +64,7 @@ impl Removals {
 }
 
 /// The linked nodes that have data of this cluster, and are not members.
-fn non_members(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item = ReplicaId> {
+fn non_members(cx: &Context) -> impl Iterator<Item = ReplicaId> {
     let linked = cx.replica.peers().linked().values();
     let with_data =
         linked.filter(|facts| !facts.blank && facts.cluster == cx.replica.cluster_uid());
@@ -75,11 +73,7 @@ fn non_members(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<
 }
 
 /// Takes a PROPOSE without a number, which may be a notice.
-pub(crate) fn take_notice(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    term: Term,
-    notice: &Proposal,
-) {
+pub(crate) fn take_notice(cx: &mut Context, term: Term, notice: &Proposal) {
     let [entry] = &notice.batches[..] else { return };
     let Some(Ok(members)) = Membership::from_entry(entry) else { return };
     if members.replica(cx.replica.id()).is_some() {
@@ -101,7 +95,7 @@ pub(crate) fn take_notice(
 ///
 /// A majority of the voters has this node's committed membership, so one of these voters has a
 /// later one. A leader adds the successor only after the removal is committed.
-fn is_replaced(cx: &Context<impl LogStore, impl MachineState>) -> bool {
+fn is_replaced(cx: &Context) -> bool {
     let (me, raft) = (cx.replica.id(), cx.replica.raft());
     if raft.leader().is_some()
         || !cx.replica.is_member()
@@ -122,12 +116,12 @@ fn is_replaced(cx: &Context<impl LogStore, impl MachineState>) -> bool {
     others().filter(denies).count() > others().count() / 2
 }
 
-impl<L: LogStore, S: MachineState> Feature<L, S> for Removals {
-    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Removals {
+    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
         self.next_notice
     }
 
-    fn tick(&mut self, cx: &mut Context<L, S>) {
+    fn tick(&mut self, cx: &mut Context) {
         if self.next_notice.is_some_and(|at| at <= cx.now) {
             self.send_notices(cx);
         }
@@ -137,7 +131,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Removals {
         }
     }
 
-    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         if matches!(entry.outcome, Outcome::Changed { index, .. } if index == cx.replica.membership_index())
         {
             self.review(cx);

@@ -24,11 +24,8 @@ use crate::identity::is_cluster_id;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Files;
-use crate::replica::machine::MachineState;
-use crate::replica::machine::Reader;
+use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
-use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, StateMachine, VersionedSlice};
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
@@ -105,7 +102,7 @@ impl SplitRequest {
     }
 
     /// Continues the search at `resume`. Without one, it starts the flush.
-    fn advance(&mut self, machine: &mut impl Files, resume: Option<Vec<u8>>) {
+    fn advance(&mut self, machine: &mut dyn Machine, resume: Option<Vec<u8>>) {
         self.stage = match resume {
             Some(key) => Stage::Searching(key),
             None => {
@@ -130,7 +127,7 @@ fn written_by_txn(key: &[u8]) -> Response {
     ))
 }
 
-fn not_now(cx: &mut Context<impl LogStore, impl MachineState>, why: &str) -> Response {
+fn not_now(cx: &mut Context, why: &str) -> Response {
     let message = format!("the region cannot be split now: {why}");
     cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message)
 }
@@ -145,7 +142,7 @@ impl Splits {
     /// ADMIN asks for a split, or without `child` for a check.
     pub fn begin_split(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader + Files>,
+        cx: &mut Context,
         requests: &Requests,
         maintenance: &Maintenance,
         arrival: &Arrival,
@@ -190,7 +187,7 @@ impl Splits {
     /// Does the next step. Called at the end of every turn.
     pub fn end_turn(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         maintenance: &Maintenance,
     ) {
@@ -210,7 +207,7 @@ impl Splits {
     /// success of a check.
     fn step_split(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader + Files>,
+        cx: &mut Context,
         requests: &Requests,
         maintenance: &Maintenance,
     ) -> Result<Option<KeysChange>, Response> {
@@ -284,20 +281,13 @@ impl Splits {
         Ok(None)
     }
 
-    fn end_split(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader + Files>,
-        answer: Response,
-    ) {
+    fn end_split(&mut self, cx: &mut Context, answer: Response) {
         if let Some(ticket) = self.take_split(cx) {
             cx.end(&ticket, answer);
         }
     }
 
-    fn take_split(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader + Files>,
-    ) -> Option<Ticket> {
+    fn take_split(&mut self, cx: &mut Context) -> Option<Ticket> {
         let SplitRequest { ticket, leads, .. } = self.request.take()?;
         cx.replica.apply_mut().split_mut().watch(None);
         if let Some((_, snapshot)) = leads {
@@ -307,13 +297,13 @@ impl Splits {
     }
 }
 
-impl<L: LogStore, S: Reader + Files> Feature<L, S> for Splits {
-    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Splits {
+    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
         self.request.as_ref().map(SplitRequest::next_wakeup)
     }
 
     /// Takes the completion of the probe, or of a step of the search.
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let Some(split) = &mut self.request else { return };
         let resume = match split.stage {
             Stage::Probing(job) if job == done.id => {
@@ -343,7 +333,7 @@ impl<L: LogStore, S: Reader + Files> Feature<L, S> for Splits {
 
 /// Every member must be able to create its replica of the child soon.
 fn check_members(
-    cx: &mut Context<impl LogStore, impl Reader + Files>,
+    cx: &mut Context,
     requests: &Requests,
     maintenance: &Maintenance,
 ) -> Result<(), Response> {
@@ -374,7 +364,7 @@ fn check_members(
 }
 
 /// What every member checks.
-fn check_node(cx: &Context<impl LogStore, impl MachineState>, key: &[u8]) -> Result<(), Response> {
+fn check_node(cx: &Context, key: &[u8]) -> Result<(), Response> {
     let node = cx.replica.identity().node_id;
     let Region { id, range, .. } = cx.replica.rows().regions().own();
     if !range.contains(key) || *key == *range.start {
@@ -390,10 +380,7 @@ fn check_node(cx: &Context<impl LogStore, impl MachineState>, key: &[u8]) -> Res
 
 /// Refuses if a transaction after the search has written a key from `key` on, or if an entry that
 /// is not applied yet may do so.
-fn check_unapplied(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    key: &[u8],
-) -> Result<(), Response> {
+fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Response> {
     if let Some(written) = cx.replica.apply().split().last_written() {
         return Err(written_by_txn(written));
     }
@@ -415,11 +402,7 @@ fn check_unapplied(
 }
 
 /// The entry of a split.
-fn describe(
-    cx: &Context<impl LogStore, impl MachineState>,
-    key: &[u8],
-    (id, leader): (RegionId, NodeId),
-) -> Result<Split, Response> {
+fn describe(cx: &Context, key: &[u8], (id, leader): (RegionId, NodeId)) -> Result<Split, Response> {
     let before = cx.replica.regions().own().ok_or_else(|| cx.no_leader(Opcode::Admin))?;
     let first_leader = if leader == NodeId::ZERO { cx.replica.identity().node_id } else { leader };
     if cx.replica.regions().map().get(id).is_some() || cx.replica.neighbors().hosted.contains(&id) {
@@ -466,7 +449,7 @@ fn describe(
 /// Refuses a child whose addresses the cluster already uses, because it could never start. This
 /// happens to nodes on one host whose ports are 100 apart.
 fn check_addresses(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     child_members: &Membership,
     child: RegionId,
 ) -> Result<(), Response> {
@@ -485,7 +468,7 @@ fn check_addresses(
 
 /// A member of the parent, with the addresses that its replica of the child will have.
 fn child_member(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     member: &Member,
     (parent, child): (RegionId, RegionId),
 ) -> Result<Member, Response> {

@@ -6,7 +6,6 @@
 use crate::IdentityError;
 use crate::identity::{IdentityFile, NAME};
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::MachineState;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::Nanos;
@@ -25,7 +24,7 @@ pub(crate) struct StateRecord {
 
 impl StateRecord {
     /// Starts a write if one is due. The lane runs its jobs in order.
-    pub fn end_turn(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    pub fn end_turn(&mut self, cx: &mut Context) {
         let is_retry = self.retry_at.take_if(|at| *at <= cx.now).is_some();
         if !cx.replica.lifecycle_mut().take_change() && !is_retry {
             return;
@@ -51,12 +50,12 @@ fn write(disk: &dyn Disk, dir: &Path, file: &IdentityFile) -> Result<(), Identit
     file.write(disk, dir)
 }
 
-impl<L, S> Feature<L, S> for StateRecord {
-    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for StateRecord {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         if cx.replica.lifecycle().has_changed() { Some(Nanos::ZERO) } else { self.retry_at }
     }
 
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let written = done.output.downcast::<Result<(), IdentityError>>();
         if let Err(error) = *written.expect("the job's output") {
             log::error!(

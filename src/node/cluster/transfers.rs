@@ -8,7 +8,6 @@
 
 use super::commands::{busy, check_leader};
 use crate::replica::Phase;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
@@ -18,7 +17,7 @@ use crate::requests::writes::propose_refused;
 use crate::types::error_reply;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode, Response};
-use beachdb_raft::{self as raft, LogStore, Role};
+use beachdb_raft::{self as raft, Role};
 
 /// A transfer of leadership that is in progress.
 #[derive(Debug)]
@@ -40,7 +39,7 @@ impl Transfers {
     /// Begins a transfer to this voter, or to any other one.
     pub fn begin(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         arrival: &Arrival,
         to: Option<NodeId>,
@@ -67,11 +66,7 @@ impl Transfers {
     }
 
     /// Asks the next voter, if any node may lead and the last one did not take over.
-    fn ask_next_successor(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    fn ask_next_successor(&mut self, cx: &mut Context, requests: &mut Requests) {
         let Some(Handover { ticket, to: None, asked }) = &self.handover else { return };
         let is_over = cx.replica.raft().role() == Role::Leader
             && cx.replica.raft().status().transfer.is_none();
@@ -88,11 +83,7 @@ impl Transfers {
     }
 
     /// Answers a transfer that has ended. Called after every event.
-    pub fn check_handover(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    pub fn check_handover(&mut self, cx: &mut Context, requests: &mut Requests) {
         self.ask_next_successor(cx, requests);
         let Some(Handover { ticket, to, .. }) = &self.handover else { return };
         let leads = cx.replica.raft().role() == Role::Leader;
@@ -128,9 +119,9 @@ impl Transfers {
     }
 }
 
-impl<L, S> Feature<L, S> for Transfers {
+impl Feature for Transfers {
     /// [`Transfers::check_handover`] answers a late transfer.
-    fn expire(&mut self, _cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, _cx: &mut Context) -> Nanos {
         self.handover.as_ref().map_or(Nanos::MAX, |handover| handover.ticket.deadline)
     }
 }

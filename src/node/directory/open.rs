@@ -433,19 +433,21 @@ impl Node<RaftLog, EngineMachine> {
             lock: Some(lock),
             recovery: lines,
         };
-        let mut node = Self::from_parts(config, env, parts);
-        let members_at = node.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
-        node.cx.replica.lifecycle_mut().resume(origin, left, members_at);
+        let mut node = Self::on_engine(config, env, parts);
+        let members_at =
+            node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
+        node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);
         if node.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node
             // has promised nothing to that cluster, which will send its uid again.
-            node.cx.replica.forget_cluster();
+            node.router.cx.replica.forget_cluster();
         }
         if !is_restored {
-            crate::cluster::formation::compare_list(&node.cx.replica);
+            crate::cluster::formation::compare_list(&node.router.cx.replica);
         }
         if node.state() != crate::NodeState::Blank
-            && let Some(waits) = node.cluster.formation().readiness().waits_to_belong(&node.cx)
+            && let Some(waits) =
+                node.router.cluster.formation().readiness().waits_to_belong(&node.router.cx)
         {
             log::warn!("cluster: this node is not a member of a cluster yet reason={waits:?}");
         }

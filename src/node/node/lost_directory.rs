@@ -1,17 +1,16 @@
 //! A node whose data directory is lost, or may be. It takes no writes, makes no promises to other
 //! nodes, and serves the reads that it can. See [`data_dir`](crate::replica::disk::data_dir).
 
-use super::Node;
+use super::router::Router;
 use crate::replica::Phase;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::Arrival;
 use crate::{Action, Event};
 use beachdb_base::Nanos;
 use beachdb_proto::{Opcode, Request};
-use beachdb_raft::{self as raft, LogStore};
+use beachdb_raft::{self as raft};
 
 /// The timers that still run while the directory is in doubt.
-pub(super) fn wakeups(node: &Node<impl LogStore, impl StateMachine>) -> [Option<Nanos>; 4] {
+pub(super) fn wakeups(node: &Router) -> [Option<Nanos>; 4] {
     let cx = &node.cx;
     let data_dir = cx.replica.space().data_dir();
     [
@@ -23,10 +22,10 @@ pub(super) fn wakeups(node: &Node<impl LogStore, impl StateMachine>) -> [Option<
 }
 
 /// Handles one event in place of the node's usual steps.
-pub(super) fn step(node: &mut Node<impl LogStore, impl StateMachine>, event: Event<'_>) {
+pub(super) fn step(node: &mut Router, event: Event<'_>) {
     let first = node.cx.out.len();
     route(node, event);
-    let Node { cx, requests, .. } = node;
+    let Router { cx, requests, .. } = node;
     requests.drain_in_doubt(cx);
 
     // Other nodes must not rely on this one. So only a leader that hands over sends messages.
@@ -41,8 +40,8 @@ pub(super) fn step(node: &mut Node<impl LogStore, impl StateMachine>, event: Eve
     }
 }
 
-fn route(node: &mut Node<impl LogStore, impl StateMachine>, event: Event<'_>) {
-    let Node { cx, requests, .. } = node;
+fn route(node: &mut Router, event: Event<'_>) {
+    let Router { cx, requests, .. } = node;
     let hands_over = cx.replica.space().data_dir().hands_over();
     match event {
         Event::Request { origin, request, deadline, received_at, bytes } => {

@@ -1,10 +1,8 @@
 //! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
 
-use super::Node;
+use super::router::Router;
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use crate::replica::rows::roster::Pending;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::admission::hello;
 use crate::status::EVENTS_SHOWN;
 use crate::{
@@ -25,7 +23,7 @@ pub(super) struct StatusDocument {
     pub state: &'static str,
 }
 
-pub(super) fn status(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Status {
+pub(super) fn status(node: &Router, now: Nanos) -> Status {
     let (queue, log, raft) = (
         node.requests.writes().queue_status(&node.cx, now),
         node.cx.replica.log().stats(),
@@ -88,7 +86,7 @@ pub(super) fn status(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) 
     }
 }
 
-pub(super) fn stats(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Stats {
+pub(super) fn stats(node: &Router, now: Nanos) -> Stats {
     let mut engine = node.cx.replica.machine().stats();
     // The pressure includes that of the followers, which the engine does not know.
     engine["write_pressure"] =
@@ -118,12 +116,13 @@ pub(super) fn stats(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -
     }
 }
 
-pub(super) fn figures(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Figures<'_> {
+pub(super) fn figures(node: &Router, now: Nanos) -> Figures<'_> {
     let write_pressure = node.requests.writes().throttle().pressure(&node.cx.replica).value();
     let engine = node.cx.replica.machine().engine_stats();
     Figures {
         ready: node.cx.replica.is_ready(),
-        read_only: node.cx.replica.read_only_reason().is_some() || node.has_alarm(),
+        read_only: node.cx.replica.read_only_reason().is_some()
+            || node.cx.replica.rows().alarms().is_raised(),
         read_fault: node.cx.replica.read_faults().last().is_some(),
         data_dir_lost: node.cx.replica.space().data_dir().lost().is_some(),
         disk_free_bytes: node.cx.replica.space().free_bytes(),
@@ -146,7 +145,7 @@ pub(super) fn figures(node: &Node<impl LogStore, impl StateMachine>, now: Nanos)
 }
 
 /// Who belongs to the cluster.
-pub(super) fn members(replica: &Replica<impl LogStore, impl MachineState>) -> MembersStatus {
+pub(super) fn members(replica: &Replica) -> MembersStatus {
     let raft = replica.raft().status();
     MembersStatus {
         schema: 1,
@@ -162,10 +161,7 @@ pub(super) fn members(replica: &Replica<impl LogStore, impl MachineState>) -> Me
     }
 }
 
-fn member_status(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    raft: &RaftStatus,
-) -> Vec<MemberStatus> {
+fn member_status(replica: &Replica, raft: &RaftStatus) -> Vec<MemberStatus> {
     let progress = |id| {
         let follower = raft.followers.iter().find(|f| f.replica == id)?;
         Some(ProgressStatus {
@@ -194,7 +190,7 @@ fn member_status(
     remaining.unwrap_or(replica.raft().membership()).members().map(status).collect()
 }
 
-fn snapshots<L, S>(replica: &Replica<L, S>, now: Nanos) -> SnapshotStatus {
+fn snapshots(replica: &Replica, now: Nanos) -> SnapshotStatus {
     let sender = replica.sender();
     let receiver = replica.receiver();
     SnapshotStatus {
@@ -216,7 +212,7 @@ fn stage_details(stages: &StageStats) -> BTreeMap<&'static str, StageDetail> {
 }
 
 /// The reply to MEMBERS: the members, and the roster unless it is empty.
-pub(super) fn members_document(replica: &Replica<impl LogStore, impl StateMachine>) -> String {
+pub(super) fn members_document(replica: &Replica) -> String {
     #[derive(serde::Serialize)]
     struct Entry<'a> {
         node: u64,

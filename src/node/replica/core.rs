@@ -5,7 +5,8 @@ use crate::replica::apply::txn_facts::Before;
 use crate::replica::disk::read_faults::ReadFaults;
 use crate::replica::jobs::OwnedJobs;
 use crate::replica::lifecycle::Lifecycle;
-use crate::replica::machine::MachineState;
+use crate::replica::log_store::Log;
+use crate::replica::machine::Machine;
 use crate::replica::rows::Replicated;
 use crate::{Identity, NodeConfig, Tally};
 use beachdb_base::recorder::TraceRing;
@@ -14,8 +15,8 @@ use beachdb_env::Env;
 use beachdb_raft::{Raft, Role};
 
 /// The context of the replica's parts. A part keeps its own state private, and receives the core
-/// as a parameter. Its bound on `S` names the calls of the state machine that it needs.
-pub(crate) struct Core<L, S> {
+/// as a parameter.
+pub(crate) struct Core {
     pub config: NodeConfig,
     pub identity: Identity,
     /// None while the node is blank. After that, it never changes.
@@ -26,9 +27,11 @@ pub(crate) struct Core<L, S> {
     pub lifecycle: Lifecycle,
     /// Only [`Replica`](super::Replica) steps it.
     pub raft: Raft,
-    pub log: L,
+    /// Neither this box nor the next one is ever replaced, because `node/shell.rs` knows their
+    /// types.
+    pub log: Box<Log>,
     /// It has applied a committed prefix of the log.
-    pub machine: S,
+    pub machine: Box<dyn Machine + Send>,
     /// Equal to the machine's rows under the reserved prefix.
     pub replicated: Replicated,
     /// The most keys that a large transaction deletes with tombstones. It uses range deletes for
@@ -39,7 +42,7 @@ pub(crate) struct Core<L, S> {
     pub tally: Tally,
 }
 
-impl<L, S: MachineState> Core<L, S> {
+impl Core {
     pub const fn id(&self) -> ReplicaId {
         self.identity.replica()
     }
@@ -67,10 +70,10 @@ impl<L, S: MachineState> Core<L, S> {
     }
 
     /// The state at `at`. A transaction may read older states from `oldest` on.
-    pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_, S> {
+    pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_> {
         let max_tombstones = self.max_tombstones;
         Before {
-            machine: &self.machine,
+            machine: &*self.machine,
             leases: self.replicated.leases(),
             at,
             oldest,

@@ -17,6 +17,7 @@ use self::raft::RaftIo;
 use self::raft::fetch::Fetches;
 use self::raft::peers::{Lack, Peers};
 use crate::config::Tuning;
+use crate::replica::log_store::Log;
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, Parts, PeerFacts, Tally};
 use apply::txn_facts::Before;
@@ -40,30 +41,31 @@ use disk::read_faults::ReadFaults;
 use disk::space::Space;
 use jobs::{JobOwner, OwnedJobs};
 use lifecycle::{Lifecycle, NodeState};
-use machine::MachineState;
+use machine::{Machine, MachineOutcome};
 use neighbors::{Neighbors, RegionView};
 use rows::Replicated;
 use rows::session_shares::SharesProposal;
 use snapshots::log_retention::LogRetention;
 use snapshots::receive::Receiver;
 use snapshots::send::Sender;
-use state_machine::{MachineOutcome, StateMachine};
 use step::{Consequences, Step};
 
 pub mod apply;
 mod core;
 pub mod disk;
-pub mod engine_machine;
+
 pub mod jobs;
 pub mod lifecycle;
+pub mod log_store;
 pub mod machine;
 pub mod neighbors;
 pub mod pace;
 pub mod raft;
 pub mod rows;
 pub mod snapshots;
-pub mod state_machine;
 pub mod step;
+
+pub(crate) type BoxedParts = Parts<Box<Log>, Box<dyn Machine + Send>>;
 
 /// Trace events kept in memory; the oldest is overwritten.
 const TRACE_EVENTS: usize = 4_096;
@@ -96,8 +98,8 @@ pub(crate) enum Stored {
 }
 
 /// Raft, the log, the state machine, and the parts that keep them alike on every node.
-pub(crate) struct Replica<L, S> {
-    core: Core<L, S>,
+pub(crate) struct Replica {
+    core: Core,
     io: RaftIo,
     peers: Peers,
     fetches: Fetches,
@@ -111,9 +113,9 @@ pub(crate) struct Replica<L, S> {
 }
 
 /// Events.
-impl<L: LogStore, S: StateMachine> Replica<L, S> {
+impl Replica {
     /// A follower. If it is the only voter, it campaigns at its first step.
-    pub fn new(config: NodeConfig, env: Env, has_data_dir: bool, parts: Parts<L, S>) -> Self {
+    pub fn new(config: NodeConfig, env: Env, has_data_dir: bool, parts: BoxedParts) -> Self {
         let Parts { identity, mut log, memberships, machine, mut replicated, .. } = parts;
         let applied = machine.applied().0;
         if let Some(membership) = memberships.iter().rfind(|(index, _)| *index <= applied) {
@@ -128,7 +130,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
             applied: applied.max(committed.unwrap_or_default()),
             memberships,
         };
-        let raft = Raft::new(&config.raft_config(identity.replica()), start, &log);
+        let raft = Raft::new(&config.raft_config(identity.replica()), start, &*log);
         // The log reserves no space before the free space is known.
         log.allow_spares(Some(0));
         let data_dir = has_data_dir.then(|| DataDir::open(&*env.disk, &config.dir));
@@ -202,7 +204,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
                 apply.logged(core, &persist);
                 apply.lease_clock_mut().logged(step.now, &persist.entries);
                 let hard_state = persist.hard_state.map(|_| persist.io);
-                io.persist(&mut core.log, persist);
+                io.persist(&mut *core.log, persist);
                 if let Some(id) = hard_state {
                     self.space.hard_state_submitted(core, id);
                 }
@@ -366,7 +368,12 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
         out: &mut Vec<Action>,
     ) -> Result<Stored, FatalError> {
         let mut step = Step::new(now, out);
-        match self.core.log.job_done(done).map_err(|e| FatalError::new("the log", e))? {
+        match self
+            .core
+            .log
+            .job_done(done)
+            .map_err(|e| FatalError { what: "the log", source: e.0 })?
+        {
             LogOutcome::NotMine(done) => return self.machine_job_done(step, done),
             LogOutcome::Nothing => {}
             LogOutcome::Durable(group) => {
@@ -567,7 +574,7 @@ impl<L: LogStore, S: StateMachine> Replica<L, S> {
 }
 
 /// Changes that do not step Raft.
-impl<L: LogStore, S: MachineState> Replica<L, S> {
+impl Replica {
     pub const fn set_phase(&mut self, phase: Phase) {
         self.core.phase = phase;
     }
@@ -582,7 +589,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
     /// Called before a proposal. While the log is full, only deletes are admitted, and the entries
     /// that they depend on.
     pub fn use_log_reserve(&mut self) {
-        self.space.use_log_reserve(&mut self.core.log);
+        self.space.use_log_reserve(&mut *self.core.log);
     }
 
     /// A watch waits for the history to begin.
@@ -644,7 +651,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
         let memberships = vec![(LogIndex::ZERO, members)];
         let start =
             Start { hard_state: HardState::default(), applied: LogIndex::ZERO, memberships };
-        core.raft = Raft::new(&core.config.raft_config(core.id()), start, &core.log);
+        core.raft = Raft::new(&core.config.raft_config(core.id()), start, &*core.log);
         core.follow_rows();
     }
 
@@ -747,7 +754,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
 }
 
 /// Questions that concern several parts.
-impl<L: LogStore, S: MachineState> Replica<L, S> {
+impl Replica {
     pub fn leads(&self) -> bool {
         self.core.raft.role() == Role::Leader
     }
@@ -782,7 +789,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
     }
 
     fn cannot_apply(&self) -> bool {
-        self.apply.stuck().is_some() || has_too_many_range_deletes(&self.core.machine)
+        self.apply.stuck().is_some() || has_too_many_range_deletes(&*self.core.machine)
     }
 
     fn can_apply(&self) -> bool {
@@ -860,7 +867,7 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
     }
 
     /// The state at `at`. A transaction may read older states from `oldest` on.
-    pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_, S> {
+    pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_> {
         self.core.state_at(at, oldest)
     }
 
@@ -910,17 +917,17 @@ impl<L: LogStore, S: MachineState> Replica<L, S> {
 }
 
 /// The parts.
-impl<L, S> Replica<L, S> {
+impl Replica {
     pub const fn id(&self) -> ReplicaId {
         self.core.identity.replica()
     }
 
     #[cfg(test)]
-    pub const fn parts_mut(&mut self) -> (&mut Core<L, S>, &mut Sender, &mut Space) {
+    pub const fn parts_mut(&mut self) -> (&mut Core, &mut Sender, &mut Space) {
         (&mut self.core, &mut self.sender, &mut self.space)
     }
 
-    pub const fn regions(&self) -> RegionView<'_, L, S> {
+    pub const fn regions(&self) -> RegionView<'_> {
         RegionView(self)
     }
 
@@ -956,24 +963,24 @@ impl<L, S> Replica<L, S> {
         &self.core.raft
     }
 
-    pub const fn log(&self) -> &L {
-        &self.core.log
+    pub const fn log(&self) -> &Log {
+        &*self.core.log
     }
 
-    pub const fn log_mut(&mut self) -> &mut L {
-        &mut self.core.log
+    pub const fn log_mut(&mut self) -> &mut Log {
+        &mut *self.core.log
     }
 
-    pub const fn machine(&self) -> &S {
-        &self.core.machine
+    pub const fn machine(&self) -> &dyn Machine {
+        &*self.core.machine
     }
 
     pub const fn limit_tombstones(&mut self, most: usize) {
         self.core.max_tombstones = most;
     }
 
-    pub const fn machine_mut(&mut self) -> &mut S {
-        &mut self.core.machine
+    pub const fn machine_mut(&mut self) -> &mut dyn Machine {
+        &mut *self.core.machine
     }
 
     pub const fn rows(&self) -> &Replicated {

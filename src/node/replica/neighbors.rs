@@ -2,11 +2,9 @@
 //! this region's rows.
 
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use beachdb_base::limits::RECOVERED_TERM_STEP;
 use beachdb_base::region::{Region, RegionMap};
 use beachdb_base::{LogIndex, NodeId, RegionId};
-use beachdb_raft::LogStore;
 
 /// What the driver knows about the regions of its process. It is newer than the rows, but only a
 /// hint.
@@ -24,9 +22,9 @@ pub struct Neighbors {
 pub type RegionVersion = (u64, LogIndex, Option<NodeId>);
 
 /// The regions as one replica knows them.
-pub(crate) struct RegionView<'a, L, S>(pub(super) &'a Replica<L, S>);
+pub(crate) struct RegionView<'a>(pub(super) &'a Replica);
 
-impl<L: LogStore, S: MachineState> RegionView<'_, L, S> {
+impl RegionView<'_> {
     /// Whether the state is that of this replica's region. A new child has its parent's state until
     /// it applies its first entry, whose term is far higher. A replica that waits to be added has
     /// none.

@@ -9,7 +9,6 @@
 use crate::NodeState;
 use crate::identity::Claim;
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::admission::BusyReason;
 use crate::requests::context::Context;
@@ -21,13 +20,9 @@ use beachdb_base::txn::Txn;
 use beachdb_proto::{
     AdminRequest, Effect, ErrorCode, ErrorReply, Opcode, RegionRequest, Request, Response,
 };
-use beachdb_raft::LogStore;
 
 /// Refuses a request at any barrier.
-pub(crate) fn check(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    opcode: Opcode,
-) -> Result<(), Response> {
+pub(crate) fn check(cx: &mut Context, opcode: Opcode) -> Result<(), Response> {
     match cx.replica.lifecycle().barrier() {
         None => Ok(()),
         Some(_) => Err(refusal(cx, Effect::refused(opcode))),
@@ -35,10 +30,7 @@ pub(crate) fn check(
 }
 
 /// Whether a new request is refused without a look at its contents.
-pub(crate) fn refuses(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    request: &Request<'_>,
-) -> bool {
+pub(crate) fn refuses(replica: &Replica, request: &Request<'_>) -> bool {
     let Some(state) = replica.lifecycle().barrier() else { return false };
     match request {
         Request::Admin(AdminRequest::Region(RegionRequest::Drop(_))) => false,
@@ -49,10 +41,7 @@ pub(crate) fn refuses(
 
 /// Checks a write at its admission, and before it is proposed. An admin of a restored cluster must
 /// be able to log in, and to remove a voter that will never join.
-pub(crate) fn check_write(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    batch: &[u8],
-) -> Result<(), Response> {
+pub(crate) fn check_write(cx: &mut Context, batch: &[u8]) -> Result<(), Response> {
     if cx.replica.lifecycle().barrier() == Some(NodeState::Restored)
         && let Some(Op::Access(change)) = BatchRef::of_valid(batch).internal()
         && let Ok(AccessEntry::Roster(_) | AccessEntry::TokenUse(_)) = AccessEntry::decode(change.0)
@@ -65,7 +54,7 @@ pub(crate) fn check_write(
 /// Checks a read before it is executed. Logins and changes of members in etcd's API begin with an
 /// empty transaction, which reads no key.
 pub(crate) fn check_read(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     opcode: Opcode,
     work: &ReadWork,
     is_stale: bool,
@@ -80,10 +69,7 @@ pub(crate) fn check_read(
 
 /// The reply of a node at a barrier.
 #[cold]
-pub(crate) fn refusal(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    effect: Effect,
-) -> Response {
+pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Response {
     let message = reason(&cx.replica).expect("the caller has found a barrier");
     if cx.replica.state() == NodeState::Restored {
         return cx.admission.busy(effect, BusyReason::Turn, NO_LEADER_RETRY_MS, message);
@@ -96,7 +82,7 @@ pub(crate) fn refusal(
 }
 
 /// Why the node is at a barrier, and what to do next.
-pub(crate) fn reason(replica: &Replica<impl LogStore, impl MachineState>) -> Option<String> {
+pub(crate) fn reason(replica: &Replica) -> Option<String> {
     let dir = shell_word(&replica.config().dir.to_string_lossy());
     Some(match replica.lifecycle().barrier()? {
         NodeState::Conflict => {
@@ -117,7 +103,7 @@ pub(crate) fn reason(replica: &Replica<impl LogStore, impl MachineState>) -> Opt
     })
 }
 
-pub(crate) fn removal_advice(replica: &Replica<impl LogStore, impl MachineState>) -> String {
+pub(crate) fn removal_advice(replica: &Replica) -> String {
     let dir = shell_word(&replica.config().dir.to_string_lossy());
     format!(
         "this node is no longer a member of its cluster: it was removed, or replaced by a node \
@@ -126,10 +112,7 @@ pub(crate) fn removal_advice(replica: &Replica<impl LogStore, impl MachineState>
 }
 
 /// The commands that put this node in the place of the claimed member.
-pub(crate) fn replacement(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    Claim { member, .. }: Claim,
-) -> String {
+pub(crate) fn replacement(replica: &Replica, Claim { member, .. }: Claim) -> String {
     let me = replica.id().node;
     if member == me {
         return format!("run `beachctl member replace {me}` against the other members");
@@ -141,7 +124,7 @@ pub(crate) fn replacement(
     )
 }
 
-fn awaited_voters(replica: &Replica<impl LogStore, impl MachineState>) -> String {
+fn awaited_voters(replica: &Replica) -> String {
     let mut steps = Vec::new();
     for (node, entry) in replica.rows().roster().awaited() {
         steps.push(if entry.is_planned() {

@@ -2,7 +2,6 @@
 
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
-use crate::replica::machine::MachineState;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
 use crate::requests::admission::access::{Caller, ConnectionAuth};
 use crate::requests::admission::fair_queue::UserId;
@@ -16,7 +15,6 @@ use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
-use beachdb_raft::LogStore;
 
 /// When a client should retry a request that needs a feature, while a member's features are
 /// unknown.
@@ -24,10 +22,10 @@ const UNKNOWN_RETRY_MS: u32 = 500;
 
 /// The time, the replica, admission, and the output. It holds no feature, so a feature that
 /// receives it cannot reach another one.
-pub(crate) struct Context<L, S> {
+pub(crate) struct Context {
     /// The time of the present event. Between events, it is that of the last one.
     pub now: Nanos,
-    pub replica: Replica<L, S>,
+    pub replica: Replica,
     pub admission: Admission,
     pub access: ConnectionAuth,
     pub routers: Routers,
@@ -39,8 +37,8 @@ pub(crate) struct Context<L, S> {
     fatal: Option<FatalError>,
 }
 
-impl<L: LogStore, S: MachineState> Context<L, S> {
-    pub fn new(replica: Replica<L, S>) -> Self {
+impl Context {
+    pub fn new(replica: Replica) -> Self {
         let config = replica.config();
         Self {
             now: Nanos::ZERO,

@@ -17,26 +17,26 @@ use beachdb_base::Nanos;
 use beachdb_env::Completion;
 
 /// A part of the node that owns some state, usually requests that wait.
-pub(crate) trait Feature<L, S> {
+pub(crate) trait Feature {
     /// When the feature has work without another event. A time in the past means now.
     ///
     /// At that time, the node gets a tick and then the end of a turn. One of them must do the work
     /// or move the time, or the event loop never sleeps.
-    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
         None
     }
 
     /// Does the work that is due at `cx.now`. A tick may come earlier, for another feature.
-    fn tick(&mut self, _cx: &mut Context<L, S>) {}
+    fn tick(&mut self, _cx: &mut Context) {}
 
     /// Answers the requests whose deadline has passed, and returns the earliest deadline of the
     /// others. Admission knows all deadlines, so they need no wakeup here.
-    fn expire(&mut self, _cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, _cx: &mut Context) -> Nanos {
         Nanos::MAX
     }
 
     /// Takes the completion of a job that was submitted with `JobOwner::of::<Self>()`.
-    fn job_done(&mut self, _cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
         unreachable!("the owner of job {:?} does not implement `job_done`", done.id)
     }
 
@@ -44,10 +44,10 @@ pub(crate) trait Feature<L, S> {
     ///
     /// Entries that a snapshot replaces are never reported. State that must survive a snapshot
     /// belongs in the replica's rows.
-    fn applied(&mut self, _cx: &mut Context<L, S>, _entry: &Applied) {}
+    fn applied(&mut self, _cx: &mut Context, _entry: &Applied) {}
 
     /// A connection is closed. Admission drops the replies to its requests in any case.
-    fn connection_closed(&mut self, _cx: &mut Context<L, S>, _conn: u64) {}
+    fn connection_closed(&mut self, _cx: &mut Context, _conn: u64) {}
 }
 
 /// Declares a struct of features, with a method for each one of [`Feature`] that calls all fields
@@ -63,23 +63,23 @@ macro_rules! features {
         impl $name {
             pub fn next_wakeup(
                 &self,
-                cx: &Context<impl LogStore, impl StateMachine>,
+                cx: &Context,
             ) -> Option<Nanos> {
                 [$(Feature::next_wakeup(&self.$field, cx)),+].into_iter().flatten().min()
             }
 
-            pub fn tick(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+            pub fn tick(&mut self, cx: &mut Context) {
                 $(Feature::tick(&mut self.$field, cx);)+
             }
 
-            pub fn expire(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) -> Nanos {
+            pub fn expire(&mut self, cx: &mut Context) -> Nanos {
                 Nanos::MAX$(.min(Feature::expire(&mut self.$field, cx)))+
             }
 
             /// Returns the completion if no feature here owns it.
             pub fn job_done(
                 &mut self,
-                cx: &mut Context<impl LogStore, impl StateMachine>,
+                cx: &mut Context,
                 owner: JobOwner,
                 done: Completion,
             ) -> Option<Completion> {
@@ -92,7 +92,7 @@ macro_rules! features {
 
             pub fn applied(
                 &mut self,
-                cx: &mut Context<impl LogStore, impl StateMachine>,
+                cx: &mut Context,
                 entry: &Applied,
             ) {
                 $(Feature::applied(&mut self.$field, cx, entry);)+
@@ -100,7 +100,7 @@ macro_rules! features {
 
             pub fn connection_closed(
                 &mut self,
-                cx: &mut Context<impl LogStore, impl StateMachine>,
+                cx: &mut Context,
                 conn: u64,
             ) {
                 $(Feature::connection_closed(&mut self.$field, cx, conn);)+

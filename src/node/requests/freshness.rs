@@ -29,10 +29,9 @@
 //! keeps the age small for an election timeout, until it notices that it has no majority.
 
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_proto::response::Staleness;
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 
 /// A leader's commit index, and when this node received it at the earliest.
 #[derive(Clone, Copy, Debug)]
@@ -110,7 +109,7 @@ impl Freshness {
     /// `after`.
     pub fn leader_committed(
         &mut self,
-        replica: &Replica<impl LogStore, impl MachineState>,
+        replica: &Replica,
         now: Nanos,
         after: Nanos,
         term: Term,
@@ -121,7 +120,7 @@ impl Freshness {
     }
 
     /// Advances the time at which the state was complete, as far as the applied index allows.
-    pub fn update(&mut self, replica: &Replica<impl LogStore, impl MachineState>, now: Nanos) {
+    pub fn update(&mut self, replica: &Replica, now: Nanos) {
         let applied = replica.machine().applied().0;
         if replica.raft().role() == Role::Leader {
             let confirmed = replica.raft().confirmed_at(now);
@@ -134,22 +133,14 @@ impl Freshness {
     }
 
     /// The view of a stale read that is served now.
-    pub fn view(
-        &mut self,
-        replica: &Replica<impl LogStore, impl MachineState>,
-        now: Nanos,
-    ) -> StaleView {
+    pub fn view(&mut self, replica: &Replica, now: Nanos) -> StaleView {
         self.update(replica, now);
         StaleView { applied_index: replica.machine().applied().0, fresh_at: self.at }
     }
 
     /// Whether this node follows, and may not have applied yet what was committed an election
     /// timeout ago.
-    pub fn lags(
-        &mut self,
-        replica: &Replica<impl LogStore, impl MachineState>,
-        now: Nanos,
-    ) -> bool {
+    pub fn lags(&mut self, replica: &Replica, now: Nanos) -> bool {
         self.update(replica, now);
         let timeout = replica.config().raft.election_timeout_ns;
         let is_fresh = self.at.is_some_and(|at| now.since(at) < timeout);

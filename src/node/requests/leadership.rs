@@ -50,7 +50,6 @@
 //! The server does, with its setting `drain-timeout`.
 
 use crate::NodeConfig;
-use crate::replica::machine::MachineState;
 use crate::requests::context::Context;
 use beachdb_base::ReplicaId;
 use beachdb_raft::{FollowerStatus, Raft};
@@ -59,7 +58,7 @@ use std::cmp::Reverse;
 use crate::replica::{Phase, Replica};
 use beachdb_base::{Nanos, NodeId, Term};
 use beachdb_proto::Opcode;
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 
 /// Election timeouts that requests wait for a leader that answers. An election takes two at most,
 /// unless votes are split.
@@ -100,7 +99,7 @@ impl Leadership {
     }
 
     /// Begins or ends a move, by what Raft knows of the leader now.
-    pub fn update(&mut self, replica: &Replica<impl LogStore, impl MachineState>, now: Nanos) {
+    pub fn update(&mut self, replica: &Replica, now: Nanos) {
         let known = replica.raft().leader().is_some();
         if !known && self.known {
             self.lost_at = Some(now);
@@ -153,23 +152,20 @@ pub(crate) enum Path {
 }
 
 /// Whether reads wait until the leader is known: no node could confirm an index now.
-pub(crate) fn reads_wait(cx: &Context<impl LogStore, impl MachineState>) -> bool {
+pub(crate) fn reads_wait(cx: &Context) -> bool {
     cx.leadership.is_moving()
         && cx.replica.raft().role() != Role::Leader
         && cx.replica.raft().leader().is_none()
 }
 
 /// Whether a request that arrives now waits until it is known who leads.
-pub(crate) fn waits_for_leader(
-    cx: &Context<impl LogStore, impl MachineState>,
-    opcode: Opcode,
-) -> bool {
+pub(crate) fn waits_for_leader(cx: &Context, opcode: Opcode) -> bool {
     let waits = matches!(cx.replica.phase(), Phase::Running | Phase::Draining);
     waits && cx.leadership.is_moving() && opcode.is_write() && opcode != Opcode::Admin
 }
 
 /// Whether this node, which does not lead, can reach the leader with a proposal.
-pub(crate) fn path(cx: &Context<impl LogStore, impl MachineState>) -> Path {
+pub(crate) fn path(cx: &Context) -> Path {
     // A forwarded write is answered by this node's own apply step.
     let cannot_apply = cx.replica.is_read_only() || cx.replica.serves_badly();
     if cannot_apply || cx.replica.is_stopping() || !cx.replica.is_member() {
@@ -192,7 +188,7 @@ pub(crate) fn path(cx: &Context<impl LogStore, impl MachineState>) -> Path {
 }
 
 /// Whether it is worth waiting until this node, which does not lead, can propose something.
-pub(crate) fn may_reach_leader(cx: &Context<impl LogStore, impl MachineState>) -> bool {
+pub(crate) fn may_reach_leader(cx: &Context) -> bool {
     match path(cx) {
         Path::Open(_) => true,
         Path::Blocked(until) => cx.now < until,

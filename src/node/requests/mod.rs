@@ -16,7 +16,6 @@
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::jobs::JobOwner;
-use crate::replica::state_machine::StateMachine;
 use crate::replica::step::{Consequences, RaftAnswer};
 use crate::types::{Action, FatalError, Observed};
 use admission::{Arrival, Ticket, access, regions};
@@ -65,7 +64,7 @@ impl Requests {
     /// Passes a request to its feature, or refuses it.
     pub fn admit(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         arrival: &Arrival,
         request: Request<'_>,
     ) -> Result<(), Response> {
@@ -118,11 +117,7 @@ impl Requests {
     }
 
     /// Passes one event to Raft, and returns its answer. The caller starts the log's job.
-    pub fn step_raft(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        event: Event,
-    ) -> RaftAnswer {
+    pub fn step_raft(&mut self, cx: &mut Context, event: Event) -> RaftAnswer {
         let mut consequences = cx.replica.step_raft(cx.now, event, &mut cx.out);
         let answer = std::mem::replace(&mut consequences.answer, Ok(None));
         self.follow(cx, consequences);
@@ -130,17 +125,13 @@ impl Requests {
     }
 
     /// Passes an event to Raft that it cannot refuse.
-    pub fn tell_raft(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>, event: Event) {
+    pub fn tell_raft(&mut self, cx: &mut Context, event: Event) {
         let consequences = cx.replica.step_raft(cx.now, event, &mut cx.out);
         self.follow(cx, consequences);
     }
 
     /// Passes the consequences of a step to the features that wait for them.
-    pub fn follow(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        consequences: Consequences,
-    ) {
+    pub fn follow(&mut self, cx: &mut Context, consequences: Consequences) {
         let Consequences { answer: _, read, began_transfer, role_changes, fatal } = consequences;
         if let Some((id, index)) = read {
             self.reads.ready(cx.now, id, index);
@@ -157,7 +148,7 @@ impl Requests {
     }
 
     /// Proposes the writes of this turn as one group.
-    pub fn propose_turn(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn propose_turn(&mut self, cx: &mut Context) {
         if let Some(group) = self.writes.end_turn(cx) {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
@@ -166,7 +157,7 @@ impl Requests {
     }
 
     /// Proposes all writes that wait, because the node is about to stop.
-    pub fn propose_last_turn(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn propose_last_turn(&mut self, cx: &mut Context) {
         if let Some(group) = self.writes.end_last_turn(cx) {
             let answer = self.propose_batches(cx, group);
             self.writes.placed(cx, answer);
@@ -174,41 +165,28 @@ impl Requests {
     }
 
     /// Proposes the entry of an operator's command. It is answered like a write.
-    pub fn propose_command(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        ticket: Ticket,
-        proposal: Event,
-    ) {
+    pub fn propose_command(&mut self, cx: &mut Context, ticket: Ticket, proposal: Event) {
         self.writes.offer(ticket);
         let answer = self.step_raft(cx, proposal);
         self.writes.placed(cx, answer);
         cx.replica.kick_log(cx.now);
     }
 
-    fn propose_batches(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        batches: Vec<Bytes>,
-    ) -> RaftAnswer {
+    fn propose_batches(&mut self, cx: &mut Context, batches: Vec<Bytes>) -> RaftAnswer {
         cx.replica.use_log_reserve();
         self.step_raft(cx, Event::Propose(batches))
     }
 
     /// Passes this turn's renewals on, lets the replica propose its own entries, and starts the
     /// log's job.
-    pub fn flush_turn(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn flush_turn(&mut self, cx: &mut Context) {
         self.renewals.end_turn(cx);
         let consequences = cx.replica.end_turn(cx.now, &mut cx.out);
         self.follow(cx, consequences);
     }
 
     /// A PROPOSE or its reply has arrived.
-    pub fn forwarded_message(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        message: Message,
-    ) {
+    pub fn forwarded_message(&mut self, cx: &mut Context, message: Message) {
         if message.check().is_err() {
             return;
         }
@@ -235,11 +213,11 @@ impl Requests {
 
     /// Applies `entries` as far as possible, and answers the requests that waited for them.
     /// `observer` gets each applied entry, too.
-    pub fn apply<L: LogStore, S: StateMachine>(
+    pub fn apply(
         &mut self,
-        cx: &mut Context<L, S>,
+        cx: &mut Context,
         entries: &[Entry],
-        mut observer: impl FnMut(&mut Context<L, S>, &Applied),
+        mut observer: impl FnMut(&mut Context, &Applied),
     ) -> Result<(), FatalError> {
         let first = cx.out.len();
 
@@ -281,7 +259,7 @@ impl Requests {
     /// A snapshot has replaced the state of the replica.
     pub fn installed(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         at: (LogIndex, Term),
         membership: (LogIndex, Membership),
     ) {
@@ -292,7 +270,7 @@ impl Requests {
     }
 
     /// Serves a turn's share of the watches and the reads from the present state.
-    pub fn serve(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn serve(&mut self, cx: &mut Context) {
         self.watches.serve(cx);
         self.txns.begin_turn(cx);
         let others = &mut Others { txns: &mut self.txns, listings: &mut self.listings };
@@ -304,7 +282,7 @@ impl Requests {
 
     /// Answers the requests that cannot finish, because the node is at a [`barrier`].
     #[cold]
-    pub fn refuse_waiting(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn refuse_waiting(&mut self, cx: &mut Context) {
         let mut refused = self.renewals.take_tickets();
         if cx.replica.state().is_out_of_service() {
             refused.extend(self.writes.take_unproposed());
@@ -321,7 +299,7 @@ impl Requests {
     }
 
     /// Continues a move of leadership, and the drain. Called after every event.
-    pub fn drain(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn drain(&mut self, cx: &mut Context) {
         cx.leadership.update(&cx.replica, cx.now);
         if cx.replica.phase() == Phase::Draining
             && !self.hands_over(cx)
@@ -339,7 +317,7 @@ impl Requests {
     }
 
     /// The counterpart of [`Requests::drain`] while the data directory is in doubt.
-    pub fn drain_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn drain_in_doubt(&mut self, cx: &mut Context) {
         if cx.replica.space().data_dir().hands_over() {
             cx.leadership.update(&cx.replica, cx.now);
             if !self.hands_over(cx) {
@@ -351,10 +329,7 @@ impl Requests {
     }
 
     /// When reads and watches have work while the data directory is in doubt.
-    pub fn next_wakeup_in_doubt(
-        &self,
-        cx: &Context<impl LogStore, impl StateMachine>,
-    ) -> Option<Nanos> {
+    pub fn next_wakeup_in_doubt(&self, cx: &Context) -> Option<Nanos> {
         let is_runnable = self.watches.has_runnable() || self.reads.has_runnable(cx);
         let times = [
             is_runnable.then_some(Nanos::ZERO),
@@ -365,7 +340,7 @@ impl Requests {
     }
 
     /// Asks the next voter to lead, unless leadership already moves. Returns whether it moves now.
-    fn hands_over(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) -> bool {
+    fn hands_over(&mut self, cx: &mut Context) -> bool {
         if !cx.leadership.is_moving()
             && let Some(next) = cx.leadership.next_to_ask(cx.replica.raft())
         {

@@ -4,9 +4,10 @@
 #[cfg(test)]
 mod tests;
 
-use crate::replica::state_machine::{
+use crate::StateMachine;
+use crate::replica::machine::{
     DiskRead, Lookup, MachineError, MachineOutcome, ReadFault, Slice, SliceRange, SnapshotSink,
-    SnapshotSource, StateMachine, Versioned, VersionedSlice,
+    SnapshotSource, Versioned, VersionedSlice,
 };
 use crate::testing::map_snapshot::{Content, MapSink, MapSource, Stored, Versions};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_END, RESERVED_KEY_PREFIX};

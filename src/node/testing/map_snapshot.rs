@@ -9,9 +9,7 @@
 //!              varint length, value
 //! ```
 
-use crate::replica::state_machine::{
-    SinkFault, SinkJob, SnapshotRead, SnapshotSink, SnapshotSource,
-};
+use crate::replica::machine::{SinkFault, SinkJob, SnapshotRead, SnapshotSink, SnapshotSource};
 use beachdb_base::{KeyVersion, LeaseId, LogIndex, SequenceNumber, Term, checksum, varint};
 use beachdb_raft::message::SnapshotMeta;
 use bytes::Bytes;

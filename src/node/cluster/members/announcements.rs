@@ -3,14 +3,12 @@
 //! A follower repeats its request to the leader until it has applied the change. It publishes only
 //! once after each start, so it never undoes a `member update` that prepares its next start.
 
-use crate::replica::machine::MachineState;
 use crate::requests::context::Context;
 use crate::requests::writes::forwarding;
 use crate::types::FEATURE_ROSTER;
 use beachdb_base::ReplicaId;
 use beachdb_base::access::{AccessEntry, RosterChange, RosterStep};
 use beachdb_base::batch::{BatchRef, Op};
-use beachdb_raft::LogStore;
 use beachdb_raft::message::Proposal;
 use std::mem::discriminant;
 
@@ -38,7 +36,7 @@ impl Announcements {
     /// whether a request waits.
     pub(super) fn take_request(
         &mut self,
-        cx: &Context<impl LogStore, impl MachineState>,
+        cx: &Context,
         member: ReplicaId,
         proposal: &Proposal,
     ) -> bool {
@@ -60,27 +58,24 @@ impl Announcements {
         !self.requested.is_empty()
     }
 
-    pub(super) fn has_work(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+    pub(super) fn has_work(&self, cx: &Context) -> bool {
         !self.requested.is_empty() || self.is_due(cx)
     }
 
     /// Whether this node has to compare its flags with the roster.
-    fn is_due(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+    fn is_due(&self, cx: &Context) -> bool {
         !self.is_published && cx.replica.has_caught_up() && cx.replica.is_member()
     }
 
     /// The roster may have changed.
-    pub(super) fn note_published(&mut self, cx: &Context<impl LogStore, impl MachineState>) {
+    pub(super) fn note_published(&mut self, cx: &Context) {
         if self.is_due(cx) {
             self.is_published = self.own_changes(cx).is_empty();
         }
     }
 
     /// Sends a follower's changes to the leader. Returns the changes that a leader proposes.
-    pub(super) fn round(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-    ) -> Vec<RosterChange> {
+    pub(super) fn round(&mut self, cx: &mut Context) -> Vec<RosterChange> {
         self.note_published(cx);
         let mut changes = if self.is_due(cx) { self.own_changes(cx) } else { Vec::new() };
         let requested = std::mem::take(&mut self.requested);
@@ -97,7 +92,7 @@ impl Announcements {
         changes
     }
 
-    fn own_changes(&self, cx: &Context<impl LogStore, impl MachineState>) -> Vec<RosterChange> {
+    fn own_changes(&self, cx: &Context) -> Vec<RosterChange> {
         let (member, rows) = (cx.replica.id(), cx.replica.rows());
         let mut steps = Vec::new();
         if let Some(name) = &self.own_name

@@ -19,10 +19,8 @@ use super::commands::{busy, check_admin_again, check_leader};
 use super::split::refusal;
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
-use crate::replica::machine::MachineState;
 use crate::replica::rows::Outcome;
 use crate::replica::rows::roster::Pending;
-use crate::replica::state_machine::StateMachine;
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
@@ -34,7 +32,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
 use beachdb_proto::{ErrorCode, Response};
-use beachdb_raft::{self as raft, Change, Event, LogStore, Raft};
+use beachdb_raft::{self as raft, Change, Event, Raft};
 use probes::Probes;
 
 mod announcements;
@@ -67,7 +65,7 @@ impl Members {
     /// removes the old one.
     pub fn add(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         arrival: &Arrival,
         node: NodeId,
         address: &str,
@@ -104,7 +102,7 @@ impl Members {
     /// Takes a PROPOSE without a number. A member's name or address is proposed in this turn.
     pub fn take_announcement(
         &mut self,
-        cx: &Context<impl LogStore, impl MachineState>,
+        cx: &Context,
         from: ReplicaId,
         proposal: &raft::message::Proposal,
     ) {
@@ -116,7 +114,7 @@ impl Members {
     /// A probe has ended.
     pub fn introduced(
         &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
+        cx: &mut Context,
         requests: &mut Requests,
         token: u64,
         result: Result<Member, String>,
@@ -134,13 +132,13 @@ impl Members {
     }
 
     /// The server is shutting down: no node is added any more.
-    pub fn cancel_introduction(&mut self, cx: &mut Context<impl LogStore, impl StateMachine>) {
+    pub fn cancel_introduction(&mut self, cx: &mut Context) {
         if let Some(ticket) = self.probes.cancel_commanded() {
             cx.end(&ticket, ticket.refusal(ErrorCode::ShuttingDown, "the server is shutting down"));
         }
     }
 
-    fn has_work(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+    fn has_work(&self, cx: &Context) -> bool {
         let mut entries = cx.replica.rows().roster().entries();
         let has_work = cx.replica.leads() && entries.any(|(_, entry)| entry.pending.is_some())
             || self.announcements.has_work(cx);
@@ -148,11 +146,7 @@ impl Members {
     }
 
     /// Runs a round if one is due.
-    pub fn end_turn(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
         if self.next_round > cx.now || !self.has_work(cx) {
             return;
         }
@@ -172,11 +166,7 @@ impl Members {
     }
 
     /// Withdraws the changes that have waited too long. If there are none, it proposes the others.
-    fn propose_changes(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl StateMachine>,
-        requests: &mut Requests,
-    ) {
+    fn propose_changes(&mut self, cx: &mut Context, requests: &mut Requests) {
         self.note_requests(cx);
         let late = self.requested.iter().filter(|(_, since)| cx.now.since(*since) >= WITHDRAW_NS);
         let withdrawals: Vec<_> = late
@@ -190,7 +180,7 @@ impl Members {
         }
     }
 
-    fn note_requests(&mut self, cx: &Context<impl LogStore, impl MachineState>) {
+    fn note_requests(&mut self, cx: &Context) {
         let known = std::mem::take(&mut self.requested);
         for (node, entry) in cx.replica.rows().roster().entries() {
             if let Some(pending @ (Pending::Promote | Pending::Remove)) = entry.pending {
@@ -204,7 +194,7 @@ impl Members {
 
 /// Proposes the change of an operator, who gets the reply when it is applied.
 pub(super) fn command(
-    cx: &mut Context<impl LogStore, impl StateMachine>,
+    cx: &mut Context,
     requests: &mut Requests,
     arrival: &Arrival,
     change: Change,
@@ -216,7 +206,7 @@ pub(super) fn command(
 
 /// Makes a learner a voter.
 pub(super) fn promote(
-    cx: &mut Context<impl LogStore, impl StateMachine>,
+    cx: &mut Context,
     requests: &mut Requests,
     arrival: &Arrival,
     node: NodeId,
@@ -233,7 +223,7 @@ pub(super) fn promote(
 
 /// Removes a member or a planned member.
 pub(super) fn remove(
-    cx: &mut Context<impl LogStore, impl StateMachine>,
+    cx: &mut Context,
     requests: &mut Requests,
     arrival: &Arrival,
     node: NodeId,
@@ -249,7 +239,7 @@ pub(super) fn remove(
 
 /// Admits a change of the roster, at any node.
 pub(super) fn request(
-    cx: &mut Context<impl LogStore, impl StateMachine>,
+    cx: &mut Context,
     requests: &mut Requests,
     arrival: &Arrival,
     change: &RosterChange,
@@ -270,7 +260,7 @@ pub(super) fn request(
 
 /// The members, and then the planned members, each with its peer address. The incarnation of a
 /// planned member is 0.
-fn all(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item = (ReplicaId, &str)> {
+fn all(cx: &Context) -> impl Iterator<Item = (ReplicaId, &str)> {
     let roster = cx.replica.rows().roster();
     let members = cx.replica.raft().membership().members();
     let planned = planned(cx).map(|(node, at)| (ReplicaId { node, incarnation: 0 }, at));
@@ -278,7 +268,7 @@ fn all(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item = (
 }
 
 /// The planned members that are not in this node's log yet.
-fn planned(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item = (NodeId, &str)> {
+fn planned(cx: &Context) -> impl Iterator<Item = (NodeId, &str)> {
     let members = cx.replica.raft().membership();
     let roster = cx.replica.rows().roster();
     let planned = roster.entries().filter(|(_, entry)| entry.is_planned());
@@ -287,10 +277,7 @@ fn planned(cx: &Context<impl LogStore, impl MachineState>) -> impl Iterator<Item
         .filter(|(_, address)| members.members().all(|it| roster.peer_address(it) != *address))
 }
 
-fn find(
-    cx: &Context<impl LogStore, impl MachineState>,
-    node: NodeId,
-) -> Result<ReplicaId, Response> {
+fn find(cx: &Context, node: NodeId) -> Result<ReplicaId, Response> {
     let found = all(cx).map(|(replica, _)| replica).find(|replica| replica.node == node);
     found.ok_or_else(|| refusal(format!("node {node} is not a member of the cluster")))
 }
@@ -302,7 +289,7 @@ fn hears(raft: &Raft, node: NodeId) -> bool {
 }
 
 /// The promotions and removals that wait.
-fn changes(cx: &Context<impl LogStore, impl MachineState>) -> Vec<Change> {
+fn changes(cx: &Context) -> Vec<Change> {
     let members = cx.replica.raft().membership();
     let entries = cx.replica.rows().roster().entries();
     let changes = entries.filter_map(|(node, entry)| {
@@ -323,27 +310,23 @@ fn proposal_of(changes: impl IntoIterator<Item = RosterChange>) -> Event {
 }
 
 /// A later round repeats a proposal that Raft refuses.
-fn propose(
-    cx: &mut Context<impl LogStore, impl StateMachine>,
-    requests: &mut Requests,
-    proposal: Event,
-) {
+fn propose(cx: &mut Context, requests: &mut Requests, proposal: Event) {
     if requests.step_raft(cx, proposal).is_ok() {
         cx.replica.kick_log(cx.now);
     }
 }
 
-impl<L: LogStore, S: MachineState> Feature<L, S> for Members {
-    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Members {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         self.has_work(cx).then_some(self.next_round)
     }
 
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         self.probes.expire(cx)
     }
 
     /// A client waits for the change that it has just requested.
-    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         if matches!(entry.outcome, Outcome::Changed { .. }) {
             self.announcements.note_published(cx);
             self.note_requests(cx);

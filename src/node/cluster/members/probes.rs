@@ -6,7 +6,6 @@
 
 use super::planned;
 use crate::Action;
-use crate::replica::machine::MachineState;
 use crate::requests::admission::Ticket;
 use crate::requests::context::Context;
 use beachdb_base::access::RosterChange;
@@ -47,13 +46,7 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub fn begin(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        node: NodeId,
-        address: &str,
-        ticket: Option<Ticket>,
-    ) {
+    pub fn begin(&mut self, cx: &mut Context, node: NodeId, address: &str, ticket: Option<Ticket>) {
         self.last_token += 1;
         let token = self.last_token;
         cx.out.push(Action::Introduce { token, node, address: address.to_owned() });
@@ -71,7 +64,7 @@ impl Probes {
     }
 
     /// Answers an operator whose deadline has passed. Returns the deadline of one who waits.
-    pub fn expire(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) -> Nanos {
+    pub fn expire(&mut self, cx: &mut Context) -> Nanos {
         let mut deadline = Nanos::MAX;
         self.in_flight.retain(|Probe { node, address, ticket, .. }| {
             let Some(ticket) = ticket else { return true };
@@ -87,7 +80,7 @@ impl Probes {
     }
 
     /// Probes each planned address that is due.
-    pub fn probe_planned(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    pub fn probe_planned(&mut self, cx: &mut Context) {
         let plans: BTreeMap<String, NodeId> =
             planned(cx).map(|(node, address)| (address.to_owned(), node)).collect();
         self.failures.retain(|address, _| plans.contains_key(address));
@@ -110,7 +103,7 @@ impl Probes {
     /// add, and the operator who waits for that.
     pub fn end(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         token: u64,
         result: Result<Member, String>,
     ) -> Option<(Member, Option<Ticket>)> {
@@ -140,12 +133,7 @@ impl Probes {
     }
 
     /// Turns the node that has answered into a learner.
-    fn check(
-        &mut self,
-        cx: &Context<impl LogStore, impl MachineState>,
-        probe: &Probe,
-        mut found: Member,
-    ) -> Result<Member, String> {
+    fn check(&mut self, cx: &Context, probe: &Probe, mut found: Member) -> Result<Member, String> {
         let node = found.replica.node;
         if ![NodeId::ZERO, node].contains(&probe.node) {
             return Err(format!("this address belongs to node {node}"));
@@ -168,7 +156,7 @@ impl Probes {
 }
 
 /// Whether a member has the number that follows from this address.
-fn is_hash_taken(cx: &Context<impl LogStore, impl MachineState>, address: &str) -> bool {
+fn is_hash_taken(cx: &Context, address: &str) -> bool {
     let members = cx.replica.raft().membership();
     Address::parse(address).is_ok_and(|at| members.member(RosterChange::node_at(&at)).is_some())
 }

@@ -33,10 +33,9 @@ use crate::ReadFault;
 use crate::replica::apply::condition_keys::{ConditionKeys, Version};
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Prefetcher;
+use crate::replica::machine::{SeqLookup, SeqRead};
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::SessionOutcome;
-use crate::replica::state_machine::{SeqLookup, SeqRead};
 use beachdb_base::batch::{BatchRef, FLAG_CONDITIONS};
 use beachdb_base::conditions::{FailedCondition, first_failed};
 use beachdb_base::txn::{Change, DeletedRange};
@@ -152,11 +151,7 @@ impl Conditions {
     }
 
     /// The log gets new entries: looks up the keys of their conditions.
-    pub fn read_ahead(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Prefetcher>,
-        persist: &Persist,
-    ) {
+    pub fn read_ahead(&mut self, core: &mut Core, persist: &Persist) {
         if persist.truncate_from.is_some() {
             self.keys.clear();
         }
@@ -173,11 +168,7 @@ impl Conditions {
 
     /// The first failed condition of the next entry to apply. The outer `None` means that a version
     /// is not in memory.
-    pub fn judge(
-        &mut self,
-        core: &Core<impl LogStore, impl Prefetcher>,
-        batch: &BatchRef<'_>,
-    ) -> Option<Option<FailedCondition>> {
+    pub fn judge(&mut self, core: &Core, batch: &BatchRef<'_>) -> Option<Option<FailedCondition>> {
         let verdict = self.verdict(core, batch).ok()?.filter(|failed| {
             !(beachdb_base::planted!(ConditionAtPropose)
                 && failed.present == Some(core.machine.last_seq()))
@@ -189,7 +180,7 @@ impl Conditions {
 
     fn verdict(
         &self,
-        core: &Core<impl LogStore, impl Prefetcher>,
+        core: &Core,
         batch: &BatchRef<'_>,
     ) -> Result<Option<FailedCondition>, Undecided> {
         first_failed(batch, |key| match self.keys.get(key) {
@@ -204,13 +195,13 @@ impl Conditions {
     }
 
     /// Whether the conditions of the next entry to apply can be judged from memory.
-    pub fn can_judge(&self, core: &Core<impl LogStore, impl Prefetcher>, entry: &Entry) -> bool {
+    pub fn can_judge(&self, core: &Core, entry: &Entry) -> bool {
         BatchRef::parse(&entry.payload).is_ok_and(|batch| self.verdict(core, &batch).is_ok())
     }
 
     /// Apply cannot continue before the keys in the conditions of the first of `entries` are read.
     /// If they were not read ahead, those of the later entries are looked up as well.
-    pub fn look_up(&mut self, core: &mut Core<impl LogStore, impl Prefetcher>, entries: &[Entry]) {
+    pub fn look_up(&mut self, core: &mut Core, entries: &[Entry]) {
         self.stats.waits += 1;
         if !self.is_being_read(&entries[0]) {
             let mut reads = Vec::new();
@@ -238,12 +229,7 @@ impl Conditions {
 
     /// Looks up the keys in the conditions of an entry. The reads of those that are not in memory
     /// are added to `reads`.
-    fn gather(
-        &mut self,
-        core: &Core<impl LogStore, impl Prefetcher>,
-        entry: &Entry,
-        reads: &mut Vec<KeyRead>,
-    ) {
+    fn gather(&mut self, core: &Core, entry: &Entry, reads: &mut Vec<KeyRead>) {
         // Most batches have no conditions, so only the flag is read of them.
         if entry.payload.get(1).is_none_or(|flags| flags & FLAG_CONDITIONS == 0) {
             return;
@@ -272,18 +258,14 @@ impl Conditions {
     }
 
     /// Submits the reads of the present round.
-    fn submit_reads(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Prefetcher>,
-        mut reads: Vec<KeyRead>,
-    ) {
+    fn submit_reads(&mut self, core: &mut Core, mut reads: Vec<KeyRead>) {
         while !reads.is_empty() {
             let rest = reads.split_off(reads.len().min(JOB_KEYS));
             self.submit_job(core, std::mem::replace(&mut reads, rest));
         }
     }
 
-    fn submit_job(&mut self, core: &mut Core<impl LogStore, impl Prefetcher>, reads: Vec<KeyRead>) {
+    fn submit_job(&mut self, core: &mut Core, reads: Vec<KeyRead>) {
         let round = self.round;
         self.reading += reads.len();
         self.stats.lookups += 1;

@@ -39,7 +39,6 @@
 use super::history_budget::Budget;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
-use crate::replica::machine::Writer;
 use crate::replica::raft::peers::Peers;
 use crate::types::FEATURE_HISTORY;
 use beachdb_base::batch::WriteBatch;
@@ -134,17 +133,13 @@ impl History {
     }
 
     /// Whether the first FLOOR is to be proposed.
-    pub fn is_awaited(&self, core: &Core<impl LogStore, impl Writer>) -> bool {
+    pub fn is_awaited(&self, core: &Core) -> bool {
         self.is_wanted && core.replicated.floor().is_none()
     }
 
     /// Drops the older half of this replica's history, once in a while. Returns where the history
     /// begins if something was dropped.
-    pub fn shorten(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Writer>,
-        now: Nanos,
-    ) -> Option<SequenceNumber> {
+    pub fn shorten(&mut self, core: &mut Core, now: Nanos) -> Option<SequenceNumber> {
         let floor = core.replicated.local_floor()?;
         let last = core.machine.last_seq();
         if now < self.next_shortening || floor > last {
@@ -161,7 +156,7 @@ impl History {
         if to <= floor {
             return None;
         }
-        core.replicated.shorten_history(&mut core.machine, to);
+        core.replicated.shorten_history(&mut *core.machine, to);
         Some(to)
     }
 
@@ -169,7 +164,7 @@ impl History {
     /// later.
     pub fn due_floor(
         &mut self,
-        core: &mut Core<impl LogStore, impl Writer>,
+        core: &mut Core,
         space: &Space,
         peers: &Peers,
         now: Nanos,

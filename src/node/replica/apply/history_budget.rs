@@ -8,7 +8,6 @@ use crate::ReadFault;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Writer;
 use beachdb_base::limits::HISTORY_BUDGET_BYTES;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
@@ -35,12 +34,7 @@ pub(crate) struct Budget {
 
 impl Budget {
     /// The floor that the budget requires. Starts a new measurement if one is due.
-    pub fn floor(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Writer>,
-        space: &Space,
-        now: Nanos,
-    ) -> SequenceNumber {
+    pub fn floor(&mut self, core: &mut Core, space: &Space, now: Nanos) -> SequenceNumber {
         let state = (core.machine.durable_applied().0, core.machine.range_deletes());
         if self.job.is_none() && self.next_job <= now && self.measured != state {
             self.measured = state;

@@ -23,7 +23,6 @@
 
 use crate::replica::Phase;
 use crate::replica::core::Core;
-use crate::replica::machine::MachineState;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::{MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
@@ -114,12 +113,7 @@ impl LeaseClock {
     }
 
     /// A CLOCK entry was applied.
-    pub fn entry_applied(
-        &mut self,
-        core: &Core<impl LogStore, impl MachineState>,
-        now: Nanos,
-        entry: &Entry,
-    ) {
+    pub fn entry_applied(&mut self, core: &Core, now: Nanos, entry: &Entry) {
         // The leader keeps its own clock, because the time in each entry is rounded down.
         if self.leads.is_some_and(|(term, _)| term == entry.term) {
             return;
@@ -130,7 +124,7 @@ impl LeaseClock {
     }
 
     /// A snapshot has replaced the state.
-    pub fn installed(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
+    pub fn installed(&mut self, core: &Core, now: Nanos) {
         self.set = None;
         self.receipts.clear();
         self.follow(core, now);
@@ -142,7 +136,7 @@ impl LeaseClock {
     }
 
     /// This node does not lead. The nodes that wait for their rounds send them to the next leader.
-    pub fn step_down(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
+    pub fn step_down(&mut self, core: &Core, now: Nanos) {
         self.rounds.clear();
         self.ids.clear();
         if self.leads.take().is_some() {
@@ -150,7 +144,7 @@ impl LeaseClock {
         }
     }
 
-    fn had_leader(&mut self, core: &Core<impl LogStore, impl MachineState>, at: Nanos) {
+    fn had_leader(&mut self, core: &Core, at: Nanos) {
         self.stopwatch.run(at, at.plus(GRACE_HEARTBEATS * core.config.raft.heartbeat_ns));
     }
 
@@ -166,7 +160,7 @@ impl LeaseClock {
     }
 
     /// When this node may propose its next entry; `None`: it cannot propose one now.
-    pub fn next_entry(&self, core: &Core<impl LogStore, impl MachineState>) -> Option<Nanos> {
+    pub fn next_entry(&self, core: &Core) -> Option<Nanos> {
         let leads = self.leads.is_some_and(|(term, _)| term == core.raft.term());
         // With one entry in flight at a time, a slow disk gets larger entries and not more of them.
         let is_free = self.proposed <= core.machine.applied().0;
@@ -176,11 +170,7 @@ impl LeaseClock {
     }
 
     /// When this node has an entry to propose. Checkpoints wait while it `lacks_space`.
-    pub fn due_at(
-        &self,
-        core: &Core<impl LogStore, impl MachineState>,
-        lacks_space: impl FnOnce() -> bool,
-    ) -> Option<Nanos> {
+    pub fn due_at(&self, core: &Core, lacks_space: impl FnOnce() -> bool) -> Option<Nanos> {
         let due = if self.rounds.is_empty() {
             let mut due = self.time_of(core.replicated.leases().next_due_ms()?);
             if core.machine.room() == WriteRoom::Ok && !lacks_space() {
@@ -196,7 +186,7 @@ impl LeaseClock {
     /// Ends a turn, and returns the entry that this node is to propose now.
     pub fn take_due(
         &mut self,
-        core: &Core<impl LogStore, impl MachineState>,
+        core: &Core,
         now: Nanos,
         lacks_space: impl FnOnce() -> bool,
     ) -> Option<WriteBatch> {
@@ -226,7 +216,7 @@ impl LeaseClock {
     }
 
     /// Entries were applied.
-    pub fn follow(&mut self, core: &Core<impl LogStore, impl MachineState>, now: Nanos) {
+    pub fn follow(&mut self, core: &Core, now: Nanos) {
         if core.lifecycle.barrier().is_some() {
             // The clock later continues from the time of the last entry.
             self.set = None;

@@ -21,11 +21,11 @@ use crate::replica::Phase;
 use crate::replica::apply::txn_facts::Decision;
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::MachineState;
+use crate::replica::log_store::LogError;
+use crate::replica::machine::Compacted;
+use crate::replica::machine::{Capacity, ReadFault};
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
 use crate::replica::rows::{Judged, Outcome};
-use crate::replica::state_machine::ReadFault;
-use crate::replica::state_machine::{Compacted, StateMachine};
 use crate::replica::step::Step;
 use beachdb_base::access::changes_users;
 use beachdb_base::batch::BatchError;
@@ -139,11 +139,7 @@ pub(crate) enum ReplayLack {
 
 impl Applier {
     /// `recorded`: the commit index in the log. `users_changed`: no later entry changes users.
-    pub fn new(
-        core: &mut Core<impl LogStore, impl StateMachine>,
-        recorded: Option<LogIndex>,
-        users_changed: LogIndex,
-    ) -> Self {
+    pub fn new(core: &mut Core, recorded: Option<LogIndex>, users_changed: LogIndex) -> Self {
         let applied = core.machine.applied().0;
         let max_segments = core.config.log_tail_entries + SEGMENTS_AT_OPEN as u64;
         let mut applier = Self {
@@ -170,7 +166,7 @@ impl Applier {
     }
 
     /// The log gets new entries. Their keys are read while the entries are synced and replicated.
-    pub fn logged(&mut self, core: &mut Core<impl LogStore, impl StateMachine>, persist: &Persist) {
+    pub fn logged(&mut self, core: &mut Core, persist: &Persist) {
         self.user_changes.logged(&persist.entries);
         self.txns.read_ahead(core, &persist.entries);
         self.conditions.read_ahead(core, persist);
@@ -182,12 +178,7 @@ impl Applier {
     }
 
     /// Lets the state machine flush and compact. `wants_flush`: another part needs a flush.
-    pub fn maintain(
-        &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
-        now: Nanos,
-        wants_flush: bool,
-    ) {
+    pub fn maintain(&mut self, core: &mut Core, now: Nanos, wants_flush: bool) {
         // A flush also bounds the log, and so the replay after the next restart.
         let live_bytes = core.log.live_bytes();
         self.log_bytes_at_flush = self.log_bytes_at_flush.min(live_bytes);
@@ -197,7 +188,7 @@ impl Applier {
 
         // The history is shortened first, so that the compaction below can drop range deletes.
         if core.machine.applied().0 < self.commit
-            && has_too_many_range_deletes(&core.machine)
+            && has_too_many_range_deletes(&*core.machine)
             && let Some(to) = self.history.shorten(core, now)
         {
             log::warn!(
@@ -215,22 +206,14 @@ impl Applier {
     }
 
     /// Whether a committed entry can be applied now.
-    pub fn can_apply(
-        &self,
-        core: &Core<impl LogStore, impl MachineState>,
-        is_installing: bool,
-    ) -> bool {
+    pub fn can_apply(&self, core: &Core, is_installing: bool) -> bool {
         let is_behind = core.machine.applied().0 < self.commit && core.phase != Phase::Closing;
         is_behind && !self.wait.is_waiting() && !self.is_paused(core, is_installing)
     }
 
     /// Whether committed entries wait for something other than a read. The module lists the cases.
-    pub fn is_paused(
-        &self,
-        core: &Core<impl LogStore, impl MachineState>,
-        is_installing: bool,
-    ) -> bool {
-        if is_installing || has_too_many_range_deletes(&core.machine) {
+    pub fn is_paused(&self, core: &Core, is_installing: bool) -> bool {
+        if is_installing || has_too_many_range_deletes(&*core.machine) {
             return true;
         }
         let leads = core.raft.role() == Role::Leader;
@@ -241,11 +224,7 @@ impl Applier {
     }
 
     /// The next committed entries. If they are no longer in memory, a job reads them back.
-    pub fn next_slice(
-        &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
-        durable: LogIndex,
-    ) -> Option<Vec<Entry>> {
+    pub fn next_slice(&mut self, core: &mut Core, durable: LogIndex) -> Option<Vec<Entry>> {
         let first = core.machine.applied().0.next();
         let entries = core.log.entries(first, self.commit, APPLY_SLICE_BYTES);
         if entries.is_none() {
@@ -262,7 +241,7 @@ impl Applier {
     /// `applied`, even if a later one fails.
     pub fn apply(
         &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
+        core: &mut Core,
         now: Nanos,
         entries: &[Entry],
         is_installing: bool,
@@ -294,7 +273,7 @@ impl Applier {
             //    get the same result.
             let before = core.machine.last_seq();
             let at = (entry.index, entry.term);
-            let outcome = core.replicated.apply(&mut core.machine, at, batch, &judged);
+            let outcome = core.replicated.apply(&mut *core.machine, at, batch, &judged);
             let outcome = outcome.map_err(|e| FatalError::new("apply", e))?;
             self.wait.forget_fault();
 
@@ -318,7 +297,7 @@ impl Applier {
     /// The verdict on `batch`, which is that of the first of `entries`.
     fn judge(
         &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
+        core: &mut Core,
         now: Nanos,
         entries: &[Entry],
         batch: &BatchRef<'_>,
@@ -357,7 +336,7 @@ impl Applier {
     /// Updates the parts with an entry that was just applied.
     fn follow_entry(
         &mut self,
-        core: &Core<impl LogStore, impl StateMachine>,
+        core: &Core,
         now: Nanos,
         entry: &Entry,
         batch: &BatchRef<'_>,
@@ -401,9 +380,9 @@ impl Applier {
     }
 
     /// Takes the completion of a job. Returns the entries with which apply continues.
-    pub fn job_done<L: LogStore>(
+    pub fn job_done(
         &mut self,
-        core: &mut Core<L, impl StateMachine>,
+        core: &mut Core,
         step: &mut Step<'_>,
         owner: JobOwner,
         done: Completion,
@@ -432,17 +411,12 @@ impl Applier {
             return Ok(None);
         }
         // A disk that cannot read back what it has acknowledged is fatal.
-        let read = done.output.downcast::<Result<Vec<Entry>, L::Error>>();
+        let read = done.output.downcast::<Result<Vec<Entry>, LogError>>();
         let read = *read.expect("the replay job's output");
-        read.map(Some).map_err(|e| FatalError::new("replay of the log", e))
+        read.map(Some).map_err(|e| FatalError { what: "replay of the log", source: e.0 })
     }
 
-    fn lookup_done(
-        &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
-        now: Nanos,
-        done: Completion,
-    ) -> Option<Vec<Entry>> {
+    fn lookup_done(&mut self, core: &mut Core, now: Nanos, done: Completion) -> Option<Vec<Entry>> {
         let unread = self.conditions.job_done(done);
         let entries = self.wait.end(Need::ConditionKeys)?;
         if self.conditions.can_judge(core, &entries[0]) {
@@ -464,7 +438,7 @@ impl Applier {
 
     fn txn_read_done(
         &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
+        core: &mut Core,
         now: Nanos,
         done: Completion,
     ) -> Option<Vec<Entry>> {
@@ -486,7 +460,7 @@ impl Applier {
     /// The first of `entries` needs keys that cannot be read. `which` names them in the message.
     fn read_failed(
         &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
+        core: &mut Core,
         now: Nanos,
         entries: Vec<Entry>,
         which: &str,
@@ -525,12 +499,7 @@ impl Applier {
 
     /// A snapshot of everything up to `index` has replaced the state, and all that was read from
     /// it.
-    pub fn installed(
-        &mut self,
-        core: &mut Core<impl LogStore, impl StateMachine>,
-        now: Nanos,
-        index: LogIndex,
-    ) {
+    pub fn installed(&mut self, core: &mut Core, now: Nanos, index: LogIndex) {
         core.follow_rows();
         self.committed(index);
         self.has_client_data = true;
@@ -543,7 +512,7 @@ impl Applier {
     }
 
     /// The state is new. It keeps the history that the cluster wants, and has no recent changes.
-    fn begin_history(&mut self, core: &mut Core<impl LogStore, impl StateMachine>) {
+    fn begin_history(&mut self, core: &mut Core) {
         let floor = core.replicated.local_floor();
         let last = core.machine.last_seq();
         core.machine.keep_history(floor);
@@ -555,7 +524,7 @@ impl Applier {
     }
 
     /// A watch waits for the first FLOOR. It needs the changes from now on.
-    pub fn await_history(&mut self, core: &Core<impl LogStore, impl MachineState>) {
+    pub fn await_history(&mut self, core: &Core) {
         self.history.request();
         if !self.keeps_changes(core) {
             self.recent_changes.reset(core.machine.last_seq());
@@ -563,7 +532,7 @@ impl Applier {
     }
 
     /// Whether applied changes are kept in memory for watches.
-    fn keeps_changes(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+    fn keeps_changes(&self, core: &Core) -> bool {
         core.replicated.floor().is_some() || self.recent_changes.from() > SequenceNumber::ZERO
     }
 
@@ -593,7 +562,7 @@ impl Applier {
     /// An entry was applied. Returns what the reply needs if it is a transaction.
     fn judged_applied(
         &mut self,
-        core: &Core<impl LogStore, impl MachineState>,
+        core: &Core,
         batch: &BatchRef<'_>,
         judged: Judged,
         outcome: Outcome,
@@ -626,7 +595,7 @@ impl Applier {
 
     fn keys_changed(
         &mut self,
-        core: &Core<impl LogStore, impl MachineState>,
+        core: &Core,
         seq: SequenceNumber,
         changes: Vec<(Vec<u8>, Change)>,
         ranges: Vec<DeletedRange>,
@@ -641,11 +610,7 @@ impl Applier {
     /// Checks whether the end of the replay is known by now: the commit index has reached an entry
     /// of the current term. `leader_commit` is the leader's commit index, if this node does not
     /// lead.
-    pub fn find_replay_target(
-        &mut self,
-        core: &Core<impl LogStore, impl MachineState>,
-        leader_commit: LogIndex,
-    ) {
+    pub fn find_replay_target(&mut self, core: &Core, leader_commit: LogIndex) {
         let commit = core.raft.commit();
         if self.replay_target.is_none() && core.log.term(commit) == Some(core.raft.term()) {
             self.replay_target = Some(commit.max(leader_commit));
@@ -653,12 +618,12 @@ impl Applier {
     }
 
     /// Whether the replay is done.
-    pub fn has_caught_up(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+    pub fn has_caught_up(&self, core: &Core) -> bool {
         let applied = core.machine.applied().0;
         self.replay_target.is_some_and(|target| target <= applied)
     }
 
-    pub fn replay_status(&self, core: &Core<impl LogStore, impl MachineState>) -> ReplayStatus {
+    pub fn replay_status(&self, core: &Core) -> ReplayStatus {
         ReplayStatus {
             from_index: self.opened_at.0,
             to_index: self.replay_target.map(|index| index.0),
@@ -667,11 +632,7 @@ impl Applier {
     }
 
     /// Why the state is too old even for a stale read; `None` if it is not.
-    pub fn lacks_replay(
-        &self,
-        core: &Core<impl LogStore, impl MachineState>,
-        knows_region: bool,
-    ) -> Option<ReplayLack> {
+    pub fn lacks_replay(&self, core: &Core, knows_region: bool) -> Option<ReplayLack> {
         if self.has_caught_up(core) {
             return None;
         }
@@ -728,12 +689,12 @@ impl Applier {
 }
 
 /// Whether apply pauses until compaction has applied some range deletes.
-pub(crate) fn has_too_many_range_deletes(machine: &impl MachineState) -> bool {
+pub(crate) fn has_too_many_range_deletes(machine: &dyn Capacity) -> bool {
     machine.range_deletes() > MAX_APPLIED_RANGE_DELETES
 }
 
 /// Records the flushes and compactions that the state machine has begun by itself.
-pub(super) fn trace_machine(core: &mut Core<impl LogStore, impl StateMachine>, now: Nanos) {
+pub(super) fn trace_machine(core: &mut Core, now: Nanos) {
     while let Some(FrozenSize { entries, bytes }) = core.machine.take_frozen() {
         core.trace.record(now, TraceEvent::MemtableFrozen { entries, bytes });
     }

@@ -22,7 +22,6 @@ use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::region_dirs::{self, HomeError, NewChild};
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Files;
 use crate::replica::step::Step;
 use crate::{Action, FatalError, Identity};
 use beachdb_base::limits::RECOVERED_TERM_STEP;
@@ -102,7 +101,7 @@ impl Splitting {
     /// Prepares for a KEYS entry that is applied next. Returns whether apply must wait.
     pub fn waits_for_child(
         &mut self,
-        core: &mut Core<impl LogStore, impl Files>,
+        core: &mut Core,
         now: Nanos,
         at: (LogIndex, Term),
         change: KeysChange,
@@ -165,7 +164,7 @@ impl Splitting {
         }
     }
 
-    fn creates(&self, core: &Core<impl LogStore, impl Files>, split: &Split, term: Term) -> bool {
+    fn creates(&self, core: &Core, split: &Split, term: Term) -> bool {
         // `beachd recover` changes the incarnation. Its only member must create the child, or no
         // copy of the child's keys remains.
         let is_recovered = core.log.last().1.0 >= term.0 + RECOVERED_TERM_STEP
@@ -179,7 +178,7 @@ impl Splitting {
     }
 
     /// Starts the flush of a split that waits, or its job after the flush.
-    pub fn create_child(&mut self, core: &mut Core<impl LogStore, impl Files>, now: Nanos) {
+    pub fn create_child(&mut self, core: &mut Core, now: Nanos) {
         let Some(waiting) = self.waiting.as_mut().filter(|waiting| !waiting.is_submitted) else {
             return;
         };
@@ -220,11 +219,7 @@ impl Splitting {
     }
 
     /// Lets the first leader of a new child campaign early. Called before Raft's tick.
-    pub fn hasten_first_election(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Files>,
-        now: Nanos,
-    ) {
+    pub fn hasten_first_election(&mut self, core: &mut Core, now: Nanos) {
         let Some(campaign) = self.first_campaign.take() else { return };
         if core.raft.term() != campaign.term
             || campaign.until <= now

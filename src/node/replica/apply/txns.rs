@@ -23,7 +23,6 @@ use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFa
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
 use crate::replica::jobs::OwnedJobs;
-use crate::replica::machine::Prefetcher;
 use crate::replica::rows::leases::Ending;
 use crate::replica::rows::{Judged, Outcome};
 use beachdb_base::LogIndex;
@@ -118,7 +117,7 @@ impl Txns {
     /// The verdict on the transaction in the next entry to apply, or the read that it still needs.
     pub fn judge_txn(
         &mut self,
-        core: &Core<impl LogStore, impl Prefetcher>,
+        core: &Core,
         batch: &BatchRef<'_>,
     ) -> Result<TxnVerdict, ReadAnswers> {
         let TxnRef { outline, values } = batch.txn_ref().expect("the caller has looked");
@@ -130,7 +129,7 @@ impl Txns {
     /// The same for an entry about leases: those that it ends, with their keys.
     pub fn judge_leases(
         &mut self,
-        core: &Core<impl LogStore, impl Prefetcher>,
+        core: &Core,
         clock_ms: u64,
         change: &LeaseChange,
     ) -> Result<Vec<Ending>, ReadAnswers> {
@@ -142,7 +141,7 @@ impl Txns {
     /// Keeps the knowledge of stale attachments up to date with an entry that was applied.
     pub fn follow_attachments(
         &mut self,
-        core: &Core<impl LogStore, impl Prefetcher>,
+        core: &Core,
         batch: &BatchRef<'_>,
         judged: &Judged,
         outcome: Outcome,
@@ -169,11 +168,7 @@ impl Txns {
 
     /// The log gets new entries. The keys of their transactions are read while the entries are
     /// synced and replicated, so that apply finds their versions in memory.
-    pub fn read_ahead(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Prefetcher>,
-        entries: &[Entry],
-    ) {
+    pub fn read_ahead(&mut self, core: &mut Core, entries: &[Entry]) {
         for entry in entries.iter().filter(|entry| may_be_txn(&entry.payload)) {
             if !self.has_room() || !core.machine.may_read_disk() {
                 break;
@@ -188,7 +183,7 @@ impl Txns {
     }
 
     /// Starts the job for the next keys that memory cannot answer, unless one runs.
-    fn read_next_keys(&mut self, core: &mut Core<impl LogStore, impl Prefetcher>) {
+    fn read_next_keys(&mut self, core: &mut Core) {
         let applied = core.machine.applied().0;
         while self.ahead.is_none()
             && let Some((first, keys)) = self.next_keys(applied)
@@ -214,11 +209,7 @@ impl Txns {
     }
 
     /// Takes the completion of the job that reads ahead. Returns any other completion.
-    pub fn read_ahead_done(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Prefetcher>,
-        done: Completion,
-    ) -> Option<Completion> {
+    pub fn read_ahead_done(&mut self, core: &mut Core, done: Completion) -> Option<Completion> {
         if self.ahead.take_if(|(job, _)| *job == done.id).is_none() {
             return Some(done);
         }
@@ -243,7 +234,7 @@ fn may_be_txn(payload: &[u8]) -> bool {
 
 /// All nodes must judge alike. So only the replicated floor counts, even if this node can still
 /// read older states.
-fn state_before_entry<S: Prefetcher>(core: &Core<impl LogStore, S>) -> Before<'_, S> {
+fn state_before_entry(core: &Core) -> Before<'_> {
     let last = core.machine.last_seq();
     let oldest = core.replicated.floor().unwrap_or(last).max(core.replicated.history_from());
     let at = if beachdb_base::planted!(BranchAtPropose) { last.prev().max(oldest) } else { last };

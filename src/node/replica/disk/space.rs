@@ -42,7 +42,7 @@ use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::data_dir::{DataDir, DirReport};
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::{Files, MachineState};
+use crate::replica::log_store::Log;
 use crate::{Action, FatalError};
 use beachdb_base::Nanos;
 use beachdb_base::recorder::TraceEvent;
@@ -244,10 +244,7 @@ impl Space {
     }
 
     /// Why all writes except deletes are refused now; `None` if they are not.
-    pub fn read_only_reason(
-        &self,
-        core: &Core<impl LogStore, impl MachineState>,
-    ) -> Option<String> {
+    pub fn read_only_reason(&self, core: &Core) -> Option<String> {
         if let Some(lost) = self.data_dir.lost() {
             return Some(lost.to_owned());
         }
@@ -271,12 +268,7 @@ impl Space {
         Some(format!("{reason}; reads and deletes still work"))
     }
 
-    pub fn log_disk_full(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Files>,
-        now: Nanos,
-        has_caught_up: bool,
-    ) {
+    pub fn log_disk_full(&mut self, core: &mut Core, now: Nanos, has_caught_up: bool) {
         self.log_full = true;
         self.log_retry_at = now.plus(LOG_RETRY_NS);
         let needs_election = self.hard_state.is_some() || core.raft.leader().is_none();
@@ -290,13 +282,13 @@ impl Space {
     }
 
     /// Raft wants a term or a vote to be durable.
-    pub fn hard_state_submitted(&mut self, core: &mut Core<impl LogStore, impl Files>, io: IoId) {
+    pub fn hard_state_submitted(&mut self, core: &mut Core, io: IoId) {
         self.hard_state = Some(io);
-        self.use_log_reserve(&mut core.log);
+        self.use_log_reserve(&mut *core.log);
     }
 
     /// Called every tick: measures the free space once a second.
-    pub fn tick(&mut self, core: &mut Core<impl LogStore, impl Files>, now: Nanos) {
+    pub fn tick(&mut self, core: &mut Core, now: Nanos) {
         self.note_read_only(core, now);
         if now >= self.check_at() {
             self.submit_check(core);
@@ -304,7 +296,7 @@ impl Space {
     }
 
     /// Submits the job that measures the free space and checks the data directory.
-    pub fn submit_check(&mut self, core: &mut Core<impl LogStore, impl Files>) {
+    pub fn submit_check(&mut self, core: &mut Core) {
         self.logged_bytes = 0;
         let disk = core.env.disk.clone();
         let dir = core.config.dir.clone();
@@ -321,7 +313,7 @@ impl Space {
 
     /// Whether writes that need space are refused. Reads and deletes continue.
     #[must_use]
-    pub fn is_read_only(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+    pub fn is_read_only(&self, core: &Core) -> bool {
         self.log_full
             || self.reserve.is_low()
             || core.machine.read_only_reason().is_some()
@@ -330,12 +322,7 @@ impl Space {
 
     /// Takes the completion of the measurement. Returns `false` for one that a newer check has
     /// replaced: it may describe the directory as it was before a failure.
-    pub fn job_done(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Files>,
-        now: Nanos,
-        done: Completion,
-    ) -> bool {
+    pub fn job_done(&mut self, core: &mut Core, now: Nanos, done: Completion) -> bool {
         if self.check.take_if(|id| *id == done.id).is_none() {
             return false;
         }
@@ -373,7 +360,7 @@ impl Space {
     }
 
     /// Records in the trace that the node has stopped or resumed accepting puts.
-    pub fn note_read_only(&mut self, core: &mut Core<impl LogStore, impl Files>, now: Nanos) {
+    pub fn note_read_only(&mut self, core: &mut Core, now: Nanos) {
         let on = self.is_read_only(core);
         if on != self.noted_read_only {
             self.noted_read_only = on;
@@ -387,7 +374,7 @@ impl Space {
 
     /// If the log is full, lets it use its reserve at once. The caller proposes only deletes, or
     /// entries that deletes depend on.
-    pub fn use_log_reserve(&mut self, log: &mut impl LogStore) {
+    pub fn use_log_reserve(&mut self, log: &mut Log) {
         if self.log_full {
             log.use_reserve();
             self.log_retry_at = Nanos::ZERO;
@@ -396,13 +383,7 @@ impl Space {
 
     /// Stops the node after a fatal error. If a lost directory may explain the error, a check of
     /// the directory comes first.
-    pub fn fail(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Files>,
-        now: Nanos,
-        fatal: FatalError,
-        out: &mut Vec<Action>,
-    ) {
+    pub fn fail(&mut self, core: &mut Core, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
         if self.has_data_dir && may_come_from_loss(&fatal) {
             self.data_dir.suspect(now, fatal);
             return self.submit_check(core);

@@ -10,7 +10,7 @@
 
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Transferable;
+use crate::replica::log_store::LogError;
 use crate::replica::snapshots::log_retention::LogRetention;
 use crate::replica::snapshots::send::Sender;
 use crate::replica::step::Step;
@@ -87,7 +87,7 @@ impl Fetches {
     /// Raft wants these entries for a follower.
     pub fn begin(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         durable: &Durable,
         (to, session): (ReplicaId, u64),
@@ -110,9 +110,9 @@ impl Fetches {
     }
 
     /// Takes the completion of a fetch.
-    pub fn job_done<L: LogStore>(
+    pub fn job_done(
         &mut self,
-        core: &mut Core<L, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         sender: &mut Sender,
         done: Completion,
@@ -120,7 +120,7 @@ impl Fetches {
         let Fetch { to, session, lo } = self.0.remove(&done.id).expect("every fetch is kept");
         let read = *done
             .output
-            .downcast::<Result<Vec<Entry>, L::Error>>()
+            .downcast::<Result<Vec<Entry>, LogError>>()
             .expect("the output of a read of the log");
         let entries = match read {
             Ok(entries) => Some(entries),
@@ -135,13 +135,13 @@ impl Fetches {
 
 /// The entries from `lo` on were not read. Unless they were released normally, a snapshot must
 /// replace them. Raft asks again at every heartbeat, until a snapshot contains `lo`.
-fn unreadable<L: LogStore>(
-    core: &mut Core<L, impl Transferable>,
+fn unreadable(
+    core: &mut Core,
     step: &mut Step<'_>,
     sender: &mut Sender,
     lo: LogIndex,
     to: ReplicaId,
-    error: &L::Error,
+    error: &LogError,
 ) {
     if lo < core.log.first_index() || core.raft.role() != Role::Leader {
         return;

@@ -1,7 +1,7 @@
 //! [`RaftIo`]: carries out Raft's writes to the log and its messages, and records its role.
 
 use crate::replica::core::Core;
-use crate::replica::machine::MachineState;
+use crate::replica::log_store::Log;
 use crate::replica::step::{RoleChange, Step};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::SLOW_SYNC_NS;
@@ -51,15 +51,10 @@ impl RaftIo {
 
     /// Steps Raft. The caller carries out the actions, and passes the empty list to
     /// [`RaftIo::recycle`].
-    pub fn step(
-        &mut self,
-        core: &mut Core<impl LogStore, impl MachineState>,
-        now: Nanos,
-        event: Event,
-    ) -> Vec<Action> {
+    pub fn step(&mut self, core: &mut Core, now: Nanos, event: Event) -> Vec<Action> {
         self.quorum_path.note_event(&event);
         let mut actions = std::mem::take(&mut self.actions);
-        core.raft.step(now, event, &core.log, &mut actions);
+        core.raft.step(now, event, &*core.log, &mut actions);
         actions
     }
 
@@ -68,7 +63,7 @@ impl RaftIo {
         self.actions = actions;
     }
 
-    pub fn persist(&mut self, log: &mut impl LogStore, persist: Persist) {
+    pub fn persist(&mut self, log: &mut Log, persist: Persist) {
         self.durable.submitted(&persist);
         log.submit(persist);
     }
@@ -76,7 +71,7 @@ impl RaftIo {
     /// Sends a message of Raft, but not before `after` is durable.
     pub fn send(
         &mut self,
-        core: &Core<impl LogStore, impl MachineState>,
+        core: &Core,
         step: &mut Step<'_>,
         peers: &Peers,
         mut message: Message,
@@ -105,7 +100,7 @@ impl RaftIo {
     /// Raft.
     pub fn group_durable(
         &mut self,
-        core: &mut Core<impl LogStore, impl MachineState>,
+        core: &mut Core,
         step: &mut Step<'_>,
         group: &DurableGroup,
         stages: &mut StageStats,
@@ -145,7 +140,7 @@ impl RaftIo {
     /// Records a change of the role, the term, or the leader.
     pub fn role_changed(
         &mut self,
-        core: &mut Core<impl LogStore, impl MachineState>,
+        core: &mut Core,
         now: Nanos,
         (role, term, leader): (Role, Term, Option<ReplicaId>),
     ) -> RoleChange {
@@ -187,7 +182,7 @@ impl RaftIo {
 }
 
 /// The entries after the last applied one, as far as they are in memory.
-fn unapplied_entries(core: &Core<impl LogStore, impl MachineState>) -> Vec<Entry> {
+fn unapplied_entries(core: &Core) -> Vec<Entry> {
     let mut next = core.machine.applied().0.next();
     let last = core.log.last().0;
     let mut entries = Vec::new();

@@ -1,7 +1,6 @@
 //! [`Peers`]: what this node knows of the other nodes: their addresses and their features.
 
 use crate::replica::core::Core;
-use crate::replica::machine::MachineState;
 use crate::types::{
     FEATURE_DENSE_TABLES, FEATURE_NEW_HISTORY, FEATURE_PRESSURE, FEATURE_PROPOSE,
     FEATURE_REVISIONS, FEATURE_SESSIONS, LOG_FEATURES, PeerFacts,
@@ -9,7 +8,7 @@ use crate::types::{
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_proto::peer::LEASE_SHIFT;
-use beachdb_raft::{LogStore, Raft};
+use beachdb_raft::Raft;
 use std::collections::BTreeMap;
 
 /// The retry delay for a client that found no leader: about the duration of an election.
@@ -104,7 +103,7 @@ impl Peers {
 
     /// Whether every other member is linked, and stays loyal to this leader for the whole read
     /// lease. After a link is lost, the next process at its end may have a different setting.
-    pub fn keep_read_leases(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+    pub fn keep_read_leases(&self, core: &Core) -> bool {
         let lasts_ms = core.config.raft.election_timeout_ns.div_ceil(1_000_000);
         let keeps = |member: &Member| {
             let linked = self.linked.get(&member.replica.node);
@@ -117,7 +116,7 @@ impl Peers {
 
     /// Whether the log is empty, and no member is known to lack the first entry of a new cluster.
     /// A member that this node has not met does not count, because it may never return.
-    pub fn may_mark_creation(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+    pub fn may_mark_creation(&self, core: &Core) -> bool {
         core.log.last().0 == LogIndex::ZERO
             && !matches!(self.lacks(core, FEATURE_REVISIONS), Some(Lack::Feature(_)))
     }
@@ -125,7 +124,7 @@ impl Peers {
     /// Whether new sstables may be dense. Any sstable can become part of a snapshot, so every
     /// member must be able to read it. An older release opens sstables only when it reads them, so
     /// the data must also have a feature that prevents its start.
-    pub fn allow_dense_tables(&self, core: &Core<impl LogStore, impl MachineState>) -> bool {
+    pub fn allow_dense_tables(&self, core: &Core) -> bool {
         core.replicated.numbers_keys_only() && self.lacks(core, FEATURE_DENSE_TABLES).is_none()
     }
 
@@ -134,11 +133,7 @@ impl Peers {
     /// permanently. A member that cannot apply it stops there, and a node with older software is
     /// not added. So the feature is not checked again, even if a member is down when the leader
     /// restarts.
-    pub fn lacks(
-        &self,
-        core: &Core<impl LogStore, impl MachineState>,
-        feature: u64,
-    ) -> Option<Lack> {
+    pub fn lacks(&self, core: &Core, feature: u64) -> Option<Lack> {
         let is_used = match feature {
             FEATURE_SESSIONS => core.replicated.session_stats().open > 0,
             _ => core.replicated.features() & feature != 0,

@@ -427,7 +427,7 @@ impl Replicated {
     }
 
     /// Drops the history of this replica before a sequence number.
-    pub(crate) fn shorten_history(&mut self, machine: &mut impl Writer, to: SequenceNumber) {
+    pub(crate) fn shorten_history(&mut self, machine: &mut dyn Writer, to: SequenceNumber) {
         self.shortened_to = self.shortened_to.max(to);
         machine.keep_history(self.local_floor());
     }
@@ -453,7 +453,7 @@ impl Replicated {
     /// together. `judged` counts only if it [takes](Self::takes) the entry.
     pub(crate) fn apply(
         &mut self,
-        machine: &mut impl Writer,
+        machine: &mut dyn Writer,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         judged: &Judged,
@@ -565,7 +565,7 @@ impl Replicated {
         }
     }
 
-    fn set_floor(&mut self, machine: &mut impl Writer, floor: SequenceNumber) {
+    fn set_floor(&mut self, machine: &mut dyn Writer, floor: SequenceNumber) {
         if self.floor != Some(floor) {
             self.uses(FEATURE_HISTORY);
             self.floor = Some(floor);
@@ -576,9 +576,10 @@ impl Replicated {
 
     /// Begins the history under the sequence number of this entry. In a cluster that an earlier
     /// version has created, this happens at the first transaction or lease.
-    fn need_history(&mut self, machine: &mut impl Writer) {
+    fn need_history(&mut self, machine: &mut dyn Writer) {
         if self.floor.is_none() {
-            self.set_floor(machine, machine.last_seq().next());
+            let floor = machine.last_seq().next();
+            self.set_floor(machine, floor);
         }
     }
 
@@ -586,7 +587,7 @@ impl Replicated {
     /// number of their own.
     fn apply_leases(
         &mut self,
-        machine: &mut impl Writer,
+        machine: &mut dyn Writer,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         change: &LeaseChange,
@@ -626,7 +627,7 @@ impl Replicated {
     /// Applies a user's batch as it was judged, with the rows that changed.
     fn apply_user(
         &mut self,
-        machine: &mut impl Writer,
+        machine: &mut dyn Writer,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         judged: &Judged,
@@ -682,7 +683,7 @@ impl Replicated {
 
     fn begin_session(
         &mut self,
-        machine: &mut impl Writer,
+        machine: &mut dyn Writer,
         (index, term): (LogIndex, Term),
         owner: Option<&str>,
     ) -> Outcome {
@@ -723,7 +724,7 @@ impl Replicated {
 
     fn apply_session_write(
         &mut self,
-        machine: &mut impl Writer,
+        machine: &mut dyn Writer,
         (index, term): (LogIndex, Term),
         batch: BatchRef<'_>,
         write: SessionWrite,
@@ -781,7 +782,7 @@ impl Replicated {
     /// Applies an entry without operations of a user. Returns the sequence number of its last row.
     fn apply_rows(
         &mut self,
-        machine: &mut impl Writer,
+        machine: &mut dyn Writer,
         (index, term): (LogIndex, Term),
     ) -> SequenceNumber {
         machine.apply(index, term, None, &self.rows);

@@ -45,7 +45,7 @@ impl Replicated {
 
     pub(super) fn apply_keys(
         &mut self,
-        machine: &mut impl Writer,
+        machine: &mut dyn Writer,
         (index, term): (LogIndex, Term),
         change: &KeysChange,
     ) -> Outcome {
@@ -81,7 +81,7 @@ impl Replicated {
     /// Changes the rows. Returns the number that was issued, and the keys that the region loses.
     fn change_regions(
         &mut self,
-        machine: &impl Writer,
+        machine: &dyn Writer,
         change: &KeysChange,
     ) -> Result<(Option<RegionId>, Option<KeyRange>), RegionRefusal> {
         let regions = &mut self.regions;

@@ -15,12 +15,10 @@
 //! Normative: `proto-spec/sessions.md`, *Lifetime*.
 
 use crate::replica::core::Core;
-use crate::replica::machine::MachineState;
 use crate::replica::raft::peers::Peers;
 use crate::types::FEATURE_SESSION_SHARES;
 use beachdb_base::Nanos;
 use beachdb_base::batch::WriteBatch;
-use beachdb_raft::LogStore;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The shortest time between two proposals.
@@ -77,12 +75,7 @@ pub(crate) struct SharesProposal {
 
 impl SharesProposal {
     /// The entry that begins the shares, if this node is to propose it now.
-    pub fn due(
-        &mut self,
-        core: &Core<impl LogStore, impl MachineState>,
-        peers: &Peers,
-        now: Nanos,
-    ) -> Option<WriteBatch> {
+    pub fn due(&mut self, core: &Core, peers: &Peers, now: Nanos) -> Option<WriteBatch> {
         let is_due = core.is_running_leader()
             && core.replicated.needs_session_shares()
             && now >= self.next_try

@@ -24,7 +24,6 @@ use super::send::Sender;
 use crate::NodeConfig;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
-use crate::replica::machine::Transferable;
 use crate::replica::step::Step;
 use crate::{Action, Observed};
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
@@ -52,7 +51,7 @@ impl LogRetention {
 
     /// Keeps the log for each follower with a new snapshot while it makes progress, until it has
     /// caught up.
-    pub fn follow_progress(&mut self, core: &Core<impl LogStore, impl Transferable>, now: Nanos) {
+    pub fn follow_progress(&mut self, core: &Core, now: Nanos) {
         if self.holds.is_empty() {
             return;
         }
@@ -100,7 +99,7 @@ impl LogRetention {
     /// Releases the log as far as the module's rules allow.
     pub fn release(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         space: &Space,
         sender: &Sender,
@@ -134,7 +133,7 @@ impl LogRetention {
 
     /// Whether the kept entries are no longer needed: all followers have them, or have a different
     /// leader.
-    pub fn keeps_log_for_nobody(&self, core: &Core<impl LogStore, impl Transferable>) -> bool {
+    pub fn keeps_log_for_nobody(&self, core: &Core) -> bool {
         let Some(to) = self.kept_to else { return false };
         core.raft.leader().is_some()
             && !beachdb_base::planted!(KeepsLogForNobody)
@@ -142,7 +141,7 @@ impl LogRetention {
     }
 
     /// Whether the log is short enough to be kept for followers.
-    fn may_hold_log(&self, core: &Core<impl LogStore, impl Transferable>, space: &Space) -> bool {
+    fn may_hold_log(&self, core: &Core, space: &Space) -> bool {
         let live = core.log.live_bytes();
         let has_room = || space.free_bytes().is_some_and(|free| free >= live);
         live <= core.config.max_held_log_bytes
@@ -150,11 +149,7 @@ impl LogRetention {
     }
 
     /// Releases the entries up to `to`, which the state machine holds durably.
-    pub fn release_through(
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-        to: LogIndex,
-    ) {
+    pub fn release_through(core: &mut Core, step: &mut Step<'_>, to: LogIndex) {
         let before = core.log.first_index();
         if to < before {
             return;

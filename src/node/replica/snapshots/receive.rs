@@ -25,9 +25,8 @@ use crate::replica::apply::split::Splitting;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Transferable;
+use crate::replica::machine::{SinkFault, SnapshotSink};
 use crate::replica::pace::Meter;
-use crate::replica::state_machine::{SinkFault, SnapshotSink};
 use crate::replica::step::Step;
 use crate::status::ReceiveStatus;
 use crate::{Action, FatalError, Observed};
@@ -146,7 +145,7 @@ impl Receiver {
     /// Reports the installed snapshot to Raft, and to the leader that sent it.
     pub fn installed(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         (index, term): (LogIndex, Term),
         membership: (LogIndex, Membership),
@@ -171,7 +170,7 @@ impl Receiver {
     /// A piece from the leader.
     pub fn chunk(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         space: &Space,
         split: &Splitting,
@@ -208,7 +207,7 @@ impl Receiver {
     /// Takes a piece. Returns the reply, if one is due at once.
     fn take_chunk(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         space: &Space,
         split: &Splitting,
@@ -272,7 +271,7 @@ impl Receiver {
     /// Handles a piece of an unknown transfer. Only the first piece begins one.
     fn begin_receiving(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         space: &Space,
         now: Nanos,
         id: TransferId,
@@ -308,12 +307,7 @@ impl Receiver {
     }
 
     /// The checks that are possible before anything is written.
-    fn check(
-        &self,
-        core: &Core<impl LogStore, impl Transferable>,
-        space: &Space,
-        meta: &SnapshotMeta,
-    ) -> Result<(), String> {
+    fn check(&self, core: &Core, space: &Space, meta: &SnapshotMeta) -> Result<(), String> {
         if meta.body.len() > MAX_SNAPSHOT_BODY_BYTES {
             let len = meta.body.len();
             return Err(format!(
@@ -337,12 +331,7 @@ impl Receiver {
     }
 
     /// Writes the next piece, or installs when there is none left.
-    fn write_next(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-        split: &Splitting,
-    ) {
+    fn write_next(&mut self, core: &mut Core, step: &mut Step<'_>, split: &Splitting) {
         let Some(incoming) = &mut self.incoming else { return };
         if incoming.writing.is_some() {
             return;
@@ -361,7 +350,7 @@ impl Receiver {
     /// Takes the completion of a write.
     pub fn job_done(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         split: &Splitting,
         done: Completion,
@@ -401,12 +390,7 @@ impl Receiver {
     }
 
     /// The stream is complete.
-    fn install_received(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-        split: &Splitting,
-    ) {
+    fn install_received(&mut self, core: &mut Core, step: &mut Step<'_>, split: &Splitting) {
         let Some(incoming) = self.incoming.take() else { return };
         let Incoming { id, session, meta, sink, .. } = incoming;
         if meta.index <= core.machine.applied().0 {
@@ -453,7 +437,7 @@ impl Receiver {
     }
 
     /// Called every tick: abandons a silent transfer, to free its space.
-    pub fn tick(&mut self, core: &Core<impl LogStore, impl Transferable>, now: Nanos) {
+    pub fn tick(&mut self, core: &Core, now: Nanos) {
         let deadline = self.next_deadline(core.config.raft.election_timeout_ns);
         if deadline.is_some_and(|at| at <= now) {
             self.abandon();

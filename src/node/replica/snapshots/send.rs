@@ -37,9 +37,8 @@
 use super::log_retention::LogRetention;
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Transferable;
+use crate::replica::machine::SnapshotSource;
 use crate::replica::pace::{Meter, Pace};
-use crate::replica::state_machine::SnapshotSource;
 use crate::replica::step::Step;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;
@@ -259,13 +258,7 @@ impl Sender {
     }
 
     /// Raft wants a snapshot for this follower.
-    pub fn needed(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-        to: ReplicaId,
-        session: u64,
-    ) {
+    pub fn needed(&mut self, core: &mut Core, step: &mut Step<'_>, to: ReplicaId, session: u64) {
         if let Some(transfer) = self.transfers.get_mut(&to) {
             if transfer.session != session {
                 transfer.session = session;
@@ -283,11 +276,7 @@ impl Sender {
     }
 
     /// Begins transfers, as many as may be at once.
-    pub fn start_transfers(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-    ) {
+    pub fn start_transfers(&mut self, core: &mut Core, step: &mut Step<'_>) {
         while self.transfers.len() < MAX_SNAPSHOT_TRANSFERS {
             let due = self.waiting.iter().find(|(_, w)| w.not_before <= step.now);
             let Some((&to, &Waiting { session, .. })) = due else { return };
@@ -332,12 +321,7 @@ impl Sender {
     }
 
     /// Continues a transfer: reads the next pieces, or asks for the result if all were sent.
-    fn pump(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-        to: ReplicaId,
-    ) {
+    fn pump(&mut self, core: &mut Core, step: &mut Step<'_>, to: ReplicaId) {
         let Some(transfer) = self.transfers.get_mut(&to) else { return };
         if transfer.reading.is_none() && transfer.next == transfer.bytes() && transfer.sends_meta {
             let question = transfer.chunk(Bytes::new(), crc32c(&[]));
@@ -347,7 +331,7 @@ impl Sender {
     }
 
     /// Reads the next pieces, as far as the windows have room and the pace lets them through.
-    fn read_pieces(&mut self, core: &mut Core<impl LogStore, impl Transferable>, now: Nanos) {
+    fn read_pieces(&mut self, core: &mut Core, now: Nanos) {
         let piece = self.pace.piece(core.config.snapshot_chunk_bytes as u64);
         while self.pace.open_at() <= now {
             let wanting = self.transfers.iter_mut().filter(|(_, t)| t.wants_piece());
@@ -387,12 +371,7 @@ impl Sender {
     }
 
     /// Takes the completion of a piece's read, or of a check.
-    pub fn job_done(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-        done: Completion,
-    ) {
+    pub fn job_done(&mut self, core: &mut Core, step: &mut Step<'_>, done: Completion) {
         if self.checks.remove(&done.id) {
             let checked = done.output.downcast::<io::Result<()>>().expect("a check's output");
             if let Err(e) = *checked {
@@ -428,7 +407,7 @@ impl Sender {
     /// Takes a reply of the receiver.
     pub fn acked(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         retention: &mut LogRetention,
         from: ReplicaId,
@@ -457,7 +436,7 @@ impl Sender {
     /// has installed it.
     pub fn over(
         &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
+        core: &mut Core,
         step: &mut Step<'_>,
         retention: &mut LogRetention,
         to: ReplicaId,
@@ -478,13 +457,7 @@ impl Sender {
         self.start_transfers(core, step);
     }
 
-    fn fail(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        step: &mut Step<'_>,
-        to: ReplicaId,
-        how: &str,
-    ) {
+    fn fail(&mut self, core: &mut Core, step: &mut Step<'_>, to: ReplicaId, how: &str) {
         let Some(transfer) = self.transfers.remove(&to) else { return };
         let index = transfer.source.meta().index;
         let reason = format!("the snapshot of entry {index} {how}");
@@ -503,11 +476,7 @@ impl Sender {
 
     /// Checks the sstables of a failed transfer for damage: those of the pieces in flight, and of
     /// the next piece.
-    fn check_sstables(
-        &mut self,
-        core: &mut Core<impl LogStore, impl Transferable>,
-        transfer: &Transfer,
-    ) {
+    fn check_sstables(&mut self, core: &mut Core, transfer: &Transfer) {
         let len = (transfer.next - transfer.acked) as usize + core.config.snapshot_chunk_bytes;
         let check = transfer.source.check(transfer.acked, len);
         let job = Box::new(move || -> JobOutput { Box::new(check()) });
@@ -516,7 +485,7 @@ impl Sender {
 
     /// Called every tick: continues transfers that the pace delayed, asks silent receivers for
     /// their progress, and gives up transfers without a reply.
-    pub fn tick(&mut self, core: &mut Core<impl LogStore, impl Transferable>, step: &mut Step<'_>) {
+    pub fn tick(&mut self, core: &mut Core, step: &mut Step<'_>) {
         let timeout = core.config.raft.election_timeout_ns;
         let due: Vec<ReplicaId> = self
             .transfers

@@ -1,7 +1,6 @@
 //! HELLO: whether a client speaks this node's protocol, and expects its cluster.
 
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use crate::types::error_reply;
 use crate::{Bootstrap, Identity};
 use beachdb_base::{ClusterUid, Nanos, RegionId};
@@ -9,11 +8,7 @@ use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, HelloReply, HelloRequest, Response};
 use beachdb_raft::LogStore;
 
-pub(crate) fn reply(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    now: Nanos,
-    hello: &HelloRequest<'_>,
-) -> Response {
+pub(crate) fn reply(replica: &Replica, now: Nanos, hello: &HelloRequest<'_>) -> Response {
     let refused = |code, message| error_reply(code, proto::Effect::None, message);
     if hello.choose_version().is_none() {
         let min = hello.min_version;
@@ -42,11 +37,7 @@ pub(crate) fn reply(
 }
 
 /// Refuses a client that expects another cluster. It names one by `NAME`, `UID`, or `NAME/UID`.
-fn check_cluster(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    now: Nanos,
-    expected: &str,
-) -> Result<(), Response> {
+fn check_cluster(replica: &Replica, now: Nanos, expected: &str) -> Result<(), Response> {
     let name = &replica.identity().cluster_id;
     let uid = cluster_uid(replica);
     let after_name = expected.strip_prefix(name).and_then(|rest| rest.strip_prefix('/'));
@@ -77,10 +68,7 @@ fn check_cluster(
 
 /// Whether a client names region 1, which stands for the whole cluster, at the port of another
 /// region.
-fn expects_first_region(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    expected: &str,
-) -> bool {
+fn expects_first_region(replica: &Replica, expected: &str) -> bool {
     let regions = replica.rows().regions();
     let name = regions.own().id.first_name(&replica.identity().cluster_id);
     let uid = regions.first_uid();
@@ -88,7 +76,7 @@ fn expects_first_region(
     expected == name || !uid.is_none() && has_uid()
 }
 
-pub(crate) fn cluster_uid(replica: &Replica<impl LogStore, impl MachineState>) -> Option<String> {
+pub(crate) fn cluster_uid(replica: &Replica) -> Option<String> {
     Some(replica.cluster_uid())
         .filter(|cluster| !cluster.is_none())
         .map(|cluster| cluster.to_string())

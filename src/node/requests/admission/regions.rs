@@ -18,7 +18,6 @@
 
 use crate::Action;
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use crate::replica::rows::Replicated;
 use crate::replica::rows::regions::cross_region;
 use crate::requests::admission::{Arrival, Ticket};
@@ -28,7 +27,6 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::region::{KeyRange, Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, SequenceNumber};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, RegionsReply, Request, Response};
-use beachdb_raft::LogStore;
 use std::collections::BTreeSet;
 
 /// The connections that have sent REGIONS.
@@ -36,10 +34,7 @@ pub(crate) type Routers = BTreeSet<u64>;
 
 /// Checks the reads of an applied transaction. They are not in the log, so apply has not checked
 /// them.
-pub(crate) fn check_applied_txn(
-    replica: &Replica<impl LogStore, impl MachineState>,
-    ticket: &Ticket,
-) -> Result<(), Response> {
+pub(crate) fn check_applied_txn(replica: &Replica, ticket: &Ticket) -> Result<(), Response> {
     let range = replica.rows().regions().range();
     if ticket.txn.as_ref().is_none_or(|txn| txn.reads() == 0 || range.check_txn(txn).is_ok()) {
         return Ok(());
@@ -49,7 +44,7 @@ pub(crate) fn check_applied_txn(
 }
 
 /// The reply to REGIONS.
-pub(crate) fn reply(cx: &mut Context<impl LogStore, impl MachineState>, conn: u64) -> Response {
+pub(crate) fn reply(cx: &mut Context, conn: u64) -> Response {
     cx.routers.insert(conn);
     let region = cx.replica.regions().own().map(|own| own.id);
     let hosted: BTreeSet<RegionId> =
@@ -64,7 +59,7 @@ pub(crate) fn reply(cx: &mut Context<impl LogStore, impl MachineState>, conn: u6
 /// Refuses a request that belongs to another region. Scans and reads of transactions are
 /// checked only when they are executed.
 pub(crate) fn check_region(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     arrival: &Arrival,
     request: &Request<'_>,
 ) -> Result<(), Response> {
@@ -100,7 +95,7 @@ pub(crate) fn check_region(
 /// Refuses a read that is about to be executed, unless this region has its keys now. A scan
 /// needs only its first keys.
 pub(crate) fn check_read_region(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     ticket: &Ticket,
     work: &ReadWork,
 ) -> Result<(), Response> {
@@ -128,7 +123,7 @@ pub(crate) fn check_read_region(
 
 /// Refuses a watch whose range a split has divided or moved.
 pub(crate) fn check_watch_region(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     ticket: &Ticket,
     (start, end): (&[u8], &[u8]),
 ) -> Result<(), Response> {
@@ -139,7 +134,7 @@ pub(crate) fn check_watch_region(
 
 /// Completes the replies to writes that apply has refused with `MOVED`. Apply knows neither the
 /// connections nor the addresses.
-pub(crate) fn complete_moved(cx: &mut Context<impl LogStore, impl MachineState>, first: usize) {
+pub(crate) fn complete_moved(cx: &mut Context, first: usize) {
     let mut actions = std::mem::take(&mut cx.out);
     for action in &mut actions[first..] {
         if let Action::Reply { origin, opcode, response, .. } = action
@@ -154,7 +149,7 @@ pub(crate) fn complete_moved(cx: &mut Context<impl LogStore, impl MachineState>,
 }
 
 fn refuse_misplaced(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     (conn, opcode): (u64, Opcode),
     misplaced: &Misplaced,
     snapshot: SequenceNumber,
@@ -171,7 +166,7 @@ fn refuse_misplaced(
 }
 
 fn refuse_moved(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     (conn, opcode): (u64, Opcode),
     owner: Option<Region>,
     snapshot: SequenceNumber,

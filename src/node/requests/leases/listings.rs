@@ -8,8 +8,7 @@
 use super::{LeaseQuery, lease_info};
 use crate::replica::apply::txn_facts::{Answers, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Reader;
-use crate::replica::state_machine::ReadFault;
+use crate::replica::machine::ReadFault;
 use crate::requests::admission::Ticket;
 use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::FairQueue;
@@ -40,10 +39,7 @@ struct Listing {
     facts: TxnFacts,
 }
 
-fn submit<L, S>(
-    cx: &mut Context<L, S>,
-    read: impl FnOnce() -> Result<Answers, ReadFault> + Send + 'static,
-) {
+fn submit(cx: &mut Context, read: impl FnOnce() -> Result<Answers, ReadFault> + Send + 'static) {
     cx.replica.jobs().submit(
         JobOwner::of::<Listings>(),
         Lane::Read,
@@ -53,12 +49,7 @@ fn submit<L, S>(
 
 impl Listings {
     /// Serves a read of leases from what is applied now.
-    pub fn read(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        ticket: Ticket,
-        query: LeaseQuery,
-    ) {
+    pub fn read(&mut self, cx: &mut Context, ticket: Ticket, query: LeaseQuery) {
         match query {
             LeaseQuery::One { id, with_keys: false } => {
                 let response = one_lease(cx, &ticket, id).map(Response::Leases);
@@ -68,19 +59,14 @@ impl Listings {
         }
     }
 
-    fn add(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        ticket: Ticket,
-        query: LeaseQuery,
-    ) {
+    fn add(&mut self, cx: &mut Context, ticket: Ticket, query: LeaseQuery) {
         self.waiting.push(ticket.requester(), (ticket, query));
         self.begin_listing(cx);
     }
 
     /// Begins the next read. Its first step is a job that reads nothing, so that one turn does not
     /// serve many of them.
-    fn begin_listing(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    fn begin_listing(&mut self, cx: &mut Context) {
         while self.running.is_none()
             && let Some((ticket, query)) = self.waiting.pop()
         {
@@ -105,10 +91,10 @@ impl Listings {
     }
 }
 
-impl<L: LogStore, S: Reader> Feature<L, S> for Listings {
+impl Feature for Listings {
     /// Answers the reads whose deadline passed, and returns the earliest deadline of the others.
     /// They leave when it is their turn.
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         let Self { waiting, running } = self;
         let mut earliest = Nanos::MAX;
         for ticket in
@@ -124,7 +110,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Listings {
     }
 
     /// The job of the running read is done.
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let mut list = self.running.take().expect("the job belongs to a read");
         let ticket = &list.ticket;
         let seq = list.reply.seq;
@@ -160,11 +146,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Listings {
 }
 
 /// A page of the leases that the client may see. It may look at all leases.
-fn lease_page(
-    cx: &Context<impl LogStore, impl Reader>,
-    ticket: &Ticket,
-    after: LeaseId,
-) -> LeaseReply {
+fn lease_page(cx: &Context, ticket: &Ticket, after: LeaseId) -> LeaseReply {
     let user = cx.lease_user(ticket.caller());
     let mut own =
         cx.replica.rows().leases().after(after).filter(|(_, lease)| lease.is_open_to(user));
@@ -179,11 +161,7 @@ fn lease_page(
 }
 
 /// The reply about one lease, without its keys.
-fn one_lease(
-    cx: &Context<impl LogStore, impl Reader>,
-    ticket: &Ticket,
-    id: LeaseId,
-) -> Result<LeaseReply, Response> {
+fn one_lease(cx: &Context, ticket: &Ticket, id: LeaseId) -> Result<LeaseReply, Response> {
     let lease = cx.replica.rows().leases().owned(id, cx.lease_user(ticket.caller()));
     let lease = lease.map_err(|refusal| ticket.refusal(refusal.code(), refusal.to_string()))?;
     let seq = cx.replica.machine().last_seq();

@@ -11,8 +11,6 @@
 //! alive. A lease that was granted without a login is open to all.
 
 use crate::NodeConfig;
-use crate::replica::machine::MachineState;
-use crate::replica::machine::Reader;
 use crate::replica::rows::leases::{Lease, LeaseRefusal};
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
@@ -25,7 +23,6 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{self, ID_BASES, LeaseChange};
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseRequest, Response};
-use beachdb_raft::LogStore;
 use renewals::Rounds;
 
 pub mod listings;
@@ -40,7 +37,7 @@ pub(crate) enum LeaseQuery {
 
 /// Admits a request about leases as a read, a write, or a renewal.
 pub(super) fn admit(
-    cx: &mut Context<impl LogStore, impl Reader>,
+    cx: &mut Context,
     reads: &mut Reads,
     writes: &mut Writes,
     rounds: &mut Rounds,
@@ -94,7 +91,7 @@ pub(super) fn admit(
 ///
 /// A base prevents a downgrade. A cluster whose leases have had ids without a base therefore keeps
 /// such ids until it uses revisions, which prevent a downgrade too.
-fn id_base(cx: &Context<impl LogStore, impl MachineState>) -> Option<u64> {
+fn id_base(cx: &Context) -> Option<u64> {
     let used = cx.replica.rows().features();
     let has_base = used & (FEATURE_LEASE_IDS | FEATURE_REVISIONS) != 0
         || used & FEATURE_LEASES == 0 && cx.replica.lacks(FEATURE_LEASE_IDS).is_none();
@@ -103,10 +100,7 @@ fn id_base(cx: &Context<impl LogStore, impl MachineState>) -> Option<u64> {
 }
 
 /// Refuses a grant whose base a member could not apply. Every version with revisions knows bases.
-pub(crate) fn check_id_base(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    batch: &BatchRef<'_>,
-) -> Result<(), Response> {
+pub(crate) fn check_id_base(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Response> {
     if lease::id_base(batch).is_none() || cx.replica.rows().features() & FEATURE_REVISIONS != 0 {
         return Ok(());
     }
@@ -116,7 +110,7 @@ pub(crate) fn check_id_base(
 /// Refuses a request that names the lease of another user. A lease that this node does not know
 /// passes: apply judges whether it exists.
 pub(crate) fn check_owners(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     arrival: &Arrival,
     ids: &[LeaseId],
 ) -> Result<(), Response> {
@@ -136,11 +130,7 @@ const fn shortest_ttl_ms(config: &NodeConfig) -> u64 {
     (config.raft.election_timeout_ns * 3 / 2).div_ceil(1_000_000_000) * 1_000
 }
 
-fn lease_info(
-    cx: &Context<impl LogStore, impl MachineState>,
-    id: LeaseId,
-    lease: &Lease,
-) -> LeaseInfo {
+fn lease_info(cx: &Context, id: LeaseId, lease: &Lease) -> LeaseInfo {
     let clock_ms = cx.replica.apply().lease_clock().now_ms(cx.now);
     LeaseInfo { id, ttl_ms: lease.ttl_ms, remaining_ms: lease.remaining_ms(clock_ms) }
 }

@@ -19,7 +19,6 @@
 use super::{check_owners, lease_info};
 use crate::FEATURE_LEASES;
 use crate::replica::apply::Applied;
-use crate::replica::machine::MachineState;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -31,7 +30,7 @@ use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos, Term};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Response};
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 use std::collections::VecDeque;
 
 /// Most leases in a round. An entry has room for the rounds of several nodes.
@@ -112,7 +111,7 @@ impl Rounds {
 
     pub fn admit(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         arrival: &Arrival,
         ids: Vec<LeaseId>,
     ) -> Result<(), Response> {
@@ -138,7 +137,7 @@ impl Rounds {
         Ok(())
     }
 
-    fn due_at(&self, cx: &Context<impl LogStore, impl MachineState>) -> Option<Nanos> {
+    fn due_at(&self, cx: &Context) -> Option<Nanos> {
         if self.is_idle() {
             return None;
         }
@@ -159,7 +158,7 @@ impl Rounds {
     }
 
     /// Passes the round to the leader, if that is due.
-    pub fn end_turn(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    pub fn end_turn(&mut self, cx: &mut Context) {
         if self.is_idle() || cx.replica.raft().leader().is_some() {
             self.leaderless_since = None;
         }
@@ -168,7 +167,7 @@ impl Rounds {
         }
     }
 
-    fn pass_round(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn pass_round(&mut self, cx: &mut Context) {
         if cx.replica.raft().leader().is_none() {
             if self.leaderless_since.replace(cx.now).is_some() {
                 self.refuse_renewals(cx);
@@ -197,7 +196,7 @@ impl Rounds {
 
     /// Sends the round to the leader, which passes it to
     /// [`Replica::take_renewals`](crate::replica::Replica::take_renewals).
-    fn send_round(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn send_round(&mut self, cx: &mut Context) {
         let round = self.round.as_ref().expect("it has begun");
         let patience_ns = LEADERLESS_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
         if !leadership::may_reach_leader(cx) || cx.now.since(round.passed_at) >= patience_ns {
@@ -230,7 +229,7 @@ impl Rounds {
     }
 
     /// Sends all clients to another node.
-    fn refuse_renewals(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn refuse_renewals(&mut self, cx: &mut Context) {
         self.leaderless_since = None;
         for Renewal { ticket, .. } in self.take_all() {
             cx.end(&ticket, cx.no_leader(ticket.opcode));
@@ -238,7 +237,7 @@ impl Rounds {
     }
 
     /// Answers the requests of the round from the present state.
-    fn answer(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn answer(&mut self, cx: &mut Context) {
         let round = self.round.take();
         for Renewal { ticket, ids } in round.into_iter().flat_map(|round| round.requests) {
             let user = cx.lease_user(ticket.caller());
@@ -254,12 +253,12 @@ impl Rounds {
     }
 }
 
-impl<L: LogStore, S: MachineState> Feature<L, S> for Rounds {
-    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Rounds {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         self.due_at(cx)
     }
 
-    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         if self.round.as_ref().is_some_and(|round| entry.rounds.contains(&round.renewals.rounds[0]))
         {
             self.answer(cx);
@@ -267,7 +266,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Rounds {
     }
 
     /// Answers the renewals whose deadline passed, and returns the earliest deadline of the others.
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         let mut earliest = Nanos::MAX;
         let mut waits = |Renewal { ticket, .. }: &Renewal| {
             if ticket.deadline > cx.now {

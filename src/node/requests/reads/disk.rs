@@ -14,7 +14,7 @@ use super::scans::Scan;
 use super::{Reads, Values};
 use crate::replica::Replica;
 use crate::replica::jobs::JobOwner;
-use crate::replica::state_machine::{ReadFault, Slice, Versioned};
+use crate::replica::machine::{ReadFault, Slice, Versioned};
 use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::freshness::StaleView;
@@ -124,9 +124,9 @@ impl DiskReads {
     }
 
     /// Parks a read until `job` has returned its result.
-    pub fn park<L, S, T: Weighed>(
+    pub fn park<T: Weighed>(
         &mut self,
-        replica: &mut Replica<L, S>,
+        replica: &mut Replica,
         parked: Parked,
         job: impl FnOnce() -> Result<T, ReadFault> + Send + 'static,
     ) {
@@ -147,7 +147,7 @@ impl DiskReads {
         (self.submitted.len() < self.window).then(|| self.queued.pop())?
     }
 
-    pub fn submit<L, S>(&mut self, replica: &mut Replica<L, S>, parked: Parked, job: ReadJob) {
+    pub fn submit(&mut self, replica: &mut Replica, parked: Parked, job: ReadJob) {
         let found_bytes = Arc::clone(&self.found_bytes);
         let limit = self.taken_bytes + replica.config().request_memory.untaken_bytes as u64;
         let job = move || -> JobOutput {

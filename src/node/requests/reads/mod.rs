@@ -21,8 +21,7 @@
 use self::disk::{DiskReads, Parked};
 use crate::Action;
 use crate::NodeConfig;
-use crate::replica::machine::Reader;
-use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Versioned};
+use crate::replica::machine::{DiskRead, Lookup, ReadFault, Versioned};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::admission::{access, regions};
@@ -216,7 +215,7 @@ impl Reads {
     }
 
     /// Whether a turn would find something to do without any event.
-    pub fn has_runnable(&self, cx: &Context<impl LogStore, impl Reader>) -> bool {
+    pub fn has_runnable(&self, cx: &Context) -> bool {
         let config = cx.replica.config();
         !self.backlog.is_empty()
             || !self.stale.is_empty()
@@ -231,7 +230,7 @@ impl Reads {
     /// caller asks Raft for its read index.
     pub(super) fn begin_turn(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         others: &mut Others<'_>,
     ) -> Option<ReadId> {
         self.turn_bytes = 0;
@@ -255,11 +254,7 @@ impl Reads {
 
     /// Serves the new round if Raft has answered at once, and then a turn's share of the reads that
     /// wait. Gets come before scans, because they are short.
-    pub(super) fn end_turn(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        others: &mut Others<'_>,
-    ) {
+    pub(super) fn end_turn(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         self.finish_round(cx, others);
         self.serve_backlog(cx, others);
         self.run_multi_gets(cx, others);
@@ -268,7 +263,7 @@ impl Reads {
 
     /// The data directory is in doubt. After the handover, this node hears no leader any more, so
     /// it refuses the reads that need one.
-    pub fn answer_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    pub fn answer_in_doubt(&mut self, cx: &mut Context) {
         if !cx.replica.space().data_dir().has_left_cluster() || cx.replica.confirms_reads_alone() {
             return;
         }
@@ -285,7 +280,7 @@ impl Reads {
 
     pub fn admit(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         arrival: &Arrival,
         work: ReadWork,
         is_stale: bool,
@@ -299,11 +294,7 @@ impl Reads {
     }
 
     /// Serves the stale reads, which need no read index.
-    fn serve_stale(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        others: &mut Others<'_>,
-    ) {
+    fn serve_stale(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         let lack = cx.replica.lacks_replay();
         for (mut ticket, work) in std::mem::take(&mut self.stale) {
             match lack {
@@ -319,7 +310,7 @@ impl Reads {
     /// Serves a read now, unless the turn has no bytes left or other reads wait.
     fn serve_or_defer(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         others: &mut Others<'_>,
         (ticket, work, is_stale): (&mut Ticket, ReadWork, bool),
     ) {
@@ -334,11 +325,7 @@ impl Reads {
     /// Serves deferred reads while the turn has bytes left. So a thousand pipelined gets of large
     /// values take many turns. Between them, the driver sends replies, closes slow readers, and
     /// receives messages from other nodes.
-    fn serve_backlog(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        others: &mut Others<'_>,
-    ) {
+    fn serve_backlog(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         while self.turn_bytes < READ_TURN_BYTES
             && let Some((mut ticket, work, is_stale)) = self.backlog.pop()
         {
@@ -356,7 +343,7 @@ impl Reads {
     /// waits for its turn.
     fn serve(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         others: &mut Others<'_>,
         (ticket, work, is_stale): (&mut Ticket, ReadWork, bool),
     ) -> usize {
@@ -382,11 +369,7 @@ impl Reads {
 
     /// Serves reads of several keys, until the turn has no bytes left or the parked ones hold too
     /// much memory.
-    fn run_multi_gets(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        others: &mut Others<'_>,
-    ) {
+    fn run_multi_gets(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         self.examined_bytes = 0;
         while self.examined_bytes < READ_TURN_BYTES && self.may_hold_more(cx.replica.config()) {
             let Some((mut ticket, work, stale)) = self.multi_gets.pop() else { return };
@@ -404,7 +387,7 @@ impl Reads {
     /// Serves a read from what is applied now.
     fn serve_now(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         others: &mut Others<'_>,
         ticket: &mut Ticket,
         work: ReadWork,
@@ -432,11 +415,7 @@ impl Reads {
     }
 
     /// Serves or defers the reads of a decided round. The next round can then begin.
-    fn finish_round(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        others: &mut Others<'_>,
-    ) {
+    fn finish_round(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         let applied = cx.replica.machine().applied().0;
         let is_enough = beachdb_base::planted!(ReadBeforeApplied) || reads_what_is_applied(cx);
         let decided = |round: &mut Round| match round.answer {
@@ -476,7 +455,7 @@ impl Reads {
 
     /// Submits the reads that wait for the disk. It runs at the end of the turn, so that the
     /// skipped reads are among them. A get whose client no longer waits is dropped.
-    pub fn submit_queued(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    pub fn submit_queued(&mut self, cx: &mut Context) {
         while let Some((parked, job)) = self.disk.next_queued() {
             match parked {
                 Parked::Get { ticket, .. } if !cx.admission.is_open(&ticket) => {
@@ -495,7 +474,7 @@ impl Reads {
 
     fn get(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         ticket: &mut Ticket,
         key: &[u8],
         snapshot: SequenceNumber,
@@ -525,7 +504,7 @@ impl Reads {
     /// Reads all keys at one sequence number. One job reads those that are not in memory.
     fn multi_get(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         ticket: Ticket,
         keys: &[Box<[u8]>],
         snapshot: SequenceNumber,
@@ -555,7 +534,7 @@ impl Reads {
     /// is the reply.
     fn gather_from_memory(
         &self,
-        cx: &Context<impl LogStore, impl Reader>,
+        cx: &Context,
         ticket: &Ticket,
         keys: &[Box<[u8]>],
         at: SequenceNumber,
@@ -659,8 +638,8 @@ pub(super) const fn fault_code(fault: &ReadFault) -> ErrorCode {
     }
 }
 
-impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
-    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Reads {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         if self.has_runnable(cx) {
             return Some(Nanos::ZERO);
         }
@@ -668,13 +647,13 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
         next_try.into_iter().chain(self.scans.wire().next_expiry()).min()
     }
 
-    fn tick(&mut self, cx: &mut Context<L, S>) {
+    fn tick(&mut self, cx: &mut Context) {
         self.scans.release_expired(cx);
     }
 
     /// Answers the reads whose deadline passed, and returns the earliest deadline of the others. A
     /// read with a job leaves when the job is done, and a running scan leaves at its next slice.
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         let mut earliest = Nanos::MAX;
         let mut has_passed = |ticket: &Ticket| {
             let passed = ticket.deadline <= cx.now;
@@ -718,7 +697,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
     }
 
     /// A read's job is done.
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let finished_at = done.finished_at;
         let Some((mut parked, output)) = self.disk.done(done) else { return };
         let path = &mut parked.ticket_mut().path;
@@ -755,7 +734,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Reads {
 
 /// The sequence number to read at; `None` means the present. Fails if that state cannot be read.
 fn check_snapshot(
-    cx: &mut Context<impl LogStore, impl Reader>,
+    cx: &mut Context,
     wire: &WireSnapshots,
     snapshot: SequenceNumber,
     stale: Option<StaleView>,
@@ -792,11 +771,7 @@ fn check_snapshot(
 }
 
 /// The answer to a read whose job failed.
-fn read_failed(
-    cx: &mut Context<impl LogStore, impl Reader>,
-    ticket: &Ticket,
-    fault: &ReadFault,
-) -> Response {
+fn read_failed(cx: &mut Context, ticket: &Ticket, fault: &ReadFault) -> Response {
     if let ReadFault::Failed(what) = fault {
         cx.replica.read_faults_mut().met(cx.now, what);
     }
@@ -805,6 +780,6 @@ fn read_failed(
 
 /// A lone node whose directory is in doubt applies nothing more. Its state has every acknowledged
 /// write, so reads do not wait for the other committed entries.
-fn reads_what_is_applied(cx: &Context<impl LogStore, impl Reader>) -> bool {
+fn reads_what_is_applied(cx: &Context) -> bool {
     cx.replica.space().data_dir().is_in_doubt() && cx.replica.confirms_reads_alone()
 }

@@ -9,11 +9,9 @@
 //! Invariant: an answer never names the address of a leader that was asked and did not answer.
 
 use crate::replica::Phase;
-use crate::replica::machine::MachineState;
 use crate::requests::context::Context;
 use crate::requests::leadership;
 use beachdb_base::{Nanos, ReplicaId};
-use beachdb_raft::LogStore;
 
 /// How long after a refusal the node asks again.
 const ASK_AGAIN_NS: u64 = 50_000_000;
@@ -41,7 +39,7 @@ impl NextLeader {
     }
 
     /// Whether a round can begin now.
-    pub fn may_ask(&mut self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+    pub fn may_ask(&mut self, cx: &Context) -> bool {
         let moves = leadership::reads_wait(cx);
         let is_known = cx.replica.raft().leader().is_some();
         let Some(next) = &mut self.0 else { return !moves };
@@ -57,11 +55,7 @@ impl NextLeader {
     }
 
     /// Whether the node requests a read index again for the reads of a refused round.
-    pub fn asks_again(
-        &mut self,
-        cx: &Context<impl LogStore, impl MachineState>,
-        asked: Option<ReplicaId>,
-    ) -> bool {
+    pub fn asks_again(&mut self, cx: &Context, asked: Option<ReplicaId>) -> bool {
         let patience = leadership::patience_ns(cx.replica.config());
         let first = asked.map(|_| Attempts { ask_at: cx.now, until: cx.now.plus(patience) });
         let next = self.0.or(first);

@@ -13,8 +13,7 @@ use super::disk::{DiskReads, Parked};
 use super::wire_snapshots::WireSnapshots;
 use super::{aged, check_snapshot, read_failed};
 use crate::NodeConfig;
-use crate::replica::machine::Reader;
-use crate::replica::state_machine::{Lookup, ReadFault, Slice, SliceRange};
+use crate::replica::machine::{Lookup, ReadFault, Slice, SliceRange};
 use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::context::Context;
@@ -26,7 +25,6 @@ use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_engine::ReadExtent;
 use beachdb_proto::{Response, ScanEntry, ScanReply, ScanRequest};
-use beachdb_raft::LogStore;
 use std::collections::VecDeque;
 
 /// The most entries that the scans of one turn read on the event loop from cached sstable blocks.
@@ -233,7 +231,7 @@ impl Scans {
 
     /// Releases the states whose scans have not continued in time. If disk space is short, it
     /// releases all that no scan reads now.
-    pub fn release_expired(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    pub fn release_expired(&mut self, cx: &mut Context) {
         let needs_space = cx.replica.space_mut().take_scan_release();
         for seq in self.wire.expire(if needs_space { Nanos::MAX } else { cx.now }) {
             cx.replica.machine_mut().release_snapshot(seq);
@@ -241,12 +239,7 @@ impl Scans {
     }
 
     /// The job of a scan is done.
-    pub fn slice_read(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        scan: Scan,
-        slice: Result<Slice, ReadFault>,
-    ) {
+    pub fn slice_read(&mut self, cx: &mut Context, scan: Scan, slice: Result<Slice, ReadFault>) {
         self.parked -= 1;
         match slice {
             Ok(slice) => self.add_slice(cx, scan, slice),
@@ -256,7 +249,7 @@ impl Scans {
 
     pub fn begin(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         ticket: Ticket,
         mut plan: Box<ScanPlan>,
         stale: Option<StaleView>,
@@ -277,7 +270,7 @@ impl Scans {
     }
 
     /// Reads this turn's share of slices, round robin.
-    pub fn run(&mut self, cx: &mut Context<impl LogStore, impl Reader>, disk: &mut DiskReads) {
+    pub fn run(&mut self, cx: &mut Context, disk: &mut DiskReads) {
         let mut steps = 0;
         while steps < SCAN_TURN_STEPS {
             let Some(mut scan) = self.next(cx.replica.config()) else { return };
@@ -305,12 +298,7 @@ impl Scans {
         }
     }
 
-    fn add_slice(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        mut scan: Scan,
-        slice: Slice,
-    ) {
+    fn add_slice(&mut self, cx: &mut Context, mut scan: Scan, slice: Slice) {
         let bytes = slice.bytes();
         self.fresh.charge(scan.ticket.requester(), bytes);
         scan.plan.limit = scan.plan.limit.saturating_sub(slice.entries.len());
@@ -342,19 +330,14 @@ impl Scans {
         }
     }
 
-    fn fail(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        scan: Scan,
-        fault: &ReadFault,
-    ) {
+    fn fail(&mut self, cx: &mut Context, scan: Scan, fault: &ReadFault) {
         let response = read_failed(cx, &scan.ticket, fault);
         cx.reply(&scan.ticket, response);
         self.end(cx, scan, false);
     }
 
     /// Ends a scan. If there is `more`, its snapshot stays pinned for the next page.
-    fn end(&mut self, cx: &mut Context<impl LogStore, impl Reader>, scan: Scan, more: bool) {
+    fn end(&mut self, cx: &mut Context, scan: Scan, more: bool) {
         let seq = scan.plan.snapshot;
         let release = match scan.pin {
             Pin::Own if more => {

@@ -3,7 +3,7 @@
 //! An estimate costs about as much as a small read. It is therefore made only for reads that wait.
 
 use super::ReadWork;
-use crate::replica::machine::Reader;
+use crate::replica::machine::Scanner;
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SMALL_READ_BYTES;
 use beachdb_base::txn::{Txn, TxnOp};
@@ -30,15 +30,15 @@ impl ReadSize {
         }
     }
 
-    pub fn of_key(machine: &impl Reader, key: &[u8], snapshot: SequenceNumber) -> Self {
+    pub fn of_key(machine: &dyn Scanner, key: &[u8], snapshot: SequenceNumber) -> Self {
         Estimate::new(machine).add(ReadExtent::Key(key), snapshot).size()
     }
 
-    pub fn of_txn(machine: &impl Reader, txn: &Txn) -> Self {
+    pub fn of_txn(machine: &dyn Scanner, txn: &Txn) -> Self {
         Estimate::new(machine).add_txn(txn).size()
     }
 
-    pub fn of_work(machine: &impl Reader, work: &ReadWork) -> Self {
+    pub fn of_work(machine: &dyn Scanner, work: &ReadWork) -> Self {
         match work {
             ReadWork::Get { key, snapshot } => Self::of_key(machine, key, *snapshot),
             ReadWork::MultiGet { keys, snapshot } => {
@@ -56,13 +56,13 @@ impl ReadSize {
 }
 
 /// The sum over the parts of one read.
-struct Estimate<'a, S> {
-    machine: &'a S,
+struct Estimate<'a> {
+    machine: &'a dyn Scanner,
     bytes: usize,
 }
 
-impl<'a, S: Reader> Estimate<'a, S> {
-    const fn new(machine: &'a S) -> Self {
+impl<'a> Estimate<'a> {
+    const fn new(machine: &'a dyn Scanner) -> Self {
         Self { machine, bytes: 0 }
     }
 

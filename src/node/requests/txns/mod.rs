@@ -27,10 +27,11 @@ use crate::NodeConfig;
 use crate::replica::Replica;
 use crate::replica::apply::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Reader;
+use crate::replica::machine::{
+    DiskRead, Lookup, ReadFault, Retention, Scanner, SliceRange, VersionedSlice,
+};
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
-use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, SliceRange, VersionedSlice};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::regions;
 use crate::requests::admission::{Arrival, Ticket};
@@ -186,11 +187,7 @@ impl Txns {
     }
 
     /// Answers the transactions that were applied in this event, or begins to read for them.
-    pub fn answer(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        applied: Vec<AppliedTxn>,
-    ) {
+    pub fn answer(&mut self, cx: &mut Context, applied: Vec<AppliedTxn>) {
         for AppliedTxn { ticket, outcome, kept } in applied {
             if let Err(refused) = regions::check_applied_txn(&cx.replica, &ticket) {
                 cx.end(&ticket, refused);
@@ -206,7 +203,7 @@ impl Txns {
     /// Executes a transaction that changes nothing, in the present state.
     pub fn read(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         ticket: Ticket,
         txn: Arc<ClientTxn>,
         stale: Option<StaleView>,
@@ -223,7 +220,7 @@ impl Txns {
     }
 
     /// Reads for a reply now, or lets it wait in the queue for its size.
-    fn begin_reply(&mut self, cx: &mut Context<impl LogStore, impl Reader>, mut reply: TxnReply) {
+    fn begin_reply(&mut self, cx: &mut Context, mut reply: TxnReply) {
         let general = self.queue_of(&reply);
         if !general.has_waiting() && general.may_run(cx.replica.config()) {
             return self.run(cx, reply, Next::Continue);
@@ -235,14 +232,14 @@ impl Txns {
     }
 
     /// Continues with the transactions for which the last turn had no bytes left.
-    pub fn begin_turn(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    pub fn begin_turn(&mut self, cx: &mut Context) {
         self.queues.iter_mut().for_each(|queue| queue.turn_bytes = 0);
         self.run_waiting(cx);
     }
 
     /// Releases the states of a finished reply. If further pages will be read, the oldest state
     /// stays pinned, which also keeps the later ones.
-    fn release_pins(&mut self, cx: &mut Context<impl LogStore, impl Reader>, reply: &mut TxnReply) {
+    fn release_pins(&mut self, cx: &mut Context, reply: &mut TxnReply) {
         let mut pins = std::mem::take(&mut reply.pins);
         pins.sort_unstable_by(|a, b| b.cmp(a));
         if let (Some(&oldest), ReplyStage::Read(reading)) = (pins.last(), &reply.stage) {
@@ -261,7 +258,7 @@ impl Txns {
         pins.into_iter().for_each(|seq| cx.replica.machine_mut().release_snapshot(seq));
     }
 
-    fn run_waiting(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    fn run_waiting(&mut self, cx: &mut Context) {
         while let Some(reply) = self.next(cx.replica.config()) {
             self.run(cx, reply, Next::Continue);
         }
@@ -270,12 +267,7 @@ impl Txns {
             self.queues.iter().any(|queue| queue.has_waiting() && queue.parked < places);
     }
 
-    fn run(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        mut reply: TxnReply,
-        mut next: Next,
-    ) {
+    fn run(&mut self, cx: &mut Context, mut reply: TxnReply, mut next: Next) {
         for _ in 0..SLICES_PER_TURN {
             if matches!(next, Next::Continue) && cx.admission.is_open(&reply.ticket) {
                 next = reply.step(&mut cx.replica, self.paged.oldest());
@@ -324,7 +316,7 @@ impl TxnReply {
     /// Pins the states that the reads need. An error is the final reply, which is a success if
     /// there is nothing to read.
     fn begin(
-        machine: &mut impl Reader,
+        machine: &mut dyn Retention,
         ticket: &Ticket,
         outcome: SessionOutcome,
         kept: Option<KeptTxn>,
@@ -372,11 +364,7 @@ impl TxnReply {
     }
 
     /// Reads one more slice. `paged` is the oldest state that is pinned for further pages.
-    fn step<L: LogStore, S: Reader>(
-        &mut self,
-        replica: &mut Replica<L, S>,
-        paged: Option<SequenceNumber>,
-    ) -> Next {
+    fn step(&mut self, replica: &mut Replica, paged: Option<SequenceNumber>) -> Next {
         // A watch from the floor may need the state before its first change. A stale read cannot
         // rely on the latest floor anyway.
         let oldest = match self.stale {
@@ -486,9 +474,9 @@ impl Reading {
     }
 
     /// The next slice of the present part. One entry above the limit shows whether there are more.
-    fn read_slice<S: Reader>(
+    fn read_slice(
         &self,
-        machine: &S,
+        machine: &dyn Scanner,
         at: SequenceNumber,
     ) -> Result<Lookup<JobResult>, ReadFault> {
         let read = self.read.as_ref().expect("it has begun");
@@ -587,12 +575,12 @@ fn other_write() -> Response {
     error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message)
 }
 
-impl<L: LogStore, S: Reader> Feature<L, S> for Txns {
-    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Txns {
+    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
         self.has_runnable.then_some(Nanos::ZERO).or_else(|| self.paged.next_expiry())
     }
 
-    fn tick(&mut self, cx: &mut Context<L, S>) {
+    fn tick(&mut self, cx: &mut Context) {
         for seq in self.paged.expire(cx.now) {
             cx.replica.machine_mut().release_snapshot(seq);
         }
@@ -600,7 +588,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Txns {
 
     /// Answers the transactions whose deadline passed, and returns the earliest deadline of the
     /// others. They leave when their job is done.
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         let mut earliest = Nanos::MAX;
         let queued = self.queues.iter();
         let queued = queued.flat_map(|queue| queue.resumed.iter().chain(queue.waiting.iter()));
@@ -618,7 +606,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Txns {
     }
 
     /// The job of a reply is done.
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let mut reply = self.parked.remove(&done.id).expect("every job belongs to a reply");
         self.queue_of(&reply).parked -= 1;
         reply.ticket.path.until(Stage::ReadJob, cx.now);
@@ -643,7 +631,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Txns {
 
 /// Admits a transaction as a read if it has no changes, and otherwise as a write.
 pub(super) fn admit(
-    cx: &mut Context<impl LogStore, impl Reader>,
+    cx: &mut Context,
     reads: &mut Reads,
     writes: &mut Writes,
     arrival: &Arrival,

@@ -37,8 +37,7 @@ use crate::Action;
 use crate::FEATURE_HISTORY;
 use crate::replica::Phase;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Reader;
-use crate::replica::state_machine::{Lookup, ReadFault};
+use crate::replica::machine::{Lookup, ReadFault};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::admission::{access, regions};
@@ -184,7 +183,7 @@ impl Watches {
         true
     }
 
-    fn ask_for_history(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    fn ask_for_history(&mut self, cx: &mut Context) {
         let is_due = cx.replica.raft().role() != Role::Leader && self.ask_at <= cx.now;
         if is_due && forwarding::request_entry(cx, WriteBatch::floor(SequenceNumber::ZERO)) {
             self.ask_at = cx.now.plus(cx.replica.config().raft.heartbeat_ns);
@@ -193,7 +192,7 @@ impl Watches {
 
     /// Handles the watches that wait for the history to begin. On a follower, each heartbeat causes
     /// a call.
-    fn poll_early(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    fn poll_early(&mut self, cx: &mut Context) {
         let has_begun = cx.replica.rows().floor().is_some();
         if has_begun || cx.replica.is_stopping() || !may_begin_history(cx) {
             self.ready.extend(self.early.drain(..));
@@ -204,7 +203,7 @@ impl Watches {
 
     pub fn admit(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         arrival: &Arrival,
         (from, wait_ms, max_bytes): (SequenceNumber, u32, u32),
         (start, end): (&[u8], &[u8]),
@@ -254,7 +253,7 @@ impl Watches {
     }
 
     /// Serves the ready watches, up to the turn's share of steps and bytes.
-    pub fn serve(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    pub fn serve(&mut self, cx: &mut Context) {
         self.ready.extend(self.waiting.take_changed(cx.now, cx.replica.apply().recent_changes()));
         if cx.replica.is_stopping() || cx.replica.lifecycle().barrier().is_some() {
             self.ready.extend(self.waiting.take_rest(cx.now));
@@ -298,12 +297,7 @@ impl Watches {
     }
 
     /// Answers a watch, or finds out what it waits for.
-    fn look_for_changes(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
-        mut watch: Watch,
-        steps: &mut usize,
-    ) {
+    fn look_for_changes(&mut self, cx: &mut Context, mut watch: Watch, steps: &mut usize) {
         *steps = steps.saturating_sub(1);
         if self.impatient.remove(&watch.ticket.origin) {
             watch.until = watch.received_at;
@@ -397,7 +391,7 @@ impl Watches {
     /// Answers a watch with these changes. If there are none, the watch continues after them.
     fn changes_found(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         mut watch: Watch,
         found: Changes,
         steps: &mut usize,
@@ -438,7 +432,7 @@ impl Watches {
     }
 
     /// Answers the waiting watches of clients that may no longer read their range.
-    fn reauthorize_waiting(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    fn reauthorize_waiting(&mut self, cx: &mut Context) {
         let changed_at = cx.replica.apply().user_changes().applied_at();
         if self.authorized_at == changed_at && self.authorized_to.is_none() {
             return;
@@ -461,7 +455,7 @@ impl Watches {
     /// this one.
     fn search_ended(
         &mut self,
-        cx: &mut Context<impl LogStore, impl Reader>,
+        cx: &mut Context,
         range: &KeyRange,
         found: Result<Changes, ReadFault>,
     ) {
@@ -484,7 +478,7 @@ impl Watches {
     }
 
     /// Starts the next search of each size, unless one runs.
-    fn start_searches(&mut self, cx: &mut Context<impl LogStore, impl Reader>) {
+    fn start_searches(&mut self, cx: &mut Context) {
         for size in [Size::Small, Size::Large] {
             while let Some((range, from)) = self.searches.next(size) {
                 match search::begin(cx, &range, from, size) {
@@ -515,22 +509,22 @@ fn change_bytes(action: &Action) -> usize {
     }
 }
 
-impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
-    fn next_wakeup(&self, _cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Watches {
+    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
         if self.has_runnable() {
             return Some(Nanos::ZERO);
         }
         self.waiting.next_end().into_iter().chain(self.pacing.next_due()).min()
     }
 
-    fn tick(&mut self, cx: &mut Context<L, S>) {
+    fn tick(&mut self, cx: &mut Context) {
         self.serve(cx);
     }
 
     /// Answers the watches whose deadline passed, and returns the earliest deadline of the others.
     /// A watch that waits for a change stops waiting before its deadline. The next turn checks the
     /// ready watches.
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         let mut late = self.searches.take_late(cx.now);
         late.extend(self.previous.take(|watch| watch.ticket.deadline <= cx.now));
         late.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
@@ -546,7 +540,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
         earliest
     }
 
-    fn job_done(&mut self, cx: &mut Context<L, S>, done: Completion) {
+    fn job_done(&mut self, cx: &mut Context, done: Completion) {
         let output = match done.output.downcast::<previous::Values>() {
             Ok(values) => {
                 for mut watch in self.previous.job_done(*values).into_iter().rev() {
@@ -573,7 +567,7 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
         self.serve(cx);
     }
 
-    fn connection_closed(&mut self, cx: &mut Context<L, S>, conn: u64) {
+    fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
         let mut closed = self.waiting.take_closed(conn);
         closed.extend(self.searches.take_closed(conn));
         closed.extend(self.previous.take(|watch| watch.ticket.origin.conn == conn));
@@ -584,23 +578,23 @@ impl<L: LogStore, S: Reader> Feature<L, S> for Watches {
 }
 
 /// Only the leader can begin the history, but other nodes can ask it to.
-fn may_begin_history(cx: &Context<impl LogStore, impl Reader>) -> bool {
+fn may_begin_history(cx: &Context) -> bool {
     cx.replica.raft().role() == Role::Leader || leadership::may_reach_leader(cx)
 }
 
-fn check_again(cx: &Context<impl LogStore, impl Reader>, watch: &Watch) -> Result<(), Response> {
+fn check_again(cx: &Context, watch: &Watch) -> Result<(), Response> {
     let KeyRange { start, end } = &watch.range;
     let end = end.as_deref().unwrap_or_default();
     access::check_range_again(cx, &watch.ticket, start, end)?;
     regions::check_watch_region(cx, &watch.ticket, (start, end))
 }
 
-fn end_watch(cx: &mut Context<impl LogStore, impl Reader>, watch: &Watch, changes: Changes) {
+fn end_watch(cx: &mut Context, watch: &Watch, changes: Changes) {
     let response = Response::Changes { floor: cx.replica.first_change(), changes };
     cx.end(&watch.ticket, response);
 }
 
-fn watch_failed(cx: &mut Context<impl LogStore, impl Reader>, watch: &Watch, fault: &ReadFault) {
+fn watch_failed(cx: &mut Context, watch: &Watch, fault: &ReadFault) {
     let refused = match fault {
         ReadFault::SnapshotTooOld { oldest, .. } => {
             too_old(&watch.ticket, watch.next, cx.replica.first_change().max(*oldest))

@@ -18,8 +18,7 @@
 use super::Watch;
 use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
 use crate::Origin;
-use crate::replica::machine::Reader;
-use crate::replica::state_machine::{DiskRead, Lookup, ReadFault};
+use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner};
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::Job;
@@ -76,7 +75,7 @@ impl Previous {
     /// From `only_txns_from` on, version 1 shows that a key had no value.
     pub fn add_to(
         &mut self,
-        machine: &impl Reader,
+        machine: &dyn Scanner,
         only_txns_from: SequenceNumber,
         has_waited: bool,
         mut found: Changes,
@@ -163,7 +162,7 @@ impl Previous {
     }
 
     /// The value before a change. It is kept for other watches if a memtable has it.
-    fn look_up(&mut self, machine: &impl Reader, id: &ChangeId) -> Lookup<Outcome> {
+    fn look_up(&mut self, machine: &dyn Scanner, id: &ChangeId) -> Lookup<Outcome> {
         if let Some(kept) = self.recent.get(id) {
             return Lookup::Ready(kept.clone());
         }

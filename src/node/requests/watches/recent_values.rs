@@ -8,7 +8,7 @@
 //! - A value stays until [`GENERATION_BYTES`] of others were added, or for [`GENERATION_NS`]. The
 //!   result of one job is smaller, so the first watch that has waited for it finds its values.
 
-use crate::replica::state_machine::ReadFault;
+use crate::replica::machine::ReadFault;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_engine::VersionedValue;
 use bytes::Bytes;

@@ -4,8 +4,7 @@ use super::Watches;
 use super::ranges::KeyRange;
 use super::searches::Size;
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::Reader;
-use crate::replica::state_machine::{DiskRead, Lookup, ReadFault, Slice, SliceRange};
+use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner, Slice, SliceRange};
 use crate::requests::context::Context;
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Changes, ChangesOf};
@@ -41,12 +40,7 @@ pub(super) enum Begun {
 }
 
 /// Searches for the changes of `range` from `from` on.
-pub(super) fn begin(
-    cx: &mut Context<impl LogStore, impl Reader>,
-    range: &KeyRange,
-    from: SequenceNumber,
-    size: Size,
-) -> Begun {
+pub(super) fn begin(cx: &mut Context, range: &KeyRange, from: SequenceNumber, size: Size) -> Begun {
     let machine = cx.replica.machine();
     let of = ChangesOf {
         start: &range.start,
@@ -74,7 +68,7 @@ pub(super) fn begin(
     Begun::Job(cx.replica.jobs().submit(JobOwner::of::<Watches>(), Lane::Read, job))
 }
 
-fn probe(machine: &impl Reader, range: &KeyRange) -> Probe {
+fn probe(machine: &dyn Scanner, range: &KeyRange) -> Probe {
     if range.single_key().is_some() {
         return Probe::IsSmall;
     }

@@ -3,7 +3,6 @@
 
 use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
-use crate::replica::machine::MachineState;
 use crate::replica::rows::users::features_of;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
@@ -39,7 +38,7 @@ pub(super) struct Backlog<'a> {
 /// Refuses a write for which there is no room, or that a member could not apply. `txn` is the
 /// decoded transaction, if the batch has one. After accepting the write, call [`count`].
 pub(super) fn check(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     backlog: &Backlog<'_>,
     arrival: &Arrival,
     batch: &BatchRef<'_>,
@@ -101,11 +100,7 @@ pub(super) fn check(
 }
 
 /// Counts an accepted write towards the limit on new sessions.
-pub(super) fn count(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    conn: u64,
-    batch: &BatchRef<'_>,
-) {
+pub(super) fn count(cx: &mut Context, conn: u64, batch: &BatchRef<'_>) {
     match batch.internal() {
         Some(Op::Register) => cx.admission.session_pace.begin(cx.now, Registrant::Connection(conn)),
         Some(Op::Access(change)) => {
@@ -117,10 +112,7 @@ pub(super) fn count(
     }
 }
 
-fn check_new_session(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    who: Registrant<'_>,
-) -> Result<(), Response> {
+fn check_new_session(cx: &mut Context, who: Registrant<'_>) -> Result<(), Response> {
     cx.check_feature("sessions", FEATURE_SESSIONS)?;
     cx.admission.session_pace.check(cx.now, who).map_err(|wait_ns| {
         let message = "too many sessions were registered recently; use one session for many writes";
@@ -135,7 +127,7 @@ pub(super) fn whole_ms(ns: u64) -> u32 {
 /// Limits the uncommitted bytes, because Raft would otherwise refuse the whole turn. `ahead` is the
 /// bytes that are proposed before the batch.
 fn check_uncommitted(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     user: UserId,
     batch: &BatchRef<'_>,
     ahead: usize,
@@ -151,10 +143,7 @@ fn check_uncommitted(
     Err(cx.admission.busy(Effect::NotApplied, BusyReason::Commit, 0, message))
 }
 
-pub(super) fn check_space(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    batch: &BatchRef<'_>,
-) -> Result<(), Response> {
+pub(super) fn check_space(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Response> {
     let reason = cx.replica.read_only_reason().filter(|_| !batch.needs_no_space());
     let reason = reason.or_else(|| cx.replica.rows().alarms().reason(batch));
     let Some(message) = reason else { return Ok(()) };
@@ -168,7 +157,7 @@ pub(super) fn check_space(
 /// Every member must support range deletes. The limit on live ones is checked here, because the
 /// apply step cannot refuse them.
 fn check_range_deletes(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     forwarded: Load,
     batch: &BatchRef<'_>,
 ) -> Result<(), Response> {
@@ -192,11 +181,7 @@ fn check_range_deletes(
 
 /// Refuses a grant that would leave too few leases to other users. The apply step checks only
 /// the total, so nodes of all versions agree on its result.
-fn check_lease_share(
-    cx: &Context<impl LogStore, impl MachineState>,
-    forwarded: Load,
-    owner: Option<&str>,
-) -> Result<(), Response> {
+fn check_lease_share(cx: &Context, forwarded: Load, owner: Option<&str>) -> Result<(), Response> {
     let Some(owner) = owner else { return Ok(()) };
     let leases = cx.replica.rows().leases();
     let own = leases.owned_by(owner);

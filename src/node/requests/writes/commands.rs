@@ -1,7 +1,6 @@
 //! The commands of an admin that are writes: changes of users, and a higher history floor.
 
 use super::Writes;
-use crate::replica::machine::MachineState;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::types::error_reply;
@@ -9,11 +8,10 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_proto::{Effect, ErrorCode, Response};
-use beachdb_raft::LogStore;
 
 /// Admits a change of users. The apply step decides whether the change is valid.
 pub(crate) fn change_users(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     writes: &mut Writes,
     arrival: &Arrival,
     change: Secret<'_>,
@@ -47,7 +45,7 @@ pub(crate) fn change_users(
 }
 
 fn admit_access(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     writes: &mut Writes,
     arrival: &Arrival,
     change: Secret<'_>,
@@ -59,7 +57,7 @@ fn admit_access(
 
 /// Admits a write that makes the history begin at `floor`. It is answered when it is applied.
 pub(crate) fn trim_history(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     writes: &mut Writes,
     arrival: &Arrival,
     floor: SequenceNumber,

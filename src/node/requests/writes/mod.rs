@@ -13,7 +13,6 @@
 
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
-use crate::replica::machine::MachineState;
 use crate::replica::rows::Outcome;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
@@ -78,7 +77,7 @@ impl Writes {
     /// Admits a write of this node's client, or refuses it.
     pub fn admit(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         arrival: &Arrival,
         batch: BatchRef<'_>,
     ) -> Result<(), Response> {
@@ -93,7 +92,7 @@ impl Writes {
     /// transaction, if the batch has one.
     pub fn check(
         &self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         arrival: &Arrival,
         batch: &BatchRef<'_>,
         txn: Option<&Txn>,
@@ -130,7 +129,7 @@ impl Writes {
 
     /// Whether writes wait until the node knows the leader, its own state, the users' rights, or
     /// the outcomes of earlier writes.
-    pub fn are_held(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+    pub fn are_held(&self, cx: &Context) -> bool {
         let replica = &cx.replica;
         let is_sure = || {
             replica.has_caught_up()
@@ -146,16 +145,13 @@ impl Writes {
 
     /// Whether another node may have acknowledged a change of users that this leader has not
     /// applied.
-    pub fn awaits_user_change(&self, cx: &Context<impl LogStore, impl MachineState>) -> bool {
+    pub fn awaits_user_change(&self, cx: &Context) -> bool {
         self.proposals.awaits_user_change(&cx.replica)
     }
 
     /// Ends a turn. Returns the group that the caller proposes to Raft, and then reports with
     /// [`Writes::placed`].
-    pub fn end_turn(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-    ) -> Option<Vec<Bytes>> {
+    pub fn end_turn(&mut self, cx: &mut Context) -> Option<Vec<Bytes>> {
         self.throttle.release(cx);
         if !cx.replica.leads() || !self.forwarding.is_idle() {
             self.forward(cx);
@@ -183,22 +179,19 @@ impl Writes {
     }
 
     /// Like [`Writes::end_turn`], but without the throttle, because the node is about to stop.
-    pub fn end_last_turn(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-    ) -> Option<Vec<Bytes>> {
+    pub fn end_last_turn(&mut self, cx: &mut Context) -> Option<Vec<Bytes>> {
         self.throttle.release(cx);
         self.forward(cx);
         if self.are_held(cx) { None } else { self.offer_first(cx, self.turn.len()) }
     }
 
-    fn forward(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn forward(&mut self, cx: &mut Context) {
         let are_held = self.are_held(cx);
         self.forwarding.end_turn(cx, &mut self.turn, are_held);
     }
 
     /// Answers the writes whose deadline has passed while the throttle held them.
-    pub fn expire_throttled(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    pub fn expire_throttled(&mut self, cx: &mut Context) {
         if self.turn.has_writes() && cx.admission.earliest_deadline() <= cx.now {
             self.expire_turn(cx);
             if !self.turn.has_writes() {
@@ -207,7 +200,7 @@ impl Writes {
         }
     }
 
-    fn expire_turn(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn expire_turn(&mut self, cx: &mut Context) {
         for ticket in self.turn.take_late(cx.now) {
             cx.expired_in_queue(&ticket);
             cx.admission.finish(&ticket);
@@ -215,11 +208,7 @@ impl Writes {
     }
 
     /// The group of the first `count` writes, without those that must be refused by now.
-    fn offer_first(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        count: usize,
-    ) -> Option<Vec<Bytes>> {
+    fn offer_first(&mut self, cx: &mut Context, count: usize) -> Option<Vec<Bytes>> {
         debug_assert!(self.offered.is_empty());
         if count == 0 {
             return None;
@@ -254,11 +243,7 @@ impl Writes {
     }
 
     /// Raft's answer to the offered writes.
-    pub fn placed(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        answer: RaftAnswer,
-    ) {
+    pub fn placed(&mut self, cx: &mut Context, answer: RaftAnswer) {
         let refusal = match answer {
             Ok(Some(Placement { first, term })) => {
                 if term != self.term {
@@ -279,11 +264,7 @@ impl Writes {
     }
 
     /// The role, the term, or the leader changed.
-    pub fn role_changed(
-        &mut self,
-        cx: &Context<impl LogStore, impl MachineState>,
-        change: RoleChange,
-    ) {
+    pub fn role_changed(&mut self, cx: &Context, change: RoleChange) {
         if let Some((term, entries)) = change.deposed {
             let placed = self.take_proposed(&entries);
             self.forwarding.take_over(term, placed);
@@ -332,11 +313,7 @@ impl Writes {
     }
 
     /// A snapshot has replaced the entries up to `at`, so the outcomes of their writes are unknown.
-    pub fn installed(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        at: (LogIndex, Term),
-    ) {
+    pub fn installed(&mut self, cx: &mut Context, at: (LogIndex, Term)) {
         let proposed =
             std::iter::from_fn(|| self.proposed.pop_front_if(|(index, _)| *index <= at.0));
         let orphans = self.orphans.extract_if(.., |(index, _), _| *index <= at.0);
@@ -353,7 +330,7 @@ impl Writes {
 
     /// The data directory is in doubt, so nothing is proposed any more. After the handover, nothing
     /// is applied either.
-    pub fn answer_in_doubt(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    pub fn answer_in_doubt(&mut self, cx: &mut Context) {
         for ticket in self.take_unproposed() {
             cx.end(&ticket, cx.refuse_in_doubt(ticket.opcode));
         }
@@ -387,7 +364,7 @@ impl Writes {
     /// [`Writes::reply_to_proposal`].
     pub fn decide_proposal(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         sender: (ReplicaId, Term),
         proposal: &Proposal,
     ) -> Option<Decision> {
@@ -401,7 +378,7 @@ impl Writes {
 
     pub fn reply_to_proposal(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         decision: Decision,
         placement: Option<Placement>,
     ) {
@@ -421,19 +398,15 @@ impl Writes {
     }
 
     /// The state of the queue, with the time for which a write that arrives at `now` would be held.
-    pub fn queue_status(
-        &self,
-        cx: &Context<impl LogStore, impl MachineState>,
-        now: Nanos,
-    ) -> QueueStatus {
+    pub fn queue_status(&self, cx: &Context, now: Nanos) -> QueueStatus {
         let queue = cx.admission.queue();
         let held_ms = checks::whole_ms(self.throttle.held_ns(&cx.replica, now, self.turn.bytes()));
         QueueStatus { retry_after_ms: queue.retry_after_ms.max(held_ms), ..queue }
     }
 }
 
-impl<L: LogStore, S: MachineState> Feature<L, S> for Writes {
-    fn next_wakeup(&self, cx: &Context<L, S>) -> Option<Nanos> {
+impl Feature for Writes {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         if !self.turn.has_writes() && self.forwarding.is_idle() {
             return None;
         }
@@ -442,7 +415,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Writes {
         turn.into_iter().chain(self.forwarding.due_at(cx, are_held)).min()
     }
 
-    fn expire(&mut self, cx: &mut Context<L, S>) -> Nanos {
+    fn expire(&mut self, cx: &mut Context) -> Nanos {
         // The end of the turn answers those that are not proposed yet.
         let mut earliest = self.turn.earliest_deadline();
         let proposed = self.proposed.iter().map(|(index, ticket)| (Some(*index), ticket));
@@ -472,7 +445,7 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Writes {
     }
 
     /// Answers the writes that were proposed at the entry's index.
-    fn applied(&mut self, cx: &mut Context<L, S>, entry: &Applied) {
+    fn applied(&mut self, cx: &mut Context, entry: &Applied) {
         self.proposals.applied(entry);
         if self.forwarding.has_undecided() {
             self.forwarding.applied(cx, entry, &mut self.applied_txns);
@@ -497,18 +470,13 @@ impl<L: LogStore, S: MachineState> Feature<L, S> for Writes {
         }
     }
 
-    fn connection_closed(&mut self, _cx: &mut Context<L, S>, conn: u64) {
+    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
         self.forwarding.redirect(conn, false);
     }
 }
 
 /// Answers the write whose entry this is. A transaction is added to `txns` instead.
-fn answer_write(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    entry: &Applied,
-    ticket: Ticket,
-    txns: &mut Vec<AppliedTxn>,
-) {
+fn answer_write(cx: &mut Context, entry: &Applied, ticket: Ticket, txns: &mut Vec<AppliedTxn>) {
     match entry.outcome {
         Outcome::Written(outcome) | Outcome::Duplicate(outcome)
             if ticket.txn.is_some() && outcome.failed.is_none() =>
@@ -520,14 +488,14 @@ fn answer_write(
 }
 
 /// Answers a write at whose index another entry was applied.
-fn superseded(cx: &mut Context<impl LogStore, impl MachineState>, ticket: &Ticket) {
+fn superseded(cx: &mut Context, ticket: &Ticket) {
     let message = "leadership was lost before the write was committed, and another log entry \
         replaced it; the write was not applied";
     cx.end(ticket, cx.not_leader(proto::Effect::refused(ticket.opcode), message));
 }
 
 /// Answers a write whose deadline has passed while it may be in a log.
-fn expired_after_propose(cx: &mut Context<impl LogStore, impl MachineState>, ticket: &Ticket) {
+fn expired_after_propose(cx: &mut Context, ticket: &Ticket) {
     cx.admission.counters.expired_after_propose += 1;
     let is_sure = beachdb_base::planted!(ExpiredSaysNotApplied);
     let effect = if is_sure { proto::Effect::NotApplied } else { proto::Effect::Unknown };
@@ -535,10 +503,7 @@ fn expired_after_propose(cx: &mut Context<impl LogStore, impl MachineState>, tic
 }
 
 /// The log may have become full since the write was admitted, or a client may have raised an alarm.
-fn check_space_again(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    batch: &[u8],
-) -> Result<(), Response> {
+fn check_space_again(cx: &mut Context, batch: &[u8]) -> Result<(), Response> {
     if !cx.replica.space().log_is_full() && !cx.replica.rows().alarms().is_raised() {
         return Ok(());
     }
@@ -555,7 +520,7 @@ fn unshare_if_sparse(payloads: &mut [Bytes], shared_bytes: usize) {
 
 /// Converts Raft's refusal into a reply to the client.
 pub(crate) fn propose_refused(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     opcode: Opcode,
     refusal: &ProposeError,
 ) -> Response {

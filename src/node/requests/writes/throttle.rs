@@ -33,7 +33,6 @@
 
 use super::checks::whole_ms;
 use crate::replica::Replica;
-use crate::replica::machine::MachineState;
 use crate::replica::pace::Pace;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
@@ -41,7 +40,7 @@ use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteRoom};
 use beachdb_proto as proto;
 use beachdb_proto::{Opcode, Response};
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 use std::collections::BTreeMap;
 
 /// Held writes wait this much longer, so that they form a group. A sync for each one would cost
@@ -73,7 +72,7 @@ impl Throttle {
     /// bytes of the writes that wait before it.
     pub fn check(
         &self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         arrival: &Arrival,
         bytes: usize,
         ahead: usize,
@@ -107,7 +106,7 @@ impl Throttle {
     /// A follower answered an APPEND of `term`.
     pub fn follower_reported(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         from: ReplicaId,
         term: Term,
         pressure: u8,
@@ -128,7 +127,7 @@ impl Throttle {
     }
 
     /// How much writers are slowed down.
-    pub fn pressure(&self, replica: &Replica<impl LogStore, impl MachineState>) -> Pressure {
+    pub fn pressure(&self, replica: &Replica) -> Pressure {
         let own = replica.machine().pressure();
         // A node that is alone is a majority, and receives no replies that could change the last
         // value. Each write asks, so the voters are counted only if it matters.
@@ -137,12 +136,7 @@ impl Throttle {
     }
 
     /// How long a write would be held that arrives now, after `ahead` bytes of others.
-    pub fn held_ns(
-        &self,
-        replica: &Replica<impl LogStore, impl MachineState>,
-        now: Nanos,
-        ahead: usize,
-    ) -> u64 {
+    pub fn held_ns(&self, replica: &Replica, now: Nanos, ahead: usize) -> u64 {
         let pressure = self.pressure(replica);
         if pressure.bytes_per_s().is_none() {
             return 0;
@@ -152,11 +146,7 @@ impl Throttle {
     }
 
     /// How many of the turn's first writes may be proposed now.
-    pub fn let_in(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        sizes: impl Iterator<Item = usize>,
-    ) -> usize {
+    pub fn let_in(&mut self, cx: &mut Context, sizes: impl Iterator<Item = usize>) -> usize {
         let pressure = self.pressure(&cx.replica);
         let rate = pressure.bytes_per_s().filter(|_| cx.replica.raft().role() == Role::Leader);
         let pace = &mut self.pace;
@@ -174,14 +164,14 @@ impl Throttle {
     }
 
     /// Charges a write that another node has proposed to the pace.
-    pub fn charge(&mut self, cx: &Context<impl LogStore, impl MachineState>, bytes: usize) {
+    pub fn charge(&mut self, cx: &Context, bytes: usize) {
         let rate = self.pressure(&cx.replica).bytes_per_s();
         self.pace.set(cx.now, rate);
         self.pace.take(cx.now, bytes as u64);
     }
 
     /// Ends the throttle's hold on writes, and records its duration.
-    pub fn release(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    pub fn release(&mut self, cx: &mut Context) {
         if let Some((since, reason)) = self.held.take() {
             cx.replica.machine().note_stall(reason, cx.now.since(since));
             cx.admission.overload.held(cx.now.since(since));

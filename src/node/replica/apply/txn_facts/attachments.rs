@@ -13,9 +13,8 @@
 //!   repeated](super::stale_attachments).
 
 use super::{Answer, Attempt, Before, CACHED_KEYS, Missing, Step, TxnFacts, read_all};
-use crate::replica::machine::Reader;
+use crate::replica::machine::{Lookup, SliceRange, VersionedSlice};
 use crate::replica::rows::leases::{AttachmentCount, Ending};
-use crate::replica::state_machine::{Lookup, SliceRange, VersionedSlice};
 use beachdb_base::LeaseId;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::lease::{link_name, links_of};
@@ -55,7 +54,7 @@ impl AttachmentList {
 
 impl TxnFacts {
     /// The attachments and keys of these leases.
-    pub fn keys_of<S: Reader>(&self, ids: &[LeaseId], before: &Before<'_, S>) -> Step<Vec<Ending>> {
+    pub fn keys_of(&self, ids: &[LeaseId], before: &Before<'_>) -> Step<Vec<Ending>> {
         let mut state = self.ask(before);
         // All leases are asked, so that one job reads everything that is missing.
         let endings: Vec<_> = ids.iter().map(|id| state.ending(*id)).collect();
@@ -69,7 +68,7 @@ impl TxnFacts {
     }
 }
 
-impl<S: Reader> Attempt<'_, S> {
+impl Attempt<'_> {
     /// The attachments that `plan` adds and removes.
     pub(super) fn attachment_changes(
         &mut self,

@@ -8,8 +8,7 @@
 //! Invariant: the choice depends only on the counts, so all nodes choose alike.
 
 use super::{Answer, Attempt, Missing, RangeSize, key_slice};
-use crate::replica::machine::Reader;
-use crate::replica::state_machine::{Lookup, VersionedSlice};
+use crate::replica::machine::{Lookup, VersionedSlice};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_ENTRIES};
 
 /// The most bytes of keys that get tombstones. The rest of [`MAX_BATCH_BYTES`] is left for
@@ -53,7 +52,7 @@ pub(super) struct Counting {
     pub advanced: Vec<Answer>,
 }
 
-impl<S: Reader> Attempt<'_, S> {
+impl Attempt<'_> {
     /// See [`State::count_if_many`](beachdb_base::txn::State::count_if_many).
     pub(super) fn count_range(&mut self, start: &[u8], end: &[u8]) -> Result<Option<u64>, Missing> {
         if !self.machine.shares_range_deletes() {

@@ -19,9 +19,8 @@
 //!   because apply waits until all of them are read. Nothing is read after the limit is exceeded.
 //!   A large transaction may delete any number of keys, because it only [`counts`] most of them.
 
-use crate::replica::machine::Reader;
+use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::rows::leases::{Ending, Leases};
-use crate::replica::state_machine::{Lookup, ReadFault, SliceRange, VersionedSlice};
 use attachments::AttachmentChange;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_RANGE_KEYS};
@@ -53,8 +52,8 @@ pub(crate) struct Decision {
 pub(crate) type TxnVerdict = Result<Decision, TxnRefusal>;
 
 /// The state by which a transaction is judged.
-pub(crate) struct Before<'a, S> {
-    pub machine: &'a S,
+pub(crate) struct Before<'a> {
+    pub machine: &'a dyn Machine,
     pub leases: &'a Leases,
     /// Its sequence number.
     pub at: SequenceNumber,
@@ -145,12 +144,12 @@ pub(crate) enum Step<T> {
 impl TxnFacts {
     /// Judges `txn`, which may be [large](beachdb_base::batch::WriteBatch::large_txn). `values` are
     /// those that it [borrows](beachdb_base::txn::TxnRef).
-    pub fn plan<S: Reader>(
+    pub fn plan(
         &mut self,
         txn: &Txn,
         values: &[&[u8]],
         is_large: bool,
-        before: &Before<'_, S>,
+        before: &Before<'_>,
     ) -> Step<TxnVerdict> {
         let mut state = Attempt { is_large, ..self.ask(before) };
         let uses_leases = txn.uses_leases();
@@ -193,7 +192,7 @@ impl TxnFacts {
         &mut self.stale_attachments
     }
 
-    fn ask<'a, S>(&'a self, before: &Before<'a, S>) -> Attempt<'a, S> {
+    fn ask<'a>(&'a self, before: &Before<'a>) -> Attempt<'a> {
         let Before { machine, leases, at, oldest, max_tombstones } = *before;
         Attempt {
             facts: self,
@@ -253,9 +252,9 @@ fn read_all(reads: Vec<ReadAnswer>, needed: usize) -> Result<Answers, ReadFault>
 struct Missing;
 
 /// The questions of one attempt to judge.
-struct Attempt<'a, S> {
+struct Attempt<'a> {
     facts: &'a TxnFacts,
-    machine: &'a S,
+    machine: &'a dyn Machine,
     leases: &'a Leases,
     at: SequenceNumber,
     oldest: SequenceNumber,
@@ -272,7 +271,7 @@ struct Attempt<'a, S> {
     searched: Option<Ending>,
 }
 
-impl<S: Reader> Attempt<'_, S> {
+impl Attempt<'_> {
     /// Asks for the version of each key that an operation of any branch names.
     fn ask_versions(&mut self, txn: &Txn) {
         for op in txn.then_ops.iter().chain(&txn.else_ops) {
@@ -375,7 +374,7 @@ impl<S: Reader> Attempt<'_, S> {
     }
 }
 
-impl<S: Reader> State for Attempt<'_, S> {
+impl State for Attempt<'_> {
     type Missing = Missing;
 
     fn holds(&mut self, compare: &Compare) -> Result<bool, Missing> {
@@ -554,7 +553,7 @@ pub(crate) fn outside_reserved<'a>(
 mod tests {
     use super::*;
     use crate::StateMachine;
-    use crate::replica::engine_machine::EngineMachine;
+    use crate::replica::machine::engine::EngineMachine;
     use beachdb_base::batch::{BatchRef, WriteBatch};
     use beachdb_base::txn::CompareIs;
     use beachdb_base::{LogIndex, Nanos, Term};

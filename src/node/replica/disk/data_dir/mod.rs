@@ -40,7 +40,6 @@ use crate::FatalError;
 use crate::identity;
 use crate::replica::Phase;
 use crate::replica::core::Core;
-use crate::replica::machine::Files;
 use beachdb_base::Nanos;
 use beachdb_engine::manifest::{parse_table_file_name, table_file_name};
 use beachdb_env::{DirFate, Disk, HeldDir, IoError, IoResult};
@@ -235,7 +234,7 @@ impl LiveFiles {
         )
     }
 
-    pub fn of(core: &Core<impl LogStore, impl Files>) -> Self {
+    pub fn of(core: &Core) -> Self {
         Self { segments: core.log.segments(), tables: core.machine.tables() }
     }
 }
@@ -291,7 +290,7 @@ impl DataDir {
     }
 
     /// Takes the result of a check.
-    pub fn checked(&mut self, core: &Core<impl LogStore, impl Files>, report: DirReport) {
+    pub fn checked(&mut self, core: &Core, report: DirReport) {
         let now_live = LiveFiles::of(core);
 
         self.held = report.held.or_else(|| self.held.take());

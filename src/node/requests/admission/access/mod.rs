@@ -26,7 +26,6 @@
 //! then checks that this node has applied every change of users
 //! ([`proposals`](crate::requests::writes::proposals)).
 
-use crate::replica::machine::MachineState;
 use crate::replica::rows::users::{Known, Users};
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{BusyReason, Ticket};
@@ -43,7 +42,6 @@ use beachdb_proto as proto;
 use beachdb_proto::{
     AuthRequest, ErrorCode, Opcode, Request, Response, ScanRange, TraceRequest, text,
 };
-use beachdb_raft::LogStore;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
@@ -382,7 +380,7 @@ impl Denied<'_> {
 /// # Errors
 /// The reply that refuses the request.
 pub(crate) fn check(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     caller: Caller,
     request: &Request<'_>,
 ) -> Result<(), Response> {
@@ -415,19 +413,13 @@ pub(crate) fn check(
 
 /// Whether the client of this connection must log in before any other request.
 #[must_use]
-pub(crate) fn is_unauthenticated(
-    cx: &Context<impl LogStore, impl MachineState>,
-    conn: u64,
-) -> bool {
+pub(crate) fn is_unauthenticated(cx: &Context, conn: u64) -> bool {
     let is_known =
         || cx.access.who(cx.access.last_caller(conn), cx.replica.rows().users()).is_some();
     cx.replica.requires_login() && cx.replica.knows_users() && !is_known()
 }
 
-pub(crate) fn users_unknown(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    opcode: Opcode,
-) -> Response {
+pub(crate) fn users_unknown(cx: &mut Context, opcode: Opcode) -> Response {
     let message = "this node does not know all users and their permissions yet, because it has \
             not caught up with the cluster; retry";
     cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, message)
@@ -435,7 +427,7 @@ pub(crate) fn users_unknown(
 
 /// Authorizes a read again before it is executed, if users have changed since its admission.
 pub(crate) fn check_read_again(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     ticket: &Ticket,
     work: &ReadWork,
 ) -> Result<(), Response> {
@@ -453,7 +445,7 @@ pub(crate) fn check_read_again(
 
 /// Authorizes a watch again, if users have changed since its admission.
 pub(crate) fn check_range_again(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     ticket: &Ticket,
     start: &[u8],
     end: &[u8],
@@ -464,7 +456,7 @@ pub(crate) fn check_range_again(
 /// Authorizes a write again before it is proposed, if users have changed since its admission.
 /// `place` is as in [`check_session`].
 pub(crate) fn check_write_again(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     ticket: &Ticket,
     batch: &[u8],
     place: LogIndex,
@@ -496,18 +488,14 @@ pub(crate) fn check_write_again(
 }
 
 /// Whether the sender of a request may read a key.
-pub(crate) fn may_read(
-    cx: &Context<impl LogStore, impl MachineState>,
-    caller: Caller,
-    key: &[u8],
-) -> bool {
+pub(crate) fn may_read(cx: &Context, caller: Caller, key: &[u8]) -> bool {
     let user = bounded(cx.access.who(caller, cx.replica.rows().users()));
     !cx.replica.requires_login()
         || user.is_ok_and(|user| user.is_none_or(|user| may(user, READ, key).is_ok()))
 }
 
 fn check_again<'a>(
-    cx: &Context<impl LogStore, impl MachineState>,
+    cx: &Context,
     ticket: &Ticket,
     judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
 ) -> Result<(), Response> {
@@ -525,7 +513,7 @@ fn check_again<'a>(
 /// retry of the owner's write, or the reverse. Sessions that were begun without a login are
 /// open to every user. `place`: the index that the entry will have, if no other comes first.
 pub(crate) fn check_session(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     caller: Caller,
     batch: &BatchRef<'_>,
     place: LogIndex,
@@ -559,10 +547,7 @@ pub(crate) fn check_session(
 
 /// The entry by which the client of this connection begins a session, in the name of its user,
 /// if there is one.
-pub(crate) fn new_session(
-    cx: &Context<impl LogStore, impl MachineState>,
-    caller: Caller,
-) -> WriteBatch {
+pub(crate) fn new_session(cx: &Context, caller: Caller) -> WriteBatch {
     match cx.user_of(caller) {
         None => WriteBatch::register(),
         Some(user) => {
@@ -574,11 +559,7 @@ pub(crate) fn new_session(
 
 /// AUTH. It also works while authentication is off, so that open connections can stay when it
 /// is turned on.
-pub(crate) fn log_in(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    conn: u64,
-    auth: &AuthRequest<'_>,
-) -> Response {
+pub(crate) fn log_in(cx: &mut Context, conn: u64, auth: &AuthRequest<'_>) -> Response {
     // A node that is new, or was down, may lack some users, as may one that has not applied the
     // end of its log.
     let last_change = cx.replica.last_user_change();
@@ -597,10 +578,7 @@ pub(crate) fn log_in(
 }
 
 /// Authorizes an admin's command again after a wait, if users have changed in the meantime.
-pub(crate) fn check_admin_again(
-    cx: &Context<impl LogStore, impl MachineState>,
-    ticket: &Ticket,
-) -> Result<(), Response> {
+pub(crate) fn check_admin_again(cx: &Context, ticket: &Ticket) -> Result<(), Response> {
     check_again(cx, ticket, |_| Err(Denied::NotAdmin))
 }
 

@@ -29,7 +29,6 @@ use super::turn::Turn;
 use super::{Pending, answer_write, expired_after_propose};
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
-use crate::replica::machine::MachineState;
 use crate::requests::admission::access;
 use crate::requests::admission::{Admission, Ticket};
 use crate::requests::context::Context;
@@ -120,12 +119,7 @@ impl Forwarding {
     }
 
     /// An entry was applied. A transaction that it decides is added to `txns`.
-    pub fn applied(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        answer: &Applied,
-        txns: &mut Vec<AppliedTxn>,
-    ) {
+    pub fn applied(&mut self, cx: &mut Context, answer: &Applied, txns: &mut Vec<AppliedTxn>) {
         let Applied { index, term, .. } = *answer;
         let is_at_first = self.placed.front().is_some_and(|(at, _)| *at == index);
         let takes_any = beachdb_base::planted!(OrphanTakesAnyEntry) && !self.placed.is_empty();
@@ -143,11 +137,7 @@ impl Forwarding {
     }
 
     /// A snapshot took the place of the entries up to `index`, which is of `term`.
-    pub fn installed(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        (index, term): (LogIndex, Term),
-    ) {
+    pub fn installed(&mut self, cx: &mut Context, (index, term): (LogIndex, Term)) {
         while let Some((_, write)) = self.placed.pop_front_if(|(at, _)| *at <= index) {
             let why = "this node received a snapshot in place of the log entry of the write";
             unknown(cx, write.ticket, why);
@@ -162,7 +152,7 @@ impl Forwarding {
 
     /// No more entries of `self.term` will be applied: the undecided writes wait for the next
     /// leader, if it is certain that they were not applied.
-    fn term_is_over(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn term_is_over(&mut self, cx: &mut Context) {
         let mut again: Vec<Pending> = self.placed.drain(..).map(|(_, write)| write).collect();
         if let Some(sent) = self.sent.take() {
             // The entries of `sent` follow those of `placed`.
@@ -207,7 +197,7 @@ impl Forwarding {
     }
 
     /// When the waiting writes are refused, if nothing changes.
-    fn refuses_at(&self, cx: &Context<impl LogStore, impl MachineState>) -> Nanos {
+    fn refuses_at(&self, cx: &Context) -> Nanos {
         let stalled_at = self.waits_since.plus(leadership::patience_ns(cx.replica.config()));
         match leadership::path(cx) {
             Path::Open(_) => stalled_at,
@@ -217,23 +207,13 @@ impl Forwarding {
     }
 
     /// Whether this node, which does not lead, admits a write in order to forward it.
-    pub fn forwards(
-        &self,
-        cx: &Context<impl LogStore, impl MachineState>,
-        conn: u64,
-        opcode: Opcode,
-    ) -> bool {
+    pub fn forwards(&self, cx: &Context, conn: u64, opcode: Opcode) -> bool {
         self.takes(conn, opcode) && leadership::may_reach_leader(cx)
     }
 
     /// The end of a turn. A node that does not lead takes the turn's writes, and sends what it can.
     /// A leader puts the waiting writes before the turn's.
-    pub(super) fn end_turn(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        turn: &mut Turn,
-        holds_writes: bool,
-    ) {
+    pub(super) fn end_turn(&mut self, cx: &mut Context, turn: &mut Turn, holds_writes: bool) {
         if cx.replica.phase() == Phase::Closing {
             return;
         }
@@ -266,7 +246,7 @@ impl Forwarding {
         }
     }
 
-    fn take_turn(&mut self, cx: &mut Context<impl LogStore, impl MachineState>, turn: &mut Turn) {
+    fn take_turn(&mut self, cx: &mut Context, turn: &mut Turn) {
         if self.waiting.is_empty() && self.sent.is_none() {
             self.waits_since = cx.now.max(self.waits_since);
         }
@@ -281,17 +261,14 @@ impl Forwarding {
     }
 
     /// The receiver and the time of the next proposal; `None`: it waits for an event.
-    fn next_proposal(
-        &self,
-        cx: &Context<impl LogStore, impl MachineState>,
-    ) -> Option<(ReplicaId, Nanos)> {
+    fn next_proposal(&self, cx: &Context) -> Option<(ReplicaId, Nanos)> {
         let Path::Open(leader) = leadership::path(cx) else { return None };
         let (at, index) = self.paused_until;
         let is_free = self.sent.is_none() && index <= cx.replica.machine().applied().0;
         is_free.then_some((leader, at))
     }
 
-    fn refuse_waiting(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    fn refuse_waiting(&mut self, cx: &mut Context) {
         let is_silent = |leader: &ReplicaId| {
             self.sent.is_some() || cx.replica.peers().knows_proposals(*leader).is_none()
         };
@@ -306,11 +283,7 @@ impl Forwarding {
     }
 
     /// When [`Forwarding::end_turn`] has something to do, without another event.
-    pub fn due_at(
-        &self,
-        cx: &Context<impl LogStore, impl MachineState>,
-        holds_writes: bool,
-    ) -> Option<Nanos> {
+    pub fn due_at(&self, cx: &Context, holds_writes: bool) -> Option<Nanos> {
         if self.is_idle() || cx.replica.phase() == Phase::Closing {
             return None;
         }
@@ -328,7 +301,7 @@ impl Forwarding {
 
     /// Answers the writes whose deadline has passed, and returns the earliest deadline of the
     /// others.
-    pub fn expire(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) -> Nanos {
+    pub fn expire(&mut self, cx: &mut Context) -> Nanos {
         let now = cx.now;
         let is_late = |write: &Pending| write.ticket.deadline <= now;
         for write in std::mem::take(&mut self.waiting) {
@@ -364,11 +337,7 @@ impl Forwarding {
     }
 
     /// Sends the first waiting writes to the leader of the present term.
-    pub fn send_proposal(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        leader: ReplicaId,
-    ) {
+    pub fn send_proposal(&mut self, cx: &mut Context, leader: ReplicaId) {
         let mut writes = Vec::new();
         let mut bytes = 0;
         while writes.len() < MAX_PROPOSED_BATCHES
@@ -411,7 +380,7 @@ impl Forwarding {
     }
 
     /// Asks the leader for the reply to the last proposal, if it is overdue.
-    pub fn ask_for_reply(&mut self, cx: &mut Context<impl LogStore, impl MachineState>) {
+    pub fn ask_for_reply(&mut self, cx: &mut Context) {
         let Some(sent) = self.sent.as_mut().filter(|sent| sent.ask_at <= cx.now) else { return };
         sent.ask_at = ask_at(cx.replica.config(), cx.now);
         if cx.replica.peers().knows_proposals(sent.leader) == Some(true) {
@@ -423,7 +392,7 @@ impl Forwarding {
     /// transactions that this node has already applied.
     pub fn proposal_answered(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         (from, term): (ReplicaId, Term),
         reply: ProposalReply,
     ) -> Vec<AppliedTxn> {
@@ -476,11 +445,7 @@ impl Forwarding {
 
 /// The opcode that decides whether a write is forwarded. Most commands of an admin are not, but
 /// etcd's clients send history floors and changes of users to any node.
-pub(super) fn forwarded_as(
-    cx: &Context<impl LogStore, impl MachineState>,
-    opcode: Opcode,
-    batch: &[u8],
-) -> Opcode {
+pub(super) fn forwarded_as(cx: &Context, opcode: Opcode, batch: &[u8]) -> Opcode {
     let leader_has = |feature| {
         let leader = cx.replica.raft().leader();
         leader.is_some_and(|leader| cx.replica.peers().has_feature(leader, feature) == Some(true))
@@ -496,10 +461,7 @@ pub(super) fn forwarded_as(
 
 /// Asks the leader for an entry that only a leader makes. There is no reply, so the caller repeats
 /// the request until such an entry is applied. Returns whether it was sent.
-pub(crate) fn request_entry(
-    cx: &mut Context<impl LogStore, impl MachineState>,
-    entry: WriteBatch,
-) -> bool {
+pub(crate) fn request_entry(cx: &mut Context, entry: WriteBatch) -> bool {
     let Path::Open(leader) = leadership::path(cx) else { return false };
     send(cx, (leader, cx.replica.raft().term()), (0, 0), vec![entry.into_bytes().into()]);
     true
@@ -507,7 +469,7 @@ pub(crate) fn request_entry(
 
 /// Sends a PROPOSE.
 pub(crate) fn send(
-    cx: &mut Context<impl LogStore, impl MachineState>,
+    cx: &mut Context,
     (to, term): (ReplicaId, Term),
     (run, number): (u64, u64),
     batches: Vec<Bytes>,
@@ -524,7 +486,7 @@ const fn ask_at(config: &NodeConfig, now: Nanos) -> Nanos {
 }
 
 /// Answers a write whose outcome this node cannot learn.
-fn unknown(cx: &mut Context<impl LogStore, impl MachineState>, mut ticket: Ticket, why: &str) {
+fn unknown(cx: &mut Context, mut ticket: Ticket, why: &str) {
     ticket.path.until(Stage::Commit, cx.now);
     let message = format!("{why}, so the write may or may not have been applied");
     cx.end(&ticket, cx.not_leader(proto::Effect::Unknown, message));

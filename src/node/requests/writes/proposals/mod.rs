@@ -26,7 +26,6 @@ use super::throttle::Throttle;
 use super::unshare_if_sparse;
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
-use crate::replica::machine::MachineState;
 use crate::replica::rows::Outcome;
 use crate::replica::step::Placement;
 use crate::requests::admission::fair_queue::UserId;
@@ -43,7 +42,7 @@ use beachdb_proto as proto;
 use beachdb_proto::peer::MAX_REFUSALS;
 use beachdb_proto::{ErrorCode, Opcode, Response};
 use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal};
-use beachdb_raft::{LogStore, Message, Role};
+use beachdb_raft::{Message, Role};
 use bytes::Bytes;
 use grants::RecentGrants;
 use std::collections::{BTreeMap, VecDeque};
@@ -159,7 +158,7 @@ impl Proposals {
 
     /// Whether this node leads, and has not applied a forwarded change of users yet. Its origin may
     /// already have replied to the client.
-    pub fn awaits_user_change(&self, replica: &Replica<impl LogStore, impl MachineState>) -> bool {
+    pub fn awaits_user_change(&self, replica: &Replica) -> bool {
         replica.raft().role() == Role::Leader
             && replica.machine().applied().0 < self.last_user_change
     }
@@ -179,7 +178,7 @@ impl Proposals {
     /// Decides a proposal for the leader of `term`. `None`: it gets no reply.
     pub fn decide(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         local: LocalWrites<'_>,
         (from, term): (ReplicaId, Term),
         proposal: &Proposal,
@@ -216,12 +215,7 @@ impl Proposals {
     }
 
     /// Sends the reply. `placement`: where Raft has appended the batches of the decision.
-    pub fn reply(
-        &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        decision: Decision,
-        placement: Option<Placement>,
-    ) {
+    pub fn reply(&mut self, cx: &mut Context, decision: Decision, placement: Option<Placement>) {
         let Decision { to, term, mut reply, load, .. } = decision;
         if let Some(Placement { first, .. }) = placement {
             let last = LogIndex(first.0 + load.batches as u64 - 1);
@@ -244,12 +238,7 @@ impl Proposals {
     }
 
     /// Passes the batches of a proposal without a number to the modules that make such entries.
-    fn take_entry_requests(
-        &self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
-        from: ReplicaId,
-        proposal: &Proposal,
-    ) {
+    fn take_entry_requests(&self, cx: &mut Context, from: ReplicaId, proposal: &Proposal) {
         let is_judged = proposal.applied >= cx.replica.last_user_change()
             && (proposal.requires_login || !cx.replica.requires_login());
         let is_member = cx.replica.raft().membership().replica(from).is_some();
@@ -274,7 +263,7 @@ impl Proposals {
     /// An entry that the origin had not applied, and that decides who may write `batch` at `place`.
     fn unknown_owner(
         &self,
-        cx: &Context<impl LogStore, impl MachineState>,
+        cx: &Context,
         applied: LogIndex,
         batch: &BatchRef<'_>,
         place: LogIndex,
@@ -292,7 +281,7 @@ impl Proposals {
 
     fn decide_new(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         mut local: LocalWrites<'_>,
         proposal: &Proposal,
         decision: &mut Decision,
@@ -320,7 +309,7 @@ impl Proposals {
     /// Accepts or refuses the first batches of a proposal. The origin proposes the rest again.
     fn admit_batches(
         &mut self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         local: &mut LocalWrites<'_>,
         proposal: &Proposal,
         decision: &mut Decision,
@@ -362,7 +351,7 @@ impl Proposals {
     /// decoded.
     fn check(
         &self,
-        cx: &mut Context<impl LogStore, impl MachineState>,
+        cx: &mut Context,
         local: &LocalWrites<'_>,
         conn: u64,
         batch: &BatchRef<'_>,
@@ -442,6 +431,6 @@ fn validate(batch: &BatchRef<'_>, max_txn_ops: usize) -> Result<Option<Txn>, Bat
 }
 
 /// How long an origin waits while the leader takes no writes.
-fn pause_ms(cx: &Context<impl LogStore, impl MachineState>) -> u32 {
+fn pause_ms(cx: &Context) -> u32 {
     whole_ms(cx.replica.config().raft.heartbeat_ns / TRIES_PER_HEARTBEAT)
 }

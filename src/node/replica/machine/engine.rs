@@ -1,9 +1,10 @@
 //! [`EngineMachine`]: the [`Engine`] as the node's state machine.
 
-use crate::replica::state_machine::{
-    Compacted, Lookup, MachineError, MachineOutcome, ReadFault, SeqLookup, SeqRead, SinkFault,
+use super::{
+    Background, Capacity, Compacted, Files, Inspect, Lookup, Machine, MachineError, MachineOutcome,
+    Prefetcher, Progress, ReadFault, Reader, Retention, Scanner, SeqLookup, SeqRead, SinkFault,
     SinkJob, Slice, SliceRange, SnapshotCheck, SnapshotRead, SnapshotSink, SnapshotSource,
-    StateMachine, Versioned, VersionedSlice,
+    Transfer, Tunable, Versioned, VersionedSlice, Writer,
 };
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
@@ -26,7 +27,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Adapts the engine to [`StateMachine`]. It flushes when a memtable is full, or the log is large.
+/// The engine as a state machine. It flushes when a memtable is full, or the log is large.
 pub struct EngineMachine {
     engine: Engine,
     flush_started_at: Nanos,
@@ -108,7 +109,9 @@ fn scan_options(range: &SliceRange<'_>) -> ScanOptions {
     }
 }
 
-impl StateMachine for EngineMachine {
+impl Machine for EngineMachine {}
+
+impl Progress for EngineMachine {
     fn applied(&self) -> (LogIndex, Term) {
         self.engine.applied()
     }
@@ -128,7 +131,155 @@ impl StateMachine for EngineMachine {
     fn oldest_readable_seq(&self) -> SequenceNumber {
         self.engine.oldest_readable_seq()
     }
+}
 
+impl Capacity for EngineMachine {
+    fn room(&self) -> WriteRoom {
+        self.engine.write_room()
+    }
+
+    fn pressure(&self) -> Pressure {
+        self.engine.pressure()
+    }
+
+    fn note_stall(&self, reason: StallReason, ns: u64) {
+        self.engine.note_stall(reason, ns);
+    }
+
+    fn read_only_reason(&self) -> Option<&str> {
+        self.engine.read_only_reason()
+    }
+
+    fn range_deletes(&self) -> usize {
+        self.engine.range_deletes()
+    }
+
+    fn shares_range_deletes(&self) -> bool {
+        true
+    }
+}
+
+impl Reader for EngineMachine {
+    fn get(
+        &self,
+        key: &[u8],
+        at: Option<SequenceNumber>,
+    ) -> Result<Lookup<Option<Versioned>>, ReadFault> {
+        Ok(self.engine.get(key, at)?.into())
+    }
+
+    fn get_seq(&self, key: &[u8]) -> Result<SeqLookup, ReadFault> {
+        Ok(match self.engine.get_versioned(key, None, 0)?.into() {
+            Get::Found { seq, .. } => SeqLookup::Ready(Some(seq)),
+            Get::Missing => SeqLookup::Ready(None),
+            Get::NeedsDisk(job) => SeqLookup::Disk(Box::new(EngineSeqRead(job))),
+        })
+    }
+
+    fn get_versioned(
+        &self,
+        key: &[u8],
+        at: Option<SequenceNumber>,
+        with_value: bool,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        self.get_value_start(key, at, if with_value { usize::MAX } else { 0 })
+    }
+
+    fn get_value_start(
+        &self,
+        key: &[u8],
+        at: Option<SequenceNumber>,
+        most: usize,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        Ok(match self.engine.get_versioned(key, at, most)? {
+            GetVersioned::Ready(found) => Lookup::Ready(found),
+            GetVersioned::NeedsDisk(job) => {
+                Lookup::Disk(Box::new(move || Ok(job.run_versioned()?)))
+            }
+        })
+    }
+
+    fn get_superseded(
+        &self,
+        key: &[u8],
+        at: SequenceNumber,
+    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
+        Ok(match self.engine.get_superseded(key, at)? {
+            GetVersioned::Ready(found) => Lookup::Ready(found),
+            GetVersioned::NeedsDisk(job) => {
+                Lookup::Disk(Box::new(move || Ok(job.run_superseded()?)))
+            }
+        })
+    }
+}
+
+impl Scanner for EngineMachine {
+    fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault> {
+        self.slice(range)
+    }
+
+    fn scan_versioned(&self, range: &SliceRange<'_>) -> Result<Lookup<VersionedSlice>, ReadFault> {
+        self.slice(range)
+    }
+
+    fn count(&self, range: &SliceRange<'_>) -> Result<Lookup<CountSlice>, ReadFault> {
+        Ok(match self.engine.count(&scan_options(range))? {
+            Count::Done(slice) => Lookup::Ready(slice),
+            Count::NeedsDisk(job) => Lookup::Disk(Box::new(move || Ok(job.run()?))),
+        })
+    }
+
+    fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault> {
+        Ok(match self.engine.changes(of)? {
+            ChangesRead::Ready(changes) => Lookup::Ready(changes),
+            ChangesRead::NeedsDisk(job) => Lookup::Disk(Box::new(move || Ok(job.run()?))),
+        })
+    }
+
+    fn estimate_read(&self, extent: beachdb_engine::ReadExtent<'_>, at: SequenceNumber) -> usize {
+        self.engine.estimate_read(extent, at)
+    }
+}
+
+impl Prefetcher for EngineMachine {
+    fn may_read_disk(&self) -> bool {
+        self.engine.has_tables()
+    }
+
+    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
+        let job = self.engine.read_ahead(keys)?;
+        Some(Box::new(move || Box::new(job.run())))
+    }
+
+    fn keep_read_ahead(&mut self, found: JobOutput) {
+        self.engine.keep_read_ahead(*found.downcast().expect("the output of a read ahead"));
+    }
+}
+
+impl Retention for EngineMachine {
+    fn snapshot(&mut self) -> SequenceNumber {
+        self.engine.snapshot()
+    }
+
+    fn snapshot_at(&mut self, seq: SequenceNumber) -> bool {
+        self.engine.snapshot_at(seq)
+    }
+
+    fn release_snapshot(&mut self, seq: SequenceNumber) {
+        self.engine.release_snapshot(seq);
+    }
+
+    fn keep_history(&mut self, floor: Option<SequenceNumber>) {
+        self.engine.keep_history(floor);
+    }
+
+    fn sample_history(&self, budget_bytes: u64) -> Option<crate::DiskRead<SequenceNumber>> {
+        let job = self.engine.sample_history(budget_bytes)?;
+        Some(Box::new(move || Ok(job.run()?)))
+    }
+}
+
+impl Writer for EngineMachine {
     fn apply(
         &mut self,
         index: LogIndex,
@@ -151,10 +302,6 @@ impl StateMachine for EngineMachine {
         let applied = self.engine.apply_txn(index, term, changes, internal);
         self.note_freeze();
         applied
-    }
-
-    fn shares_range_deletes(&self) -> bool {
-        true
     }
 
     fn apply_plan(
@@ -185,118 +332,9 @@ impl StateMachine for EngineMachine {
     fn number_keys_only(&mut self) {
         self.engine.number_keys_only();
     }
+}
 
-    fn sample_history(&self, budget_bytes: u64) -> Option<crate::DiskRead<SequenceNumber>> {
-        let job = self.engine.sample_history(budget_bytes)?;
-        Some(Box::new(move || Ok(job.run()?)))
-    }
-
-    fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault> {
-        Ok(self.engine.internal_rows()?)
-    }
-
-    fn range_deletes(&self) -> usize {
-        self.engine.range_deletes()
-    }
-
-    fn get(
-        &self,
-        key: &[u8],
-        at: Option<SequenceNumber>,
-    ) -> Result<Lookup<Option<Versioned>>, ReadFault> {
-        Ok(self.engine.get(key, at)?.into())
-    }
-
-    fn get_seq(&self, key: &[u8]) -> Result<SeqLookup, ReadFault> {
-        Ok(match self.engine.get_versioned(key, None, 0)?.into() {
-            Get::Found { seq, .. } => SeqLookup::Ready(Some(seq)),
-            Get::Missing => SeqLookup::Ready(None),
-            Get::NeedsDisk(job) => SeqLookup::Disk(Box::new(EngineSeqRead(job))),
-        })
-    }
-
-    fn may_read_disk(&self) -> bool {
-        self.engine.has_tables()
-    }
-
-    fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
-        let job = self.engine.read_ahead(keys)?;
-        Some(Box::new(move || Box::new(job.run())))
-    }
-
-    fn keep_read_ahead(&mut self, found: JobOutput) {
-        self.engine.keep_read_ahead(*found.downcast().expect("the output of a read ahead"));
-    }
-
-    fn get_value_start(
-        &self,
-        key: &[u8],
-        at: Option<SequenceNumber>,
-        most: usize,
-    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
-        Ok(match self.engine.get_versioned(key, at, most)? {
-            GetVersioned::Ready(found) => Lookup::Ready(found),
-            GetVersioned::NeedsDisk(job) => {
-                Lookup::Disk(Box::new(move || Ok(job.run_versioned()?)))
-            }
-        })
-    }
-
-    fn get_superseded(
-        &self,
-        key: &[u8],
-        at: SequenceNumber,
-    ) -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
-        Ok(match self.engine.get_superseded(key, at)? {
-            GetVersioned::Ready(found) => Lookup::Ready(found),
-            GetVersioned::NeedsDisk(job) => {
-                Lookup::Disk(Box::new(move || Ok(job.run_superseded()?)))
-            }
-        })
-    }
-
-    fn estimate_read(&self, extent: beachdb_engine::ReadExtent<'_>, at: SequenceNumber) -> usize {
-        self.engine.estimate_read(extent, at)
-    }
-
-    fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault> {
-        self.slice(range)
-    }
-
-    fn scan_versioned(&self, range: &SliceRange<'_>) -> Result<Lookup<VersionedSlice>, ReadFault> {
-        self.slice(range)
-    }
-
-    fn count(&self, range: &SliceRange<'_>) -> Result<Lookup<CountSlice>, ReadFault> {
-        Ok(match self.engine.count(&scan_options(range))? {
-            Count::Done(slice) => Lookup::Ready(slice),
-            Count::NeedsDisk(job) => Lookup::Disk(Box::new(move || Ok(job.run()?))),
-        })
-    }
-
-    fn snapshot(&mut self) -> SequenceNumber {
-        self.engine.snapshot()
-    }
-
-    fn snapshot_at(&mut self, seq: SequenceNumber) -> bool {
-        self.engine.snapshot_at(seq)
-    }
-
-    fn release_snapshot(&mut self, seq: SequenceNumber) {
-        self.engine.release_snapshot(seq);
-    }
-
-    fn keep_history(&mut self, floor: Option<SequenceNumber>) {
-        self.engine.keep_history(floor);
-    }
-
-    fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault> {
-        Ok(match self.engine.changes(of)? {
-            ChangesRead::Ready(changes) => Lookup::Ready(changes),
-            ChangesRead::NeedsDisk(job) => Lookup::Disk(Box::new(move || Ok(job.run()?))),
-        })
-    }
-
+impl Transfer for EngineMachine {
     fn file_snapshot(
         &mut self,
         membership: (LogIndex, Membership),
@@ -324,34 +362,15 @@ impl StateMachine for EngineMachine {
         self.installing = Some(meta);
         self.engine.install(files);
     }
+}
 
-    fn freeze(&mut self) {
-        self.engine.freeze();
-        self.note_freeze();
-    }
-
+impl Files for EngineMachine {
     fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork> {
         Some(self.engine.checkpoint(dir, Some(origin)))
     }
 
     fn pin_tables(&self) -> Option<PinnedTables> {
         Some(self.engine.pin_tables())
-    }
-
-    fn set_memtable_bytes(&mut self, bytes: usize) {
-        self.engine.set_memtable_bytes(bytes);
-    }
-
-    fn set_max_open_tables(&mut self, most: usize) {
-        self.engine.set_max_open_tables(most);
-    }
-
-    fn write_dense_tables(&mut self, is_dense: bool) {
-        self.engine.write_dense_tables(is_dense);
-    }
-
-    fn set_short_of_space(&mut self, is_short: bool) {
-        self.engine.set_short_of_space(is_short);
     }
 
     fn compact(&mut self, start: &[u8], end: &[u8]) -> bool {
@@ -364,24 +383,15 @@ impl StateMachine for EngineMachine {
         Some(self.engine.scrub(Some((LogKind::RaftLog, log))))
     }
 
-    fn room(&self) -> WriteRoom {
-        self.engine.write_room()
+    fn tables(&self) -> Vec<u64> {
+        self.engine.table_numbers()
     }
+}
 
-    fn set_cache_bytes(&mut self, bytes: u64) {
-        self.engine.set_cache_bytes(bytes);
-    }
-
-    fn pressure(&self) -> Pressure {
-        self.engine.pressure()
-    }
-
-    fn note_stall(&self, reason: StallReason, ns: u64) {
-        self.engine.note_stall(reason, ns);
-    }
-
-    fn read_only_reason(&self) -> Option<&str> {
-        self.engine.read_only_reason()
+impl Background for EngineMachine {
+    fn freeze(&mut self) {
+        self.engine.freeze();
+        self.note_freeze();
     }
 
     fn maintain(&mut self, now: Nanos, log_is_large: bool) {
@@ -393,14 +403,6 @@ impl StateMachine for EngineMachine {
         }
         self.engine.start_compaction();
         self.note_freeze();
-    }
-
-    fn take_frozen(&mut self) -> Option<FrozenSize> {
-        self.frozen.pop_front()
-    }
-
-    fn take_compacted(&mut self) -> Option<Compacted> {
-        self.compacted.take()
     }
 
     fn job_done(&mut self, done: Completion) -> Result<MachineOutcome, MachineError> {
@@ -427,16 +429,48 @@ impl StateMachine for EngineMachine {
         }
     }
 
+    fn take_frozen(&mut self) -> Option<FrozenSize> {
+        self.frozen.pop_front()
+    }
+
+    fn take_compacted(&mut self) -> Option<Compacted> {
+        self.compacted.take()
+    }
+}
+
+impl Tunable for EngineMachine {
+    fn set_cache_bytes(&mut self, bytes: u64) {
+        self.engine.set_cache_bytes(bytes);
+    }
+
+    fn set_memtable_bytes(&mut self, bytes: usize) {
+        self.engine.set_memtable_bytes(bytes);
+    }
+
+    fn set_max_open_tables(&mut self, most: usize) {
+        self.engine.set_max_open_tables(most);
+    }
+
+    fn write_dense_tables(&mut self, is_dense: bool) {
+        self.engine.write_dense_tables(is_dense);
+    }
+
+    fn set_short_of_space(&mut self, is_short: bool) {
+        self.engine.set_short_of_space(is_short);
+    }
+}
+
+impl Inspect for EngineMachine {
+    fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault> {
+        Ok(self.engine.internal_rows()?)
+    }
+
     fn memory_bytes(&self) -> u64 {
         self.engine.memtable_bytes()
     }
 
     fn stats(&self) -> serde_json::Value {
         serde_json::to_value(self.engine.stats()).expect("figures are JSON")
-    }
-
-    fn tables(&self) -> Vec<u64> {
-        self.engine.table_numbers()
     }
 
     fn engine_stats(&self) -> Option<EngineStats> {

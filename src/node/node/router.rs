@@ -1,0 +1,428 @@
+//! [`Router`]: routes each event to its owner, and its consequences to the others.
+
+use super::{lost_directory, report};
+use crate::cluster::Cluster;
+use crate::replica::BoxedParts;
+use crate::replica::Stored;
+use crate::replica::apply::Applier;
+use crate::replica::jobs::JobOwner;
+use crate::replica::{Phase, Replica};
+use crate::requests::Requests;
+use crate::requests::admission::Arrival;
+use crate::requests::admission::{access, hello, regions};
+use crate::requests::barrier;
+use crate::requests::context::Context;
+use crate::requests::leadership;
+use crate::types::{Event, FatalError, error_reply};
+use crate::{Action, CertificateExpiry, NodeConfig, status};
+use beachdb_base::backup::BackupRead;
+use beachdb_base::{ClusterUid, Nanos};
+use beachdb_env::{Completion, Env, LockGuard};
+use beachdb_proto as proto;
+use beachdb_proto::{AdminRequest, ErrorCode, Request, Response};
+use beachdb_raft as raft;
+use beachdb_raft::Entry;
+use beachdb_raft::message::Body;
+use beachdb_raft::{LogStore, Message};
+
+/// A replica, and the features that serve its clients and operators.
+pub(crate) struct Router {
+    pub cx: Context,
+    pub requests: Requests,
+    pub cluster: Cluster,
+    pub(super) opened_at: Option<Nanos>,
+    /// What recovery found, for STATUS.
+    pub(super) recovery: Vec<String>,
+    /// The wall clock of the machine, as the driver last reported it. Only for STATUS, like the
+    /// settings.
+    pub(super) wall_ms: Option<u64>,
+    pub(super) settings: serde_json::Value,
+    pub(super) certificates: CertificateExpiry,
+    /// This is the last field, so that it is dropped after every handle on the jobs. The last
+    /// handle waits for the helper threads. No other process may open the directory while they may
+    /// change files.
+    _lock: Option<Box<dyn LockGuard>>,
+}
+
+impl Router {
+    pub fn new(config: NodeConfig, env: Env, mut parts: BoxedParts) -> Self {
+        let lock = parts.lock.take();
+        let recovery = std::mem::take(&mut parts.recovery);
+        Self {
+            cx: Context::new(Replica::new(config, env, lock.is_some(), parts)),
+            requests: Requests::default(),
+            cluster: Cluster::default(),
+            opened_at: None,
+            recovery,
+            wall_ms: None,
+            settings: serde_json::Value::Null,
+            certificates: CertificateExpiry::new(),
+            _lock: lock,
+        }
+    }
+
+    /// Handles one event, and appends its actions to `out`.
+    pub fn step(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
+        if self.cx.replica.phase() == Phase::Stopped {
+            return;
+        }
+        debug_assert!(self.cx.out.is_empty());
+        let first = out.len();
+        self.cx.now = now;
+        std::mem::swap(&mut self.cx.out, out);
+        if self.cx.replica.space().data_dir().is_in_doubt() {
+            lost_directory::step(self, event);
+        } else {
+            self.opened_at.get_or_insert(now);
+            self.cx.replica.apply_mut().end_measuring(now, &mut self.cx.admission.stages);
+            let result = self.route(event);
+            self.end_event(result, first);
+        }
+        std::mem::swap(&mut self.cx.out, out);
+    }
+
+    fn route(&mut self, event: Event<'_>) -> Result<(), FatalError> {
+        let Self { cx, requests, cluster, .. } = self;
+        match event {
+            Event::Request { origin, request, deadline, received_at, bytes } => {
+                let user = cx.user_id(origin.conn);
+                let opcode = request.opcode();
+                self.request(
+                    &Arrival { origin, user, opcode, deadline, received_at, bytes },
+                    request,
+                );
+            }
+            Event::Certificate { conn, names } => cx.access.certificate(conn, names),
+            Event::ConnectionClosed { conn } => self.connection_closed(conn),
+            Event::EndWait(origin) => {
+                if !requests.watches_mut().end_wait(cx.now, origin) {
+                    requests.reads_mut().end_wait(origin);
+                }
+            }
+            Event::JobDone(done) => return self.job_done(done),
+            Event::Peer { message, cluster, after } => self.peer(message, cluster, after),
+            Event::PeerUp(facts) => cluster.peer_up(cx, requests, facts),
+            Event::Begin { from, cluster: uid, members } => {
+                cluster.formation_mut().asked_to_begin(cx, requests, from, uid, members)
+            }
+            Event::PeerUnreachable(peer) => {
+                cx.replica.peer_down(cx.now, peer);
+                requests.tell_raft(cx, raft::Event::PeerUnreachable(peer));
+                cluster.formation_mut().try_to_form(cx, requests);
+            }
+            Event::PartArrived(peer) => requests.tell_raft(cx, raft::Event::PartArrived(peer)),
+            Event::BulkLinkLost(peer) => {
+                let consequences = cx.replica.bulk_link_lost(cx.now, peer, &mut cx.out);
+                requests.follow(cx, consequences);
+            }
+            Event::Admin { origin, command, deadline } => {
+                let arrival = Arrival::of_command(cx.now, origin, deadline);
+                if let Err(refused) = cluster.command(cx, requests, &arrival, command) {
+                    cx.reply_unadmitted(&arrival, refused);
+                }
+            }
+            Event::Introduced { token, result } => {
+                cluster.members_mut().introduced(cx, requests, token, result)
+            }
+            Event::Tick => return self.run_timers(),
+            Event::EndOfTurn => return self.end_of_turn(),
+            Event::Drain => self.begin_drain(),
+        }
+        Ok(())
+    }
+
+    /// Any event may change the leader, answer the last request of a drain, or be fatal. `first` is
+    /// the position of the event's first action.
+    fn end_event(&mut self, result: Result<(), FatalError>, first: usize) {
+        let Self { cx, requests, cluster, .. } = self;
+        cluster.transfers_mut().check_handover(cx, requests);
+        if cx.replica.lifecycle().barrier().is_some() {
+            requests.refuse_waiting(cx);
+        }
+        match cx.take_fatal().map_or(result, Err) {
+            Ok(()) => requests.drain(cx),
+            Err(fatal) => cx.replica.fail(cx.now, fatal, &mut cx.out),
+        }
+        if !cx.replica.rows().regions().range().is_whole() {
+            regions::complete_moved(cx, first);
+        }
+    }
+
+    pub fn next_wakeup(&self) -> Option<Nanos> {
+        let Self { cx, requests, cluster, .. } = self;
+        let times = match cx.replica.phase() {
+            Phase::Stopped => return None,
+            _ if cx.replica.space().data_dir().is_in_doubt() => lost_directory::wakeups(self),
+            phase => [
+                cx.replica.next_wakeup(),
+                requests.next_wakeup(cx),
+                cluster.next_wakeup(cx),
+                cx.leadership.until().filter(|_| phase != Phase::Closing),
+            ],
+        };
+        let earliest =
+            times.into_iter().flatten().fold(cx.admission.next_expiry_scan(), Nanos::min);
+        Some(earliest).filter(|at| *at != Nanos::MAX)
+    }
+
+    /// [`Event::Tick`].
+    fn run_timers(&mut self) -> Result<(), FatalError> {
+        let Self { cx, requests, cluster, .. } = self;
+
+        // 1. Raft comes first, because all later steps depend on the role.
+        let consequences = cx.replica.tick_raft(cx.now, &mut cx.out);
+        requests.follow(cx, consequences);
+
+        // 2. A leader that serves badly offers leadership before it proposes anything more. Raft
+        //    refuses the replica's own entries during a transfer, and they are due again later.
+        cluster.offers_mut().offer_lead(cx, requests);
+        let consequences = cx.replica.tick_parts(cx.now, &mut cx.out);
+        requests.follow(cx, consequences);
+
+        // 3. Late requests are answered before any work is spent on them.
+        self.expire();
+        self.cx.freshness.update(&self.cx.replica, self.cx.now);
+
+        // 4. Apply repeats a failed read, so that the features see the newest state.
+        if self.cx.replica.phase() != Phase::Closing
+            && let Some(entries) = self.cx.replica.apply_mut().retry(self.cx.now)
+        {
+            self.apply(&entries)?;
+        }
+        self.cluster.tick(&mut self.cx);
+        self.requests.tick(&mut self.cx);
+
+        // 5. The state machine's own work comes last, because the features may have released
+        //    pinned states that held back a compaction.
+        self.apply_committed()
+    }
+
+    /// [`Event::EndOfTurn`]: the driver has passed on all events that were ready.
+    fn end_of_turn(&mut self) -> Result<(), FatalError> {
+        let Self { cx, requests, cluster, .. } = self;
+
+        // 1. All entries of the turn are proposed before the log's job starts, so that they share
+        //    one sync. A split follows the clients' writes, because it checks them.
+        requests.propose_turn(cx);
+        cluster.end_turn(cx, requests);
+        requests.flush_turn(cx);
+        cx.admission.turn(cx.now);
+        cx.admission.overload.record(cx.now, cx.replica.trace_mut());
+
+        // 2. While the disk syncs, the committed entries are applied. Reads wait for them.
+        self.apply_committed()?;
+
+        // 3. The reads of the turn share one read index. Those that need the disk are submitted
+        //    last, in the order of their fair queue.
+        self.requests.serve(&mut self.cx);
+        self.requests.reads_mut().submit_queued(&mut self.cx);
+        Ok(())
+    }
+
+    /// Answers the requests whose deadline has passed.
+    pub(super) fn expire(&mut self) {
+        let Self { cx, requests, cluster, .. } = self;
+        if cx.admission.next_expiry_scan() <= cx.now {
+            let earliest = requests.expire(cx).min(cluster.expire(cx));
+            cx.admission.expiry_scanned(cx.now, earliest);
+        }
+    }
+
+    /// Applies a slice of the committed entries.
+    fn apply_committed(&mut self) -> Result<(), FatalError> {
+        let entries = self.cx.replica.next_slice(self.cx.now, &mut self.cx.out);
+        entries.map_or(Ok(()), |entries| self.apply(&entries))
+    }
+
+    fn apply(&mut self, entries: &[Entry]) -> Result<(), FatalError> {
+        self.requests.apply(&mut self.cx, entries, |cx, entry| self.cluster.applied(cx, entry))
+    }
+
+    /// Passes the completion of a job to its owner.
+    fn job_done(&mut self, done: Completion) -> Result<(), FatalError> {
+        let Self { cx, requests, cluster, .. } = self;
+        match cx.replica.jobs().done(done.id) {
+            None => match cx.replica.storage_job_done(
+                cx.now,
+                done,
+                &mut cx.admission.stages,
+                &mut cx.out,
+            )? {
+                Stored::Flushed(consequences) => {
+                    requests.follow(cx, consequences);
+                    cluster.maintenance_mut().advance(cx);
+                }
+                Stored::Installed { at, membership } => requests.installed(cx, at, membership),
+                Stored::Other(consequences) => requests.follow(cx, consequences),
+            },
+            Some(owner) if Applier::owns(owner) => {
+                if let Some(entries) =
+                    cx.replica.apply_job_done(cx.now, owner, done, &mut cx.out)?
+                {
+                    self.apply(&entries)?;
+                }
+            }
+            // After the other jobs, there is nothing new to apply.
+            Some(owner) => {
+                let unowned = self
+                    .serving_job_done(owner, done)
+                    .and_then(|done| self.cluster.job_done(&mut self.cx, owner, done));
+                assert!(unowned.is_none(), "the owner of a job is in no list of features");
+                return Ok(());
+            }
+        }
+        self.apply_committed()
+    }
+
+    /// Takes the completion of a job that serves a follower or a client. Returns any other one.
+    pub(super) fn serving_job_done(
+        &mut self,
+        owner: JobOwner,
+        done: Completion,
+    ) -> Option<Completion> {
+        let Self { cx, requests, .. } = self;
+        match cx.replica.job_done(cx.now, owner, done, &mut cx.out) {
+            Ok(consequences) => {
+                requests.follow(cx, consequences);
+                None
+            }
+            Err(done) => requests.job_done(cx, owner, done),
+        }
+    }
+
+    pub(super) fn request(&mut self, arrival: &Arrival, request: Request<'_>) {
+        let conn = arrival.origin.conn;
+        let cx = &mut self.cx;
+        if let Err(denied) = access::check(cx, arrival.caller(), &request) {
+            return cx.reply_unadmitted(arrival, denied);
+        }
+        let now = cx.now;
+        let response = match request {
+            Request::Auth(auth) => access::log_in(cx, conn, &auth),
+            Request::Hello(hello) => {
+                self.requests.writes_mut().forwarding_mut().redirect(conn, hello.redirect);
+                hello::reply(&cx.replica, now, &hello)
+            }
+            Request::Users => {
+                let replica = &cx.replica;
+                let users =
+                    replica.rows().users().status(replica.id().node, replica.requires_login());
+                Response::Users(status::json(&users))
+            }
+            Request::Regions => regions::reply(cx, conn),
+            Request::Ping => Response::Pong,
+            Request::Status => {
+                let state = cx.replica.state().name();
+                let status = report::status(self, now);
+                Response::Status(status::json(&report::StatusDocument { status, state }))
+            }
+            Request::Stats => Response::Stats(status::json(&report::stats(self, now))),
+            Request::Members => Response::Members(report::members_document(&self.cx.replica)),
+            // The driver knows the connections, and answers these before they reach the node.
+            Request::Trace(_)
+            | Request::Monitor(_)
+            | Request::Admin(AdminRequest::Disconnect(_)) => {
+                let message = "this server keeps no record of requests";
+                error_reply(ErrorCode::BadRequest, proto::Effect::None, message)
+            }
+            _ if barrier::refuses(&cx.replica, &request) => {
+                barrier::refusal(cx, proto::Effect::refused(arrival.opcode))
+            }
+            _ if cx.replica.phase() != Phase::Running
+                && !leadership::waits_for_leader(cx, arrival.opcode) =>
+            {
+                cx.refuse_stopping(arrival.opcode)
+            }
+            Request::Get { key, .. } if let Some(read) = BackupRead::of_key(key) => {
+                match self.cluster.backups_mut().admit(cx, arrival, read) {
+                    Ok(()) => return,
+                    Err(refused) => refused,
+                }
+            }
+            Request::Admin(command) => {
+                if let Err(refused) =
+                    self.cluster.admin_request(cx, &mut self.requests, arrival, command)
+                {
+                    cx.reply_unadmitted(arrival, refused);
+                }
+                return;
+            }
+            _ => match self.requests.admit(cx, arrival, request) {
+                Ok(()) => return,
+                Err(refused) => refused,
+            },
+        };
+        let cx = &mut self.cx;
+        if matches!(&response, Response::Error(error) if error.code == ErrorCode::Busy) {
+            let queued = cx.admission.queue().requests;
+            cx.admission.overload.refused(now, queued, cx.replica.trace_mut());
+        }
+        cx.reply_unadmitted(arrival, response);
+    }
+
+    /// Handles a message from another node. It has arrived no earlier than `after`.
+    pub(super) fn peer(&mut self, message: Message, cluster: ClusterUid, after: Nanos) {
+        let Self { cx, requests, .. } = self;
+        if !cx.replica.accepts(cluster, &message, &mut cx.out) {
+            return;
+        }
+        let Message { from, term, .. } = message;
+        let mut leaders_commit = None;
+        match &message.body {
+            Body::Propose(proposal) if proposal.number == 0 && message.check().is_ok() => {
+                self.cluster.take_unnumbered(cx, from, term, proposal);
+                return requests.forwarded_message(cx, message);
+            }
+            Body::Propose(_) | Body::ProposeReply(_) => {
+                return requests.forwarded_message(cx, message);
+            }
+            Body::Append(append) => {
+                // A heartbeat for another place in this log does not show where the replay ends.
+                let shows_end =
+                    !append.entries.is_empty() || append.prev.0 == cx.replica.log().last().0;
+                leaders_commit = Some((append.commit, shows_end));
+            }
+            Body::AppendReply(reply) => {
+                requests.writes_mut().throttle_mut().follower_reported(
+                    cx,
+                    from,
+                    term,
+                    reply.pressure,
+                );
+            }
+            _ => {}
+        }
+        requests.tell_raft(cx, raft::Event::Message(message));
+        // Only now is it known whether the sender is the leader of the present term.
+        if let Some((commit, shows_end)) = leaders_commit
+            && term == cx.replica.raft().term()
+        {
+            cx.freshness.leader_committed(&cx.replica, cx.now, after.min(cx.now), term, commit);
+            if shows_end {
+                cx.replica.find_replay_target(commit);
+            }
+        }
+    }
+
+    pub(super) fn connection_closed(&mut self, conn: u64) {
+        let Self { cx, requests, cluster, .. } = self;
+        cx.access.closed(conn);
+        cx.routers.remove(&conn);
+        cx.admission.connection_closed(conn);
+        requests.connection_closed(cx, conn);
+        cluster.connection_closed(cx, conn);
+    }
+
+    /// The server is to stop.
+    fn begin_drain(&mut self) {
+        let Self { cx, requests, cluster, .. } = self;
+        if cx.replica.phase() != Phase::Running {
+            return;
+        }
+        // The writes of this turn are already admitted. Raft replicates them before it transfers
+        // leadership.
+        requests.propose_last_turn(cx);
+        cx.replica.set_phase(Phase::Draining);
+        cluster.members_mut().cancel_introduction(cx);
+    }
+}
