@@ -26,6 +26,7 @@ mod borrowed;
 mod changes;
 mod covered;
 mod execution;
+mod measure;
 mod plan;
 mod refusal;
 mod result;

@@ -6,10 +6,11 @@
 //!   stays until a client clears it.
 
 use crate::call::Call;
+use crate::cluster::summary;
 use crate::messages::{AlarmMember, AlarmRequest, AlarmResponse};
 use crate::{Code, Status};
 use beachdb_base::access::AccessChange;
-use beachdb_proto::{Request, documents};
+use beachdb_proto::internal::Summary;
 
 const GET: i32 = 0;
 const ACTIVATE: i32 = 1;
@@ -19,13 +20,13 @@ const NOSPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
 /// The node's own alarms, with their reasons.
-fn own(status: &documents::Status) -> impl Iterator<Item = (i32, &String)> {
+fn own(status: &Summary) -> impl Iterator<Item = (i32, &String)> {
     let reasons = [(NOSPACE, &status.read_only), (CORRUPT, &status.read_fault)];
     reasons.into_iter().filter_map(|(alarm, reason)| Some((alarm, reason.as_ref()?)))
 }
 
 /// All alarms as the errors of Maintenance.Status.
-pub(crate) fn errors(status: &documents::Status) -> Vec<String> {
+pub(crate) fn errors(status: &Summary) -> Vec<String> {
     let raised = status.alarms.iter().map(|member| format!("memberID:{member} alarm:NOSPACE "));
     own(status).map(|(_, reason)| reason.clone()).chain(raised).collect()
 }
@@ -46,7 +47,8 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
             ));
         }
         (DEACTIVATE, NOSPACE) => {
-            let status: documents::Status = call.current_document(Request::Status).await?;
+            call.catch_up().await?;
+            let status = summary(call).await?;
             status.alarms.contains(&member_id).then_some(false)
         }
         (DEACTIVATE, _) => None,
@@ -61,7 +63,7 @@ pub(crate) async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmRes
 
 /// Lists the alarms without asking the leader, so that a node can always report its own alarms.
 async fn list(call: &Call, kind: i32) -> Result<AlarmResponse, Status> {
-    let status: documents::Status = call.document(Request::Status).await?;
+    let status = summary(call).await?;
     let own = own(&status).map(|(alarm, _)| (call.view().member_id, alarm));
     let all: std::collections::BTreeSet<_> =
         status.alarms.iter().map(|&member| (member, NOSPACE)).chain(own).collect();

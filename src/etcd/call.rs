@@ -5,23 +5,22 @@
 //! A waiting task registers its id for the event, and [`Calls`](crate::Calls) polls the task when
 //! the event occurs. A task may be polled spuriously, so every wait checks its condition.
 
+use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::login::{self, CallLogin, Logins};
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
 use crate::observer::{CallStart, EndedCalls};
 use crate::range::CountCache;
 use crate::route::Method;
-use crate::token::Credentials;
 use crate::{Code, Codec, Condition, NodeView, Opening, Output, Status};
-use beachdb_base::access::{AccessChange, SERVER_USER, Secret, SlowSalt};
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::access::AccessEntry;
+use beachdb_base::access::{AccessChange, SERVER_USER};
 use beachdb_base::change::Change;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
-use beachdb_base::txn::{Txn, TxnRef, TxnResult};
+use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::{
-    AdminRequest, AuthRequest, ErrorReply, LeaseIds, LeaseRequest, Request, Response,
-};
+use beachdb_proto::Response;
+use beachdb_proto::internal::{Description, Refusal, Reply, Subject};
 use bytes::Buf;
 use serde::de::DeserializeOwned;
 use slotmap::{Key, SlotMap};
@@ -37,8 +36,6 @@ const MAX_SHORT_MESSAGE_BYTES: usize = 3 << 19;
 /// A slow network may delay the request of a unary call. Its deadline is therefore extended by one
 /// second for each of this many received bytes.
 const BYTES_PER_S: usize = 64 << 10;
-/// The bytes that are counted for a request in addition to its keys and values.
-const REQUEST_BYTES: usize = 48;
 /// An idle connection keeps the memory for this many tasks at most.
 const KEPT_TASKS: usize = 512;
 
@@ -55,83 +52,10 @@ pub(crate) struct Task {
     pub call: CallId,
     /// `None` while it is polled.
     pub work: Option<Work>,
-    pub reply: Option<Response>,
+    /// The reply, with its memory.
+    pub reply: Option<(Reply, usize)>,
     /// The request id of the task's WATCH, while the node has not replied.
     pub watching: Option<u64>,
-}
-
-/// A request that owns its bytes.
-pub(crate) enum Ask {
-    Txn {
-        batch: WriteBatch,
-        is_stale: bool,
-    },
-    Watch {
-        from: SequenceNumber,
-        wait_ms: u32,
-        max_bytes: u32,
-        range: Rc<(Vec<u8>, Vec<u8>)>,
-        with_previous: bool,
-    },
-    Renew(Vec<[u8; 8]>),
-    Auth(Credentials),
-    /// The slow hash of a password. The server computes it without the node.
-    Stretch {
-        password: Vec<u8>,
-        salt: SlowSalt,
-    },
-    /// The page `/metrics`, which the server writes.
-    Metrics,
-    /// An encoded [`AccessChange`].
-    Access(Vec<u8>),
-    Other(Request<'static>),
-}
-
-impl Ask {
-    pub fn request(&self) -> Request<'_> {
-        match self {
-            Self::Txn { batch, is_stale: false } => {
-                Request::Txn(BatchRef::of_valid(batch.as_bytes()))
-            }
-            Self::Txn { batch, is_stale: true } => {
-                Request::StaleTxn(BatchRef::of_valid(batch.as_bytes()))
-            }
-            Self::Watch { from, wait_ms, max_bytes, range, .. } => Request::Watch {
-                from: *from,
-                wait_ms: *wait_ms,
-                max_bytes: *max_bytes,
-                start: &range.0,
-                end: &range.1,
-            },
-            Self::Renew(ids) => Request::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
-            Self::Stretch { .. } => unreachable!("the server hashes passwords without the node"),
-            Self::Metrics => unreachable!("the server writes its metrics without a request"),
-            Self::Auth(Credentials { user, password }) => {
-                Request::Auth(AuthRequest { user, token: Secret(password) })
-            }
-            Self::Access(change) => Request::Admin(AdminRequest::Access(Secret(change))),
-            Self::Other(request) => *request,
-        }
-    }
-
-    pub fn is_document(&self) -> bool {
-        matches!(self, Self::Metrics)
-            || matches!(self, Self::Other(request) if request.opcode().is_document())
-    }
-
-    pub fn bytes(&self) -> usize {
-        REQUEST_BYTES
-            + match self {
-                Self::Txn { batch, .. } => batch.as_bytes().len(),
-                Self::Watch { range, .. } => range.0.len() + range.1.len(),
-                Self::Renew(ids) => ids.as_flattened().len(),
-                Self::Access(change) => change.len(),
-                Self::Auth(Credentials { password, .. }) | Self::Stretch { password, .. } => {
-                    password.len()
-                }
-                Self::Other(_) | Self::Metrics => 0,
-            }
-    }
 }
 
 /// A request that awaits the node's reply.
@@ -149,6 +73,8 @@ pub(crate) struct Unsent {
     /// The id of its user; 0 without one.
     pub user: u64,
     pub ask: Ask,
+    /// Its share of [`Shared::held_bytes`].
+    pub bytes: usize,
     pub deadline: Nanos,
 }
 
@@ -219,7 +145,7 @@ pub(crate) struct Shared {
     pub counts: CountCache,
     /// The node's condition in the first run after the last probe was opened.
     pub condition: Condition,
-    /// See [`Backend::barrier`](crate::Backend::barrier).
+    /// See [`Health::barrier`](crate::internal::Health::barrier).
     pub barrier: Option<&'static str>,
     pub has_new_probe: bool,
     pub ended_calls: EndedCalls,
@@ -233,9 +159,10 @@ impl Shared {
 
     /// Queues a request for whose reply no task waits.
     pub fn send_detached(&mut self, user: u64, ask: Ask) {
-        self.held_bytes += ask.bytes();
+        let bytes = ask.memory_bytes();
+        self.held_bytes += bytes;
         let deadline = self.now.plus(DEFAULT_DEADLINE_MS * 1_000_000);
-        self.unsent.push_back(Unsent { task: TaskId::null(), user, ask, deadline });
+        self.unsent.push_back(Unsent { task: TaskId::null(), user, ask, bytes, deadline });
     }
 
     pub fn add_task(&mut self, call: CallId, work: Work) -> TaskId {
@@ -273,27 +200,32 @@ impl Shared {
         }
     }
 
-    pub fn keep_reply(&mut self, id: TaskId, response: &Response, is_server: bool) {
+    pub fn keep_reply(&mut self, id: TaskId, reply: Reply, is_server: bool) {
         let Some(task) = self.tasks.get_mut(id) else { return };
-        task.reply = Some(response.clone());
+        let is_served = !is_server && reply.code().is_none();
+        let bytes = match &reply {
+            Reply::Done(response) => reply_bytes(response),
+            Reply::Described(description) => description.memory_bytes(),
+            Reply::Refused(_) => 0,
+        };
+
+        task.reply = Some((reply, bytes));
         task.watching = None;
         let call = task.call;
-        let bytes = reply_bytes(response);
         self.held_bytes += bytes;
         self.reply_bytes += bytes;
         if let Some(call) = self.call(call) {
-            call.is_served |= !is_server && !matches!(response, Response::Error(_));
+            call.is_served |= is_served;
         }
         self.ready.push_back(id);
     }
 
-    fn take_reply(&mut self, id: TaskId) -> Option<Response> {
-        let response = self.tasks.get_mut(id)?.reply.take()?;
-        let bytes = reply_bytes(&response);
+    fn take_reply(&mut self, id: TaskId) -> Option<Reply> {
+        let (reply, bytes) = self.tasks.get_mut(id)?.reply.take()?;
         self.held_bytes -= bytes;
         self.reply_bytes -= bytes;
         debug_assert!(self.reply_bytes <= self.held_bytes);
-        Some(response)
+        Some(reply)
     }
 
     /// Ends a call without an output, and marks its tasks to be dropped. Returns `None` if the call
@@ -342,10 +274,7 @@ fn reply_bytes(response: &Response) -> usize {
         Response::Txn(result) => result.entry_bytes(),
         Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
         Response::Leases(reply) => reply.bytes(),
-        Response::Status(json)
-        | Response::Stats(json)
-        | Response::Members(json)
-        | Response::Users(json) => json.len(),
+        Response::Stats(page) => page.len(),
         Response::Stale { answer, .. } => reply_bytes(answer),
         _ => 0,
     }
@@ -644,8 +573,26 @@ impl Call {
     pub async fn ask_or(
         &self,
         ask: Ask,
-        translate: impl FnOnce(ErrorReply) -> Status,
+        translate: impl FnOnce(Refusal) -> Status,
     ) -> Result<Response, Status> {
+        match self.exchange(ask).await? {
+            Reply::Done(Response::Stale { answer, .. }) => Ok(*answer),
+            Reply::Done(response) => Ok(response),
+            Reply::Refused(refusal) => Err(translate(refusal)),
+            Reply::Described(_) => Err(unexpected()),
+        }
+    }
+
+    /// Asks the node to describe itself or its cluster.
+    pub async fn describe(&self, subject: Subject) -> Result<Description, Status> {
+        match self.exchange(Ask::Describe(subject)).await? {
+            Reply::Described(description) => Ok(*description),
+            Reply::Refused(refusal) => Err(refusal.into()),
+            Reply::Done(_) => Err(unexpected()),
+        }
+    }
+
+    async fn exchange(&self, ask: Ask) -> Result<Reply, Status> {
         if crate::outage::must_wait(self, &ask) {
             let deadline = if self.method.is_long() { Nanos::MAX } else { self.deadline };
             Box::pin(crate::outage::wait_for_leader(self, &ask, deadline)).await?;
@@ -658,56 +605,34 @@ impl Call {
             } else {
                 self.deadline
             };
-            shared.held_bytes += ask.bytes();
+            let bytes = ask.memory_bytes();
+            shared.held_bytes += bytes;
             let queue = if matches!(ask, Ask::Watch { .. }) {
                 &mut shared.unsent_watches
             } else {
                 &mut shared.unsent
             };
-            queue.push_back(Unsent { task: shared.running, user, ask, deadline });
+            queue.push_back(Unsent { task: shared.running, user, ask, bytes, deadline });
         }
-        match self.wait(Shared::take_reply).await {
-            Response::Error(error) => Err(translate(error)),
-            Response::Stale { answer, .. } => Ok(*answer),
-            response => Ok(response),
-        }
+        Ok(self.wait(Shared::take_reply).await)
     }
 
     /// Prepares a transaction that is sent if the task fails or is dropped.
-    pub fn undo_with(&self, batch: WriteBatch) -> Undo {
+    pub fn undo_with(&self, txn: Txn) -> Result<Undo, Status> {
         let user = self.user(&mut self.shared()).unwrap_or(0);
-        let ask = Ask::Txn { batch, is_stale: false };
-        Undo { held: self.hold(ask.bytes()), ask: Some(ask), user }
+        let ask = Ask::txn(txn, false, MAX_BATCH_OPS, false)?;
+        Ok(Undo { held: self.hold(ask.memory_bytes()), ask: Some(ask), user })
     }
 
-    /// The JSON document with which the node answers a request.
-    pub async fn document<T: DeserializeOwned>(
-        &self,
-        request: Request<'static>,
-    ) -> Result<T, Status> {
-        match self.ask(Ask::Other(request)).await? {
-            Response::Status(json)
-            | Response::Stats(json)
-            | Response::Members(json)
-            | Response::Users(json) => serde_json::from_str(&json).map_err(|_| unexpected()),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Like [`Call::document`], but the node first applies every acknowledged change.
-    pub async fn current_document<T: DeserializeOwned>(
-        &self,
-        request: Request<'static>,
-    ) -> Result<T, Status> {
-        self.commit(Txn::default(), false).await?;
-        self.document(request).await
+    /// Waits until this node has applied every acknowledged change.
+    pub async fn catch_up(&self) -> Result<(), Status> {
+        self.commit(Txn::default(), false).await.map(drop)
     }
 
     /// Changes users, roles, or alarms.
     pub async fn change_access(&self, change: AccessChange) -> Result<HeaderResponse, Status> {
-        let encoded = change.encode();
         // The encoder does not check the limits.
-        match AccessChange::decode(&encoded) {
+        match AccessChange::decode(&change.encode()) {
             Ok(decoded) if decoded == change => {}
             Ok(_) => return Err(Status::TOO_LARGE),
             Err(error) => return Err(Status::own(Code::InvalidArgument, error)),
@@ -717,22 +642,14 @@ impl Call {
             // would fail.
             crate::watch::history_floor(self, Rc::new((Vec::new(), vec![0]))).await?;
         }
-        self.ask(Ask::Access(encoded)).await?;
+        self.ask(Ask::Change(AccessEntry::Change(change).into())).await?;
         Ok(HeaderResponse { header: self.last_header() })
     }
 
     /// Executes a transaction. With `is_stale`, a read-only transaction reads this node's state
     /// without asking the leader.
-    pub async fn commit(
-        &self,
-        txn: impl Into<TxnRef<'_>>,
-        is_stale: bool,
-    ) -> Result<TxnResult, Status> {
-        let txn = txn.into();
-        txn.check(true, self.view().max_txn_ops.min(MAX_BATCH_OPS))?;
-        let batch = WriteBatch::txn_request(&txn)?;
-        let ask = Ask::Txn { batch, is_stale: is_stale && !txn.outline.has_changes() };
-        drop(txn);
+    pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
+        let ask = Ask::txn(txn, true, self.view().max_txn_ops.min(MAX_BATCH_OPS), is_stale)?;
         match self.ask(ask).await? {
             Response::Txn(result) => Ok(result),
             _ => Err(unexpected()),

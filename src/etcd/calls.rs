@@ -9,19 +9,22 @@
 //!   Watches do not count.
 //! - [`Calls::held_bytes`] counts all memory whose size a client controls.
 
-use crate::call::{Ask, Call, CallId, CallState, Sent, Shared, Unsent};
+use crate::ask::Ask;
+use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent};
+use crate::internal::NodePort;
 use crate::login::Logins;
 use crate::observer::CallStart;
 use crate::route::Method;
 use crate::{
-    CallObserver, Code, Codec, Condition, LoginInputs, Opening, Refusal, Rope, Status, alarm,
-    cluster, election, kv, lease, login, members, probe, range, roles, snapshot, users, watch,
+    CallObserver, Code, Codec, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease,
+    login, members, probe, range, roles, snapshot, users, watch,
 };
-use beachdb_base::access::{Account, AccountKey, SERVER_USER, SlowSalt};
+use beachdb_base::access::SERVER_USER;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::txn::Txn;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_proto::{Request, Response};
+use beachdb_proto::Response;
+use beachdb_proto::internal::Reply;
 use bytes::Bytes;
 use slotmap::Key;
 use std::cell::RefCell;
@@ -73,53 +76,6 @@ pub struct NodeView {
     pub is_tls: bool,
     /// Whether the nodes use TLS.
     pub is_peer_tls: bool,
-}
-
-/// The node, as one connection sees it.
-pub trait Backend {
-    /// Its state now.
-    fn view(&self) -> NodeView;
-    /// Sends a request, whose size is `bytes`. Its reply comes through [`Calls::reply`].
-    fn request(&mut self, id: u64, request: Request<'_>, deadline: Nanos, bytes: usize);
-    /// Makes the node answer immediately: a watch without a change, or a list of leases without
-    /// asking the leader.
-    fn end_wait(&mut self, id: u64);
-    /// The next request is a watch whose reply must begin with the previous values of its keys.
-    fn include_previous(&mut self, id: u64);
-    /// Looks up a user. By default there are no users, and the following methods have no effect.
-    fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
-        None
-    }
-    /// The next requests belong to the user with this id. The id 0 means that they have no login.
-    fn act_as(&mut self, _user: u64) {}
-    /// The time in seconds since 1970.
-    fn unix_s(&self) -> u64 {
-        0
-    }
-    /// The inputs for a new token or password. The random bits differ in each call.
-    fn login_inputs(&mut self) -> LoginInputs {
-        LoginInputs::default()
-    }
-    /// Computes the slow hash of a password, which arrives through [`Calls::reply`] as a
-    /// [`Response::Value`]. It is called only if [`LoginInputs::has_login_tokens`].
-    fn stretch(&mut self, _id: u64, _password: &[u8], _salt: SlowSalt) {}
-    /// The state that probes report.
-    fn condition(&self) -> Condition {
-        Condition::default()
-    }
-
-    /// The name of the node's state, if it refuses linearizable requests even with a leader.
-    fn barrier(&self) -> Option<&'static str> {
-        None
-    }
-    /// The page `/metrics`.
-    fn metrics(&self) -> String {
-        String::new()
-    }
-    /// Who counts the ended calls.
-    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
-        None
-    }
 }
 
 /// What the client of a call receives.
@@ -219,11 +175,12 @@ impl Calls {
     }
 
     /// Delivers the node's reply to a request.
-    pub fn reply(&mut self, id: u64, response: &Response) {
+    #[doc(hidden)]
+    pub fn deliver(&mut self, id: u64, reply: Reply) {
         let shared = &mut *self.shared.borrow_mut();
         let Some(Sent { task, is_watch, is_server }) = shared.sent.remove(&id) else { return };
         self.working -= usize::from(!is_watch);
-        shared.keep_reply(task, response, is_server);
+        shared.keep_reply(task, reply, is_server);
     }
 
     /// Wakes the tasks that sleep before a retry or until a deadline.
@@ -246,7 +203,8 @@ impl Calls {
     }
 
     /// Lets the tasks continue, and passes their requests to the node.
-    pub fn run(&mut self, now: Nanos, node: &mut impl Backend) {
+    #[doc(hidden)]
+    pub fn poll(&mut self, now: Nanos, node: &mut dyn NodePort) {
         let barrier = node.barrier();
         if barrier.is_some() {
             self.end_endless();
@@ -279,15 +237,15 @@ impl Calls {
         // 3. Send the requests. The node writes a document immediately, and it can have megabytes,
         //    so a run asks for at most one.
         let mut has_asked_for_document = false;
-        while let Some(Unsent { task, user, ask, deadline }) = shared
+        while let Some(Unsent { task, user, ask, bytes, deadline }) = shared
             .unsent
             .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_document)
             .or_else(|| shared.unsent_watches.pop_front())
         {
-            shared.held_bytes -= ask.bytes();
+            shared.held_bytes -= bytes;
             has_asked_for_document |= ask.is_document();
             if matches!(ask, Ask::Metrics) {
-                shared.keep_reply(task, &Response::Stats(node.metrics()), true);
+                shared.keep_reply(task, Response::Stats(node.metrics()).into(), true);
             } else if task.is_null() || shared.tasks.contains_key(task) {
                 shared.last_request += 1;
                 let id = shared.last_request;
@@ -300,14 +258,8 @@ impl Calls {
                 if let Ask::Stretch { password, salt } = &ask {
                     node.stretch(id, password, *salt);
                 } else {
-                    shared.logins.act_as(node, user);
-                    if matches!(ask, Ask::Watch { with_previous: true, .. }) {
-                        node.include_previous(id);
-                    }
-                    node.request(id, ask.request(), deadline, ask.bytes());
-                }
-                if lease::is_list(&ask) {
-                    node.end_wait(id);
+                    let user = shared.logins.note_user(node, user);
+                    ask.submit(node, id, user, now, deadline);
                 }
             }
         }
@@ -323,7 +275,8 @@ impl Calls {
 
     /// Tells the node about a user who is still valid, if an open call has one. The node knows only
     /// the last user of a connection. That user may have been deleted.
-    pub fn find_user(&mut self, node: &mut impl Backend) {
+    #[doc(hidden)]
+    pub fn note_valid_user(&mut self, node: &mut dyn NodePort) {
         let shared = &mut *self.shared.borrow_mut();
         Logins::look_up_again(shared);
         Logins::run(shared, node);

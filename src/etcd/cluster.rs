@@ -1,6 +1,7 @@
 //! The services Maintenance and Health, and the pages `/version` and `/metrics`.
 
-use crate::call::{Ask, Call, unexpected};
+use crate::ask::Ask;
+use crate::call::{Call, unexpected};
 use crate::messages::{
     Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, MoveLeaderRequest,
     StatusResponse,
@@ -9,23 +10,28 @@ use crate::probe::read_failure;
 use crate::range::{Read, after, check_kept};
 use crate::{Code, ETCD_VERSION, Output, Status, watch};
 use beachdb_base::{NodeId, SequenceNumber, checksum};
-use beachdb_proto::documents::{self, Members, Stats};
-use beachdb_proto::{AdminRequest, Request, Response};
+use beachdb_proto::internal::{Description, Subject, Summary};
+use beachdb_proto::{AdminRequest, Response};
 use bytes::Bytes;
 
 const SERVING: i32 = 1;
 const NOT_SERVING: i32 = 2;
 
+pub(crate) async fn summary(call: &Call) -> Result<Summary, Status> {
+    match call.describe(Subject::Status).await? {
+        Description::Status(summary) => Ok(summary),
+        _ => Err(unexpected()),
+    }
+}
+
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    // The memory of a parsed document is not counted, so the task keeps none across a wait.
-    let table_bytes = call.document::<Stats>(Request::Stats).await?.engine.table_bytes;
-    let is_learner = {
-        let Members { members, .. } = call.document(Request::Members).await?;
-        members.iter().any(|member| member.node == call.view().member_id && member.is_learner())
+    let Description::Stats { table_bytes } = call.describe(Subject::Stats).await? else {
+        return Err(unexpected());
     };
-    let status: documents::Status = call.document(Request::Status).await?;
-    let memtable_bytes = status.memory.as_ref().map_or(0, |memory| memory.memtable_bytes);
-    let db_size = (table_bytes.unwrap_or(0) + memtable_bytes) as i64;
+    let is_learner = crate::members::is_learner(call).await?;
+    let status = summary(call).await?;
+
+    let db_size = (table_bytes + status.memtable_bytes) as i64;
     let mut errors = crate::alarm::errors(&status);
     errors.extend(status.leader.is_none().then(|| Status::NO_LEADER.message.into_owned()));
     errors.extend(call.shared().barrier.map(crate::probe::in_state));
@@ -34,9 +40,9 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
         version: ETCD_VERSION.to_owned(),
         db_size,
         leader: status.leader.unwrap_or(0),
-        raft_index: status.commit.unwrap_or(0),
-        raft_term: status.term.unwrap_or(0),
-        raft_applied_index: status.applied.unwrap_or(0),
+        raft_index: status.commit,
+        raft_term: status.term,
+        raft_applied_index: status.applied,
         errors,
         db_size_in_use: db_size,
         is_learner,
@@ -45,7 +51,7 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
 
 /// Starts a compaction of all tables.
 pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
-    call.ask(Ask::Other(Request::Admin(AdminRequest::Compact { start: b"", end: b"" }))).await?;
+    call.ask(Ask::Admin(AdminRequest::Compact { start: b"", end: b"" })).await?;
     Ok(HeaderResponse { header: None })
 }
 
@@ -61,7 +67,7 @@ pub(crate) async fn move_leader(
         return Err(bad_target);
     }
     let transfer = AdminRequest::Transfer(Some(NodeId(request.target_id)));
-    match call.ask(Ask::Other(Request::Admin(transfer))).await {
+    match call.ask(Ask::Admin(transfer)).await {
         Ok(_) => {}
         // In etcd, the leader may name itself.
         Err(status) if status.code == Code::InvalidArgument => {

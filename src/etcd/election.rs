@@ -14,7 +14,8 @@
 //! - Such a call never deletes the oldest key, because another call with the same lease may have
 //!   succeeded.
 
-use crate::call::{Ask, Call, unexpected};
+use crate::ask::Ask;
+use crate::call::{Call, unexpected};
 use crate::messages::{
     CampaignResponse, DeleteRangeRequest, HeaderResponse, KeyValue, LeaderKey, LeaderResponse,
     LeaseGrantRequest, LockResponse, ProclaimRequest, QueueRequest, RangeRequest, ResponseHeader,
@@ -23,7 +24,7 @@ use crate::messages::{
 use crate::range::{self, BY_CREATE, DESCEND, NO_ORDER, RangePage, Read};
 use crate::watch::WAIT_MS;
 use crate::{Code, Status, kv, lease};
-use beachdb_base::batch::{WriteBatch, prefix_end};
+use beachdb_base::batch::prefix_end;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::Response;
@@ -179,7 +180,7 @@ async fn wait_until_first(
     call: &Call,
     place: &LeaderKey,
 ) -> Result<Option<ResponseHeader>, Status> {
-    let undo = call.undo_with(WriteBatch::txn(&withdrawal(place))?);
+    let undo = call.undo_with(withdrawal(place))?;
     loop {
         let waited = match predecessor(call, place).await {
             Ok((Some(key), revision)) if !beachdb_base::planted!(LockSkipsQueue) => {

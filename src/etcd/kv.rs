@@ -7,7 +7,8 @@
 //!  an empty range              ─▶ no operation
 //! ```
 
-use crate::call::{Ask, Call, MemoryReservation, unexpected};
+use crate::ask::Ask;
+use crate::call::{Call, MemoryReservation, unexpected};
 use crate::codec::{Body, PagedList, Reply};
 use crate::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Empty, HeaderResponse,
@@ -18,11 +19,10 @@ use crate::range::{self, KVS, RangePage, Read, Selection, bound, key_value, keys
 use crate::{Code, Codec, NodeView, Status, lease};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::txn::{
-    Compare, CompareIs, CompareTarget, OpResult, ReadPart, Txn, TxnOp, TxnRef, TxnResult,
-    TxnSummary,
+    Compare, CompareIs, CompareTarget, OpResult, ReadPart, Txn, TxnOp, TxnResult, TxnSummary,
 };
 use beachdb_base::{LeaseId, SequenceNumber};
-use beachdb_proto::{AdminRequest, Request};
+use beachdb_proto::AdminRequest;
 use std::collections::BTreeMap;
 
 /// The field `prev_kvs` of a response.
@@ -33,8 +33,8 @@ const FIRST_REVISION: SequenceNumber = SequenceNumber(1);
 const FEW_OPS_BYTES: usize = 8 << 10;
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
-    let mut txn = TxnRef::default();
-    translate_put(&request, &mut txn.outline.then_ops, &mut txn.values)?;
+    let mut txn = Txn::default();
+    translate_put(&request, &mut txn.then_ops)?;
     let TxnResult { seq, ops, .. } = match call.commit(txn, false).await {
         // Outside a transaction, etcd reports a missing lease before a missing key.
         Err(status) if status == Status::KEY_NOT_FOUND && request.lease != 0 => {
@@ -160,7 +160,7 @@ async fn txn(call: &Call, request: TxnRequest) -> Result<(TxnResponse, Lists), S
     };
     held.add(result_bytes(&result));
     let executed = match has_more(&result) {
-        true => Some(Box::new((translation.txn(&request)?.outline, summary(&result)))),
+        true => Some(Box::new((translation.txn(&request)?, summary(&result)))),
         false => None,
     };
     let mut results = Results {
@@ -301,16 +301,7 @@ impl Translation {
         })
     }
 
-    fn txn(self, request: &TxnRequest) -> Result<TxnRef<'_>, Status> {
-        let mut values = Vec::new();
-        Ok(TxnRef { outline: self.outline(request, &mut values)?, values })
-    }
-
-    fn outline<'a>(
-        self,
-        request: &'a TxnRequest,
-        values: &mut Vec<&'a [u8]>,
-    ) -> Result<Txn, Status> {
+    fn txn(self, request: &TxnRequest) -> Result<Txn, Status> {
         let mut txn = Txn::default();
         for compare in &request.compare {
             txn.compares.extend(translate_compare(compare)?);
@@ -318,22 +309,17 @@ impl Translation {
         for (ops, list) in
             [(&request.success, &mut txn.then_ops), (&request.failure, &mut txn.else_ops)]
         {
-            ops.iter().try_for_each(|op| self.op(op, list, values))?;
+            ops.iter().try_for_each(|op| self.op(op, list))?;
         }
         Ok(txn)
     }
 
-    fn op<'a>(
-        self,
-        op: &'a RequestOp,
-        ops: &mut Vec<TxnOp>,
-        values: &mut Vec<&'a [u8]>,
-    ) -> Result<(), Status> {
+    fn op(self, op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
         match op {
             RequestOp { request_range: Some(range), .. } => {
                 ops.extend(self.read(range)?.0.as_ref().map(Read::op))
             }
-            RequestOp { request_put: Some(put), .. } => translate_put(put, ops, values)?,
+            RequestOp { request_put: Some(put), .. } => translate_put(put, ops)?,
             RequestOp { request_delete_range: Some(delete), .. } => {
                 let previous = previous(delete.prev_kv, &delete.key, &delete.range_end)?;
                 ops.extend(previous.as_ref().map(Read::op));
@@ -342,9 +328,7 @@ impl Translation {
                     (start, Some(end)) => TxnOp::DeleteEach { start, end },
                 }));
             }
-            RequestOp { request_txn: Some(txn), .. } => {
-                ops.push(TxnOp::Txn(self.outline(txn, values)?))
-            }
+            RequestOp { request_txn: Some(txn), .. } => ops.push(TxnOp::Txn(self.txn(txn)?)),
             _ => return Err(Status::KEY_NOT_FOUND),
         }
         Ok(())
@@ -410,11 +394,7 @@ fn previous(prev_kv: bool, key: &[u8], range_end: &[u8]) -> Result<Option<Read>,
     Ok(keys.map(|keys| Read::all(keys, SequenceNumber::ZERO)))
 }
 
-fn translate_put<'a>(
-    put: &'a PutRequest,
-    ops: &mut Vec<TxnOp>,
-    values: &mut Vec<&'a [u8]>,
-) -> Result<(), Status> {
+fn translate_put(put: &PutRequest, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
     ops.extend(previous(put.prev_kv, &put.key, &[])?.as_ref().map(Read::op));
     let key = put.key.to_vec();
     let value = &put.value[..];
@@ -423,10 +403,7 @@ fn translate_put<'a>(
         _ if key.is_empty() => return Err(Status::EMPTY_KEY),
         (true, _) if !value.is_empty() => return Err(Status::VALUE_PROVIDED),
         (_, true) if put.lease != 0 => return Err(Status::LEASE_PROVIDED),
-        (false, false) => {
-            values.push(value);
-            TxnOp::Put { key, value: Vec::new(), lease }
-        }
+        (false, false) => TxnOp::Put { key, value: value.to_vec(), lease },
         (keeps_value, keeps_lease) => TxnOp::Update {
             key,
             value: (!keeps_value).then(|| value.to_vec()),
@@ -601,7 +578,7 @@ pub(crate) async fn compact(
         None => {}
         Some(true) => return Err(Status::COMPACTED),
         Some(false) => {
-            let trim = Ask::Other(Request::Admin(AdminRequest::TrimHistory(revision)));
+            let trim = Ask::Admin(AdminRequest::TrimHistory(revision));
             match call.ask(trim).await {
                 Err(_) if is_compacted() == Some(true) => return Err(Status::COMPACTED),
                 result => drop(result?),

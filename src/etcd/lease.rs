@@ -1,6 +1,7 @@
 //! The service Lease. etcd counts in seconds, and its ids are signed.
 
-use crate::call::{Ask, Call, unexpected};
+use crate::ask::Ask;
+use crate::call::{Call, unexpected};
 use crate::messages::{
     self, Empty, HeaderResponse, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
@@ -8,17 +9,13 @@ use crate::messages::{
 use crate::{Status, outage};
 use beachdb_base::LeaseId;
 use beachdb_base::limits::{MAX_LEASE_TTL_MS, MAX_REQUEST_LEASES};
-use beachdb_proto::{LeaseInfo, LeaseReply, LeaseRequest, Request, Response};
+use beachdb_proto::{LeaseInfo, LeaseReply, LeaseRequest, Response};
 
 async fn leases(call: &Call, ask: Ask) -> Result<LeaseReply, Status> {
     match call.ask(ask).await? {
         Response::Leases(reply) => Ok(reply),
         _ => Err(unexpected()),
     }
-}
-
-const fn ask(request: LeaseRequest<'static>) -> Ask {
-    Ask::Other(Request::Lease(request))
 }
 
 /// Rounds down, so that no client overestimates its lease.
@@ -43,7 +40,7 @@ pub(crate) async fn grant(
     }
     let id = LeaseId(request.id as u64);
     let ttl_ms = request.ttl.max(0) as u64 * 1_000;
-    let reply = leases(call, ask(LeaseRequest::Grant { id, ttl_ms })).await?;
+    let reply = leases(call, Ask::Lease(LeaseRequest::Grant { id, ttl_ms })).await?;
     Ok(response(call, &reply, reply.leases.first().ok_or_else(unexpected)?))
 }
 
@@ -51,7 +48,7 @@ pub(crate) async fn revoke(
     call: &Call,
     request: messages::LeaseId,
 ) -> Result<HeaderResponse, Status> {
-    match call.ask(ask(LeaseRequest::Revoke(LeaseId(request.id as u64)))).await? {
+    match call.ask(Ask::Lease(LeaseRequest::Revoke(LeaseId(request.id as u64)))).await? {
         Response::Written { last_seq, .. } => Ok(HeaderResponse { header: call.header(last_seq) }),
         _ => Err(unexpected()),
     }
@@ -78,7 +75,7 @@ pub(crate) async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let LeaseTimeToLiveRequest { id, keys: with_keys } = request;
-    match leases(call, ask(LeaseRequest::Get { id: LeaseId(id as u64), with_keys })).await {
+    match leases(call, Ask::Lease(LeaseRequest::Get { id: LeaseId(id as u64), with_keys })).await {
         Ok(LeaseReply { seq, leases, keys, .. }) => {
             let lease = leases.first().ok_or_else(unexpected)?;
             // Some time has always passed since the grant, and clients expect to see it.
@@ -109,18 +106,13 @@ pub(crate) async fn list(call: &Call, _: Empty) -> Result<LeaseLeasesResponse, S
     Ok(LeaseLeasesResponse { header: call.header(seq), leases })
 }
 
-/// Whether this is a request for a page of leases. The node answers it from its own state.
-pub(crate) const fn is_list(ask: &Ask) -> bool {
-    matches!(ask, Ask::Other(Request::Lease(LeaseRequest::List { .. })))
-}
-
 /// All leases that the user may see.
 pub(crate) async fn all(call: &Call) -> Result<LeaseReply, Status> {
     let mut all = Vec::<LeaseInfo>::new();
     let mut held = call.hold(0);
     loop {
         let after = all.last().map_or(LeaseId::ZERO, |last| last.id);
-        let page = leases(call, ask(LeaseRequest::List { after })).await?;
+        let page = leases(call, Ask::Lease(LeaseRequest::List { after })).await?;
         held.add(page.bytes());
         all.extend(&page.leases);
         if !page.more {

@@ -2,7 +2,7 @@
 //! the server supplies the bytes and the time.
 //!
 //! ```text
-//!  HTTP/2 or HTTP/1.1 ─▶ route ─▶ Calls ─▶ a task for each call ─▶ BeachDB's requests ─▶ node
+//!  HTTP/2 or HTTP/1.1 ─▶ route ─▶ Calls ─▶ a task for each call ─▶ commands ───────────▶ node
 //!                                   ▲                                                     │
 //!  Output ◀─────────────────────────┴───────────────────── replies ◀──────────────────────┘
 //! ```
@@ -16,6 +16,8 @@
 //! | `status` | etcd's errors |
 //! | `calls` | [`Calls`]: the calls of one connection, and their tasks |
 //! | `call` | what a task can wait for |
+//! | `ask` | what a task can ask of the node |
+//! | `internal`, `compat` | the interface to the node; [`Backend`], its released form |
 //! | `outage` | calls at a node that is starting or has no leader |
 //! | `timeout` | the time limit that a client sets for a call that waits |
 //! | `kv`, `range` | Put, DeleteRange, Txn, Compact; Range |
@@ -32,18 +34,22 @@
 //! A *revision* is a sequence number, and every call of the service KV is one transaction. The node
 //! therefore applies its rights, limits, and deadlines to these calls as to all other requests.
 //!
-//! A task is an `async fn`, because one call may need several requests. [`Calls::run`] polls a task
+//! A task is an `async fn`, because one call may need several requests. [`Calls`] polls a task
 //! when its reply has arrived. There is no runtime and no thread, so the same inputs give the same
 //! outputs.
 
 mod alarm;
+mod ask;
 mod bolt;
 mod call;
 mod calls;
 mod cluster;
 mod codec;
+mod compat;
 mod election;
 mod events;
+#[doc(hidden)]
+pub mod internal;
 mod json;
 mod kv;
 mod lease;
@@ -65,8 +71,9 @@ mod watch;
 
 pub use bolt::Source;
 pub use call::CallId;
-pub use calls::{Backend, Calls, NodeView, Output};
+pub use calls::{Calls, NodeView, Output};
 pub use codec::{Codec, Rope};
+pub use compat::Backend;
 pub use observer::{CallObserver, GrpcMethod};
 pub use probe::{Condition, Probe, ReadFailures};
 pub use route::{Head, Opening, Refusal, host_name, is_etcd_path, route};

@@ -7,15 +7,17 @@
 //! - A token is reported as invalid only after the node has applied all acknowledged logins.
 //! - An open call counts as a use of its token.
 
-use crate::call::{Ask, Call, CallId, Shared, unexpected};
+use crate::ask::Ask;
+use crate::call::{Call, CallId, Shared, unexpected};
+use crate::internal::Accounts;
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
 use crate::token::{Credentials, LoginInputs, SealedToken};
 use crate::{Backend, Code, Status};
+use beachdb_base::access::AccessEntry;
 use beachdb_base::access::{
     Account, AccountKey, SERVER_USER, SlowSalt, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash,
     TokenUse, Verifier,
 };
-use beachdb_base::txn::Txn;
 use beachdb_proto::Response;
 use std::collections::BTreeSet;
 
@@ -54,8 +56,8 @@ pub(crate) struct Logins {
     pending: Vec<CallId>,
     /// The user of the client's certificate.
     certified: Option<Account>,
-    /// The user whose requests the node expects; 0 for none.
-    acting: u64,
+    /// The user of the last call; 0 for none.
+    last_user: u64,
     /// The time of the last lookup, in seconds since 1970.
     unix_s: u64,
     /// The tokens whose use was sent to the node since the last periodic lookup, each with the time
@@ -76,13 +78,18 @@ impl Logins {
         !self.pending.is_empty()
     }
 
-    /// Makes the node take the next requests as those of `user`.
-    pub fn act_as(&mut self, node: &mut impl Backend, user: u64) {
-        let previous = std::mem::replace(&mut self.acting, user);
-        let is_between_users = ![previous, user].iter().any(|id| matches!(*id, 0 | SERVER_USER));
-        if previous != user && !(beachdb_base::planted!(UserOfPreviousCall) && is_between_users) {
-            node.act_as(user);
+    /// Reports the user of a call to the server, unless the last call had the same one. Returns the
+    /// user.
+    pub fn note_user(&mut self, node: &mut dyn Accounts, user: u64) -> u64 {
+        let is_between_users =
+            ![self.last_user, user].iter().any(|id| matches!(*id, 0 | SERVER_USER));
+        if self.last_user != user
+            && !(beachdb_base::planted!(UserOfPreviousCall) && is_between_users)
+        {
+            self.last_user = user;
+            node.note_user(user);
         }
+        self.last_user
     }
 
     pub fn tick(shared: &mut Shared) {
@@ -101,11 +108,11 @@ impl Logins {
     }
 
     /// Answers the pending lookups, and records the use of their tokens.
-    pub fn run(shared: &mut Shared, node: &mut impl Backend) {
+    pub fn run(shared: &mut Shared, node: &mut dyn Accounts) {
         shared.logins.certified = node.account(AccountKey::Certificate);
         if let Some(id) = shared.logins.certified.as_ref().map(|account| account.id) {
             // The limits for clients without a login end now.
-            shared.logins.act_as(node, id);
+            shared.logins.note_user(node, id);
         }
         if shared.logins.pending.is_empty() {
             return;
@@ -130,7 +137,7 @@ impl Logins {
             }
             let (None, Some(token), Some(account)) = (name, &login.token, found) else { continue };
             // The limits for clients without a login end now, even if the request is incomplete.
-            shared.logins.act_as(node, account.id);
+            shared.logins.note_user(node, account.id);
             if account
                 .used_s
                 .is_some_and(|used_s| unix_s.saturating_sub(used_s) >= TOKEN_USE_STEP_S)
@@ -138,14 +145,15 @@ impl Logins {
                 && shared.logins.recorded.insert((hash, account.used_s))
             {
                 let change = token_use(account, hash, unix_s);
-                shared.send_detached(SERVER_USER, Ask::Access(change.encode()));
+                shared
+                    .send_detached(SERVER_USER, Ask::Change(AccessEntry::TokenUse(change).into()));
             }
         }
     }
 }
 
 /// The user of a valid token.
-fn account_of(node: &impl Backend, token: &str, unix_s: u64) -> Option<Account> {
+fn account_of(node: &dyn Accounts, token: &str, unix_s: u64) -> Option<Account> {
     match SealedToken::parse(token) {
         Some(sealed) => node
             .account(AccountKey::Name(sealed.user()))
@@ -199,7 +207,7 @@ pub(crate) async fn inputs(
 
 /// Waits until this node has applied all acknowledged changes.
 async fn catch_up(call: &Call) -> Result<(), Status> {
-    call.as_server().commit(Txn::default(), false).await.map(drop).map_err(retryable)
+    call.as_server().catch_up().await.map_err(retryable)
 }
 
 /// A client retries a login only if the node is unavailable.
@@ -296,7 +304,7 @@ pub(crate) async fn authenticate(
     let token = inputs.token();
     let change =
         TokenUse { is_new: true, rehashed, ..token_use(account, TokenHash::of(&token), unix_s) };
-    match server.ask(Ask::Access(change.encode())).await {
+    match server.ask(Ask::Change(AccessEntry::TokenUse(change).into())).await {
         Ok(_) => Ok(respond(call, token).await),
         // The password was changed in the meantime.
         Err(status) if status == Status::USER_NOT_FOUND => Err(Status::AUTH_FAILED),

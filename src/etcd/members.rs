@@ -9,19 +9,20 @@
 //!                                                      └─ not in time ─▶ withdraw ─▶ error
 //! ```
 
-use crate::call::{Ask, Call, unexpected};
+use crate::ask::Ask;
+use crate::call::{Call, unexpected};
 use crate::messages::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
     MemberRequest,
 };
 use crate::{Code, NodeView, Status};
+use beachdb_base::MemberRole;
+use beachdb_base::access::AccessEntry;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::address::Address;
 use beachdb_base::limits::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
-use beachdb_base::txn::Txn;
 use beachdb_base::{NodeId, ReplicaId, SequenceNumber};
-use beachdb_proto::Request;
-use beachdb_proto::documents::Members;
+use beachdb_proto::internal::{Description, MemberList, RosterLine, Subject};
 
 /// How long a call waits for the leader to make its change. etcdctl gives up after 5 s.
 const PATIENCE_NS: u64 = 2_500_000_000;
@@ -69,46 +70,55 @@ impl Entry {
 
 impl List {
     async fn read(call: &Call) -> Result<Self, Status> {
-        let document: Members = call.document(Request::Members).await?;
-        let Members { members, roster, committed, .. } = &document;
-        let will_vote =
-            |pending: &Option<String>| matches!(pending.as_deref(), Some("voter" | "initial"));
+        let Description::Members(MemberList { members, roster, is_committed }) =
+            call.describe(Subject::Members).await?
+        else {
+            return Err(unexpected());
+        };
+
+        // The roster still plans a new member until its addition is applied.
         let mut entries = Vec::new();
-        for member in members {
-            let incarnation =
-                u64::from_str_radix(&member.incarnation, 16).map_err(|_| unexpected())?;
-            // The roster lags behind a change of members until that change is applied.
-            let own = roster.iter().find(|it| {
-                it.node == member.node
-                    || it.planned_at == member.peer_address && !it.planned_at.is_empty()
+        for RosterLine { node, planned_at, will_vote, .. } in &roster {
+            let Some(address) = planned_at else { continue };
+            if members.iter().all(|member| member.peer_address != *address) {
+                entries.push(Entry {
+                    replica: ReplicaId { node: *node, incarnation: 0 },
+                    // An empty name marks a member that has not started.
+                    name: String::new(),
+                    peer_address: address.clone(),
+                    client_address: String::new(),
+                    is_voter: false,
+                    will_vote: *will_vote,
+                });
+            }
+        }
+
+        for beachdb_base::Member { replica, role, peer_address, client_address } in members {
+            let line = roster.iter().find(|line| {
+                line.node == replica.node || line.planned_at.as_ref() == Some(&peer_address)
             });
-            let name = own.map(|it| it.name.clone()).filter(|name| !name.is_empty());
+            let name = match line {
+                Some(line) if !line.name.is_empty() => line.name.clone(),
+                _ => default_name(replica.node, &peer_address),
+            };
+            let is_voter = role == MemberRole::Voter;
+            let will_vote = line.is_some_and(|line| line.will_vote);
             entries.push(Entry {
-                replica: ReplicaId { node: NodeId(member.node), incarnation },
-                name: name
-                    .unwrap_or_else(|| default_name(NodeId(member.node), &member.peer_address)),
-                peer_address: member.peer_address.clone(),
-                client_address: member.client_address.clone(),
-                is_voter: !member.is_learner(),
-                will_vote: own.is_some_and(|it| will_vote(&it.pending)),
+                replica,
+                name,
+                peer_address,
+                client_address,
+                is_voter,
+                will_vote,
             });
         }
-        entries.extend(document.planned().map(|it| Entry {
-            replica: ReplicaId { node: NodeId(it.node), incarnation: 0 },
-            // An empty name marks a member that has not started.
-            name: String::new(),
-            peer_address: it.planned_at.clone(),
-            client_address: String::new(),
-            is_voter: false,
-            will_vote: will_vote(&it.pending),
-        }));
-        entries.sort_by_key(|entry| entry.replica.node);
-        Ok(Self { entries, is_committed: *committed })
+        entries.sort_by_key(|entry| (entry.replica.node, entry.is_planned()));
+        Ok(Self { entries, is_committed })
     }
 
     /// The list after all acknowledged changes.
     async fn current(call: &Call) -> Result<Self, Status> {
-        call.commit(Txn::default(), false).await?;
+        call.catch_up().await?;
         Self::read(call).await
     }
 
@@ -176,7 +186,7 @@ fn peer_address<'a>(call: &Call, urls: &'a [String]) -> Result<Address<'a>, Stat
 }
 
 async fn change(call: &Call, member: ReplicaId, step: RosterStep) -> Result<(), Status> {
-    call.ask(Ask::Access(RosterChange { member, step }.encode())).await.map(drop)
+    call.ask(Ask::Change(AccessEntry::Roster(RosterChange { member, step }).into())).await.map(drop)
 }
 
 /// Asks the leader for a change, and waits until `is_done`. If the leader does not make the change
@@ -222,6 +232,12 @@ async fn change_and_wait(
         (true, false) => Err(Status::TIMED_OUT),
         (false, _) => Err(refusal),
     }
+}
+
+/// Whether this node is a member that does not vote.
+pub(crate) async fn is_learner(call: &Call) -> Result<bool, Status> {
+    let list = List::read(call).await?;
+    Ok(list.find(call.view().member_id).is_ok_and(|own| !own.is_voter && !own.is_planned()))
 }
 
 pub(crate) async fn list(

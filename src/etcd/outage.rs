@@ -11,12 +11,11 @@
 //!
 //! The server [ticks](crate::Calls::tick) when the node becomes ready, which ends these waits.
 
-use crate::call::{Ask, Call};
+use crate::ask::Ask;
+use crate::call::Call;
 use crate::route::Method;
-use crate::{NodeView, Opening, Status, lease};
+use crate::{NodeView, Opening, Status};
 use beachdb_base::Nanos;
-use beachdb_base::txn::Txn;
-use beachdb_proto::Request;
 
 /// A stream with `hasleader` ends after this many election timeouts without a leader. A client does
 /// not reopen such a watch, so an ordinary election must not end it.
@@ -70,18 +69,11 @@ async fn wait_for_election(call: &Call) -> bool {
 /// Whether the node might refuse this request only because it has no leader.
 pub(crate) fn must_wait(call: &Call, ask: &Ask) -> bool {
     let shared = call.shared();
-    !shared.view.has_leader
-        && shared.barrier.is_none()
-        && !call.needs_leader
-        && match ask {
-            Ask::Txn { is_stale, .. } => !is_stale,
-            Ask::Other(Request::Lease(_)) => !lease::is_list(ask),
-            ask => matches!(ask, Ask::Renew(_) | Ask::Access(_)),
-        }
+    !shared.view.has_leader && shared.barrier.is_none() && !call.needs_leader && ask.needs_leader()
 }
 
 pub(crate) async fn wait_for_leader(call: &Call, ask: &Ask, deadline: Nanos) -> Result<(), Status> {
-    let _held = call.hold(ask.bytes());
+    let _held = call.hold(ask.memory_bytes());
     let wait_ns = deadline.since(call.now()).min(MAX_WAIT_NS);
     let has_leader = wait_until(call, wait_ns, |view| view.has_leader).await;
     if has_leader { Ok(()) } else { Err(Status::TIMED_OUT) }
@@ -104,7 +96,7 @@ async fn wait_until(call: &Call, wait_ns: u64, is_met: fn(NodeView) -> bool) -> 
 pub(crate) async fn try_to_catch_up(call: &Call) {
     if call.view().has_leader {
         // Ignore errors, because the call's next request reports those that affect it.
-        drop(call.commit(Txn::default(), false).await);
+        drop(call.catch_up().await);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The calls of the service Auth that manage roles. The users with the role `root` are BeachDB's
 //! admins.
 
-use crate::call::{Call, unexpected};
+use crate::call::Call;
 use crate::messages::{
     Empty, HeaderResponse, NameRequest, Permission, RoleGetResponse, RoleGrantPermissionRequest,
     RoleRequest, RoleRevokePermissionRequest, RolesResponse, UserGrantRoleRequest,
@@ -11,8 +11,7 @@ use crate::users::{self, existing};
 use crate::{Code, Status};
 use beachdb_base::access::{ADMIN_ROLE, AccessChange, Rights, RoleChange, RoleStep};
 use beachdb_base::region::KeyRange;
-use beachdb_proto::documents::{self, Users};
-use beachdb_proto::{Request, text};
+use beachdb_proto::internal::UserList;
 
 /// The rights of etcd's types of permissions, by number.
 pub(crate) const RIGHTS: [Rights; 3] = [
@@ -27,7 +26,7 @@ async fn change(call: &Call, role: String, step: RoleStep) -> Result<HeaderRespo
     if role.is_empty() {
         // No change can name this role. etcd checks the rights and the user first.
         call.require_admin()?;
-        let Users { users, .. } = users::document(call).await?;
+        let UserList { users, .. } = users::current(call).await?;
         return Err(match step {
             RoleStep::Add => Status::NO_ROLE_NAME,
             RoleStep::Assign(name) | RoleStep::Unassign(name)
@@ -63,11 +62,9 @@ pub(crate) fn range(key: &[u8], range_end: &[u8]) -> KeyRange {
     KeyRange { start: start.to_vec(), end: end.to_vec() }
 }
 
-/// Converts a permission of USERS back to the form in which a client has granted it.
-pub(crate) fn permission(stored: &documents::Permission) -> Option<Permission> {
-    let start = text::unescape(stored.start.as_bytes()).ok()?;
-    let end = text::unescape(stored.end.as_bytes()).ok()?;
-    permission_on(KeyRange { start, end }, Rights { read: stored.read, write: stored.write })
+/// Converts a role's permissions back to the form in which a client has granted them.
+pub(crate) fn permissions(role: &[(KeyRange, Rights)]) -> Vec<Permission> {
+    role.iter().filter_map(|(range, rights)| permission_on(range.clone(), *rights)).collect()
 }
 
 /// `None` without any rights.
@@ -133,24 +130,24 @@ pub(crate) async fn revoke(
     if is_invalid(&key, &range_end) {
         // No role has this permission, and no change can name it.
         call.require_admin()?;
-        let Users { roles, .. } = users::document(call).await?;
-        let exists = roles.iter().any(|known| known.name == role);
+        let UserList { roles, .. } = users::current(call).await?;
+        let exists = roles.contains_key(&role);
         return Err(if exists { Status::PERMISSION_NOT_GRANTED } else { Status::ROLE_NOT_FOUND });
     }
     change(call, role, RoleStep::Permit(range(&key, &range_end), Rights::default())).await
 }
 
 pub(crate) async fn get(call: &Call, request: RoleRequest) -> Result<RoleGetResponse, Status> {
-    let Users { roles, users, .. } = users::document(call).await?;
+    let UserList { roles, users, .. } = users::current(call).await?;
     users::require_admin_or(call, &users, |own| own.roles.contains(&request.role))?;
-    let role = roles.iter().find(|role| role.name == request.role).ok_or(Status::ROLE_NOT_FOUND)?;
-    let perm =
-        role.permissions.iter().map(permission).collect::<Option<_>>().ok_or_else(unexpected)?;
+    let role = roles.get(&request.role).ok_or(Status::ROLE_NOT_FOUND)?;
+    let perm = permissions(role);
     Ok(RoleGetResponse { header: call.last_header(), perm })
 }
 
 pub(crate) async fn list(call: &Call, _: Empty) -> Result<RolesResponse, Status> {
-    let Users { roles, .. } = call.current_document(Request::Users).await?;
-    let roles = roles.into_iter().map(|role| role.name).collect();
+    call.catch_up().await?;
+    let UserList { roles, .. } = users::describe(call).await?;
+    let roles = roles.into_keys().collect();
     Ok(RolesResponse { header: call.last_header(), roles })
 }

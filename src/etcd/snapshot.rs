@@ -20,7 +20,7 @@ pub(crate) mod file;
 mod own_logins;
 
 use crate::bolt::BoltWriter;
-use crate::call::{Ask, Call, MemoryReservation};
+use crate::call::{Call, MemoryReservation};
 use crate::messages::{SnapshotResponse, StoredLease};
 use crate::range::{Read, after, key_value};
 use crate::{Code, Status, lease, outage, watch};
@@ -61,7 +61,7 @@ struct Download {
 
 pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     // Only an admin may list the users, and only an admin sees all leases.
-    call.ask(Ask::Other(beachdb_proto::Request::Users)).await?;
+    crate::users::describe(call).await?;
     if call.view().has_other_regions {
         let message = "the keys are split into regions, and a snapshot would contain only those \
             of region 1; use beachctl checkpoint or beachctl backup, which save all regions";

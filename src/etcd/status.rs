@@ -4,7 +4,8 @@
 
 use beachdb_base::access::AccessRefusal;
 use beachdb_base::batch::BatchError;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use beachdb_proto::internal::{Cause, Refusal};
+use beachdb_proto::{Effect, ErrorCode};
 use std::borrow::Cow;
 
 /// The status codes of gRPC that are used here.
@@ -158,19 +159,23 @@ impl From<BatchError> for Status {
     }
 }
 
-/// The refused changes of users and roles for which etcd has its own error.
-const ACCESS_ERRORS: [(AccessRefusal, Status); 7] = [
-    (AccessRefusal::UserExists, Status::USER_EXISTS),
-    (AccessRefusal::NoUser, Status::USER_NOT_FOUND),
-    (AccessRefusal::LastAdmin, Status::BAD_AUTH_CHANGE),
-    (AccessRefusal::RoleExists, Status::ROLE_EXISTS),
-    (AccessRefusal::NoRole, Status::ROLE_NOT_FOUND),
-    (AccessRefusal::RoleNotAssigned, Status::ROLE_NOT_GRANTED),
-    (AccessRefusal::NoPermission, Status::PERMISSION_NOT_GRANTED),
-];
+impl From<AccessRefusal> for Status {
+    fn from(refusal: AccessRefusal) -> Self {
+        match refusal {
+            AccessRefusal::UserExists => Self::USER_EXISTS,
+            AccessRefusal::NoUser => Self::USER_NOT_FOUND,
+            AccessRefusal::LastAdmin => Self::BAD_AUTH_CHANGE,
+            AccessRefusal::RoleExists => Self::ROLE_EXISTS,
+            AccessRefusal::NoRole => Self::ROLE_NOT_FOUND,
+            AccessRefusal::RoleNotAssigned => Self::ROLE_NOT_GRANTED,
+            AccessRefusal::NoPermission => Self::PERMISSION_NOT_GRANTED,
+            other => Self::own(Code::InvalidArgument, other),
+        }
+    }
+}
 
-impl From<ErrorReply> for Status {
-    fn from(error: ErrorReply) -> Self {
+impl From<Refusal> for Status {
+    fn from(Refusal { error, cause }: Refusal) -> Self {
         match error.code {
             // A client may take every other error to mean that nothing was applied.
             _ if error.effect == Effect::Applied => Self::own(Code::Internal, error.message),
@@ -193,13 +198,7 @@ impl From<ErrorReply> for Status {
             ErrorCode::BatchTooLarge | ErrorCode::LeaseLimit | ErrorCode::ReplyTooLarge => {
                 Self::own(Code::ResourceExhausted, error.message)
             }
-            ErrorCode::BadRequest
-                if let Some((_, status)) = ACCESS_ERRORS
-                    .into_iter()
-                    .find(|(refusal, _)| refusal.to_string() == error.message) =>
-            {
-                status
-            }
+            _ if let Some(Cause::Access(refusal)) = cause => refusal.into(),
             ErrorCode::BadRequest
             | ErrorCode::ReservedKey
             | ErrorCode::KeyTooLarge

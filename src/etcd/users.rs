@@ -1,7 +1,7 @@
 //! The calls of the service Auth that manage users. They are the users of `beachctl user`, and a
 //! password is a token that a person chose.
 
-use crate::call::Call;
+use crate::call::{Call, unexpected};
 use crate::messages::{
     AuthenticateRequest, Empty, HeaderResponse, NameRequest, RolesResponse, UserAddRequest,
     UsersResponse,
@@ -11,9 +11,7 @@ use beachdb_base::access::{
     ADMIN_ROLE, AccessChange, AccessRefusal, User, Verifier, common_name_mark,
 };
 use beachdb_base::limits::MAX_TOKEN_BYTES;
-use beachdb_base::txn::Txn;
-use beachdb_proto::Request;
-use beachdb_proto::documents::{self, Users};
+use beachdb_proto::internal::{Description, ListedUser, Subject, UserList};
 
 /// etcd enables authentication only if this user is an admin.
 pub(crate) const ROOT_USER: &str = "root";
@@ -48,7 +46,7 @@ pub(crate) async fn enable(call: &Call, _: Empty) -> Result<HeaderResponse, Stat
         Err(status) if status == Status::ROLE_NOT_GRANTED => Err(Status::NO_ROOT_ROLE),
         // `root` has no password. The node accepts `Require` only from a logged-in admin, so at
         // least one admin can log in.
-        Err(status) if status == Status::own(Code::InvalidArgument, AccessRefusal::NoToken) => {
+        Err(status) if status == AccessRefusal::NoToken.into() => {
             change(call, AccessChange::Require(true)).await
         }
         result => result,
@@ -87,16 +85,24 @@ pub(crate) fn protect_root(call: &Call, user: &str) -> Result<(), Status> {
 }
 
 /// All users and roles, with every acknowledged change. The caller decides what the client sees.
-pub(crate) async fn document(call: &Call) -> Result<Users, Status> {
-    call.commit(Txn::default(), false).await?;
-    call.as_server().document(Request::Users).await
+pub(crate) async fn current(call: &Call) -> Result<UserList, Status> {
+    call.catch_up().await?;
+    describe(&call.as_server()).await
+}
+
+/// The users and roles that this node has applied. Only an admin may list them.
+pub(crate) async fn describe(call: &Call) -> Result<UserList, Status> {
+    match call.describe(Subject::Users).await? {
+        Description::Users(list) => Ok(list),
+        _ => Err(unexpected()),
+    }
 }
 
 /// Refuses a client unless it is an admin, or its own user passes `test`.
 pub(crate) fn require_admin_or(
     call: &Call,
-    users: &[documents::User],
-    test: impl Fn(&documents::User) -> bool,
+    users: &[ListedUser],
+    test: impl Fn(&ListedUser) -> bool,
 ) -> Result<(), Status> {
     let is_allowed = login::user_passes(call, |own| {
         users.iter().any(|user| user.name == own.name && (user.admin || test(user)))
@@ -132,8 +138,8 @@ pub(crate) async fn change_password(
 ) -> Result<HeaderResponse, Status> {
     let user = existing(call, request.name)?;
     let token = verifier(call, &user, &request.password).await?;
-    let Users { users, .. } = document(call).await?;
-    if users.iter().any(|known| known.name == user && !known.token) {
+    let UserList { users, .. } = current(call).await?;
+    if users.iter().any(|known| known.name == user && !known.has_token) {
         // As in etcd, a user who was added without a password keeps needing the certificate.
         return Ok(HeaderResponse { header: call.last_header() });
     }
@@ -141,7 +147,7 @@ pub(crate) async fn change_password(
 }
 
 pub(crate) async fn get(call: &Call, request: NameRequest) -> Result<RolesResponse, Status> {
-    let Users { users, .. } = document(call).await?;
+    let UserList { users, .. } = current(call).await?;
     require_admin_or(call, &users, |own| own.name == request.name)?;
     let user =
         users.into_iter().find(|user| user.name == request.name).ok_or(Status::USER_NOT_FOUND)?;
@@ -152,7 +158,8 @@ pub(crate) async fn get(call: &Call, request: NameRequest) -> Result<RolesRespon
 }
 
 pub(crate) async fn list(call: &Call, _: Empty) -> Result<UsersResponse, Status> {
-    let Users { users, .. } = call.current_document(Request::Users).await?;
+    call.catch_up().await?;
+    let UserList { users, .. } = describe(call).await?;
     let users = users.into_iter().map(|user| user.name).collect();
     Ok(UsersResponse { header: call.last_header(), users })
 }

@@ -17,7 +17,8 @@
 //!   stream continue.
 //! - `created` responses are in the order of their requests.
 
-use crate::call::{Ask, Call, MemoryReservation, TaskId, unexpected};
+use crate::ask::Ask;
+use crate::call::{Call, MemoryReservation, TaskId, unexpected};
 use crate::events::{EventFilter, events};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::range::keys;
@@ -26,7 +27,8 @@ use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
 use beachdb_base::change::{Change, Changes};
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::{ErrorCode, ErrorReply, Response};
+use beachdb_proto::internal::{Cause, Refusal};
+use beachdb_proto::{ErrorCode, Response};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -45,6 +47,13 @@ const ID_BYTES: usize = 64;
 const NOT_COMPACTED: i64 = -1;
 /// The first revision that can have an event: a new cluster has revision 1.
 pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
+
+const EMPTY_RANGE: Status = store_error("mvcc: watcher range is empty");
+const DUPLICATE_ID: Status = store_error("mvcc: duplicate watch ID provided on the WatchStream");
+
+const fn store_error(message: &'static str) -> Status {
+    Status { code: Code::InvalidArgument, message: std::borrow::Cow::Borrowed(message) }
+}
 
 /// The shared state of the watches of a stream.
 #[derive(Default)]
@@ -112,7 +121,7 @@ fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
     let cancel_reason = match status.code {
         Code::Ok => String::new(),
         // etcd reports the errors of its store without a code.
-        _ if status.message.starts_with("mvcc: ") => status.message.to_string(),
+        _ if [EMPTY_RANGE, DUPLICATE_ID].contains(status) => status.message.to_string(),
         code => format!("rpc error: code = {code:?} desc = {}", status.message),
     };
     WatchResponse {
@@ -147,10 +156,7 @@ fn bounds(request: &WatchCreateRequest) -> Result<(Vec<u8>, Vec<u8>), Status> {
             Err(BatchError::ReservedKey.into())
         }
         Some((start, end)) => Ok((start, end.unwrap_or_else(|| [key, b"\0"].concat()))),
-        None => Err(Status {
-            code: Code::InvalidArgument,
-            message: "mvcc: watcher range is empty".into(),
-        }),
+        None => Err(EMPTY_RANGE),
     }
 }
 
@@ -166,7 +172,7 @@ pub(crate) async fn history_floor(
 async fn ask_for_floor(
     call: &Call,
     range: Rc<(Vec<u8>, Vec<u8>)>,
-    translate: impl Fn(ErrorReply) -> Status,
+    translate: impl Fn(Refusal) -> Status,
 ) -> Result<SequenceNumber, Status> {
     loop {
         let range = Rc::clone(&range);
@@ -199,12 +205,11 @@ async fn create_watch(
     drop(request);
     let _held = call.hold(range.0.len() + range.1.len());
     let last = call.view().last_seq;
-    let translate = |error: ErrorReply| {
-        let lacks_place = error.code == ErrorCode::Busy && error.message.starts_with("queue: ");
-        match lacks_place && !stream.borrow().watches.is_empty() {
-            true => Status::own(Code::ResourceExhausted, error.message),
-            false => error.into(),
+    let translate = |refusal: Refusal| {
+        if refusal.cause == Some(Cause::QueueFull) && !stream.borrow().watches.is_empty() {
+            return Status::own(Code::ResourceExhausted, refusal.error.message);
         }
+        refusal.into()
     };
     let floor = loop {
         match ask_for_floor(call, Rc::clone(&range), &translate).await {
@@ -251,8 +256,7 @@ impl Stream {
     /// `requested` is the id that the client has chosen, or 0.
     fn new_id(&mut self, requested: i64) -> Result<i64, Status> {
         if requested != 0 && (requested == NO_WATCH || self.has_id(requested)) {
-            let message = "mvcc: duplicate watch ID provided on the WatchStream".into();
-            return Err(Status { code: Code::InvalidArgument, message });
+            return Err(DUPLICATE_ID);
         }
         if requested != 0 {
             return Ok(requested);
@@ -404,9 +408,9 @@ impl Watch {
     /// The next changes. With `prev_kv`, also the last puts of their keys before the cursor, unless
     /// the node cannot supply them.
     async fn next_changes(&self, wait_ms: u32) -> Result<(Changes, Option<Vec<Change>>), Status> {
-        let translate = |error: ErrorReply| match error.code {
+        let translate = |refusal: Refusal| match refusal.error.code {
             ErrorCode::ReplyTooLarge => Status::TOO_LARGE,
-            _ => error.into(),
+            _ => refusal.into(),
         };
         let mut with_previous = self.filter.has_prev_kv();
         loop {

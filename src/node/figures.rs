@@ -7,7 +7,7 @@ use crate::{CertificateExpiry, SnapshotStatus};
 use beachdb_base::trace::StageStats;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber, Term};
 use beachdb_engine::EngineStats;
-use beachdb_proto::{ErrorCode, Opcode, Response};
+use beachdb_proto::{ErrorCode, Opcode};
 use beachdb_raft::{LogStats, RaftStatus};
 use std::collections::BTreeMap;
 
@@ -161,11 +161,7 @@ pub struct Outcomes(BTreeMap<(Opcode, Option<ErrorCode>), u64>);
 
 impl Outcomes {
     /// Counts an answer.
-    pub(crate) fn count(&mut self, opcode: Opcode, response: &Response) {
-        let code = match response {
-            Response::Error(error) => Some(error.code),
-            _ => None,
-        };
+    pub(crate) fn count(&mut self, opcode: Opcode, code: Option<ErrorCode>) {
         *self.0.entry((opcode, code)).or_default() += 1;
     }
 

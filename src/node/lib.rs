@@ -1,7 +1,8 @@
 //! The node: Raft, the log, the state machine, and the protocol joined, without sockets. It decides
 //! which requests are admitted, what is proposed, what is applied, and when each reply is sent.
 //!
-//! It is sans-I/O: [`Node::step`] takes the time and an [`Event`], and appends [`Action`]s.
+//! It is sans-I/O: it takes a client's command or another [`Event`], and appends what the driver
+//! must do. Programs use [`Node::step`] for both, which appends [`Action`]s.
 //! Blocking work leaves as jobs ([`beachdb_env::Jobs`]) and comes back as [`Event::JobDone`]. The
 //! server and the simulator are two drivers of it.
 //!
@@ -19,7 +20,7 @@
 //! A request of a client:
 //!
 //! ```text
-//! Request ─► admission ─┬─ write ─► turn ──EndOfTurn──► Raft ─► log ─► Lane::Log ─► durable
+//! Command ─► admission ─┬─ write ─► turn ──EndOfTurn──► Raft ─► log ─► Lane::Log ─► durable
 //!                       │                                                              │
 //!  Reply ◄──────────────┼──────── apply (sequence numbers) ◄── commit ◄── Raft ◄───────┘
 //!                       │
@@ -71,8 +72,9 @@ mod config;
 mod directory;
 mod figures;
 mod identity;
+#[doc(hidden)]
+pub mod internal;
 mod last_syncs;
-
 mod node;
 mod replica;
 mod requests;

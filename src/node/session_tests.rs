@@ -3,7 +3,9 @@
 
 use super::*;
 use crate::machine_tests::{Kind, Place};
-use crate::replica::rows::sessions::{Refusal, SessionOutcome, SessionWrite, Sessions, Verdict};
+use crate::replica::rows::sessions::{
+    SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
+};
 use crate::replica::rows::{Judged, Outcome};
 use crate::testing::driver::SimDriver;
 use crate::testing::map_machine::MapMachine;
@@ -83,14 +85,14 @@ impl Model {
         let Some(session) = self.sessions.get_mut(&client_id) else {
             return Verdict::Refused(
                 if self.registered.contains(&client_id) || client_id < index {
-                    Refusal::Unknown
+                    SessionRefusal::Unknown
                 } else {
-                    Refusal::NeverIssued
+                    SessionRefusal::NeverIssued
                 },
             );
         };
         if sequence < session.acked_below {
-            return Verdict::Refused(Refusal::Stale { acked_below: session.acked_below });
+            return Verdict::Refused(SessionRefusal::Stale { acked_below: session.acked_below });
         }
         if let Some(outcome) = session.applied.get(&sequence) {
             return Verdict::Duplicate(*outcome);

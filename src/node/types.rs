@@ -8,7 +8,7 @@ use beachdb_base::{
 };
 use beachdb_env::Completion;
 use beachdb_proto::peer::LEASE_SHIFT;
-use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode, Request, Response};
+use beachdb_proto::{ErrorCode, Opcode, Request, Response};
 use beachdb_raft::{Message, Trace};
 use bytes::Bytes;
 use std::ops::RangeInclusive;
@@ -378,13 +378,4 @@ impl FatalError {
     pub fn is_lost_data_dir(&self) -> bool {
         self.what == DATA_DIR
     }
-}
-
-/// An error reply.
-pub(crate) fn error_reply(
-    code: ErrorCode,
-    effect: proto::Effect,
-    message: impl Into<String>,
-) -> Response {
-    Response::Error(ErrorReply::new(code, effect, message))
 }

@@ -65,11 +65,14 @@ macro_rules! opcodes {
 
 pub mod auth;
 pub mod body;
+mod compat;
 pub mod documents;
 pub mod error;
 pub mod explain;
 pub mod frame;
 pub mod inline;
+#[doc(hidden)]
+pub mod internal;
 mod layout;
 pub mod lease;
 pub mod monitor;

@@ -17,6 +17,17 @@ pub enum AccessEntry {
 }
 
 impl AccessEntry {
+    /// Its bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        match self {
+            Self::Change(change) => change.encode(),
+            Self::TokenUse(token) => token.encode(),
+            Self::Roster(change) => change.encode(),
+        }
+    }
+
     /// From its bytes.
     ///
     /// # Errors

@@ -298,7 +298,41 @@ fn any_txn() -> impl Strategy<Value = Txn> {
     proptest::collection::vec(ops, 0..5).prop_map(|then_ops| txn(then_ops, Vec::new()))
 }
 
+fn assert_measured_like_encoded(txn: Txn) {
+    let txn = TxnRef::from(txn);
+    let encoded = WriteBatch::txn_request(&txn).map(|batch| batch.as_bytes().len());
+    assert_eq!(txn.request_bytes(), encoded);
+}
+
+#[test]
+fn measure_finds_the_errors_of_the_encoding() {
+    let long = "k".repeat(crate::limits::MAX_KEY_BYTES + 1);
+    let of_size = |bytes| TxnOp::put("k", vec![0; bytes]);
+    let nested =
+        |depth| (1..depth).fold(Vec::new(), |ops, _| vec![TxnOp::Txn(txn(ops, Vec::new()))]);
+    for ops in [
+        vec![put(""), put(&long)],
+        vec![delete(&long)],
+        vec![delete_each("b", "a")],
+        vec![TxnOp::read("a", Some(long.clone().into()), 300)],
+        vec![TxnOp::Update { key: "k".into(), value: Some(vec![0; 200]), lease: Some(LeaseId(0)) }],
+        vec![of_size(MAX_VALUE_BYTES + 1)],
+        vec![of_size(MAX_VALUE_BYTES); crate::limits::MAX_BATCH_BYTES / MAX_VALUE_BYTES + 1],
+        vec![delete("k"); MAX_BATCH_OPS],
+        vec![delete("k"); MAX_BATCH_OPS + 1],
+        nested(MAX_TXN_DEPTH),
+        nested(MAX_TXN_DEPTH + 1),
+    ] {
+        assert_measured_like_encoded(txn(Vec::new(), ops));
+    }
+}
+
 proptest! {
+    #[test]
+    fn measure_equals_the_length_of_the_encoding(txn in any_txn()) {
+        assert_measured_like_encoded(txn);
+    }
+
     #[test]
     fn round_trip(txn in any_txn()) {
         let bytes = encoded(&txn);

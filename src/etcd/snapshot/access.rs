@@ -24,8 +24,7 @@ use beachdb_base::access::{
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_USER_NAME_BYTES;
 use beachdb_base::region::KeyRange;
-use beachdb_proto::documents::{self, Users};
-use beachdb_proto::{Request, text};
+use beachdb_proto::internal::UserList;
 use prost::Message;
 use std::collections::BTreeMap;
 
@@ -146,19 +145,16 @@ impl StoredAccess {
 
     /// The users and roles of this cluster. Only an admin may list them.
     pub async fn of_cluster(call: &Call) -> Result<Self, Status> {
-        let Users { users, roles, required, .. } = call.document(Request::Users).await?;
-        let mut roles: BTreeMap<String, Vec<Permission>> = roles
-            .into_iter()
-            .map(|role| {
-                (role.name, role.permissions.iter().filter_map(roles::permission).collect())
-            })
-            .collect();
+        let UserList { users, roles, required } = crate::users::describe(call).await?;
+        let mut roles: BTreeMap<String, Vec<Permission>> =
+            roles.into_iter().map(|(name, role)| (name, roles::permissions(&role))).collect();
         let mut stored = Self::default();
         stored.own.is_required = required;
         for user in users {
             let (account, _) = login::inputs(call, &user.name).await?;
             let verifier = account.map_or(Verifier::NOBODY, |account| account.verifier);
-            let own = without_rights(&user.name, user.token.then_some(verifier), user.certificate);
+            let own =
+                without_rights(&user.name, user.has_token.then_some(verifier), user.certificate);
             let hash = hash_for_etcd(&own);
             stored.own.users.insert(user.name.clone(), own);
 
@@ -169,18 +165,19 @@ impl StoredAccess {
             }
             if !user.grants.is_empty() {
                 let role = role_for(&user.name, |name| roles.contains_key(name));
-                roles.insert(role.clone(), user.grants.iter().filter_map(permission).collect());
+                roles
+                    .insert(role.clone(), user.grants.into_iter().filter_map(permission).collect());
                 own_roles.push(role);
             }
             own_roles.sort();
 
             // Nobody could manage an etcd whose root cannot log in.
-            let can_log_in = hash != PLACEHOLDER || !user.token;
+            let can_log_in = hash != PLACEHOLDER || !user.has_token;
             stored.is_enabled |= required && user.name == ROOT_USER && user.admin && can_log_in;
             stored.users.push(StoredUser {
                 password: show_hash(hash),
                 roles: own_roles,
-                options: Some(UserAddOptions { no_password: !user.token }),
+                options: Some(UserAddOptions { no_password: !user.has_token }),
                 name: user.name,
             });
         }
@@ -203,10 +200,9 @@ fn role_for(user: &str, is_used: impl Fn(&str) -> bool) -> String {
 }
 
 /// A user's rights on a prefix, as the permission of a role.
-fn permission(grant: &documents::Grant) -> Option<Permission> {
-    let start = text::unescape(grant.prefix.as_bytes()).ok()?;
+fn permission((start, rights): (Vec<u8>, Rights)) -> Option<Permission> {
     let end = prefix_end(&start).unwrap_or_default();
-    roles::permission_on(KeyRange { start, end }, Rights { read: grant.read, write: grant.write })
+    roles::permission_on(KeyRange { start, end }, rights)
 }
 
 #[cfg(test)]

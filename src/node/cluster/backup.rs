@@ -15,15 +15,15 @@
 
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::SnapshotSource;
-use crate::requests::admission::{Arrival, BusyReason, Ticket, access};
+use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use crate::types::error_reply;
 use beachdb_base::backup::{BackupRead, PIECE_BYTES, RegionHead};
 use beachdb_base::{LogIndex, Nanos, RegionId, SequenceNumber};
 use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
-use beachdb_proto::{Effect, ErrorCode, Request, Response};
+use beachdb_proto::internal::{Refusal, Reply};
+use beachdb_proto::{Effect, ErrorCode, Response};
 use beachdb_raft::LogStore;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -47,8 +47,8 @@ enum Backup {
 #[derive(Default)]
 pub(crate) struct Backups(BTreeMap<u64, Backup>);
 
-fn value(value: Bytes, applied: SequenceNumber) -> Response {
-    Response::Value { seq: applied, applied, value }
+fn value(value: Bytes, applied: SequenceNumber) -> Reply {
+    Reply::Done(Response::Value { seq: applied, applied, value })
 }
 
 impl Backups {
@@ -58,11 +58,9 @@ impl Backups {
         cx: &mut Context,
         arrival: &Arrival,
         read: BackupRead,
-    ) -> Result<(), Response> {
-        // A backup has the users' verifiers, so it needs the same rights as their list.
-        access::check(cx, arrival.caller(), &Request::Users)?;
+    ) -> Result<(), Refusal> {
         let conn = arrival.origin.conn;
-        let bad = |why| Err(error_reply(ErrorCode::BadRequest, Effect::None, why));
+        let bad = |why| Err(Refusal::new(ErrorCode::BadRequest, Effect::None, why));
         let next = match (read, self.0.get(&conn)) {
             (_, Some(Backup::Flushing(..) | Backup::Reading(..))) => {
                 return bad("this connection already waits for a part of its backup");
@@ -113,14 +111,14 @@ impl Backups {
             let Backup::Flushing(ticket, through) = backup else { continue };
             let response = if let Some(reason) = stuck.as_ref().filter(|_| through > durable) {
                 let message = format!("the data in memory cannot be flushed: {reason}");
-                ticket.refusal(ErrorCode::NoSpace, message)
+                ticket.refusal(ErrorCode::NoSpace, message).into()
             } else if let Some((head, source)) = pin(cx) {
                 log::info!("backup: begins last_seq={} bytes={}", head.last_seq, head.bytes);
                 self.0.insert(conn, Backup::Idle(source, cx.now));
                 value(head.encode().into(), head.last_seq)
             } else {
                 let message = "this node has no data yet; use a member of the cluster";
-                ticket.refusal(ErrorCode::BadRequest, message)
+                ticket.refusal(ErrorCode::BadRequest, message).into()
             };
             cx.end(&ticket, response);
         }
@@ -196,7 +194,7 @@ impl Feature for Backups {
                 self.0.extend(source.map(|source| (conn, Backup::Idle(source, cx.now))));
                 value(piece, cx.replica.machine().last_seq())
             }
-            Err(error) => ticket.refusal(ErrorCode::ReadError, error.to_string()),
+            Err(error) => ticket.refusal(ErrorCode::ReadError, error.to_string()).into(),
         };
         cx.end(&ticket, response);
     }

@@ -5,14 +5,14 @@ use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::admission::{BusyReason, Ticket, access};
 use crate::requests::context::Context;
 use crate::requests::{Requests, barrier};
-use crate::types::error_reply;
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response};
 
 /// Refuses a command unless this node leads, and can judge the rights of its sender.
-pub(super) fn check_leader(cx: &mut Context, requests: &Requests) -> Result<(), Response> {
+pub(super) fn check_leader(cx: &mut Context, requests: &Requests) -> Result<(), Refusal> {
     if cx.replica.phase() != Phase::Running {
         let message = "the server is shutting down";
-        return Err(error_reply(ErrorCode::ShuttingDown, Effect::NotApplied, message));
+        return Err(Refusal::new(ErrorCode::ShuttingDown, Effect::NotApplied, message));
     }
     if cx.replica.state().is_out_of_service() {
         return Err(barrier::refusal(cx, Effect::NotApplied));
@@ -28,21 +28,28 @@ pub(super) fn check_admin_again(
     cx: &mut Context,
     requests: &Requests,
     ticket: &Ticket,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     check_forwarded_users(cx, requests)?;
     access::check_admin_again(cx, ticket)
 }
 
 /// Refuses an admin's command while another node may have acknowledged a change of users that this
 /// leader has not applied.
-fn check_forwarded_users(cx: &mut Context, requests: &Requests) -> Result<(), Response> {
+fn check_forwarded_users(cx: &mut Context, requests: &Requests) -> Result<(), Refusal> {
     match requests.writes().awaits_user_change(cx) {
         true => Err(access::users_unknown(cx, Opcode::Admin)),
         false => Ok(()),
     }
 }
 
+/// The reply to a command that has succeeded without a log entry.
+pub(super) fn done(cx: &Context) -> Reply {
+    let index = cx.replica.machine().applied().0;
+    let seq = cx.replica.machine().last_seq();
+    Reply::Done(Response::Written { index, first_seq: seq, last_seq: seq })
+}
+
 /// The command has to wait for another one.
-pub(super) fn busy(cx: &mut Context, why: &str) -> Response {
+pub(super) fn busy(cx: &mut Context, why: &str) -> Refusal {
     cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, why)
 }

@@ -26,6 +26,7 @@
 //!
 //! What it does not do: repair. A member whose copy is damaged gives it up (`beachd rejoin`).
 
+use super::commands;
 use crate::identity;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
@@ -33,7 +34,6 @@ use crate::replica::jobs::JobOwner;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use crate::types::error_reply;
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_engine::checkpoint::{
     Checkpoint, CheckpointError, CheckpointStep, CheckpointWork, Origin,
@@ -41,6 +41,7 @@ use beachdb_engine::checkpoint::{
 use beachdb_engine::{Scrub, ScrubReport};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_proto as proto;
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, Response};
 use beachdb_raft::LogStore;
 use serde::Serialize;
@@ -155,9 +156,9 @@ impl Maintenance {
         cx: &mut Context,
         arrival: &Arrival,
         dir: &str,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
-        let bad = |why| error_reply(ErrorCode::BadRequest, not_applied, why);
+        let bad = |why| Refusal::new(ErrorCode::BadRequest, not_applied, why);
         let dir = target(dir, cx.replica.config().root()).map_err(bad)?;
         if let Some(other) = &self.checkpoint {
             let message = format!("another checkpoint is in progress: {}", other.dir.display());
@@ -291,15 +292,13 @@ impl Maintenance {
         let not_applied = proto::Effect::NotApplied;
         let response = if cx.replica.phase() != Phase::Running {
             let message = "the server is shutting down";
-            error_reply(ErrorCode::ShuttingDown, not_applied, message)
+            Refusal::new(ErrorCode::ShuttingDown, not_applied, message).into()
         } else if !cx.replica.machine_mut().compact(start, end) {
             let message = "this node has no files to compact";
-            error_reply(ErrorCode::BadRequest, not_applied, message)
+            Refusal::new(ErrorCode::BadRequest, not_applied, message).into()
         } else {
             log::info!("compaction: requested by an operator");
-            let index = cx.replica.machine().applied().0;
-            let seq = cx.replica.machine().last_seq();
-            Response::Written { index, first_seq: seq, last_seq: seq }
+            commands::done(cx)
         };
         cx.reply_unadmitted(arrival, response);
         cx.replica.machine_mut().maintain(cx.now, false);
@@ -311,17 +310,17 @@ impl Maintenance {
         cx.reply_unadmitted(arrival, response);
     }
 
-    fn begin_verify(&mut self, cx: &mut Context, rate: u64) -> Response {
+    fn begin_verify(&mut self, cx: &mut Context, rate: u64) -> Reply {
         let not_applied = proto::Effect::NotApplied;
         if self.verify.is_some() {
             let message =
                 "a check of all files is already running; STATUS reports its progress".to_owned();
-            return cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message);
+            return cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message).into();
         }
         let log_dir = cx.replica.config().dir.join("raft");
         let Some(scrub) = cx.replica.machine_mut().scrub(log_dir) else {
             let message = "this node has no files to check";
-            return error_reply(ErrorCode::BadRequest, not_applied, message);
+            return Refusal::new(ErrorCode::BadRequest, not_applied, message).into();
         };
         let rate = (rate > 0).then_some(rate);
         log::info!("verify: begins bytes={}", scrub.report().total_bytes);
@@ -330,9 +329,7 @@ impl Maintenance {
         let next = Next::Pause(cx.now, Box::new(scrub));
         self.verify = Some(Verifying { began: cx.now, rate, next });
         self.continue_verify(cx);
-        let index = cx.replica.machine().applied().0;
-        let seq = cx.replica.machine().last_seq();
-        Response::Written { index, first_seq: seq, last_seq: seq }
+        commands::done(cx)
     }
 
     fn continue_verify(&mut self, cx: &mut Context) {
@@ -406,7 +403,7 @@ impl Feature for Maintenance {
         }
         let message =
             "the deadline passed, but the checkpoint continues; STATUS reports its progress";
-        let response = error_reply(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message);
+        let response = Refusal::new(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message);
         let ticket = ticket.clone();
         cx.reply(&ticket, response);
         Nanos::MAX

@@ -9,14 +9,15 @@ use crate::requests::Requests;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::feature::{Feature, features};
-use crate::requests::writes::commands::{change_users, trim_history};
+use crate::requests::writes::commands::{change_users, invalid_change, trim_history};
 use backup::Backups;
-use beachdb_base::access::AccessEntry;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::access::{AccessEntry, AccessError, Secret};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::{KeysChange, Region};
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_env::Completion;
-use beachdb_proto::{AdminRequest, RegionRequest, Response};
+use beachdb_proto::internal::Refusal;
+use beachdb_proto::{AdminRequest, RegionRequest};
 use beachdb_raft::Change;
 use beachdb_raft::message::Proposal;
 use claims::Claims;
@@ -54,11 +55,28 @@ features! {
         transfers: Transfers,
         claims: Claims,
         removals: Removals,
-record: StateRecord,
+        record: StateRecord,
         maintenance: Maintenance,
         backups: Backups,
         splits: Splits,
         hosting: Hosting,
+    }
+}
+
+/// Admits a change that every node accepts, and forwards to the leader like a write.
+pub(crate) fn admit_change(
+    cx: &mut Context,
+    requests: &mut Requests,
+    arrival: &Arrival,
+    change: Result<AccessEntry, AccessError>,
+) -> Result<(), Refusal> {
+    match change.map_err(|error| invalid_change(&error))? {
+        AccessEntry::Roster(change) => members::request(cx, requests, arrival, &change),
+        AccessEntry::Change(change) => change_users(cx, requests.writes_mut(), arrival, &change),
+        AccessEntry::TokenUse(token) => {
+            let entry = WriteBatch::access(Secret(&token.encode()));
+            requests.writes_mut().admit_own(cx, arrival, &entry)
+        }
     }
 }
 
@@ -70,7 +88,7 @@ impl Cluster {
         requests: &mut Requests,
         arrival: &Arrival,
         request: AdminRequest<'_>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let Self { members, transfers, maintenance, .. } = self;
         match request {
             AdminRequest::Add { node, peer_address } => {
@@ -79,14 +97,6 @@ impl Cluster {
             AdminRequest::Promote(node) => members::promote(cx, requests, arrival, node)?,
             AdminRequest::Remove(node) => members::remove(cx, requests, arrival, node)?,
             AdminRequest::Transfer(to) => transfers.begin(cx, requests, arrival, to)?,
-            AdminRequest::Access(change)
-                if let Ok(AccessEntry::Roster(change)) = AccessEntry::decode(change.0) =>
-            {
-                members::request(cx, requests, arrival, &change)?
-            }
-            AdminRequest::Access(change) => {
-                change_users(cx, requests.writes_mut(), arrival, change)?
-            }
             AdminRequest::TrimHistory(floor) => {
                 trim_history(cx, requests.writes_mut(), arrival, floor)?
             }
@@ -94,8 +104,8 @@ impl Cluster {
             AdminRequest::Verify { rate } => maintenance.verify(cx, arrival, rate),
             AdminRequest::Compact { start, end } => maintenance.compact(cx, arrival, (start, end)),
             AdminRequest::Region(request) => self.region_request(cx, requests, arrival, request)?,
-            AdminRequest::Disconnect(_) => {
-                unreachable!("the node refuses it, because only its driver has connections")
+            AdminRequest::Access(_) | AdminRequest::Disconnect(_) => {
+                unreachable!("it has another owner")
             }
         }
         Ok(())
@@ -108,7 +118,7 @@ impl Cluster {
         requests: &mut Requests,
         arrival: &Arrival,
         command: Admin,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         match command {
             Admin::AddLearner(member) => {
                 commands::check_leader(cx, requests)?;
@@ -149,7 +159,7 @@ impl Cluster {
         requests: &mut Requests,
         arrival: &Arrival,
         request: RegionRequest<'_>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let Self { splits, maintenance, hosting, .. } = self;
         let change = match request {
             RegionRequest::CheckSplit(key) => {
@@ -175,8 +185,7 @@ impl Cluster {
             ),
         };
         // These two need no preparation, so they are writes like any other.
-        let batch = WriteBatch::keys(&change);
-        requests.writes_mut().admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))
+        requests.writes_mut().admit_own(cx, arrival, &WriteBatch::keys(&change))
     }
 
     /// Continues the formation, splits, backups, and changes of members that wait.

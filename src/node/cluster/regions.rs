@@ -5,8 +5,10 @@
 //! usual, has the old replica *drop* itself, and has the other regions *locate* the new addresses.
 //! Each step can be repeated.
 
+use super::commands;
 use crate::cluster::commands::busy;
 use crate::cluster::split::refusal;
+use crate::internal::Output;
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::replica::jobs::JobOwner;
 use crate::requests::admission::{Arrival, Ticket};
@@ -16,7 +18,7 @@ use crate::{Action, FatalError, Identity};
 use beachdb_base::RegionId;
 use beachdb_base::hash::key_hash;
 use beachdb_env::{Completion, Job, Lane};
-use beachdb_proto::Response;
+use beachdb_proto::internal::Refusal;
 use beachdb_raft::LogStore;
 
 /// The output of a job: what the driver has to do next.
@@ -36,7 +38,7 @@ impl Hosting {
         cx: &mut Context,
         arrival: &Arrival,
         region: RegionId,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         // An empty replica would take the place of the child that this node is about to create.
         if cx.replica.apply().split().is_waiting() {
             return Err(busy(cx, "this node is creating a region by a split"));
@@ -51,12 +53,12 @@ impl Hosting {
         cx: &mut Context,
         arrival: &Arrival,
         incarnation: u64,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let job = drop_replica(cx, incarnation)?;
         self.submit(cx, arrival, job)
     }
 
-    fn submit(&mut self, cx: &mut Context, arrival: &Arrival, job: Job) -> Result<(), Response> {
+    fn submit(&mut self, cx: &mut Context, arrival: &Arrival, job: Job) -> Result<(), Refusal> {
         if self.waiting.is_some() {
             return Err(busy(cx, "this node is creating or removing another replica"));
         }
@@ -72,23 +74,21 @@ impl Feature for Hosting {
         let ticket: Ticket = self.waiting.take().expect("an operator waits for the job");
         let answer = match *done.output.downcast::<Hosted>().expect("the output of hosting") {
             Ok(next) => {
-                cx.out.extend(next);
-                let index = cx.replica.machine().applied().0;
-                let seq = cx.replica.machine().last_seq();
-                Response::Written { index, first_seq: seq, last_seq: seq }
+                cx.out.extend(next.map(Output::Other));
+                commands::done(cx)
             }
             Err(error) if error.is_fatal() => {
                 cx.fail(FatalError::new("the directory of a region", error));
                 return;
             }
-            Err(error @ HomeError::Locked { .. }) => busy(cx, &error.to_string()),
-            Err(error) => refusal(error.to_string()),
+            Err(error @ HomeError::Locked { .. }) => busy(cx, &error.to_string()).into(),
+            Err(error) => refusal(error.to_string()).into(),
         };
         cx.end(&ticket, answer);
     }
 }
 
-fn host(cx: &Context, region: RegionId) -> Result<Job, Response> {
+fn host(cx: &Context, region: RegionId) -> Result<Job, Refusal> {
     let node_id = cx.replica.identity().node_id;
     // Any other replica may not know the users, so it could not recognize an admin.
     let Some(own) =
@@ -124,7 +124,7 @@ fn host(cx: &Context, region: RegionId) -> Result<Job, Response> {
     }))
 }
 
-fn drop_replica(cx: &mut Context, incarnation: u64) -> Result<Job, Response> {
+fn drop_replica(cx: &mut Context, incarnation: u64) -> Result<Job, Refusal> {
     let identity = cx.replica.identity().clone();
     let node = identity.node_id;
     if incarnation != identity.incarnation {

@@ -30,7 +30,7 @@ use crate::requests::Requests;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use crate::types::{FEATURE_REGIONS, error_reply};
+use crate::types::FEATURE_REGIONS;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::hash::key_hash;
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
@@ -40,6 +40,7 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::{Completion, IoResult, JobId, Lane};
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
 use beachdb_raft as raft;
 use beachdb_raft::{LogStore, Role};
@@ -86,7 +87,7 @@ impl SplitRequest {
     fn searched(
         &mut self,
         slice: Result<VersionedSlice, ReadFault>,
-    ) -> Result<Option<Vec<u8>>, Response> {
+    ) -> Result<Option<Vec<u8>>, Refusal> {
         match slice {
             Ok(slice) if slice.has_txn_keys => match (&slice.entries[..], &self.stage) {
                 // A slice does not record which of its keys it is, so half of it is read again.
@@ -113,11 +114,11 @@ impl SplitRequest {
     }
 }
 
-pub(super) fn refusal(message: impl Into<String>) -> Response {
-    error_reply(ErrorCode::BadRequest, Effect::NotApplied, message)
+pub(super) fn refusal(message: impl Into<String>) -> Refusal {
+    Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message)
 }
 
-fn written_by_txn(key: &[u8]) -> Response {
+fn written_by_txn(key: &[u8]) -> Refusal {
     let shown = text::quote(&key[..key.len().min(SHOWN_KEY_BYTES)]);
     let which = if key.len() > SHOWN_KEY_BYTES { "a key that begins with" } else { "the key" };
     refusal(format!(
@@ -127,7 +128,7 @@ fn written_by_txn(key: &[u8]) -> Response {
     ))
 }
 
-fn not_now(cx: &mut Context, why: &str) -> Response {
+fn not_now(cx: &mut Context, why: &str) -> Refusal {
     let message = format!("the region cannot be split now: {why}");
     cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message)
 }
@@ -148,7 +149,7 @@ impl Splits {
         arrival: &Arrival,
         key: &[u8],
         child: Option<(RegionId, NodeId)>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let leads = cx.replica.raft().role() == Role::Leader;
         if child.is_some() && !leads {
             return Err(cx.no_leader(arrival.opcode));
@@ -203,14 +204,13 @@ impl Splits {
         }
     }
 
-    /// Returns the entry when it can be proposed. An error is the answer, which may also be the
-    /// success of a check.
+    /// Returns the entry when it can be proposed.
     fn step_split(
         &mut self,
         cx: &mut Context,
         requests: &Requests,
         maintenance: &Maintenance,
-    ) -> Result<Option<KeysChange>, Response> {
+    ) -> Result<Option<KeysChange>, Refusal> {
         let Some(split) = &mut self.request else { return Ok(None) };
         let still_leads = |(term, _)| {
             cx.replica.raft().role() == Role::Leader && cx.replica.raft().term() == term
@@ -261,11 +261,14 @@ impl Splits {
                     .pin_tables()
                     .map_or((0, 0), |tables| tables.bytes_before(&split.key));
                 let index = cx.replica.machine().applied().0;
-                return Err(Response::Written {
-                    index,
-                    first_seq: SequenceNumber(kept),
-                    last_seq: SequenceNumber(all),
-                });
+                self.end_split(
+                    cx,
+                    Response::Written {
+                        index,
+                        first_seq: SequenceNumber(kept),
+                        last_seq: SequenceNumber(all),
+                    },
+                );
             }
             (Stage::Flushing(_), _, Some(child)) => {
                 let key = split.key.clone();
@@ -281,7 +284,7 @@ impl Splits {
         Ok(None)
     }
 
-    fn end_split(&mut self, cx: &mut Context, answer: Response) {
+    fn end_split(&mut self, cx: &mut Context, answer: impl Into<Reply>) {
         if let Some(ticket) = self.take_split(cx) {
             cx.end(&ticket, answer);
         }
@@ -336,7 +339,7 @@ fn check_members(
     cx: &mut Context,
     requests: &Requests,
     maintenance: &Maintenance,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     cx.check_feature("regions", FEATURE_REGIONS)?;
     let status = cx.replica.raft().status();
     if let Some(learner) =
@@ -364,7 +367,7 @@ fn check_members(
 }
 
 /// What every member checks.
-fn check_node(cx: &Context, key: &[u8]) -> Result<(), Response> {
+fn check_node(cx: &Context, key: &[u8]) -> Result<(), Refusal> {
     let node = cx.replica.identity().node_id;
     let Region { id, range, .. } = cx.replica.rows().regions().own();
     if !range.contains(key) || *key == *range.start {
@@ -380,7 +383,7 @@ fn check_node(cx: &Context, key: &[u8]) -> Result<(), Response> {
 
 /// Refuses if a transaction after the search has written a key from `key` on, or if an entry that
 /// is not applied yet may do so.
-fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Response> {
+fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Refusal> {
     if let Some(written) = cx.replica.apply().split().last_written() {
         return Err(written_by_txn(written));
     }
@@ -402,7 +405,7 @@ fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Response> {
 }
 
 /// The entry of a split.
-fn describe(cx: &Context, key: &[u8], (id, leader): (RegionId, NodeId)) -> Result<Split, Response> {
+fn describe(cx: &Context, key: &[u8], (id, leader): (RegionId, NodeId)) -> Result<Split, Refusal> {
     let before = cx.replica.regions().own().ok_or_else(|| cx.no_leader(Opcode::Admin))?;
     let first_leader = if leader == NodeId::ZERO { cx.replica.identity().node_id } else { leader };
     if cx.replica.regions().map().get(id).is_some() || cx.replica.neighbors().hosted.contains(&id) {
@@ -452,7 +455,7 @@ fn check_addresses(
     cx: &Context,
     child_members: &Membership,
     child: RegionId,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let addresses = |members: &Membership| -> Vec<String> {
         let both = |member: &Member| [member.client_address.clone(), member.peer_address.clone()];
         members.members().flat_map(both).collect()
@@ -471,7 +474,7 @@ fn child_member(
     cx: &Context,
     member: &Member,
     (parent, child): (RegionId, RegionId),
-) -> Result<Member, Response> {
+) -> Result<Member, Refusal> {
     let node = member.replica.node;
     let peer = match cx.replica.peers().linked().get(&node) {
         _ if node == cx.replica.identity().node_id => &cx.replica.config().peer_address,

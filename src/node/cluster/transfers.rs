@@ -6,6 +6,7 @@
 //! campaign. If the operator named no node, the leader asks the voters in turn, because the first
 //! one may be unable to lead, for example without space.
 
+use super::commands;
 use super::commands::{busy, check_leader};
 use crate::replica::Phase;
 use crate::requests::Requests;
@@ -14,9 +15,9 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership::next_successor;
 use crate::requests::writes::propose_refused;
-use crate::types::error_reply;
 use beachdb_base::{Nanos, NodeId};
-use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode, Response};
+use beachdb_proto::internal::Refusal;
+use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode};
 use beachdb_raft::{self as raft, Role};
 
 /// A transfer of leadership that is in progress.
@@ -43,7 +44,7 @@ impl Transfers {
         requests: &mut Requests,
         arrival: &Arrival,
         to: Option<NodeId>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         check_leader(cx, requests)?;
         if self.handover.is_some() {
             return Err(busy(cx, "a leadership transfer is already in progress"));
@@ -91,7 +92,7 @@ impl Transfers {
         let response = if let Some((other, to)) = other.zip(*to).filter(|(o, to)| o.node != *to) {
             // The request to the chosen successor may still arrive.
             let node = other.node;
-            Response::Error(ErrorReply {
+            Refusal::from(ErrorReply {
                 leader: cx.replica.client_address(node).unwrap_or("").to_owned(),
                 ..ErrorReply::new(
                     ErrorCode::NotLeader,
@@ -100,17 +101,15 @@ impl Transfers {
                         "node {node} became the leader instead of node {to}: ask node {node} to transfer leadership"
                     ),
                 )
-            })
+            }).into()
         } else if other.is_some() {
-            let index = cx.replica.machine().applied().0;
-            let seq = cx.replica.machine().last_seq();
-            Response::Written { index, first_seq: seq, last_seq: seq }
+            commands::done(cx)
         } else if leads && cx.replica.raft().status().transfer.is_none() {
             let message = "the leadership transfer timed out. This node still leads, but the transfer may yet complete. A node with a full disk, \
                  or one that has stopped applying entries, declines leadership: run beachctl doctor";
-            error_reply(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message)
+            Refusal::new(ErrorCode::DeadlineExceeded, proto::Effect::Unknown, message).into()
         } else if ticket.deadline <= cx.now {
-            ticket.expired(cx.now, proto::Effect::Unknown)
+            ticket.expired(cx.now, proto::Effect::Unknown).into()
         } else {
             return;
         };

@@ -2,11 +2,13 @@
 //! nodes, and serves the reads that it can. See [`data_dir`](crate::replica::disk::data_dir).
 
 use super::router::Router;
+use crate::internal::Output;
 use crate::replica::Phase;
 use crate::requests::admission::Arrival;
 use crate::{Action, Event};
 use beachdb_base::Nanos;
-use beachdb_proto::{Opcode, Request};
+use beachdb_proto::Opcode;
+use beachdb_proto::internal::{Command, Operation};
 use beachdb_raft::{self as raft};
 
 /// The timers that still run while the directory is in doubt.
@@ -21,39 +23,32 @@ pub(super) fn wakeups(node: &Router) -> [Option<Nanos>; 4] {
     ]
 }
 
-/// Handles one event in place of the node's usual steps.
-pub(super) fn step(node: &mut Router, event: Event<'_>) {
-    let first = node.cx.out.len();
-    route(node, event);
+/// Ends an event. `first` is the position of its first output.
+pub(super) fn end_event(node: &mut Router, first: usize) {
     let Router { cx, requests, .. } = node;
     requests.drain_in_doubt(cx);
 
     // Other nodes must not rely on this one. So only a leader that hands over sends messages.
     let leads = cx.replica.space().data_dir().hands_over() && cx.replica.leads();
-    let is_promise = |action: &mut Action| matches!(action, Action::Send(message) if !(leads && message.body.is_from_leader()));
+    let is_promise = |output: &mut Output| match output {
+        Output::Other(Action::Send(message)) => !(leads && message.body.is_from_leader()),
+        _ => false,
+    };
     cx.out.extract_if(first.., is_promise).for_each(drop);
 
     let phase = cx.replica.phase();
     if let Some(fatal) = cx.replica.space_mut().data_dir_mut().take_fatal(cx.now, phase) {
         cx.replica.set_phase(Phase::Stopped);
-        cx.out.push(Action::Fatal(fatal));
+        cx.out.push(Action::Fatal(fatal).into());
     }
 }
 
-fn route(node: &mut Router, event: Event<'_>) {
+/// Handles one event in place of the usual steps.
+pub(super) fn route(node: &mut Router, event: Event<'_>) {
     let Router { cx, requests, .. } = node;
     let hands_over = cx.replica.space().data_dir().hands_over();
     match event {
-        Event::Request { origin, request, deadline, received_at, bytes } => {
-            let user = cx.user_id(origin.conn);
-            let opcode = request.opcode();
-            let arrival = Arrival { origin, user, opcode, deadline, received_at, bytes };
-            if needs_directory(&request, cx.replica.confirms_reads_alone()) {
-                cx.reply_unadmitted(&arrival, cx.refuse_in_doubt(opcode));
-            } else {
-                node.request(&arrival, request);
-            }
-        }
+        Event::Request { .. } => unreachable!("a request is submitted as a command"),
         Event::Admin { origin, deadline, .. } => {
             let arrival = Arrival::of_command(cx.now, origin, deadline);
             cx.reply_unadmitted(&arrival, cx.refuse_in_doubt(Opcode::Admin));
@@ -93,15 +88,14 @@ fn route(node: &mut Router, event: Event<'_>) {
     }
 }
 
-/// Whether a request needs more than memory and open files.
-const fn needs_directory(request: &Request<'_>, confirms_reads_alone: bool) -> bool {
-    match request {
-        Request::Write { .. }
-        | Request::Register
-        | Request::Admin(_)
-        | Request::Lease(_)
-        | Request::Watch { .. } => true,
-        Request::Get { .. } | Request::MultiGet(_) | Request::Scan(_) => !confirms_reads_alone,
+/// Whether a command needs more than memory and open files.
+pub(super) const fn needs_directory(command: &Command<'_>, confirms_reads_alone: bool) -> bool {
+    use Operation::{Admin, Backup, Change, Get, Lease, MultiGet, Register, Scan, Watch, Write};
+    match command.operation {
+        Write { .. } | Register | Admin(_) | Change(_) | Lease(_) | Watch(_) => true,
+        Get { .. } | MultiGet(_) | Scan(_) | Backup(_) => {
+            !command.is_stale && !confirms_reads_alone
+        }
         _ => false,
     }
 }

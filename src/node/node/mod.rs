@@ -4,7 +4,9 @@ use crate::StateMachine;
 use crate::cluster::claims;
 use crate::cluster::formation;
 use crate::identity::IdentityFile;
+use crate::internal::Output;
 use crate::replica::Phase;
+use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::context::Context;
@@ -12,8 +14,8 @@ use crate::requests::leadership;
 use crate::types::Event;
 use crate::types::FEATURE_LOGIN_TOKENS;
 use crate::{
-    Action, CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus,
-    Neighbors, NodeConfig, RegionVersion, Stats, Status, Tuning,
+    CertificateExpiry, ConditionStats, Figures, Identity, LinkStatus, MembersStatus, Neighbors,
+    NodeConfig, RegionVersion, Stats, Status, Tuning,
 };
 use crate::{IdentityError, NodeState};
 use beachdb_base::access::{Account, AccountKey, RosterChange, Verifier};
@@ -25,9 +27,11 @@ use beachdb_base::{
 };
 use beachdb_env::LockGuard;
 use beachdb_proto as proto;
-use beachdb_proto::{Request, Response};
+use beachdb_proto::internal::{Command, Refusal};
 use beachdb_raft::{LogStore, Raft, Role};
 
+mod commands;
+mod describe;
 mod lost_directory;
 mod report;
 pub(crate) mod router;
@@ -89,9 +93,16 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             .write(&*self.router.cx.replica.env().disk, &self.config().dir)
     }
 
-    /// Handles one event, and appends its actions to `out`.
-    pub fn step(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
-        self.router.step(now, event, out);
+    /// Handles a command of the connection `conn`, and appends what follows to `out`.
+    #[doc(hidden)]
+    pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Output>) {
+        self.router.submit(now, conn, command, out);
+    }
+
+    /// Handles any event but [`Event::Request`], and appends what follows to `out`.
+    #[doc(hidden)]
+    pub fn handle(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Output>) {
+        self.router.handle(now, event, out);
     }
 
     /// The latest time at which the node needs [`Event::Tick`]. A time in the past means now.
@@ -186,20 +197,18 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.durable_membership()
     }
 
-    /// Refuses a request that the client of this connection may not send. The node does so itself;
-    /// a driver asks about requests that it answers without the node.
-    ///
-    /// # Errors
-    /// The reply that refuses the request.
-    pub fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response> {
-        let caller = access::Caller { conn, user: self.router.cx.user_id(conn) };
-        access::check(&mut self.router.cx, caller, request)
+    /// Checks the rights for a command that the driver answers without the node.
+    #[doc(hidden)]
+    pub fn authorize(&mut self, conn: u64, command: &Command<'_>) -> Result<(), Refusal> {
+        let arrival = Arrival::new(conn, self.router.cx.identify(conn, command.user), command);
+        access::check(&mut self.router.cx, &arrival, command)
     }
 
-    /// The next requests of this connection belong to the user with this [id](Account::id). The id
-    /// 0 means no login. The driver has checked the login. Earlier requests keep their users.
-    pub fn act_as(&mut self, conn: u64, user: u64) {
-        self.router.cx.access.act_as(conn, UserId(user));
+    /// Reports that this connection has a call of the user with this [id](Account::id). This ends
+    /// the limits for clients without a login. It decides no rights.
+    #[doc(hidden)]
+    pub fn note_user(&mut self, conn: u64, user: u64) {
+        self.router.cx.access.note_user(conn, UserId(user));
     }
 
     /// Looks up a user for a call of etcd's API on this connection.
@@ -279,15 +288,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Changes the number of sstables that may be open at the same time.
     pub fn set_max_open_tables(&mut self, most: usize) {
         self.router.cx.replica.machine_mut().set_max_open_tables(most);
-    }
-
-    /// The next request, from this origin, is a watch that needs the previous values of its keys.
-    ///
-    /// Its reply then begins with the last put before the watch's first sequence number, for each
-    /// changed key that had a value. If these puts are too large or gone, or if a range was
-    /// deleted, the reply is `REPLY_TOO_LARGE`. The caller then repeats the watch without them.
-    pub fn include_previous(&mut self, origin: crate::Origin) {
-        self.router.requests.watches_mut().include_previous(origin);
     }
 
     /// This node's region with its addresses; `None` while the replica is too new to know it.

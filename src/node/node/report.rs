@@ -4,7 +4,7 @@ use super::router::Router;
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
 use crate::requests::admission::hello;
-use crate::status::EVENTS_SHOWN;
+use crate::status::{EVENTS_SHOWN, json};
 use crate::{
     Figures, MemberStatus, MembersStatus, MemoryStatus, ProgressStatus, ReadStats, SnapshotStatus,
     StageDetail, Stats, Status,
@@ -12,6 +12,8 @@ use crate::{
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::{Member, Nanos};
 use beachdb_engine::EngineStats;
+use beachdb_proto::Response;
+use beachdb_proto::internal::Subject;
 use beachdb_raft::{LogStore, RaftStatus};
 use std::collections::BTreeMap;
 
@@ -21,6 +23,22 @@ pub(super) struct StatusDocument {
     #[serde(flatten)]
     pub status: Status,
     pub state: &'static str,
+}
+
+pub(super) fn document(node: &Router, subject: Subject) -> Response {
+    let replica = &node.cx.replica;
+    match subject {
+        Subject::Status => {
+            let status = status(node, node.cx.now);
+            Response::Status(json(&StatusDocument { status, state: replica.state().name() }))
+        }
+        Subject::Stats => Response::Stats(json(&stats(node, node.cx.now))),
+        Subject::Members => Response::Members(members_document(replica)),
+        Subject::Users => {
+            let users = replica.rows().users().status(replica.id().node, replica.requires_login());
+            Response::Users(json(&users))
+        }
+    }
 }
 
 pub(super) fn status(node: &Router, now: Nanos) -> Status {
@@ -173,21 +191,15 @@ fn member_status(replica: &Replica, raft: &RaftStatus) -> Vec<MemberStatus> {
             recent: follower.recent,
         })
     };
-    let status = |member: &Member| MemberStatus {
+    let status = |member: Member| MemberStatus {
         node: member.replica.node.0,
         incarnation: format!("{:016x}", member.replica.incarnation),
         role: member.role,
-        peer_address: replica.rows().roster().peer_address(member).to_owned(),
-        // A member that has moved has announced its new address itself.
-        client_address: replica
-            .client_address(member.replica.node)
-            .unwrap_or(&member.client_address)
-            .to_owned(),
+        peer_address: member.peer_address,
+        client_address: member.client_address,
         progress: progress(member.replica),
     };
-    // The log of a removed member usually lacks its removal.
-    let remaining = replica.lifecycle().removal().and_then(|removal| removal.members.as_ref());
-    remaining.unwrap_or(replica.raft().membership()).members().map(status).collect()
+    super::describe::members(replica).map(status).collect()
 }
 
 fn snapshots(replica: &Replica, now: Nanos) -> SnapshotStatus {
@@ -212,7 +224,7 @@ fn stage_details(stages: &StageStats) -> BTreeMap<&'static str, StageDetail> {
 }
 
 /// The reply to MEMBERS: the members, and the roster unless it is empty.
-pub(super) fn members_document(replica: &Replica) -> String {
+fn members_document(replica: &Replica) -> String {
     #[derive(serde::Serialize)]
     struct Entry<'a> {
         node: u64,
@@ -233,5 +245,5 @@ pub(super) fn members_document(replica: &Replica) -> String {
         planned_at: if entry.is_planned() { &entry.address } else { "" },
         pending: entry.pending,
     });
-    crate::status::json(&Document { members: members(replica), roster: roster.collect() })
+    json(&Document { members: members(replica), roster: roster.collect() })
 }

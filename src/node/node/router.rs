@@ -1,7 +1,8 @@
 //! [`Router`]: routes each event to its owner, and its consequences to the others.
 
-use super::{lost_directory, report};
+use super::{commands, lost_directory};
 use crate::cluster::Cluster;
+use crate::internal::Output;
 use crate::replica::BoxedParts;
 use crate::replica::Stored;
 use crate::replica::apply::Applier;
@@ -9,17 +10,13 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::{Phase, Replica};
 use crate::requests::Requests;
 use crate::requests::admission::Arrival;
-use crate::requests::admission::{access, hello, regions};
-use crate::requests::barrier;
+use crate::requests::admission::regions;
 use crate::requests::context::Context;
-use crate::requests::leadership;
-use crate::types::{Event, FatalError, error_reply};
-use crate::{Action, CertificateExpiry, NodeConfig, status};
-use beachdb_base::backup::BackupRead;
+use crate::types::{Event, FatalError};
+use crate::{CertificateExpiry, NodeConfig};
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::{Completion, Env, LockGuard};
-use beachdb_proto as proto;
-use beachdb_proto::{AdminRequest, ErrorCode, Request, Response};
+use beachdb_proto::internal::Command;
 use beachdb_raft as raft;
 use beachdb_raft::Entry;
 use beachdb_raft::message::Body;
@@ -61,8 +58,34 @@ impl Router {
         }
     }
 
-    /// Handles one event, and appends its actions to `out`.
-    pub fn step(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Action>) {
+    /// Handles a command of the connection `conn`, and appends what follows to `out`.
+    pub fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, out: &mut Vec<Output>) {
+        self.step(now, out, |router| {
+            let arrival = Arrival::new(conn, router.cx.identify(conn, command.user), &command);
+            if let Err(refusal) = commands::route(router, &arrival, command) {
+                router.cx.reply_unadmitted(&arrival, refusal);
+            }
+            Ok(())
+        });
+    }
+
+    /// Handles any other event.
+    pub fn handle(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Output>) {
+        self.step(now, out, |router| {
+            if !router.cx.replica.space().data_dir().is_in_doubt() {
+                return router.route(event);
+            }
+            lost_directory::route(router, event);
+            Ok(())
+        });
+    }
+
+    fn step(
+        &mut self,
+        now: Nanos,
+        out: &mut Vec<Output>,
+        work: impl FnOnce(&mut Self) -> Result<(), FatalError>,
+    ) {
         if self.cx.replica.phase() == Phase::Stopped {
             return;
         }
@@ -70,12 +93,16 @@ impl Router {
         let first = out.len();
         self.cx.now = now;
         std::mem::swap(&mut self.cx.out, out);
-        if self.cx.replica.space().data_dir().is_in_doubt() {
-            lost_directory::step(self, event);
-        } else {
+
+        let is_in_doubt = self.cx.replica.space().data_dir().is_in_doubt();
+        if !is_in_doubt {
             self.opened_at.get_or_insert(now);
             self.cx.replica.apply_mut().end_measuring(now, &mut self.cx.admission.stages);
-            let result = self.route(event);
+        }
+        let result = work(self);
+        if is_in_doubt {
+            lost_directory::end_event(self, first);
+        } else {
             self.end_event(result, first);
         }
         std::mem::swap(&mut self.cx.out, out);
@@ -84,14 +111,7 @@ impl Router {
     fn route(&mut self, event: Event<'_>) -> Result<(), FatalError> {
         let Self { cx, requests, cluster, .. } = self;
         match event {
-            Event::Request { origin, request, deadline, received_at, bytes } => {
-                let user = cx.user_id(origin.conn);
-                let opcode = request.opcode();
-                self.request(
-                    &Arrival { origin, user, opcode, deadline, received_at, bytes },
-                    request,
-                );
-            }
+            Event::Request { .. } => unreachable!("a request is submitted as a command"),
             Event::Certificate { conn, names } => cx.access.certificate(conn, names),
             Event::ConnectionClosed { conn } => self.connection_closed(conn),
             Event::EndWait(origin) => {
@@ -288,76 +308,6 @@ impl Router {
             }
             Err(done) => requests.job_done(cx, owner, done),
         }
-    }
-
-    pub(super) fn request(&mut self, arrival: &Arrival, request: Request<'_>) {
-        let conn = arrival.origin.conn;
-        let cx = &mut self.cx;
-        if let Err(denied) = access::check(cx, arrival.caller(), &request) {
-            return cx.reply_unadmitted(arrival, denied);
-        }
-        let now = cx.now;
-        let response = match request {
-            Request::Auth(auth) => access::log_in(cx, conn, &auth),
-            Request::Hello(hello) => {
-                self.requests.writes_mut().forwarding_mut().redirect(conn, hello.redirect);
-                hello::reply(&cx.replica, now, &hello)
-            }
-            Request::Users => {
-                let replica = &cx.replica;
-                let users =
-                    replica.rows().users().status(replica.id().node, replica.requires_login());
-                Response::Users(status::json(&users))
-            }
-            Request::Regions => regions::reply(cx, conn),
-            Request::Ping => Response::Pong,
-            Request::Status => {
-                let state = cx.replica.state().name();
-                let status = report::status(self, now);
-                Response::Status(status::json(&report::StatusDocument { status, state }))
-            }
-            Request::Stats => Response::Stats(status::json(&report::stats(self, now))),
-            Request::Members => Response::Members(report::members_document(&self.cx.replica)),
-            // The driver knows the connections, and answers these before they reach the node.
-            Request::Trace(_)
-            | Request::Monitor(_)
-            | Request::Admin(AdminRequest::Disconnect(_)) => {
-                let message = "this server keeps no record of requests";
-                error_reply(ErrorCode::BadRequest, proto::Effect::None, message)
-            }
-            _ if barrier::refuses(&cx.replica, &request) => {
-                barrier::refusal(cx, proto::Effect::refused(arrival.opcode))
-            }
-            _ if cx.replica.phase() != Phase::Running
-                && !leadership::waits_for_leader(cx, arrival.opcode) =>
-            {
-                cx.refuse_stopping(arrival.opcode)
-            }
-            Request::Get { key, .. } if let Some(read) = BackupRead::of_key(key) => {
-                match self.cluster.backups_mut().admit(cx, arrival, read) {
-                    Ok(()) => return,
-                    Err(refused) => refused,
-                }
-            }
-            Request::Admin(command) => {
-                if let Err(refused) =
-                    self.cluster.admin_request(cx, &mut self.requests, arrival, command)
-                {
-                    cx.reply_unadmitted(arrival, refused);
-                }
-                return;
-            }
-            _ => match self.requests.admit(cx, arrival, request) {
-                Ok(()) => return,
-                Err(refused) => refused,
-            },
-        };
-        let cx = &mut self.cx;
-        if matches!(&response, Response::Error(error) if error.code == ErrorCode::Busy) {
-            let queued = cx.admission.queue().requests;
-            cx.admission.overload.refused(now, queued, cx.replica.trace_mut());
-        }
-        cx.reply_unadmitted(arrival, response);
     }
 
     /// Handles a message from another node. It has arrived no earlier than `after`.

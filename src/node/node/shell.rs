@@ -6,6 +6,7 @@
 //! never replaced, and never leave the node. All unsafe code of this crate relies on that.
 
 use super::router::Router;
+use crate::compat::requests::ReleasedCalls;
 use crate::compat::state_machine::Adapted;
 use crate::replica::log_store::{BoxedErrors, Log, LogError};
 use crate::replica::machine::Machine;
@@ -19,6 +20,7 @@ use std::{mem, ptr};
 /// A replica, and the features that serve its clients and operators.
 pub struct Node<L, S> {
     pub(crate) router: Router,
+    pub(crate) released: ReleasedCalls,
     /// Gives the node the lifetimes and auto traits that the router's boxes have lost.
     storage: PhantomData<(L, S)>,
 }
@@ -86,7 +88,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             lock: parts.lock,
             recovery: parts.recovery,
         };
-        Self { router: Router::new(config, env, parts), storage: PhantomData }
+        Self {
+            router: Router::new(config, env, parts),
+            released: ReleasedCalls::default(),
+            storage: PhantomData,
+        }
     }
 
     /// The log.

@@ -17,6 +17,7 @@ use self::raft::RaftIo;
 use self::raft::fetch::Fetches;
 use self::raft::peers::{Lack, Peers};
 use crate::config::Tuning;
+use crate::internal::Output;
 use crate::replica::log_store::Log;
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, Parts, PeerFacts, Tally};
@@ -168,7 +169,7 @@ impl Replica {
     }
 
     /// Passes an event to Raft, and carries out its actions. The caller starts the log's job.
-    pub fn step_raft(&mut self, now: Nanos, event: Event, out: &mut Vec<Action>) -> Consequences {
+    pub fn step_raft(&mut self, now: Nanos, event: Event, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
         self.run_raft(&mut step, Some(event));
         step.consequences
@@ -256,7 +257,9 @@ impl Replica {
                  acknowledged={acknowledged}",
                 follower.node
             ),
-            RaftAction::Trace(trace) => step.out.push(Action::Observed(Observed::Raft(trace))),
+            RaftAction::Trace(trace) => {
+                step.out.push(Action::Observed(Observed::Raft(trace)).into())
+            }
             RaftAction::Fatal { reason } => {
                 step.fail(FatalError::new(RAFT, std::io::Error::other(reason)))
             }
@@ -302,7 +305,7 @@ impl Replica {
     }
 
     /// Raft's timers, and the check of the disk.
-    pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+    pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         self.apply.split_mut().hasten_first_election(&mut self.core, now);
         let consequences = self.step_raft(now, Event::Tick, out);
         self.kick_log(now);
@@ -311,7 +314,7 @@ impl Replica {
     }
 
     /// The timers of snapshots, and the entries that a leader proposes by itself.
-    pub fn tick_parts(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+    pub fn tick_parts(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
         self.sender.tick(&mut self.core, &mut step);
         // Transfers come first, because one that has failed no longer holds the log.
@@ -330,7 +333,7 @@ impl Replica {
 
     /// Proposes the entries for which clients of this turn may wait: lease renewals, and the first
     /// history floor.
-    pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+    pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
         let lacks_space = || self.space.is_read_only(&self.core);
         if let Some(entry) = self.apply.lease_clock_mut().take_due(&self.core, now, lacks_space)
@@ -365,7 +368,7 @@ impl Replica {
         now: Nanos,
         done: Completion,
         stages: &mut StageStats,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> Result<Stored, FatalError> {
         let mut step = Step::new(now, out);
         match self
@@ -391,7 +394,7 @@ impl Replica {
             }
             LogOutcome::Closed => {
                 self.set_phase(Phase::Stopped);
-                step.out.push(Action::Drained);
+                step.out.push(Action::Drained.into());
             }
         }
         Ok(Stored::Other(step.consequences))
@@ -449,7 +452,7 @@ impl Replica {
         now: Nanos,
         at: (LogIndex, Term),
         membership: (LogIndex, Membership),
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> Consequences {
         let mut step = Step::new(now, out);
         self.receiver.installed(&mut self.core, &mut step, at, membership);
@@ -467,7 +470,7 @@ impl Replica {
         now: Nanos,
         owner: JobOwner,
         done: Completion,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> Result<Consequences, Completion> {
         let mut step = Step::new(now, out);
         let Self { core, space, sender, .. } = self;
@@ -493,13 +496,13 @@ impl Replica {
         now: Nanos,
         owner: JobOwner,
         done: Completion,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> Result<Option<Vec<Entry>>, FatalError> {
         self.apply.job_done(&mut self.core, &mut Step::new(now, out), owner, done)
     }
 
     /// Lets the state machine do its own work, and returns the next entries to apply.
-    pub fn next_slice(&mut self, now: Nanos, out: &mut Vec<Action>) -> Option<Vec<Entry>> {
+    pub fn next_slice(&mut self, now: Nanos, out: &mut Vec<Output>) -> Option<Vec<Entry>> {
         if self.core.phase == Phase::Closing {
             return None;
         }
@@ -530,7 +533,7 @@ impl Replica {
     }
 
     /// The replies to a slice are on their way. Raft and the log learn how far the state is.
-    pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<Action>) -> Consequences {
+    pub fn report_applied(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         trace_machine(&mut self.core, now);
         let applied = self.core.machine.applied().0;
         self.core.log.applied_to(applied);
@@ -543,7 +546,7 @@ impl Replica {
         &mut self,
         now: Nanos,
         peer: ReplicaId,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> Consequences {
         let mut step = Step::new(now, out);
         self.sender.link_lost(&mut step, peer);
@@ -551,7 +554,7 @@ impl Replica {
     }
 
     /// The node cannot continue.
-    pub fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
+    pub fn fail(&mut self, now: Nanos, fatal: FatalError, out: &mut Vec<Output>) {
         self.space.fail(&mut self.core, now, fatal, out);
     }
 
@@ -638,7 +641,7 @@ impl Replica {
         now: Nanos,
         cluster: ClusterUid,
         members: Membership,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) {
         debug_assert!(self.is_blank());
         if members.voter_count() > 1 {
@@ -662,13 +665,13 @@ impl Replica {
 
     /// This node belongs to a cluster from now on. The log stores that durably before any later
     /// record.
-    fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<Action>) {
+    fn belong(&mut self, cluster: ClusterUid, out: &mut Vec<Output>) {
         if self.core.cluster_uid != cluster {
             self.core.cluster_uid = cluster;
             if !beachdb_base::planted!(ClusterNotPersisted) {
                 self.core.log.set_cluster(cluster);
             }
-            out.push(Action::Belongs(cluster));
+            out.push(Action::Belongs(cluster).into());
         }
     }
 
@@ -679,7 +682,7 @@ impl Replica {
         &mut self,
         cluster: ClusterUid,
         message: &Message,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> bool {
         if self.core.cluster_uid == cluster || beachdb_base::planted!(HearsOtherClusters) {
             return true;
@@ -702,7 +705,7 @@ impl Replica {
         &mut self,
         cluster: ClusterUid,
         message: &Message,
-        out: &mut Vec<Action>,
+        out: &mut Vec<Output>,
     ) -> bool {
         if message.to != self.id() || message.from == self.id() {
             self.io.counters_mut().misaddressed += 1;

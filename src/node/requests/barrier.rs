@@ -17,12 +17,11 @@ use beachdb_base::access::AccessEntry;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::shell::shell_word;
 use beachdb_base::txn::Txn;
-use beachdb_proto::{
-    AdminRequest, Effect, ErrorCode, ErrorReply, Opcode, RegionRequest, Request, Response,
-};
+use beachdb_proto::internal::{Command, Operation, Refusal};
+use beachdb_proto::{AdminRequest, Effect, ErrorCode, ErrorReply, Opcode, RegionRequest};
 
 /// Refuses a request at any barrier.
-pub(crate) fn check(cx: &mut Context, opcode: Opcode) -> Result<(), Response> {
+pub(crate) fn check(cx: &mut Context, opcode: Opcode) -> Result<(), Refusal> {
     match cx.replica.lifecycle().barrier() {
         None => Ok(()),
         Some(_) => Err(refusal(cx, Effect::refused(opcode))),
@@ -30,18 +29,21 @@ pub(crate) fn check(cx: &mut Context, opcode: Opcode) -> Result<(), Response> {
 }
 
 /// Whether a new request is refused without a look at its contents.
-pub(crate) fn refuses(replica: &Replica, request: &Request<'_>) -> bool {
+pub(crate) fn refuses(replica: &Replica, command: &Command<'_>) -> bool {
     let Some(state) = replica.lifecycle().barrier() else { return false };
-    match request {
-        Request::Admin(AdminRequest::Region(RegionRequest::Drop(_))) => false,
-        Request::Admin(AdminRequest::Region(_)) | Request::Lease(_) | Request::Get { .. } => true,
+    match command.operation {
+        Operation::Admin(AdminRequest::Region(RegionRequest::Drop(_))) => false,
+        Operation::Admin(AdminRequest::Region(_)) | Operation::Lease(_) | Operation::Backup(_) => {
+            true
+        }
+        Operation::Get { .. } if !command.is_stale => true,
         _ => state.is_out_of_service(),
     }
 }
 
 /// Checks a write at its admission, and before it is proposed. An admin of a restored cluster must
 /// be able to log in, and to remove a voter that will never join.
-pub(crate) fn check_write(cx: &mut Context, batch: &[u8]) -> Result<(), Response> {
+pub(crate) fn check_write(cx: &mut Context, batch: &[u8]) -> Result<(), Refusal> {
     if cx.replica.lifecycle().barrier() == Some(NodeState::Restored)
         && let Some(Op::Access(change)) = BatchRef::of_valid(batch).internal()
         && let Ok(AccessEntry::Roster(_) | AccessEntry::TokenUse(_)) = AccessEntry::decode(change.0)
@@ -58,7 +60,7 @@ pub(crate) fn check_read(
     opcode: Opcode,
     work: &ReadWork,
     is_stale: bool,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     if cx.replica.lifecycle().barrier() == Some(NodeState::Restored)
         && (is_stale || matches!(work, ReadWork::Txn(it) if Txn::default().eq(it)))
     {
@@ -69,12 +71,12 @@ pub(crate) fn check_read(
 
 /// The reply of a node at a barrier.
 #[cold]
-pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Response {
+pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Refusal {
     let message = reason(&cx.replica).expect("the caller has found a barrier");
     if cx.replica.state() == NodeState::Restored {
         return cx.admission.busy(effect, BusyReason::Turn, NO_LEADER_RETRY_MS, message);
     }
-    Response::Error(ErrorReply {
+    Refusal::from(ErrorReply {
         retry_after_ms: NO_LEADER_RETRY_MS,
         leader: cx.replica.leader_address().to_owned(),
         ..ErrorReply::new(ErrorCode::NotLeader, effect, message)

@@ -1,5 +1,7 @@
 //! [`Context`]: the state with which every feature works, and the refusals that features share.
 
+use crate::FatalError;
+use crate::internal::Output;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
@@ -9,12 +11,11 @@ use crate::requests::admission::regions::Routers;
 use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
 use crate::requests::freshness::Freshness;
 use crate::requests::leadership::Leadership;
-use crate::types::error_reply;
-use crate::{Action, FatalError};
 use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
-use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
+use beachdb_proto::internal::{Refusal, Reply};
+use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 
 /// When a client should retry a request that needs a feature, while a member's features are
 /// unknown.
@@ -32,7 +33,7 @@ pub(crate) struct Context {
     pub leadership: Leadership,
     pub freshness: Freshness,
     /// During an event, the driver's list of actions. It is empty between events.
-    pub out: Vec<Action>,
+    pub out: Vec<Output>,
     /// The first error that stops the node at the end of this event.
     fatal: Option<FatalError>,
 }
@@ -66,18 +67,18 @@ impl Context {
     }
 
     /// Answers a request, which then leaves the queue.
-    pub fn end(&mut self, ticket: &Ticket, response: Response) {
-        self.admission.end(self.now, ticket, response, &mut self.out);
+    pub fn end(&mut self, ticket: &Ticket, reply: impl Into<Reply>) {
+        self.admission.end(self.now, ticket, reply.into(), &mut self.out);
     }
 
     /// Answers a request that keeps its place in the queue, because work for it continues.
-    pub fn reply(&mut self, ticket: &Ticket, response: Response) {
-        self.admission.reply(self.now, ticket, response, &mut self.out);
+    pub fn reply(&mut self, ticket: &Ticket, reply: impl Into<Reply>) {
+        self.admission.reply(self.now, ticket, reply.into(), &mut self.out);
     }
 
     /// Answers a request that has no ticket.
-    pub fn reply_unadmitted(&mut self, arrival: &Arrival, response: Response) {
-        self.admission.reply_unadmitted(self.now, arrival, response, &mut self.out);
+    pub fn reply_unadmitted(&mut self, arrival: &Arrival, reply: impl Into<Reply>) {
+        self.admission.reply_unadmitted(self.now, arrival, reply.into(), &mut self.out);
     }
 
     /// The user of a request, if there is a login. The server's own requests have none.
@@ -87,9 +88,13 @@ impl Context {
             .filter(|_| caller.user.0 != SERVER_USER)
     }
 
-    /// The user of the next request on this connection.
-    pub fn user_id(&self, conn: u64) -> UserId {
-        self.access.user_id(conn, self.replica.rows().users())
+    /// The user of a new command. `named` is as in `Command::user`.
+    pub fn identify(&mut self, conn: u64, named: Option<u64>) -> UserId {
+        let Some(user) = named else {
+            return self.access.user_id(conn, self.replica.rows().users());
+        };
+        self.access.note_user(conn, UserId(user));
+        UserId(user)
     }
 
     /// The name of the request's user, if it may use only its own leases. `None`: it may use all
@@ -103,15 +108,15 @@ impl Context {
     }
 
     /// `NOT_LEADER`, with the leader's address if it is known.
-    pub fn not_leader(&self, effect: proto::Effect, message: impl Into<String>) -> Response {
-        Response::Error(ErrorReply {
+    pub fn not_leader(&self, effect: proto::Effect, message: impl Into<String>) -> Refusal {
+        Refusal::from(ErrorReply {
             leader: self.replica.leader_address().to_owned(),
             ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
         })
     }
 
     /// The answer to a request that needs the leader.
-    pub fn no_leader(&self, opcode: Opcode) -> Response {
+    pub fn no_leader(&self, opcode: Opcode) -> Refusal {
         let leader = self.replica.raft().leader().filter(|leader| *leader != self.replica.id());
         let address = self.replica.leader_address();
         let message = match leader {
@@ -121,7 +126,7 @@ impl Context {
                 format!("the leader is node {node}{at}{address}")
             }
         };
-        Response::Error(ErrorReply {
+        Refusal::from(ErrorReply {
             retry_after_ms: NO_LEADER_RETRY_MS,
             leader: address.to_owned(),
             ..ErrorReply::new(ErrorCode::NotLeader, proto::Effect::refused(opcode), message)
@@ -130,43 +135,40 @@ impl Context {
 
     /// The reply of a node that is about to stop. A write gets the leader's address, if another
     /// node leads and its address is known.
-    pub fn refuse_stopping(&self, opcode: Opcode) -> Response {
+    pub fn refuse_stopping(&self, opcode: Opcode) -> Refusal {
         if opcode.is_write()
-            && let Response::Error(error) = self.no_leader(opcode)
-            && !error.leader.is_empty()
+            && let redirect = self.no_leader(opcode)
+            && !redirect.error.leader.is_empty()
         {
-            return Response::Error(error);
+            return redirect;
         }
         let message = "the server is shutting down";
-        error_reply(ErrorCode::ShuttingDown, proto::Effect::refused(opcode), message)
+        Refusal::new(ErrorCode::ShuttingDown, proto::Effect::refused(opcode), message)
     }
 
     /// The answer to a request that needs the data directory, while that is in doubt.
-    pub fn refuse_in_doubt(&self, opcode: Opcode) -> Response {
+    pub fn refuse_in_doubt(&self, opcode: Opcode) -> Refusal {
         let effect = proto::Effect::refused(opcode);
         let why = self.replica.space().data_dir().doubt();
         let message = format!("this node has lost its data directory: {why}");
         if !opcode.is_write() {
-            return error_reply(ErrorCode::ReadError, effect, message);
+            return Refusal::new(ErrorCode::ReadError, effect, message);
         }
         if self.replica.is_alone() {
-            return error_reply(ErrorCode::Internal, effect, message);
+            return Refusal::new(ErrorCode::Internal, effect, message);
         }
-        match self.no_leader(opcode) {
-            Response::Error(error) => Response::Error(ErrorReply { message, ..error }),
-            other => other,
-        }
+        ErrorReply { message, ..self.no_leader(opcode).error }.into()
     }
 
     /// Refuses a request that needs `feature`, unless every member is known to support it.
-    pub fn check_feature(&mut self, what: &str, feature: u64) -> Result<(), Response> {
+    pub fn check_feature(&mut self, what: &str, feature: u64) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
         match self.replica.lacks(feature) {
             None => Ok(()),
             Some(Lack::Feature(old)) => {
                 let message =
                     format!("node {old} runs a version that does not support {what}: upgrade it");
-                Err(error_reply(ErrorCode::BadRequest, not_applied, message))
+                Err(Refusal::new(ErrorCode::BadRequest, not_applied, message))
             }
             // The leader may have heard that member.
             Some(Lack::Unknown(_))
@@ -200,7 +202,7 @@ impl Context {
     }
 
     /// The reply to a request that the leader `asked` has not answered.
-    pub fn refuse_unanswered(&self, opcode: Opcode, asked: Option<ReplicaId>) -> Response {
+    pub fn refuse_unanswered(&self, opcode: Opcode, asked: Option<ReplicaId>) -> Refusal {
         match asked.filter(|asked| {
             self.replica.raft().leader() == Some(*asked) && *asked != self.replica.id()
         }) {
@@ -210,7 +212,7 @@ impl Context {
                     "node {} is the leader, but does not answer this node; ask another node",
                     asked.node
                 );
-                Response::Error(ErrorReply {
+                Refusal::from(ErrorReply {
                     retry_after_ms: NO_LEADER_RETRY_MS,
                     ..ErrorReply::new(ErrorCode::NotLeader, proto::Effect::refused(opcode), message)
                 })
@@ -219,7 +221,7 @@ impl Context {
     }
 
     /// The answer to a stale read while the replay lacks entries.
-    pub fn refuse_stale(&mut self, opcode: Opcode, lack: ReplayLack) -> Response {
+    pub fn refuse_stale(&mut self, opcode: Opcode, lack: ReplayLack) -> Refusal {
         let effect = proto::Effect::refused(opcode);
         match lack {
             ReplayLack::Entries(to) => {
@@ -232,7 +234,7 @@ impl Context {
             ReplayLack::Leader => {
                 let message = "this node has not heard from a leader since it started, so it does not know which log entries are \
                     committed. A stale read could miss all writes. Start a majority of the nodes, or use another node";
-                Response::Error(ErrorReply {
+                Refusal::from(ErrorReply {
                     retry_after_ms: NO_LEADER_RETRY_MS,
                     ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
                 })

@@ -13,22 +13,25 @@
 //! the features, and has the steps that involve several of them. Only these steps drive Raft: a
 //! feature returns what it needs from Raft, and [`Requests::follow`] passes on the consequences.
 
+use crate::internal::Output;
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::jobs::JobOwner;
 use crate::replica::step::{Consequences, RaftAnswer};
 use crate::types::{Action, FatalError, Observed};
 use admission::{Arrival, Ticket, access, regions};
-use beachdb_base::batch::BatchRef;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Membership, Nanos, Term};
 use beachdb_env::Completion;
-use beachdb_proto::{Effect, Request, Response};
+use beachdb_proto::Effect;
+use beachdb_proto::LeaseRequest;
+use beachdb_proto::internal::{Command, Operation, Refusal};
 use beachdb_raft::message::Body;
 use beachdb_raft::{Entry, Event, LogStore, Message};
 use bytes::Bytes;
 use context::Context;
 use feature::{Feature, features};
+use leases::LeaseQuery;
 use leases::listings::Listings;
 use leases::renewals::Rounds;
 use reads::{Others, ReadWork, Reads};
@@ -61,59 +64,47 @@ features! {
 }
 
 impl Requests {
-    /// Passes a request to its feature, or refuses it.
+    /// Passes a read or a write to its feature, or refuses it.
     pub fn admit(
         &mut self,
         cx: &mut Context,
         arrival: &Arrival,
-        request: Request<'_>,
-    ) -> Result<(), Response> {
-        regions::check_region(cx, arrival, &request)?;
-        let Self { writes, reads, .. } = self;
-        let is_stale = matches!(
-            request,
-            Request::StaleGet { .. }
-                | Request::StaleMultiGet(_)
-                | Request::StaleScan(_)
-                | Request::StaleTxn(_)
-        );
-        match request {
-            Request::Write { batch, .. } => writes.admit(cx, arrival, batch),
-            Request::Register => {
-                let batch = access::new_session(cx, arrival.caller());
-                writes.admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))
+        command: Command<'_>,
+    ) -> Result<(), Refusal> {
+        regions::check_region(cx, arrival, &command)?;
+
+        let Self { writes, reads, renewals, watches, .. } = self;
+        let work = match command.operation {
+            Operation::Get { key, snapshot } => ReadWork::Get { key: key.into(), snapshot },
+            Operation::MultiGet(keys) => ReadWork::multi_get(&keys),
+            Operation::Scan(scan) => ReadWork::scan(&scan),
+            Operation::Lease(LeaseRequest::Get { id, with_keys }) => {
+                ReadWork::Leases(LeaseQuery::One { id, with_keys })
             }
-            Request::Get { key, snapshot } | Request::StaleGet { key, snapshot } => {
-                reads.admit(cx, arrival, ReadWork::Get { key: key.into(), snapshot }, is_stale)
+            Operation::Lease(LeaseRequest::List { after }) => {
+                ReadWork::Leases(LeaseQuery::After(after))
             }
-            Request::MultiGet(keys) | Request::StaleMultiGet(keys) => {
-                reads.admit(cx, arrival, ReadWork::multi_get(&keys), is_stale)
+            Operation::Lease(LeaseRequest::Renew(ids)) => {
+                return renewals.admit(cx, arrival, ids.iter().collect());
             }
-            Request::Scan(scan) | Request::StaleScan(scan) => {
-                reads.admit(cx, arrival, ReadWork::scan(&scan), is_stale)
+            Operation::Lease(LeaseRequest::Grant { id, ttl_ms }) => {
+                let entry = leases::grant(cx, arrival.caller(), id, ttl_ms)?;
+                return writes.admit_own(cx, arrival, &entry);
             }
-            Request::Txn(batch) | Request::StaleTxn(batch) => {
-                txns::admit(cx, reads, writes, arrival, &batch, is_stale)
+            Operation::Lease(LeaseRequest::Revoke(id)) => {
+                return writes.admit_own(cx, arrival, &leases::revoke(cx, arrival.caller(), id));
             }
-            Request::Lease(request) => {
-                leases::admit(cx, reads, writes, &mut self.renewals, arrival, request)
+            Operation::Register => {
+                return writes.admit_own(cx, arrival, &access::new_session(cx, arrival.caller()));
             }
-            Request::Watch { from, wait_ms, max_bytes, start, end } => {
-                self.watches.admit(cx, arrival, (from, wait_ms, max_bytes), (start, end))
+            Operation::Write { batch, .. } => return writes.admit(cx, arrival, batch),
+            Operation::Txn(txn) => {
+                return txns::admit(cx, reads, writes, arrival, *txn, command.is_stale);
             }
-            // The node answers these itself.
-            Request::Hello(_)
-            | Request::Ping
-            | Request::Status
-            | Request::Stats
-            | Request::Members
-            | Request::Regions
-            | Request::Auth(_)
-            | Request::Users
-            | Request::Trace(_)
-            | Request::Monitor(_)
-            | Request::Admin(_) => Ok(()),
-        }
+            Operation::Watch(watch) => return watches.admit(cx, arrival, watch),
+            _ => unreachable!("the router passes {:?} to another owner", arrival.opcode),
+        };
+        reads.admit(cx, arrival, work, command.is_stale)
     }
 
     /// Passes one event to Raft, and returns its answer. The caller starts the log's job.
@@ -232,7 +223,9 @@ impl Requests {
             if let Some(payload) = entry.payload.take() {
                 let Applied { index, term, outcome, .. } = entry;
                 let outcome = outcome.observed();
-                cx.out.push(Action::Observed(Observed::Applied { index, term, payload, outcome }));
+                cx.out.push(
+                    Action::Observed(Observed::Applied { index, term, payload, outcome }).into(),
+                );
             }
             self.applied(cx, &entry);
             observer(cx, &entry);
@@ -243,7 +236,7 @@ impl Requests {
         if cx.out.len() > first {
             let applied_at = cx.replica.env().clock.now();
             for action in &mut cx.out[first..] {
-                if let Action::Reply { path, .. } = action {
+                if let Output::Reply { path, .. } = action {
                     path.until(Stage::Apply, applied_at);
                 }
             }
@@ -312,7 +305,7 @@ impl Requests {
         if cx.replica.phase() == Phase::Closing && cx.replica.space().log_is_full() {
             // Without its final watermark, the log opens as after a crash.
             cx.replica.set_phase(Phase::Stopped);
-            cx.out.push(Action::Drained);
+            cx.out.push(Action::Drained.into());
         }
     }
 

@@ -28,10 +28,10 @@ use crate::requests::feature::Feature;
 use announcements::Announcements;
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::address::Address;
-use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
-use beachdb_proto::{ErrorCode, Response};
+use beachdb_proto::ErrorCode;
+use beachdb_proto::internal::Refusal;
 use beachdb_raft::{self as raft, Change, Event, Raft};
 use probes::Probes;
 
@@ -69,7 +69,7 @@ impl Members {
         arrival: &Arrival,
         node: NodeId,
         address: &str,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         if !cx.replica.leads() {
             return Err(cx.no_leader(arrival.opcode));
         }
@@ -198,7 +198,7 @@ pub(super) fn command(
     requests: &mut Requests,
     arrival: &Arrival,
     change: Change,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let ticket = cx.admission.admit(cx.now, arrival)?;
     requests.propose_command(cx, ticket, Event::ProposeChange(change));
     Ok(())
@@ -210,7 +210,7 @@ pub(super) fn promote(
     requests: &mut Requests,
     arrival: &Arrival,
     node: NodeId,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     check_leader(cx, requests)?;
     let member = find(cx, node)?;
     if member.incarnation == 0 {
@@ -227,7 +227,7 @@ pub(super) fn remove(
     requests: &mut Requests,
     arrival: &Arrival,
     node: NodeId,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     check_leader(cx, requests)?;
     let member = find(cx, node)?;
     if member.incarnation == 0 {
@@ -243,7 +243,7 @@ pub(super) fn request(
     requests: &mut Requests,
     arrival: &Arrival,
     change: &RosterChange,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     if let RosterStep::Address(address) = &change.step {
         let address = Address::parse_remote(address).map_err(|error| refusal(error.to_string()))?;
         let is_there = |at| Address::parse(at).is_ok_and(|at| at.normal() == address.normal());
@@ -252,8 +252,7 @@ pub(super) fn request(
         }
     }
 
-    let batch = change.to_batch();
-    requests.writes_mut().admit(cx, arrival, BatchRef::of_valid(batch.as_bytes()))?;
+    requests.writes_mut().admit_own(cx, arrival, &change.to_batch())?;
     log::info!("members: change requested change={:?}", change.to_string());
     Ok(())
 }
@@ -277,7 +276,7 @@ fn planned(cx: &Context) -> impl Iterator<Item = (NodeId, &str)> {
         .filter(|(_, address)| members.members().all(|it| roster.peer_address(it) != *address))
 }
 
-fn find(cx: &Context, node: NodeId) -> Result<ReplicaId, Response> {
+fn find(cx: &Context, node: NodeId) -> Result<ReplicaId, Refusal> {
     let found = all(cx).map(|(replica, _)| replica).find(|replica| replica.node == node);
     found.ok_or_else(|| refusal(format!("node {node} is not a member of the cluster")))
 }

@@ -49,7 +49,7 @@ impl Probes {
     pub fn begin(&mut self, cx: &mut Context, node: NodeId, address: &str, ticket: Option<Ticket>) {
         self.last_token += 1;
         let token = self.last_token;
-        cx.out.push(Action::Introduce { token, node, address: address.to_owned() });
+        cx.out.push(Action::Introduce { token, node, address: address.to_owned() }.into());
         self.in_flight.push(Probe { token, node, address: address.to_owned(), ticket });
     }
 

@@ -56,6 +56,7 @@ use user_changes::UserChanges;
 pub mod change_buffer;
 pub mod condition_keys;
 pub mod conditions;
+mod decoded;
 pub mod disk_wait;
 pub mod history;
 pub mod history_budget;
@@ -290,6 +291,7 @@ impl Applier {
         if self.keeps_changes(core) {
             self.recent_changes.advance(core.machine.last_seq());
         }
+        self.txns.decoded_mut().release(core.machine.applied().0);
         self.lease_clock.follow(core, now);
         Ok(())
     }
@@ -320,7 +322,7 @@ impl Applier {
             return Ok(Judged::Apply);
         }
         let judged = if batch.is_txn() {
-            self.txns.judge_txn(core, batch).map(Judged::Txn)
+            self.txns.judge_txn(core, &entries[0], batch).map(Judged::Txn)
         } else if let Some(change) = batch.lease() {
             let endings = self.txns.judge_leases(core, self.lease_clock.now_ms(now), &change);
             endings.map(|endings| Judged::Leases(change, endings))
@@ -368,6 +370,10 @@ impl Applier {
         }
         let payload = core.config.observe.then(|| entry.payload.clone());
         Applied { index: entry.index, term: entry.term, outcome, txn, rounds, payload }
+    }
+
+    pub const fn decoded_txns_mut(&mut self) -> &mut decoded::DecodedTxns {
+        self.txns.decoded_mut()
     }
 
     /// Whether the apply step takes the completion of a job with this owner.

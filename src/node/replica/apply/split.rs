@@ -147,7 +147,7 @@ impl Splitting {
                 self.created = index;
                 self.waiting = None;
                 if !beachdb_base::planted!(ChildStartLost) {
-                    step.out.push(Action::StartRegion(region));
+                    step.out.push(Action::StartRegion(region).into());
                 }
                 Ok(None)
             }

@@ -17,6 +17,7 @@
 //!
 //! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
+use super::decoded::DecodedTxns;
 use crate::ReadFault;
 use crate::replica::apply::txn_facts::stale_attachments::StaleAttachments;
 use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFacts, TxnVerdict};
@@ -28,7 +29,7 @@ use crate::replica::rows::{Judged, Outcome};
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, Op, kind};
 use beachdb_base::lease::LeaseChange;
-use beachdb_base::txn::{CompareTarget, Txn, TxnOp, TxnRef};
+use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_engine::AheadKey;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_raft::{Entry, LogStore};
@@ -45,6 +46,7 @@ const WAITING_BYTES: usize = 1 << 20;
 pub(crate) struct Txns {
     /// What has been read for the entry at which apply waits.
     facts: TxnFacts,
+    decoded: DecodedTxns,
     /// The job that reads ahead, and the entry of its first key. There is only one, so that a
     /// thread of the lane is free for other reads.
     ahead: Option<(JobId, LogIndex)>,
@@ -54,37 +56,37 @@ pub(crate) struct Txns {
 }
 
 impl Txns {
+    pub const fn decoded_mut(&mut self) -> &mut DecodedTxns {
+        &mut self.decoded
+    }
+
     fn has_room(&self) -> bool {
         self.unread.len() < WAITING_KEYS && self.unread_bytes < WAITING_BYTES
     }
 
     /// Notes the single keys of all branches, to be read ahead.
-    fn note_keys(&mut self, index: LogIndex, txn: Txn) {
-        for compare in txn.compares.into_iter().filter(|compare| compare.end.is_none()) {
+    fn note_keys(&mut self, index: LogIndex, txn: &Txn) {
+        for compare in txn.compares.iter().filter(|compare| compare.end.is_none()) {
             let with_value = matches!(compare.target, CompareTarget::Value(_));
-            self.note_key(index, AheadKey { key: compare.start, with_value });
+            self.note_key(index, &compare.start, with_value);
         }
-        for op in txn.then_ops.into_iter().chain(txn.else_ops) {
+        for op in txn.then_ops.iter().chain(&txn.else_ops) {
             match op {
-                TxnOp::Put { key, .. } | TxnOp::Delete { key } => {
-                    self.note_key(index, AheadKey { key, with_value: false })
-                }
-                TxnOp::Update { key, value, .. } => {
-                    self.note_key(index, AheadKey { key, with_value: value.is_none() })
-                }
+                TxnOp::Put { key, .. } | TxnOp::Delete { key } => self.note_key(index, key, false),
+                TxnOp::Update { key, value, .. } => self.note_key(index, key, value.is_none()),
                 TxnOp::Txn(txn) => self.note_keys(index, txn),
                 TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
             }
         }
     }
 
-    fn note_key(&mut self, index: LogIndex, unread: AheadKey) {
+    fn note_key(&mut self, index: LogIndex, key: &[u8], with_value: bool) {
         // Most transactions compare the key that they change.
-        if let Some((_, last)) = self.unread.back_mut().filter(|(_, last)| last.key == unread.key) {
-            last.with_value |= unread.with_value;
+        if let Some((_, last)) = self.unread.back_mut().filter(|(_, last)| last.key == key) {
+            last.with_value |= with_value;
         } else if self.has_room() {
-            self.unread_bytes += unread.key.len();
-            self.unread.push_back((index, unread));
+            self.unread_bytes += key.len();
+            self.unread.push_back((index, AheadKey { key: key.to_vec(), with_value }));
         }
     }
 
@@ -118,11 +120,15 @@ impl Txns {
     pub fn judge_txn(
         &mut self,
         core: &Core,
+        entry: &Entry,
         batch: &BatchRef<'_>,
     ) -> Result<TxnVerdict, ReadAnswers> {
-        let TxnRef { outline, values } = batch.txn_ref().expect("the caller has looked");
-        let step =
-            self.facts.plan(&outline, &values, batch.is_large_txn(), &state_before_entry(core));
+        let txn = self.decoded.take(entry.index, batch).expect("the caller has looked");
+        let before = state_before_entry(core);
+        let step = self.facts.plan(&txn.outline, &txn.values, batch.is_large_txn(), &before);
+        if matches!(step, Step::Read(_)) {
+            self.decoded.keep(entry.index, &entry.payload, txn);
+        }
         self.decided(step)
     }
 
@@ -173,10 +179,11 @@ impl Txns {
             if !self.has_room() || !core.machine.may_read_disk() {
                 break;
             }
-            if let Some(txn) =
-                BatchRef::parse(&entry.payload).ok().and_then(|batch| batch.txn_ref())
+            if let Ok(batch) = BatchRef::parse(&entry.payload)
+                && let Some(txn) = self.decoded.take(entry.index, &batch)
             {
-                self.note_keys(entry.index, txn.outline);
+                self.note_keys(entry.index, &txn.outline);
+                self.decoded.keep(entry.index, &entry.payload, txn);
             }
         }
         self.read_next_keys(core);

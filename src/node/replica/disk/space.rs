@@ -38,6 +38,7 @@
 //! reserve has room for terms and votes. Otherwise no node would lead and accept deletes.
 
 use super::data_dir::{LiveFiles, may_come_from_loss};
+use crate::internal::Output;
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::data_dir::{DataDir, DirReport};
@@ -383,13 +384,13 @@ impl Space {
 
     /// Stops the node after a fatal error. If a lost directory may explain the error, a check of
     /// the directory comes first.
-    pub fn fail(&mut self, core: &mut Core, now: Nanos, fatal: FatalError, out: &mut Vec<Action>) {
+    pub fn fail(&mut self, core: &mut Core, now: Nanos, fatal: FatalError, out: &mut Vec<Output>) {
         if self.has_data_dir && may_come_from_loss(&fatal) {
             self.data_dir.suspect(now, fatal);
             return self.submit_check(core);
         }
         core.phase = Phase::Stopped;
-        out.push(Action::Fatal(fatal));
+        out.push(Action::Fatal(fatal).into());
     }
 
     pub const fn data_dir(&self) -> &DataDir {

@@ -1,5 +1,6 @@
 //! [`RaftIo`]: carries out Raft's writes to the log and its messages, and records its role.
 
+use crate::internal::Output;
 use crate::replica::core::Core;
 use crate::replica::log_store::Log;
 use crate::replica::step::{RoleChange, Step};
@@ -91,7 +92,7 @@ impl RaftIo {
     }
 
     /// Sends a message that promises nothing about the log.
-    pub fn send_now(&mut self, message: Message, out: &mut Vec<crate::Action>) {
+    pub fn send_now(&mut self, message: Message, out: &mut Vec<Output>) {
         let term = message.term;
         self.outbox.send(message, None, term, out);
     }

@@ -40,14 +40,14 @@ use crate::replica::rows::region_rows::{OTHER_ROWS, OWN_ROW, RegionRefusal, Regi
 use crate::replica::rows::roles::ROLE_ROWS;
 use crate::replica::rows::roster::{ROSTER_ROWS, Roster, RosterRefusal};
 use crate::replica::rows::sessions::{
-    KeptTxn, Refusal, RowError, SESSION_ROWS, SessionOutcome, SessionStats, SessionWrite, Sessions,
-    Verdict,
+    KeptTxn, RowError, SESSION_ROWS, SessionOutcome, SessionRefusal, SessionStats, SessionWrite,
+    Sessions, Verdict,
 };
 use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS,
     FEATURE_LEASES, FEATURE_NEW_HISTORY, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
-    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES, error_reply,
+    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES,
 };
 use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
@@ -61,6 +61,7 @@ use beachdb_base::{
 };
 use beachdb_engine::Applied;
 use beachdb_proto as proto;
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{
     ConditionFailed, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Registered, Response,
 };
@@ -123,7 +124,7 @@ pub(crate) enum Outcome {
     /// They had been applied by an earlier entry.
     Duplicate(SessionOutcome),
     /// They are not applied.
-    Refused(SessionWrite, Refusal),
+    Refused(SessionWrite, SessionRefusal),
     /// A session began.
     Registered { client_id: u64, evicted: Option<u64>, applied: SequenceNumber },
     /// The members changed, or the users, or leases were renewed or ended.
@@ -152,57 +153,41 @@ pub(crate) enum Outcome {
 
 impl Outcome {
     /// The reply to the writer of the entry.
-    pub fn response(self) -> Response {
+    pub fn reply(self) -> Reply {
+        let written = |index, first_seq, last_seq| {
+            Reply::Done(Response::Written { index, first_seq, last_seq })
+        };
+        let not_applied = |code, why: &dyn ToString| {
+            Reply::Refused(Refusal::new(code, proto::Effect::NotApplied, why.to_string()))
+        };
         match self {
-            Self::Written(o) | Self::Duplicate(o) => {
-                let SessionOutcome { index, first_seq, last_seq, failed } = o;
-                match failed {
-                    None => Response::Written { index, first_seq, last_seq },
-                    Some(failed) => {
-                        let at = ConditionFailed { index, applied: last_seq, failed };
-                        Response::Error(ErrorReply::condition_failed(at))
-                    }
-                }
+            Self::Written(outcome) | Self::Duplicate(outcome) => {
+                let SessionOutcome { index, first_seq, last_seq, failed } = outcome;
+                let Some(failed) = failed else { return written(index, first_seq, last_seq) };
+                let at = ConditionFailed { index, applied: last_seq, failed };
+                Reply::Refused(ErrorReply::condition_failed(at).into())
             }
-            Self::Changed { index, seq } => {
-                Response::Written { index, first_seq: seq, last_seq: seq }
-            }
-            Self::Floor { index, seq, floor } => {
-                Response::Written { index, first_seq: floor, last_seq: seq }
+            Self::Changed { index, seq } => written(index, seq, seq),
+            Self::Floor { index, seq, floor } => written(index, floor, seq),
+            Self::Reserved { index, region } => {
+                written(index, SequenceNumber(region.0), SequenceNumber(region.0))
             }
             Self::Registered { client_id, applied, .. } => {
                 let window = MAX_SESSION_WINDOW.into();
-                Response::Registered(Registered { client_id, applied, window })
+                Response::Registered(Registered { client_id, applied, window }).into()
             }
-            Self::Refused(write, refusal) => refused(write, refusal),
-            Self::Moved(owner) => regions::unfinished_moved(owner),
-            Self::CrossRegion(own) => regions::cross_region(own, proto::Effect::NotApplied),
-            Self::Reserved { index, region } => {
-                let number = SequenceNumber(region.0);
-                Response::Written { index, first_seq: number, last_seq: number }
-            }
-            Self::RegionRefused(refusal) => {
-                error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, refusal.to_string())
-            }
-            Self::RosterRefused(refusal) => {
-                error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, refusal.to_string())
-            }
-            Self::UsersRefused(refusal) => {
-                let not_applied = proto::Effect::NotApplied;
-                error_reply(ErrorCode::BadRequest, not_applied, refusal.to_string())
-            }
-            Self::TxnRefused(refusal) => error_reply(
-                ErrorCode::of_txn(refusal),
-                proto::Effect::NotApplied,
-                refusal.to_string(),
-            ),
             Self::Granted { id, ttl_ms, seq } => {
                 let leases = vec![LeaseInfo { id, ttl_ms, remaining_ms: ttl_ms }];
-                Response::Leases(LeaseReply { seq, leases, ..LeaseReply::default() })
+                Response::Leases(LeaseReply { seq, leases, ..LeaseReply::default() }).into()
             }
-            Self::LeaseRefused(refusal) => {
-                error_reply(refusal.code(), proto::Effect::NotApplied, refusal.to_string())
-            }
+            Self::Refused(write, refusal) => refused(write, refusal).into(),
+            Self::Moved(owner) => regions::unfinished_moved(owner).into(),
+            Self::CrossRegion(own) => regions::cross_region(own, proto::Effect::NotApplied).into(),
+            Self::UsersRefused(refusal) => Reply::Refused(refusal.into()),
+            Self::RegionRefused(refusal) => not_applied(ErrorCode::BadRequest, &refusal),
+            Self::RosterRefused(refusal) => not_applied(ErrorCode::BadRequest, &refusal),
+            Self::TxnRefused(refusal) => not_applied(ErrorCode::of_txn(refusal), &refusal),
+            Self::LeaseRefused(refusal) => not_applied(refusal.code(), &refusal),
         }
     }
 
@@ -243,31 +228,31 @@ impl Outcome {
     }
 }
 
-const fn code(refusal: Refusal) -> ErrorCode {
+const fn code(refusal: SessionRefusal) -> ErrorCode {
     match refusal {
-        Refusal::NeverIssued | Refusal::Unknown => ErrorCode::UnknownSession,
-        Refusal::Stale { .. } => ErrorCode::SessionStale,
+        SessionRefusal::NeverIssued | SessionRefusal::Unknown => ErrorCode::UnknownSession,
+        SessionRefusal::Stale { .. } => ErrorCode::SessionStale,
     }
 }
 
 /// The reply for an entry that was not applied. Its effect describes the *write*, which may have
 /// had several attempts. Only an id that did not exist yet proves that no earlier attempt was
 /// applied.
-fn refused(write: SessionWrite, refusal: Refusal) -> Response {
+fn refused(write: SessionWrite, refusal: SessionRefusal) -> Refusal {
     let SessionWrite { client_id, sequence, .. } = write;
     let (effect, message) = match refusal {
-        Refusal::NeverIssued => (
+        SessionRefusal::NeverIssued => (
             proto::Effect::NotApplied,
             format!("session {client_id} was never registered; send REGISTER to get a session"),
         ),
-        Refusal::Unknown => (
+        SessionRefusal::Unknown => (
             proto::Effect::Unknown,
             format!(
                 "session {client_id} is unknown or was evicted. This attempt of write {sequence} was not applied, but an earlier one may \
                  have been. REGISTER a new session"
             ),
         ),
-        Refusal::Stale { acked_below } => (
+        SessionRefusal::Stale { acked_below } => (
             proto::Effect::Unknown,
             format!(
                 "this attempt of write {sequence} in session {client_id} was not applied, because the client has already acknowledged all \
@@ -275,7 +260,7 @@ fn refused(write: SessionWrite, refusal: Refusal) -> Response {
             ),
         ),
     };
-    error_reply(code(refusal), effect, message)
+    Refusal::new(code(refusal), effect, message)
 }
 
 /// The rows under the reserved prefix in memory: members, sessions, users, leases, regions, and

@@ -9,24 +9,22 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, Term};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
+use beachdb_proto::internal::Refusal;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
 /// The error for a request whose keys belong to several regions.
-pub(crate) fn cross_region(own: RegionId, effect: Effect) -> Response {
+pub(crate) fn cross_region(own: RegionId, effect: Effect) -> Refusal {
     let message = format!(
         "the request begins in region {own}, but it also uses keys of another region. Send one request to each region; beachctl region \
          list shows their ranges"
     );
-    Response::Error(ErrorReply::new(ErrorCode::CrossRegion, effect, message))
+    Refusal::from(ErrorReply::new(ErrorCode::CrossRegion, effect, message))
 }
 
 /// A `MOVED` that has only the number of the owner, or 0. The node completes it before it leaves.
-pub(super) fn unfinished_moved(owner: RegionId) -> Response {
+pub(super) fn unfinished_moved(owner: RegionId) -> Refusal {
     let owner = Some(Box::new(Region { id: owner, ..Region::default() }));
-    Response::Error(ErrorReply {
-        owner,
-        ..ErrorReply::new(ErrorCode::Moved, Effect::NotApplied, "")
-    })
+    Refusal::from(ErrorReply { owner, ..ErrorReply::new(ErrorCode::Moved, Effect::NotApplied, "") })
 }
 
 impl Replicated {

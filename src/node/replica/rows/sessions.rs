@@ -93,12 +93,12 @@ pub(crate) enum Verdict {
     /// It was applied before.
     Duplicate(SessionOutcome),
     /// It is not applied.
-    Refused(Refusal),
+    Refused(SessionRefusal),
 }
 
 /// Why a write of a session is not applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Refusal {
+pub(crate) enum SessionRefusal {
     /// No such session was ever registered when this entry was applied.
     NeverIssued,
     /// There is no such session (any more).
@@ -294,14 +294,18 @@ impl Sessions {
         let Some(session) = self.by_id.get(&client_id) else {
             // After a restore, any id may have been issued by the lost cluster.
             let never = self.offset == 0 && self.begins_at(client_id) >= index;
-            return Verdict::Refused(if never { Refusal::NeverIssued } else { Refusal::Unknown });
+            return Verdict::Refused(if never {
+                SessionRefusal::NeverIssued
+            } else {
+                SessionRefusal::Unknown
+            });
         };
         let acked_below = session.acked_below;
         if beachdb_base::planted!(RefusesARegisteredSession) && sequence % 40 == 39 {
-            return Verdict::Refused(Refusal::Unknown);
+            return Verdict::Refused(SessionRefusal::Unknown);
         }
         match session.outcomes.get(&sequence) {
-            _ if sequence < acked_below => Verdict::Refused(Refusal::Stale { acked_below }),
+            _ if sequence < acked_below => Verdict::Refused(SessionRefusal::Stale { acked_below }),
             Some(kept) if !beachdb_base::planted!(DuplicateApplied) => {
                 Verdict::Duplicate(kept.outcome)
             }

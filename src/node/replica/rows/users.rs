@@ -25,7 +25,9 @@ use beachdb_base::access::{
     RoleStep, SERVER_USER, TokenHash, TokenUse, USER_ROWS, User, Verifier, common_name_mark,
 };
 use beachdb_base::limits::{MAX_GRANTS, MAX_USERS};
+use beachdb_base::region::KeyRange;
 use beachdb_base::{InternalOp, LogIndex};
+use beachdb_proto::internal::{ListedUser, UserList};
 use beachdb_proto::text;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -343,6 +345,24 @@ impl Users {
     /// The user whose name is the common name among these names of a certificate.
     pub fn of_common_name(&self, names: &[String]) -> Option<&Known> {
         self.get(names.iter().find_map(|name| name.strip_prefix(COMMON_NAME))?)
+    }
+
+    /// All users and roles.
+    pub fn list(&self) -> UserList {
+        let users = self.all().map(|Known { user, .. }| ListedUser {
+            name: user.name.clone(),
+            admin: user.admin,
+            has_token: user.token.is_some(),
+            certificate: user.certificate.clone(),
+            grants: user.grants.clone(),
+            roles: self.roles().of_user(&user.name).map(|(name, _)| name.clone()).collect(),
+        });
+        let roles = self.roles().all().map(|(name, permissions)| {
+            let granted = permissions.granted().clone().into_iter();
+            let ranges = granted.map(|((start, end), rights)| (KeyRange { start, end }, rights));
+            (name.clone(), ranges.collect())
+        });
+        UserList { required: self.required(), users: users.collect(), roles: roles.collect() }
     }
 
     /// The reply to USERS.

@@ -157,7 +157,7 @@ impl LogRetention {
         core.log.release_to(to);
         if core.config.observe && core.log.first_index() > before {
             let index = core.log.first_index().prev();
-            step.out.push(Action::Observed(Observed::Released { index }));
+            step.out.push(Action::Observed(Observed::Released { index }).into());
         }
     }
 }

@@ -156,7 +156,7 @@ impl Receiver {
         core.read_faults.forget();
         log::info!("snapshot: installed entry={index} term={term}");
         if core.config.observe {
-            step.out.push(Action::Observed(Observed::Installed { index, term }));
+            step.out.push(Action::Observed(Observed::Installed { index, term }).into());
         }
 
         let reply = self.installing.take().map(|Installing { id, session, .. }| {

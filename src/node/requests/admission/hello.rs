@@ -1,15 +1,18 @@
 //! HELLO: whether a client speaks this node's protocol, and expects its cluster.
 
 use crate::replica::Replica;
-use crate::types::error_reply;
 use crate::{Bootstrap, Identity};
 use beachdb_base::{ClusterUid, Nanos, RegionId};
 use beachdb_proto as proto;
+use beachdb_proto::internal::Refusal;
 use beachdb_proto::{ErrorCode, HelloReply, HelloRequest, Response};
 use beachdb_raft::LogStore;
 
-pub(crate) fn reply(replica: &Replica, now: Nanos, hello: &HelloRequest<'_>) -> Response {
-    let refused = |code, message| error_reply(code, proto::Effect::None, message);
+pub(crate) fn reply(
+    replica: &Replica,
+    now: Nanos,
+    hello: &HelloRequest<'_>,
+) -> Result<Response, Refusal> {
     if hello.choose_version().is_none() {
         let min = hello.min_version;
         let max = hello.max_version;
@@ -17,27 +20,26 @@ pub(crate) fn reply(replica: &Replica, now: Nanos, hello: &HelloRequest<'_>) -> 
         let message = format!(
             "the client supports protocol versions {min} to {max}, but this server uses version {ours}"
         );
-        return refused(ErrorCode::BadVersion, message);
+        return Err(Refusal::new(ErrorCode::BadVersion, proto::Effect::None, message));
     }
-    if let Err(refusal) = check_cluster(replica, now, hello.cluster) {
-        return refusal;
-    }
+    check_cluster(replica, now, hello.cluster)?;
+
     let Identity { node_id, cluster_id, .. } = &replica.identity();
     let reply = HelloReply::with_limits(*node_id, cluster_id, replica.config().idle_timeout_ms);
     let own = replica.rows().regions().own();
     let joins_region = replica.config().root.is_some()
         || replica.config().bootstrap == Bootstrap::Join && RegionId::in_name(cluster_id).is_some();
-    Response::Hello(match replica.regions().knows_own() {
+    Ok(Response::Hello(match replica.regions().knows_own() {
         true if own.epoch > 0 || replica.regions().is_beside_others() => reply.in_region(own.id),
         false if joins_region || replica.rows().regions().id().is_some() => {
             reply.in_region(RegionId::ZERO)
         }
         _ => reply,
-    })
+    }))
 }
 
 /// Refuses a client that expects another cluster. It names one by `NAME`, `UID`, or `NAME/UID`.
-fn check_cluster(replica: &Replica, now: Nanos, expected: &str) -> Result<(), Response> {
+fn check_cluster(replica: &Replica, now: Nanos, expected: &str) -> Result<(), Refusal> {
     let name = &replica.identity().cluster_id;
     let uid = cluster_uid(replica);
     let after_name = expected.strip_prefix(name).and_then(|rest| rest.strip_prefix('/'));
@@ -55,7 +57,7 @@ fn check_cluster(replica: &Replica, now: Nanos, expected: &str) -> Result<(), Re
     if is_new_region || expected_uid.is_some() && uid.is_none() && replica.is_blank() {
         // After `BUSY`, the client tries its next endpoint.
         let message = "turn: this node does not belong to a cluster yet; ask another node";
-        return Err(error_reply(ErrorCode::Busy, proto::Effect::None, message));
+        return Err(Refusal::new(ErrorCode::Busy, proto::Effect::None, message));
     }
     let uid =
         uid.filter(|_| expected_uid.is_some()).map_or_else(String::new, |uid| format!("/{uid}"));
@@ -63,7 +65,7 @@ fn check_cluster(replica: &Replica, now: Nanos, expected: &str) -> Result<(), Re
     let newness = replica.peers().newness(now);
     let message =
         format!("this is cluster {name}{uid}, but the client expects {expected}{newness}");
-    Err(error_reply(ErrorCode::WrongCluster, proto::Effect::None, message))
+    Err(Refusal::new(ErrorCode::WrongCluster, proto::Effect::None, message))
 }
 
 /// Whether a client names region 1, which stands for the whole cluster, at the port of another

@@ -36,17 +36,18 @@
 //! - Watches are not in the queue, because they wait for changes and not for the node. They have
 //!   limits of their own, and neither their number nor their time affects other requests.
 
+use crate::internal::Output;
 use crate::requests::admission::fair_queue::{Requester, UserId};
 use crate::requests::reads::size::ReadSize;
 use crate::requests::txns::ClientTxn;
-use crate::types::error_reply;
-use crate::{Action, Origin, Outcomes};
+use crate::{Origin, Outcomes};
 use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_proto as proto;
-use beachdb_proto::{ErrorCode, ErrorReply, Opcode, Response};
+use beachdb_proto::internal::{Cause, Command, Refusal, Reply};
+use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use std::sync::Arc;
 
 pub mod access;
@@ -113,7 +114,7 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     /// The answer to a request whose deadline passed, with what is known about its effect.
-    pub fn expired(&self, now: Nanos, effect: proto::Effect) -> Response {
+    pub fn expired(&self, now: Nanos, effect: proto::Effect) -> Refusal {
         let late_ms = now.since(self.deadline) / 1_000_000;
         let message = match effect {
             proto::Effect::Unknown => {
@@ -124,7 +125,7 @@ impl Ticket {
             }
             _ => "the deadline passed while the request was queued",
         };
-        error_reply(ErrorCode::DeadlineExceeded, effect, format!("{message} ({late_ms} ms late)"))
+        Refusal::new(ErrorCode::DeadlineExceeded, effect, format!("{message} ({late_ms} ms late)"))
     }
 
     /// The request as it was admitted.
@@ -147,8 +148,8 @@ impl Ticket {
     }
 
     /// A refusal after admission: nothing was done.
-    pub fn refusal(&self, code: ErrorCode, message: impl Into<String>) -> Response {
-        error_reply(code, proto::Effect::refused(self.opcode), message)
+    pub fn refusal(&self, code: ErrorCode, message: impl Into<String>) -> Refusal {
+        Refusal::new(code, proto::Effect::refused(self.opcode), message)
     }
 }
 
@@ -269,6 +270,12 @@ pub(crate) struct Arrival {
 }
 
 impl Arrival {
+    pub const fn new(conn: u64, user: UserId, command: &Command<'_>) -> Self {
+        let Command { id, deadline, received_at, bytes, .. } = *command;
+        let origin = Origin { conn, request_id: id };
+        Self { origin, user, opcode: command.operation.opcode(), deadline, received_at, bytes }
+    }
+
     /// A command of an operator arrives as a small write.
     pub const fn of_command(now: Nanos, origin: Origin, deadline: Nanos) -> Self {
         Self {
@@ -356,7 +363,7 @@ impl Admission {
     }
 
     /// Admits a request, or returns its refusal.
-    pub fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<Ticket, Response> {
+    pub fn admit(&mut self, now: Nanos, arrival: &Arrival) -> Result<Ticket, Refusal> {
         self.admit_decoded(now, arrival, arrival.bytes, None)
     }
 
@@ -368,7 +375,7 @@ impl Admission {
         arrival: &Arrival,
         bytes: usize,
         size: Option<ReadSize>,
-    ) -> Result<Ticket, Response> {
+    ) -> Result<Ticket, Refusal> {
         debug_assert_ne!(arrival.opcode, Opcode::Watch);
         self.check_deadline(now, arrival)?;
         let queue = queue_of(arrival.opcode, size);
@@ -388,7 +395,7 @@ impl Admission {
         now: Nanos,
         arrival: &Arrival,
         is_poll: bool,
-    ) -> Result<Ticket, Response> {
+    ) -> Result<Ticket, Refusal> {
         self.check_deadline(now, arrival)?;
         let holder = Holder::of(arrival.user, arrival.origin.conn);
         let checked = self.watches.check(holder, arrival.bytes, is_poll, self.max_watches());
@@ -400,7 +407,7 @@ impl Admission {
         Ok(ticket)
     }
 
-    fn check_deadline(&mut self, now: Nanos, arrival: &Arrival) -> Result<(), Response> {
+    fn check_deadline(&mut self, now: Nanos, arrival: &Arrival) -> Result<(), Refusal> {
         if arrival.deadline > now {
             return Ok(());
         }
@@ -408,7 +415,7 @@ impl Admission {
         let late_ms = now.since(arrival.deadline) / 1_000_000;
         let message =
             format!("the deadline passed before the node accepted the request ({late_ms} ms late)");
-        Err(error_reply(
+        Err(Refusal::new(
             ErrorCode::DeadlineExceeded,
             proto::Effect::refused(arrival.opcode),
             message,
@@ -421,14 +428,14 @@ impl Admission {
         arrival: &Arrival,
         bytes: usize,
         size: Option<ReadSize>,
-    ) -> Result<Ticket, Response> {
+    ) -> Result<Ticket, Refusal> {
         let Arrival { origin, user, opcode, deadline, received_at, .. } = *arrival;
         let refused = proto::Effect::refused(opcode);
         let number = self.next_number;
         if !self.open.insert(origin, number) {
             let message =
                 format!("request id {} is already in flight on this connection", origin.request_id);
-            return Err(error_reply(ErrorCode::DuplicateRequestId, refused, message));
+            return Err(Refusal::new(ErrorCode::DuplicateRequestId, refused, message));
         }
         self.next_number += 1;
         self.expects_deadline(deadline);
@@ -494,7 +501,7 @@ impl Admission {
         arrival: &Arrival,
         queue: usize,
         bytes: usize,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let Arrival { origin, user, opcode, deadline, .. } = *arrival;
         let refused = proto::Effect::refused(opcode);
         let share = if is_privileged(opcode) { 2 } else { 1 };
@@ -546,7 +553,7 @@ impl Admission {
         now: Nanos,
         arrival: &Arrival,
         range_deletes: usize,
-    ) -> Result<Ticket, Response> {
+    ) -> Result<Ticket, Refusal> {
         let ticket = self.admit(now, arrival)?;
         self.range_deletes += range_deletes;
         Ok(Ticket { range_deletes, ..ticket })
@@ -560,14 +567,15 @@ impl Admission {
         reason: BusyReason,
         retry_after_ms_min: u32,
         message: impl std::fmt::Display,
-    ) -> Response {
+    ) -> Refusal {
         self.counters.busy += 1;
         self.counters.busy_by_reason.0[reason as usize] += 1;
         let message = format!("{}: {message}", reason.name());
-        Response::Error(ErrorReply {
+        let error = ErrorReply {
             retry_after_ms: self.retry_after_ms().max(retry_after_ms_min),
             ..ErrorReply::new(ErrorCode::Busy, effect, message)
-        })
+        };
+        Refusal { error, cause: (reason == BusyReason::Queue).then_some(Cause::QueueFull) }
     }
 
     /// Sends an answer to a request that was not admitted, or needs no admission.
@@ -575,31 +583,22 @@ impl Admission {
         &mut self,
         now: Nanos,
         arrival: &Arrival,
-        response: Response,
-        out: &mut Vec<Action>,
+        reply: Reply,
+        out: &mut Vec<Output>,
     ) {
         let origin = arrival.origin;
         let opcode = arrival.opcode;
-        self.count(opcode, &response);
-        out.push(Action::Reply { origin, opcode, response, path: arrival.path(now) });
+        self.count(opcode, reply.code());
+        out.push(Output::Reply { origin, opcode, reply, path: arrival.path(now) });
     }
 
     /// Answers a request, unless it was answered before or its connection is closed.
-    pub fn reply(
-        &mut self,
-        now: Nanos,
-        ticket: &Ticket,
-        response: Response,
-        out: &mut Vec<Action>,
-    ) {
+    pub fn reply(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Output>) {
         if !self.open.remove(ticket.origin, ticket.number) {
             return;
         }
-        self.count(ticket.opcode, &response);
-        let waited = match &response {
-            Response::Error(error) => error.code == ErrorCode::DeadlineExceeded,
-            _ => true,
-        };
+        self.count(ticket.opcode, reply.code());
+        let waited = matches!(reply.code(), None | Some(ErrorCode::DeadlineExceeded));
         if waited && !is_privileged(ticket.opcode) && ticket.opcode != Opcode::Watch {
             self.waits[ticket.queue()].answered(now, now.since(ticket.admitted_at));
         }
@@ -609,7 +608,7 @@ impl Admission {
         self.stages.record(Stage::Total, path.total());
         let origin = ticket.origin;
         let opcode = ticket.opcode;
-        out.push(Action::Reply { origin, opcode, response, path });
+        out.push(Output::Reply { origin, opcode, reply, path });
     }
 
     /// A request leaves the queue: nothing more is done for it.
@@ -636,8 +635,8 @@ impl Admission {
     }
 
     /// Answers a request for which nothing more is done.
-    pub fn end(&mut self, now: Nanos, ticket: &Ticket, response: Response, out: &mut Vec<Action>) {
-        self.reply(now, ticket, response, out);
+    pub fn end(&mut self, now: Nanos, ticket: &Ticket, reply: Reply, out: &mut Vec<Output>) {
+        self.reply(now, ticket, reply, out);
         self.finish(ticket);
     }
 
@@ -667,11 +666,11 @@ impl Admission {
         self.counters.abandoned += self.open.remove_connection(conn) as u64;
     }
 
-    fn count(&mut self, opcode: Opcode, response: &Response) {
-        self.outcomes.count(opcode, response);
-        match response {
-            Response::Error(_) => self.counters.answered_error += 1,
-            _ => self.counters.answered_ok += 1,
+    fn count(&mut self, opcode: Opcode, refused: Option<ErrorCode>) {
+        self.outcomes.count(opcode, refused);
+        match refused {
+            Some(_) => self.counters.answered_error += 1,
+            None => self.counters.answered_ok += 1,
         }
     }
 
@@ -769,11 +768,8 @@ mod tests {
         Nanos(ms * MS)
     }
 
-    fn code(response: Response) -> (ErrorCode, u32) {
-        match response {
-            Response::Error(e) => (e.code, e.retry_after_ms),
-            other => panic!("{other:?}"),
-        }
+    fn code(Refusal { error, .. }: Refusal) -> (ErrorCode, u32) {
+        (error.code, error.retry_after_ms)
     }
 
     #[test]
@@ -799,7 +795,7 @@ mod tests {
         let late = arrival(1, 7);
         let refused = admission.admit(Nanos(3_000), &late).unwrap_err();
         admission.reply_unadmitted(Nanos(3_000), &late, refused, &mut out);
-        let Action::Reply { path, .. } = &out[0] else { panic!("{out:?}") };
+        let Output::Reply { path, .. } = &out[0] else { panic!("{out:?}") };
         assert_eq!((path.of(Stage::Parse), path.total(), path.request_bytes()), (3_000, 3_000, 10));
     }
 

@@ -16,17 +16,16 @@
 //! Sequence numbers and leases belong to one region. A client that does not know regions must not
 //! carry them to another one.
 
-use crate::Action;
+use crate::internal::Output;
 use crate::replica::Replica;
-use crate::replica::rows::Replicated;
 use crate::replica::rows::regions::cross_region;
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;
-use beachdb_base::batch::BatchRef;
-use beachdb_base::region::{KeyRange, Misplaced, Region};
+use beachdb_base::region::{Misplaced, Region};
 use beachdb_base::{LogIndex, RegionId, SequenceNumber};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, RegionsReply, Request, Response};
+use beachdb_proto::internal::{Command, Operation, Refusal, Reply};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, RegionsReply, Response};
 use std::collections::BTreeSet;
 
 /// The connections that have sent REGIONS.
@@ -34,13 +33,13 @@ pub(crate) type Routers = BTreeSet<u64>;
 
 /// Checks the reads of an applied transaction. They are not in the log, so apply has not checked
 /// them.
-pub(crate) fn check_applied_txn(replica: &Replica, ticket: &Ticket) -> Result<(), Response> {
+pub(crate) fn check_applied_txn(replica: &Replica, ticket: &Ticket) -> Result<(), Refusal> {
     let range = replica.rows().regions().range();
     if ticket.txn.as_ref().is_none_or(|txn| txn.reads() == 0 || range.check_txn(txn).is_ok()) {
         return Ok(());
     }
     let message = "the transaction was applied, but it cannot return its reads, because a split has moved some of its keys";
-    Err(Response::Error(ErrorReply::new(ErrorCode::CrossRegion, Effect::Applied, message)))
+    Err(Refusal::from(ErrorReply::new(ErrorCode::CrossRegion, Effect::Applied, message)))
 }
 
 /// The reply to REGIONS.
@@ -61,34 +60,41 @@ pub(crate) fn reply(cx: &mut Context, conn: u64) -> Response {
 pub(crate) fn check_region(
     cx: &Context,
     arrival: &Arrival,
-    request: &Request<'_>,
-) -> Result<(), Response> {
+    command: &Command<'_>,
+) -> Result<(), Refusal> {
     let Region { id, range, .. } = cx.replica.rows().regions().own();
     if range.is_whole() {
         return Ok(());
     }
     let conn = arrival.origin.conn;
     let opcode = arrival.opcode;
-    let needs_one_order = matches!(
-        request,
-        Request::Txn(_) | Request::StaleTxn(_) | Request::Watch { .. } | Request::Lease(_)
-    );
+    let needs_one_order =
+        matches!(command.operation, Operation::Txn(_) | Operation::Watch(_) | Operation::Lease(_));
     if needs_one_order && *id != RegionId::FIRST && !cx.routers.contains(&conn) {
         let first = cx.replica.regions().map().get(RegionId::FIRST).cloned();
         let why =
             "a client that has not sent REGIONS can use transactions, watches, and leases only in";
         return Err(moved(&cx.routers, conn, opcode, first, why, true));
     }
-    let (checked, snapshot) = match *request {
-        Request::Write { batch, .. } | Request::Txn(batch) => {
-            (check_write(cx.replica.rows(), range, &batch), SequenceNumber::ZERO)
-        }
-        Request::Get { key, snapshot } => (range.check([(key, None)]), snapshot),
-        Request::Watch { start, end, .. } => {
-            (range.check([(start, Some(end))]), SequenceNumber::ZERO)
+
+    let mut snapshot = SequenceNumber::ZERO;
+    let (checked, batch) = match &command.operation {
+        _ if command.is_stale => return Ok(()),
+        Operation::Write { batch, .. } => (range.check_batch(batch), Some(*batch)),
+        Operation::Txn(command) => (range.check_txn(&command.txn.outline), command.batch),
+        Operation::Watch(watch) => (range.check([(watch.start, Some(watch.end))]), None),
+        Operation::Get { key, snapshot: at } => {
+            snapshot = *at;
+            (range.check([(*key, None)]), None)
         }
         _ => return Ok(()),
     };
+
+    // The session may already decide the outcome, as for a retry from before the split.
+    let is_decided = |batch| !cx.replica.rows().takes(LogIndex::ZERO, &batch);
+    if checked.is_err() && batch.is_some_and(is_decided) {
+        return Ok(());
+    }
     checked.map_err(|misplaced| refuse_misplaced(cx, (conn, opcode), &misplaced, snapshot))
 }
 
@@ -98,7 +104,7 @@ pub(crate) fn check_read_region(
     cx: &Context,
     ticket: &Ticket,
     work: &ReadWork,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let range = cx.replica.rows().regions().range();
     if range.is_whole() {
         return Ok(());
@@ -126,7 +132,7 @@ pub(crate) fn check_watch_region(
     cx: &Context,
     ticket: &Ticket,
     (start, end): (&[u8], &[u8]),
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let asked = (ticket.origin.conn, ticket.opcode);
     let checked = cx.replica.rows().regions().range().check([(start, Some(end))]);
     checked.map_err(|misplaced| refuse_misplaced(cx, asked, &misplaced, SequenceNumber::ZERO))
@@ -137,12 +143,12 @@ pub(crate) fn check_watch_region(
 pub(crate) fn complete_moved(cx: &mut Context, first: usize) {
     let mut actions = std::mem::take(&mut cx.out);
     for action in &mut actions[first..] {
-        if let Action::Reply { origin, opcode, response, .. } = action
-            && let Response::Error(ErrorReply { owner: Some(owner), .. }) = response
+        if let Output::Reply { origin, opcode, reply: Reply::Refused(refusal), .. } = action
+            && let Some(owner) = &refusal.error.owner
             && owner.epoch == 0
         {
             let owner = cx.replica.regions().map().get(owner.id).cloned();
-            *response = refuse_moved(cx, (origin.conn, *opcode), owner, SequenceNumber::ZERO);
+            *refusal = refuse_moved(cx, (origin.conn, *opcode), owner, SequenceNumber::ZERO);
         }
     }
     cx.out = actions;
@@ -153,7 +159,7 @@ fn refuse_misplaced(
     (conn, opcode): (u64, Opcode),
     misplaced: &Misplaced,
     snapshot: SequenceNumber,
-) -> Response {
+) -> Refusal {
     match misplaced {
         Misplaced::Across => {
             cross_region(cx.replica.rows().regions().own().id, Effect::refused(opcode))
@@ -170,7 +176,7 @@ fn refuse_moved(
     (conn, opcode): (u64, Opcode),
     owner: Option<Region>,
     snapshot: SequenceNumber,
-) -> Response {
+) -> Refusal {
     let owner = owner.filter(|owner| owner.id != cx.replica.rows().regions().own().id);
     let may_redirect =
         snapshot == SequenceNumber::ZERO && !matches!(opcode, Opcode::Txn | Opcode::Watch);
@@ -185,7 +191,7 @@ fn moved(
     owner: Option<Region>,
     why: &str,
     may_redirect: bool,
-) -> Response {
+) -> Refusal {
     let effect = Effect::refused(opcode);
     let address = owner.as_ref().and_then(|owner| owner.endpoints().into_iter().next());
     let message = match (&owner, &address) {
@@ -197,7 +203,7 @@ fn moved(
             format!("{why} another region, which is unknown here; run beachctl doctor")
         }
     };
-    Response::Error(match address.filter(|_| may_redirect && !routers.contains(&conn)) {
+    Refusal::from(match address.filter(|_| may_redirect && !routers.contains(&conn)) {
         Some(leader) => {
             ErrorReply { leader, ..ErrorReply::new(ErrorCode::NotLeader, effect, message) }
         }
@@ -206,13 +212,4 @@ fn moved(
             ..ErrorReply::new(ErrorCode::Moved, effect, message)
         },
     })
-}
-
-/// Checks the keys of a write. If its session already decides the outcome, as for a retry from
-/// before the split, the write is left to the apply step.
-fn check_write(rows: &Replicated, range: &KeyRange, batch: &BatchRef<'_>) -> Result<(), Misplaced> {
-    match range.check_batch(batch) {
-        Err(_) if !rows.takes(LogIndex::ZERO, batch) => Ok(()),
-        checked => checked,
-    }
 }

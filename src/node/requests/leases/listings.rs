@@ -18,6 +18,7 @@ use crate::requests::reads::fault_code;
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::{Completion, JobOutput, Lane};
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, LeaseReply, Response};
 use beachdb_raft::LogStore;
 
@@ -51,10 +52,10 @@ impl Listings {
     /// Serves a read of leases from what is applied now.
     pub fn read(&mut self, cx: &mut Context, ticket: Ticket, query: LeaseQuery) {
         match query {
-            LeaseQuery::One { id, with_keys: false } => {
-                let response = one_lease(cx, &ticket, id).map(Response::Leases);
-                cx.end(&ticket, response.unwrap_or_else(|refused| refused));
-            }
+            LeaseQuery::One { id, with_keys: false } => match one_lease(cx, &ticket, id) {
+                Ok(lease) => cx.end(&ticket, Response::Leases(lease)),
+                Err(refusal) => cx.end(&ticket, refusal),
+            },
             _ => self.add(cx, ticket, query),
         }
     }
@@ -116,7 +117,7 @@ impl Feature for Listings {
         let seq = list.reply.seq;
         let found = done.output.downcast::<Result<Answers, ReadFault>>();
         let response = match *found.expect("the output of a read of keys") {
-            Err(fault) => ticket.refusal(fault_code(&fault), fault.to_string()),
+            Err(fault) => ticket.refusal(fault_code(&fault), fault.to_string()).into(),
             Ok(answers) => {
                 list.facts.add(answers);
                 match list.facts.keys_of(list.keys_of.as_slice(), &cx.replica.state_at(seq, seq)) {
@@ -130,10 +131,10 @@ impl Feature for Listings {
                             keys.partition(|key| access::may_read(cx, ticket.caller(), key));
                         // etcd refuses the request instead of leaving keys out.
                         if hidden.is_empty() || !cx.access.is_per_request(ticket.origin.conn) {
-                            Response::Leases(LeaseReply { keys, ..list.reply })
+                            Reply::Done(Response::Leases(LeaseReply { keys, ..list.reply }))
                         } else {
                             let message = "the user may not read all keys of the lease";
-                            ticket.refusal(ErrorCode::PermissionDenied, message.to_owned())
+                            ticket.refusal(ErrorCode::PermissionDenied, message).into()
                         }
                     }
                 }
@@ -161,7 +162,7 @@ fn lease_page(cx: &Context, ticket: &Ticket, after: LeaseId) -> LeaseReply {
 }
 
 /// The reply about one lease, without its keys.
-fn one_lease(cx: &Context, ticket: &Ticket, id: LeaseId) -> Result<LeaseReply, Response> {
+fn one_lease(cx: &Context, ticket: &Ticket, id: LeaseId) -> Result<LeaseReply, Refusal> {
     let lease = cx.replica.rows().leases().owned(id, cx.lease_user(ticket.caller()));
     let lease = lease.map_err(|refusal| ticket.refusal(refusal.code(), refusal.to_string()))?;
     let seq = cx.replica.machine().last_seq();

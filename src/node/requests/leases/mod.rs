@@ -13,17 +13,15 @@
 use crate::NodeConfig;
 use crate::replica::rows::leases::{Lease, LeaseRefusal};
 use crate::requests::admission::Arrival;
+use crate::requests::admission::access::Caller;
 use crate::requests::context::Context;
-use crate::requests::reads::ReadWork;
-use crate::requests::reads::Reads;
-use crate::requests::writes::Writes;
-use crate::types::{FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_REVISIONS, error_reply};
+use crate::types::{FEATURE_LEASE_IDS, FEATURE_LEASES, FEATURE_REVISIONS};
 use beachdb_base::LeaseId;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{self, ID_BASES, LeaseChange};
-use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseRequest, Response};
-use renewals::Rounds;
+use beachdb_proto::internal::Refusal;
+use beachdb_proto::{Effect, ErrorCode, LeaseInfo};
 
 pub mod listings;
 pub mod renewals;
@@ -35,55 +33,31 @@ pub(crate) enum LeaseQuery {
     After(LeaseId),
 }
 
-/// Admits a request about leases as a read, a write, or a renewal.
-pub(super) fn admit(
-    cx: &mut Context,
-    reads: &mut Reads,
-    writes: &mut Writes,
-    rounds: &mut Rounds,
-    arrival: &Arrival,
-    request: LeaseRequest<'_>,
-) -> Result<(), Response> {
-    let who = arrival.caller();
-    let change = match request {
-        // A user could take the id of a lease that has just ended, and with it the keys that
-        // its owner still attaches.
-        LeaseRequest::Grant { id, .. } if id != LeaseId::ZERO && cx.lease_user(who).is_some() => {
-            let message = "only admins may choose the id of a lease; let the server choose it";
-            return Err(error_reply(ErrorCode::PermissionDenied, Effect::NotApplied, message));
-        }
-        LeaseRequest::Grant { id, ttl_ms } => {
-            let owner = cx.user_of(who).map(|user| user.name.clone());
+/// The entry that grants a lease. With the id 0, the apply step chooses one.
+pub(super) fn grant(
+    cx: &Context,
+    who: Caller,
+    id: LeaseId,
+    ttl_ms: u64,
+) -> Result<WriteBatch, Refusal> {
+    // A user could take the id of a lease that has just ended, and with it the keys that its owner
+    // still attaches.
+    if id != LeaseId::ZERO && cx.lease_user(who).is_some() {
+        let message = "only admins may choose the id of a lease; let the server choose it";
+        return Err(Refusal::new(ErrorCode::PermissionDenied, Effect::NotApplied, message));
+    }
 
-            LeaseChange::Grant {
-                id,
-                ttl_ms: ttl_ms.max(shortest_ttl_ms(cx.replica.config())),
-                owner,
-            }
-        }
-        LeaseRequest::Revoke(id) => {
-            LeaseChange::Revoke { id, user: cx.lease_user(who).map(str::to_owned) }
-        }
-        LeaseRequest::Renew(ids) => {
-            return rounds.admit(cx, arrival, ids.iter().collect());
-        }
-        LeaseRequest::Get { id, with_keys } => {
-            let work = ReadWork::Leases(LeaseQuery::One { id, with_keys });
-            return reads.admit(cx, arrival, work, false);
-        }
-        LeaseRequest::List { after } => {
-            let work = ReadWork::Leases(LeaseQuery::After(after));
-            return reads.admit(cx, arrival, work, false);
-        }
-    };
-    let batch = match (&change, id_base(cx)) {
-        (LeaseChange::Grant { id: LeaseId::ZERO, ttl_ms, owner }, Some(base)) => {
-            lease::grant_with_base(base, *ttl_ms, owner.as_deref())
-        }
-        _ => WriteBatch::lease(&change),
-    };
-    let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-    writes.admit(cx, arrival, batch)
+    let ttl_ms = ttl_ms.max(shortest_ttl_ms(cx.replica.config()));
+    let owner = cx.user_of(who).map(|user| user.name.clone());
+    Ok(match id_base(cx) {
+        Some(base) if id == LeaseId::ZERO => lease::grant_with_base(base, ttl_ms, owner.as_deref()),
+        _ => WriteBatch::lease(&LeaseChange::Grant { id, ttl_ms, owner }),
+    })
+}
+
+/// The entry that revokes a lease.
+pub(super) fn revoke(cx: &Context, who: Caller, id: LeaseId) -> WriteBatch {
+    WriteBatch::lease(&LeaseChange::Revoke { id, user: cx.lease_user(who).map(str::to_owned) })
 }
 
 /// The base of the ids that this cluster chooses. It follows from the cluster's random uid, so a
@@ -100,7 +74,7 @@ fn id_base(cx: &Context) -> Option<u64> {
 }
 
 /// Refuses a grant whose base a member could not apply. Every version with revisions knows bases.
-pub(crate) fn check_id_base(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Response> {
+pub(crate) fn check_id_base(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Refusal> {
     if lease::id_base(batch).is_none() || cx.replica.rows().features() & FEATURE_REVISIONS != 0 {
         return Ok(());
     }
@@ -113,14 +87,14 @@ pub(crate) fn check_owners(
     cx: &Context,
     arrival: &Arrival,
     ids: &[LeaseId],
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let Some(user) = cx.lease_user(arrival.caller()) else { return Ok(()) };
     let leases = cx.replica.rows().leases();
     let is_foreign =
         |id: &&LeaseId| leases.get(**id).is_some_and(|lease| !lease.is_open_to(Some(user)));
     ids.iter().find(is_foreign).map_or(Ok(()), |id| {
         let refusal = LeaseRefusal::NotOwner(*id);
-        Err(error_reply(refusal.code(), Effect::refused(arrival.opcode), refusal.to_string()))
+        Err(Refusal::new(refusal.code(), Effect::refused(arrival.opcode), refusal.to_string()))
     })
 }
 

@@ -29,6 +29,7 @@ use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos, Term};
+use beachdb_proto::internal::Refusal;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Response};
 use beachdb_raft::Role;
 use std::collections::VecDeque;
@@ -114,22 +115,20 @@ impl Rounds {
         cx: &mut Context,
         arrival: &Arrival,
         ids: Vec<LeaseId>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         check_owners(cx, arrival, &ids)?;
         if cx.replica.raft().role() == Role::Leader
             && let Some(reason) = cx.replica.read_only_reason()
         {
             // Renewals would use up the space that is reserved for deletes.
             cx.admission.counters.no_space += 1;
-            return Err(Response::Error(ErrorReply {
+            return Err(Refusal::from(ErrorReply {
                 retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
                 ..ErrorReply::new(ErrorCode::NoSpace, Effect::None, reason)
             }));
         }
         cx.check_feature("leases", FEATURE_LEASES).map_err(|mut refused| {
-            if let Response::Error(error) = &mut refused {
-                error.effect = Effect::None;
-            }
+            refused.error.effect = Effect::None;
             refused
         })?;
         let ticket = cx.admission.admit(cx.now, arrival)?;

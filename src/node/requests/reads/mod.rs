@@ -19,8 +19,8 @@
 //! until the node has applied everything that it knows to be committed.
 
 use self::disk::{DiskReads, Parked};
-use crate::Action;
 use crate::NodeConfig;
+use crate::internal::Output;
 use crate::replica::machine::{DiskRead, Lookup, ReadFault, Versioned};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
@@ -34,13 +34,13 @@ use crate::requests::leases::LeaseQuery;
 use crate::requests::leases::listings::Listings;
 use crate::requests::reads::wire_snapshots::WireSnapshots;
 use crate::requests::txns::{ClientTxn, Txns};
-use crate::types::error_reply;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::memory::allocated_bytes;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, MultiGetReply, MultiGetRequest, Response, ScanRequest};
 use beachdb_raft::{LogStore, ReadId};
 use next_leader::NextLeader;
@@ -50,6 +50,7 @@ use std::sync::Arc;
 
 pub mod disk;
 mod next_leader;
+pub mod pager;
 mod scans;
 pub mod size;
 pub mod wire_snapshots;
@@ -176,7 +177,8 @@ impl Reads {
         self.turn.push((ticket, work));
     }
 
-    /// Makes a read of leases stale, if it has arrived in this turn.
+    /// Makes a read of leases stale, if it has arrived in this turn. A released `Request` has no
+    /// flag for that.
     pub fn end_wait(&mut self, origin: crate::Origin) {
         self.stale.extend(self.turn.pop_if(|(ticket, work)| {
             ticket.origin == origin && matches!(work, ReadWork::Leases(_))
@@ -284,7 +286,7 @@ impl Reads {
         arrival: &Arrival,
         work: ReadWork,
         is_stale: bool,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let estimate = || ReadSize::of_work(cx.replica.machine(), &work);
         let size = cx.admission.has_many_large_reads().then(estimate);
         let bytes = work.memory_bytes(arrival.bytes);
@@ -539,7 +541,7 @@ impl Reads {
         keys: &[Box<[u8]>],
         at: SequenceNumber,
         gathered: &mut Gathered,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         for (place, key) in keys.iter().enumerate() {
             let found = match cx.replica.machine().get(key, Some(at)) {
                 Ok(Lookup::Ready(found)) => found,
@@ -559,8 +561,8 @@ impl Reads {
 }
 
 /// The bytes of the values that an action carries.
-pub(super) fn value_bytes(action: &Action) -> usize {
-    let Action::Reply { response, .. } = action else { return 0 };
+pub(super) fn value_bytes(action: &Output) -> usize {
+    let Output::Reply { reply: Reply::Done(response), .. } = action else { return 0 };
     let answer = match response {
         Response::Stale { answer, .. } => answer,
         other => other,
@@ -605,11 +607,11 @@ impl Gathered {
 }
 
 /// Adds the age of the state to the reply of a stale read.
-pub(super) fn aged(now: Nanos, stale: Option<StaleView>, answer: Response) -> Response {
-    match stale {
+pub(super) fn aged(now: Nanos, stale: Option<StaleView>, answer: Response) -> Reply {
+    Reply::Done(match stale {
         Some(view) => Response::Stale { staleness: view.staleness(now), answer: Box::new(answer) },
         None => answer,
-    }
+    })
 }
 
 fn value(found: Option<Versioned>, applied: SequenceNumber) -> Response {
@@ -619,7 +621,7 @@ fn value(found: Option<Versioned>, applied: SequenceNumber) -> Response {
     }
 }
 
-fn too_large(ticket: &Ticket) -> Response {
+fn too_large(ticket: &Ticket) -> Refusal {
     let message = format!(
         "the values have more than {MAX_MULTI_GET_BYTES} bytes in total: read fewer keys at a time. To read all of them \
          at the same sequence number, use a snapshot"
@@ -627,7 +629,7 @@ fn too_large(ticket: &Ticket) -> Response {
     ticket.refusal(ErrorCode::ReplyTooLarge, message)
 }
 
-fn failed(ticket: &Ticket, fault: &ReadFault) -> Response {
+fn failed(ticket: &Ticket, fault: &ReadFault) -> Refusal {
     ticket.refusal(fault_code(fault), fault.to_string())
 }
 
@@ -708,7 +710,7 @@ impl Feature for Reads {
                 let result = output.downcast::<Result<Option<Versioned>, ReadFault>>();
                 let response = match *result.expect("a get's output") {
                     Ok(found) => aged(cx.now, stale, value(found, applied)),
-                    Err(fault) => read_failed(cx, &ticket, &fault),
+                    Err(fault) => read_failed(cx, &ticket, &fault).into(),
                 };
                 cx.end(&ticket, response);
             }
@@ -719,8 +721,8 @@ impl Feature for Reads {
                     Ok(Some(values)) => {
                         aged(cx.now, stale, Response::Values(MultiGetReply { at, values }))
                     }
-                    Ok(None) => too_large(&ticket),
-                    Err(fault) => read_failed(cx, &ticket, &fault),
+                    Ok(None) => too_large(&ticket).into(),
+                    Err(fault) => read_failed(cx, &ticket, &fault).into(),
                 };
                 cx.end(&ticket, response);
             }
@@ -738,7 +740,7 @@ fn check_snapshot(
     wire: &WireSnapshots,
     snapshot: SequenceNumber,
     stale: Option<StaleView>,
-) -> Result<Option<SequenceNumber>, Response> {
+) -> Result<Option<SequenceNumber>, Refusal> {
     use beachdb_proto::Effect as E;
     if snapshot == SequenceNumber::ZERO {
         return Ok(None);
@@ -761,17 +763,17 @@ fn check_snapshot(
         let message = format!(
             "snapshot {snapshot} does not exist yet: the newest sequence number is {newest}"
         );
-        return Err(error_reply(ErrorCode::BadRequest, E::None, message));
+        return Err(Refusal::new(ErrorCode::BadRequest, E::None, message));
     }
     if snapshot < oldest {
         let fault = ReadFault::SnapshotTooOld { at: snapshot, oldest };
-        return Err(error_reply(ErrorCode::SnapshotTooOld, E::None, fault.to_string()));
+        return Err(Refusal::new(ErrorCode::SnapshotTooOld, E::None, fault.to_string()));
     }
     Ok(Some(snapshot))
 }
 
 /// The answer to a read whose job failed.
-fn read_failed(cx: &mut Context, ticket: &Ticket, fault: &ReadFault) -> Response {
+fn read_failed(cx: &mut Context, ticket: &Ticket, fault: &ReadFault) -> Refusal {
     if let ReadFault::Failed(what) = fault {
         cx.replica.read_faults_mut().met(cx.now, what);
     }

@@ -10,6 +10,7 @@
 //! the next page gets `MOVED`.
 
 use super::disk::{DiskReads, Parked};
+use super::pager::Pager;
 use super::wire_snapshots::WireSnapshots;
 use super::{aged, check_snapshot, read_failed};
 use crate::NodeConfig;
@@ -18,7 +19,6 @@ use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::context::Context;
 use crate::requests::freshness::StaleView;
-use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{READ_TURN_BYTES, SCAN_SLICE_STEPS, SCAN_TURN_STEPS};
 use beachdb_base::region::{self, Region, RegionMap};
 use beachdb_base::trace::Stage;
@@ -34,7 +34,7 @@ const SCAN_CACHED_STEPS: usize = SCAN_SLICE_STEPS / 4;
 /// A range of keys: its start, and its end, `None` = past the last key.
 type KeyRange<'a> = (&'a [u8], Option<&'a [u8]>);
 
-/// The remaining part of a scan's page.
+/// The range of a scan, and the room that remains in its page.
 #[derive(Debug)]
 pub(crate) struct ScanPlan {
     start: Vec<u8>,
@@ -104,40 +104,9 @@ impl ScanPlan {
         }
     }
 
-    /// The remaining range.
+    /// The range of the request.
     pub fn range(&self) -> KeyRange<'_> {
         (&self.start, self.end.as_deref())
-    }
-
-    /// The range without the reserved keys: the part before them and the part after them.
-    fn parts(&self) -> [Option<KeyRange<'_>>; 2] {
-        let start = self.start.as_slice();
-        let end = self.end.as_deref();
-        let before = end.map_or(RESERVED_KEY_PREFIX, |end| end.min(RESERVED_KEY_PREFIX));
-        let behind = start.max(RESERVED_KEY_END);
-        [
-            (start < before).then_some((start, Some(before))),
-            end.is_none_or(|end| behind < end).then_some((behind, end)),
-        ]
-    }
-
-    /// The range of the next slice: the first remaining part. It is empty if nothing remains.
-    fn bounds(&self) -> (&[u8], Option<&[u8]>) {
-        let [before, behind] = self.parts();
-        let first = if self.reverse { behind.or(before) } else { before.or(behind) };
-        first.unwrap_or((RESERVED_KEY_END, Some(RESERVED_KEY_END)))
-    }
-
-    /// Where to continue after all of [`ScanPlan::bounds`] was read: on the other side of the
-    /// reserved keys, if the range has a part there.
-    fn across_reserved(&self) -> Option<Vec<u8>> {
-        let [Some(_), Some(_)] = self.parts() else { return None };
-        Some(if self.reverse { RESERVED_KEY_PREFIX } else { RESERVED_KEY_END }.to_vec())
-    }
-
-    /// Makes the scan continue at `resume`.
-    fn resume_at(&mut self, resume: Vec<u8>) {
-        if self.reverse { self.end = Some(resume) } else { self.start = resume }
     }
 }
 
@@ -146,6 +115,7 @@ impl ScanPlan {
 pub(super) struct Scan {
     pub ticket: Ticket,
     plan: Box<ScanPlan>,
+    pager: Pager,
     pin: Pin,
     applied: SequenceNumber,
     /// The view of a stale scan.
@@ -167,18 +137,8 @@ enum Pin {
 
 impl Scan {
     fn range(&self, cached: usize) -> SliceRange<'_> {
-        let plan = &self.plan;
-        let (start, end) = plan.bounds();
-        SliceRange {
-            start,
-            end,
-            limit: plan.limit,
-            max_bytes: plan.max_bytes,
-            keys_only: plan.keys_only,
-            reverse: plan.reverse,
-            at: plan.snapshot,
-            cached,
-        }
+        let ScanPlan { snapshot, keys_only, limit, max_bytes, .. } = *self.plan;
+        SliceRange { limit, max_bytes, ..self.pager.slice(snapshot, keys_only, cached) }
     }
 }
 
@@ -266,7 +226,9 @@ impl Scans {
         };
         let applied = cx.replica.machine().last_seq();
         let entries = Vec::new();
-        self.fresh.push(ticket.requester(), Scan { ticket, plan, pin, applied, stale, entries });
+        let pager = Pager::of_range(&plan.start, plan.end.as_deref(), plan.reverse);
+        self.fresh
+            .push(ticket.requester(), Scan { ticket, plan, pager, pin, applied, stale, entries });
     }
 
     /// Reads this turn's share of slices, round robin.
@@ -308,26 +270,22 @@ impl Scans {
         } else {
             scan.entries.extend(slice.entries);
         }
-        match slice.resume.or_else(|| scan.plan.across_reserved()) {
-            Some(next) if scan.plan.limit > 0 && scan.plan.max_bytes > 0 => {
-                scan.plan.resume_at(next);
-                self.running.push_back(scan);
-            }
-            resume => {
-                let more = resume.is_some();
-                let resume = resume.or_else(|| scan.plan.boundary.take());
-                let reply = ScanReply {
-                    snapshot: scan.plan.snapshot,
-                    applied: scan.applied,
-                    keys_only: scan.plan.keys_only,
-                    entries: std::mem::take(&mut scan.entries),
-                    resume,
-                };
-                let response = aged(cx.now, scan.stale, Response::Scan(reply));
-                cx.reply(&scan.ticket, response);
-                self.end(cx, scan, more);
-            }
+
+        scan.pager.advance(slice.resume);
+        let more = scan.pager.part().is_some();
+        if more && scan.plan.limit > 0 && scan.plan.max_bytes > 0 {
+            return self.running.push_back(scan);
         }
+
+        let reply = ScanReply {
+            snapshot: scan.plan.snapshot,
+            applied: scan.applied,
+            keys_only: scan.plan.keys_only,
+            entries: std::mem::take(&mut scan.entries),
+            resume: scan.pager.resume_key().or(scan.plan.boundary.take()),
+        };
+        cx.reply(&scan.ticket, aged(cx.now, scan.stale, Response::Scan(reply)));
+        self.end(cx, scan, more);
     }
 
     fn fail(&mut self, cx: &mut Context, scan: Scan, fault: &ReadFault) {

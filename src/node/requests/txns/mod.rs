@@ -32,35 +32,35 @@ use crate::replica::machine::{
 };
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
+use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::regions;
-use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::freshness::StaleView;
-use crate::requests::leases;
-use crate::requests::reads::Reads;
+use crate::requests::reads::pager::Pager;
 use crate::requests::reads::size::ReadSize;
 use crate::requests::reads::wire_snapshots::WireSnapshots;
-use crate::requests::reads::{ReadWork, aged, fault_code, value_bytes};
-use crate::requests::writes::Writes;
-use crate::types::{FEATURE_LARGE_TXNS, error_reply};
-use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
+use crate::requests::reads::{aged, fault_code, value_bytes};
 use beachdb_base::limits::{
-    MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, MAX_TXN_READS, READ_TURN_BYTES,
-    SMALL_READ_BYTES,
+    MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, READ_TURN_BYTES, SMALL_READ_BYTES,
 };
 use beachdb_base::trace::Stage;
-use beachdb_base::txn::{Entry, ExecutedRead, OpResult, ReadPart, Txn, TxnSummary};
+use beachdb_base::txn::{Entry, ExecutedRead, OpResult, Txn, TxnSummary};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_engine::{CountSlice, VersionedValue};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_proto as proto;
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, Response};
 use beachdb_raft::LogStore;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+
+mod admit;
+
+pub(super) use admit::admit;
 
 /// Slices that a transaction reads on the loop before other work has its turn.
 const SLICES_PER_TURN: usize = 4;
@@ -147,6 +147,8 @@ struct Reading {
     results: Vec<OpResult>,
     /// The read after these, once it has begun.
     read: Option<ExecutedRead>,
+    /// The parts of `read` that remain.
+    pager: Pager,
     /// What `read` has found.
     entries: Vec<Entry>,
     /// The keys of its range after `entries`, as far as they were seen.
@@ -172,7 +174,7 @@ type ReadJob = DiskRead<JobResult>;
 enum Next {
     Continue,
     Read(ReadJob),
-    Done(Response),
+    Done(Reply),
 }
 
 impl Txns {
@@ -281,9 +283,13 @@ impl Txns {
             next => {
                 self.release_pins(cx, &mut reply);
                 if let Next::Done(response) = next {
-                    let stale = reply.stale.filter(|_| !matches!(response, Response::Error(_)));
                     let first = cx.out.len();
-                    cx.reply(&reply.ticket, aged(cx.now, stale, response));
+                    match response {
+                        Reply::Done(result) => {
+                            cx.reply(&reply.ticket, aged(cx.now, reply.stale, result))
+                        }
+                        refused => cx.reply(&reply.ticket, refused),
+                    }
                     let bytes = cx.out[first..].iter().map(value_bytes).sum();
                     let queue = self.queue_of(&reply);
                     queue.turn_bytes += bytes;
@@ -320,7 +326,7 @@ impl TxnReply {
         ticket: &Ticket,
         outcome: SessionOutcome,
         kept: Option<KeptTxn>,
-    ) -> Result<Self, Response> {
+    ) -> Result<Self, Reply> {
         let txn = Arc::clone(ticket.txn.as_ref().expect("the ticket of a transaction"));
         let changed = outcome.first_seq <= outcome.last_seq;
         let after = outcome.last_seq;
@@ -332,16 +338,16 @@ impl TxnReply {
             }
             Some(KeptTxn::TooLarge) => {
                 let message = "its result is too large to be kept for a retry";
-                return Err(failure(ErrorCode::ReplyTooLarge, changed, message));
+                return Err(failure(ErrorCode::ReplyTooLarge, changed, message).into());
             }
-            Some(KeptTxn::Refused(refusal)) => return Err(Outcome::TxnRefused(refusal).response()),
-            None => return Err(other_write()),
+            Some(KeptTxn::Refused(refusal)) => return Err(Outcome::TxnRefused(refusal).reply()),
+            None => return Err(other_write().into()),
         };
         let Some(ops) = txn.executed_ops(&summary) else {
-            return Err(other_write());
+            return Err(other_write().into());
         };
         if !ops.has_reads() {
-            return Err(Response::Txn(txn.result(after, &summary, Vec::new())));
+            return Err(Response::Txn(txn.result(after, &summary, Vec::new())).into());
         }
         let shows_before = ops.has_reads_before_changes();
         let mut pins = Vec::new();
@@ -354,7 +360,7 @@ impl TxnReply {
                 let message = format!(
                     "sequence number {seq} can no longer be read on this node; if this is a retry, the transaction was applied earlier"
                 );
-                return Err(failure(ErrorCode::SnapshotTooOld, changed, message));
+                return Err(failure(ErrorCode::SnapshotTooOld, changed, message).into());
             }
             pins.push(seq);
         }
@@ -391,7 +397,7 @@ impl TxnReply {
                         return Next::Continue;
                     }
                     Step::Decided(Err(refusal)) => {
-                        return Next::Done(Outcome::TxnRefused(refusal).response());
+                        return Next::Done(Outcome::TxnRefused(refusal).reply());
                     }
                     Step::Read(read) => {
                         return Next::Read(Box::new(move || read().map(JobResult::Answers)));
@@ -400,26 +406,22 @@ impl TxnReply {
             }
             ReplyStage::Read(reading) => reading,
         };
-        let Some(read) = reading.next_read(&self.txn) else {
+        let Some(snapshot) = reading.next_read(&self.txn).map(|read| read.snapshot) else {
             let results = std::mem::take(&mut reading.results);
-            return Next::Done(Response::Txn(self.txn.result(
-                self.after,
-                &reading.summary,
-                results,
-            )));
+            return Next::Done(
+                Response::Txn(self.txn.result(self.after, &reading.summary, results)).into(),
+            );
         };
-        if read.parts.is_empty() {
-            return Next::Continue;
-        }
-        let at = match read.snapshot {
-            SequenceNumber::ZERO if read.parts[0].after => self.after,
+        let Some(part) = reading.pager.part() else { return Next::Continue };
+        let at = match snapshot {
+            SequenceNumber::ZERO if part.after => self.after,
             SequenceNumber::ZERO => self.before,
             snapshot => snapshot,
         };
         match reading.read_slice(replica.machine(), at) {
             Ok(Lookup::Ready(found)) => self.add(found),
             Ok(Lookup::Disk(read)) => Next::Read(read),
-            Err(fault) => Next::Done(read_failed(self.changed, &fault)),
+            Err(fault) => Next::Done(read_failed(self.changed, &fault).into()),
         }
     }
 
@@ -430,7 +432,7 @@ impl TxnReply {
             (ReplyStage::Judge(facts), JobResult::Answers(answers)) => facts.add(answers),
             (ReplyStage::Read(reading), JobResult::Count(slice)) => {
                 reading.further += slice.keys as u64;
-                reading.resume_at(slice.resume);
+                reading.pager.advance(slice.resume);
             }
             (ReplyStage::Read(reading), JobResult::Slice(slice)) => {
                 fits = reading.add(slice, self.txn.is_large)
@@ -443,23 +445,33 @@ impl TxnReply {
         let message = format!(
             "the entries have more than {MAX_MULTI_GET_BYTES} bytes in total: read less in one transaction"
         );
-        Next::Done(failure(ErrorCode::ReplyTooLarge, self.changed, message))
+        Next::Done(failure(ErrorCode::ReplyTooLarge, self.changed, message).into())
     }
 }
 
 impl Reading {
-    const fn new(summary: Arc<TxnSummary>) -> Self {
+    fn new(summary: Arc<TxnSummary>) -> Self {
         let results = Vec::new();
         let entries = Vec::new();
-        Self { summary, results, read: None, entries, further: 0, bytes: 0, is_cut: false }
+        Self {
+            summary,
+            results,
+            read: None,
+            pager: Pager::default(),
+            entries,
+            further: 0,
+            bytes: 0,
+            is_cut: false,
+        }
     }
 
     /// Ends the present read if it is complete, and returns the one that continues.
     fn next_read(&mut self, txn: &Txn) -> Option<&ExecutedRead> {
-        if self.read.as_ref().is_none_or(|read| read.parts.is_empty()) {
+        if self.read.is_none() || self.pager.part().is_none() {
             self.end_read();
             let ops = txn.executed_ops(&self.summary).expect("its own summary");
-            self.read = Some(ops.read(self.results.len())?);
+            let read = self.read.insert(ops.read(self.results.len())?);
+            self.pager = Pager::of_parts(std::mem::take(&mut read.parts));
         }
         self.read.as_ref()
     }
@@ -480,26 +492,19 @@ impl Reading {
         at: SequenceNumber,
     ) -> Result<Lookup<JobResult>, ReadFault> {
         let read = self.read.as_ref().expect("it has begun");
-        let ReadPart { start, end, .. } = &read.parts[0];
-        if end.as_ref().and_then(|end| end.strip_suffix(b"\0")) == Some(&start[..]) {
-            let found = machine.get_versioned(start, Some(at), !read.keys_only)?;
-            let key = start.clone();
+        let keys = self.pager.slice(at, true, CACHED_KEYS);
+
+        // A single key needs no scan.
+        if keys.end.and_then(|end| end.strip_suffix(b"\0")) == Some(keys.start) {
+            let found = machine.get_versioned(keys.start, Some(at), !read.keys_only)?;
+            let key = keys.start.to_vec();
             let slice = move |found: Option<VersionedValue>| {
                 let entry = found.map(|(version, value)| Entry::new(key.into(), version, value));
                 VersionedSlice { entries: entry.into_iter().collect(), ..VersionedSlice::default() }
             };
             return Ok(found.map(|found| JobResult::Slice(slice(found))));
         }
-        let keys = SliceRange {
-            start,
-            end: end.as_deref(),
-            limit: MAX_SCAN_ENTRIES,
-            max_bytes: MAX_SCAN_BYTES,
-            keys_only: true,
-            reverse: false,
-            at,
-            cached: CACHED_KEYS,
-        };
+
         if self.further > 0 {
             return Ok(machine.count(&keys)?.map(JobResult::Count));
         }
@@ -536,17 +541,8 @@ impl Reading {
             self.bytes += bytes;
             self.entries.push(entry);
         }
-        self.resume_at(slice.resume);
+        self.pager.advance(slice.resume);
         true
-    }
-
-    /// Continues the present part at this key, or begins the next part.
-    fn resume_at(&mut self, key: Option<Vec<u8>>) {
-        let parts = &mut self.read.as_mut().expect("it has begun").parts;
-        match key {
-            Some(key) => parts[0].start = key,
-            None => drop(parts.pop_front()),
-        }
     }
 }
 
@@ -558,21 +554,21 @@ fn entry_limit(read: &ExecutedRead) -> usize {
     }
 }
 
-fn read_failed(changed: bool, fault: &ReadFault) -> Response {
+fn read_failed(changed: bool, fault: &ReadFault) -> Refusal {
     failure(fault_code(fault), changed, fault)
 }
 
-fn failure(code: ErrorCode, changed: bool, why: impl std::fmt::Display) -> Response {
+fn failure(code: ErrorCode, changed: bool, why: impl std::fmt::Display) -> Refusal {
     if changed {
         let message = format!("the transaction was applied, but its result cannot be read: {why}");
-        return error_reply(code, proto::Effect::Applied, message);
+        return Refusal::new(code, proto::Effect::Applied, message);
     }
-    error_reply(code, proto::Effect::NotApplied, why.to_string())
+    Refusal::new(code, proto::Effect::NotApplied, why.to_string())
 }
 
-fn other_write() -> Response {
+fn other_write() -> Refusal {
     let message = "the transaction was not applied, because its session has used the same sequence number for another write";
-    error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message)
+    Refusal::new(ErrorCode::BadRequest, proto::Effect::NotApplied, message)
 }
 
 impl Feature for Txns {
@@ -617,7 +613,7 @@ impl Feature for Txns {
                 if let ReadFault::Failed(what) = &fault {
                     cx.replica.read_faults_mut().met(cx.now, what);
                 }
-                Next::Done(read_failed(reply.changed, &fault))
+                Next::Done(read_failed(reply.changed, &fault).into())
             }
         };
         if matches!(next, Next::Continue) {
@@ -629,61 +625,6 @@ impl Feature for Txns {
     }
 }
 
-/// Admits a transaction as a read if it has no changes, and otherwise as a write.
-pub(super) fn admit(
-    cx: &mut Context,
-    reads: &mut Reads,
-    writes: &mut Writes,
-    arrival: &Arrival,
-    batch: &BatchRef<'_>,
-    is_stale: bool,
-) -> Result<(), Response> {
-    let refused = |error: BatchError| {
-        let not_applied = proto::Effect::NotApplied;
-        error_reply(ErrorCode::of_batch(&error), not_applied, error.to_string())
-    };
-    let txn = batch.txn_ref().ok_or_else(|| refused(BatchError::Empty))?;
-    let is_large = batch.is_large_txn();
-    let max_ops = cx.replica.config().max_txn_ops;
-    txn.check(is_large, max_ops).map_err(refused)?;
-    let read_ops = txn.outline.reads();
-    if read_ops > MAX_TXN_READS && !is_large {
-        return Err(refused(BatchError::TooManyTxnReads { found: read_ops }));
-    }
-    if !txn.outline.has_changes() {
-        let work = ReadWork::Txn(Arc::new(ClientTxn { txn: txn.outline, is_large }));
-        return reads.admit(cx, arrival, work, is_stale);
-    }
-    if is_stale {
-        let message = "a transaction with changes cannot have the flag STALE";
-        return Err(error_reply(ErrorCode::BadRequest, proto::Effect::NotApplied, message));
-    }
-    // Until all members support large transactions, the entry has the limits of a plain one.
-    let is_demoted = is_large && cx.replica.lacks(FEATURE_LARGE_TXNS).is_some();
-    let mut without_reads = None;
-    if read_ops > 0 || is_demoted {
-        let rest = WriteBatch::txn_entry(&txn, is_large && !is_demoted);
-        let rest = without_reads.insert(rest.expect("a part of a valid transaction"));
-        if batch.client_id() != 0 {
-            rest.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
-        }
-    }
-    let entry = without_reads.as_ref().map_or(*batch, |rest| BatchRef::of_valid(rest.as_bytes()));
-    if is_demoted {
-        entry.txn_ref().expect("it has one").check(false, max_ops).map_err(refused)?;
-    }
-    let txn = txn.outline.without_values();
-    writes.check(cx, arrival, &entry, Some(&txn))?;
-    if txn.uses_leases() {
-        leases::check_owners(cx, arrival, &txn.leases())?;
-    }
-    let bytes = arrival.bytes + txn.memory_bytes();
-    let mut ticket = cx.admission.admit_decoded(cx.now, arrival, bytes, None)?;
-    ticket.txn = Some(Arc::new(ClientTxn { txn, is_large }));
-    writes.add(ticket, entry);
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -693,7 +634,7 @@ mod tests {
         let [at, oldest] = [3, 5].map(SequenceNumber);
         let found = [true, false].map(|changed| {
             let response = read_failed(changed, &ReadFault::SnapshotTooOld { at, oldest });
-            let Response::Error(error) = response else { panic!("{response:?}") };
+            let error = response.error;
             (error.code, error.effect)
         });
         let code = ErrorCode::SnapshotTooOld;

@@ -33,8 +33,8 @@
 //!   changed.
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
-use crate::Action;
 use crate::FEATURE_HISTORY;
+use crate::internal::Output;
 use crate::replica::Phase;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Lookup, ReadFault};
@@ -47,7 +47,6 @@ use crate::requests::feature::Feature;
 use crate::requests::leadership;
 use crate::requests::reads::fault_code;
 use crate::requests::writes::forwarding;
-use crate::types::error_reply;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::change::{Change, Changes, ChangesOf};
@@ -57,6 +56,7 @@ use beachdb_base::limits::{
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, Lane};
+use beachdb_proto::internal::{Refusal, Reply, WatchCommand};
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use beachdb_raft::{LogStore, Role};
 use pacing::Pacing;
@@ -137,8 +137,6 @@ pub(crate) struct Watches {
     waiting: Waiting,
     pacing: Pacing,
     previous: Previous,
-    /// The next watch needs previous values if it has this origin.
-    next_with_previous: Option<crate::Origin>,
     /// The watches whose wait was ended before it began.
     impatient: BTreeSet<crate::Origin>,
     /// The watches that wait for the history to begin.
@@ -165,11 +163,6 @@ impl Watches {
     /// Whether a turn would find something to do without any event.
     pub fn has_runnable(&self) -> bool {
         !self.ready.is_empty() || self.authorized_to.is_some() || self.waiting.is_behind()
-    }
-
-    /// See [`Node::include_previous`](crate::Node::include_previous).
-    pub const fn include_previous(&mut self, origin: crate::Origin) {
-        self.next_with_previous = Some(origin);
     }
 
     /// Ends the time for which a watch waits. Returns false if no such watch waits yet.
@@ -205,9 +198,9 @@ impl Watches {
         &mut self,
         cx: &mut Context,
         arrival: &Arrival,
-        (from, wait_ms, max_bytes): (SequenceNumber, u32, u32),
-        (start, end): (&[u8], &[u8]),
-    ) -> Result<(), Response> {
+        command: WatchCommand<'_>,
+    ) -> Result<(), Refusal> {
+        let WatchCommand { from, wait_ms, max_bytes, start, end, with_previous } = command;
         if let Some(lack) = cx.replica.lacks_replay() {
             return Err(cx.refuse_stale(arrival.opcode, lack));
         }
@@ -234,7 +227,6 @@ impl Watches {
         // "From now on" means from its arrival on, even if there is no history yet.
         let has_begun = from == SequenceNumber::ZERO;
         let next = if has_begun { cx.replica.machine().last_seq().next() } else { from };
-        let needs_previous = self.next_with_previous.take() == Some(ticket.origin);
         let watch = Watch {
             ticket,
             range,
@@ -242,7 +234,7 @@ impl Watches {
             from: next,
             has_begun,
             was_delayed: false,
-            needs_previous,
+            needs_previous: with_previous,
             has_waited_for_previous: false,
             max_bytes,
             received_at,
@@ -491,18 +483,18 @@ impl Watches {
     }
 }
 
-fn too_old(ticket: &Ticket, from: SequenceNumber, first: SequenceNumber) -> Response {
+fn too_old(ticket: &Ticket, from: SequenceNumber, first: SequenceNumber) -> Refusal {
     let message = format!(
         "the history begins at sequence number {first}, and changes from {from} on were requested. Read the keys again with SCAN, and \
          watch from the number after its snapshot"
     );
-    error_reply(ErrorCode::SnapshotTooOld, proto::Effect::refused(ticket.opcode), message)
+    Refusal::new(ErrorCode::SnapshotTooOld, proto::Effect::refused(ticket.opcode), message)
 }
 
 /// Bytes of the changes that an action carries.
-fn change_bytes(action: &Action) -> usize {
+fn change_bytes(action: &Output) -> usize {
     match action {
-        Action::Reply { response: Response::Changes { changes, .. }, .. } => {
+        Output::Reply { reply: Reply::Done(Response::Changes { changes, .. }), .. } => {
             changes.changes.iter().map(Change::size).sum()
         }
         _ => 0,
@@ -582,7 +574,7 @@ fn may_begin_history(cx: &Context) -> bool {
     cx.replica.raft().role() == Role::Leader || leadership::may_reach_leader(cx)
 }
 
-fn check_again(cx: &Context, watch: &Watch) -> Result<(), Response> {
+fn check_again(cx: &Context, watch: &Watch) -> Result<(), Refusal> {
     let KeyRange { start, end } = &watch.range;
     let end = end.as_deref().unwrap_or_default();
     access::check_range_again(cx, &watch.ticket, start, end)?;

@@ -9,9 +9,7 @@ use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::barrier;
 use crate::requests::context::Context;
-use crate::types::{
-    FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER, error_reply,
-};
+use crate::types::{FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER};
 use crate::{
     FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
     FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
@@ -21,7 +19,8 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
+use beachdb_proto::internal::Refusal;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use beachdb_raft::LogStore;
 
 /// The writes that come before a new one, and are not applied yet.
@@ -43,7 +42,7 @@ pub(super) fn check(
     arrival: &Arrival,
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     check_uncommitted(cx, arrival.user, batch, backlog.turn_bytes + backlog.proposal_bytes)?;
     check_space(cx, batch)?;
     barrier::check_write(cx, batch.as_bytes())?;
@@ -69,8 +68,8 @@ pub(super) fn check(
             Ok(AccessEntry::Change(AccessChange::Session(user))) => {
                 check_new_session(cx, Registrant::User(&user))
             }
-            // The callers have decoded it already.
-            Err(_) => Ok(()),
+            // The encoder checks no limits, and an invalid entry would stop every member.
+            Err(error) => Err(super::commands::invalid_change(&error)),
             Ok(change) => {
                 cx.check_feature("users", FEATURE_USERS)?;
                 let needed = features_of(&change);
@@ -112,7 +111,7 @@ pub(super) fn count(cx: &mut Context, conn: u64, batch: &BatchRef<'_>) {
     }
 }
 
-fn check_new_session(cx: &mut Context, who: Registrant<'_>) -> Result<(), Response> {
+fn check_new_session(cx: &mut Context, who: Registrant<'_>) -> Result<(), Refusal> {
     cx.check_feature("sessions", FEATURE_SESSIONS)?;
     cx.admission.session_pace.check(cx.now, who).map_err(|wait_ns| {
         let message = "too many sessions were registered recently; use one session for many writes";
@@ -131,7 +130,7 @@ fn check_uncommitted(
     user: UserId,
     batch: &BatchRef<'_>,
     ahead: usize,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let waiting = cx.replica.raft().uncommitted_bytes() + ahead;
     let NodeConfig { raft, request_memory, .. } = cx.replica.config();
     let max = raft.max_uncommitted_bytes.min(request_memory.uncommitted_bytes);
@@ -143,12 +142,12 @@ fn check_uncommitted(
     Err(cx.admission.busy(Effect::NotApplied, BusyReason::Commit, 0, message))
 }
 
-pub(super) fn check_space(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Response> {
+pub(super) fn check_space(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Refusal> {
     let reason = cx.replica.read_only_reason().filter(|_| !batch.needs_no_space());
     let reason = reason.or_else(|| cx.replica.rows().alarms().reason(batch));
     let Some(message) = reason else { return Ok(()) };
     cx.admission.counters.no_space += 1;
-    Err(Response::Error(ErrorReply {
+    Err(Refusal::from(ErrorReply {
         retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
         ..ErrorReply::new(ErrorCode::NoSpace, Effect::NotApplied, message)
     }))
@@ -160,7 +159,7 @@ fn check_range_deletes(
     cx: &mut Context,
     forwarded: Load,
     batch: &BatchRef<'_>,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     if !batch.has_range_deletes() {
         return Ok(());
     }
@@ -181,7 +180,7 @@ fn check_range_deletes(
 
 /// Refuses a grant that would leave too few leases to other users. The apply step checks only
 /// the total, so nodes of all versions agree on its result.
-fn check_lease_share(cx: &Context, forwarded: Load, owner: Option<&str>) -> Result<(), Response> {
+fn check_lease_share(cx: &Context, forwarded: Load, owner: Option<&str>) -> Result<(), Refusal> {
     let Some(owner) = owner else { return Ok(()) };
     let leases = cx.replica.rows().leases();
     let own = leases.owned_by(owner);
@@ -195,5 +194,5 @@ fn check_lease_share(cx: &Context, forwarded: Load, owner: Option<&str>) -> Resu
         "{owner} has {own} of the cluster's {total} leases, and the rest of the limit of \
              {MAX_LEASES} is reserved for other users; revoke some, or let keys share a lease"
     );
-    Err(error_reply(ErrorCode::LeaseLimit, Effect::NotApplied, message))
+    Err(Refusal::new(ErrorCode::LeaseLimit, Effect::NotApplied, message))
 }

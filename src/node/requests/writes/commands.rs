@@ -3,56 +3,41 @@
 use super::Writes;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
-use crate::types::error_reply;
 use beachdb_base::SequenceNumber;
-use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret};
+use beachdb_base::access::{AccessChange, AccessError, AccessRefusal, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_proto::{Effect, ErrorCode, Response};
+use beachdb_proto::internal::Refusal;
+use beachdb_proto::{Effect, ErrorCode};
 
 /// Admits a change of users. The apply step decides whether the change is valid.
 pub(crate) fn change_users(
     cx: &mut Context,
     writes: &mut Writes,
     arrival: &Arrival,
-    change: Secret<'_>,
-) -> Result<(), Response> {
-    let refused =
-        |message: String| Err(error_reply(ErrorCode::BadRequest, Effect::NotApplied, message));
-    let decoded = match AccessEntry::decode(change.0) {
-        Ok(AccessEntry::Change(decoded)) => decoded,
-        Ok(AccessEntry::TokenUse(_)) => return admit_access(cx, writes, arrival, change),
-        Ok(AccessEntry::Roster(_)) => unreachable!("`Cluster` takes the changes of members"),
-        Err(e) => return refused(format!("invalid change of users: {e}")),
-    };
-    if let AccessChange::Session(_) = decoded {
-        return refused("use REGISTER to register a session".into());
+    change: &AccessChange,
+) -> Result<(), Refusal> {
+    let refused = |message| Err(Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message));
+    if let AccessChange::Session(_) = change {
+        return refused("use REGISTER to register a session");
     }
     // Without a login as an admin, this would lock out the sender, and perhaps every user.
     let admin = cx.user_of(arrival.caller()).cloned();
-    if decoded == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin) {
-        return refused("authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out".into());
+    if *change == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin) {
+        return refused(
+            "authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out",
+        );
     }
     // The apply step checks this only if the cluster requires logins. `--auth on` also requires
     // them.
     let users = cx.replica.rows().users();
-    if cx.replica.requires_login() && !users.required() && users.removes_last_admin(&decoded) {
-        return refused(AccessRefusal::LastAdmin.to_string());
+    if cx.replica.requires_login() && !users.required() && users.removes_last_admin(change) {
+        return Err(AccessRefusal::LastAdmin.into());
     }
-    admit_access(cx, writes, arrival, change)?;
-    let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
-    log::info!("users: change requested by={by} change={:?}", decoded.to_string());
-    Ok(())
-}
 
-fn admit_access(
-    cx: &mut Context,
-    writes: &mut Writes,
-    arrival: &Arrival,
-    change: Secret<'_>,
-) -> Result<(), Response> {
-    let batch = WriteBatch::access(change);
-    let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
-    writes.admit(cx, arrival, batch)
+    writes.admit_own(cx, arrival, &WriteBatch::access(Secret(&change.encode())))?;
+    let by = admin.map_or_else(|| "\"no login\"".to_owned(), |user| user.name);
+    log::info!("users: change requested by={by} change={:?}", change.to_string());
+    Ok(())
 }
 
 /// Admits a write that makes the history begin at `floor`. It is answered when it is applied.
@@ -61,7 +46,7 @@ pub(crate) fn trim_history(
     writes: &mut Writes,
     arrival: &Arrival,
     floor: SequenceNumber,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let batch = WriteBatch::floor(floor);
     let batch = BatchRef::parse(batch.as_bytes()).expect("a WriteBatch is a valid batch");
     // A follower may know an older floor, but apply never lowers the floor.
@@ -85,5 +70,10 @@ pub(crate) fn trim_history(
             return Ok(());
         }
     };
-    Err(error_reply(ErrorCode::BadRequest, Effect::NotApplied, problem))
+    Err(Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, problem))
+}
+
+pub(crate) fn invalid_change(error: &AccessError) -> Refusal {
+    let message = format!("invalid change of users: {error}");
+    Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message)
 }

@@ -23,7 +23,9 @@ use crate::requests::feature::Feature;
 use crate::requests::leadership;
 use crate::requests::txns::AppliedTxn;
 use beachdb_base::ReplicaId;
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::Txn;
+use beachdb_proto::internal::Refusal;
 use beachdb_raft::message::Proposal;
 use checks::Backlog;
 use forwarding::Forwarding;
@@ -31,13 +33,12 @@ use proposals::{Decision, LocalWrites, Proposals};
 use throttle::Throttle;
 use turn::Turn;
 
-use crate::types::error_reply;
 use beachdb_base::batch::BatchRef;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
 use beachdb_proto as proto;
-use beachdb_proto::{ErrorCode, Opcode, Response};
+use beachdb_proto::{ErrorCode, Opcode};
 use beachdb_raft::{Entry, LogStore, ProposeError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -80,12 +81,22 @@ impl Writes {
         cx: &mut Context,
         arrival: &Arrival,
         batch: BatchRef<'_>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         self.check(cx, arrival, &batch, None)?;
         let ticket = cx.admission.admit_write(cx.now, arrival, batch.range_deletes())?;
         checks::count(cx, arrival.origin.conn, &batch);
         self.add(ticket, batch);
         Ok(())
+    }
+
+    /// The same for an entry that this node has encoded.
+    pub fn admit_own(
+        &mut self,
+        cx: &mut Context,
+        arrival: &Arrival,
+        entry: &WriteBatch,
+    ) -> Result<(), Refusal> {
+        self.admit(cx, arrival, BatchRef::parse(entry.as_bytes()).expect("a WriteBatch is valid"))
     }
 
     /// The checks of [`Writes::admit`], for a caller that has more of them. `txn` is the decoded
@@ -96,7 +107,7 @@ impl Writes {
         arrival: &Arrival,
         batch: &BatchRef<'_>,
         txn: Option<&Txn>,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let conn = arrival.origin.conn;
         let mut arrival = *arrival;
         // This comes first, so that a client learns of the leader before any other refusal.
@@ -344,7 +355,7 @@ impl Writes {
                 cx.replica.space().data_dir().doubt()
             );
             let unknown = proto::Effect::lost(ticket.opcode);
-            cx.end(&ticket, error_reply(ErrorCode::Internal, unknown, message));
+            cx.end(&ticket, Refusal::new(ErrorCode::Internal, unknown, message));
         }
     }
 
@@ -483,7 +494,7 @@ fn answer_write(cx: &mut Context, entry: &Applied, ticket: Ticket, txns: &mut Ve
         {
             txns.push(AppliedTxn { ticket, outcome, kept: entry.txn.clone() });
         }
-        other => cx.end(&ticket, other.response()),
+        other => cx.end(&ticket, other.reply()),
     }
 }
 
@@ -503,7 +514,7 @@ fn expired_after_propose(cx: &mut Context, ticket: &Ticket) {
 }
 
 /// The log may have become full since the write was admitted, or a client may have raised an alarm.
-fn check_space_again(cx: &mut Context, batch: &[u8]) -> Result<(), Response> {
+fn check_space_again(cx: &mut Context, batch: &[u8]) -> Result<(), Refusal> {
     if !cx.replica.space().log_is_full() && !cx.replica.rows().alarms().is_raised() {
         return Ok(());
     }
@@ -519,18 +530,14 @@ fn unshare_if_sparse(payloads: &mut [Bytes], shared_bytes: usize) {
 }
 
 /// Converts Raft's refusal into a reply to the client.
-pub(crate) fn propose_refused(
-    cx: &mut Context,
-    opcode: Opcode,
-    refusal: &ProposeError,
-) -> Response {
+pub(crate) fn propose_refused(cx: &mut Context, opcode: Opcode, refusal: &ProposeError) -> Refusal {
     let effect = proto::Effect::refused(opcode);
     match refusal {
         ProposeError::NotLeader { .. } => cx.no_leader(opcode),
         ProposeError::UnknownMember
         | ProposeError::AlreadyMember(_)
         | ProposeError::Impossible(_) => {
-            error_reply(ErrorCode::BadRequest, effect, refusal.to_string())
+            Refusal::new(ErrorCode::BadRequest, effect, refusal.to_string())
         }
         ProposeError::Transferring { .. }
         | ProposeError::TooManyUncommitted { .. }

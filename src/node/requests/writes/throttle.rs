@@ -39,7 +39,8 @@ use crate::requests::context::Context;
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteRoom};
 use beachdb_proto as proto;
-use beachdb_proto::{Opcode, Response};
+use beachdb_proto::Opcode;
+use beachdb_proto::internal::Refusal;
 use beachdb_raft::Role;
 use std::collections::BTreeMap;
 
@@ -76,7 +77,7 @@ impl Throttle {
         arrival: &Arrival,
         bytes: usize,
         ahead: usize,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let wait_ns = self.held_ns(&cx.replica, cx.now, ahead);
         // All others are refused, so an operator waits for little more than the limit, and the few
         // bytes do no harm in a stall.

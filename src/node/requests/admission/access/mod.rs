@@ -26,23 +26,21 @@
 //! then checks that this node has applied every change of users
 //! ([`proposals`](crate::requests::writes::proposals)).
 
+use super::Arrival;
 use crate::replica::rows::users::{Known, Users};
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::leases;
 use crate::requests::reads::ReadWork;
-use crate::types::error_reply;
 use account::Account;
 use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Rights, SERVER_USER, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
 use beachdb_base::txn::{Compare, Txn, TxnOp};
 use beachdb_proto as proto;
-use beachdb_proto::{
-    AuthRequest, ErrorCode, Opcode, Request, Response, ScanRange, TraceRequest, text,
-};
-use std::borrow::Cow;
+use beachdb_proto::internal::{Command, Operation, Refusal, Subject};
+use beachdb_proto::{AuthRequest, ErrorCode, Opcode, Response, ScanRange, TraceRequest, text};
 use std::collections::BTreeMap;
 
 mod account;
@@ -80,7 +78,7 @@ enum Login {
     Wrong,
     /// The connection has no login, because the driver names the user of each request. `last` is
     /// the last user who has sent one.
-    PerRequest { next: UserId, last: UserId },
+    PerRequest { last: UserId },
 }
 
 /// The users of the connections.
@@ -95,15 +93,15 @@ impl ConnectionAuth {
         self.by_connection.entry(conn).or_default().certificate = names;
     }
 
-    /// The next requests of this connection belong to `user`.
-    pub fn act_as(&mut self, conn: u64, user: UserId) {
+    /// Records that this connection has a call of `user`, whose login the driver has checked.
+    pub fn note_user(&mut self, conn: u64, user: UserId) {
         let login = &mut self.by_connection.entry(conn).or_default().login;
         let last = match (user.0, &*login) {
-            (0 | SERVER_USER, Login::PerRequest { last, .. }) => *last,
+            (0 | SERVER_USER, Login::PerRequest { last }) => *last,
             (SERVER_USER, _) => UserId::default(),
             _ => user,
         };
-        *login = Login::PerRequest { next: user, last };
+        *login = Login::PerRequest { last };
     }
 
     /// Whether each request of this connection has its own user, as in etcd's API.
@@ -121,7 +119,7 @@ impl ConnectionAuth {
     /// The connection with its last user, for reports and for the limits before a login.
     pub fn last_caller(&self, conn: u64) -> Caller {
         match self.login(conn) {
-            Login::PerRequest { last, .. } => Caller { conn, user: *last },
+            Login::PerRequest { last } => Caller { conn, user: *last },
             _ => Caller { conn, user: UserId::default() },
         }
     }
@@ -173,16 +171,11 @@ impl ConnectionAuth {
         self.known(caller, users).map(|known| &known.user)
     }
 
-    /// The user of the next request on a connection.
+    /// The user of a connection's own login or certificate.
     pub fn user_id(&self, conn: u64, users: &Users) -> UserId {
         let nobody = UserId::default();
-        match self.by_connection.get(&conn).map(|client| &client.login) {
-            None => nobody,
-            Some(Login::PerRequest { next, .. }) => *next,
-            Some(_) => self
-                .known(Caller { conn, user: nobody }, users)
-                .map_or(nobody, |known| UserId(known.since.0)),
-        }
+        let known = self.known(Caller { conn, user: nobody }, users);
+        known.map_or(nobody, |known| UserId(known.since.0))
     }
 }
 
@@ -196,51 +189,51 @@ enum Denied<'a> {
     /// The user may not write anything, and this is for writers.
     NoWriter,
     /// The user may not read, or write, these keys.
-    Keys { right: &'static str, first: Cow<'a, [u8]>, is_range: bool },
+    Keys { right: &'static str, first: &'a [u8], is_range: bool },
 }
 
 const READ: Rights = Rights { read: true, write: false };
 const WRITE: Rights = Rights { read: false, write: true };
 
-/// Whether `user` (`None`: no login) may send this request, if authentication is required.
-fn judge<'a>(user: Option<Account<'_>>, request: &Request<'a>) -> Result<(), Denied<'a>> {
-    if matches!(request, Request::Hello(_) | Request::Ping | Request::Auth(_)) {
+/// Whether `user` (`None`: no login) may do this, if authentication is required.
+fn judge<'a>(user: Option<Account<'_>>, operation: &'a Operation<'_>) -> Result<(), Denied<'a>> {
+    if matches!(operation, Operation::Hello(_) | Operation::Ping | Operation::Auth(_)) {
         return Ok(());
     }
     let Some(user) = bounded(user)? else { return Ok(()) };
-    match request {
-        // Requests that need no login, and whose replies contain no keys.
-        Request::Hello(_)
-        | Request::Ping
-        | Request::Auth(_)
-        | Request::Status
-        | Request::Stats
-        | Request::Members
+
+    match operation {
+        Operation::Hello(_) | Operation::Ping | Operation::Auth(_) => Ok(()),
+        Operation::Document(subject) | Operation::Describe(subject) => match subject {
+            // These contain no keys.
+            Subject::Status | Subject::Stats | Subject::Members => Ok(()),
+            Subject::Users => Err(Denied::NotAdmin),
+        },
         // Every client must find the region of a key, so all users see the boundaries.
-        | Request::Regions
+        Operation::Regions => Ok(()),
         // The trace of the client's own requests.
-        | Request::Trace(TraceRequest::Request(_)) => Ok(()),
-        Request::Get { key, .. } | Request::StaleGet { key, .. } => may(user, READ, key),
-        Request::MultiGet(keys) | Request::StaleMultiGet(keys) => {
-            keys.keys().try_for_each(|key| may(user, READ, key))
-        }
-        Request::Scan(scan) | Request::StaleScan(scan) => match scan.range {
+        Operation::Trace(TraceRequest::Request(_)) => Ok(()),
+        Operation::Get { key, .. } => may(user, READ, key),
+        Operation::MultiGet(keys) => keys.keys().try_for_each(|key| may(user, READ, key)),
+        Operation::Scan(scan) => match scan.range {
             ScanRange::Range { start, end } => may_range(user, READ, start, end),
             ScanRange::Prefix(prefix) => {
                 let end = prefix_end(prefix).unwrap_or_default();
                 may_range(user, READ, prefix, &end)
             }
         },
-        Request::Watch { start, end, .. } => may_range(user, READ, start, end),
-        Request::Write { batch, .. } | Request::Txn(batch) | Request::StaleTxn(batch) => may_write(user, batch),
+        Operation::Watch(watch) => may_range(user, READ, watch.start, watch.end),
+        Operation::Write { batch, .. } => may_write(user, batch),
+        Operation::Txn(command) => may_txn(user, &command.txn.outline),
         // A new session may evict the session of another user.
-        Request::Register => may_register(user),
+        Operation::Register => may_register(user),
         // Leases are for users who can attach keys to them. `leases` checks whose they are.
-        Request::Lease(_) => may_register(user),
-        Request::Trace(TraceRequest::Events | TraceRequest::Slow | TraceRequest::Clients)
-        | Request::Monitor(_)
-        | Request::Users
-        | Request::Admin(_) => Err(Denied::NotAdmin),
+        Operation::Lease(_) => may_register(user),
+        Operation::Trace(TraceRequest::Events | TraceRequest::Slow | TraceRequest::Clients)
+        | Operation::Monitor(_)
+        | Operation::Backup(_)
+        | Operation::Change(_)
+        | Operation::Admin(_) => Err(Denied::NotAdmin),
     }
 }
 
@@ -259,12 +252,9 @@ fn may_write<'a>(user: Account<'_>, batch: &BatchRef<'a>) -> Result<(), Denied<'
     batch.ops().try_for_each(|op| match op {
         Op::Put { key, .. } | Op::Delete { key } => may(user, WRITE, key),
         Op::DeleteRange { start, end } => may_range(user, WRITE, start, end),
-        Op::Txn(_) => {
-            let txn = batch.txn_ref().expect("it is the first operation");
-            may_txn(user, &txn.outline).map_err(Denied::into_owned)
-        }
-        // A client cannot send these.
-        Op::NoOp
+        // A WRITE cannot contain these.
+        Op::Txn(_)
+        | Op::NoOp
         | Op::Register
         | Op::Membership(_)
         | Op::Access(_)
@@ -296,26 +286,19 @@ fn may_txn<'a>(user: Account<'_>, txn: &'a Txn) -> Result<(), Denied<'a>> {
 
 /// Whether a request may be admitted before the node knows the permissions. Such a request is
 /// checked again when it is read or proposed, or it reveals nothing of the database.
-const fn can_wait(request: &Request<'_>) -> bool {
-    matches!(
-        request,
-        Request::Hello(_)
-            | Request::Ping
-            | Request::Auth(_)
-            | Request::Status
-            | Request::Stats
-            | Request::Members
-            | Request::Get { .. }
-            | Request::MultiGet(_)
-            | Request::Scan(_)
-            | Request::Write { .. }
-            | Request::Register
-    )
+fn can_wait(command: &Command<'_>) -> bool {
+    match command.operation {
+        Operation::Hello(_) | Operation::Ping | Operation::Auth(_) => true,
+        Operation::Document(subject) | Operation::Describe(subject) => subject != Subject::Users,
+        Operation::Get { .. } | Operation::MultiGet(_) | Operation::Scan(_) => !command.is_stale,
+        Operation::Write { .. } | Operation::Register => true,
+        _ => false,
+    }
 }
 
 fn may<'a>(user: Account<'_>, right: Rights, key: &'a [u8]) -> Result<(), Denied<'a>> {
     let allowed = user.may(right, key);
-    let denied = Denied::Keys { right: right.name(), first: key.into(), is_range: false };
+    let denied = Denied::Keys { right: right.name(), first: key, is_range: false };
     allowed.then_some(()).ok_or(denied)
 }
 
@@ -326,23 +309,12 @@ fn may_range<'a>(
     end: &[u8],
 ) -> Result<(), Denied<'a>> {
     let allowed = user.may_range(right, start, end);
-    let denied = Denied::Keys { right: right.name(), first: start.into(), is_range: true };
+    let denied = Denied::Keys { right: right.name(), first: start, is_range: true };
     allowed.then_some(()).ok_or(denied)
 }
 
 impl Denied<'_> {
-    fn into_owned(self) -> Denied<'static> {
-        match self {
-            Self::Unauthenticated => Denied::Unauthenticated,
-            Self::NotAdmin => Denied::NotAdmin,
-            Self::NoWriter => Denied::NoWriter,
-            Self::Keys { right, first, is_range } => {
-                Denied::Keys { right, first: first.into_owned().into(), is_range }
-            }
-        }
-    }
-
-    fn response(&self, user: Option<Account<'_>>, opcode: Opcode) -> Response {
+    fn refusal(&self, user: Option<Account<'_>>, opcode: Opcode) -> Refusal {
         let name = user.map_or("", Account::name);
         let (code, message) = match self {
             Self::Unauthenticated => (
@@ -370,45 +342,43 @@ impl Denied<'_> {
                 (ErrorCode::PermissionDenied, message)
             }
         };
-        error_reply(code, proto::Effect::refused(opcode), message)
+        Refusal::new(code, proto::Effect::refused(opcode), message)
     }
 }
 
-/// Refuses a request that the client of this connection may not send. The node does so by
-/// itself; a driver asks about requests that it answers without the node.
-///
-/// # Errors
-/// The reply that refuses the request.
+/// Refuses a command that its sender may not send.
 pub(crate) fn check(
     cx: &mut Context,
-    caller: Caller,
-    request: &Request<'_>,
-) -> Result<(), Response> {
-    let user = cx.access.who(caller, cx.replica.rows().users());
+    arrival: &Arrival,
+    command: &Command<'_>,
+) -> Result<(), Refusal> {
+    let opcode = arrival.opcode;
+    let requires_login = cx.replica.requires_login();
+
     // A client counts the requests after a refused login as refused, even if authentication is
     // off.
-    match cx.access.login(caller.conn) {
-        Login::Wrong if !cx.replica.requires_login() && judge(None, request).is_err() => {
-            let effect = proto::Effect::refused(request.opcode());
+    match cx.access.login(arrival.origin.conn) {
+        Login::Wrong if !requires_login && judge(None, &command.operation).is_err() => {
+            let effect = proto::Effect::refused(opcode);
             let message = "the login of this connection was refused";
-            return Err(error_reply(ErrorCode::Unauthenticated, effect, message));
+            return Err(Refusal::new(ErrorCode::Unauthenticated, effect, message));
         }
-        Login::Undecided if request.opcode().is_write() => {
+        Login::Undecided if opcode.is_write() => {
             let message = "this node could not check the login of this connection; log in again";
             return Err(cx.admission.busy(proto::Effect::NotApplied, BusyReason::Turn, 0, message));
         }
         _ => {}
     }
-    let denied = match cx.replica.requires_login() {
-        true => judge(user, request).err(),
-        false => None,
-    };
-    let opcode = request.opcode();
-    match denied {
-        None if cx.replica.knows_users() || can_wait(request) => Ok(()),
-        Some(denied) if cx.replica.knows_users() => Err(denied.response(user, opcode)),
-        _ => Err(users_unknown(cx, opcode)),
+
+    let mut verdict = Ok(());
+    if requires_login {
+        let user = cx.access.who(arrival.caller(), cx.replica.rows().users());
+        verdict = judge(user, &command.operation).map_err(|denied| denied.refusal(user, opcode));
     }
+    if verdict.is_ok() && can_wait(command) || cx.replica.knows_users() {
+        return verdict;
+    }
+    Err(users_unknown(cx, opcode))
 }
 
 /// Whether the client of this connection must log in before any other request.
@@ -419,7 +389,7 @@ pub(crate) fn is_unauthenticated(cx: &Context, conn: u64) -> bool {
     cx.replica.requires_login() && cx.replica.knows_users() && !is_known()
 }
 
-pub(crate) fn users_unknown(cx: &mut Context, opcode: Opcode) -> Response {
+pub(crate) fn users_unknown(cx: &mut Context, opcode: Opcode) -> Refusal {
     let message = "this node does not know all users and their permissions yet, because it has \
             not caught up with the cluster; retry";
     cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, message)
@@ -430,7 +400,7 @@ pub(crate) fn check_read_again(
     cx: &Context,
     ticket: &Ticket,
     work: &ReadWork,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     check_again(cx, ticket, |user| match work {
         ReadWork::Get { key, .. } => may(user, READ, key),
         ReadWork::MultiGet { keys, .. } => keys.iter().try_for_each(|key| may(user, READ, key)),
@@ -449,7 +419,7 @@ pub(crate) fn check_range_again(
     ticket: &Ticket,
     start: &[u8],
     end: &[u8],
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     check_again(cx, ticket, |user| may_range(user, READ, start, end))
 }
 
@@ -460,7 +430,7 @@ pub(crate) fn check_write_again(
     ticket: &Ticket,
     batch: &[u8],
     place: LogIndex,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     if let Some(txn) = ticket.txn.as_ref().filter(|_| cx.replica.requires_login()) {
         // This node may have applied their grants in the meantime.
         leases::check_owners(cx, &ticket.arrival(), &txn.leases())?;
@@ -473,9 +443,7 @@ pub(crate) fn check_write_again(
         Opcode::Admin => Err(Denied::NotAdmin),
         Opcode::Register | Opcode::LeaseGrant | Opcode::LeaseRevoke => may_register(user),
         // The batch has no reads.
-        _ if ticket.txn.is_some() => {
-            ticket.txn.as_ref().map_or(Ok(()), |txn| may_txn(user, txn).map_err(Denied::into_owned))
-        }
+        _ if let Some(txn) = &ticket.txn => may_txn(user, txn),
         _ => may_write(user, &batch),
     })?;
     if ticket.opcode == Opcode::Register
@@ -498,7 +466,7 @@ fn check_again<'a>(
     cx: &Context,
     ticket: &Ticket,
     judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     if ticket.admitted_at > cx.replica.apply().user_changes().applied_at()
         || !cx.replica.requires_login()
     {
@@ -506,7 +474,7 @@ fn check_again<'a>(
     }
     let user = cx.access.who(ticket.caller(), cx.replica.rows().users());
     let verdict = bounded(user).and_then(|user| user.map_or(Ok(()), judge));
-    verdict.map_err(|denied| denied.response(user, ticket.opcode))
+    verdict.map_err(|denied| denied.refusal(user, ticket.opcode))
 }
 
 /// A session belongs to the user that began it: the write of another user would be taken for a
@@ -517,7 +485,7 @@ pub(crate) fn check_session(
     caller: Caller,
     batch: &BatchRef<'_>,
     place: LogIndex,
-) -> Result<(), Response> {
+) -> Result<(), Refusal> {
     let id = batch.client_id();
     if id == 0 || !cx.replica.requires_login() {
         return Ok(());
@@ -539,7 +507,7 @@ pub(crate) fn check_session(
     match cx.replica.rows().session_owner(id) {
         Some(owner) if Some(owner) != user => {
             let message = format!("session {id} belongs to another user");
-            Err(error_reply(ErrorCode::PermissionDenied, not_applied, message))
+            Err(Refusal::new(ErrorCode::PermissionDenied, not_applied, message))
         }
         _ => Ok(()),
     }
@@ -559,7 +527,11 @@ pub(crate) fn new_session(cx: &Context, caller: Caller) -> WriteBatch {
 
 /// AUTH. It also works while authentication is off, so that open connections can stay when it
 /// is turned on.
-pub(crate) fn log_in(cx: &mut Context, conn: u64, auth: &AuthRequest<'_>) -> Response {
+pub(crate) fn log_in(
+    cx: &mut Context,
+    conn: u64,
+    auth: &AuthRequest<'_>,
+) -> Result<Response, Refusal> {
     // A node that is new, or was down, may lack some users, as may one that has not applied the
     // end of its log.
     let last_change = cx.replica.last_user_change();
@@ -567,18 +539,18 @@ pub(crate) fn log_in(cx: &mut Context, conn: u64, auth: &AuthRequest<'_>) -> Res
     let has_applied = has_applied || beachdb_base::planted!(WrongBeforeApplied);
     let is_sure = has_applied && cx.replica.is_ready() && !cx.freshness.lags(&cx.replica, cx.now);
     if cx.access.log_in(conn, cx.replica.rows().users(), auth, is_sure) {
-        return Response::LoggedIn;
+        return Ok(Response::LoggedIn);
     }
     if !is_sure {
-        return users_unknown(cx, Opcode::Auth);
+        return Err(users_unknown(cx, Opcode::Auth));
     }
     let message =
         format!("no user has this name and this token{}", cx.replica.peers().newness(cx.now));
-    error_reply(ErrorCode::AuthFailed, proto::Effect::None, message)
+    Err(Refusal::new(ErrorCode::AuthFailed, proto::Effect::None, message))
 }
 
 /// Authorizes an admin's command again after a wait, if users have changed in the meantime.
-pub(crate) fn check_admin_again(cx: &Context, ticket: &Ticket) -> Result<(), Response> {
+pub(crate) fn check_admin_again(cx: &Context, ticket: &Ticket) -> Result<(), Refusal> {
     check_again(cx, ticket, |_| Err(Denied::NotAdmin))
 }
 

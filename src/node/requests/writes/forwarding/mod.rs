@@ -41,10 +41,11 @@ use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_proto as proto;
 use beachdb_proto::Opcode;
+use beachdb_proto::internal::Refusal;
 use beachdb_proto::peer::MAX_PROPOSED_BATCHES;
-use beachdb_proto::{ErrorCode, ErrorReply, Response};
+use beachdb_proto::{ErrorCode, ErrorReply};
 use beachdb_raft::Message;
-use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal};
+use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal as BatchRefusal};
 use beachdb_raft::{Entry, LogStore, Role};
 use bytes::Bytes;
 use sent::Sent;
@@ -493,9 +494,9 @@ fn unknown(cx: &mut Context, mut ticket: Ticket, why: &str) {
 }
 
 /// Converts the leader's refusal into a reply to the client.
-fn refused(refusal: Refusal, leader: &str) -> Response {
+fn refused(refusal: BatchRefusal, leader: &str) -> Refusal {
     let code = ErrorCode::from_u32(refusal.status).unwrap_or(ErrorCode::Internal);
-    Response::Error(ErrorReply {
+    Refusal::from(ErrorReply {
         retry_after_ms: refusal.retry_after_ms,
         leader: if code == ErrorCode::NotLeader { leader.to_owned() } else { String::new() },
         ..ErrorReply::new(code, proto::Effect::NotApplied, refusal.message)

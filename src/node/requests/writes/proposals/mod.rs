@@ -31,17 +31,17 @@ use crate::replica::step::Placement;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
-use crate::types::error_reply;
 use crate::{FEATURE_HISTORY, FEATURE_LEASES, Origin};
 use beachdb_base::access::{AccessEntry, changes_users};
 use beachdb_base::batch::{BatchError, BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
-use beachdb_base::txn::Txn;
+use beachdb_base::txn::TxnRef;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_proto as proto;
+use beachdb_proto::internal::Refusal;
 use beachdb_proto::peer::MAX_REFUSALS;
-use beachdb_proto::{ErrorCode, Opcode, Response};
-use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal};
+use beachdb_proto::{ErrorCode, Opcode};
+use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal as BatchRefusal};
 use beachdb_raft::{Message, Role};
 use bytes::Bytes;
 use grants::RecentGrants;
@@ -266,6 +266,7 @@ impl Proposals {
         cx: &Context,
         applied: LogIndex,
         batch: &BatchRef<'_>,
+        txn: Option<&TxnRef<'_>>,
         place: LogIndex,
     ) -> Option<LogIndex> {
         if !cx.replica.requires_login() {
@@ -276,7 +277,7 @@ impl Proposals {
         if applied < session && session < place {
             return Some(session.min(cx.replica.log().last().0));
         }
-        self.grants.after(applied, batch.txn_ref()?.outline.leases())
+        self.grants.after(applied, txn?.outline.leases())
     }
 
     fn decide_new(
@@ -319,16 +320,18 @@ impl Proposals {
         let conn = !to.node.0;
         for payload in &proposal.batches {
             let parsed = BatchRef::parse(payload).map_err(|error| invalid(&error));
+            let txn = parsed.as_ref().ok().and_then(BatchRef::txn_ref);
             let place = LogIndex(cx.replica.log().last().0.0 + 1 + load.batches as u64);
             if let Ok(batch) = &parsed
-                && let Some(index) = self.unknown_owner(cx, proposal.applied, batch, place)
+                && let Some(index) =
+                    self.unknown_owner(cx, proposal.applied, batch, txn.as_ref(), place)
             {
                 reply.wait_for = index;
                 break;
             }
-            match parsed
-                .and_then(|batch| self.check(cx, local, conn, &batch, load.bytes).map(|()| batch))
-            {
+            match parsed.and_then(|batch| {
+                self.check(cx, local, conn, &batch, txn.as_ref(), load.bytes).map(|()| batch)
+            }) {
                 Ok(batch) => {
                     checks::count(cx, conn, &batch);
                     local.throttle.charge(cx, payload.len());
@@ -336,6 +339,9 @@ impl Proposals {
                     load.add(&batch);
                     decision.changes_users |= changes_users(payload);
                     payloads.push(payload.clone());
+                    if let Some(txn) = txn {
+                        cx.replica.apply_mut().decoded_txns_mut().keep(place, payload, txn);
+                    }
                 }
                 Err(refused) => reply.refusals.push(refusal(reply.decided, refused)),
             }
@@ -355,8 +361,9 @@ impl Proposals {
         local: &LocalWrites<'_>,
         conn: u64,
         batch: &BatchRef<'_>,
+        txn: Option<&TxnRef<'_>>,
         proposal_bytes: usize,
-    ) -> Result<(), Response> {
+    ) -> Result<(), Refusal> {
         let bytes = batch.as_bytes().len();
         let config = cx.replica.config();
         let Load { batches, bytes: queued, .. } = self.load;
@@ -372,7 +379,7 @@ impl Proposals {
                 message,
             ));
         }
-        let txn = validate(batch, config.max_txn_ops).map_err(|error| invalid(&error))?;
+        validate(batch, txn, config.max_txn_ops).map_err(|error| invalid(&error))?;
         let arrival = Arrival {
             origin: Origin { conn, request_id: 0 },
             // Only the origin knows the user.
@@ -388,19 +395,18 @@ impl Proposals {
             proposal_bytes,
             forwarded: self.load,
         };
-        checks::check(cx, &backlog, &arrival, batch, txn.as_ref())
+        checks::check(cx, &backlog, &arrival, batch, txn.map(|txn| &txn.outline))
     }
 }
 
-fn invalid(error: &BatchError) -> Response {
-    error_reply(ErrorCode::of_batch(error), proto::Effect::NotApplied, error.to_string())
+fn invalid(error: &BatchError) -> Refusal {
+    Refusal::new(ErrorCode::of_batch(error), proto::Effect::NotApplied, error.to_string())
 }
 
-fn refusal(batch: u32, refused: Response) -> Refusal {
-    let Response::Error(error) = refused else { unreachable!("a check refuses with an error") };
+fn refusal(batch: u32, Refusal { error, .. }: Refusal) -> BatchRefusal {
     let status = error.code.status();
     let retry_after_ms = error.retry_after_ms;
-    Refusal { batch, status, retry_after_ms, message: error.message }
+    BatchRefusal { batch, status, retry_after_ms, message: error.message }
 }
 
 /// The reply that leaves all batches to the origin.
@@ -411,22 +417,24 @@ fn undecided(run: u64, number: u64) -> ProposalReply {
 /// The reply that sends the clients of the origin to the leader.
 fn refuse_all(proposal: &Proposal, why: &str) -> ProposalReply {
     let message = format!("{why}; send the write to the leader");
-    let refused = error_reply(ErrorCode::NotLeader, proto::Effect::NotApplied, message);
+    let refused = Refusal::new(ErrorCode::NotLeader, proto::Effect::NotApplied, message);
     let decided = proposal.batches.len().min(MAX_REFUSALS) as u32;
     let refusals = (0..decided).map(|batch| refusal(batch, refused.clone())).collect();
     ProposalReply { decided, refusals, ..undecided(proposal.run, proposal.number) }
 }
 
-/// Refuses a batch that no client's request could produce. Returns its transaction, if it has one.
-fn validate(batch: &BatchRef<'_>, max_txn_ops: usize) -> Result<Option<Txn>, BatchError> {
+/// Refuses a batch that no client's request could produce.
+fn validate(
+    batch: &BatchRef<'_>,
+    txn: Option<&TxnRef<'_>>,
+    max_txn_ops: usize,
+) -> Result<(), BatchError> {
     match batch.internal() {
-        Some(Op::Register | Op::Floor(_)) => Ok(None),
-        Some(Op::Access(change)) if AccessEntry::decode(change.0).is_ok() => Ok(None),
-        Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => Ok(None),
-        _ => match batch.txn_ref() {
-            Some(txn) => txn.check(batch.is_large_txn(), max_txn_ops).map(|()| Some(txn.outline)),
-            None => batch.check_user().map(|()| None),
-        },
+        Some(Op::Register | Op::Floor(_)) => Ok(()),
+        Some(Op::Access(change)) if AccessEntry::decode(change.0).is_ok() => Ok(()),
+        Some(Op::Lease(_)) if !matches!(batch.lease(), Some(LeaseChange::Clock { .. })) => Ok(()),
+        _ if let Some(txn) = txn => txn.check(batch.is_large_txn(), max_txn_ops),
+        _ => batch.check_user(),
     }
 }
 

@@ -1,0 +1,122 @@
+//! [`Ask`]: an operation that owns its bytes, so that it can wait in a queue.
+
+use crate::Status;
+use crate::internal::NodePort;
+use crate::token::Credentials;
+use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
+use beachdb_base::txn::{Txn, TxnRef};
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_proto::internal::{Command, Operation, Subject, TxnCommand, WatchCommand};
+use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest};
+use std::rc::Rc;
+
+/// The bytes that are counted for a request in addition to its keys and values.
+const REQUEST_BYTES: usize = 48;
+
+pub(crate) enum Ask {
+    /// `bytes` is the length of its encoding.
+    Txn {
+        txn: Box<TxnCommand<'static>>,
+        bytes: usize,
+        is_stale: bool,
+    },
+    Watch {
+        from: SequenceNumber,
+        wait_ms: u32,
+        max_bytes: u32,
+        range: Rc<(Vec<u8>, Vec<u8>)>,
+        with_previous: bool,
+    },
+    Renew(Vec<[u8; 8]>),
+    Lease(LeaseRequest<'static>),
+    Auth(Credentials),
+    Change(Box<AccessEntry>),
+    Admin(AdminRequest<'static>),
+    Describe(Subject),
+    /// The slow hash of a password. The server computes it without the node.
+    Stretch {
+        password: Vec<u8>,
+        salt: SlowSalt,
+    },
+    /// The page `/metrics`, which the server writes.
+    Metrics,
+}
+
+impl Ask {
+    /// Checks a transaction here, because etcd reports these errors before any other.
+    pub fn txn(txn: Txn, is_large: bool, max_ops: usize, is_stale: bool) -> Result<Self, Status> {
+        let is_stale = is_stale && !txn.has_changes();
+        let txn = TxnRef::from(txn);
+        txn.check(is_large, max_ops)?;
+        let bytes = txn.request_bytes()?;
+        Ok(Self::Txn { txn: Box::new(TxnCommand { txn, is_large, batch: None }), bytes, is_stale })
+    }
+
+    /// Whether its reply is written at once, and can have megabytes.
+    pub const fn is_document(&self) -> bool {
+        matches!(self, Self::Metrics | Self::Describe(_))
+    }
+
+    /// Whether it is a read that the node answers from its own state.
+    const fn is_stale(&self) -> bool {
+        matches!(self, Self::Txn { is_stale: true, .. } | Self::Lease(LeaseRequest::List { .. }))
+    }
+
+    pub const fn needs_leader(&self) -> bool {
+        !self.is_stale()
+            && matches!(self, Self::Txn { .. } | Self::Lease(_) | Self::Renew(_) | Self::Change(_))
+    }
+
+    /// The size that it would have on the wire.
+    fn wire_bytes(&self) -> usize {
+        let contents = match self {
+            Self::Txn { bytes, .. } => *bytes,
+            Self::Watch { range, .. } => range.0.len() + range.1.len(),
+            Self::Renew(ids) => ids.as_flattened().len(),
+            Self::Change(change) => change.encode().len(),
+            Self::Auth(Credentials { password, .. }) | Self::Stretch { password, .. } => {
+                password.len()
+            }
+            Self::Lease(_) | Self::Admin(_) | Self::Describe(_) | Self::Metrics => 0,
+        };
+        REQUEST_BYTES + contents
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            Self::Txn { txn, .. } => size_of_val(&**txn) + txn.txn.outline.memory_bytes(),
+            _ => self.wire_bytes(),
+        }
+    }
+
+    /// Sends it as a command of `user`.
+    pub fn submit(self, node: &mut dyn NodePort, id: u64, user: u64, now: Nanos, deadline: Nanos) {
+        let bytes = self.wire_bytes();
+        let is_stale = self.is_stale();
+        let operation = match self {
+            Self::Txn { txn, .. } => Operation::Txn(txn),
+            Self::Watch { from, wait_ms, max_bytes, ref range, with_previous } => {
+                let (start, end) = &**range;
+                Operation::Watch(WatchCommand {
+                    from,
+                    wait_ms,
+                    max_bytes,
+                    start,
+                    end,
+                    with_previous,
+                })
+            }
+            Self::Renew(ref ids) => Operation::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),
+            Self::Lease(lease) => Operation::Lease(lease),
+            Self::Auth(Credentials { ref user, ref password }) => {
+                Operation::Auth(AuthRequest { user, token: Secret(password) })
+            }
+            Self::Change(change) => Operation::Change(Box::new(Ok(*change))),
+            Self::Admin(admin) => Operation::Admin(admin),
+            Self::Describe(subject) => Operation::Describe(subject),
+            Self::Stretch { .. } | Self::Metrics => unreachable!("the server answers it"),
+        };
+        let user = Some(user);
+        node.submit(Command { id, operation, user, is_stale, received_at: now, deadline, bytes });
+    }
+}

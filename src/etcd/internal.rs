@@ -1,0 +1,42 @@
+//! What the server needs beyond the released API.
+
+use crate::{CallObserver, Condition, LoginInputs, NodeView};
+use beachdb_base::access::{Account, AccountKey, SlowSalt};
+use beachdb_proto::internal::Command;
+use std::rc::Rc;
+
+/// The node, as one connection sees it.
+pub trait NodePort: Accounts + Health {
+    /// Its state now.
+    fn view(&self) -> NodeView;
+    /// Sends a command. Its reply comes through [`Calls::deliver`](crate::Calls::deliver).
+    fn submit(&mut self, command: Command<'_>);
+    /// Makes the node answer a watch now, even without a change.
+    fn end_wait(&mut self, id: u64);
+}
+
+/// What logins need.
+pub trait Accounts {
+    /// Looks up a user.
+    fn account(&self, key: AccountKey<'_>) -> Option<Account>;
+    /// The connection has a call of another user than before. This decides no rights.
+    fn note_user(&mut self, user: u64);
+    /// The time in seconds since 1970.
+    fn unix_s(&self) -> u64;
+    /// The inputs for a new token or password. The random bits differ in each call.
+    fn login_inputs(&mut self) -> LoginInputs;
+    /// Computes the slow hash of a password, which arrives as the value in a reply.
+    fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt);
+}
+
+/// What probes and metrics need.
+pub trait Health {
+    /// The state that probes report.
+    fn condition(&self) -> Condition;
+    /// The name of the node's state, if it refuses linearizable requests even with a leader.
+    fn barrier(&self) -> Option<&'static str>;
+    /// The page `/metrics`.
+    fn metrics(&self) -> String;
+    /// Who counts the ended calls.
+    fn observer(&self) -> Option<Rc<dyn CallObserver>>;
+}

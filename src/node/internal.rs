@@ -1,0 +1,32 @@
+//! What the server needs beyond the released API.
+
+use crate::{Action, Origin};
+use beachdb_base::breakdown::Breakdown;
+use beachdb_proto::Opcode;
+use beachdb_proto::internal::Reply;
+
+/// What the driver must do, in order.
+#[derive(Debug)]
+#[allow(missing_docs, reason = "the fields are those of `Action::Reply`")]
+pub enum Output {
+    Reply {
+        origin: Origin,
+        opcode: Opcode,
+        reply: Reply,
+        path: Breakdown,
+    },
+    /// It is never [`Action::Reply`].
+    Other(Action),
+}
+
+impl From<Action> for Output {
+    #[inline]
+    fn from(action: Action) -> Self {
+        match action {
+            Action::Reply { origin, opcode, response, path } => {
+                Self::Reply { origin, opcode, reply: response.into(), path }
+            }
+            other => Self::Other(other),
+        }
+    }
+}

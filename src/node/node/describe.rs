@@ -1,0 +1,54 @@
+//! The typed descriptions that etcd's API asks for.
+
+use crate::replica::Replica;
+use crate::replica::rows::roster::Pending;
+use beachdb_base::Member;
+use beachdb_proto::internal::{Description, MemberList, RosterLine, Subject, Summary};
+
+pub(super) fn of(replica: &Replica, subject: Subject) -> Description {
+    match subject {
+        Subject::Status => Description::Status(Summary {
+            leader: replica.raft().leader().map(|leader| leader.node.0),
+            term: replica.raft().term().0,
+            commit: replica.raft().commit().0,
+            applied: replica.machine().applied().0.0,
+            memtable_bytes: replica.machine().memory_bytes(),
+            read_only: replica.read_only_reason(),
+            read_fault: replica.read_faults().last().map(str::to_owned),
+            alarms: replica.rows().alarms().members(),
+        }),
+        Subject::Stats => {
+            let engine = replica.machine().engine_stats();
+            Description::Stats { table_bytes: engine.map_or(0, |engine| engine.table_bytes) }
+        }
+        Subject::Members => {
+            let roster = replica.rows().roster().entries().map(|(node, entry)| RosterLine {
+                node,
+                name: entry.name.clone(),
+                planned_at: entry.is_planned().then(|| entry.address.clone()),
+                will_vote: matches!(entry.pending, Some(Pending::Voter | Pending::Initial)),
+            });
+            Description::Members(MemberList {
+                members: members(replica).collect(),
+                roster: roster.collect(),
+                is_committed: replica.membership_index() <= replica.raft().commit(),
+            })
+        }
+        Subject::Users => Description::Users(replica.rows().users().list()),
+    }
+}
+
+/// The members with their latest addresses.
+pub(super) fn members(replica: &Replica) -> impl Iterator<Item = Member> {
+    // The log of a removed member usually lacks its removal.
+    let remaining = replica.lifecycle().removal().and_then(|removal| removal.members.as_ref());
+    remaining.unwrap_or(replica.raft().membership()).members().map(|member| {
+        // A member that has moved has announced its new address itself.
+        let announced = replica.client_address(member.replica.node);
+        Member {
+            peer_address: replica.rows().roster().peer_address(member).to_owned(),
+            client_address: announced.unwrap_or(&member.client_address).to_owned(),
+            ..*member
+        }
+    })
+}

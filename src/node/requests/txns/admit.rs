@@ -1,0 +1,79 @@
+//! Admits a transaction as a read if it has no changes, and otherwise as a write.
+
+use super::ClientTxn;
+use crate::requests::admission::Arrival;
+use crate::requests::context::Context;
+use crate::requests::leases;
+use crate::requests::reads::{ReadWork, Reads};
+use crate::requests::writes::Writes;
+use crate::types::FEATURE_LARGE_TXNS;
+use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
+use beachdb_base::limits::MAX_TXN_READS;
+use beachdb_base::txn::TxnRef;
+use beachdb_proto::internal::{Refusal, TxnCommand};
+use beachdb_proto::{Effect, ErrorCode};
+use std::sync::Arc;
+
+pub(crate) fn admit(
+    cx: &mut Context,
+    reads: &mut Reads,
+    writes: &mut Writes,
+    arrival: &Arrival,
+    command: TxnCommand<'_>,
+    is_stale: bool,
+) -> Result<(), Refusal> {
+    let TxnCommand { txn, is_large, batch } = command;
+    if batch.is_some_and(|batch| !batch.is_txn()) {
+        return Err(invalid(BatchError::Empty));
+    }
+    let max_ops = cx.replica.config().max_txn_ops;
+    txn.check(is_large, max_ops).map_err(invalid)?;
+    let read_ops = txn.outline.reads();
+    if read_ops > MAX_TXN_READS && !is_large {
+        return Err(invalid(BatchError::TooManyTxnReads { found: read_ops }));
+    }
+
+    if !txn.outline.has_changes() {
+        let work = ReadWork::Txn(Arc::new(ClientTxn { txn: txn.outline, is_large }));
+        return reads.admit(cx, arrival, work, is_stale);
+    }
+    if is_stale {
+        let message = "a transaction with changes cannot have the flag STALE";
+        return Err(Refusal::new(ErrorCode::BadRequest, Effect::NotApplied, message));
+    }
+
+    // Until all members support large transactions, the entry has the limits of a plain one.
+    let is_demoted = is_large && cx.replica.lacks(FEATURE_LARGE_TXNS).is_some();
+    if is_demoted {
+        let outline = txn.outline.clone().without_reads();
+        TxnRef { outline, values: txn.values.clone() }.check(false, max_ops).map_err(invalid)?;
+    }
+
+    // The log entry has no reads. If the client's batch has none either, it is the entry.
+    let mut encoded;
+    let entry = match batch {
+        Some(batch) if read_ops == 0 && !is_demoted => batch,
+        _ => {
+            encoded = WriteBatch::txn_entry(&txn, is_large && !is_demoted).map_err(invalid)?;
+            if let Some(batch) = batch.filter(|batch| batch.client_id() != 0) {
+                encoded.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
+            }
+            BatchRef::of_valid(encoded.as_bytes())
+        }
+    };
+
+    let txn = txn.outline.without_values();
+    writes.check(cx, arrival, &entry, Some(&txn))?;
+    if txn.uses_leases() {
+        leases::check_owners(cx, arrival, &txn.leases())?;
+    }
+    let bytes = arrival.bytes + txn.memory_bytes();
+    let mut ticket = cx.admission.admit_decoded(cx.now, arrival, bytes, None)?;
+    ticket.txn = Some(Arc::new(ClientTxn { txn, is_large }));
+    writes.add(ticket, entry);
+    Ok(())
+}
+
+fn invalid(error: BatchError) -> Refusal {
+    Refusal::new(ErrorCode::of_batch(&error), Effect::NotApplied, error.to_string())
+}

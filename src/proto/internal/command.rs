@@ -1,0 +1,176 @@
+//! [`Command`]: one request to the node, with its user and options.
+
+use super::Subject;
+use crate::{
+    AdminRequest, AuthRequest, HelloRequest, LeaseRequest, MonitorRequest, MultiGetRequest, Opcode,
+    Request, ScanRequest, TraceRequest,
+};
+use beachdb_base::access::{AccessEntry, AccessError};
+use beachdb_base::backup::BackupRead;
+use beachdb_base::batch::BatchRef;
+use beachdb_base::txn::TxnRef;
+use beachdb_base::{Nanos, SequenceNumber};
+
+/// A command gets exactly one [`Reply`](super::Reply), unless its connection closes first.
+#[derive(Debug)]
+pub struct Command<'a> {
+    /// Identifies it among the unanswered commands of its connection.
+    pub id: u64,
+    pub operation: Operation<'a>,
+    /// The id of its user, whose login the sender has checked, or 0 for no login. With `None`, the
+    /// login of the connection counts.
+    pub user: Option<u64>,
+    /// A read uses this node's state, without asking the leader.
+    pub is_stale: bool,
+    pub received_at: Nanos,
+    pub deadline: Nanos,
+    /// Its size on the wire.
+    pub bytes: usize,
+}
+
+/// What a command does.
+#[derive(Debug)]
+pub enum Operation<'a> {
+    Hello(HelloRequest<'a>),
+    Ping,
+    Auth(AuthRequest<'a>),
+    Get {
+        key: &'a [u8],
+        snapshot: SequenceNumber,
+    },
+    MultiGet(MultiGetRequest<'a>),
+    Scan(ScanRequest<'a>),
+    Write {
+        opcode: Opcode,
+        batch: BatchRef<'a>,
+    },
+    Txn(Box<TxnCommand<'a>>),
+    Register,
+    Lease(LeaseRequest<'a>),
+    Watch(WatchCommand<'a>),
+    Backup(BackupRead),
+    /// Changes users, roles, alarms, login tokens, or the roster. The node reports an invalid
+    /// change only after it has checked the sender's rights.
+    Change(Box<Result<AccessEntry, AccessError>>),
+    /// Any other command of an operator. It is never [`AdminRequest::Access`].
+    Admin(AdminRequest<'a>),
+    /// Asks for a JSON document.
+    Document(Subject),
+    /// Asks for a typed [`Description`](super::Description).
+    Describe(Subject),
+    Regions,
+    Trace(TraceRequest),
+    Monitor(MonitorRequest<'a>),
+}
+
+#[derive(Debug)]
+pub struct TxnCommand<'a> {
+    pub txn: TxnRef<'a>,
+    /// See [`WriteBatch::large_txn`](beachdb_base::batch::WriteBatch::large_txn).
+    pub is_large: bool,
+    /// The batch in which the transaction has arrived, if any. It names the client's session.
+    pub batch: Option<BatchRef<'a>>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct WatchCommand<'a> {
+    pub from: SequenceNumber,
+    pub wait_ms: u32,
+    pub max_bytes: u32,
+    pub start: &'a [u8],
+    pub end: &'a [u8],
+    /// The reply begins with the last put before `from`, for each changed key that had a value. If
+    /// these puts are too large or gone, or if a range was deleted, the reply is `REPLY_TOO_LARGE`.
+    pub with_previous: bool,
+}
+
+impl<'a> Command<'a> {
+    /// Converts a request of BeachDB's own protocol.
+    #[must_use]
+    #[inline]
+    pub fn of_request(
+        id: u64,
+        request: Request<'a>,
+        received_at: Nanos,
+        deadline: Nanos,
+        bytes: usize,
+    ) -> Self {
+        let is_stale = matches!(
+            request,
+            Request::StaleGet { .. }
+                | Request::StaleMultiGet(_)
+                | Request::StaleScan(_)
+                | Request::StaleTxn(_)
+        );
+        Self { id, operation: request.into(), user: None, is_stale, received_at, deadline, bytes }
+    }
+}
+
+impl<'a> From<Request<'a>> for Operation<'a> {
+    #[inline]
+    fn from(request: Request<'a>) -> Self {
+        match request {
+            Request::Hello(hello) => Self::Hello(hello),
+            Request::Ping => Self::Ping,
+            Request::Auth(auth) => Self::Auth(auth),
+            Request::Get { key, .. } if let Some(read) = BackupRead::of_key(key) => {
+                Self::Backup(read)
+            }
+            Request::Get { key, snapshot } | Request::StaleGet { key, snapshot } => {
+                Self::Get { key, snapshot }
+            }
+            Request::MultiGet(keys) | Request::StaleMultiGet(keys) => Self::MultiGet(keys),
+            Request::Scan(scan) | Request::StaleScan(scan) => Self::Scan(scan),
+            Request::Write { opcode, batch } => Self::Write { opcode, batch },
+            Request::Txn(batch) | Request::StaleTxn(batch) => Self::Txn(Box::new(TxnCommand {
+                // The node refuses a batch without a transaction.
+                txn: batch.txn_ref().unwrap_or_default(),
+                is_large: batch.is_large_txn(),
+                batch: Some(batch),
+            })),
+            Request::Register => Self::Register,
+            Request::Lease(lease) => Self::Lease(lease),
+            Request::Watch { from, wait_ms, max_bytes, start, end } => {
+                let with_previous = false;
+                Self::Watch(WatchCommand { from, wait_ms, max_bytes, start, end, with_previous })
+            }
+            Request::Admin(AdminRequest::Access(change)) => {
+                Self::Change(Box::new(AccessEntry::decode(change.0)))
+            }
+            Request::Admin(admin) => Self::Admin(admin),
+            Request::Status => Self::Document(Subject::Status),
+            Request::Stats => Self::Document(Subject::Stats),
+            Request::Members => Self::Document(Subject::Members),
+            Request::Users => Self::Document(Subject::Users),
+            Request::Regions => Self::Regions,
+            Request::Trace(trace) => Self::Trace(trace),
+            Request::Monitor(monitor) => Self::Monitor(monitor),
+        }
+    }
+}
+
+impl Operation<'_> {
+    /// The opcode under which it is queued, counted, and answered.
+    #[must_use]
+    #[inline]
+    pub const fn opcode(&self) -> Opcode {
+        match self {
+            Self::Hello(_) => Opcode::Hello,
+            Self::Ping => Opcode::Ping,
+            Self::Auth(_) => Opcode::Auth,
+            Self::Get { .. } | Self::Backup(_) => Opcode::Get,
+            Self::MultiGet(_) => Opcode::MultiGet,
+            Self::Scan(_) => Opcode::Scan,
+            Self::Write { opcode, .. } => *opcode,
+            Self::Txn(_) => Opcode::Txn,
+            Self::Register => Opcode::Register,
+            Self::Lease(lease) => lease.opcode(),
+            Self::Watch(_) => Opcode::Watch,
+            Self::Change(_) | Self::Admin(_) => Opcode::Admin,
+            Self::Document(subject) | Self::Describe(subject) => subject.request().opcode(),
+            Self::Regions => Opcode::Regions,
+            Self::Trace(_) => Opcode::Trace,
+            Self::Monitor(_) => Opcode::Monitor,
+        }
+    }
+}

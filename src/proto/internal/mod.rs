@@ -1,0 +1,19 @@
+//! The typed interface between the node and its protocols. It is not part of the released API.
+//!
+//! ```text
+//!  frame or text line ─▶ Request ─┐                           ┌─▶ Response ─▶ frame or text
+//!                                 ├─▶ Command ─▶ node ─▶ Reply ┤
+//!  a call of etcd's API ──────────┘                           └─▶ etcd's response or status
+//! ```
+
+#![allow(missing_docs, reason = "most fields are those of the released types")]
+
+mod command;
+mod description;
+mod reply;
+
+pub use command::{Command, Operation, TxnCommand, WatchCommand};
+pub use description::{
+    Description, ListedUser, MemberList, RosterLine, Subject, Summary, UserList,
+};
+pub use reply::{Cause, Refusal, Reply};

@@ -1,0 +1,85 @@
+//! [`Reply`]: the node's answer to a command.
+
+use super::Description;
+use crate::{Effect, ErrorCode, ErrorReply, Response};
+use beachdb_base::access::AccessRefusal;
+
+#[derive(Debug)]
+pub enum Reply {
+    /// It is never [`Response::Error`].
+    Done(Response),
+    /// The answer to [`Operation::Describe`](super::Operation::Describe).
+    Described(Box<Description>),
+    Refused(Refusal),
+}
+
+/// Why a command has failed, and whether it was applied.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Refusal {
+    pub error: ErrorReply,
+    pub cause: Option<Cause>,
+}
+
+/// Distinguishes the refusals that share a code, if a caller treats them differently.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cause {
+    /// `BAD_REQUEST` for a change of users or roles.
+    Access(AccessRefusal),
+    /// `BUSY`, because a queue or the share of watches is full.
+    QueueFull,
+}
+
+impl Refusal {
+    pub fn new(code: ErrorCode, effect: Effect, message: impl Into<String>) -> Self {
+        ErrorReply::new(code, effect, message).into()
+    }
+}
+
+impl From<ErrorReply> for Refusal {
+    fn from(error: ErrorReply) -> Self {
+        Self { error, cause: None }
+    }
+}
+
+impl From<AccessRefusal> for Refusal {
+    fn from(refusal: AccessRefusal) -> Self {
+        let error = ErrorReply::new(ErrorCode::BadRequest, Effect::NotApplied, refusal.to_string());
+        Self { error, cause: Some(Cause::Access(refusal)) }
+    }
+}
+
+impl Reply {
+    /// The code of a refusal.
+    #[must_use]
+    #[inline]
+    pub const fn code(&self) -> Option<ErrorCode> {
+        if let Self::Refused(refusal) = self { Some(refusal.error.code) } else { None }
+    }
+
+    /// Converts the reply to a [request](super::Command::of_request) of BeachDB's own protocol.
+    #[must_use]
+    #[inline]
+    pub fn into_response(self) -> Response {
+        match self {
+            Self::Done(response) => response,
+            Self::Refused(refusal) => Response::Error(refusal.error),
+            Self::Described(_) => unreachable!("no request asks for a description"),
+        }
+    }
+}
+
+impl From<Response> for Reply {
+    #[inline]
+    fn from(response: Response) -> Self {
+        match response {
+            Response::Error(error) => Self::Refused(error.into()),
+            response => Self::Done(response),
+        }
+    }
+}
+
+impl From<Refusal> for Reply {
+    fn from(refusal: Refusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
