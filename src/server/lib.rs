@@ -3,84 +3,38 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | [`config`] | Flags, environment variables, and the config file |
-//! | [`etcd_flags`], [`etcd_dir`] | etcd's flags and variables; the guard of its data directory |
-//! | `regions`, `region_loop`, `budget` | One loop for each region, and its share of the memory |
+//! | `daemon` | The start and the end of the process, with one loop for each region |
 //! | `event_loop` | The mio loop: turns, fairness, limits, timers, signals |
-//! | [`connection`] | One client connection and its protocol, without a socket |
-//! | `etcd` | The transports of etcd's API: HTTP/2 and HTTP/1.1 |
-//! | `client`, `transport` | A connection with its socket, with or without TLS |
-//! | `listeners` | The listening sockets of a port |
-//! | `socket_batch` | One system call for the reads or writes of many sockets |
-//! | [`tls_config`] | Certificates, and their reload |
-//! | `output`, `in_flight` | The unsent replies and unanswered requests of a connection |
+//! | `clients` | A client [`connection`], the transports of etcd's API, logins, request records |
 //! | `peers` | The links to the other nodes, and the messages on them |
-//! | `peer_link` | One link, without a socket |
-//! | `http` | `/healthz /readyz /status /metrics`, and the page with its events |
-//! | `rounds` | Collects the members' reports for the page |
-//! | `http_framing` | HTTP/1.1 framing for `http` and `etcd` |
-//! | `reload`, `logging` | The reload after SIGHUP; the log and its filter |
-//! | `request_records` | One record of each answered request: slow log, EXPLAIN, MONITOR |
-//! | `caller`, `refused_clients` | The user and traffic of each connection; refused logins |
-//! | `counters` | The counters of the loop |
-//! | [`metrics`] | `/metrics`: the table of all metrics, and its encoder |
-//! | `service` | The loop's interface to the node |
-//! | `recorder` | The flight recorder's files, and the loop's events in it |
-//! | [`health`] | The command `beachd health` |
-//! | [`recover`] | The command `beachd recover` |
-//! | [`rejoin`] | The command `beachd rejoin` |
-//! | [`restore`] | The commands `beachd restore` and `beachd verify` |
+//! | `offline` | The commands [`health`], [`recover`], [`rejoin`], and [`restore`]; [`etcd_dir`] |
+//! | `settings` | The [`config`], [`etcd_flags`], and the reload after SIGHUP |
+//! | `observation` | The log, [`metrics`], the HTTP port, and the flight recorder |
+//! | `net` | Listeners, sockets, [`tls_config`], and HTTP/1.1 framing |
 //!
 //! Architecture invariant: only this crate uses mio, and only this crate and the crate `client` use
 //! sockets. This crate decides nothing about data. It refuses a request only if the bytes are
 //! invalid, or if one of its own limits is reached.
 
-mod accept;
-mod budget;
-mod caller;
-mod client;
-pub mod config;
-pub mod connection;
-mod counters;
-mod etcd;
-pub mod etcd_dir;
-pub mod etcd_flags;
+mod clients;
+mod daemon;
 mod event_loop;
-pub mod health;
-mod http;
-mod http_framing;
-mod in_flight;
-mod last_look;
-mod listeners;
-mod logging;
-mod login_delays;
-pub mod metrics;
-mod next_steps;
-mod output;
-mod password_lane;
-mod peer_link;
+mod net;
+mod observation;
+mod offline;
 mod peers;
-mod process;
-mod recorder;
-pub mod recover;
-mod refused_clients;
-mod region_loop;
-mod regions;
-pub mod rejoin;
-mod reload;
-mod request_records;
-pub mod restore;
-mod rounds;
-mod service;
-mod socket_batch;
-pub mod tls_config;
-mod transport;
+mod settings;
 
-pub use config::{Cli, Config, ConfigError};
-pub use http::{Pages, http_answer};
-pub use logging::Logging;
-pub use process::{end_by_signals, keep_files_from_others};
-pub use reload::Reloader;
+pub use clients::connection;
+pub use daemon::process::{end_by_signals, keep_files_from_others};
+pub use net::tls_config;
+pub use observation::http::{Pages, http_answer};
+pub use observation::logging::Logging;
+pub use observation::metrics;
+pub use offline::{etcd_dir, health, recover, rejoin, restore};
+pub use settings::config::{Cli, Config, ConfigError};
+pub use settings::reload::Reloader;
+pub use settings::{config, etcd_flags};
 
 use beachdb_base::RegionId;
 use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
@@ -89,10 +43,10 @@ use beachdb_env::os::{self, LaneLimit};
 use beachdb_env::{Lane, memory_limit};
 use beachdb_node::{FatalError, Home, HomeError, Logins, OpenError, RestoreError};
 use beachdb_tls::TlsError;
-use config::settings;
-use last_look::LastLook;
-use region_loop::{Advertised, Place, Process, Unopened};
-use regions::Regions;
+use daemon::last_look::LastLook;
+use daemon::process;
+use daemon::region_loop::{Advertised, Place, Process, Unopened};
+use daemon::regions::Regions;
 use restore::RestoreArgs;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook::flag;
@@ -239,7 +193,7 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     }
 
     // 4. Start a thread for each further region. The first region runs in this thread.
-    let dir = config.get(&settings::DATA_DIR);
+    let dir = config.get(&config::settings::DATA_DIR);
     // `Node::open` reports what is wrong with any other directory.
     let has_first = !matches!(Home::read(&*disk, &dir), Ok(Home::Removed));
     process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
@@ -248,7 +202,7 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     let first = has_first.then_some(first);
     regions.start(&beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
     if let Some(first) = first {
-        let cluster_id = config.get(&settings::CLUSTER_ID);
+        let cluster_id = config.get(&config::settings::CLUSTER_ID);
         let formation = config.formation.clone();
         let place = Place { further: None, dir, cluster_id, advertised, formation };
         first.run(&regions, place, reloader, started)?;
@@ -259,11 +213,11 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
         started();
     }
     // 5. Wait until the other regions have drained too.
-    regions.wait(config.get(&settings::DRAIN_TIMEOUT))
+    regions.wait(config.get(&config::settings::DRAIN_TIMEOUT))
 }
 
 fn warn_of_open_ports(config: &Config) {
-    let auth = config.get(&settings::AUTH);
+    let auth = config.get(&config::settings::AUTH);
     if auth == Logins::Off {
         log::warn!(
             "start: authentication is off on this node regardless of the cluster's setting, every client has full access auth=off"
@@ -299,16 +253,18 @@ fn advertised(given: Option<&String>, listen: SocketAddr) -> String {
 
 /// Warns if the settings allow more memory than is available, because the node may then be killed.
 fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
-    let written = config.get(&settings::MEMTABLE_SIZE) * (1 + MAX_FROZEN_MEMTABLES as u64);
-    let wanted = written + config.get(&settings::CACHE) + config.get(&settings::REQUEST_MEMORY);
+    let written = config.get(&config::settings::MEMTABLE_SIZE) * (1 + MAX_FROZEN_MEMTABLES as u64);
+    let wanted = written
+        + config.get(&config::settings::CACHE)
+        + config.get(&config::settings::REQUEST_MEMORY);
     if let Some(memory) = memory.filter(|bytes| *bytes < wanted) {
         log::warn!(
             "start: the settings allow more memory than is available, lower --memtable-size, --cache, or --request-memory memory={} \
              memtables={} cache={} requests={}",
             show_bytes(memory),
             show_bytes(written),
-            show_bytes(config.get(&settings::CACHE)),
-            show_bytes(config.get(&settings::REQUEST_MEMORY))
+            show_bytes(config.get(&config::settings::CACHE)),
+            show_bytes(config.get(&config::settings::REQUEST_MEMORY))
         );
     }
 }

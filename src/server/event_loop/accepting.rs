@@ -12,11 +12,11 @@
 
 use super::EventLoop;
 use super::listener::Failure;
-use crate::client::{Client, ClientKey, EVENTS};
-use crate::connection::Connection;
-use crate::counters::CloseReason;
-use crate::service::Service;
-use crate::transport::Transport;
+use crate::clients::client::{Client, ClientKey, EVENTS};
+use crate::clients::connection::Connection;
+use crate::event_loop::service::Service;
+use crate::net::transport::Transport;
+use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_node::Event;

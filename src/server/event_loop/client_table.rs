@@ -1,8 +1,8 @@
 //! [`Clients`]: the client connections of a loop, their queues, and the memory that they hold.
 
-use crate::caller::UserName;
-use crate::client::{Client, ClientKey};
-use crate::connection::Connection;
+use crate::clients::caller::UserName;
+use crate::clients::client::{Client, ClientKey};
+use crate::clients::connection::Connection;
 use beachdb_base::Nanos;
 use beachdb_base::limits::reserve_for_others;
 use beachdb_proto::ErrorReply;

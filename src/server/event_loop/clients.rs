@@ -2,11 +2,11 @@
 //! requests to disconnect them.
 
 use super::{EventLoop, Front};
-use crate::caller::UserName;
-use crate::client::{Client, ClientKey};
-use crate::counters::CloseReason;
-use crate::refused_clients::Cause;
-use crate::service::Service;
+use crate::clients::caller::UserName;
+use crate::clients::client::{Client, ClientKey};
+use crate::clients::refused_clients::Cause;
+use crate::event_loop::service::Service;
+use crate::observation::counters::CloseReason;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_node::{Action, Origin};

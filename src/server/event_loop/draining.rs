@@ -7,7 +7,7 @@
 //!    followers redirect them to this node.
 //! 2. After the transfer, the listener closes, and the kernel refuses new clients.
 //! 3. The node reports that it has answered every request. Each connection then gets the
-//!    [goodbye](crate::connection::Connection::say_goodbye).
+//!    [goodbye](crate::clients::connection::Connection::say_goodbye).
 //! 4. Each connection sends its last bytes, and closes its sending side. It then *lingers*: its
 //!    input is read and dropped.
 //! 5. The loop ends after all clients have closed their connections, or have stopped sending.
@@ -27,9 +27,9 @@
 use super::client_table::Clients;
 use super::{EventLoop, log_failed};
 use crate::ServerError;
-use crate::client::ClientKey;
-use crate::counters::CloseReason;
-use crate::service::Service;
+use crate::clients::client::ClientKey;
+use crate::event_loop::service::Service;
+use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use beachdb_node::Event;
 use signal_hook::consts::{SIGHUP, SIGUSR1};

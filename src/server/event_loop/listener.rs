@@ -1,6 +1,6 @@
 //! [`Listener`]: the listening sockets of the client port, which pause after an error.
 
-use crate::listeners::Listeners;
+use crate::net::listeners::Listeners;
 use beachdb_base::Nanos;
 use mio::net::TcpStream;
 use std::io;

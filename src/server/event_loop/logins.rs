@@ -1,14 +1,14 @@
-//! Passes logins to the node, after their [delay](crate::login_delays) and their
-//! [slow hash](crate::password_lane), and counts those that fail.
+//! Passes logins to the node, after their [delay](crate::clients::login_delays) and their
+//! [slow hash](crate::clients::password_lane), and counts those that fail.
 
 use super::serving::Input;
 use super::{EventLoop, Front};
-use crate::client::ClientKey;
-use crate::connection::{Incoming, LoginStep, Sink};
-use crate::login_delays::{DELAY_NS, WaitingLogin};
-use crate::password_lane::Waiter;
-use crate::refused_clients::Cause;
-use crate::service::Service;
+use crate::clients::client::ClientKey;
+use crate::clients::connection::{Incoming, LoginStep, Sink};
+use crate::clients::login_delays::{DELAY_NS, WaitingLogin};
+use crate::clients::password_lane::Waiter;
+use crate::clients::refused_clients::Cause;
+use crate::event_loop::service::Service;
 use beachdb_base::access::{SlowSalt, Verifier};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};

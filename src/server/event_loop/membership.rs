@@ -2,7 +2,7 @@
 
 use super::EventLoop;
 use crate::ServerError;
-use crate::service::Service;
+use crate::event_loop::service::Service;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::{NodeState, OpenError};
 use std::os::unix::process::CommandExt;

@@ -1,11 +1,11 @@
-//! The exchange between a loop and the [other regions](crate::regions) of its process, in every
+//! The exchange between a loop and the [other regions](crate::daemon::regions) of its process, in every
 //! turn.
 
 use super::EventLoop;
 use crate::ServerError;
-use crate::budget::Budget;
-use crate::regions::Regions;
-use crate::service::Service;
+use crate::daemon::regions::Regions;
+use crate::event_loop::service::Service;
+use crate::settings::budget::Budget;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_env::os;
 use beachdb_node::{Neighbors, RegionVersion};

@@ -1,9 +1,9 @@
 //! The listening sockets. They are bound before anything else is done.
 
 use super::{HTTP, LISTEN};
-use crate::config::Addresses;
-use crate::http::HttpPort;
-use crate::listeners::Listeners;
+use crate::net::listeners::Listeners;
+use crate::observation::http::HttpPort;
+use crate::settings::config::Addresses;
 use crate::{ServerError, peers};
 use beachdb_env::os::deepen_backlog;
 use mio::net::TcpListener;

@@ -2,7 +2,7 @@
 //! TRACE.
 
 use super::{EventLoop, Front};
-use crate::service::Service;
+use crate::event_loop::service::Service;
 use beachdb_base::Nanos;
 use beachdb_base::dump::DumpReason;
 use beachdb_proto::Response;

@@ -1,11 +1,12 @@
 //! Reloads the settings and the certificates after SIGHUP, and applies them.
 
 use super::EventLoop;
-use crate::budget::Budget;
-use crate::config::settings;
-use crate::connection::Timeouts;
-use crate::service::Service;
-use crate::{connections_within, process};
+use crate::clients::connection::Timeouts;
+use crate::connections_within;
+use crate::daemon::process;
+use crate::event_loop::service::Service;
+use crate::settings::budget::Budget;
+use crate::settings::config::settings;
 use beachdb_base::Nanos;
 use beachdb_env::{Completion, os};
 

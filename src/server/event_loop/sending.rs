@@ -1,10 +1,10 @@
 //! Sends the output of the connections at the end of a turn.
 
 use super::{EventLoop, log_failed};
-use crate::client::{Client, ClientKey};
-use crate::counters::CloseReason;
-use crate::service::Service;
-use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
+use crate::clients::client::{Client, ClientKey};
+use crate::event_loop::service::Service;
+use crate::net::socket_batch::{MAX_SOCKETS, Operation, Results};
+use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use beachdb_base::trace::Stage;
 use std::io::{self, ErrorKind};

@@ -1,12 +1,12 @@
 //! Reads from the connections that are ready, and passes their requests to the node.
 
 use super::{EventLoop, Front, READ_BUDGET_BYTES, TURN_BUDGET, log_failed};
-use crate::client::{Client, ClientKey, SMALL_READ_BYTES};
-use crate::connection::LoginStep;
-use crate::counters::CloseReason;
-use crate::login_delays::WaitingLogin;
-use crate::service::Service;
-use crate::socket_batch::{MAX_SOCKETS, Operation, Results};
+use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
+use crate::clients::connection::LoginStep;
+use crate::clients::login_delays::WaitingLogin;
+use crate::event_loop::service::Service;
+use crate::net::socket_batch::{MAX_SOCKETS, Operation, Results};
+use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use std::io;
 

@@ -19,11 +19,11 @@
 //! holds for a connection while the reserve has room.
 
 use super::EventLoop;
-use crate::caller::UserName;
-use crate::client::{Client, ClientKey};
-use crate::connection::found_bytes;
-use crate::counters::CloseReason;
-use crate::service::Service;
+use crate::clients::caller::UserName;
+use crate::clients::client::{Client, ClientKey};
+use crate::clients::connection::found_bytes;
+use crate::event_loop::service::Service;
+use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};

@@ -6,9 +6,9 @@
 #![allow(clippy::disallowed_methods, reason = "clients of the loop are threads, and wait")]
 
 use super::*;
-use crate::metrics::Scrape;
+use crate::observation::metrics::Scrape;
+use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Standing};
-use crate::recorder::Dumper;
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES};
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
@@ -215,7 +215,8 @@ fn assemble(
 /// A client port and a peer port that the system picks.
 fn bind_any(poll: &Poll) -> Ports {
     let any = vec!["127.0.0.1:0".parse().unwrap()];
-    let at = crate::config::Addresses { listen: any.clone(), peer: any, http: Vec::new() };
+    let at =
+        crate::settings::config::Addresses { listen: any.clone(), peer: any, http: Vec::new() };
     Ports::bind(poll, &at).unwrap()
 }
 

@@ -2,8 +2,8 @@
 //! frames to its own viewers.
 
 use super::{EventLoop, wall_ms};
-use crate::http::HttpPort;
-use crate::service::Service;
+use crate::event_loop::service::Service;
+use crate::observation::http::HttpPort;
 use beachdb_base::Nanos;
 use beachdb_env::Completion;
 use beachdb_page::live::{Received, Records};

@@ -19,9 +19,9 @@
 
 use super::clusters::may_meet;
 use super::{Dialer, Kind, Peers, Standing};
-use crate::peer_link::PeerLink;
-use crate::tls_config::PeerTls;
-use crate::transport::Transport;
+use crate::net::tls_config::PeerTls;
+use crate::net::transport::Transport;
+use crate::peers::link::PeerLink;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};

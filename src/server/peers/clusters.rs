@@ -15,7 +15,7 @@
 //! `accepting` and `dialing` compare the names of clusters.
 
 use super::{Happened, Kind, Me, Peers};
-use crate::peer_link::Class;
+use crate::peers::link::Class;
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::peer::{PeerFrame, PeerPong};

@@ -2,7 +2,7 @@
 
 use super::dialing::{Dial, Peer};
 use super::{Counts, Kind, Peers, Standing};
-use crate::metrics::{Durations, Metric, Scrape, etcd, seconds};
+use crate::observation::metrics::{Durations, Metric, Scrape, etcd, seconds};
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::LinkStatus;
 use beachdb_proto::peer::Lane;

@@ -2,10 +2,10 @@
 //! writers' types fill in the fields that a healthy single node leaves empty.
 
 use super::{PATIENT, Running, hear_all, send};
-use crate::caller::Caller;
-use crate::config;
-use crate::refused_clients::{Cause, RefusedClients};
-use crate::request_records::{RequestRecord, RequestRecords};
+use crate::clients::caller::Caller;
+use crate::clients::refused_clients::{Cause, RefusedClients};
+use crate::clients::request_records::{RequestRecord, RequestRecords};
+use crate::settings::config;
 
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;

@@ -1,8 +1,8 @@
 //! Clients and nodes that speak TLS, with a loop that is turned by hand.
 
 use super::*;
+use crate::net::tls_config::{PeerPort, PeerTls, TlsFiles};
 use crate::peers::PEER_TURN_BYTES;
-use crate::tls_config::{PeerPort, PeerTls, TlsFiles};
 use beachdb_base::limits::{MAX_TLS_HANDSHAKES, TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
 use beachdb_tls::{ClientTls, Identity, Session};
 use std::io::{ErrorKind, IoSlice};

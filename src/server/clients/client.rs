@@ -1,0 +1,245 @@
+//! [`Client`]: a client connection with its socket, and the key that identifies it.
+
+use crate::clients::caller::{Caller, Usage};
+use crate::clients::connection::Connection;
+use crate::net::transport::Transport;
+use beachdb_base::Nanos;
+use mio::event::Event;
+use mio::{Interest, Token};
+use slotmap::{Key, KeyData};
+use std::io::{self, Read};
+use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
+
+/// The size of a read in a batch, or while the server holds much incomplete input.
+pub const SMALL_READ_BYTES: usize = 4 << 10;
+
+/// Whether each of a connection's last two reads was large. One is not enough, because the rest of
+/// a large request is a small read.
+#[derive(Default)]
+pub struct ReadSizes([bool; 2]);
+
+impl ReadSizes {
+    fn note(&mut self, bytes: usize) {
+        self.0 = [self.0[1], bytes >= SMALL_READ_BYTES];
+    }
+
+    fn are_small(&self) -> bool {
+        self.0 == [false; 2]
+    }
+}
+
+slotmap::new_key_type! {
+    /// Names a connection: slot and generation.
+    pub struct ClientKey;
+}
+
+impl ClientKey {
+    /// The node's connection number; above 2^32, where no other token is.
+    pub fn number(self) -> u64 {
+        self.data().as_ffi()
+    }
+    /// The same as mio's token.
+    pub fn token(self) -> Token {
+        Token(self.number() as usize)
+    }
+    /// The key with this number. If no key has the number, the result names no connection.
+    pub fn of(number: u64) -> Self {
+        // slotmap turns any number into a valid key, and two numbers can give the same key.
+        let key = Self::from(KeyData::from_ffi(number));
+        if key.number() == number { key } else { Self::null() }
+    }
+}
+
+/// What mio reports of a connection; an urgent byte counts as readable, too.
+#[cfg(target_os = "linux")]
+pub const EVENTS: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
+/// What mio reports of a connection. Here it does not report urgent bytes.
+#[cfg(not(target_os = "linux"))]
+pub const EVENTS: Interest = Interest::READABLE.add(Interest::WRITABLE);
+
+/// Whether a short read has emptied a socket, so that the next byte brings the next edge.
+///
+/// In two cases, the socket must be read until it would block. The end of the stream brings no edge
+/// of its own, and a read stops before an urgent byte even if more bytes follow.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ShortReads {
+    /// The other side has closed its end.
+    closed: bool,
+    /// An urgent byte has come, and no read has blocked since.
+    urgent: bool,
+}
+
+impl ShortReads {
+    /// Records an edge, and returns whether the socket should be read.
+    pub fn note(&mut self, event: &Event) -> bool {
+        let closed = event.is_read_closed() || event.is_error();
+        self.closed |= closed;
+        // On systems that do not report urgent bytes, any read may have stopped before one.
+        self.urgent |= event.is_priority() || cfg!(not(target_os = "linux"));
+        event.is_readable() || closed
+    }
+
+    /// Reads once, and sets `readable` to whether more may follow without another edge. Returns
+    /// `None` if no bytes are available now.
+    pub fn read(
+        &mut self,
+        from: &mut Transport,
+        readable: &mut bool,
+        to: &mut [u8],
+    ) -> io::Result<Option<usize>> {
+        let read = from.read(to);
+        self.note_read(from, readable, read, to.len())
+    }
+
+    /// The same for a read that is done, into a buffer of `room` bytes.
+    fn note_read(
+        &mut self,
+        from: &Transport,
+        readable: &mut bool,
+        read: io::Result<usize>,
+        room: usize,
+    ) -> io::Result<Option<usize>> {
+        let read = from.note_read(readable, self.closed || self.urgent, read, room);
+        self.urgent &= *readable;
+        read
+    }
+}
+
+/// A connection with its socket.
+pub struct Client {
+    /// Non-blocking.
+    pub socket: Transport,
+    /// The client.
+    pub caller: Caller,
+    /// Its traffic.
+    pub usage: Usage,
+    /// The protocol state.
+    pub connection: Connection,
+    /// The socket may have bytes: an edge was seen and no read has blocked since.
+    pub readable: bool,
+    /// Whether a short read has emptied it.
+    pub short_reads: ShortReads,
+    /// Decides whether its next read may be part of a batch.
+    pub read_sizes: ReadSizes,
+    /// When it entered the queue `ready`, while it is in that queue.
+    pub queued: Option<Nanos>,
+    /// Whether it is in the queue `dirty`.
+    pub dirty: bool,
+    /// Its last turn only sent responses.
+    pub skipped_read: bool,
+    /// It was refused or evicted at the connection limit, and stays open only to receive the error.
+    /// The node does not know it.
+    pub refused: bool,
+    /// When the sending side was closed. From then on, input is read and dropped.
+    pub lingering: Option<Nanos>,
+    /// The connection's input memory, as counted in the loop's total.
+    pub counted_input: usize,
+    /// The connection's output memory, as counted in the loop's total.
+    pub counted_output: usize,
+}
+
+impl Client {
+    /// A new client. Its socket counts as readable, because bytes may have arrived already.
+    pub fn new(now: Nanos, socket: Transport, address: SocketAddr, connection: Connection) -> Self {
+        Self {
+            socket,
+            caller: Caller { address, user: None },
+            usage: Usage::new(now),
+            connection,
+            readable: true,
+            short_reads: ShortReads::default(),
+            read_sizes: ReadSizes::default(),
+            queued: None,
+            dirty: false,
+            skipped_read: false,
+            refused: false,
+            lingering: None,
+            counted_input: 0,
+            counted_output: 0,
+        }
+    }
+
+    /// One read. `None`: nothing there now.
+    pub fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<usize>> {
+        let read = self.socket.read(scratch);
+        self.note_read(read, scratch.len())
+    }
+
+    /// The same for a read that is done, into a buffer of `room` bytes.
+    pub fn note_read(&mut self, read: io::Result<usize>, room: usize) -> io::Result<Option<usize>> {
+        if let Ok(bytes) = read {
+            self.read_sizes.note(bytes);
+        }
+        self.short_reads.note_read(&self.socket, &mut self.readable, read, room)
+    }
+
+    /// The socket, if its turn begins with a read that a batch can do.
+    pub fn for_small_read(&self) -> Option<BorrowedFd<'_>> {
+        let reads_first =
+            self.wants_read() && !self.connection.can_resume() && self.lingering.is_none();
+        self.socket.plain().filter(|_| reads_first && self.read_sizes.are_small())
+    }
+
+    /// The socket and its output, if a batch can send that.
+    pub fn for_small_write(&self) -> Option<(BorrowedFd<'_>, &[u8])> {
+        self.socket.plain().zip(self.connection.output().as_slice())
+    }
+
+    /// When the connection was last active, if it has no work in progress.
+    pub fn silent_since(&self) -> Option<Nanos> {
+        let is_over = self.refused || self.lingering.is_some();
+        let is_unsent = self.socket.is_unsent() && !self.socket.is_handshaking();
+        let may_be_silent = !is_over && !is_unsent && self.queued.is_none();
+        self.connection.idle_since().filter(|_| may_be_silent)
+    }
+
+    /// Whether the socket may have bytes that the connection or its handshake can take now.
+    pub fn wants_read(&self) -> bool {
+        self.readable && (self.connection.wants_bytes() || self.socket.is_handshaking())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use slotmap::SlotMap;
+    use std::collections::BTreeSet;
+
+    /// slotmap promises only that `from_ffi` returns the key of an `as_ffi`.
+    #[test]
+    fn client_number_is_above_other_tokens_and_never_used_again() {
+        let mut clients: SlotMap<ClientKey, u32> = SlotMap::with_key();
+        let mut seen = BTreeSet::new();
+        let kept: Vec<ClientKey> = (0..100).map(|n| clients.insert(n)).collect();
+        for round in 0..10_000 {
+            let key = clients.insert(round);
+            let number = key.number();
+            assert!(number >= 1 << 32, "{number:#x} may be the token of a listener or a peer");
+            assert!(seen.insert(number), "{number:#x} had an earlier connection");
+            assert_eq!((ClientKey::of(number), key.token().0 as u64), (key, number));
+            assert_eq!(clients.get(ClientKey::of(number)), Some(&round));
+            clients.remove(key);
+            assert_eq!(clients.get(ClientKey::of(number)), None, "a late answer finds nobody");
+        }
+        for (n, key) in kept.iter().enumerate() {
+            assert!(key.number() >= 1 << 32 && seen.insert(key.number()));
+            assert_eq!(clients.get(ClientKey::of(key.number())), Some(&(n as u32)));
+        }
+        // Tokens that are no connection's.
+        for token in [0, 1, 2, 3, 16, (1 << 32) - 1] {
+            assert_eq!(clients.get(ClientKey::of(token)), None, "{token}");
+        }
+    }
+
+    #[test]
+    fn large_requests_are_read_alone_until_they_end() {
+        let mut sizes = ReadSizes::default();
+        let reads = [100, SMALL_READ_BYTES, 34, SMALL_READ_BYTES + 34, 100, 100];
+        let next_is_batched = reads.map(|bytes| {
+            sizes.note(bytes);
+            sizes.are_small()
+        });
+        assert_eq!(next_is_batched, [true, false, false, false, false, true]);
+    }
+}

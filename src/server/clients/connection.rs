@@ -1,0 +1,871 @@
+//! One client connection as a state machine without a socket. It turns bytes into requests, and
+//! responses into bytes. The first bytes decide its protocol:
+//!
+//! ```text
+//!            ┌─ first byte 00 ──────▶ Binary: pipelined frames ─────┐
+//!  Undecided ┼─ a text line ────────▶ Text: one command at a time ──┼─▶ closing ─▶ finished
+//!            ├─ HTTP/2, POST /v3/… ─▶ Etcd: etcd's API ─────────────┤
+//!            └─ TLS, HTTP, noise ───▶ Ended: an error reply ────────┘
+//! ```
+//!
+//! Invariants:
+//! - Every request that reaches the [`Sink`] gets exactly one [`Connection::reply`], unless the
+//!   connection is dropped first.
+//! - A *paused* connection takes no further request. It pauses while too many requests are in
+//!   flight, too many reply bytes are unsent, or a login is delayed. A pause drops no bytes: the
+//!   server stops reading, and TCP slows the client down.
+//! - One call takes at most [`REQUESTS_PER_ROUND`] requests, which is one *round*. The others wait
+//!   for [`Connection::resume`], after the other connections. A request for a document ends the
+//!   round.
+//! - A *closing* connection takes no further input. It is finished after the replies to its
+//!   requests in flight are sent.
+//! - When the server stops, the last frame is the *goodbye*: the error `SHUTTING_DOWN` without a
+//!   request id. It follows all replies, so the client can send its unanswered requests elsewhere.
+//!
+//! The node admits the requests, and the event loop supplies the time.
+
+mod binary;
+mod input;
+mod text;
+
+use crate::clients::etcd::EtcdPort;
+use crate::clients::output::Output;
+use crate::nanos;
+use crate::settings::config::Config;
+use crate::settings::config::settings::{FRAME_TIMEOUT, IDLE_TIMEOUT};
+use beachdb_base::Nanos;
+use beachdb_base::access::{Account, AccountKey, SlowSalt, Verifier};
+use beachdb_base::change::Change;
+use beachdb_base::limits::{
+    CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
+    REQUESTS_PER_ROUND, RequestMemory, SMALL_READ_BYTES,
+};
+use beachdb_etcd::CallObserver;
+pub use beachdb_etcd::{Condition, NodeView};
+use beachdb_node::NodeState;
+use beachdb_proto::frame::{self, CrcPolicy};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, Wire, classify};
+use binary::Binary;
+use input::Input;
+use std::rc::Rc;
+use text::Text;
+
+/// The longest frame that is buffered for a client that must still log in; HELLO and AUTH fit. A
+/// longer one that does not arrive at once is skipped and answered with `UNAUTHENTICATED`.
+pub(crate) const MAX_LOGIN_FRAME_BYTES: usize = 4 << 10;
+
+/// An incomplete frame of at least this size may be skipped when input memory is short.
+const SKIP_FROM_BYTES: usize = 64 << 10;
+/// The entries in the result of a transaction with changes may have this many bytes even if the
+/// output has no room for them.
+const LARGE_RESULT_BYTES: usize = 4 << 10;
+
+/// A request on its way to the node.
+#[derive(Debug)]
+pub struct Incoming<'a> {
+    /// The client's id for it.
+    pub request_id: u64,
+    /// The decoded request.
+    pub request: Request<'a>,
+    /// When its last byte came.
+    pub received_at: Nanos,
+    /// When its client stops waiting.
+    pub deadline: Nanos,
+    /// Bytes it took on the wire.
+    pub bytes: usize,
+}
+
+/// What the server does with an AUTH that arrives.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LoginStep {
+    /// The node checks it now.
+    Check,
+    /// The node checks it later, and the next requests of the connection wait for the reply.
+    Delay,
+    /// Too many logins wait. It gets `BUSY`, and the node does not see it.
+    Refuse,
+}
+
+/// Takes the requests of a connection.
+pub trait Sink {
+    /// One complete, well-formed request.
+    fn request(&mut self, incoming: Incoming<'_>);
+    /// Whether the client must log in first: no large frame is collected for it.
+    fn is_stranger(&self) -> bool;
+    /// The error of the last request, if it is already refused. The reply is sent at the end of the
+    /// turn, like all others.
+    fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
+        None
+    }
+    /// No longer called, because a login token needs no AUTH.
+    fn vouch_for_login(&mut self) {}
+    /// The decision about the last AUTH.
+    fn login_step(&self) -> LoginStep {
+        LoginStep::Check
+    }
+    /// Whether this turn has time for requests. If not, the connection only keeps the new bytes.
+    fn has_time(&self) -> bool {
+        true
+    }
+    /// What the node knows without a request.
+    fn view(&self) -> NodeView {
+        NodeView::default()
+    }
+    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
+    fn verifier(&self, _user: &str) -> Verifier {
+        Verifier::NOBODY
+    }
+    /// Looks up a user for a call of etcd's API.
+    fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
+        None
+    }
+    /// The next requests belong to the user with this id. The id 0 means that they have no login.
+    fn act_as(&mut self, _user: u64) {}
+    /// Whether every member can store login tokens and slow hashes.
+    fn has_login_tokens(&self) -> bool {
+        false
+    }
+    /// Computes the slow hash of a password, and replies with it as a [`Response::Value`].
+    fn stretch(&mut self, _request_id: u64, _password: &[u8], _salt: SlowSalt) {}
+    /// Whether clients reach this node under this host name.
+    fn is_own_name(&self, _name: &str) -> bool {
+        false
+    }
+    /// The next request is a watch that needs the previous values of its keys.
+    fn include_previous(&mut self, _request_id: u64) {}
+    /// Makes the node answer this watch now, even without a change.
+    fn end_wait(&mut self, _request_id: u64) {}
+    /// The state that etcd's probes report.
+    fn condition(&self) -> Condition {
+        Condition::default()
+    }
+
+    /// The node's relation to its cluster.
+    fn state(&self) -> NodeState {
+        NodeState::Serving
+    }
+    /// The page `/metrics`.
+    fn metrics(&self) -> String {
+        String::new()
+    }
+    /// Who counts the calls of etcd's API.
+    fn call_observer(&self) -> Option<Rc<dyn CallObserver>> {
+        None
+    }
+}
+
+/// The timeouts of a connection, in nanoseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// The longest time without a request in flight, and without a byte in either direction.
+    pub idle: u64,
+    /// The longest time from the first byte of a request to its last. A large request that keeps
+    /// arriving gets more. It is also the longest time in which a client may leave its replies
+    /// unread.
+    pub frame: u64,
+}
+
+impl Timeouts {
+    /// The timeouts from the settings.
+    pub fn of(config: &Config) -> Self {
+        Self { idle: nanos(config.get(&IDLE_TIMEOUT)), frame: nanos(config.get(&FRAME_TIMEOUT)) }
+    }
+}
+
+/// What [`Connection::check_time`] found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Patience {
+    /// All is well.
+    Fine,
+    /// The error has been queued for the client: send it and close.
+    Told,
+    /// The client does not read, so an error would not reach it: close.
+    Deaf,
+}
+
+/// The protocol of a connection, with the state that only this protocol has.
+#[derive(Debug)]
+enum Protocol {
+    /// No byte has been parsed, or the first line is incomplete and may still turn out to be HTTP.
+    Undecided,
+    Binary(Binary),
+    Text(Text),
+    Etcd(Box<EtcdPort>),
+    /// The connection is closing, and only sends the rest of its output. The client used a protocol
+    /// that this port refuses, or its calls of etcd's API have ended.
+    Ended(Wire),
+}
+
+/// The state of a connection that every protocol uses.
+#[derive(Debug)]
+struct Common {
+    output: Output,
+    /// When the client last took reply bytes, or when the oldest unsent bytes were written.
+    taken_at: Nanos,
+    /// When bytes last arrived. The deadline of a request runs from this time, even during a pause.
+    received_at: Nanos,
+    /// An AUTH waits for its check.
+    awaits_login: bool,
+    input_ended: bool,
+    /// The connection takes no further input. It never becomes false again.
+    closing: bool,
+}
+
+impl Common {
+    /// Returns the output for new bytes. If it is empty, the client's time to read them starts now.
+    fn output_at(&mut self, now: Nanos) -> &mut Output {
+        if self.output.is_empty() {
+            self.taken_at = now;
+        }
+        &mut self.output
+    }
+
+    fn write(&mut self, now: Nanos, encode: impl FnOnce(&mut Vec<u8>)) {
+        self.output_at(now).append(encode);
+    }
+
+    /// Adds the times to a request. A `deadline_ms` of 0 selects the default.
+    fn incoming<'a>(
+        &self,
+        request_id: u64,
+        request: Request<'a>,
+        deadline_ms: u32,
+        bytes: usize,
+    ) -> Incoming<'a> {
+        let ms = match u64::from(deadline_ms) {
+            0 => DEFAULT_DEADLINE_MS,
+            ms => ms.min(MAX_DEADLINE_MS),
+        };
+        let deadline = self.received_at.plus(ms * 1_000_000);
+        Incoming { request_id, request, received_at: self.received_at, deadline, bytes }
+    }
+}
+
+/// The result of one attempt to take a request from the input.
+enum Step {
+    /// This many bytes were consumed.
+    Used(usize),
+    /// This many bytes were consumed, and the next request must wait for the next round.
+    EndRound(usize),
+    /// The next frame is refused. It has this many bytes, and none was consumed yet.
+    Skip(usize),
+    /// The next request is incomplete. It has this many bytes, or 0 if its length is unknown.
+    Need(usize),
+}
+
+/// The state of one connection.
+#[derive(Debug)]
+pub struct Connection {
+    protocol: Protocol,
+    common: Common,
+    input: Input,
+    crc: CrcPolicy,
+    /// The connection pauses while its requests in flight have this many bytes.
+    most_in_flight_bytes: usize,
+    /// Reads get `BUSY` while more bytes than this are unsent.
+    most_output_bytes: usize,
+    /// The same limit for etcd's API, whose responses count as held input.
+    most_etcd_bytes: usize,
+    /// The server stops, and the goodbye is due after the last reply.
+    leaving: bool,
+    /// The server is about to stop.
+    is_winding_down: bool,
+    /// When the last byte arrived or was sent, or when the last request was answered.
+    active_at: Nanos,
+}
+
+impl Connection {
+    /// A new connection. With `loopback`, the client is on this machine and may omit checksums.
+    pub fn new(now: Nanos, loopback: bool) -> Self {
+        let common = Common {
+            output: Output::default(),
+            taken_at: now,
+            received_at: now,
+            awaits_login: false,
+            input_ended: false,
+            closing: false,
+        };
+        let memory = RequestMemory::default();
+        Self {
+            protocol: Protocol::Undecided,
+            common,
+            input: Input::new(now),
+            crc: if loopback { CrcPolicy::OptionalOnLoopback } else { CrcPolicy::Required },
+            most_in_flight_bytes: memory.connection_queued_bytes,
+            most_output_bytes: memory.connection_output_bytes,
+            most_etcd_bytes: memory.input_bytes / 2,
+            leaving: false,
+            is_winding_down: false,
+            active_at: now,
+        }
+    }
+
+    /// Limits the connection to its share of `memory`.
+    pub fn within(self, memory: &RequestMemory) -> Self {
+        Self {
+            most_in_flight_bytes: memory.connection_queued_bytes,
+            most_output_bytes: memory.connection_output_bytes,
+            most_etcd_bytes: memory.input_bytes / 2,
+            ..self
+        }
+    }
+
+    /// Takes bytes from the socket. `now` is when the loop learned of them, because their deadlines
+    /// run while they wait for their turn.
+    pub fn receive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
+        self.active_at = now;
+        self.common.received_at = now;
+        if self.etcd().is_some() {
+            return self.drive_etcd(now, fresh, sink);
+        }
+        self.input.count(fresh.len());
+        if self.input.pending().is_empty() {
+            // Complete requests are parsed in place. Only the rest is copied.
+            let used = self.parse(now, fresh, sink);
+            if used < fresh.len() {
+                self.input.keep(&fresh[used..]);
+            }
+        } else {
+            debug_assert!(!self.common.closing, "a closing connection holds no input");
+            self.input.keep(fresh);
+            if !self.is_line_open(fresh, sink) {
+                self.resume(now, sink);
+            }
+        }
+        self.input.update_timer(now);
+    }
+
+    /// Refuses a client that does not use TLS on a port that requires it. The error is in the
+    /// client's protocol, which is recognized from `fresh`.
+    pub fn ask_for_tls(&mut self, now: Nanos, fresh: &[u8]) {
+        if self.common.closing {
+            return;
+        }
+        match classify(fresh) {
+            Wire::Empty | Wire::Binary => self.protocol = Protocol::Binary(Binary::new(self.crc)),
+            Wire::Inline => self.protocol = Protocol::Text(Text::default()),
+            wire => return self.refuse_protocol(now, wire),
+        }
+        let message = "this port requires TLS: use --tls-ca FILE with beachctl, or connect with openssl s_client";
+        let error = ErrorReply::new(ErrorCode::WrongProtocol, Effect::NotApplied, message);
+        self.refuse(now, &error);
+    }
+
+    /// Continues with the bytes that have already arrived, after a pause.
+    pub fn resume(&mut self, now: Nanos, sink: &mut impl Sink) {
+        if self.etcd().is_some() {
+            return self.drive_etcd(now, &[], sink);
+        }
+        if self.input.pending().len() < self.input.need() && !self.common.input_ended {
+            return self.input.starve(self.input.need());
+        }
+        let pending = self.input.take();
+        let used = self.parse(now, &pending, sink);
+        self.input.put_back(pending, used);
+        self.input.update_timer(now);
+    }
+
+    /// The client has closed its sending side. Its requests are still answered.
+    pub fn end_input(&mut self, now: Nanos, sink: &mut impl Sink) {
+        self.common.input_ended = true;
+        self.resume(now, sink);
+    }
+
+    /// Returns the error that replaces `response` if the output has no room for it. `has_room` is
+    /// false if all connections together hold too much output.
+    ///
+    /// Small replies may have widened the window beyond the room for large ones. A read then gets
+    /// `BUSY`, and the output has room again by the time the client sees this error. A transaction
+    /// with changes keeps a small result. A large result becomes an error with the effect
+    /// *applied*.
+    pub fn refusal(&self, response: &Response, has_room: bool) -> Option<Response> {
+        let waiting = self.etcd().map_or(0, EtcdPort::unsent_bytes);
+        let fits = self.common.output.len() + waiting <= self.most_output_bytes
+            && waiting <= self.most_etcd_bytes;
+        // The calls of a gRPC connection are independent, so a small one overtakes large ones.
+        let overtakes = || self.etcd().is_some() && found_bytes(response) < SMALL_READ_BYTES;
+        if has_room && fits || overtakes() {
+            return None;
+        }
+        let is_read = match response {
+            Response::Value { .. }
+            | Response::Values(_)
+            | Response::Scan(_)
+            | Response::Stale { .. } => true,
+            Response::Txn(result) if result.has_changes() => {
+                let message = "the transaction was applied, but its result has no space in the output: the client requests more than it reads";
+                let error = ErrorReply::new(ErrorCode::ReplyTooLarge, Effect::Applied, message);
+                return (result.entry_bytes() > LARGE_RESULT_BYTES)
+                    .then_some(Response::Error(error));
+            }
+            Response::Txn(result) => result.entry_bytes() > 0,
+            // A grant has one lease and no keys. All other requests with this reply may be
+            // repeated.
+            Response::Leases(reply) => reply.leases.len() > 1 || !reply.keys.is_empty(),
+            // The client asks again from the same sequence number.
+            Response::Changes { changes, .. } => !changes.changes.is_empty(),
+            _ => false,
+        };
+        let message = "output: the client requests more than it reads";
+        is_read.then(|| Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, message)))
+    }
+
+    /// Takes the reply to a request that the sink has received. Returns whether the client may ask
+    /// later what the request waited for.
+    pub fn reply(
+        &mut self,
+        now: Nanos,
+        opcode: Opcode,
+        request_id: u64,
+        response: &Response,
+    ) -> bool {
+        let common = &mut self.common;
+        common.awaits_login &= opcode != Opcode::Auth;
+        let explain = match &mut self.protocol {
+            Protocol::Binary(binary) => binary.reply(now, opcode, request_id, response, common),
+            Protocol::Text(text) => {
+                text.reply(now, opcode, request_id, response, common).map(|()| false)
+            }
+            Protocol::Etcd(etcd) => {
+                etcd.reply(request_id, response);
+                self.active_at = now;
+                return false;
+            }
+            // The call was cancelled.
+            Protocol::Ended(_) => return false,
+            Protocol::Undecided => None,
+        };
+        let Some(explain) = explain else {
+            log::error!("clients: dropped a second reply to a request request={request_id}");
+            return false;
+        };
+        self.active_at = now;
+        if let Response::Error(error) = response {
+            if error.code.closes_connection() {
+                self.close_gently();
+            }
+            self.leaving |= error.code == ErrorCode::ShuttingDown;
+        }
+        self.send_due_goodbye(now);
+        explain
+    }
+
+    /// Sends the client the reason why the connection ends, and takes no further input.
+    pub fn refuse(&mut self, now: Nanos, error: &ErrorReply) {
+        let speaks_text = self.speaks_text();
+        match &mut self.protocol {
+            Protocol::Etcd(etcd) => etcd.stop(&mut self.common.output),
+            Protocol::Ended(_) => {}
+            _ if speaks_text => text::write_error(now, error.clone(), &mut self.common),
+            _ => binary::refuse(now, 0, error, &mut self.common),
+        }
+        self.close_gently();
+    }
+
+    /// The server is about to stop, so a client of etcd's API is asked to use another node.
+    pub(crate) fn wind_down(&mut self) {
+        self.is_winding_down = true;
+        if let Protocol::Etcd(etcd) = &mut self.protocol {
+            etcd.wind_down();
+            if etcd.is_finished() {
+                self.close_gently();
+            }
+        }
+    }
+
+    /// Whether such a client still has calls; `None` after it has left, and for other clients.
+    pub(crate) fn has_last_calls(&self) -> Option<bool> {
+        self.etcd()?.has_last_calls()
+    }
+
+    /// Sends the goodbye after the node's last reply, and takes no further input. The client learns
+    /// that its unanswered requests were not processed. They may be buffered here or still on the
+    /// network, or they may have reached the node after it was drained.
+    pub fn say_goodbye(&mut self, now: Nanos) {
+        if self.common.closing && !self.leaving {
+            // The client has already received the reason why the connection ends.
+            return self.close_gently();
+        }
+        match &mut self.protocol {
+            Protocol::Binary(binary) => binary.abandon(),
+            Protocol::Text(text) => text.abandon(),
+            Protocol::Undecided | Protocol::Etcd(_) | Protocol::Ended(_) => {}
+        }
+        self.leaving = true;
+        self.send_due_goodbye(now);
+        self.close_gently();
+    }
+
+    /// Sends the goodbye if the server stops and no request is in flight.
+    fn send_due_goodbye(&mut self, now: Nanos) {
+        if !self.leaving || self.owes_replies() {
+            return;
+        }
+        self.leaving = false;
+        if self.speaks_text() && self.common.closing {
+            // The reply to the client's only command was `SHUTTING_DOWN` already.
+            return;
+        }
+        let message = "the server is shutting down; requests without a reply were not processed";
+        let error = ErrorReply::new(ErrorCode::ShuttingDown, Effect::NotApplied, message);
+        self.refuse(now, &error);
+    }
+
+    /// Takes no further input. The connection is finished after its last reply is sent.
+    pub fn close_gently(&mut self) {
+        self.common.closing = true;
+        self.input.clear();
+        if self.etcd().is_some() {
+            self.protocol = Protocol::Ended(Wire::Http);
+        }
+    }
+
+    /// Whether the loop should serve this connection again in the same turn. Never for etcd's API,
+    /// whose ready responses are sent first.
+    #[must_use]
+    pub fn wants_another_round(&self) -> bool {
+        self.etcd().is_none() && self.can_resume()
+    }
+
+    /// The bytes of unparsed input. With etcd's API, this includes the memory of the calls.
+    pub fn held_bytes(&self) -> usize {
+        self.etcd().map_or(self.input.pending().len(), EtcdPort::held_bytes)
+    }
+
+    /// All memory that the client makes the node hold: its input, its unanswered requests, and its
+    /// replies.
+    pub fn memory_bytes(&self) -> usize {
+        let in_flight = match &self.protocol {
+            Protocol::Binary(binary) => binary.in_flight().bytes(),
+            Protocol::Text(text) => text.in_flight_bytes().unwrap_or(0),
+            Protocol::Undecided | Protocol::Etcd(_) | Protocol::Ended(_) => 0,
+        };
+        self.held_bytes() + in_flight + self.common.output.held_bytes()
+    }
+
+    /// The number of its requests that the node has not answered.
+    pub fn requests_in_flight(&self) -> usize {
+        match &self.protocol {
+            Protocol::Binary(binary) => binary.in_flight().len(),
+            Protocol::Text(text) => text.in_flight_bytes().is_some().into(),
+            Protocol::Etcd(etcd) => etcd.requests_in_flight(),
+            Protocol::Undecided | Protocol::Ended(_) => 0,
+        }
+    }
+
+    /// Whether the client uses etcd's API.
+    pub fn speaks_etcd(&self) -> bool {
+        matches!(self.protocol, Protocol::Etcd(_) | Protocol::Ended(Wire::Http))
+    }
+
+    /// The time since the connection was last active, if the client uses HTTP/2.
+    pub(crate) fn http2_silence(&self, now: Nanos) -> Option<u64> {
+        self.etcd().filter(|etcd| etcd.is_http2()).map(|_| now.since(self.active_at))
+    }
+
+    /// The cost of its input: the held bytes, times the age of the incomplete request in
+    /// nanoseconds.
+    pub fn input_cost(&self, now: Nanos) -> u64 {
+        let age = match self.etcd() {
+            // An old watch is normal, so every such connection counts as one second old.
+            Some(_) => 1_000_000_000,
+            None => now.since(self.input.partial_since().unwrap_or(now)),
+        };
+        cost(self.held_bytes(), age)
+    }
+
+    /// Unsent replies.
+    pub fn output(&self) -> &Output {
+        &self.common.output
+    }
+
+    /// The cost of its output: the bytes, times the nanoseconds since the client last took some.
+    pub fn output_cost(&self, now: Nanos) -> u64 {
+        cost(self.common.output.held_bytes(), now.since(self.common.taken_at))
+    }
+
+    /// Unsent replies, for sending. After it has sent some, the caller calls [`Connection::taken`].
+    pub fn output_mut(&mut self) -> &mut Output {
+        &mut self.common.output
+    }
+
+    /// The client took reply bytes.
+    pub fn taken(&mut self, now: Nanos) {
+        self.common.taken_at = now;
+        self.active_at = now;
+    }
+
+    /// Whether the loop should read more bytes from the socket.
+    pub fn wants_bytes(&self) -> bool {
+        let is_starved = self.etcd().map_or(self.input.is_starved(), EtcdPort::wants_bytes);
+        is_starved && !self.common.closing && !self.common.input_ended && !self.paused()
+    }
+
+    /// Whether [`Connection::resume`] may find a request, and is allowed to take it.
+    pub fn can_resume(&self) -> bool {
+        let has_work = self.etcd().map_or(!self.input.is_starved(), EtcdPort::is_runnable);
+        has_work && !self.common.closing && !self.paused()
+    }
+
+    /// Whether the connection will produce no more requests and no more output.
+    pub fn finished(&self) -> bool {
+        let is_parsed = self.common.input_ended && self.input.is_starved() && self.etcd().is_none();
+        (self.common.closing || is_parsed) && !self.owes_replies() && self.common.output.is_empty()
+    }
+
+    /// When the connection was last active, if no request is in flight and the client has taken all
+    /// replies.
+    pub fn idle_since(&self) -> Option<Nanos> {
+        (!self.is_busy() && self.common.output.is_empty()).then_some(self.active_at)
+    }
+
+    /// Whether the client has closed its sending side.
+    pub fn input_ended(&self) -> bool {
+        self.common.input_ended
+    }
+
+    /// Whether the client has taken no bytes for too long. It is meaningful only while some are
+    /// unsent.
+    pub fn is_deaf(&self, now: Nanos, timeouts: Timeouts) -> bool {
+        now.since(self.common.taken_at) > timeouts.frame
+    }
+
+    /// Bytes of the client wait in its socket for their turn. This delay does not count against the
+    /// client.
+    pub fn left_waiting(&mut self, now: Nanos) {
+        self.input.note_pause(now);
+    }
+
+    /// Ends the connection if the client has not sent or read for too long. Frees the spare memory
+    /// of an idle connection.
+    pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> Patience {
+        if let Protocol::Etcd(etcd) = &mut self.protocol {
+            if etcd.blocked_since().is_some_and(|since| now.since(since) > timeouts.frame) {
+                return Patience::Deaf;
+            }
+            etcd.tick();
+        }
+        if self.paused() {
+            self.input.note_pause(now);
+        }
+        if !self.common.output.is_empty() {
+            return if self.is_deaf(now, timeouts) { Patience::Deaf } else { Patience::Fine };
+        }
+        let is_idle = self.input.partial_since().is_none() && !self.is_busy();
+        let (code, message) = if self.input.is_slow(now, self.common.received_at, timeouts) {
+            (ErrorCode::SlowFrame, "the request was not completed in time")
+        } else if is_idle && now.since(self.active_at) > timeouts.idle {
+            (ErrorCode::IdleTimeout, "the connection was idle for too long")
+        } else {
+            self.trim();
+            return Patience::Fine;
+        };
+        if self.common.closing {
+            return Patience::Deaf;
+        }
+        self.refuse(now, &ErrorReply::new(code, Effect::NotApplied, message));
+        Patience::Told
+    }
+
+    /// Drops a large incomplete frame, because all connections together hold too much input. The
+    /// frame gets `BUSY` with `retry_after_ms` now, and its other bytes are skipped as they arrive.
+    /// Returns false if there is no such frame.
+    pub fn skip_partial_frame(&mut self, now: Nanos, retry_after_ms: u32) -> bool {
+        // Only a binary frame announces its length.
+        let is_large = self.input.is_starved() && self.input.need() >= SKIP_FROM_BYTES;
+        let Some(head) = self.input.pending().first_chunk().filter(|_| is_large) else {
+            return false;
+        };
+        let header = frame::parse_header(head);
+        self.input.skip_pending_frame();
+        let message = "input: the server holds too many incomplete requests";
+        let mut error = ErrorReply::new(ErrorCode::Busy, binary::refused(&header), message);
+        error.retry_after_ms = retry_after_ms;
+        binary::answer_frame(now, &header, error, &mut self.common);
+        true
+    }
+
+    /// Ends the connection if it holds an incomplete request, and returns whether it did. This
+    /// frees input that cannot be skipped, such as a text line.
+    pub fn refuse_partial(&mut self, now: Nanos) -> bool {
+        let is_waiting = self.input.is_starved() || self.etcd().is_some();
+        let is_partial = is_waiting && !self.common.closing && self.held_bytes() > 0;
+        if is_partial {
+            let message = "input: the server holds too many incomplete requests";
+            self.refuse(now, &ErrorReply::new(ErrorCode::SlowFrame, Effect::NotApplied, message));
+        }
+        is_partial
+    }
+
+    fn etcd(&self) -> Option<&EtcdPort> {
+        if let Protocol::Etcd(etcd) = &self.protocol { Some(etcd) } else { None }
+    }
+
+    /// Whether the client would read an error as text. The first byte decides this, because a line
+    /// that turns out to be HTTP gets its own refusal.
+    fn speaks_text(&self) -> bool {
+        match self.protocol {
+            Protocol::Text(_) => true,
+            Protocol::Undecided => {
+                classify(self.input.pending().get(..1).unwrap_or_default()) == Wire::Inline
+            }
+            Protocol::Binary(_) | Protocol::Etcd(_) | Protocol::Ended(_) => false,
+        }
+    }
+
+    /// Whether replies must be sent before the connection ends. Calls of etcd's API are cancelled
+    /// instead.
+    fn owes_replies(&self) -> bool {
+        self.etcd().is_none() && self.requests_in_flight() > 0
+    }
+
+    /// Whether a request or a call is unanswered.
+    fn is_busy(&self) -> bool {
+        self.owes_replies() || self.etcd().is_some_and(EtcdPort::is_busy)
+    }
+
+    fn paused(&self) -> bool {
+        let is_full = match &self.protocol {
+            Protocol::Binary(binary) => binary.is_full(self.most_in_flight_bytes),
+            Protocol::Text(text) => text.in_flight_bytes().is_some(),
+            Protocol::Undecided | Protocol::Etcd(_) | Protocol::Ended(_) => false,
+        };
+        is_full
+            || self.common.awaits_login
+            || self.common.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES
+    }
+
+    /// Whether the input, which now ends with `fresh`, is still one line without an end. Only
+    /// `fresh` is searched, because a search of the whole line for each byte takes quadratic time.
+    fn is_line_open(&self, fresh: &[u8], sink: &impl Sink) -> bool {
+        let most = || if sink.is_stranger() { MAX_LOGIN_FRAME_BYTES } else { MAX_INLINE_BYTES };
+        self.input.is_starved()
+            && self.speaks_text()
+            && self.input.pending().len() <= most()
+            && !fresh.contains(&b'\n')
+    }
+
+    fn trim(&mut self) {
+        self.common.output.trim();
+        self.input.trim();
+        if let Protocol::Binary(binary) = &mut self.protocol {
+            binary.trim();
+        }
+    }
+
+    /// Takes one round of requests from `bytes`, and returns the number of bytes used. A closing
+    /// connection uses all of them.
+    fn parse(&mut self, now: Nanos, bytes: &[u8], sink: &mut impl Sink) -> usize {
+        let mut used = 0;
+        let mut round_left = if sink.has_time() { REQUESTS_PER_ROUND } else { 0 };
+        self.input.begin_parse();
+        while round_left > 0 && !self.common.closing && !self.paused() {
+            round_left -= 1;
+            let rest = &bytes[used..];
+            let step = match &mut self.protocol {
+                _ if rest.is_empty() => Step::Need(0),
+                _ if self.input.is_skipping() => Step::Used(self.input.take_skipped(rest.len())),
+                Protocol::Binary(binary) => binary.take_frame(now, rest, &mut self.common, sink),
+                Protocol::Text(text) => text.take_line(now, rest, &mut self.common, sink),
+                Protocol::Undecided => self.decide_protocol(now, rest, sink),
+                Protocol::Etcd(_) | Protocol::Ended(_) => unreachable!("they use all bytes"),
+            };
+            match step {
+                Step::Used(n) => used += n,
+                Step::EndRound(n) => {
+                    used += n;
+                    break;
+                }
+                Step::Skip(n) => self.input.skip(n),
+                Step::Need(n) => {
+                    self.input.starve(n);
+                    break;
+                }
+            }
+        }
+        if self.common.closing { bytes.len() } else { used }
+    }
+
+    /// Chooses the protocol from the first bytes of the connection.
+    #[cold]
+    fn decide_protocol(&mut self, now: Nanos, bytes: &[u8], sink: &mut impl Sink) -> Step {
+        match classify(bytes) {
+            Wire::Empty => Step::Need(0),
+            Wire::Binary => {
+                self.protocol = Protocol::Binary(Binary::new(self.crc));
+                Step::Used(0)
+            }
+            Wire::Inline => {
+                let mut text = Text::default();
+                let step = text.take_line(now, bytes, &mut self.common, sink);
+                // An incomplete line may still turn out to be HTTP.
+                if !matches!(step, Step::Need(_)) {
+                    self.protocol = Protocol::Text(text);
+                }
+                step
+            }
+            Wire::Http if let Some(etcd) = EtcdPort::of_request(bytes) => {
+                // A gRPC client sends no call before the server's first frame. If the connection
+                // ends without one, the client uses its other nodes.
+                let is_refused = etcd.is_http2()
+                    && (self.is_winding_down
+                        || sink.view().is_starting
+                        || sink.state().is_out_of_service());
+                self.protocol = Protocol::Etcd(Box::new(etcd));
+                if is_refused {
+                    self.close_gently();
+                }
+                self.drive_etcd(now, bytes, sink);
+                Step::Used(bytes.len())
+            }
+            wire => {
+                log::debug!("clients: another protocol on the client port protocol={wire:?}");
+                self.refuse_protocol(now, wire);
+                Step::Used(bytes.len())
+            }
+        }
+    }
+
+    /// Ends a connection whose protocol this port does not serve, with an error in that protocol.
+    fn refuse_protocol(&mut self, now: Nanos, wire: Wire) {
+        self.protocol = Protocol::Ended(wire);
+        self.common.write(now, |out| out.extend(wire.refusal().unwrap_or_default()));
+        self.close_gently();
+    }
+
+    fn drive_etcd(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
+        let Protocol::Etcd(etcd) = &mut self.protocol else { return };
+        etcd.drive(now, fresh, sink, self.common.output_at(now));
+        if etcd.is_finished() || self.common.input_ended && !etcd.has_work() {
+            etcd.abandon(now, sink);
+            self.close_gently();
+        }
+    }
+}
+
+/// Bytes of the keys and values in the answer to a read.
+pub(crate) fn found_bytes(response: &Response) -> usize {
+    match response {
+        Response::Value { value, .. } => value.len(),
+        Response::Values(reply) => {
+            reply.values.iter().flatten().map(|(_, value)| value.len()).sum()
+        }
+        Response::Scan(page) => {
+            page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
+        }
+        Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
+        Response::Txn(result) => result.entry_bytes(),
+        Response::Leases(reply) => reply.bytes(),
+        Response::Stale { answer, .. } => found_bytes(answer),
+        _ => 0,
+    }
+}
+
+/// Multiplies a size by an age. Among two of the same age, the larger one costs more, even at
+/// age 0.
+fn cost(bytes: usize, ns: u64) -> u64 {
+    (bytes as u64).saturating_mul(ns.saturating_add(1))
+}
+
+#[cfg(test)]
+mod tests;

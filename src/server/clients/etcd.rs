@@ -1,0 +1,305 @@
+//! [`EtcdPort`]: a connection on the client port that speaks etcd's API. It has no socket.
+//!
+//! ```text
+//!  bytes ─▶ `http2` or `http1` ─▶ Calls ─▶ node
+//!  bytes ◀─ `http2` or `http1` ◀─ Calls ◀─ replies
+//! ```
+//!
+//! The transports know where requests and responses begin and end. [`beachdb_etcd`] knows what they
+//! mean.
+//!
+//! Invariants:
+//! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the
+//!   connection runnable.
+//! - [`EtcdPort::held_bytes`] changes only there, in [`EtcdPort::abandon`], and in
+//!   [`EtcdPort::reply`].
+
+mod authority;
+mod http1;
+mod http2;
+mod websocket;
+
+use crate::clients::connection::{Incoming, Sink};
+use crate::clients::output::Output;
+use beachdb_base::Nanos;
+use beachdb_base::access::{Account, AccountKey, SlowSalt};
+use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
+use beachdb_env::Random;
+use beachdb_env::os::{OsRandom, wall_clock};
+use beachdb_etcd::{Backend, CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
+use beachdb_node::NodeState;
+use beachdb_proto::{Request, Response};
+use http1::Http1;
+use http2::Http2;
+use std::rc::Rc;
+
+/// The most memory for a client that has not logged in. Its first call contains both its login and
+/// its request.
+const MAX_UNAUTHENTICATED_BYTES: usize = 2 << 20;
+/// This many bytes of responses may wait for the client's flow control without a time limit, as
+/// those of a slow watch do.
+const MAX_BLOCKED_BYTES: usize = 1 << 20;
+
+/// What `http1` and `http2` have in common.
+trait Transport: std::fmt::Debug {
+    /// Bytes of the client have arrived.
+    fn feed(&mut self, bytes: &[u8]);
+    /// Passes what has arrived to the calls.
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Host);
+    /// Appends what the calls have for the client.
+    fn send(&mut self, calls: &mut Calls, output: &mut Output);
+    /// Takes no further calls, and ends when the open ones have ended.
+    fn close(&mut self);
+    /// Asks the client to use another node. Calls that it has already sent are still served.
+    fn wind_down(&mut self) {
+        self.close();
+    }
+    /// Whether `receive` or `send` would do something without new bytes.
+    fn is_runnable(&self) -> bool;
+    /// Whether it would take more bytes.
+    fn wants_bytes(&self) -> bool;
+    /// Whether nothing more will be sent.
+    fn is_finished(&self) -> bool;
+    /// Bytes that it has received and not passed on.
+    fn input_bytes(&self) -> usize;
+    /// Bytes of responses that wait for the client's flow control.
+    fn blocked_bytes(&self) -> usize;
+}
+
+/// What a transport asks of the server about a request.
+trait Host {
+    /// Whether a JSON request may call the server by this name.
+    fn accepts_name(&self, name: &str) -> bool;
+}
+
+impl<S: Sink> Host for S {
+    fn accepts_name(&self, name: &str) -> bool {
+        let view = self.view();
+        view.is_tls || view.requires_login || self.is_own_name(name)
+    }
+}
+
+/// Adapts a sink to the node interface of the crate `etcd`.
+struct Node<'a, S> {
+    sink: &'a mut S,
+    now: Nanos,
+}
+
+impl<S: Sink> Backend for Node<'_, S> {
+    fn view(&self) -> NodeView {
+        self.sink.view()
+    }
+
+    fn request(&mut self, request_id: u64, request: Request<'_>, deadline: Nanos, bytes: usize) {
+        self.sink.request(Incoming { request_id, request, received_at: self.now, deadline, bytes });
+    }
+
+    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
+        self.sink.account(key)
+    }
+
+    fn act_as(&mut self, user: u64) {
+        self.sink.act_as(user);
+    }
+
+    fn unix_s(&self) -> u64 {
+        wall_clock().as_secs()
+    }
+
+    fn login_inputs(&mut self) -> LoginInputs {
+        let mut random = OsRandom::new();
+        LoginInputs {
+            has_login_tokens: self.sink.has_login_tokens(),
+            token_bits: std::array::from_fn(|_| random.next_u64()),
+            salt_bits: std::array::from_fn(|_| random.next_u64()),
+        }
+    }
+
+    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
+        self.sink.stretch(request_id, password, salt);
+    }
+
+    fn include_previous(&mut self, request_id: u64) {
+        self.sink.include_previous(request_id);
+    }
+
+    fn end_wait(&mut self, request_id: u64) {
+        self.sink.end_wait(request_id);
+    }
+
+    fn condition(&self) -> Condition {
+        self.sink.condition()
+    }
+
+    fn barrier(&self) -> Option<&'static str> {
+        let state = self.sink.state();
+        (state == NodeState::Restored || state.is_out_of_service()).then(|| state.name())
+    }
+
+    fn metrics(&self) -> String {
+        self.sink.metrics()
+    }
+
+    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
+        self.sink.call_observer()
+    }
+}
+
+/// The transport and the open calls of one connection that uses etcd's API.
+#[derive(Debug)]
+pub struct EtcdPort {
+    transport: Box<dyn Transport>,
+    calls: Calls,
+    is_http2: bool,
+    is_winding_down: bool,
+    held_bytes: usize,
+    /// Since when more than [`MAX_BLOCKED_BYTES`] have waited without progress.
+    blocked_since: Option<Nanos>,
+}
+
+impl EtcdPort {
+    /// Creates the port for a connection that begins with this HTTP request line. Returns `None` if
+    /// the request does not belong to the API.
+    pub fn of_request(first_bytes: &[u8]) -> Option<Self> {
+        let mut words = first_bytes.splitn(3, |byte| *byte == b' ').map(std::str::from_utf8);
+        let transport: Box<dyn Transport> = match (words.next()?.ok()?, words.next()?.ok()?) {
+            ("PRI", "*") => Box::new(Http2::new()),
+            (_, target) if is_etcd_path(target) => Box::new(Http1::default()),
+            _ => return None,
+        };
+        let is_http2 = first_bytes.starts_with(b"PRI ");
+        Some(Self {
+            transport,
+            calls: Calls::default(),
+            is_http2,
+            is_winding_down: false,
+            held_bytes: 0,
+            blocked_since: None,
+        })
+    }
+
+    /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
+    pub fn drive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink, output: &mut Output) {
+        let unsent = output.len();
+        self.transport.feed(fresh);
+        if !sink.has_time() {
+            return self.count_held_bytes();
+        }
+        if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
+            self.transport.receive(now, &mut self.calls, sink);
+        }
+        if self.is_winding_down {
+            self.calls.end_endless();
+        }
+        self.calls.run(now, &mut Node { sink, now });
+        if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
+            && sink.is_stranger()
+        {
+            self.calls.find_user(&mut Node { sink, now });
+            if sink.is_stranger() {
+                self.stop(output);
+            }
+        }
+        self.transport.send(&mut self.calls, output);
+        // The answer to a ping is no progress.
+        self.blocked_since.take_if(|_| output.len() - unsent > 1 << 10);
+        let is_blocked = self.transport.blocked_bytes() > MAX_BLOCKED_BYTES;
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
+        self.count_held_bytes();
+    }
+
+    /// The reply to a request. The next [`EtcdPort::drive`] uses it.
+    pub fn reply(&mut self, request_id: u64, response: &Response) {
+        let before = self.calls.held_bytes();
+        self.calls.reply(request_id, response);
+        self.held_bytes += self.calls.held_bytes() - before;
+    }
+
+    /// Cancels all calls after a disconnect, and tries to delete the keys of waiting Lock and
+    /// Campaign calls.
+    pub fn abandon(&mut self, now: Nanos, sink: &mut impl Sink) {
+        self.calls.cancel_all();
+        self.calls.run(now, &mut Node { sink, now });
+        self.count_held_bytes();
+    }
+
+    fn count_held_bytes(&mut self) {
+        self.held_bytes =
+            self.transport.input_bytes() + self.transport.blocked_bytes() + self.calls.held_bytes();
+    }
+
+    /// Time has passed.
+    pub fn tick(&mut self) {
+        self.calls.tick();
+    }
+
+    /// The server is about to stop. Streams end, and the connection ends after its other calls.
+    pub fn wind_down(&mut self) {
+        self.is_winding_down = true;
+        self.calls.end_endless();
+        self.transport.wind_down();
+    }
+
+    /// Whether it still has calls; `None` unless it [winds down](EtcdPort::wind_down).
+    pub fn has_last_calls(&self) -> Option<bool> {
+        (self.is_winding_down && !self.is_finished()).then(|| self.calls.has_calls())
+    }
+
+    /// Ends all calls, and appends the last bytes for the client.
+    pub fn stop(&mut self, output: &mut Output) {
+        self.calls.stop();
+        self.transport.close();
+        self.transport.send(&mut self.calls, output);
+    }
+
+    /// Whether [`EtcdPort::drive`] has something to do without new bytes.
+    pub fn is_runnable(&self) -> bool {
+        self.calls.is_runnable() || self.transport.is_runnable()
+    }
+
+    /// Whether the client uses HTTP/2.
+    pub const fn is_http2(&self) -> bool {
+        self.is_http2
+    }
+
+    /// Whether more bytes from the socket are welcome.
+    pub fn wants_bytes(&self) -> bool {
+        self.transport.wants_bytes()
+    }
+
+    /// Whether nothing more will be sent.
+    pub fn is_finished(&self) -> bool {
+        self.transport.is_finished()
+    }
+
+    /// Whether a client that has closed its sending side still waits for a response. Only a client
+    /// of HTTP/1.1 may.
+    pub fn has_work(&self) -> bool {
+        self.is_runnable() || self.calls.has_requests()
+    }
+
+    /// The number of its requests that the node has not answered.
+    pub fn requests_in_flight(&self) -> usize {
+        self.calls.requests_in_flight()
+    }
+
+    /// Whether the connection is in use, even if it is silent.
+    pub fn is_busy(&self) -> bool {
+        self.calls.is_busy()
+    }
+
+    /// Since when the client has left large responses unread.
+    pub const fn blocked_since(&self) -> Option<Nanos> {
+        self.blocked_since
+    }
+
+    /// All memory that the client makes this connection hold, apart from the output.
+    pub const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// The part of it that is on its way to the client.
+    pub fn unsent_bytes(&self) -> usize {
+        self.transport.blocked_bytes() + self.calls.reply_bytes()
+    }
+}

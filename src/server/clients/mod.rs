@@ -1,0 +1,12 @@
+//! Client connections: their protocols, their logins, and the records of their requests.
+
+pub mod caller;
+pub mod client;
+pub mod connection;
+pub mod etcd;
+pub mod in_flight;
+pub mod login_delays;
+pub mod output;
+pub mod password_lane;
+pub mod refused_clients;
+pub mod request_records;

@@ -1,0 +1,321 @@
+//! The unsent replies of one connection.
+//!
+//! ```text
+//! front ─▶ [64 KiB][64 KiB]…[tail being filled]
+//!           ▲ sent
+//! ```
+//!
+//! Replies are encoded straight into the tail; a full tail becomes a chunk, so that a large backlog
+//! is neither copied to grow nor kept once a part of it is sent. One vectored write sends up to
+//! [`MAX_SLICES`] chunks.
+//!
+//! Bytes are sent in the order in which they were appended. A reply is therefore sent when the
+//! total of sent bytes reaches the reply's end position. Refusals and text help count in these
+//! positions, although no request is tracked for them.
+//!
+//! Invariants: `len` is the number of unsent bytes; `sent` counts inside the front chunk; no empty
+//! chunk is queued. The caller enforces the limits, with [`Output::len`].
+
+use crate::clients::request_records::RequestRecord;
+use beachdb_base::Nanos;
+use beachdb_base::trace::Stage;
+use std::collections::VecDeque;
+use std::io::{self, IoSlice, Write};
+
+/// Most unread replies of one connection whose time is measured until the last byte is sent. For
+/// further replies the measurement ends when they are ready to be sent.
+const MAX_FOLLOWED_REPLIES: usize = 128;
+
+/// A tail this long becomes a chunk.
+const CHUNK_BYTES: usize = 64 << 10;
+/// Chunks in one vectored write.
+const MAX_SLICES: usize = 64;
+/// An empty tail keeps at most this much memory for the next reply.
+const KEEP_BYTES: usize = 16 << 10;
+
+/// Unsent bytes, in order.
+#[derive(Debug, Default)]
+pub struct Output {
+    chunks: VecDeque<Vec<u8>>,
+    tail: Vec<u8>,
+    sent: usize,
+    len: usize,
+    /// Bytes sent since the connection was last idle.
+    total_sent: u64,
+    /// The requests whose replies are not fully sent, each with the value of `total_sent` at the
+    /// end of its reply.
+    followed: VecDeque<(u64, RequestRecord)>,
+}
+
+impl Output {
+    /// Unsent bytes.
+    pub const fn len(&self) -> usize {
+        self.len
+    }
+
+    /// The memory of the unsent replies. A chunk is freed only when all of it is sent, and it may
+    /// be one large reply.
+    pub const fn held_bytes(&self) -> usize {
+        self.len + self.sent
+    }
+
+    /// Whether everything was sent.
+    pub const fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// All unsent bytes, if there are some and they are in one piece.
+    pub fn as_slice(&self) -> Option<&[u8]> {
+        (self.chunks.is_empty() && self.len > 0).then(|| &self.tail[self.sent..])
+    }
+
+    /// Lets `encode` append to the end. It must not touch what is there already.
+    pub fn append<R>(&mut self, encode: impl FnOnce(&mut Vec<u8>) -> R) -> R {
+        let before = self.tail.len();
+        let result = encode(&mut self.tail);
+        assert!(self.tail.len() >= before, "an encoder took bytes away");
+        self.len += self.tail.len() - before;
+        if self.tail.len() >= CHUNK_BYTES {
+            self.chunks.push_back(std::mem::take(&mut self.tail));
+        }
+        result
+    }
+
+    /// Appends one of many parts. A long tail gets the size of a chunk at once, so that it is not
+    /// copied to grow.
+    pub fn extend(&mut self, mut bytes: &[u8]) {
+        while !bytes.is_empty() {
+            self.append(|tail| {
+                let room = CHUNK_BYTES - tail.len();
+                let (part, rest) = bytes.split_at(room.min(bytes.len()));
+                if tail.len() + part.len() > KEEP_BYTES {
+                    tail.reserve_exact(room);
+                }
+                tail.extend_from_slice(part);
+                bytes = rest;
+            });
+        }
+    }
+
+    /// Appends the bytes of `other`, of which none was sent. Its chunks are not copied.
+    pub fn take_over(&mut self, mut other: Self) {
+        debug_assert_eq!(other.sent, 0);
+        if other.chunks.is_empty() && (other.is_empty() || !self.tail.is_empty()) {
+            return self.extend(&other.tail);
+        }
+        let tail = std::mem::replace(&mut self.tail, other.tail);
+        self.chunks.extend(Some(tail).filter(|tail| !tail.is_empty()));
+        self.chunks.append(&mut other.chunks);
+        self.len += other.len;
+    }
+
+    /// Sends what `to` takes. `Ok(true)`: all of it; `Ok(false)`: it would block.
+    pub fn write_to(&mut self, to: &mut impl Write) -> io::Result<bool> {
+        while self.len > 0 {
+            let wrote = match self.write_once(to) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(n) => n,
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Ok(false),
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+                Err(e) => return Err(e),
+            };
+            self.advance(wrote);
+        }
+        Ok(true)
+    }
+
+    /// Tracks the request whose reply was appended last. Returns false if `MAX_FOLLOWED_REPLIES`
+    /// requests are tracked already.
+    pub fn follow(&mut self, request: &RequestRecord) -> bool {
+        let has_room = self.followed.len() < MAX_FOLLOWED_REPLIES;
+        if has_room {
+            self.followed.push_back((self.total_sent + self.len as u64, *request));
+        }
+        has_room
+    }
+
+    /// Calls `finish` with each followed request whose reply was sent since the last call. Its time
+    /// ends `at` this moment.
+    pub fn each_replied(&mut self, at: Nanos, mut finish: impl FnMut(&RequestRecord)) {
+        while let Some((end, request)) = self.followed.front_mut() {
+            if *end > self.total_sent {
+                return;
+            }
+            request.path.until(Stage::Flush, at);
+            finish(request);
+            self.followed.pop_front();
+        }
+    }
+
+    /// Gives back memory that an idle connection does not need.
+    pub fn trim(&mut self) {
+        if self.len == 0 {
+            *self = Self::default();
+        }
+    }
+
+    fn write_once(&self, to: &mut impl Write) -> io::Result<usize> {
+        if self.chunks.is_empty() {
+            return to.write(&self.tail[self.sent..]);
+        }
+        let mut slices = [IoSlice::new(&[]); MAX_SLICES];
+        let mut used = 0;
+        for chunk in self.chunks.iter().chain([&self.tail]).take(MAX_SLICES) {
+            let skip = if used == 0 { self.sent } else { 0 };
+            slices[used] = IoSlice::new(&chunk[skip..]);
+            used += 1;
+        }
+        to.write_vectored(&slices[..used])
+    }
+
+    /// Removes `wrote` sent bytes from the front.
+    pub fn advance(&mut self, wrote: usize) {
+        self.len -= wrote;
+        self.total_sent += wrote as u64;
+        self.sent += wrote;
+        while let Some(front) = self.chunks.front() {
+            if self.sent < front.len() {
+                return;
+            }
+            self.sent -= front.len();
+            self.chunks.pop_front();
+        }
+        if self.sent == self.tail.len() {
+            self.sent = 0;
+            if self.tail.capacity() > KEEP_BYTES {
+                self.tail = Vec::new();
+            } else {
+                self.tail.clear();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn taken_over_bytes_keep_their_order() {
+        let sizes = [0, 10, KEEP_BYTES + 1, CHUNK_BYTES, 2 * CHUNK_BYTES + 7];
+        for (own, more) in sizes.into_iter().flat_map(|own| sizes.map(|more| (own, more))) {
+            let all: Vec<u8> = (0..own + more).map(|n| (n % 251) as u8).collect();
+            let [mut output, mut other] = [(); 2].map(|()| Output::default());
+            output.extend(&all[..own]);
+            output.advance(own / 2);
+            other.extend(&all[own..]);
+            output.take_over(other);
+            let mut sent = Vec::new();
+            assert!(output.write_to(&mut sent).unwrap());
+            assert!(sent == all[own / 2..], "{own} and {more}");
+        }
+    }
+    use beachdb_base::breakdown::Breakdown;
+    use beachdb_proto::{Opcode, Response};
+
+    /// Takes `each` bytes a call and would block after `room` bytes.
+    struct Narrow {
+        each: usize,
+        room: usize,
+        got: Vec<u8>,
+    }
+
+    impl Write for Narrow {
+        fn write(&mut self, data: &[u8]) -> io::Result<usize> {
+            if self.room == 0 {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            let n = data.len().min(self.each).min(self.room);
+            self.got.extend_from_slice(&data[..n]);
+            self.room -= n;
+            Ok(n)
+        }
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn every_byte_is_sent_once_and_in_order_however_narrow_the_socket() {
+        for each in [1_000, 65_536, 100_001, 1 << 20] {
+            let mut output = Output::default();
+            let mut expected = Vec::new();
+            let mut to = Narrow { each, room: 0, got: Vec::new() };
+            for round in 0..40_u32 {
+                let reply: Vec<u8> = (0..round * 997).map(|i| (i ^ round) as u8).collect();
+                output.append(|out| out.extend_from_slice(&reply));
+                expected.extend_from_slice(&reply);
+                to.room = 7_001;
+                let all = output.write_to(&mut to).unwrap();
+                assert_eq!(all, output.is_empty());
+                assert_eq!(expected.len(), to.got.len() + output.len());
+            }
+            to.room = usize::MAX;
+            assert!(output.write_to(&mut to).unwrap());
+            assert!(to.got == expected, "each {each}");
+        }
+    }
+
+    #[test]
+    fn memory_of_a_backlog_is_given_back_when_it_is_sent() {
+        let mut output = Output::default();
+        for _ in 0..100 {
+            output.append(|out| out.resize(out.len() + 30_000, 7));
+        }
+        assert_eq!(output.len(), 3_000_000);
+        output.write_to(&mut io::sink()).unwrap();
+        assert!(output.is_empty() && output.chunks.is_empty());
+        assert!(output.tail.capacity() <= KEEP_BYTES);
+        output.trim();
+        assert_eq!(output.tail.capacity(), 0);
+    }
+
+    #[test]
+    fn large_reply_is_held_until_all_of_it_is_sent() {
+        let mut output = Output::default();
+        output.append(|out| out.resize(1 << 20, 7));
+        output
+            .write_to(&mut Narrow { each: 1 << 20, room: (1 << 20) - 1, got: Vec::new() })
+            .unwrap();
+        assert_eq!((output.len(), output.held_bytes()), (1, 1 << 20));
+        output.write_to(&mut io::sink()).unwrap();
+        assert_eq!(output.held_bytes(), 0);
+    }
+
+    #[test]
+    fn a_reply_is_out_when_its_last_byte_is() {
+        let mut output = Output::default();
+        let request = |id, at| {
+            let path = Breakdown::begun(Nanos(at), 0);
+            RequestRecord::new(id, Opcode::Ping, &Response::Pong, path)
+        };
+        let follow = |output: &mut Output, bytes: usize, request: RequestRecord| {
+            output.append(|out| out.resize(out.len() + bytes, 7));
+            assert!(output.follow(&request));
+        };
+        let out = |output: &mut Output, room: usize, at: u64| {
+            let mut out = Vec::new();
+            output.write_to(&mut Narrow { each: room, room, got: Vec::new() }).unwrap();
+            output.each_replied(Nanos(at), |request| {
+                out.push((request.request_id, request.path.of(Stage::Flush), request.path.total()));
+            });
+            out
+        };
+        follow(&mut output, 10, request(1, 1));
+        // Between the two replies, the connection writes 5 bytes that belong to no request.
+        output.append(|out| out.extend_from_slice(b"hello"));
+        follow(&mut output, 20, request(2, 2));
+        assert_eq!(out(&mut output, 9, 50), []);
+        assert_eq!(out(&mut output, 1, 60), [(1, 59, 59)]);
+        assert_eq!(out(&mut output, 25, 70), [(2, 68, 68)]);
+        // One write may take many, and a part of the next one.
+        (3..=5).for_each(|id| follow(&mut output, 10, request(id, 70)));
+        assert_eq!(out(&mut output, 29, 80), [(3, 10, 10), (4, 10, 10)]);
+        assert_eq!(out(&mut output, 1, 90), [(5, 20, 20)]);
+        output.trim();
+        assert_eq!(output.followed.capacity(), 0);
+        // The number of tracked requests is limited if the client does not read.
+        (0..MAX_FOLLOWED_REPLIES as u64).for_each(|id| follow(&mut output, 1, request(id, 90)));
+        assert!(!output.follow(&request(6, 90)));
+    }
+}

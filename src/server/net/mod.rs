@@ -1,0 +1,8 @@
+//! Sockets, TLS, and HTTP framing, for all ports. This module knows no requests.
+
+pub mod accept;
+pub mod http_framing;
+pub mod listeners;
+pub mod socket_batch;
+pub mod tls_config;
+pub mod transport;

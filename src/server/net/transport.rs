@@ -1,0 +1,265 @@
+//! A socket with or without TLS: what connections read from and write to.
+//!
+//! Invariants: reads and writes never block, and [`Transport::note_read`] reports exactly when the
+//! caller must wait for the next edge. If a client does not use TLS on a TLS port, only its first
+//! bytes are read. They select the protocol of the error ([`Transport::is_plain_on_tls`]).
+
+use crate::net::tls_config::Place;
+use beachdb_base::Nanos;
+use beachdb_base::access::COMMON_NAME;
+use beachdb_base::limits::TLS_HANDSHAKE_NS;
+use beachdb_tls::Session;
+use mio::event::Source;
+use mio::net::TcpStream;
+use mio::{Interest, Registry, Token};
+use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::net::Shutdown;
+use std::os::fd::{AsFd, BorrowedFd};
+
+/// The first byte of every TLS connection.
+const TLS_HANDSHAKE: u8 = 0x16;
+
+/// A non-blocking TCP socket, with its TLS session if it has one.
+#[derive(Debug)]
+pub struct Transport {
+    socket: TcpStream,
+    tls: Option<Box<Session>>,
+    /// TLS is expected, and nothing was read yet.
+    awaits_first_byte: bool,
+    plain_on_tls: bool,
+    /// [`Transport::take_names`] has returned the names.
+    introduced: bool,
+    opened_at: Nanos,
+    /// Held until the handshake is complete.
+    place: Option<Place>,
+}
+
+impl Transport {
+    /// An accepted connection. `tls` is set if its port uses TLS.
+    pub fn accepted(now: Nanos, socket: TcpStream, tls: Option<Session>) -> Self {
+        let awaits_first_byte = tls.is_some();
+        let tls = tls.map(Box::new);
+        Self {
+            socket,
+            tls,
+            awaits_first_byte,
+            plain_on_tls: false,
+            introduced: false,
+            opened_at: now,
+            place: None,
+        }
+    }
+
+    /// An accepted client connection, whose handshake counts against the limit until it is
+    /// complete.
+    pub fn greeted(now: Nanos, socket: TcpStream, tls: Option<(Session, Place)>) -> Self {
+        let (tls, place) = tls.unzip();
+        Self { place, ..Self::accepted(now, socket, tls) }
+    }
+
+    /// When it was accepted, or begun.
+    pub const fn opened_at(&self) -> Nanos {
+        self.opened_at
+    }
+
+    /// A connection that this side opens.
+    pub fn dialed(now: Nanos, socket: TcpStream, tls: Option<Session>) -> Self {
+        Self { awaits_first_byte: false, ..Self::accepted(now, socket, tls) }
+    }
+
+    /// The socket, to ask about the connection.
+    pub const fn socket(&self) -> &TcpStream {
+        &self.socket
+    }
+
+    /// The socket, if its bytes need no TLS, so that a batch can receive and send them.
+    pub fn plain(&self) -> Option<BorrowedFd<'_>> {
+        self.tls.is_none().then(|| self.socket.as_fd())
+    }
+
+    /// Whether the other side does not use TLS, although this port requires it.
+    pub const fn is_plain_on_tls(&self) -> bool {
+        self.plain_on_tls
+    }
+
+    /// The names in the other side's certificate. They are returned only once, as soon as they are
+    /// known.
+    pub fn take_names(&mut self) -> Vec<String> {
+        match &self.tls {
+            Some(tls) if !self.introduced && !tls.is_handshaking() => {
+                self.introduced = true;
+                let common = tls.peer_common_name().map(|name| format!("{COMMON_NAME}{name}"));
+                tls.peer_names().into_iter().chain(common).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// Whether bytes must be read for TLS itself to continue, even if the connection wants none.
+    pub fn is_handshaking(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
+    }
+
+    /// Whether the handshake takes too long.
+    pub fn is_late(&self, now: Nanos) -> bool {
+        now.since(self.opened_at) > TLS_HANDSHAKE_NS && self.is_handshaking()
+    }
+
+    /// Whether accepted bytes are still unsent. Call [`Transport::push`] at the next edge.
+    pub fn is_unsent(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_unsent())
+    }
+
+    /// Whether the socket has taken TLS bytes since the last call.
+    pub fn take_progress(&mut self) -> bool {
+        self.tls.as_mut().is_some_and(|tls| tls.take_progress())
+    }
+
+    /// What the last read cost beyond the bytes that it brought, measured in bytes.
+    pub fn cost(&self) -> usize {
+        self.tls.as_ref().map_or(0, |tls| tls.cost())
+    }
+
+    /// Sends as many of the accepted bytes as the socket takes.
+    pub fn push(&mut self) -> io::Result<()> {
+        match self.flush() {
+            Err(e) if e.kind() != ErrorKind::WouldBlock => Err(e),
+            _ => Ok(()),
+        }
+    }
+
+    /// Closes the sending side, after TLS's `close_notify`. Returns false if the socket would
+    /// block. The caller then tries again at the next edge, once [`Transport::is_unsent`] is false.
+    pub fn shutdown(&mut self) -> io::Result<bool> {
+        if let Some(tls) = &mut self.tls {
+            match tls.close(&mut self.socket) {
+                Err(e) if e.kind() == ErrorKind::WouldBlock => return Ok(false),
+                said => said?,
+            }
+        }
+        self.socket.shutdown(Shutdown::Write).map(|()| true)
+    }
+
+    /// Interprets the result of a read into `room` bytes, for a socket that mio reports by edges.
+    /// Sets `readable` to whether more may follow without another edge. `read_closed` is true if
+    /// the other side has closed its sending side. Returns `None` if no bytes are available now.
+    pub fn note_read(
+        &self,
+        readable: &mut bool,
+        read_closed: bool,
+        read: io::Result<usize>,
+        room: usize,
+    ) -> io::Result<Option<usize>> {
+        match read {
+            Ok(n) => {
+                // A short read has emptied the socket, so the next byte brings the next edge. The
+                // end of the stream brings no further edge, though. TLS knows whether it has
+                // buffered bytes.
+                let more = match &self.tls {
+                    None => n == room,
+                    Some(tls) => tls.may_have_more(),
+                };
+                *readable = n > 0 && (more || read_closed);
+                Ok(Some(n))
+            }
+            // There may be more: a signal came, or TLS has done enough for one turn.
+            Err(e) if e.kind() == ErrorKind::Interrupted => Ok(None),
+            Err(e) => {
+                *readable = false;
+                if e.kind() == ErrorKind::WouldBlock { Ok(None) } else { Err(e) }
+            }
+        }
+    }
+}
+
+impl Read for Transport {
+    fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
+        if self.awaits_first_byte {
+            let mut first = [0];
+            if self.socket.peek(&mut first)? > 0 && first[0] != TLS_HANDSHAKE {
+                self.tls = None;
+                self.plain_on_tls = true;
+            }
+            self.awaits_first_byte = false;
+        }
+        let read = match &mut self.tls {
+            None => self.socket.read(out),
+            Some(tls) => tls.read(&mut self.socket, out),
+        };
+        if self.place.is_some() && !self.is_handshaking() {
+            self.place = None;
+        }
+        read
+    }
+}
+
+impl Write for Transport {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match &mut self.tls {
+            None => self.socket.write(bytes),
+            Some(tls) => tls.write(&mut self.socket, &[IoSlice::new(bytes)]),
+        }
+    }
+
+    fn write_vectored(&mut self, bytes: &[IoSlice<'_>]) -> io::Result<usize> {
+        match &mut self.tls {
+            None => self.socket.write_vectored(bytes),
+            Some(tls) => tls.write(&mut self.socket, bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        match &mut self.tls {
+            None => Ok(()),
+            Some(tls) => tls.flush(&mut self.socket),
+        }
+    }
+}
+
+impl Source for Transport {
+    fn register(&mut self, to: &Registry, token: Token, interests: Interest) -> io::Result<()> {
+        self.socket.register(to, token, interests)
+    }
+
+    fn reregister(&mut self, to: &Registry, token: Token, interests: Interest) -> io::Result<()> {
+        self.socket.reregister(to, token, interests)
+    }
+
+    fn deregister(&mut self, from: &Registry) -> io::Result<()> {
+        self.socket.deregister(from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pitfall_54_an_edge_is_read_until_nothing_is_left_and_one_for_nothing_is_harmless() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (socket, _) = listener.accept().unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let mut transport = Transport::accepted(Nanos::ZERO, TcpStream::from_std(socket), None);
+        let read = |transport: &mut Transport| {
+            let mut readable = true;
+            let read = transport.read(&mut [0; 4]);
+            let n = transport.note_read(&mut readable, false, read, 4).unwrap();
+            (n, readable)
+        };
+        assert_eq!(read(&mut transport), (None, false), "an edge for nothing");
+        client.write_all(b"sixteen and more").unwrap();
+        while transport.socket().peek(&mut [0; 99]).unwrap_or(0) < 16 {
+            std::thread::yield_now();
+        }
+        for _ in 0..4 {
+            assert_eq!(read(&mut transport), (Some(4), true), "no other edge would come");
+        }
+        assert_eq!(read(&mut transport), (None, false));
+        client.write_all(b"few").unwrap();
+        while transport.socket().peek(&mut [0; 99]).is_err() {
+            std::thread::yield_now();
+        }
+        assert_eq!(read(&mut transport), (Some(3), false), "the next byte brings an edge");
+    }
+}

@@ -1,0 +1,8 @@
+//! What operators see of a running server: the log, metrics, pages, and the flight recorder.
+
+pub mod counters;
+pub mod http;
+pub mod logging;
+pub mod metrics;
+pub mod recorder;
+pub mod rounds;

@@ -1,0 +1,792 @@
+//! Connections with the other nodes: dialed ones, accepted ones, and the messages on them.
+//!
+//! ```text
+//!  Action::Send ─▶ the link to that replica, on its lane ─▶ one vectored write a turn
+//!                      └─ no link is up: dropped and counted (Raft tolerates loss)
+//!  readable sockets, within a budget ─▶ frames ─▶ Event::{Peer, Begin, PeerUp, PeerUnreachable}
+//! ```
+//!
+//! Every node dials every other member, and every node that has dialed it (so that a node that
+//! waits to be added can answer). It *sends* on the connections that it dialed and *receives* on
+//! those that it accepted. There are two lanes to each peer: `raft` always, `bulk` for pieces of
+//! snapshots while there are any, so that a heartbeat never waits for them.
+//!
+//! | File | Content |
+//! |---|---|
+//! | `dialing` | Which nodes to dial, when, and at which address; the reply to HELLO |
+//! | `deaths` | Detects that the process of a peer has died |
+//! | `names` | Name resolution, members first |
+//! | `accepting` | The listener, and the checks of HELLO |
+//! | `places` | The limits on connections and memory, for members and for other nodes |
+//! | `claims` | Why a node calls: to reach a member, or to add one |
+//! | `clusters` | Keeps the nodes of different clusters apart |
+//! | `reports` | The frames for the page |
+//! | `backoff`, `quiet` | The delay before a retry; the suppression of repeated log lines |
+//!
+//! # Invariants
+//! - A message is sent only on a link whose handshake named the exact replica that it is addressed
+//!   to (pitfall 31). The node must also know the link ([`Peers::activate`]), so that its first
+//!   messages for a new link are sent first.
+//! - The end of a link that was up is reported to the node once.
+//! - Nodes of different clusters exchange no messages, even if the clusters have the same name
+//!   (`clusters`). A node that joins a cluster announces this on each link before it sends anything
+//!   else ([`Peers::belongs`]).
+//! - Each message carries the last time at which its socket was empty, because it arrived after
+//!   that time. Messages that waited while the process was paused are dropped
+//!   ([`Peers::stood_still`]), so that they do not make an old state look fresh.
+//! - Bounded: connections, bytes of unsent frames, bytes read in one turn; see
+//!   [`beachdb_base::limits`]. Nothing here blocks: names are resolved in a lane of their own,
+//!   sockets never wait.
+//! - Tokens are never reused while the process lives (four billion connections), so a late event
+//!   never reaches another connection.
+//!
+//! This module does not interpret Raft's messages, and does not decide the membership.
+
+/// Logs a line, with the arguments of `format!`, unless the same line was logged recently. The log
+/// limits the lines of each call in the source. This is therefore a macro, so that a frequent line
+/// does not hide the others.
+macro_rules! log_once {
+    ($level:ident, $peers:expr, $now:expr, $($line:tt)+) => {
+        if let Some(line) = $peers.quiet.filter($now, &format!($($line)+)) {
+            log::$level!("{line}");
+        }
+    };
+}
+
+mod accepting;
+mod backoff;
+mod claims;
+mod clusters;
+mod deaths;
+mod dialing;
+mod link;
+mod names;
+mod places;
+mod quiet;
+mod reports;
+mod status;
+
+pub use claims::LISTEN_NS;
+
+use crate::clients::client::{EVENTS, ShortReads};
+use crate::net::listeners::Listeners;
+use crate::net::tls_config::PeerTls;
+use crate::net::transport::Transport;
+use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
+use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_env::{Jobs, Random};
+use beachdb_node::{Event, NodeState, PeerFacts, wire};
+use beachdb_proto::peer::{Lane, PeerFrame, PeerPong, ReportFrame};
+use beachdb_raft::Message;
+use beachdb_raft::message::{Append, Body};
+use dialing::{Dial, Introduction, Peer, Purpose};
+use mio::{Registry, Token};
+use names::Names;
+use quiet::Quiet;
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+/// Most bytes read from peers in one iteration of the event loop before the clients' turn.
+pub(crate) const PEER_TURN_BYTES: usize = 4 << 20;
+
+/// The listener's token.
+pub const LISTEN: usize = 3;
+/// Tokens of connections: from here to 2^32, where the clients' begin.
+const FIRST: usize = 1 << 16;
+const END: usize = 1 << 32;
+
+/// The identity that this node sends in handshakes.
+#[derive(Clone, Debug)]
+pub struct Me {
+    /// The node id and the incarnation.
+    pub replica: ReplicaId,
+    /// The cluster's name.
+    pub cluster: String,
+    /// The cluster that it belongs to.
+    pub cluster_uid: ClusterUid,
+    /// Where peers reach it.
+    pub peer_address: String,
+    /// Where clients reach it.
+    pub client_address: String,
+    /// As in [`PeerFacts`].
+    pub features: u64,
+}
+
+/// The state of the node that handshakes and dialing need.
+pub trait Standing {
+    /// Whether this node is blank: it has not voted, nor acknowledged an entry.
+    fn is_blank(&self) -> bool;
+    /// A checksum of the initial members while the node is blank and about to form a cluster.
+    /// Otherwise it is 0.
+    fn list(&self) -> u32;
+    /// The incarnation of a node in the membership, or 0 if it is not a member.
+    fn known(&self, node: NodeId) -> u64;
+    /// Whether it knows any members.
+    fn has_members(&self) -> bool;
+    /// Calls `visit` with each node that this one should reach, and with its known address.
+    fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str));
+    /// The node's relation to its cluster.
+    fn state(&self) -> NodeState {
+        NodeState::Serving
+    }
+    /// Whether a call to this node at this address is a claim.
+    fn claims(&self, _node: NodeId, _address: &str) -> bool {
+        false
+    }
+}
+
+/// An event that the loop passes to the node.
+pub enum Happened {
+    /// A link is up. The loop must [`Peers::activate`] it before it informs the node.
+    Up {
+        /// The token of the link.
+        token: usize,
+        /// The peer's description of itself.
+        facts: PeerFacts,
+    },
+    /// The process of this peer has died.
+    Died(ReplicaId),
+    /// A cluster has called this node as one of its members.
+    Claimed { member: NodeId, by: ClusterUid },
+    /// A leader wants to add this node under another number.
+    Offered(NodeId),
+    /// All other events, as the node receives them.
+    Event(Event<'static>),
+}
+
+/// A connection.
+struct Socket {
+    stream: Transport,
+    link: PeerLink,
+    kind: Kind,
+    readable: bool,
+    short_reads: ShortReads,
+    queued: bool,
+    dirty: bool,
+    /// The last time at which a read emptied the socket. All later input arrived after this time.
+    drained_at: Nanos,
+}
+
+enum Kind {
+    /// This node dialed. `connected` is true after the TCP handshake. `sent_uid` is the cluster uid
+    /// that this node last sent on the link.
+    Dialed { purpose: Purpose, connected: bool, sent_uid: ClusterUid },
+    /// The peer dialed from this address. `from` is known after its HELLO.
+    Accepted { address: SocketAddr, from: Option<Dialer> },
+}
+
+/// A node that has dialed this one.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Dialer {
+    replica: ReplicaId,
+    lane: Lane,
+    /// Its advertised peer address.
+    peer_address: String,
+    /// The cluster uid that it sent last.
+    cluster: ClusterUid,
+    /// Whether it was blank when it dialed.
+    blank: bool,
+}
+
+/// Counts since the start of the process.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    sent: u64,
+    received: u64,
+    bytes_out: u64,
+    bytes_in: u64,
+    dropped_no_link: u64,
+    dropped_full: u64,
+    dials: u64,
+    dials_failed: u64,
+    accepted: u64,
+    refused: u64,
+}
+
+/// All links of a node, with the listener of the peer port and the state of dialing.
+pub struct Peers {
+    me: Me,
+    has_derived_number: bool,
+    /// `None` if nodes do not use TLS.
+    tls: Option<PeerTls>,
+    /// Whether this node has promised nothing yet, as of this turn.
+    blank: bool,
+    /// [`Standing::list`], as of this turn.
+    list: u32,
+    registry: Registry,
+    jobs: Arc<dyn Jobs>,
+    random: Box<dyn Random>,
+    listener: Option<Listeners>,
+    accept_ready: bool,
+    accept_at: Option<Nanos>,
+    sockets: BTreeMap<usize, Socket>,
+    next_token: usize,
+    peers: BTreeMap<NodeId, Peer>,
+    /// `--initial-cluster`, as this process was started.
+    list_of_start: BTreeMap<NodeId, String>,
+    /// Whether the node has not found its cluster since it started, as of this turn.
+    is_searching: bool,
+    introductions: BTreeMap<u64, Introduction>,
+    introduced: u64,
+    names: Names,
+    ready: VecDeque<usize>,
+    dirty: Vec<usize>,
+    received: Vec<Received>,
+    happened: Vec<Happened>,
+    /// By sender, and by whether the frame is a request.
+    reports: BTreeMap<(NodeId, bool), ReportFrame>,
+    quiet: Quiet,
+    counts: Counts,
+}
+
+impl Peers {
+    /// Starts without links. `listener` must be registered under [`LISTEN`].
+    pub fn new(
+        me: Me,
+        listener: Listeners,
+        registry: Registry,
+        jobs: Arc<dyn Jobs>,
+        random: Box<dyn Random>,
+    ) -> Self {
+        Self {
+            me,
+            has_derived_number: false,
+            tls: None,
+            blank: false,
+            list: 0,
+            registry,
+            jobs,
+            random,
+            listener: Some(listener),
+            accept_ready: true,
+            accept_at: None,
+            sockets: BTreeMap::new(),
+            next_token: FIRST,
+            peers: BTreeMap::new(),
+            list_of_start: BTreeMap::new(),
+            is_searching: false,
+            introductions: BTreeMap::new(),
+            introduced: 0,
+            names: Names::default(),
+            ready: VecDeque::new(),
+            dirty: Vec::new(),
+            received: Vec::new(),
+            happened: Vec::new(),
+            reports: BTreeMap::new(),
+            quiet: Quiet::default(),
+            counts: Counts::default(),
+        }
+    }
+
+    /// Sets the certificates for new connections. `None` turns TLS off.
+    pub fn set_tls(&mut self, tls: Option<PeerTls>) {
+        self.tls = tls;
+    }
+
+    /// Sets further addresses at which members are dialed if they do not answer at their address in
+    /// the membership.
+    pub fn set_list(&mut self, list: BTreeMap<NodeId, String>) {
+        self.list_of_start = list;
+    }
+
+    /// Whether a token is one of ours.
+    pub const fn owns(token: usize) -> bool {
+        token == LISTEN || (token >= FIRST && token < END)
+    }
+
+    /// Something happened at one of our tokens.
+    pub fn on_event(&mut self, now: Nanos, event: &mio::event::Event) {
+        let token = event.token().0;
+        if token == LISTEN {
+            self.accept_ready = true;
+            return;
+        }
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        if matches!(socket.kind, Kind::Dialed { connected: false, .. }) {
+            return self.check_connected(now, token);
+        }
+        if event.is_writable() && (socket.link.unsent() > 0 || socket.stream.is_unsent()) {
+            self.mark_dirty(token);
+        }
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        if socket.short_reads.note(event) {
+            socket.readable = true;
+            if !socket.queued {
+                socket.queued = true;
+                self.ready.push_back(token);
+            }
+        }
+    }
+
+    /// Accepts, dials, and reads within a budget, before the clients are served. The resulting
+    /// events are appended to `happened`.
+    pub fn turn(
+        &mut self,
+        now: Nanos,
+        standing: &dyn Standing,
+        scratch: &mut [u8],
+        happened: &mut Vec<Happened>,
+    ) {
+        self.blank = standing.is_blank();
+        self.list = standing.list();
+        self.is_searching = standing.state() == NodeState::Replaying;
+        self.follow(now, standing);
+        self.accept(now);
+        self.tick(now);
+        self.read_all(now, standing, scratch);
+        happened.append(&mut self.happened);
+    }
+
+    /// The process or the machine was paused. Messages that the peers sent meanwhile wait in the
+    /// sockets on both sides, and look as if they arrived now. So the peers must dial again:
+    /// messages on the new connections are new.
+    pub fn stood_still(&mut self, now: Nanos) {
+        let is_raft = |socket: &Socket| {
+            matches!(
+                socket.kind,
+                Kind::Accepted { from: Some(Dialer { lane: Lane::Raft, .. }), .. }
+            )
+        };
+        let tokens: Vec<usize> =
+            self.sockets.iter().filter(|(_, s)| is_raft(s)).map(|(token, _)| *token).collect();
+        if !tokens.is_empty() {
+            log_once!(
+                info,
+                self,
+                now,
+                "peers: this process was paused, dropping messages that arrived meanwhile"
+            );
+        }
+        for token in tokens {
+            self.close(now, token, "this process was paused");
+        }
+    }
+
+    /// When [`Peers::turn`] must be called next. The time may be in the past.
+    pub fn next_wakeup(&self) -> Option<Nanos> {
+        let more = !self.ready.is_empty()
+            || !self.happened.is_empty()
+            || (self.accept_ready && self.accept_at.is_none() && self.listener.is_some());
+        let links = self.sockets.values().map(|socket| socket.link.next_deadline());
+        let times = [more.then_some(Nanos::ZERO), self.accept_at, self.next_dial()];
+        times.into_iter().flatten().chain(links).min().filter(|at| *at != Nanos::MAX)
+    }
+
+    fn tick(&mut self, now: Nanos) {
+        let due: Vec<usize> = self
+            .sockets
+            .iter()
+            .filter(|(_, socket)| socket.link.next_deadline() <= now)
+            .map(|(token, _)| *token)
+            .collect();
+        for token in due {
+            let Some(socket) = self.sockets.get_mut(&token) else { continue };
+            match socket.link.tick(now) {
+                Ok(()) => self.mark_dirty(token),
+                Err(_) if matches!(socket.kind, Kind::Dialed { connected: false, .. }) => {
+                    self.close(now, token, "connect: the host does not answer");
+                }
+                Err(why) => self.close(now, token, &why.to_string()),
+            }
+        }
+        self.dial_all(now);
+    }
+
+    /// Reads the connections in rotation, until they are empty or the budget is used up.
+    fn read_all(&mut self, now: Nanos, standing: &dyn Standing, scratch: &mut [u8]) {
+        let mut left = PEER_TURN_BYTES;
+        while left > 0
+            && let Some(token) = self.ready.pop_front()
+        {
+            left = left.saturating_sub(self.read(now, token, standing, scratch));
+        }
+    }
+
+    /// Reads one connection once, and returns the cost in bytes.
+    fn read(
+        &mut self,
+        now: Nanos,
+        token: usize,
+        standing: &dyn Standing,
+        scratch: &mut [u8],
+    ) -> usize {
+        let cluster_uid = self.me.cluster_uid;
+        let Some(socket) = self.sockets.get_mut(&token) else { return 0 };
+        socket.queued = false;
+        if let Kind::Accepted { from: Some(from), .. } = &socket.kind {
+            let blank = self.blank;
+            let known = standing.known(from.replica.node);
+            socket.link.set_pong(PeerPong { blank, known, cluster_uid });
+        }
+        let read = socket.read(scratch);
+        let cost = socket.stream.cost();
+        let mut received = std::mem::take(&mut self.received);
+        let (total, broken) = match &read {
+            Ok(Some(n)) if *n > 0 && socket.stream.is_plain_on_tls() => {
+                (*n, Some(socket.link.ask_for_tls(now, scratch[0])))
+            }
+            Ok(Some(n)) if *n > 0 => {
+                (*n, socket.link.receive(now, &scratch[..*n], &mut received).err())
+            }
+            _ => (0, None),
+        };
+        if socket.readable {
+            socket.queued = true;
+            self.ready.push_back(token);
+        }
+        self.counts.bytes_in += total as u64;
+        for received in received.drain(..) {
+            self.on_received(now, token, received, standing);
+        }
+        self.received = received;
+        if let Some(socket) = self.sockets.get_mut(&token).filter(|socket| !socket.readable) {
+            socket.drained_at = now;
+        }
+        if let Some(why) = broken {
+            self.broken(now, token, &why);
+        }
+        self.check_input(now, token, standing);
+        match read {
+            // The peer has closed its sending side, and may still read the reply.
+            Ok(Some(0)) if self.is_closing(token) => self.mark_dirty(token),
+            Ok(Some(0)) => self.close(now, token, "the other side closed the connection"),
+            Err(e) => {
+                if e.kind() == io::ErrorKind::InvalidData {
+                    self.turned_away(now, token, &e);
+                }
+                self.close(now, token, &e.to_string());
+            }
+            Ok(_) => self.mark_dirty(token),
+        }
+        total.max(cost)
+    }
+
+    fn on_received(
+        &mut self,
+        now: Nanos,
+        token: usize,
+        received: Received,
+        standing: &dyn Standing,
+    ) {
+        let Some(socket) = self.sockets.get(&token) else { return };
+        match (received, &socket.kind) {
+            (Received::Hello(hello), _) if socket.link.awaits_answer() => {
+                self.judge(now, token, hello, standing);
+            }
+            (Received::Welcome(welcome), Kind::Dialed { purpose, .. }) => {
+                let purpose = *purpose;
+                self.welcomed(now, token, purpose, welcome);
+            }
+            (Received::Pong(pong), Kind::Dialed { purpose, .. }) => {
+                // On the other lane, a ping waits behind the pieces of a snapshot.
+                if let Purpose::Lane(node, Lane::Raft) = purpose
+                    && let Some((peer, ns)) =
+                        self.peers.get_mut(node).zip(socket.link.round_trip_ns())
+                {
+                    peer.round_trips.record(ns);
+                }
+                self.refreshed(now, token, pong);
+            }
+            (Received::Cluster(cluster), Kind::Accepted { .. }) => {
+                self.sender_belongs(now, token, cluster);
+            }
+            (Received::Begin(cluster, members), Kind::Accepted { from: Some(from), .. }) => {
+                let from = from.replica;
+                if self.sender_belongs(now, token, cluster) {
+                    self.happened.push(Happened::Event(Event::Begin { from, cluster, members }));
+                }
+            }
+            (Received::Message(term, message), Kind::Accepted { from: Some(from), .. }) => {
+                self.counts.received += 1;
+                let message = wire::from_wire(from.replica, self.me.replica, term, message);
+                let cluster = from.cluster;
+                let after = socket.drained_at;
+                self.happened.push(Happened::Event(Event::Peer { message, cluster, after }));
+            }
+            (Received::Part, Kind::Accepted { from: Some(from), .. })
+                if from.lane == Lane::Raft =>
+            {
+                self.happened.push(Happened::Event(Event::PartArrived(from.replica)));
+            }
+            // A member that has lost its data has another incarnation, and knows no members.
+            (Received::Report(frame), Kind::Accepted { from: Some(from), .. })
+                if standing.known(from.replica.node) != 0 || !standing.has_members() =>
+            {
+                self.reports.insert((from.replica.node, frame.is_request()), frame);
+            }
+            (Received::Part | Received::Report(_), _) => {}
+            // The link takes each of these only after the handshake that decides it.
+            _ => log::debug!("peers: dropped an unexpected message connection={token}"),
+        }
+    }
+
+    /// The dialing side has failed to prove that it is a node.
+    fn turned_away(&mut self, now: Nanos, token: usize, why: &io::Error) {
+        if let Some(Kind::Accepted { address, .. }) = self.sockets.get(&token).map(|s| &s.kind) {
+            self.counts.refused += 1;
+            let from = address.ip();
+            let reason = why.to_string();
+            log_once!(warn, self, now, "peers: TLS handshake failed from={from} reason={reason:?}");
+        }
+    }
+
+    /// Ends a link that has received an invalid frame or a refusal.
+    fn broken(&mut self, now: Nanos, token: usize, why: &Broken) {
+        let Some(socket) = self.sockets.get(&token) else { return };
+        match &socket.kind {
+            Kind::Dialed { .. } => self.close(now, token, &why.to_string()),
+            Kind::Accepted { address, from } => {
+                let unknown = || "unknown".to_owned();
+                let node = from.as_ref().map_or_else(unknown, |from| from.replica.to_string());
+                let from = address.ip();
+                let reason = why.to_string();
+                log_once!(
+                    warn,
+                    self,
+                    now,
+                    "peers: disconnected node={node} from={from} reason={reason:?}"
+                );
+                self.counts.refused += 1;
+                self.forget_sender(token);
+                self.mark_dirty(token);
+            }
+        }
+    }
+
+    fn is_closing(&self, token: usize) -> bool {
+        self.sockets.get(&token).is_some_and(|socket| socket.link.is_closing())
+    }
+
+    fn mark_dirty(&mut self, token: usize) {
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        let open = !matches!(socket.kind, Kind::Dialed { connected: false, .. });
+        let unsent = socket.link.unsent() > 0 || socket.stream.is_unsent();
+        if open && !socket.dirty && (unsent || socket.link.is_over()) {
+            socket.dirty = true;
+            self.dirty.push(token);
+        }
+    }
+
+    /// Registers a connection.
+    fn insert(
+        &mut self,
+        now: Nanos,
+        mut stream: Transport,
+        link: PeerLink,
+        kind: Kind,
+    ) -> io::Result<usize> {
+        while self.sockets.contains_key(&self.next_token) {
+            self.next_token = if self.next_token + 1 < END { self.next_token + 1 } else { FIRST };
+        }
+        let token = self.next_token;
+        self.next_token = if token + 1 < END { token + 1 } else { FIRST };
+        self.registry.register(&mut stream, Token(token), EVENTS)?;
+        let readable = matches!(kind, Kind::Accepted { .. });
+        let socket = Socket {
+            stream,
+            link,
+            kind,
+            readable,
+            short_reads: ShortReads::default(),
+            queued: readable,
+            dirty: false,
+            drained_at: now,
+        };
+        self.sockets.insert(token, socket);
+        if readable {
+            self.ready.push_back(token);
+        }
+        Ok(token)
+    }
+
+    /// Ends a connection.
+    fn close(&mut self, now: Nanos, token: usize, why: &str) {
+        self.forget_sender(token);
+        let Some(mut socket) = self.sockets.remove(&token) else { return };
+        if let Err(e) = socket.stream.shutdown() {
+            log::trace!(
+                "peers: cannot shut down a connection connection={token} error={:?}",
+                e.to_string()
+            );
+        }
+        if let Err(e) = self.registry.deregister(&mut socket.stream) {
+            log_failed(token, &e);
+        }
+        match socket.kind {
+            Kind::Dialed { purpose, .. } => {
+                let lived = if socket.link.is_up() { now.since(socket.link.since()) } else { 0 };
+                if self.is_current(purpose, token) {
+                    self.dial_ended(now, purpose, why, lived);
+                }
+            }
+            Kind::Accepted { address, .. } => {
+                log::debug!("peers: a connection to this node ended from={address} reason={why:?}");
+            }
+        }
+        if self.accept_at.is_some() {
+            self.accept_at = Some(now);
+        }
+    }
+
+    /// Allows messages on a link, just before the node learns of it. Returns false if the link has
+    /// ended in the meantime.
+    pub fn activate(&mut self, now: Nanos, token: usize, replica: ReplicaId) -> bool {
+        let Some(slot) = self.slot_of(token) else { return false };
+        slot.replica = Some(replica);
+        let held = std::mem::take(&mut slot.held);
+        if !self.send_cluster(now, token) {
+            return false;
+        }
+        for message in held {
+            self.send(now, &message);
+        }
+        true
+    }
+
+    /// Queues a message if a link to its exact replica is up.
+    pub fn send(&mut self, now: Nanos, message: &Message) {
+        let lane = lane_of(message);
+        let slot = self.peers.get_mut(&message.to.node).map(|peer| peer.slot_mut(lane));
+        let Some(slot) = slot else {
+            self.counts.dropped_no_link += 1;
+            return;
+        };
+        slot.used_at = now;
+        let Dial::Open(token) = slot.dial else {
+            if lane == Lane::Raft || !slot.hold(message) {
+                slot.dropped_no_link += 1;
+                self.counts.dropped_no_link += 1;
+            }
+            return;
+        };
+        if slot.replica != Some(message.to) {
+            if lane == Lane::Raft || slot.replica.is_some() || !slot.hold(message) {
+                slot.dropped_no_link += 1;
+                self.counts.dropped_no_link += 1;
+            }
+            return;
+        }
+        let (class, weight) = class_of(message);
+        self.send_frame(now, token, class, weight, &wire::to_wire(message));
+    }
+
+    /// Sends the initial members to a blank replica.
+    pub fn begin(&mut self, now: Nanos, to: ReplicaId, cluster: ClusterUid, members: Membership) {
+        let slot = self.peers.get_mut(&to.node).map(|peer| peer.slot_mut(Lane::Raft));
+        match slot.filter(|slot| slot.replica == Some(to)).map(|slot| slot.dial) {
+            Some(Dial::Open(token)) => {
+                let weight = beachdb_base::limits::MAX_MEMBERSHIP_BYTES;
+                let frame = PeerFrame::Begin(cluster, members);
+                self.send_frame(now, token, Class::Urgent, weight, &frame);
+            }
+            _ => log::debug!(
+                "peers: cannot send the initial members yet, there is no connection to={to}"
+            ),
+        }
+    }
+
+    fn send_frame(
+        &mut self,
+        now: Nanos,
+        token: usize,
+        class: Class,
+        weight: usize,
+        frame: &PeerFrame,
+    ) {
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        let sent = socket.link.send(now, class, weight, frame);
+        self.mark_dirty(token);
+        let Some(slot) = self.slot_of(token) else { return };
+        match sent {
+            Ok(()) => {
+                slot.sent += 1;
+                self.counts.sent += 1;
+            }
+            Err(why) => {
+                slot.dropped += 1;
+                self.counts.dropped_full += 1;
+                if why == NotTaken::TooLarge {
+                    let opcode = frame.opcode();
+                    log_once!(
+                        warn,
+                        self,
+                        now,
+                        "peers: dropped a message that exceeds the size of a frame opcode={opcode:#04x}"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Sends the unsent frames, with one write for each connection.
+    pub fn flush(&mut self, now: Nanos) {
+        let mut dirty = std::mem::take(&mut self.dirty);
+        for token in dirty.drain(..) {
+            let Some(socket) = self.sockets.get_mut(&token) else { continue };
+            socket.dirty = false;
+            let wrote = socket.link.write_to(now, &mut socket.stream);
+            match wrote.and_then(|n| socket.stream.push().map(|()| n)) {
+                // When it would block, the next writable edge makes it dirty again.
+                Ok(n) => {
+                    self.counts.bytes_out += n as u64;
+                    if socket.link.is_over()
+                        && !socket.stream.is_unsent()
+                        && let Err(e) = socket.stream.shutdown()
+                    {
+                        log_failed(token, &e);
+                    }
+                }
+                Err(e) => self.close(now, token, &e.to_string()),
+            }
+        }
+        if self.dirty.is_empty() {
+            self.dirty = dirty;
+        }
+    }
+}
+
+impl Socket {
+    /// One read. `None`: nothing there now.
+    fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<usize>> {
+        self.short_reads.read(&mut self.stream, &mut self.readable, scratch)
+    }
+}
+
+/// Logs the error of a connection that is ending.
+fn log_failed(token: usize, error: &io::Error) {
+    log::debug!("peers: a connection failed connection={token} error={:?}", error.to_string());
+}
+
+const fn lane_of(message: &Message) -> Lane {
+    match message.body {
+        Body::Snapshot(_) => Lane::Bulk,
+        _ => Lane::Raft,
+    }
+}
+
+/// The priority of a message, and its approximate size.
+fn class_of(message: &Message) -> (Class, usize) {
+    match &message.body {
+        Body::Append(Append { entries, .. }) if !entries.is_empty() => {
+            let bytes: usize = entries.iter().map(|entry| entry.payload.len() + 32).sum();
+            (Class::Normal, 128 + bytes)
+        }
+        Body::Snapshot(chunk) => {
+            let meta = chunk.meta.as_ref().map_or(0, |meta| meta.body.len());
+            (Class::Normal, 1_024 + meta + chunk.data.len())
+        }
+        // A proposal without batches has the same class, because a query about a proposal must not
+        // overtake it.
+        Body::Propose(proposal) => {
+            let bytes: usize = proposal.batches.iter().map(|batch| batch.len() + 16).sum();
+            (Class::Normal, 128 + bytes)
+        }
+        Body::ProposeReply(reply) => {
+            let bytes: usize = reply.refusals.iter().map(|r| r.message.len() + 24).sum();
+            (Class::Urgent, 128 + bytes)
+        }
+        _ => (Class::Urgent, 128),
+    }
+}

@@ -1,0 +1,88 @@
+//! [`Budget`]: the memory and log space of the process, and each region's equal share of them.
+//!
+//! The shares of memory change whenever a region starts or ends. A log keeps the segment size that
+//! it started with.
+
+use crate::settings::config::{Config, settings};
+use beachdb_base::limits::{
+    MAX_GROUP_BYTES, MAX_HOSTED_REGIONS, MAX_REQUEST_MEMORY_BYTES, MIN_REQUEST_MEMORY_BYTES,
+    RequestMemory,
+};
+use beachdb_base::units::show_bytes;
+use beachdb_node::Tuning;
+
+/// One region's share of the configured memory and log space.
+#[derive(Clone, Copy)]
+pub(crate) struct Budget<'a> {
+    config: &'a Config,
+    regions: u64,
+}
+
+impl<'a> Budget<'a> {
+    /// For a process with this many regions.
+    pub fn new(config: &'a Config, regions: usize) -> Self {
+        Self { config, regions: regions.max(1) as u64 }
+    }
+
+    /// The settings of one region that can change at run time.
+    pub fn tuning(self) -> Tuning {
+        let idle_timeout = self.config.get(&settings::IDLE_TIMEOUT);
+        let rate = self.config.get(&settings::SNAPSHOT_RATE);
+        Tuning {
+            // Regions rarely send snapshots at the same time, so each may use the whole rate.
+            snapshot_rate: Some(rate).filter(|rate| *rate > 0),
+            idle_timeout_ms: u32::try_from(idle_timeout.as_millis()).unwrap_or(u32::MAX),
+            cache_bytes: self.config.get(&settings::CACHE) / self.regions,
+            history_ns: crate::nanos(self.config.get(&settings::HISTORY)),
+            memtable_bytes: usize::try_from(self.memtable_bytes()).unwrap_or(usize::MAX),
+            request_memory: self.request_memory(),
+            reserve_bytes: self.reserve_bytes(),
+        }
+    }
+
+    pub fn request_memory(self) -> RequestMemory {
+        let share = self.config.get(&settings::REQUEST_MEMORY) / self.regions;
+        RequestMemory::of(share.clamp(MIN_REQUEST_MEMORY_BYTES, MAX_REQUEST_MEMORY_BYTES))
+    }
+
+    fn memtable_bytes(self) -> u64 {
+        (self.config.get(&settings::MEMTABLE_SIZE) / self.regions).max(settings::MIN_MEMTABLE_BYTES)
+    }
+
+    pub fn segment_bytes(self) -> u64 {
+        let whole = self.config.get(&settings::SEGMENT_SIZE);
+        match self.regions {
+            1 => whole,
+            // In whole MiB.
+            regions => ((whole / regions) >> 20 << 20).max(settings::MIN_SEGMENT_BYTES),
+        }
+    }
+
+    /// The free space that a restart of all regions may need. Each region needs room for a
+    /// memtable, and for either a segment or the largest group and its sstable.
+    fn reserve_bytes(self) -> u64 {
+        self.regions
+            * (self.segment_bytes().max(2 * MAX_GROUP_BYTES as u64) + self.memtable_bytes())
+    }
+
+    /// Why the process cannot take one more region.
+    pub fn no_room(self) -> Option<String> {
+        let regions = self.regions + 1;
+        if regions > MAX_HOSTED_REGIONS as u64 {
+            return Some(format!(
+                "it has {MAX_HOSTED_REGIONS} regions, which is the limit; move one to another node"
+            ));
+        }
+        let needs = [
+            (&settings::MEMTABLE_SIZE, settings::MIN_MEMTABLE_BYTES),
+            (&settings::REQUEST_MEMORY, MIN_REQUEST_MEMORY_BYTES),
+        ];
+        let (key, least) =
+            needs.into_iter().find(|(key, least)| self.config.get(key) < regions * least)?;
+        let name = key.setting.name;
+        let needed = show_bytes(regions * least);
+        Some(format!(
+            "{regions} regions need --{name} {needed} or more; raise it, and restart the node"
+        ))
+    }
+}

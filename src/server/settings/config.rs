@@ -1,0 +1,447 @@
+//! `beachd`'s settings: flag, environment, and config file name the same things.
+//!
+//! ```text
+//! --data-dir DIR   >   BEACHD_DATA_DIR=DIR   >   data-dir = "DIR" in the file   >   the default
+//! ```
+//!
+//! - `settings` has the table of all settings, with their defaults, ranges, and help. [`Values`]
+//!   holds the value of each setting.
+//! - [`Cli`] is the command line, with the environment as a fallback (clap reads both). [`Given`]
+//!   has its values and the config file, which can be read again. [`Config`] is the result:
+//!   complete, checked, with addresses resolved.
+//! - An unknown key in the file is an error that names the file and the line. So is a value of the
+//!   wrong form. All problems are reported together ([`Problems`]).
+//! - Everything refused here is wrong usage: exit code 2, before anything was opened or changed.
+//!
+//! This module never touches the data directory. It does not resolve the names of other nodes
+//! either, because `peers` resolves them for each attempt.
+
+mod addresses;
+pub(crate) mod exposure;
+mod form;
+mod given;
+pub(crate) mod settings;
+mod show;
+mod values;
+
+pub(crate) use addresses::Addresses;
+pub use given::{Given, Problem, Problems};
+pub use settings::manual;
+pub use show::{ShowArgs, ShowError, check_config, print_config};
+pub use values::{Origin, Shown, Values};
+
+use crate::net::tls_config::TlsFiles;
+use crate::offline::health::HealthArgs;
+use crate::offline::recover::RecoverArgs;
+use crate::offline::rejoin::RejoinArgs;
+use crate::offline::restore::{RestoreArgs, VerifyArgs};
+use addresses::Resolve;
+use beachdb_base::NodeId;
+use beachdb_base::limits;
+use beachdb_base::units::show_duration;
+use beachdb_env::os::path_parser;
+use beachdb_node::RestoreOptions;
+use form::{FromValue, Value};
+use settings::{
+    ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, INSECURE, Key,
+    LISTEN, LOG, PEER_LISTEN, PEER_TLS_NAME, REQUEST_MEMORY,
+};
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+/// File descriptors that are not connections: listeners, epoll, log segments, sstables.
+pub const RESERVED_DESCRIPTORS: u64 = 1_024;
+
+/// The hidden flag that marks a command line as a translation of etcd's flags.
+pub(crate) const TRANSLATED: &str = "translated-from-etcd";
+
+const EXAMPLES: &str = "\
+Examples:
+  beachd                                        a durable single-node database in ./beachd-data
+  beachd demo                                   three nodes to watch and to disturb in a browser
+  beachd --data-dir /var/lib/beachd --listen 0.0.0.0:7400 \\
+         --tls-cert server.pem --tls-key server.key --tls-client-ca ca.pem
+  beachd --listen 127.0.0.1:0 --http off        a port chosen by the system, printed in the `ready` line
+  BEACHD_MAX_CONNECTIONS=500 beachd --config /etc/beachd.toml
+
+A cluster of three nodes on three machines. All nodes need the same --initial-cluster. Use --insecure only in a private
+network; in other networks, use certificates:
+  beachd --node-id 1 --listen 10.0.0.1:7400 --peer-listen 10.0.0.1:7401 --insecure \\
+         --initial-cluster 1=10.0.0.1:7401,2=10.0.0.2:7401,3=10.0.0.3:7401
+A fourth node for a running cluster. If the cluster was created with --cluster-id, the new node needs the same name:
+  beachd --node-id 4 --listen 10.0.0.4:7400 --peer-listen 10.0.0.4:7401 --insecure --join
+  beachctl --endpoints 10.0.0.1:7400 member add 4=10.0.0.4:7401     the node receives the data
+  beachctl --endpoints 10.0.0.1:7400 member promote 4               the node becomes a voter
+
+In the config file, the settings have the same names without the leading dashes. Write one `name = value` per line:
+  data-dir = \"/var/lib/beachd\"
+  memtable-size = \"128MiB\"
+  idle-timeout = \"5m\"
+A flag overrides an environment variable (BEACHD_DATA_DIR, ...), and a variable overrides the config file.
+  beachd check-config --config /etc/beachd.toml     every problem in the file, with its line
+  beachd print-config --config /etc/beachd.toml     every setting, and where its value comes from
+
+SIGHUP reloads the config file. These settings change without a restart: log, max-connections, idle-timeout,
+frame-timeout, drain-timeout, snapshot-rate, cache, history, slow-log, p99-bound. The log lists the settings that
+have changed and those that need a restart.
+SIGUSR1 writes the node's last events to a file in the data directory, for beachctl trace show.
+
+Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
+
+/// The command line.
+#[derive(clap::Parser, Debug, Default)]
+#[command(
+    name = "beachd",
+    version = beachdb_version::TEXT,
+    about = "The BeachDB daemon: a durable key-value database over TCP",
+    after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
+    arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
+    args_conflicts_with_subcommands = true,
+    subcommands = [
+        <DemoArgs as clap::CommandFactory>::command(),
+        clap::Command::new("etcd").about("Run with etcd's flags, variables, and default ports; `beachd etcd --help` lists them"),
+    ]
+)]
+pub struct Cli {
+    /// Read settings from this TOML file
+    #[arg(long, env = "BEACHD_CONFIG", value_name = "FILE", value_parser = path_parser())]
+    pub config: Option<PathBuf>,
+    /// The settings.
+    #[command(flatten)]
+    pub settings: Values,
+    /// Something other than running the daemon.
+    #[command(subcommand)]
+    pub command: Option<Command>,
+}
+
+/// Run three nodes in a temporary directory, with a load, and with a page that can kill, pause,
+/// and isolate them
+#[derive(clap::Parser, Debug)]
+#[command(name = "demo", bin_name = "beachd demo", display_order = 0)]
+pub struct DemoArgs {
+    /// Port for clients. The page is at PORT+2, and node N has the four ports from PORT+100*N on
+    #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
+    pub port: u16,
+}
+
+/// What `beachd` does besides running, or first.
+#[derive(clap::Subcommand, Debug)]
+pub enum Command {
+    /// Create a new cluster from a backup, a snapshot of etcd, or a checkpoint
+    Restore(RestoreArgs),
+    /// Check every block of a backup, a checkpoint, or a data directory that is not in use;
+    /// changes nothing
+    Verify(VerifyArgs),
+    /// Move the damaged data of this node aside, so that the node can return to its cluster as a
+    /// new member
+    Rejoin(RejoinArgs),
+    /// Turn this node into a new single-node cluster if a majority of the voters is permanently
+    /// lost; can lose acknowledged writes
+    Recover(RecoverArgs),
+    /// Report every problem in the settings, with file and line; exit code 0 or 2. Does not open
+    /// the data directory
+    CheckConfig(ShowArgs),
+    /// Print every setting with its value and origin, as a config file or as JSON. Does not open
+    /// the data directory
+    PrintConfig(ShowArgs),
+    /// Check whether the node on this machine is alive; exit code 0 or 1. Use this as the health
+    /// check of a container
+    Health(HealthArgs),
+}
+
+/// The complete, checked configuration.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// Every setting that has a value, defaults included.
+    settings: Values,
+    /// The first address of the client port.
+    pub listen: SocketAddr,
+    /// The first address of the peer port.
+    pub peer_listen: SocketAddr,
+    /// The first address of the HTTP port; none when it is off.
+    pub http: Option<SocketAddr>,
+    /// The certificates of the client port and the peer port.
+    pub tls: TlsFiles,
+    /// How a new data directory becomes a member.
+    pub formation: Formation,
+    /// The address for clients. `None` means the address of the client port.
+    pub advertise: Option<String>,
+    /// The address for other nodes. `None` means the address of the peer port.
+    pub advertise_peer: Option<String>,
+    /// All addresses as they were given. The public fields override the first ones.
+    addresses: Addresses,
+    warnings: Vec<String>,
+    restore_options: RestoreOptions,
+    has_etcd_flags: bool,
+}
+
+/// What the settings are for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+enum Purpose {
+    /// A daemon that runs.
+    #[default]
+    Run,
+    /// `beachd restore`.
+    Restore,
+    /// The same with `--no-start`: no port is opened.
+    RestoreOnly,
+}
+
+/// How a new data directory becomes a member of a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Formation {
+    /// The node forms a single-node cluster.
+    Alone,
+    /// The node forms a cluster with these nodes, which include itself. The values are peer
+    /// addresses.
+    Together(BTreeMap<NodeId, String>),
+    /// It waits to be added.
+    Join,
+}
+
+/// Why a setting cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file could not be read.
+    #[error("cannot read the config file: {0}")]
+    Unreadable(#[from] beachdb_env::IoError),
+    /// Not TOML, an unknown key, or a value of a wrong form.
+    #[error("{0}")]
+    BadForm(String),
+    /// A value that has the right form and cannot be used.
+    #[error("--{setting} {value}: {why}")]
+    BadValue {
+        /// The setting's name.
+        setting: &'static str,
+        /// Its value.
+        value: String,
+        /// Why not.
+        why: String,
+    },
+    /// The node listens on every address, so there is no single one to advertise.
+    #[error(
+        "--{listen_setting} {listen} means every address of this machine; name the one that others connect to with \
+         --{setting} HOST:PORT"
+    )]
+    NoAddress {
+        /// The setting that is missing.
+        setting: &'static str,
+        /// The one that listens.
+        listen_setting: &'static str,
+        /// Its value.
+        listen: SocketAddr,
+    },
+}
+
+/// Collects all problems, so that they are reported together.
+struct Checks(Vec<ConfigError>);
+
+impl Checks {
+    /// The value; `None` after an error.
+    fn take<T>(&mut self, result: Result<T, ConfigError>) -> Option<T> {
+        result.map_err(|e| self.0.push(e)).ok()
+    }
+}
+
+impl Config {
+    /// Fills in the defaults and checks every value. `memory` is the available memory, if it is
+    /// known.
+    fn new(
+        given: &Values,
+        purpose: Purpose,
+        resolve: Resolve,
+        memory: Option<u64>,
+    ) -> Result<Self, Vec<ConfigError>> {
+        let mut settings = given.clone();
+        let warnings = addresses::warnings(given);
+        let s = &mut settings;
+        s.add_defaults();
+        let heartbeat = s.get(&HEARTBEAT);
+        let election_timeout = s.get(&ELECTION_TIMEOUT).max(4 * heartbeat);
+        s.set_default(&ELECTION_TIMEOUT, Some(Value::Time(election_timeout)));
+        s.set_default(&CACHE, Some(Value::Number(cache(memory))));
+        s.set_default(&REQUEST_MEMORY, Some(Value::Number(request_memory(memory))));
+        // The identity comes first among the problems, then the addresses, the timing, and the
+        // rest.
+        let is_timing = |name: &str| ["heartbeat", "election-timeout"].contains(&name);
+        let mut checks = Checks(s.errors(|name| name == "node-id"));
+        let formation = addresses::formation(s);
+        let formation = checks.take(match purpose {
+            Purpose::Run => formation,
+            Purpose::Restore | Purpose::RestoreOnly => {
+                formation.and_then(|found| addresses::check_restore(s, found))
+            }
+        });
+        let texts = [&LISTEN, &PEER_LISTEN, &HTTP].map(|key| (key.setting.name, s.get(key)));
+        let [client, peer, http] = texts.each_ref().map(|(name, text)| (*name, text.as_str()));
+        if purpose != Purpose::RestoreOnly {
+            checks.0.extend(addresses::check_apart([client, peer, http]).err());
+        }
+        let listen = checks.take(addresses::listens(client, resolve));
+        let peer_listen = checks.take(addresses::listens(peer, resolve));
+        let http = match http {
+            (_, "off") => Some(Vec::new()),
+            port => checks.take(addresses::listens(port, resolve)),
+        };
+        let tls = checks.take(exposure::tls_files(s));
+        checks.0.extend(s.errors(is_timing));
+        let election_timeout = s.get(&ELECTION_TIMEOUT);
+        if election_timeout < 4 * heartbeat {
+            let why = format!(
+                "too short, expected at least four times --heartbeat, which is {}",
+                show_duration(heartbeat)
+            );
+            let value = show_duration(election_timeout);
+            checks.0.push(ConfigError::BadValue { setting: "election-timeout", value, why });
+        }
+        checks.0.extend(s.errors(|name| name != "node-id" && !is_timing(name)));
+        // The advertised addresses follow from these.
+        let (Some((formation, listed)), Some(listen), Some(peer_listen), Some(http), Some(tls)) =
+            (formation, listen, peer_listen, http, tls)
+        else {
+            return Err(checks.0);
+        };
+        let at = Addresses { listen, peer: peer_listen, http };
+        let (listen, peer_listen) = (at.listen[0], at.peer[0]);
+        let several = formation != Formation::Alone;
+        let client = ("advertise", "listen");
+        let given = s.find(&ADVERTISE);
+        let advertise = checks.take(addresses::advertised(client, given, None, listen, several));
+        let peer = ("advertise-peer", "peer-listen");
+        let given = s.find(&ADVERTISE_PEER);
+        let advertise_peer = addresses::advertised(peer, given, listed, peer_listen, several);
+        let advertise_peer = checks.take(advertise_peer);
+        if purpose != Purpose::RestoreOnly {
+            let insecure = s.get(&INSECURE);
+            let auth = s.get(&AUTH);
+            checks.0.extend(exposure::check_exposure(insecure, auth, &tls, &at).err());
+        }
+        let (Some(advertise), Some(advertise_peer), true) =
+            (advertise, advertise_peer, checks.0.is_empty())
+        else {
+            return Err(checks.0);
+        };
+        s.set_default(&ADVERTISE_PEER, advertise_peer.clone().map(Value::Text));
+        if tls.peer.is_none() {
+            s.set_default(&PEER_TLS_NAME, None);
+        }
+        Ok(Self {
+            settings,
+            listen,
+            peer_listen,
+            http: at.http.first().copied(),
+            addresses: at,
+            tls,
+            formation,
+            advertise,
+            advertise_peer,
+            warnings,
+            restore_options: RestoreOptions::default(),
+            has_etcd_flags: false,
+        })
+    }
+
+    /// Where the ports listen.
+    pub(crate) fn addresses(&self) -> Addresses {
+        let with = |first, all: &[SocketAddr]| {
+            std::iter::once(first).chain(all.iter().skip(1).copied()).collect::<Vec<_>>()
+        };
+        Addresses {
+            listen: with(self.listen, &self.addresses.listen),
+            peer: with(self.peer_listen, &self.addresses.peer),
+            http: self.http.map(|first| with(first, &self.addresses.http)).unwrap_or_default(),
+        }
+    }
+
+    /// Whether the settings were translated from etcd's flags.
+    pub(crate) const fn has_etcd_flags(&self) -> bool {
+        self.has_etcd_flags
+    }
+
+    /// Whether etcd's flags name no peer address for a member, so that this one is only a guess.
+    pub(crate) fn guesses_peer_address(&self) -> bool {
+        self.has_etcd_flags && self.settings.origin(ADVERTISE_PEER.setting.name) == Origin::Default
+    }
+
+    /// Whether the operator has chosen an address at which other nodes reach this one.
+    pub(crate) fn has_peer_address(&self) -> bool {
+        let is_given = self.settings.origin(settings::PEER_LISTEN.setting.name) != Origin::Default;
+        self.advertise_peer.is_some() || is_given && self.peer_listen.port() != 0
+    }
+
+    /// The name of the node, if it has one.
+    pub(crate) fn node_name(&self) -> Option<String> {
+        self.settings.find(&settings::NODE_NAME)
+    }
+
+    /// The data directory.
+    #[must_use]
+    pub fn data_dir(&self) -> PathBuf {
+        self.get(&settings::DATA_DIR)
+    }
+
+    /// The options of `beachd restore` that are not settings.
+    pub(crate) const fn restore_options(&self) -> &RestoreOptions {
+        &self.restore_options
+    }
+
+    /// The value of a setting that has a default. For addresses and certificates, use the fields.
+    pub(crate) fn get<T: FromValue>(&self, key: &Key<T>) -> T {
+        self.settings.get(key)
+    }
+
+    /// Warnings about accepted settings that look like mistakes, one sentence each.
+    /// [`Given::warnings`] has the others.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Every setting, in the order of `--help`.
+    #[must_use]
+    pub fn shown(&self) -> Vec<Shown> {
+        self.settings.shown()
+    }
+
+    /// The name and value of each setting that is set, for STATUS. The paths of private keys are
+    /// left out.
+    #[must_use]
+    pub fn status(&self) -> serde_json::Value {
+        let shown = self.shown().into_iter().filter(|s| !s.name.ends_with("-key"));
+        let each = shown.filter_map(|Shown { name, value, .. }| {
+            let value = serde_json::to_value(value?).expect("every setting has a form in JSON");
+            Some((name.to_owned(), value))
+        });
+        serde_json::Value::Object(each.collect())
+    }
+
+    /// Takes over the settings of `fresh` that can change while the daemon runs, and no others.
+    pub(crate) fn adopt_live(&mut self, fresh: &Self) {
+        self.settings.adopt(&fresh.settings, true);
+    }
+
+    /// The filter of the log. Blank text means the default.
+    #[must_use]
+    pub fn log(&self) -> String {
+        let filter = self.get(&LOG);
+        if filter.trim().is_empty() { "info".into() } else { filter }
+    }
+}
+
+/// The default is a sixteenth of the memory, in whole MiB. A cached block saves a job on another
+/// thread, even if the kernel has cached it too.
+fn cache(memory: Option<u64>) -> u64 {
+    const MOST: u64 = 1 << 30;
+    ((memory.unwrap_or_default() >> 24) << 20).clamp(limits::DEFAULT_CACHE_BYTES, MOST)
+}
+
+/// The default is half of the memory, in whole MiB. The other half is for memtables, the cache, and
+/// the program.
+fn request_memory(memory: Option<u64>) -> u64 {
+    let half = memory.map_or(u64::MAX, |bytes| (bytes >> 21) << 20);
+    half.clamp(limits::MIN_REQUEST_MEMORY_BYTES, limits::MAX_REQUEST_MEMORY_BYTES)
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

@@ -1,0 +1,284 @@
+//! [`Given`]: the unchecked settings, each with its origin.
+//!
+//! Invariants:
+//! - It can be loaded again: flags and environment stay as they were, and the file is read again.
+//! - *All or nothing*: [`Given::load`] returns either a fully checked [`Config`] or a list of all
+//!   problems.
+
+use super::addresses::{self, Resolve};
+use super::settings::{ALL, CLUSTER_ID};
+use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
+use crate::offline::restore;
+use crate::settings::etcd_flags;
+use beachdb_base::character::{advice, show_character};
+use beachdb_base::text_reader::TextReader;
+use beachdb_base::{ignored_variables, nearest};
+use beachdb_env::{Disk, OpenMode, memory_limit};
+use beachdb_node::RestoreOptions;
+use clap::{CommandFactory, FromArgMatches};
+use std::ffi::OsString;
+use std::fmt;
+use std::io::Read;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use toml::de::DeTable;
+
+/// A longer config file is refused.
+const MAX_CONFIG_BYTES: u64 = 1 << 20;
+
+/// One thing that is wrong, and where.
+#[derive(Debug)]
+pub struct Problem {
+    /// The origin of the value. It is [`Origin::Default`] if the problem concerns no single value.
+    pub origin: Origin,
+    /// What is wrong.
+    pub error: ConfigError,
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Origin::File { file, line } = &self.origin {
+            write!(f, "{file}, line {line}: ")?;
+        }
+        match (&self.origin, &self.error) {
+            (Origin::File { .. }, ConfigError::BadValue { setting, value, why }) => {
+                write!(f, "{setting} = {value}: {why}")
+            }
+            (Origin::Environment { variable }, ConfigError::BadValue { value, why, .. }) => {
+                write!(f, "{variable}={value}: {why}")
+            }
+            (_, error) => error.fmt(f),
+        }
+    }
+}
+
+/// All problems of the settings, at least one. They count as wrong usage, with exit code 2.
+#[derive(Debug)]
+pub struct Problems(pub Vec<Problem>);
+
+impl fmt::Display for Problems {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (i, problem) in self.0.iter().enumerate() {
+            write!(f, "{}{problem}", if i > 0 { "\n" } else { "" })?;
+        }
+        Ok(())
+    }
+}
+
+impl std::error::Error for Problems {}
+
+/// The settings as they were given, and how to read them again.
+#[derive(Clone, Debug, Default)]
+pub struct Given {
+    /// The values from the command line and the environment.
+    settings: Values,
+    file: Option<PathBuf>,
+    purpose: Purpose,
+    warnings: Vec<String>,
+    /// The source and the options of a restore.
+    restore: Option<(PathBuf, RestoreOptions)>,
+    has_etcd_flags: bool,
+}
+
+impl Given {
+    /// Reads the command line, program name first, with the environment as a fallback.
+    ///
+    /// # Errors
+    /// Wrong usage, and what clap treats as such: `--help` and `--version`.
+    pub fn read(
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<(Cli, Self), clap::Error> {
+        Self::read_by(Cli::command(), words)
+    }
+
+    /// The same with this form of the command line.
+    pub(super) fn read_by(
+        command: clap::Command,
+        words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
+    ) -> Result<(Cli, Self), clap::Error> {
+        let matches = command.try_get_matches_from(words).map_err(etcd_flags::add_hint)?;
+        let mut cli = Cli::from_arg_matches(&matches)?;
+        let own_matches = matches.subcommand().map_or(&matches, |(_, own)| own);
+        if let Some(Command::Verify(args)) = &mut cli.command
+            && let Some(path) = own_matches.get_one::<PathBuf>("path")
+        {
+            args.data_dir.clone_from(path);
+        }
+        let given = match &cli.command {
+            Some(Command::CheckConfig(args) | Command::PrintConfig(args)) => {
+                Self::of(&args.settings, args.config.as_ref())
+            }
+            Some(Command::Restore(args)) => {
+                let given = Self::of(&args.settings, args.config.as_ref());
+                let purpose = if args.no_start { Purpose::RestoreOnly } else { Purpose::Restore };
+                let restore = Some((args.from.clone(), restore::options_in(own_matches)));
+                Self { purpose, restore, ..given }
+            }
+            _ => Self::of(&cli.settings, cli.config.as_ref()),
+        };
+        let has_etcd_flags = own_matches.get_flag(super::TRANSLATED);
+        Ok((cli, Self { has_etcd_flags, ..given }))
+    }
+
+    fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
+        let settings = settings.clone();
+        let file = file.cloned();
+        let warnings = ignored_variables("BEACHD_", &Cli::command(), std::env::vars_os());
+        Self { settings, file, purpose: Purpose::Run, warnings, ..Self::default() }
+    }
+
+    /// Warnings about environment variables that look like settings but are ignored, one sentence
+    /// each.
+    #[must_use]
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// The config file, when there is one.
+    #[must_use]
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Reads the file, puts everything together, and checks it. Resolves names, which may take
+    /// long.
+    ///
+    /// # Errors
+    /// Every problem that was found.
+    pub fn load(&self, disk: &dyn Disk) -> Result<Config, Problems> {
+        self.load_with(disk, self.purpose, addresses::resolve)
+    }
+
+    /// Loads the settings again for a running daemon. The listen addresses change only with a
+    /// restart, so no name is resolved, and these addresses are meaningless in the result.
+    ///
+    /// # Errors
+    /// As [`Given::load`].
+    pub fn load_again(&self, disk: &dyn Disk) -> Result<Config, Problems> {
+        const SOMEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 1);
+        self.load_with(disk, Purpose::Run, |at| Ok(at.text.parse().unwrap_or(SOMEWHERE)))
+    }
+
+    fn load_with(
+        &self,
+        disk: &dyn Disk,
+        purpose: Purpose,
+        resolve: Resolve,
+    ) -> Result<Config, Problems> {
+        let mut problems = Vec::new();
+        let mut settings = match &self.file {
+            Some(path) => read_file(path, disk, &mut problems),
+            None => Values::default(),
+        };
+        settings.adopt(&self.settings, false);
+        let checked = Config::new(&settings, purpose, resolve, memory_limit(disk));
+        let (mut config, mut errors) =
+            checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
+        if let Some(config) = &mut config {
+            config.has_etcd_flags = self.has_etcd_flags;
+        }
+        if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
+            config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
+            let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;
+            if lacks_name && !restore::files::is_file(disk, from) {
+                let from = from.display();
+                let why = format!(
+                    "{from} is not a file, and the restore of a checkpoint needs --cluster-id NAME"
+                );
+                errors.push(ConfigError::BadForm(why));
+            }
+        }
+        problems.extend(errors.into_iter().map(|error| {
+            let setting = match &error {
+                ConfigError::BadValue { setting, .. } => setting,
+                ConfigError::NoAddress { listen_setting, .. } => listen_setting,
+                _ => "",
+            };
+            Problem { origin: settings.origin(setting), error }
+        }));
+        config.filter(|_| problems.is_empty()).ok_or(Problems(problems))
+    }
+}
+
+/// Reads as many settings from a file as possible, and adds the errors to `problems`.
+fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Values {
+    let text = match read_text(path, disk) {
+        Ok(text) => text,
+        Err(error) => {
+            problems.push(Problem { origin: Origin::Default, error });
+            return Values::default();
+        }
+    };
+    let line_at = |at: usize| 1 + text.as_bytes()[..at].iter().filter(|b| **b == b'\n').count();
+    let at = |at: usize| Origin::File { file: path.display().to_string(), line: line_at(at) };
+    let (table, errors) = DeTable::parse_recoverable(&text);
+    for error in errors {
+        let origin = at(error.span().map_or(0, |span| span.start));
+        // Only the first error of a line is reported, because the others may follow from it.
+        if problems.last().is_none_or(|last: &Problem| last.origin != origin) {
+            let found = error.span().and_then(|span| text[span.start..].chars().next());
+            let why = match found.filter(|found| !found.is_ascii()) {
+                Some(found) if !advice(found).is_empty() => {
+                    format!(
+                        "{} is not part of TOML; use the ASCII character",
+                        show_character(found)
+                    )
+                }
+                _ => error.message().replace('\n', ", "),
+            };
+            let error = ConfigError::BadForm(why);
+            problems.push(Problem { origin, error });
+        }
+    }
+    let mut entries: Vec<_> = table.get_ref().iter().collect();
+    entries.sort_by_key(|(key, _)| key.span().start);
+    let mut settings = Values::default();
+    for (key, value) in entries {
+        let origin = at(key.span().start);
+        let name = key.get_ref().as_ref();
+        if problems.iter().any(|problem| problem.origin == origin) {
+            continue;
+        }
+        let fault = if let Some(setting) = ALL.iter().find(|setting| setting.name == name) {
+            // Each entry is parsed separately, so that one wrong value does not hide another.
+            let entry = &text[key.span().start..value.span().end];
+            match setting.form.parse_entry(entry) {
+                Ok(value) => {
+                    settings.set(setting, value, origin);
+                    continue;
+                }
+                Err(why) => format!("{name}: {}", why.trim_end().replace('\n', ", ")),
+            }
+        } else {
+            let meant = nearest(name, ALL.iter().map(|setting| setting.name));
+            let meant = meant.map(|name| format!("; did you mean `{name}`?"));
+            format!("unknown setting `{name}`{}", meant.unwrap_or_default())
+        };
+        problems.push(Problem { origin, error: ConfigError::BadForm(fault) });
+    }
+    settings
+}
+
+fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigError> {
+    let bad =
+        |what: String| ConfigError::BadForm(format!("config file {}: {what}", path.display()));
+    let file = disk.open(path, OpenMode::Read)?;
+    let len = file.len()?;
+    if len > MAX_CONFIG_BYTES {
+        return Err(bad(format!("the file has {len} bytes, which is too long for a config file")));
+    }
+    // Some file systems do not report the length of a file.
+    let mut bytes = vec![0; MAX_CONFIG_BYTES as usize];
+    let read = file.read_at(0, &mut bytes)?;
+    bytes.truncate(read);
+    let mut text = Vec::new();
+    TextReader::new(&bytes[..]).read_to_end(&mut text).map_err(|e| bad(e.to_string()))?;
+    String::from_utf8(text).map_err(|e| {
+        let at = e.utf8_error().valid_up_to();
+        let line = 1 + e.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count();
+        let byte = e.as_bytes()[at];
+        bad(format!(
+            "line {line} is not UTF-8, it has the byte {byte:#04x}: save the file as UTF-8"
+        ))
+    })
+}

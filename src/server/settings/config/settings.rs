@@ -1,0 +1,323 @@
+//! The table of all settings. A new setting needs a row here, and code that reads it with
+//! [`Config::get`](super::Config::get).
+//!
+//! A row defines the flag and its help, the environment variable, the key in the config file, and
+//! the check of the value. It also determines whether SIGHUP changes the setting. `print-config`,
+//! STATUS, and `docs/configuration.md` are generated from the rows.
+//!
+//! If SIGHUP changes a setting, `event_loop/reloading.rs` must apply the new value, and the help of
+//! `--config` must list the setting.
+
+use super::ConfigError;
+use super::form::Form::{
+    Bytes, Choice, Count, Number, Path, Rate, Retention, Switch, Text, Threshold, Time,
+};
+use super::form::{Form, Value};
+use crate::net::tls_config::PEER_NAME;
+use crate::observation::logging;
+use beachdb_base::limits;
+use beachdb_base::limits::LOG_RESERVE_BYTES;
+use beachdb_base::units::show_duration;
+use beachdb_node::Logins;
+use beachdb_sstable::Compression;
+use clap::{Arg, ValueHint};
+use std::marker::PhantomData;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The smallest memtable.
+pub(crate) const MIN_MEMTABLE_BYTES: u64 = 1 << 20;
+/// The smallest size of a log segment in `beachd`. A larger group gets a longer segment of its own.
+/// The log's reserve is never larger than a segment, and a full node needs all of it.
+pub(crate) const MIN_SEGMENT_BYTES: u64 = LOG_RESERVE_BYTES;
+/// The smallest rate limit for sent snapshots, in bytes per second.
+const MIN_SNAPSHOT_RATE: u64 = 64 << 10;
+
+/// A row of the table.
+#[derive(Clone, Copy, Debug)]
+pub struct Setting {
+    /// Its name in the config file, and with two dashes its flag.
+    pub name: &'static str,
+    /// Its environment variable.
+    pub variable: &'static str,
+    /// How its value is written.
+    pub form: Form,
+    /// What the help shows in the place of a value; for a switch, the name.
+    metavar: &'static str,
+    /// The smallest and the largest number, or time in milliseconds, and their description for
+    /// errors.
+    range: (u64, u64, &'static str),
+    /// Refuses text with a reason.
+    check: fn(&str) -> Result<(), String>,
+    /// Its value if none is given.
+    pub default: DefaultValue,
+    /// SIGHUP changes it. The others need a restart.
+    pub is_live: bool,
+    /// The section of the help that it is in.
+    heading: Option<&'static str>,
+    /// Its help, without the default.
+    help: &'static str,
+    /// Its description in `docs/configuration.md`, where that is not the first sentence of the
+    /// help.
+    manual: &'static str,
+}
+
+/// The value of a setting if none is given.
+#[derive(Clone, Copy, Debug)]
+pub enum DefaultValue {
+    /// There is none.
+    Unset,
+    /// Always this one, written as in the config file.
+    Fixed(&'static str),
+    /// [`Config`](super::Config) computes it from other settings. The text describes it.
+    Computed(&'static str),
+}
+use DefaultValue::{Computed, Fixed, Unset};
+
+/// A setting whose value is read as a `T`.
+#[derive(Debug)]
+pub struct Key<T> {
+    /// Its row.
+    pub setting: Setting,
+    value: PhantomData<T>,
+}
+
+/// Makes a [`Key`] of each row, and [`ALL`].
+macro_rules! settings {
+    ($($key:ident: $type:ty = { $($row:tt)* })*) => {
+        $(pub static $key: Key<$type> = Key {
+            setting: Setting { variable: concat!("BEACHD_", stringify!($key)), $($row)* },
+            value: PhantomData,
+        };)*
+        /// Every setting, in the order of `--help`.
+        pub static ALL: &[&Setting] = &[$(&$key.setting),*];
+    };
+}
+
+const GENERAL: Setting = Setting {
+    name: "",
+    variable: "",
+    form: Text,
+    metavar: "HOST:PORT",
+    range: (0, u64::MAX, ""),
+    check: |_| Ok(()),
+    default: Unset,
+    is_live: false,
+    heading: None,
+    help: "",
+    manual: "",
+};
+const SECURITY: Setting = Setting { heading: Some("Security"), ..GENERAL };
+const FILE: Setting = Setting { form: Path, metavar: "FILE", ..SECURITY };
+const TUNING: Setting = Setting { heading: Some("Tuning"), ..GENERAL };
+const SIZE: Setting = Setting { form: Bytes, metavar: "SIZE", ..TUNING };
+const TIME: Setting = Setting { form: Time, metavar: "TIME", ..TUNING };
+/// Shorter timeouts would disconnect healthy clients. Longer ones could overflow when they are
+/// added to a clock.
+const TIMEOUT: Setting =
+    Setting { range: (100, 365 * 86_400_000, "100ms to a year"), is_live: true, ..TIME };
+const THRESHOLD: Setting =
+    Setting { form: Threshold, metavar: "TIME|off", is_live: true, ..TUNING };
+
+settings! {
+    DATA_DIR: PathBuf = { name: "data-dir", form: Path, metavar: "DIR", default: Fixed("./beachd-data"),
+        help: "Data directory; created if it does not exist", ..GENERAL }
+    LISTEN: String = { name: "listen", default: Fixed("127.0.0.1:7400"),
+        help: "Addresses for clients, separated by commas; port 0 lets the system choose one", ..GENERAL }
+    PEER_LISTEN: String = { name: "peer-listen", default: Fixed("127.0.0.1:7401"), help: "Addresses for other nodes", ..GENERAL }
+    HTTP: String = { name: "http", metavar: "HOST:PORT|off", default: Fixed("127.0.0.1:7402"),
+        help: "Addresses for the live page, /healthz, /readyz, /status, and /metrics, or `off`", ..GENERAL }
+    NODE_ID: u64 = { name: "node-id", form: Number, metavar: "N", range: (1, u64::MAX, "1 or more"), default: Fixed("1"),
+        help: "Number of this node; cannot be changed once the data directory exists", ..GENERAL }
+    NODE_NAME: String = { name: "node-name", metavar: "NAME", check: check_node_name,
+        help: "Name of this node in etcd's list of members", ..GENERAL }
+    CLUSTER_ID: String = { name: "cluster-id", metavar: "NAME", check: check_cluster_id, default: Fixed("beachdb"),
+        help: "Name of the cluster, the same on all nodes; cannot be changed once the data directory exists", ..GENERAL }
+    INITIAL_CLUSTER: String = { name: "initial-cluster", metavar: "1=HOST:PEERPORT,...", default: Computed("this node alone"),
+        help: "Members of a new cluster, including this node; the same on all nodes. If the data directory already belongs to a cluster, \
+               the list only provides additional addresses for members that cannot be reached",
+        manual: "Members of a new cluster with their peer addresses, the same on all nodes: `1=HOST:PORT,2=…`", ..GENERAL }
+    JOIN: bool = { name: "join", form: Switch, metavar: "JOIN", default: Fixed("false"),
+        help: "Wait until the leader of a running cluster adds this node (beachctl member add)",
+        manual: "Wait until the leader of a running cluster adds this node (`beachctl member add`)", ..GENERAL }
+    ADVERTISE: String = { name: "advertise", default: Computed("--listen"), help: "Address that clients are redirected to", ..GENERAL }
+    ADVERTISE_PEER: String = { name: "advertise-peer", default: Computed("this node's address in --initial-cluster, or --peer-listen"),
+        help: "Address that other nodes connect to", ..GENERAL }
+    LOG: String = { name: "log", metavar: "LEVEL", check: logging::check, default: Fixed("info"), is_live: true,
+        help: "Level of the log on stderr: off, error, warn, info, debug, trace, or module=level,...",
+        manual: "Level of the log on stderr: `off`, `error`, `warn`, `info`, `debug`, `trace`, or `module=level,…`", ..GENERAL }
+
+    TLS_CERT: PathBuf = { name: "tls-cert",
+        help: "Use TLS for clients, with the certificate chain in this PEM file. If the certificate has an extendedKeyUsage, it must \
+               include serverAuth. All certificates and keys are reloaded when their files change",
+        manual: "Use [TLS for clients](security.md), with the certificate chain in this PEM file", ..FILE }
+    TLS_KEY: PathBuf = { name: "tls-key", help: "Private key of --tls-cert", ..FILE }
+    TLS_CLIENT_CA: PathBuf = { name: "tls-client-ca",
+        help: "Accept only clients with a certificate from a certificate authority (CA) in this PEM file", ..FILE }
+    TLS_CLIENT_CRL: PathBuf = { name: "tls-client-crl",
+        help: "Refuse revoked client certificates. This PEM or DER file contains one revocation list (CRL) from each CA that issues them",
+        manual: "Refuse [revoked client certificates](security.md#certificates). This PEM or DER file contains the revocation lists", ..FILE }
+    PEER_TLS_CERT: PathBuf = { name: "peer-tls-cert",
+        help: "Use TLS between nodes, with the certificate chain in this PEM file. Either all nodes use TLS, or none do. If the \
+               certificate has an extendedKeyUsage, it must include serverAuth and clientAuth, because each node is both server and client",
+        manual: "Use [TLS between nodes](security.md), with the certificate chain in this PEM file. Either all nodes use TLS, or none do",
+        ..FILE }
+    PEER_TLS_KEY: PathBuf = { name: "peer-tls-key", help: "Private key of --peer-tls-cert", ..FILE }
+    PEER_TLS_CA: PathBuf = { name: "peer-tls-ca", help: "PEM file with the certificate authorities (CAs) of the nodes' certificates", ..FILE }
+    PEER_TLS_NAME: String = { name: "peer-tls-name", metavar: "NAME", default: Fixed(PEER_NAME),
+        help: "DNS name that the certificates of all nodes must contain, regardless of their addresses. With `*`, a \
+               certificate must contain the host at which its node is dialed",
+        manual: "DNS name that the certificates of all nodes must contain, or `*` for [a certificate for each host](security.md#certificates)",
+        ..SECURITY }
+    INSECURE: bool = { name: "insecure", form: Switch, metavar: "INSECURE", default: Fixed("false"),
+        help: "Allow connections from other machines without authentication", ..SECURITY }
+    ALLOW_HOSTS: String = { name: "allow-hosts", metavar: "NAME,...",
+        help: "Further host names for the live page, and for etcd's JSON calls without TLS or logins. --insecure allows all names", ..SECURITY }
+    AUTH: Logins = { name: "auth", form: Choice(|name| name.parse::<Logins>().map(drop)), metavar: "cluster|on|off",
+        default: Fixed("cluster"),
+        help: "When clients must log in: always (`on`), never (`off`), or as set with beachctl auth (`cluster`). Use `off` to regain \
+               access after the last admin's token is lost",
+        manual: "When clients must log in: always (`on`), never (`off`), or as set with `beachctl auth` (`cluster`)", ..SECURITY }
+
+    MAX_CONNECTIONS: usize = { name: "max-connections", form: Count, metavar: "N", range: (1, 1_000_000, "1 to 1000000"),
+        default: Fixed("10000"), is_live: true,
+        help: "Maximum number of client connections; the next one replaces an idle one or is refused with TOO_MANY_CONNECTIONS",
+        manual: "Maximum number of client connections; the next one replaces an idle one or is refused", ..TUNING }
+    IDLE_TIMEOUT: Duration = { name: "idle-timeout", default: Fixed("10m"),
+        help: "Close a connection that has been idle for this long", ..TIMEOUT }
+    FRAME_TIMEOUT: Duration = { name: "frame-timeout", default: Fixed("30s"),
+        help: "Time for a client to send a request, counted from the first byte, plus a second for each 64 KiB received. The server \
+               disconnects a client that takes longer, or that does not read any of its replies for this long",
+        manual: "Maximum time for a client to send a request, plus 1 s for each 64 KiB. A client that reads none of its replies for this \
+                 long is also disconnected", ..TIMEOUT }
+    DRAIN_TIMEOUT: Duration = { name: "drain-timeout", default: Fixed("15s"),
+        help: "Time for queued requests to finish after SIGTERM or SIGINT; after that, their connections are closed", ..TIMEOUT }
+    HEARTBEAT: Duration = { name: "heartbeat", range: (5, 10_000, "5ms to 10s"), default: Fixed("100ms"),
+        help: "Interval between two heartbeats from the leader to a follower; the same on all nodes", ..TIME }
+    ELECTION_TIMEOUT: Duration = { name: "election-timeout", range: (50, 60_000, "50ms to 1m"), default: Fixed("1s"),
+        help: "How long a node waits for a heartbeat before it starts an election (randomized up to twice this time); at least four times \
+               --heartbeat, and the same on all nodes", ..TIME }
+    LEASE_READS: bool = { name: "lease-reads", form: Switch, metavar: "LEASE_READS", default: Fixed("false"),
+        help: "Let the leader answer reads without asking the other nodes. It does so only while all nodes are connected and have this \
+               setting and the same --election-timeout. To change one of these settings, restart the nodes one by one. No node's clock may run \
+               more than 20 % faster than another's. If a virtual machine's clock stops while the machine is paused or migrated, reads may miss writes",
+        manual: "Let the leader answer reads without asking the other nodes. See [guarantee R3](guarantees.md#reads)", ..TUNING }
+    IO_URING: bool = { name: "io-uring", form: Switch, metavar: "IO_URING", default: Fixed("true"),
+        help: "Receive from many clients, and send to them, with one system call, if the kernel allows it. Connections with TLS do not use this",
+        ..TUNING }
+    MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (MIN_MEMTABLE_BYTES, 2 << 30, "1MiB to 2GiB"), default: Fixed("64MiB"),
+        help: "Size at which recent writes are flushed from memory to a table", ..SIZE }
+    CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,
+        default: Computed("1/16 of the memory of the machine or cgroup, from 64MiB to 1GiB"),
+        help: "Memory for table blocks, and for the indexes and filters of open tables; 0 to 1TiB", ..SIZE }
+    HISTORY: Duration = { name: "history", form: Retention, metavar: "TIME|auto", default: Fixed("auto"),
+        range: (0, 365 * 86_400_000, "0s to a year, or auto"), is_live: true,
+        help: "How long the cluster keeps overwritten and deleted values for watches and historical reads; 0s for as short as possible. \
+               With auto, they stay until a client compacts them, or until they exceed 2GiB or a tenth of the disk and are older than ten \
+               minutes. The leader's value counts",
+        manual: "How long the cluster keeps [old values](concepts.md#data). The leader's value counts",
+        ..TIME }
+    REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("half the memory of the machine or cgroup, at most 2GiB"),
+        range: (limits::MIN_REQUEST_MEMORY_BYTES, 64 << 30, "160MiB (enough for the largest requests) to 64GiB"),
+        help: "Memory for the requests and replies of all clients together, 160MiB to 64GiB; each region uses at most 2GiB of it, and a smaller value admits fewer requests at once",
+        ..SIZE }
+    COMPRESSION: Compression = { name: "compression", form: Choice(|name| name.parse::<Compression>().map(drop)), metavar: "KIND",
+        default: Fixed("none"),
+        help: "Compression of new tables: none or lz4. A node reads both kinds, but a version of beachd without this setting refuses \
+               lz4 tables", ..TUNING }
+    SEGMENT_SIZE: u64 = { name: "segment-size", default: Fixed("64MiB"),
+        range: (MIN_SEGMENT_BYTES, limits::MAX_SEGMENT_BYTES, "2MiB to 1GiB"),
+        help: "Size of a log file, 2MiB to 1GiB; each file is filled with zeros before it is used", ..SIZE }
+    SNAPSHOT_RATE: u64 = { name: "snapshot-rate", form: Rate, metavar: "SIZE|off", default: Fixed("off"), is_live: true,
+        range: (MIN_SNAPSHOT_RATE, 1 << 40, "64KiB to 1TiB, or off"),
+        help: "Maximum rate at which a leader sends snapshots to all nodes together, in bytes per second, at least 64KiB; `off` for no \
+               limit. Log entries and heartbeats use other connections and are not limited", ..TUNING }
+    SLOW_LOG: Duration = { name: "slow-log", default: Fixed("100ms"),
+        help: "Record requests that take at least this long, with the cause of each delay (beachctl slowlog); `off` disables this",
+        manual: "Record requests that take at least this long, for `beachctl slowlog`; `off` disables this", ..THRESHOLD }
+    P99_BOUND: Duration = { name: "p99-bound", default: Fixed("1s"),
+        help: "If more than 1 % of the requests take longer than this, write the node's last events to a file in the data directory, at \
+               most once every ten minutes; `off` disables this", ..THRESHOLD }
+}
+
+fn check_cluster_id(name: &str) -> Result<(), String> {
+    let is_good = |b: u8| b.is_ascii_alphanumeric() || b"-_.".contains(&b);
+    match (1..=64).contains(&name.len()) && name.bytes().all(is_good) {
+        true => Ok(()),
+        false => Err("expected 1 to 64 letters, digits, `-`, `_`, or `.`".into()),
+    }
+}
+
+fn check_node_name(name: &str) -> Result<(), String> {
+    let most = limits::MAX_ADDRESS_BYTES;
+    match beachdb_base::access::RosterChange::is_valid_name(name) {
+        true => Ok(()),
+        false => Err(format!("expected 1 to {most} printable ASCII characters without spaces")),
+    }
+}
+
+impl Setting {
+    /// Refuses a value that is not allowed.
+    pub fn check(&self, value: &Value) -> Result<(), ConfigError> {
+        let bad = |value, why| ConfigError::BadValue { setting: self.name, value, why };
+        let (number, shown) = match value {
+            Value::Text(text) => return (self.check)(text).map_err(|why| bad(text.clone(), why)),
+            Value::Number(0) if matches!(self.form, Rate) => return Ok(()),
+            Value::Time(Duration::MAX) => return Ok(()),
+            Value::Number(number) => (*number, number.to_string()),
+            Value::Time(time) => {
+                (u64::try_from(time.as_millis()).unwrap_or(u64::MAX), show_duration(*time))
+            }
+            Value::Switch(_) | Value::Path(_) => return Ok(()),
+        };
+        let (first, last, expected) = self.range;
+        match (first..=last).contains(&number) {
+            true => Ok(()),
+            false => Err(bad(shown, format!("out of range, expected {expected}"))),
+        }
+    }
+
+    /// The flag, with its variable and its help.
+    pub fn argument(&self) -> Arg {
+        let help = match self.default {
+            Fixed("false") | Unset => self.help.to_owned(),
+            Fixed(value) | Computed(value) => format!("{} [default: {value}]", self.help),
+        };
+        let argument = Arg::new(self.name).long(self.name).env(self.variable).help(help);
+        let argument = argument.help_heading(self.heading).value_name(self.metavar);
+        let argument = argument.value_parser(self.form.parser());
+        match self.form {
+            // The flag alone means `true`.
+            Switch => argument.num_args(0..=1).default_missing_value("true").require_equals(true),
+            Path => argument.value_hint(ValueHint::AnyPath),
+            _ => argument,
+        }
+    }
+}
+
+/// The table of settings in `docs/configuration.md`.
+#[must_use]
+pub fn manual() -> String {
+    // Flags and paths in the help become `code` in the table, and a flag loses its dashes.
+    let code = |word: &str| match word.trim_end_matches(',') {
+        name if name.starts_with(['-', '/']) => {
+            format!("`{}`{}", name.trim_start_matches('-'), &word[name.len()..])
+        }
+        _ => word.to_owned(),
+    };
+    let markdown = |help: &str| help.split(' ').map(code).collect::<Vec<_>>().join(" ");
+    let rows = ALL.iter().map(|setting| {
+        let live = if setting.is_live { " ↻" } else { "" };
+        let default = match setting.default {
+            Unset => "none".into(),
+            Fixed(value) => format!("`{value}`"),
+            Computed(text) => markdown(text),
+        };
+        let text = match setting.manual {
+            "" => markdown(setting.help.split(". ").next().unwrap_or_default()),
+            text => text.to_owned(),
+        };
+        format!("| `{}`{live} | {default} | {text} |\n", setting.name)
+    });
+    format!("| Setting | Default | Meaning |\n|---|---|---|\n{}", rows.collect::<String>())
+}

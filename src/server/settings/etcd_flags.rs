@@ -1,0 +1,163 @@
+//! Translates etcd's flags and `ETCD_*` variables into a command line of plain `beachd`.
+//!
+//! ```text
+//!  etcd FLAGS…                    ─┐
+//!  beachd etcd FLAGS…              ├─▶ `flags` ─▶ `words` ─▶ beachd [COMMAND …] --listen=… …
+//!  beachd COMMAND … -- FLAGS…     ─┘      └─ `table` ─┘
+//! ```
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `table` | Every flag of etcd, and whether it is translated, ignored, or refused |
+//! | `flags` | Reads flags and variables with the syntax of Go |
+//! | `words` | The settings that result from the flags |
+//! | `members` | The node's number, and how it becomes a member |
+//! | `urls` | Lists of URLs |
+//!
+//! Invariants:
+//! - No flag is dropped silently. It is translated, refused, or named in one line of the log.
+//! - The result passes through all checks of [`config`](crate::settings::config).
+//! - Nothing is written. The only file that is read is the `IDENTITY` of the data directory.
+
+mod flags;
+mod members;
+mod table;
+#[cfg(test)]
+mod tests;
+mod urls;
+mod words;
+
+use beachdb_env::Disk;
+use beachdb_etcd::ETCD_VERSION;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use flags::{Flags, Reading};
+use std::ffi::OsString;
+use std::path::Path;
+use table::Rule;
+
+/// The commands that take etcd's flags after `--`.
+const COMMANDS: [&str; 3] = ["restore", "check-config", "print-config"];
+
+/// What a command line asks for.
+#[derive(Debug)]
+pub enum Invocation {
+    /// Continue with these words.
+    Run(CommandLine),
+    /// Print this text on stdout, and exit with code 0.
+    Print(String),
+    /// Print these problems, and exit with code 2.
+    Refuse(Vec<String>),
+}
+
+/// A command line of plain `beachd`.
+#[derive(Debug)]
+pub struct CommandLine {
+    /// The words for [`Given::read`](crate::settings::config::Given::read), the program first.
+    pub words: Vec<OsString>,
+    /// Warnings for stderr, one sentence each.
+    pub warnings: Vec<String>,
+    /// The flags and variables that have no effect.
+    ignored: Vec<String>,
+}
+
+impl CommandLine {
+    /// Logs the flags and variables that have no effect, in one line.
+    pub fn log_ignored(&self) {
+        if !self.ignored.is_empty() {
+            let names = self.ignored.join(" ");
+            log::warn!("start: ignored settings of etcd that have no effect here names={names:?}");
+        }
+    }
+
+    /// The same names as a warning. Commands without a log print it instead.
+    #[must_use]
+    pub fn ignored_warning(&self) -> Option<String> {
+        let names = self.ignored.join(" ");
+        (!names.is_empty()).then(|| format!("these settings of etcd have no effect here: {names}"))
+    }
+}
+
+/// Reads the arguments of the process, the program first. Those of plain `beachd` do not change.
+pub fn translate(
+    words: impl IntoIterator<Item = OsString>,
+    variables: impl IntoIterator<Item = (OsString, OsString)>,
+    disk: &dyn Disk,
+) -> Invocation {
+    let words: Vec<OsString> = words.into_iter().collect();
+    let Some((own, of_etcd)) = split(&words) else {
+        let warnings = variables_warning(variables).into_iter().collect();
+        return Invocation::Run(CommandLine { words, warnings, ignored: Vec::new() });
+    };
+    let mut flags = match Flags::read(of_etcd, variables) {
+        Reading::Flags(flags) => flags,
+        Reading::Help => return Invocation::Print(table::help()),
+        Reading::Version => {
+            let own = beachdb_version::TEXT;
+            return Invocation::Print(format!("etcd Version: {ETCD_VERSION}\nbeachd {own}\n"));
+        }
+    };
+    let is_restore = own.first().is_some_and(|command| command == "restore");
+    let settings = words::settings(&mut flags, is_restore, disk);
+    let ignored = match flags.finish() {
+        Ok(ignored) => ignored,
+        Err(problems) => return Invocation::Refuse(problems),
+    };
+    // A setting before `--` overrides the translated one.
+    let is_given = |name: &str| {
+        let flags = own.iter().filter_map(|word| word.to_str()?.strip_prefix("--"));
+        flags.filter_map(|flag| flag.split('=').next()).any(|given| given == name)
+    };
+    let settings = settings.into_iter().filter(|(name, _)| !is_given(name));
+    let settings = settings.map(|(name, value)| format!("--{name}={value}").into());
+    let settings = settings.chain([format!("--{}", crate::settings::config::TRANSLATED).into()]);
+    let words = ["beachd".into()].into_iter().chain(own.iter().cloned()).chain(settings).collect();
+    Invocation::Run(CommandLine { words, warnings: Vec::new(), ignored })
+}
+
+/// The words of `beachd` without the program, and those of etcd; `None` if all are of `beachd`.
+fn split(words: &[OsString]) -> Option<(&[OsString], &[OsString])> {
+    let (program, rest) = words.split_first()?;
+    let first = rest.first().and_then(|word| word.to_str()).unwrap_or_default();
+    match rest.iter().position(|word| word == "--") {
+        Some(at) if COMMANDS.contains(&first) => Some((&rest[..at], &rest[at + 1..])),
+        _ if Path::new(program).file_name().is_some_and(|name| name == "etcd") => Some((&[], rest)),
+        _ if first == "etcd" => Some((&[], &rest[1..])),
+        _ => None,
+    }
+}
+
+/// The warning of plain `beachd` about the variables that etcd would read.
+fn variables_warning(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Option<String> {
+    let names = variables.into_iter().filter_map(|(name, _)| name.into_string().ok());
+    let is_setting =
+        |name: &String| flags::flag_of(name).is_some_and(|it| table::find(&it).is_some());
+    let mut names: Vec<String> = names.filter(is_setting).collect();
+    names.sort();
+    let names = names.join(" ");
+    (!names.is_empty()).then(|| {
+        format!("only `beachd etcd` reads etcd's variables, so these are ignored: {names}")
+    })
+}
+
+/// If the unknown argument in this error is a flag of etcd, adds the flag to use instead.
+pub(crate) fn add_hint(mut error: clap::Error) -> clap::Error {
+    let Some(ContextValue::String(argument)) = error.get(ContextKind::InvalidArg) else {
+        return error;
+    };
+    let name = argument.strip_prefix("--").and_then(|rest| rest.split('=').next());
+    let Some(rule) =
+        name.and_then(table::find).filter(|_| error.kind() == ErrorKind::UnknownArgument)
+    else {
+        return error;
+    };
+    let hint = match rule {
+        Rule::Translated { ours, .. } => {
+            error.remove(ContextKind::SuggestedArg);
+            format!("this is a flag of etcd; use {ours}, or run `beachd etcd` with etcd's flags")
+        }
+        Rule::Ignored => "this is a flag of etcd, which `beachd etcd` accepts and ignores".into(),
+        Rule::Refused { advice, .. } => format!("this flag of etcd is not supported; {advice}"),
+    };
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));
+    error
+}

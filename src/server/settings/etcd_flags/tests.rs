@@ -1,0 +1,225 @@
+use super::*;
+use crate::settings::config::tests::read;
+use crate::settings::config::{Config, Formation};
+use beachdb_base::NodeId;
+use beachdb_base::access::RosterChange;
+use beachdb_base::address::Address;
+use beachdb_env::sim;
+use beachdb_node::Identity;
+
+/// The command of a second control-plane node of kubeadm.
+const KUBEADM: &str = "etcd --advertise-client-urls=https://192.0.2.2:2379 --cert-file=/s.crt \
+    --client-cert-auth=true --data-dir=/var/lib/etcd --experimental-initial-corrupt-check=true \
+    --experimental-watch-progress-notify-interval=5s \
+    --initial-advertise-peer-urls=https://192.0.2.2:2380 \
+    --initial-cluster=a=https://192.0.2.1:2380,b=https://192.0.2.2:2380 --key-file=/s.key \
+    --listen-client-urls=https://127.0.0.1:2379,https://192.0.2.2:2379 \
+    --listen-metrics-urls=http://127.0.0.1:2381 --listen-peer-urls=https://192.0.2.2:2380 --name=b \
+    --peer-cert-file=/p.crt --peer-client-cert-auth=true --peer-key-file=/p.key \
+    --peer-trusted-ca-file=/ca.crt --snapshot-count=10000 --trusted-ca-file=/ca.crt";
+
+/// Takes a command of a shell, which may begin with variables.
+fn invoke(command: &str, disk: &dyn Disk) -> Invocation {
+    let words = command.split_whitespace();
+    let variables = words.clone().map_while(|word| word.split_once('='));
+    let variables: Vec<(OsString, OsString)> =
+        variables.map(|(name, value)| (name.into(), value.into())).collect();
+    translate(words.skip(variables.len()).map(OsString::from), variables, disk)
+}
+
+fn line_on(command: &str, disk: &dyn Disk) -> CommandLine {
+    match invoke(command, disk) {
+        Invocation::Run(line) => line,
+        other => panic!("{command}: {other:?}"),
+    }
+}
+
+fn line(command: &str) -> CommandLine {
+    line_on(command, &sim::env(1).1.disk)
+}
+
+fn load(line: &CommandLine) -> Config {
+    read(&line.words).unwrap().1.load(&sim::env(1).1.disk).unwrap()
+}
+
+/// The value of a setting in a translated command.
+fn setting(line: &CommandLine, name: &str) -> Option<String> {
+    let prefix = format!("--{name}=");
+    line.words.iter().find_map(|word| Some(word.to_str()?.strip_prefix(&prefix)?.to_owned()))
+}
+
+fn problems(command: &str) -> Vec<String> {
+    match invoke(command, &sim::env(1).1.disk) {
+        Invocation::Refuse(problems) => problems,
+        other => panic!("{command}: {other:?}"),
+    }
+}
+
+fn node_at(address: &str) -> NodeId {
+    RosterChange::node_at(&Address::parse(address).unwrap())
+}
+
+#[test]
+fn defaults_are_those_of_etcd() {
+    for command in ["etcd", "/usr/local/bin/etcd", "beachd etcd", "beachd check-config --"] {
+        let line = line(command);
+        let config = load(&line);
+        assert_eq!(config.data_dir(), Path::new("default.etcd"));
+        assert_eq!((config.listen.port(), config.peer_listen.port()), (2379, 2380));
+        assert!(config.listen.ip().is_loopback() && config.peer_listen.ip().is_loopback());
+        assert_eq!((config.http, &config.formation), (None, &Formation::Alone));
+        assert_eq!(config.node_name().as_deref(), Some("default"));
+        assert_eq!(line.ignored_warning(), None);
+    }
+}
+
+#[test]
+fn command_of_kubeadm() {
+    let line = line(KUBEADM);
+    let config = load(&line);
+    assert_eq!(config.addresses().listen.len(), 2);
+    assert_eq!(config.advertise.as_deref(), Some("192.0.2.2:2379"));
+    assert_eq!(config.http.map(|at| at.port()), Some(2381));
+    assert_eq!(config.tls.client.unwrap().client_ca.unwrap(), Path::new("/ca.crt"));
+    assert_eq!(config.tls.peer.unwrap().name, "*");
+    let [a, b] = ["192.0.2.1:2380", "192.0.2.2:2380"].map(node_at);
+    assert_eq!(setting(&line, "node-id"), Some(b.to_string()));
+    let list = format!("{a}=192.0.2.1:2380,{b}=192.0.2.2:2380");
+    assert_eq!(setting(&line, "initial-cluster"), Some(list));
+    let ignored = [
+        "--experimental-initial-corrupt-check",
+        "--experimental-watch-progress-notify-interval",
+        "--snapshot-count",
+    ];
+    assert_eq!(line.ignored, ignored);
+}
+
+#[test]
+fn syntax_of_go_and_variables() {
+    for (command, name, expected) in [
+        ("etcd -name a", "data-dir", Some("a.etcd")),
+        ("etcd -name=a --name b --", "node-name", Some("b")),
+        ("ETCD_NAME=a etcd", "node-name", Some("a")),
+        ("ETCD_NAME=a etcd --name=b", "node-name", Some("b")),
+        ("ETCD_NAME= etcd", "node-name", Some("default")),
+        ("ETCD_AUTO_TLS=true etcd --auto-tls=0 --wal-dir= --name a", "node-name", Some("a")),
+        (
+            "etcd --pre-vote --quota-backend-bytes -1 --experimental-x y -name a",
+            "node-name",
+            Some("a"),
+        ),
+        ("etcd --listen-client-urls http://:1", "listen", Some("0.0.0.0:1")),
+        ("etcd --listen-client-urls http://0.0.0.0:1", "advertise", Some("localhost:1")),
+        ("etcd --listen-client-http-urls http://[::1]:1", "listen", Some("localhost:2379,[::1]:1")),
+        ("etcd --heartbeat-interval 250", "heartbeat", Some("250ms")),
+        ("etcd --election-timeout 2500", "election-timeout", Some("2500ms")),
+        ("etcd --log-level fatal", "log", Some("error")),
+        ("etcd --auto-compaction-retention 2", "history", Some("7200000ms")),
+        ("etcd --auto-compaction-retention 1.5h30m", "history", Some("7200000ms")),
+        ("etcd --auto-compaction-retention 0", "history", None),
+        ("etcd --auto-compaction-retention 9 --auto-compaction-mode revision", "history", None),
+    ] {
+        let line = line(command);
+        assert_eq!(setting(&line, name).as_deref(), expected, "{command}");
+        load(&line);
+    }
+}
+
+#[test]
+fn unused_settings_are_named() {
+    let line = line("ETCD_X=1 ETCD_MAX_WALS=1 HOME=/ etcd --cert-file c --client-cert-auth");
+    assert_eq!(line.ignored, ["--cert-file", "--client-cert-auth", "ETCD_MAX_WALS", "ETCD_X"]);
+    assert_eq!(load(&line).tls.client, None);
+}
+
+#[test]
+fn problems_name_their_flag() {
+    let tls = "etcd --listen-client-urls https://a:1 --cert-file c";
+    for (command, expected) in [
+        ("etcd --force-new-cluster", "--force-new-cluster is not supported; run beachd recover"),
+        ("ETCD_CIPHER_SUITES=x etcd", "ETCD_CIPHER_SUITES is not supported"),
+        ("etcd --tls-min-version TLS1.3", "--tls-min-version is not supported"),
+        ("etcd --discovery-token x", "--discovery-token is not supported"),
+        ("etcd --auto-tls=no", "--auto-tls=no: expected true or false"),
+        ("etcd --client-cert-auth false", "`false` is not a flag"),
+        ("etcd grpc-proxy", "`grpc-proxy` is not a flag"),
+        ("etcd --name", "--name needs a value"),
+        ("etcd --data-dirs x", "--data-dirs is not a flag of etcd; did you mean --data-dir?"),
+        ("etcd --listen-client-urls http://a:1,https://a:2", "both http and https"),
+        ("etcd --listen-peer-urls unix://a:1", "--listen-peer-urls=unix://a:1: Unix sockets"),
+        ("etcd --listen-client-urls a:1", "expected http://HOST:PORT"),
+        ("etcd --listen-metrics-urls https://a:1", "this port has no TLS"),
+        ("etcd --advertise-client-urls https://a:1", "the port listens with http;"),
+        (tls, "--key-file: this flag is required"),
+        (&format!("{tls} --key-file k --client-cert-auth"), "in --trusted-ca-file"),
+        (&format!("{tls} --key-file k --trusted-ca-file ca"), "add --client-cert-auth"),
+        (&KUBEADM.replace("--peer-trusted-ca-file=/ca.crt", ""), "--peer-trusted-ca-file: this"),
+        ("etcd --initial-cluster a=http://a:1", "--name default, is not in the list"),
+        ("etcd --initial-cluster default=http://a:1,b=http://A:1", "need different URLs"),
+        (&format!("{KUBEADM} --name a"), "the URL of a is not in --initial-advertise-peer-urls"),
+        ("etcd --initial-cluster-state old", "expected new or existing"),
+        ("etcd --heartbeat-interval 1s", "expected milliseconds"),
+        ("etcd --auto-compaction-retention 1d", "expected hours"),
+    ] {
+        let problems = problems(command);
+        assert!(problems.len() == 1 && problems[0].contains(expected), "{command}: {problems:?}");
+    }
+    assert_eq!(problems("etcd --auto-tls --wal-dir w --log-level x").len(), 3);
+}
+
+#[test]
+fn existing_cluster_is_joined_unless_restored() {
+    let command = format!("{KUBEADM} --initial-cluster-state=existing");
+    assert_eq!(load(&line(&command)).formation, Formation::Join);
+    let restore = line(&command.replacen("etcd", "beachd restore --from f --data-dir=new --", 1));
+    assert_eq!(restore.words[..5], ["beachd", "restore", "--from", "f", "--data-dir=new"]);
+    assert!(setting(&restore, "initial-cluster").is_some() && setting(&restore, "join").is_none());
+    read(&restore.words).expect("the data directory is given once");
+}
+
+#[test]
+fn identity_overrides_the_list() {
+    let disk = sim::env(1).1.disk;
+    let dir = Path::new("/var/lib/etcd");
+    let node_id = node_at("192.0.2.2:2380");
+    let own = Identity { cluster_id: "lake".into(), node_id, incarnation: 1, joining: false };
+    disk.create_dir_all(dir).unwrap();
+    Identity::open_or_create(&disk, dir, own).unwrap();
+    for (command, address, has_list) in [
+        (KUBEADM.to_owned(), "192.0.2.2:2380", true),
+        (KUBEADM.replace("192.0.2.2", "192.0.2.9"), "192.0.2.9:2380", true),
+        (format!("{KUBEADM} --initial-cluster=nonsense"), "192.0.2.2:2380", false),
+    ] {
+        let line = line_on(&command, &disk);
+        assert_eq!(setting(&line, "node-id"), Some(node_id.to_string()));
+        assert_eq!(setting(&line, "cluster-id").as_deref(), Some("lake"));
+        let config = load(&line);
+        assert_eq!(config.advertise_peer.as_deref(), Some(address));
+        assert_eq!(config.formation != Formation::Join, has_list, "{command}");
+    }
+}
+
+#[test]
+fn table_names_settings_that_exist() {
+    let help = table::help();
+    for name in table::names() {
+        assert!(help.contains(name), "{name}");
+        assert_eq!(table::names().filter(|other| *other == name).count(), 1, "{name}");
+        let Some(Rule::Translated { ours, .. }) = table::find(name) else { continue };
+        for flag in ours.split(' ').filter_map(|word| word.strip_prefix("--")) {
+            assert!(
+                crate::settings::config::settings::ALL.iter().any(|it| it.name == flag),
+                "{flag}"
+            );
+        }
+    }
+}
+
+#[test]
+fn plain_beachd_names_its_own_settings() {
+    let plain = line("ETCD_NAME=a ETCD_SERVICE_HOST=h ETCDCTL_API=3 beachd --join");
+    assert_eq!(plain.words, ["beachd", "--join"]);
+    assert!(plain.warnings.len() == 1 && plain.warnings[0].ends_with("ignored: ETCD_NAME"));
+    let error = read(["beachd", "--cert-file=c"]).unwrap_err().to_string();
+    assert!(error.contains("use --tls-cert,"), "{error}");
+}

@@ -1,0 +1,141 @@
+//! [`Reloader`]: reads the config file again after SIGHUP.
+//!
+//! A job reads and checks the whole file. If the file is valid, the settings that can change at run
+//! time take effect, and the log names those that need a restart. Otherwise nothing changes, and
+//! the log lists every problem.
+//!
+//! Flags and environment variables keep their values from the start, and still override the file.
+//! The job has its own lane, because a file system may hang. A signal during the job causes one
+//! more read afterwards.
+//!
+//! This module applies only the log's filter. The event loop applies the other settings.
+
+use crate::observation::logging::Logging;
+use crate::settings::config::{Config, Given, Problems};
+use beachdb_env::{Completion, Disk, JobId, Jobs, Lane};
+use std::sync::Arc;
+
+/// The current configuration, and the job that reads it again.
+pub struct Reloader {
+    given: Given,
+    /// The configuration in effect.
+    config: Config,
+    logging: Logging,
+    disk: Arc<dyn Disk>,
+    at_work: Option<JobId>,
+    /// Another SIGHUP arrived while the job was running.
+    again: bool,
+}
+
+impl Reloader {
+    /// `config` is in effect, and `given` can load it again.
+    #[must_use]
+    pub fn new(given: Given, config: Config, logging: Logging, disk: Arc<dyn Disk>) -> Self {
+        Self { given, config, logging, disk, at_work: None, again: false }
+    }
+
+    /// A copy for the loop of another region, which reads the file separately.
+    #[must_use]
+    pub fn for_another_loop(&self) -> Self {
+        Self::new(self.given.clone(), self.config.clone(), self.logging.clone(), self.disk())
+    }
+
+    /// The configuration of the start, with what has changed since.
+    #[must_use]
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// The same by name, for STATUS.
+    #[must_use]
+    pub fn shown(&self) -> serde_json::Value {
+        self.config.status()
+    }
+
+    /// The disk that the configuration was read from, and that the data is on.
+    #[must_use]
+    pub fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.disk)
+    }
+
+    /// Begins to read the file.
+    pub fn begin(&mut self, jobs: &dyn Jobs) {
+        if self.at_work.is_some() {
+            self.again = true;
+            return;
+        }
+        if self.given.file().is_none() {
+            log::info!("reload: nothing to read, the daemon was started without --config");
+            return;
+        }
+        let given = self.given.clone();
+        let disk = Arc::clone(&self.disk);
+        let job = Box::new(move || -> Box<dyn std::any::Any + Send> {
+            Box::new(given.load_again(&*disk))
+        });
+        self.at_work = Some(jobs.submit(Lane::Settings, job));
+    }
+
+    /// Takes the completion of its job, and passes on any other. True: [`Reloader::config`] has
+    /// changed.
+    pub fn job_done(&mut self, done: Completion, jobs: &dyn Jobs) -> Result<bool, Completion> {
+        if self.at_work != Some(done.id) {
+            return Err(done);
+        }
+        self.at_work = None;
+        let result = done.output.downcast::<Result<Config, Problems>>();
+        let changed = match result.map(|result| *result) {
+            Ok(Ok(fresh)) => self.take(fresh),
+            Ok(Err(problems)) => {
+                let each: Vec<_> = problems.0.iter().map(ToString::to_string).collect();
+                log::error!(
+                    "reload: nothing was changed problems={} error={:?}",
+                    each.len(),
+                    each.join("; ")
+                );
+                false
+            }
+            Err(_) => unreachable!("the job gives what was loaded"),
+        };
+        if std::mem::take(&mut self.again) {
+            self.begin(jobs);
+        }
+        Ok(changed)
+    }
+
+    /// Logs the differences, and adopts the settings that can change at run time.
+    fn take(&mut self, fresh: Config) -> bool {
+        let mut changed = Vec::new();
+        let mut later = Vec::new();
+        for (old, new) in self.config.shown().into_iter().zip(fresh.shown()) {
+            if old.value == new.value {
+                continue;
+            }
+            let show = |value: Option<toml::Value>| match value {
+                Some(toml::Value::String(text)) => text,
+                Some(other) => other.to_string(),
+                None => "none".into(),
+            };
+            let list = if old.is_live { &mut changed } else { &mut later };
+            let name = old.name;
+            let change = format!("{}->{}", show(old.value), show(new.value));
+            list.push(match change.contains([' ', '"']) {
+                true => format!("{name}={change:?}"),
+                false => format!("{name}={change}"),
+            });
+        }
+        if !later.is_empty() {
+            let fields = later.join(" ");
+            log::warn!("reload: needs a restart to change {fields}");
+        }
+        if changed.is_empty() {
+            log::info!("reload: nothing to change now");
+            return false;
+        }
+        self.config.adopt_live(&fresh);
+        self.logging.set_filter(&self.config.log());
+        let fields = changed.join(" ");
+        log::info!("reload: changed {fields}");
+        true
+    }
+}
