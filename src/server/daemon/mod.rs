@@ -1,6 +1,135 @@
 //! The process: it starts one event loop for each region, and waits until all have ended.
 
-pub mod last_look;
-pub mod process;
-pub mod region_loop;
+mod last_look;
+mod region_loop;
 pub mod regions;
+
+use crate::ServerError;
+use crate::offline::etcd_dir;
+use crate::offline::restore::{self, RestoreArgs};
+use crate::settings::config::{Config, exposure, settings};
+use crate::settings::process;
+use crate::settings::reload::Reloader;
+use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
+use beachdb_base::units::show_bytes;
+use beachdb_env::os::{self, LaneLimit};
+use beachdb_env::{Lane, memory_limit};
+use beachdb_node::{Home, Logins};
+use region_loop::{Place, Process, Unopened};
+use regions::Regions;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
+use signal_hook::flag;
+use signal_hook_mio::v1_0::Signals;
+use std::io::{self, IsTerminal};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+/// Runs the daemon until it is stopped. `Ok` after a clean drain.
+///
+/// Ports are opened before the data directory is touched, and the `ready` line is printed on stdout
+/// when the node takes requests. With `restore`, the data directory is first created from a
+/// checkpoint.
+///
+/// The process must end afterwards: helper threads may still be at work, and the data directory
+/// stays locked.
+pub fn run(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
+    let result = serve(reloader, restore);
+    // The thread that writes the last lines ends with the process.
+    log::logger().flush();
+    result
+}
+
+fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), ServerError> {
+    // 1. Until the node serves, SIGTERM and SIGINT end the process at once. They need a handler for
+    //    that, because the first process of a container would ignore them.
+    let is_starting = Arc::new(AtomicBool::new(true));
+    for signal in [SIGTERM, SIGINT] {
+        // An unfinished restore must not exit with success.
+        let exit_code = if restore.is_some() { 128 + signal } else { 0 };
+        flag::register_conditional_shutdown(signal, exit_code, Arc::clone(&is_starting))?;
+    }
+    // SIGHUP and SIGUSR1 must not end the recovery. They wait for the first turn.
+    let signals = Signals::new([SIGHUP, SIGUSR1])?;
+    let config = &reloader.config().clone();
+    let disk = reloader.disk();
+    let process = Process {
+        descriptors: process::raise_descriptor_limit(),
+        on_terminal: io::stdin().is_terminal(),
+        compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
+        lacks_ready_line: AtomicBool::new(false),
+    };
+
+    // 2. Bind the ports before the data directory is touched, so that a port in use fails fast.
+    let first = Unopened::bind(&process, &reloader, &config.addresses(), signals)?;
+    let bound = first.ports.addresses()?;
+    let advertised = config.advertised(&bound);
+    first.certificates.warn_of_expiry(os::wall_clock());
+    warn_of_little_memory(config, memory_limit(&*disk));
+    warn_of_open_ports(config);
+
+    // 3. A restore needs the advertised addresses, because it writes the new membership.
+    if let Some(args) = restore {
+        restore::before_start(args, config, &advertised, Arc::clone(&disk))?;
+    }
+
+    // 4. Start a thread for each further region. The first region runs in this thread.
+    let dir = config.get(&settings::DATA_DIR);
+    // `Node::open` reports what is wrong with any other directory.
+    let has_first = !matches!(Home::read(&*disk, &dir), Ok(Home::Removed));
+    process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
+    let regions = Regions::new(process, bound, advertised.clone(), has_first)?;
+    let started = || is_starting.store(false, Ordering::SeqCst);
+    let first = has_first.then_some(first);
+    regions.start(&beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
+    if let Some(first) = first {
+        let cluster_id = config.get(&settings::CLUSTER_ID);
+        let formation = config.formation.clone();
+        let place = Place { further: None, dir, cluster_id, advertised, formation };
+        first.run(&regions, place, reloader, &started)?;
+    } else {
+        log::info!("regions: the first region of this node was moved away, its ports stay closed");
+        beachdb_node::clear_removed(&*disk, &dir)?;
+        etcd_dir::guard(&*disk, &dir);
+        started();
+    }
+
+    // 5. Wait until the other regions have drained too.
+    regions.wait(config.get(&settings::DRAIN_TIMEOUT))
+}
+
+fn warn_of_open_ports(config: &Config) {
+    let auth = config.get(&settings::AUTH);
+    if auth == Logins::Off {
+        log::warn!(
+            "start: authentication is off on this node regardless of the cluster's setting, every client has full access auth=off"
+        );
+    }
+    let addresses = config.addresses();
+    let open = exposure::open_ports(auth, &config.tls, &addresses);
+    for (port, at, what) in open {
+        log::warn!(
+            "start: a port accepts connections without authentication, because of --insecure port={port} at={at} what_helps={what:?}"
+        );
+    }
+    if let Some(at) = addresses.http.into_iter().find(|at| exposure::is_away(*at)) {
+        log::info!(
+            "start: the HTTP port has no authentication, its pages are read-only and contain no keys or values port=http at={at}"
+        );
+    }
+}
+
+/// Warns if the settings allow more memory than is available, because the node may then be killed.
+fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
+    let written = config.get(&settings::MEMTABLE_SIZE) * (1 + MAX_FROZEN_MEMTABLES as u64);
+    let wanted = written + config.get(&settings::CACHE) + config.get(&settings::REQUEST_MEMORY);
+    if let Some(memory) = memory.filter(|bytes| *bytes < wanted) {
+        log::warn!(
+            "start: the settings allow more memory than is available, lower --memtable-size, --cache, or --request-memory memory={} \
+             memtables={} cache={} requests={}",
+            show_bytes(memory),
+            show_bytes(written),
+            show_bytes(config.get(&settings::CACHE)),
+            show_bytes(config.get(&settings::REQUEST_MEMORY))
+        );
+    }
+}

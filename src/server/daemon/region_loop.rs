@@ -1,21 +1,20 @@
 //! Builds and runs the event loop of one region: its ports, its node, its links to other nodes.
 
-use crate::clients::connection::Timeouts;
 use crate::daemon::last_look::LastLook;
 use crate::daemon::regions::Regions;
-use crate::event_loop::{self, Driven, EventLoop, LoopConfig, Ports, RegionHandle};
+use crate::event_loop::{self, Context, EventLoop, Limits, LoopConfig, Ports, RegionHandle};
 use crate::net::tls_config::{Certificates, TlsConfig};
-use crate::observation::recorder::{self, Dumper, Recorder};
+use crate::observation::recorder::{self, Dumper};
 use crate::peers::{LISTEN_NS, Me, Peers};
 use crate::settings::budget::Budget;
-use crate::settings::config::{Addresses, Config, Formation, settings};
+use crate::settings::config::{Addresses, Advertised, Config, Formation, settings};
 use crate::settings::reload::Reloader;
-use crate::{ServerError, connections_within, nanos, what_to_do};
+use crate::{ServerError, nanos};
 use beachdb_base::limits::LEASE_DRIFT_PPM;
 use beachdb_base::{ClusterUid, NodeId, RegionId};
 use beachdb_env::os::{self, LaneLimit};
 use beachdb_env::{Env, Lane, Random};
-use beachdb_node::{Bootstrap, EngineMachine, Home, Node, NodeConfig, OpenError};
+use beachdb_node::{Bootstrap, EngineMachine, FatalError, Home, Node, NodeConfig, OpenError};
 use beachdb_raft_log::RaftLog;
 use mio::{Poll, Token, Waker};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
@@ -44,13 +43,6 @@ pub(crate) struct Process {
     /// Whether the `ready` line is still to be printed by a further region, because the process has
     /// no first one.
     pub lacks_ready_line: AtomicBool,
-}
-
-/// The addresses at which others reach a region on this node; empty if they are unknown.
-#[derive(Clone, Debug)]
-pub(crate) struct Advertised {
-    pub client: String,
-    pub peer: String,
 }
 
 /// The directory, the cluster, and the addresses of a region.
@@ -114,11 +106,12 @@ impl Unopened {
         regions: &Arc<Regions>,
         place: Place,
         reloader: Reloader,
-        opened: impl FnOnce(),
+        opened: &dyn Fn(),
     ) -> Result<(), ServerError> {
         let Self { poll, waker, ports, signals, env, certificates, fingerprint } = self;
         let config = &reloader.config().clone();
         let budget = Budget::new(config, regions.count());
+
         // 1. Recover the node. This may take long, and clients wait in the listen queue.
         let mut node = open_node(config, budget, &place, &env)?;
         if place.further.is_none() {
@@ -130,6 +123,7 @@ impl Unopened {
             node.set_name(name);
         }
         node.set_certificates(certificates.expiry());
+
         // 2. Set up the links. Their handshakes need the identity from the data directory.
         let me = Me {
             replica: node.replica(),
@@ -150,25 +144,11 @@ impl Unopened {
         if let Formation::Together(members) = place.formation {
             peers.set_list(members);
         }
+
         let process = &regions.process;
-        let (descriptors, count) = (process.descriptors, regions.count());
-        let max_connections =
-            connections_within(config.get(&settings::MAX_CONNECTIONS), descriptors, count);
-        node.set_max_open_tables(crate::open_tables_within(max_connections, descriptors, count));
-        let settings = LoopConfig {
-            max_connections,
-            memory: budget.request_memory(),
-            timeouts: Timeouts::of(config),
-            drain_timeout: nanos(config.get(&settings::DRAIN_TIMEOUT)),
-            on_terminal: process.on_terminal,
-            node_id: config.get(&settings::NODE_ID),
-            slow_log: nanos(config.get(&settings::SLOW_LOG)),
-            data_dir: place.dir.display().to_string(),
-            tls: TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client)
-                .polling(fingerprint),
-            io_uring: config.get(&settings::IO_URING),
-            exits_when_removed: is_etcd_member,
-        };
+        let limits = Limits::new(config, regions.count(), process.descriptors);
+        node.set_max_open_tables(limits.open_tables);
+
         // 3. Take over the stop signals before `opened` disarms their handlers, so that none is
         //    lost. From now on, they start a drain.
         signals.add_signal(SIGTERM)?;
@@ -178,6 +158,7 @@ impl Unopened {
             // The signal came before this loop could receive it. The node has done nothing yet.
             return Ok(());
         }
+
         // 4. Build the loop, and run it until the node is drained or fails.
         let dumper = Dumper {
             replica: node.replica(),
@@ -186,18 +167,29 @@ impl Unopened {
             clock: Arc::clone(&env.clock),
         };
         recorder::write_on_panic(dumper.clone());
-        let recorder = Recorder::new(dumper, nanos(config.get(&settings::P99_BOUND)));
         let prints_ready =
             place.further.is_none() || process.lacks_ready_line.swap(false, Ordering::SeqCst);
+        let disk = Arc::clone(&env.disk);
+        let tls = TlsConfig::new(config.tls.clone(), Arc::clone(&disk), certificates.client);
+        let settings = LoopConfig {
+            node_id: config.get(&settings::NODE_ID),
+            reloader: Some(reloader),
+            data_dir: place.dir.display().to_string(),
+            prints_ready,
+            on_terminal: process.on_terminal,
+            tls: tls.polling(fingerprint),
+            io_uring: config.get(&settings::IO_URING),
+            exits_when_removed: is_etcd_member,
+        };
         regions.subscribe(&waker);
-        let region = Some(RegionHandle::new(Arc::clone(regions), place.further, prints_ready));
-        let driven = Driven { service: node, peers, reloader: Some(reloader), recorder, region };
-        let sockets = (ports.listener, ports.http);
-        let Env { clock, disk, jobs } = env;
-        let mut event_loop = EventLoop::new(poll, sockets, signals, clock, jobs, driven, settings)?;
+        let region = Some(RegionHandle::new(Arc::clone(regions), place.further));
+        let cx = Context::new(poll, env, Box::new(node), peers, settings, limits);
+        let mut event_loop =
+            EventLoop::new(cx, ports.listener, ports.http, signals, dumper, region)?;
         #[cfg(target_os = "linux")]
         os::take_turns(true);
         let result = event_loop.run();
+
         // 5. A removed replica ends alone. Any other end stops all regions.
         if event_loop.is_removed() && !regions.is_stopping() {
             // A drain that takes too long is no reason to end the other regions.
@@ -217,6 +209,24 @@ impl Unopened {
             }
         })
     }
+}
+
+/// The advice that follows the error of a running node.
+fn what_to_do(error: &ServerError, look: LastLook) -> String {
+    let fatal = if let ServerError::Fatal(fatal) = error { Some(fatal) } else { None };
+    if fatal.is_some_and(FatalError::is_lost_data_dir) {
+        return "a node that starts on an empty directory has no data: put the original directory back first, or restore a checkpoint. A \
+            member of a cluster can also return as a new member (beachctl doctor)"
+            .to_owned();
+    }
+    if fatal.is_some_and(FatalError::is_disagreement) {
+        return "the nodes disagree about which entries are committed, and a restart does not help. The disks of several nodes were wiped \
+            or restored to an earlier state, or two processes run on copies of one directory. Each node may have the only copy of some \
+            writes: erase nothing, and do not run beachd rejoin. Stop all nodes, and copy their data directories first. beachd recover \
+            --force-new-cluster </dev/null shows what each node has, and changes nothing"
+            .to_owned();
+    }
+    look.words()
 }
 
 /// Runs the replica in `DATA/regions/n`, if there is one. Another loop's job has created the
@@ -269,7 +279,7 @@ fn run_further(
         advertised,
         formation: Formation::Join,
     };
-    unopened.run(regions, place, reloader, || {})
+    unopened.run(regions, place, reloader, &|| {})
 }
 
 /// The region that the configured cluster name denotes, if region 1 has the name `first_name`.

@@ -14,8 +14,8 @@
 //! - An error of any region ends the process.
 
 use crate::ServerError;
-use crate::daemon::region_loop::{self, Advertised, Process};
-use crate::settings::config::Addresses;
+use crate::daemon::region_loop::{self, Process};
+use crate::settings::config::{Addresses, Advertised};
 use crate::settings::reload::Reloader;
 use beachdb_base::RegionId;
 use beachdb_base::region::Region;

@@ -1,5 +1,5 @@
-//! Accepts clients: a bounded number in each turn, up to the limit. Above the limit an idle
-//! connection is closed to make room, or else the new client receives an error.
+//! [`Acceptor`]: accepts a bounded number of clients in each turn. Above the connection limit, an
+//! idle connection is closed to make room, or else the new client receives an error.
 //!
 //! - At the limit of TLS handshakes, the oldest unfinished one is closed.
 //! - At the connection limit, the connection that has been silent the longest is closed. It must
@@ -10,11 +10,11 @@
 //! So neither silent clients nor one user can lock out others. An active client keeps its
 //! connection if its user has at most 7/8 of the connections.
 
-use super::EventLoop;
-use super::listener::Failure;
+use super::client_table::Clients;
+use super::context::Context;
 use crate::clients::client::{Client, ClientKey, EVENTS};
 use crate::clients::connection::Connection;
-use crate::event_loop::service::Service;
+use crate::net::listeners::Listeners;
 use crate::net::transport::Transport;
 use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
@@ -25,6 +25,8 @@ use mio::net::TcpStream;
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 
+/// The pause after an error, which is usually a lack of descriptors or memory.
+const PAUSE: u64 = 100_000_000;
 /// The most connections that one turn accepts.
 const ACCEPTS_PER_TURN: usize = 256;
 /// Connections above the limit that may stay open until they have received the error.
@@ -50,67 +52,147 @@ struct Silent {
     key: ClientKey,
 }
 
-impl<S: Service> EventLoop<S> {
-    pub(super) fn accept(&mut self, now: Nanos) {
-        let is_new = !self.announced && now.since(self.created_at) < FIRST_ELECTION;
-        if is_new && !self.stopping.is_asked() && self.service.is_about_to_lead() {
-            return self.listener.pause(now.plus(ELECTION_CHECK));
+/// When the listening sockets are tried next.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Attempt {
+    /// After mio has reported them.
+    OnEvent,
+    /// A connection may be waiting. mio reports only the edge, so this lasts until accept blocks.
+    Now,
+    /// At this time, or as soon as one of this many connections has freed its descriptor.
+    AfterPause { until: Nanos, connections: usize },
+}
+
+/// The listening sockets of the client port.
+pub(super) struct Acceptor {
+    /// `None` after [`Acceptor::close`].
+    listeners: Option<Listeners>,
+    attempt: Attempt,
+    /// The last attempt failed.
+    is_failing: bool,
+    created_at: Nanos,
+    /// The connections that may make room. They are listed at most once a turn, at a limit.
+    silent: Option<Vec<Silent>>,
+    /// No connection may make room for a new one before this time.
+    nobody_silent_until: Nanos,
+}
+
+impl Acceptor {
+    pub const fn new(now: Nanos, listeners: Listeners) -> Self {
+        Self {
+            listeners: Some(listeners),
+            attempt: Attempt::Now,
+            is_failing: false,
+            created_at: now,
+            silent: None,
+            nobody_silent_until: Nanos::ZERO,
         }
-        // The silent connections are listed at most once a turn, and only at a limit.
-        let mut silent = None;
+    }
+
+    /// mio has reported a listening socket.
+    pub fn on_event(&mut self) {
+        if self.attempt == Attempt::OnEvent {
+            self.attempt = Attempt::Now;
+        }
+    }
+
+    pub fn next_wakeup(&self, clients: &Clients) -> Option<Nanos> {
+        match self.attempt {
+            Attempt::OnEvent => None,
+            Attempt::AfterPause { until, connections } if clients.len() >= connections => {
+                Some(until)
+            }
+            _ => Some(Nanos::ZERO),
+        }
+    }
+
+    /// Drops the sockets, so that the kernel refuses new connections.
+    pub fn close(&mut self) {
+        self.listeners = None;
+        self.attempt = Attempt::OnEvent;
+    }
+
+    /// Leaves new connections in the kernel's queue while a single node elects itself.
+    pub fn await_first_election(&mut self, cx: &Context, clients: &Clients) {
+        if cx.now.since(self.created_at) < FIRST_ELECTION && cx.service.is_about_to_lead() {
+            self.pause(cx.now.plus(ELECTION_CHECK), clients);
+        }
+    }
+
+    fn pause(&mut self, until: Nanos, clients: &Clients) {
+        self.attempt = Attempt::AfterPause { until, connections: clients.len() };
+    }
+
+    /// Accepts the waiting connections, unless the listener pauses.
+    pub fn accept(&mut self, cx: &mut Context, clients: &mut Clients, is_draining: bool) {
+        if self.next_wakeup(clients).is_none_or(|at| at > cx.now) {
+            return;
+        }
+
+        self.attempt = Attempt::Now;
         for _ in 0..ACCEPTS_PER_TURN {
-            match self.listener.accept(now) {
-                Ok(Some((socket, peer))) => self.open(now, socket, peer, &mut silent),
-                Ok(None) => return,
-                Err(Failure { error, is_first }) => {
-                    if is_first {
-                        log::warn!(
-                            "clients: cannot accept connections connections={} retry_ms=100 error={:?}",
-                            self.clients.len(),
-                            error.to_string()
-                        );
-                    }
-                    self.counters.accept_failures += 1;
-                    return;
+            let Some((socket, peer)) = self.next_socket(cx, clients) else { break };
+            self.open(cx, clients, socket, peer, is_draining);
+        }
+        self.silent = None;
+    }
+
+    fn next_socket(
+        &mut self,
+        cx: &mut Context,
+        clients: &Clients,
+    ) -> Option<(TcpStream, SocketAddr)> {
+        match self.listeners.as_mut().map(Listeners::accept) {
+            Some(Ok(Some(accepted))) => {
+                self.is_failing = false;
+                return Some(accepted);
+            }
+            Some(Ok(None)) | None => self.attempt = Attempt::OnEvent,
+            Some(Err(error)) => {
+                if !std::mem::replace(&mut self.is_failing, true) {
+                    log::warn!(
+                        "clients: cannot accept connections connections={} retry_ms=100 error={:?}",
+                        clients.len(),
+                        error.to_string()
+                    );
                 }
+                cx.counters.accept_failures += 1;
+                self.pause(cx.now.plus(PAUSE), clients);
             }
         }
+        None
     }
 
     fn open(
         &mut self,
-        now: Nanos,
+        cx: &mut Context,
+        clients: &mut Clients,
         socket: TcpStream,
         peer: SocketAddr,
-        silent: &mut Option<Vec<Silent>>,
+        is_draining: bool,
     ) {
-        if self.settings.tls.is_full() && !self.make_room(now, silent, |one| one.is_handshaking) {
-            self.counters.refused += 1;
+        if cx.settings.tls.is_full() && !self.make_room(cx, clients, |one| one.is_handshaking) {
+            cx.counters.refused += 1;
             return log::warn!(
                 "clients: closed a new connection, too many TLS handshakes are incomplete client={peer} limit={MAX_TLS_HANDSHAKES}"
             );
         }
-        let known = self.clients.len() - self.clients.refused();
-        let is_long = |one: &Silent| !one.is_handshaking || now.since(one.since) >= LONG_HANDSHAKE;
-        // If no connection could be closed, they are not searched again for a while.
-        let looks = now >= self.nobody_silent_until;
-        let refused = known >= self.settings.max_connections
-            && !(looks && (self.make_room(now, silent, is_long) || self.take_from_heavy_user(now)));
-        if refused && looks {
-            self.nobody_silent_until = now.plus(LOOK_AGAIN);
-        }
+
+        let refused = !self.finds_place(cx, clients);
+
         if refused {
-            self.counters.refused += 1;
-            if self.clients.refused() >= MAX_REFUSED {
+            cx.counters.refused += 1;
+            if clients.refused() >= MAX_REFUSED {
                 return;
             }
         } else {
-            self.counters.accepted += 1;
+            cx.counters.accepted += 1;
         }
+
         if let Err(e) = socket.set_nodelay(true) {
             log::debug!("clients: cannot set TCP_NODELAY client={peer} error={:?}", e.to_string());
         }
-        let tls = match self.settings.tls.accept() {
+        let tls = match cx.settings.tls.accept() {
             Ok(tls) => tls,
             Err(e) => {
                 return log::error!(
@@ -118,106 +200,123 @@ impl<S: Service> EventLoop<S> {
                 );
             }
         };
-        let socket = Transport::greeted(now, socket, tls);
+        let socket = Transport::greeted(cx.now, socket, tls);
         let is_local = peer.ip().to_canonical().is_loopback();
-        let mut connection = Connection::new(now, is_local).within(&self.settings.memory);
-        if self.stopping.is_asked() {
+        let mut connection = Connection::new(cx.now, is_local).within(&cx.limits.memory);
+        if is_draining {
             connection.wind_down();
         }
-        let key = self.clients.insert(Client::new(now, socket, peer, connection));
-        if let Err(e) =
-            self.poll.registry().register(&mut self.clients[key].socket, key.token(), EVENTS)
-        {
+
+        let key = clients.insert(Client::new(cx.now, socket, peer, connection));
+        if let Err(e) = cx.poll.registry().register(&mut clients[key].socket, key.token(), EVENTS) {
             let error = e.to_string();
             log::warn!("clients: cannot register a connection client={peer} error={error:?}");
-            self.clients.remove(key);
+            clients.remove(key);
             return;
         }
         if refused {
-            self.refuse_new(now, key);
+            refuse_new(cx, clients, key);
         }
-        self.clients.mark_ready(now, key);
-        self.plan_sweep(now);
+        clients.mark_ready(cx.now, key);
+        cx.plan_sweep();
+    }
+
+    /// Whether the connection limit allows one more. It may close another connection for that.
+    fn finds_place(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
+        let now = cx.now;
+        if clients.len() - clients.refused() < cx.limits.max_connections {
+            return true;
+        }
+        if now < self.nobody_silent_until {
+            return false;
+        }
+
+        let is_long = |one: &Silent| !one.is_handshaking || now.since(one.since) >= LONG_HANDSHAKE;
+        if self.make_room(cx, clients, is_long) || take_from_heavy_user(cx, clients) {
+            return true;
+        }
+        self.nobody_silent_until = now.plus(LOOK_AGAIN);
+        false
     }
 
     /// Closes the longest-silent connection that `may_go` accepts. Returns false if there is none.
     fn make_room(
         &mut self,
-        now: Nanos,
-        silent: &mut Option<Vec<Silent>>,
+        cx: &mut Context,
+        clients: &mut Clients,
         may_go: impl Fn(&Silent) -> bool,
     ) -> bool {
-        let silent = silent.get_or_insert_with(|| self.silent(now));
+        let silent = self.silent.get_or_insert_with(|| list_silent(cx, clients));
         let Some(at) = silent.iter().rposition(may_go) else { return false };
         let Silent { is_handshaking, key, .. } = silent.remove(at);
-        let address = self.clients[key].caller.address;
+
+        let address = clients[key].caller.address;
         if is_handshaking {
-            self.counters.refused += 1;
+            cx.counters.refused += 1;
             log::warn!(
                 "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={address}"
             );
-            self.close(now, key, CloseReason::Failed);
+            clients.close(cx, key, CloseReason::Failed);
         } else {
-            self.counters.timeouts += 1;
+            cx.counters.timeouts += 1;
             log::info!(
                 "clients: closed an idle connection to make room for a new one client={address}"
             );
-            self.evict_idle(now, key);
+            evict_idle(cx, clients, key);
         }
         true
     }
+}
 
-    /// Closes the newest connection of a user who has more than their share. Returns false if there
-    /// is no such user.
-    fn take_from_heavy_user(&mut self, now: Nanos) -> bool {
-        let Some((user, key)) = self.clients.heavy_user(self.settings.max_connections) else {
-            return false;
-        };
-        log::warn!(
-            "clients: closed a connection of a user who has almost all of them client={} user={user}",
-            self.clients[key].caller.address
-        );
-        self.counters.refused += 1;
-        self.close(now, key, CloseReason::Killed);
-        true
+/// Closes the newest connection of a user who has more than their share. Returns false if there
+/// is no such user.
+fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients) -> bool {
+    let Some((user, key)) = clients.heavy_user(cx.limits.max_connections) else {
+        return false;
+    };
+    log::warn!(
+        "clients: closed a connection of a user who has almost all of them client={} user={user}",
+        clients[key].caller.address
+    );
+    cx.counters.refused += 1;
+    clients.close(cx, key, CloseReason::Killed);
+    true
+}
+
+/// The connections that may be closed to make room. The best candidate is last.
+fn list_silent(cx: &Context, clients: &Clients) -> Vec<Silent> {
+    let silent = clients.iter().filter_map(|(key, client)| {
+        let silent_since = client.silent_since()?;
+        let is_handshaking = client.socket.is_handshaking();
+        let needs_login = cx.service.needs_login(key.number());
+        let since = if needs_login { client.socket.opened_at() } else { silent_since };
+        let may_go = is_handshaking || cx.now.since(since) >= IDLE;
+        may_go.then_some(Silent { needs_login, since, is_handshaking, key })
+    });
+    let mut silent: Vec<Silent> = silent.collect();
+    silent.sort_unstable_by_key(|one| (one.needs_login, Reverse(one.since)));
+    silent
+}
+
+/// Ends an idle connection with `IDLE_TIMEOUT`. It stops counting against the limit at once.
+fn evict_idle(cx: &mut Context, clients: &mut Clients, key: ClientKey) {
+    if clients.refused() >= MAX_REFUSED {
+        return clients.close(cx, key, CloseReason::Finished);
     }
 
-    /// The connections that may be closed to make room. The best candidate is last.
-    fn silent(&self, now: Nanos) -> Vec<Silent> {
-        let silent = self.clients.iter().filter_map(|(key, client)| {
-            let silent_since = client.silent_since()?;
-            let is_handshaking = client.socket.is_handshaking();
-            let needs_login = self.service.needs_login(key.number());
-            let since = if needs_login { client.socket.opened_at() } else { silent_since };
-            let may_go = is_handshaking || now.since(since) >= IDLE;
-            may_go.then_some(Silent { needs_login, since, is_handshaking, key })
-        });
-        let mut silent: Vec<Silent> = silent.collect();
-        silent.sort_unstable_by_key(|one| (one.needs_login, Reverse(one.since)));
-        silent
-    }
+    let message = "the connection was idle, and another client needed its place";
+    let error = ErrorReply::new(ErrorCode::IdleTimeout, Effect::NotApplied, message);
+    clients.refuse(cx.now, key, &error);
+    cx.step(cx.now, Event::ConnectionClosed { conn: key.number() });
+}
 
-    /// Ends an idle connection with `IDLE_TIMEOUT`. It stops counting against the limit at once.
-    fn evict_idle(&mut self, now: Nanos, key: ClientKey) {
-        if self.clients.refused() >= MAX_REFUSED {
-            return self.close(now, key, CloseReason::Finished);
-        }
-        let message = "the connection was idle, and another client needed its place";
-        let error = ErrorReply::new(ErrorCode::IdleTimeout, Effect::NotApplied, message);
-        self.clients.refuse(now, key, &error);
-        let closed = Event::ConnectionClosed { conn: key.number() };
-        self.service.step(now, closed, &mut self.effects);
-    }
-
-    /// Replies to a connection above the limit that there is no room. The client has sent nothing
-    /// yet, so its protocol is unknown: a frame whose message is plain text serves both kinds of
-    /// clients.
-    fn refuse_new(&mut self, now: Nanos, key: ClientKey) {
-        let most = self.settings.max_connections;
-        let message =
-            format!("the server has reached its limit of {most} connections; retry later\n");
-        let mut error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
-        error.retry_after_ms = 1_000;
-        self.clients.refuse(now, key, &error);
-    }
+/// Replies to a connection above the limit that there is no room. The client has sent nothing
+/// yet, so its protocol is unknown: a frame whose message is plain text serves both kinds of
+/// clients.
+fn refuse_new(cx: &Context, clients: &mut Clients, key: ClientKey) {
+    let most = cx.limits.max_connections;
+    let message = format!("the server has reached its limit of {most} connections; retry later\n");
+    let mut error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
+    error.retry_after_ms = 1_000;
+    clients.refuse(cx.now, key, &error);
 }

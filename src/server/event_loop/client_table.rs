@@ -1,14 +1,22 @@
 //! [`Clients`]: the client connections of a loop, their queues, and the memory that they hold.
 
+use super::context::Context;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
+use crate::observation::counters::{CloseReason, Gauges};
 use beachdb_base::Nanos;
 use beachdb_base::limits::reserve_for_others;
+use beachdb_node::Event;
 use beachdb_proto::ErrorReply;
 use slotmap::SlotMap;
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::{Index, IndexMut};
+
+/// The longest time that a connection lingers, so that the client can read its last replies. It
+/// also limits the time after the node is drained.
+pub(super) const LINGER: u64 = 1_000_000_000;
 
 /// All client connections of one event loop.
 ///
@@ -89,6 +97,14 @@ impl Clients {
         self.output_bytes
     }
 
+    pub fn gauges(&self) -> Gauges {
+        Gauges {
+            connections: self.len(),
+            input_bytes: self.input_bytes,
+            output_bytes: self.output_bytes,
+        }
+    }
+
     pub fn insert(&mut self, client: Client) -> ClientKey {
         debug_assert!(!client.refused && client.connection.memory_bytes() == 0);
         self.slots.insert(client)
@@ -158,6 +174,95 @@ impl Clients {
         self.note_output(key);
     }
 
+    /// Queues a connection that can continue without a new event, or closes one that is finished.
+    pub fn requeue(&mut self, cx: &mut Context, key: ClientKey) {
+        let Some(client) = self.get(key) else { return };
+        if client.lingering.is_some() {
+            return;
+        }
+
+        let connection = &client.connection;
+        if connection.finished() {
+            // TLS must send its buffered bytes first. The next writable edge calls this again.
+            if !client.socket.is_unsent() {
+                self.finish(cx, key);
+            }
+            return;
+        }
+
+        if connection.can_resume() || client.wants_read() {
+            self.mark_ready(cx.now, key);
+        }
+    }
+
+    /// Closes the sending side of a finished connection. The socket is closed after the client has
+    /// closed its side.
+    fn finish(&mut self, cx: &mut Context, key: ClientKey) {
+        let client = &mut self[key];
+        match client.socket.shutdown() {
+            // The next writable edge calls this again.
+            Ok(false) => return,
+            Ok(true) if !client.connection.input_ended() => {}
+            Ok(true) => return self.close(cx, key, CloseReason::Finished),
+            Err(e) => {
+                log_failed("closing", key, &e);
+                return self.close(cx, key, CloseReason::Finished);
+            }
+        }
+
+        client.lingering = Some(cx.now);
+        if client.readable {
+            self.mark_ready(cx.now, key);
+        }
+        cx.sweep_by(cx.now.plus(LINGER));
+    }
+
+    /// Closes a connection at once, and reports that to the node.
+    pub fn close(&mut self, cx: &mut Context, key: ClientKey, reason: CloseReason) {
+        let Some(mut client) = self.remove(key) else { return };
+        if let Err(e) = cx.poll.registry().deregister(&mut client.socket) {
+            log_failed("deregistering", key, &e);
+        }
+
+        cx.counters.closed[reason as usize] += 1;
+        cx.records.closed(key.number());
+        if !client.refused {
+            cx.step(cx.now, Event::ConnectionClosed { conn: key.number() });
+        }
+    }
+
+    /// Closes a connection whose client does not take its replies.
+    pub fn close_slow_reader(&mut self, cx: &mut Context, key: ClientKey) {
+        let Client { connection, caller, .. } = &self[key];
+        log::info!(
+            "clients: closed a slow reader connection={} unsent_bytes={} client={} user={}",
+            key.number(),
+            connection.output().len(),
+            caller.address,
+            caller.user.as_deref().unwrap_or("\"no login\"")
+        );
+        self.close(cx, key, CloseReason::SlowReader);
+    }
+
+    /// Asks the clients of etcd's API to use another node.
+    pub fn wind_down(&mut self, cx: &mut Context) {
+        for key in self.keys() {
+            self[key].connection.wind_down();
+            self.recount(key);
+            self.requeue(cx, key);
+        }
+    }
+
+    /// Asks the node for the user of a connection. A login that has ended keeps its name.
+    pub fn identify(&mut self, cx: &Context, key: ClientKey) {
+        let known = &mut self[key].caller.user;
+        if let Some(user) = cx.service.user_of(key.number())
+            && known.as_deref() != Some(user)
+        {
+            *known = Some(user.into());
+        }
+    }
+
     /// Orders connections so that each user has one of them served before any user has a second
     /// one.
     pub fn alternate_users(&self, keys: &mut [ClientKey]) {
@@ -207,4 +312,14 @@ impl Clients {
         costs.sort_unstable();
         costs.into_iter().rev().map(|(.., key)| key).collect()
     }
+}
+
+/// Clients connect and disconnect all the time, so an error of a connection is logged for debugging
+/// only.
+pub(super) fn log_failed(doing: &str, key: ClientKey, error: &io::Error) {
+    let connection = key.number();
+    let error = error.to_string();
+    log::debug!(
+        "clients: a connection failed connection={connection} doing={doing} error={error:?}"
+    );
 }

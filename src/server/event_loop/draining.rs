@@ -1,4 +1,4 @@
-//! Ends connections, one at a time or all together when the server stops.
+//! [`Stopping`]: ends all connections when the server stops.
 //!
 //! A shutdown has these steps:
 //! 1. A signal starts the *drain*. Clients of etcd's API get GOAWAY first, and the node works as
@@ -24,21 +24,16 @@
 //!
 //! The node decides what each request is answered during the drain.
 
-use super::client_table::Clients;
-use super::{EventLoop, log_failed};
+use super::client_table::{Clients, LINGER};
+use super::context::Context;
 use crate::ServerError;
 use crate::clients::client::ClientKey;
-use crate::event_loop::service::Service;
 use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use beachdb_node::Event;
-use signal_hook::consts::{SIGHUP, SIGUSR1};
-use std::io::IsTerminal;
+use signal_hook::consts::SIGHUP;
 use std::time::Duration;
 
-/// The longest time that a connection lingers, so that the client can read its last replies. It
-/// also limits the time after the node is drained.
-pub(super) const LINGER: u64 = 1_000_000_000;
 /// The loop stops waiting for clients that have sent nothing for this long after the goodbye.
 const QUIET: u64 = 200_000_000;
 /// The longest wait for a gRPC client without calls to acknowledge GOAWAY. Open calls get a third
@@ -64,6 +59,8 @@ pub(super) struct Stopping {
     drained: Option<Nanos>,
     /// When a client last sent something after its goodbye.
     last_input: Nanos,
+    /// The node's replica was removed from its region.
+    is_removed: bool,
 }
 
 impl Stopping {
@@ -72,17 +69,21 @@ impl Stopping {
         self.asked.is_some()
     }
 
+    pub const fn is_removed(&self) -> bool {
+        self.is_removed
+    }
+
     /// Takes signals that ask for the end. Returns whether they are a second request. SIGHUP never
     /// counts, because a closing terminal sends two: one from its shell, and one after the shell
     /// has ended.
-    fn is_second(&mut self, now: Nanos, signals: &[i32]) -> bool {
+    pub fn is_second(&mut self, now: Nanos, signals: &[i32]) -> bool {
         if signals.iter().all(|signal| *signal == SIGHUP) {
             return false;
         }
         now.since(*self.signaled.get_or_insert(now)) >= SAME_REQUEST
     }
 
-    /// Called at the end of every turn.
+    /// Called at the end of every turn of the shutdown.
     pub const fn turn_ends(&mut self, now: Nanos) {
         if self.signaled.is_some() && !self.signal_turn_ended {
             self.signaled = Some(now);
@@ -102,12 +103,8 @@ impl Stopping {
     }
 
     /// Whether the loop may end. Returns an error if the drain has taken too long.
-    pub fn is_over(
-        &self,
-        now: Nanos,
-        drain_timeout: u64,
-        clients: &Clients,
-    ) -> Result<bool, ServerError> {
+    pub fn is_over(&self, cx: &Context, clients: &Clients) -> Result<bool, ServerError> {
+        let (now, drain_timeout) = (cx.now, cx.limits.drain_timeout);
         if let Some(since) = self.drained {
             let is_quiet = now.since(since.max(self.last_input)) >= QUIET;
             let is_sent = clients.output_bytes() == 0
@@ -119,129 +116,84 @@ impl Stopping {
         }
         Ok(false)
     }
-}
 
-impl<S: Service> EventLoop<S> {
-    pub(super) fn take_signals(&mut self, now: Nanos) -> Result<(), ServerError> {
-        let signals: Vec<i32> = self.signals.pending().collect();
-        if signals.contains(&SIGUSR1) {
-            self.write_recorder();
-        }
-        // A terminal sends SIGHUP when it closes. The daemon then stops, because its keyboard can
-        // no longer stop it.
-        let reloads = !self.settings.on_terminal || std::io::stdin().is_terminal();
-        let others = signals.into_iter().filter(|signal| *signal != SIGUSR1);
-        let (again, stop): (Vec<i32>, Vec<i32>) =
-            others.partition(|signal| *signal == SIGHUP && reloads);
-        if !again.is_empty() {
-            self.reload();
-        }
-        if self.stopping.is_second(now, &stop) {
-            return Err(ServerError::Impatient);
-        }
-        if !stop.is_empty() && !self.stopping.is_asked() {
-            log::info!(
-                "drain: received a signal, finishing queued requests connections={}",
-                self.clients.len()
-            );
-            self.begin_drain(now);
-        }
-        Ok(())
-    }
-
-    pub(super) fn begin_drain(&mut self, now: Nanos) {
-        if self.stopping.is_asked() {
+    pub fn begin_drain(&mut self, cx: &mut Context, clients: &mut Clients) {
+        if self.is_asked() {
             return;
         }
-        self.stopping.asked = Some(now);
-        self.stopping.notice_until = Some(now);
-        self.wind_down_clients(now);
-        self.end_notice(now);
+
+        self.asked = Some(cx.now);
+        self.notice_until = Some(cx.now);
+        clients.wind_down(cx);
+        self.end_notice(cx, clients, cx.now);
     }
 
-    /// Asks the clients of etcd's API to use another node.
-    pub(super) fn wind_down_clients(&mut self, now: Nanos) {
-        for key in self.clients.keys() {
-            self.clients[key].connection.wind_down();
-            self.clients.recount(key);
-            self.requeue(now, key);
-        }
+    /// Drains the loop of a removed replica as after SIGTERM. The process continues.
+    pub fn removed(&mut self, cx: &mut Context, clients: &mut Clients) {
+        self.is_removed = true;
+        self.begin_drain(cx, clients);
     }
 
     /// Begins the node's drain after the clients of etcd's API have left, or their time has passed.
-    fn end_notice(&mut self, now: Nanos) {
-        let (Some(asked), Some(_)) = (self.stopping.asked, self.stopping.notice_until) else {
+    fn end_notice(&mut self, cx: &mut Context, clients: &Clients, now: Nanos) {
+        let (Some(asked), Some(_)) = (self.asked, self.notice_until) else {
             return;
         };
-        let longest = self.settings.drain_timeout / 3;
-        let staying = self.clients.values().filter_map(|client| client.connection.has_last_calls());
+
+        let longest = cx.limits.drain_timeout / 3;
+        let staying = clients.values().filter_map(|client| client.connection.has_last_calls());
         let notice = staying.map(|has_calls| if has_calls { longest } else { NOTICE.min(longest) });
-        self.stopping.notice_until = notice.max().map(|ns| asked.plus(ns)).filter(|at| *at > now);
-        if self.stopping.notice_until.is_none() {
-            self.service.step(now, Event::Drain, &mut self.effects);
+        self.notice_until = notice.max().map(|ns| asked.plus(ns)).filter(|at| *at > now);
+        if self.notice_until.is_none() {
+            cx.step(now, Event::Drain);
         }
     }
 
-    /// Called in every turn. New clients are refused as soon as another node leads, or if no other
-    /// node can.
-    pub(super) fn continue_drain(&mut self, now: Nanos) {
-        if !self.stopping.is_asked() {
-            return;
+    /// Called in every turn. Returns whether new clients must be refused, which is as soon as
+    /// another node leads, or if no other node can.
+    pub fn continue_drain(&mut self, cx: &mut Context, clients: &Clients) -> bool {
+        if !self.is_asked() {
+            return false;
         }
-        self.end_notice(now);
-        if self.stopping.notice_until.is_none() && !self.service.is_handing_over() {
-            self.listener.close();
-        }
-    }
 
-    /// Closes the sending side of a finished connection. The socket is closed after the client has
-    /// closed its side.
-    pub(super) fn finish(&mut self, now: Nanos, key: ClientKey) {
-        let client = &mut self.clients[key];
-        match client.socket.shutdown() {
-            // The next writable edge calls this again.
-            Ok(false) => return,
-            Ok(true) if !client.connection.input_ended() => {}
-            Ok(true) => return self.close(now, key, CloseReason::Finished),
-            Err(e) => {
-                log_failed("closing", key, &e);
-                return self.close(now, key, CloseReason::Finished);
-            }
-        }
-        client.lingering = Some(now);
-        if client.readable {
-            self.clients.mark_ready(now, key);
-        }
-        self.sweep_at = Some(self.sweep_at.map_or(now.plus(LINGER), |at| at.min(now.plus(LINGER))));
+        self.end_notice(cx, clients, cx.clock.now());
+        self.notice_until.is_none() && !cx.service.is_handing_over()
     }
 
     /// Reads and drops what a client still sends after we have closed our end.
-    pub(super) fn drop_input(&mut self, now: Nanos, key: ClientKey) {
-        let client = &mut self.clients[key];
-        match client.read(&mut self.scratch) {
-            Ok(Some(0)) | Err(_) => return self.close(now, key, CloseReason::Finished),
-            Ok(Some(_)) => self.stopping.last_input = now,
+    pub fn drop_input(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        key: ClientKey,
+        scratch: &mut [u8],
+    ) {
+        let client = &mut clients[key];
+        match client.read(scratch) {
+            Ok(Some(0)) | Err(_) => return clients.close(cx, key, CloseReason::Finished),
+            Ok(Some(_)) => self.last_input = cx.now,
             Ok(None) => {}
         }
         if client.readable {
-            self.clients.mark_ready(now, key);
+            clients.mark_ready(cx.now, key);
         }
     }
 
     /// Sends the goodbye on each connection, after the node has answered every request.
-    pub(super) fn drained(&mut self, now: Nanos) {
-        self.stopping.drained.get_or_insert(now);
-        for key in self.clients.keys() {
-            let client = &mut self.clients[key];
+    pub fn drained(&mut self, cx: &mut Context, clients: &mut Clients) {
+        self.drained.get_or_insert(cx.now);
+        for key in clients.keys() {
+            let client = &mut clients[key];
             if client.lingering.is_some() {
                 continue;
             }
-            client.connection.say_goodbye(now);
-            self.clients.recount(key);
-            if self.clients[key].connection.output().is_empty() {
-                self.requeue(now, key);
+
+            client.connection.say_goodbye(cx.now);
+            clients.recount(key);
+            if clients[key].connection.output().is_empty() {
+                clients.requeue(cx, key);
             } else {
-                self.clients.mark_dirty(key);
+                clients.mark_dirty(key);
             }
         }
     }

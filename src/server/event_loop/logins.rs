@@ -1,14 +1,14 @@
 //! Passes logins to the node, after their [delay](crate::clients::login_delays) and their
 //! [slow hash](crate::clients::password_lane), and counts those that fail.
 
+use super::EventLoop;
+use super::front::Front;
 use super::serving::Input;
-use super::{EventLoop, Front};
 use crate::clients::client::ClientKey;
 use crate::clients::connection::{Incoming, LoginStep, Sink};
-use crate::clients::login_delays::{DELAY_NS, WaitingLogin};
-use crate::clients::password_lane::Waiter;
+use crate::clients::login_delays::{DELAY_NS, LoginDelays, WaitingLogin};
+use crate::clients::password_lane::{PasswordLane, Waiter};
 use crate::clients::refused_clients::Cause;
-use crate::event_loop::service::Service;
 use beachdb_base::access::{SlowSalt, Verifier};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
@@ -19,19 +19,32 @@ use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response
 const TOO_MANY_HASHES: &str =
     "turn: too many passwords from this address wait for their hash; retry";
 
+/// The logins that wait for their delay or for their slow hash.
+#[derive(Default)]
+pub(super) struct Logins {
+    delays: LoginDelays,
+    passwords: PasswordLane,
+}
+
+impl Logins {
+    pub fn next_wakeup(&self) -> Option<Nanos> {
+        self.delays.next_due()
+    }
+}
+
 fn reply(origin: Origin, received_at: Nanos, response: Response) -> Action {
     Action::Reply { origin, opcode: Opcode::Auth, response, path: Breakdown::begun(received_at, 0) }
 }
 
-impl<S: Service> Front<'_, S> {
+impl Front<'_> {
     /// An AUTH has arrived.
     pub(super) fn begin_login(&mut self, incoming: &Incoming<'_>, auth: AuthRequest<'_>) {
         let address = self.address.ip();
-        let is_slow = self.service.verifier(auth.user).slow_salt().is_some();
-        if is_slow && self.passwords.is_full(address) {
+        let is_slow = self.cx.service.verifier(auth.user).slow_salt().is_some();
+        if is_slow && self.logins.passwords.is_full(address) {
             return self.refuse_login(incoming.request_id, TOO_MANY_HASHES);
         }
-        self.login_step = self.login_delays.arrive(self.at, (self.conn, address), incoming, auth);
+        self.login_step = self.logins.delays.arrive(self.at, (self.conn, address), incoming, auth);
         match self.login_step {
             LoginStep::Check => self.continue_login(WaitingLogin::new(self.conn, incoming, auth)),
             LoginStep::Delay => {}
@@ -45,10 +58,10 @@ impl<S: Service> Front<'_, S> {
 
     /// A login needs no further delay.
     pub(super) fn continue_login(&mut self, login: WaitingLogin) {
-        match self.service.verifier(login.auth().user).slow_salt() {
+        match self.cx.service.verifier(login.auth().user).slow_salt() {
             Some(salt) if !login.is_stretched => {
                 self.login_step = LoginStep::Delay;
-                self.passwords.push(self.address.ip(), Waiter::Login(login), salt);
+                self.logins.passwords.push(self.address.ip(), Waiter::Login(login), salt);
             }
             _ => self.check_login(&login.incoming(), login.auth()),
         }
@@ -56,11 +69,15 @@ impl<S: Service> Front<'_, S> {
 
     /// A call of etcd's API needs the slow hash of a password.
     pub(super) fn begin_stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
-        if self.passwords.is_full(self.address.ip()) {
+        if self.logins.passwords.is_full(self.address.ip()) {
             return self.refuse_login(request_id, TOO_MANY_HASHES);
         }
         let origin = Origin { conn: self.conn, request_id };
-        self.passwords.push(self.address.ip(), Waiter::Call(origin, password.to_vec()), salt);
+        self.logins.passwords.push(
+            self.address.ip(),
+            Waiter::Call(origin, password.to_vec()),
+            salt,
+        );
     }
 
     fn refuse_login(&mut self, request_id: u64, message: &str) {
@@ -70,7 +87,7 @@ impl<S: Service> Front<'_, S> {
             ..ErrorReply::new(ErrorCode::Busy, Effect::None, message)
         };
         let origin = Origin { conn: self.conn, request_id };
-        self.effects.push(reply(origin, self.at, Response::Error(error)));
+        self.cx.effects.push(reply(origin, self.at, Response::Error(error)));
     }
 
     /// Lets the node check a login.
@@ -80,42 +97,43 @@ impl<S: Service> Front<'_, S> {
         let refusal = self.refusal(incoming.request_id);
         // A node that lags answers a wrong token with BUSY, which also reveals that it is wrong.
         if refusal.is_some() {
-            self.login_delays.failed(self.at, self.address.ip());
+            self.logins.delays.failed(self.at, self.address.ip());
         }
         if refusal == Some(ErrorCode::AuthFailed) {
-            let is_known = self.service.verifier(auth.user) != Verifier::NOBODY;
+            let is_known = self.cx.service.verifier(auth.user) != Verifier::NOBODY;
             let cause = if is_known { Cause::WrongToken } else { Cause::UnknownUser };
-            self.refused_clients.note(self.now, self.address, Some(auth.user), cause);
+            self.admin.note_failed_login(self.cx.now, self.address, auth.user, cause);
         }
     }
 }
 
-impl<S: Service> EventLoop<S> {
+impl EventLoop {
     pub(super) fn start_stretch(&mut self) {
-        self.passwords.start(&*self.jobs, |conn| self.clients.get(ClientKey::of(conn)).is_some());
+        let is_open = |conn| self.clients.get(ClientKey::of(conn)).is_some();
+        self.logins.passwords.start(&*self.cx.jobs, is_open);
     }
 
     /// Takes the completion of a slow hash, and returns any other one.
     pub(super) fn stretched(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
-        match self.passwords.job_done(done) {
+        match self.logins.passwords.job_done(done) {
             Err(other) => return Some(other),
             Ok((Waiter::Login(mut login), hash)) => {
                 login.token = hash;
                 login.is_stretched = true;
-                self.serve(now, self.clock.now(), ClientKey::of(login.conn), Input::Login(login));
+                self.serve(self.cx.clock.now(), ClientKey::of(login.conn), Input::Login(login));
             }
             Ok((Waiter::Call(origin, _), hash)) => {
                 let seq = SequenceNumber::ZERO;
                 let response = Response::Value { seq, applied: seq, value: hash.into() };
-                self.effects.push(reply(origin, now, response));
+                self.cx.effects.push(reply(origin, now, response));
             }
         }
         None
     }
 
     pub(super) fn check_due_logins(&mut self, now: Nanos) {
-        while let Some(login) = self.login_delays.take_due(now) {
-            self.serve(now, self.clock.now(), ClientKey::of(login.conn), Input::Login(login));
+        while let Some(login) = self.logins.delays.take_due(now) {
+            self.serve(self.cx.clock.now(), ClientKey::of(login.conn), Input::Login(login));
         }
     }
 }

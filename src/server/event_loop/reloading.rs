@@ -1,68 +1,83 @@
 //! Reloads the settings and the certificates after SIGHUP, and applies them.
 
-use super::EventLoop;
+use super::context::Context;
 use crate::clients::connection::Timeouts;
-use crate::connections_within;
-use crate::daemon::process;
-use crate::event_loop::service::Service;
+use crate::nanos;
+use crate::observation::recorder::Recorder;
 use crate::settings::budget::Budget;
-use crate::settings::config::settings;
-use beachdb_base::Nanos;
+use crate::settings::config::{Config, settings};
+use crate::settings::process;
+use beachdb_base::limits::RequestMemory;
 use beachdb_env::{Completion, os};
 
-impl<S: Service> EventLoop<S> {
-    /// Starts the jobs that read the config file and the certificates.
-    pub(super) fn reload(&mut self) {
-        if let Some(reloader) = &mut self.reloader {
-            reloader.begin(&*self.jobs);
-        }
-        self.settings.tls.read_again(&*self.jobs);
-    }
+/// The settings of a loop that can change while it runs.
+pub struct Limits {
+    /// Most client connections.
+    pub max_connections: usize,
+    /// The memory limits of the client connections.
+    pub memory: RequestMemory,
+    /// The timeouts of client connections.
+    pub timeouts: Timeouts,
+    /// How long queued requests have after SIGTERM, in nanoseconds.
+    pub drain_timeout: u64,
+    /// The threshold of the slow log, in nanoseconds. `u64::MAX` turns it off.
+    pub slow_log: u64,
+    /// The bound of the flight recorder for the 99th percentile of latency, in nanoseconds.
+    pub p99_bound: u64,
+    /// The number of sstables that may be open at the same time.
+    pub open_tables: usize,
+}
 
-    /// Takes the completion of reading certificates and uses them from now on; passes on any other.
-    pub(super) fn certified(&mut self, done: Completion) -> Option<Completion> {
-        match self.settings.tls.job_done(done) {
-            Ok(Some(read)) => {
-                read.warn_of_expiry(os::wall_clock());
-                self.service.set_certificates(read.expiry());
-                self.peers.set_tls(read.peer);
-            }
-            Ok(None) => {}
-            Err(other) => return Some(other),
-        }
-        None
-    }
-
-    /// Takes the completion of a reload and puts it in force; passes on any other.
-    pub(super) fn reloaded(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
-        let Some(reloader) = &mut self.reloader else { return Some(done) };
-        match reloader.job_done(done, &*self.jobs) {
-            Err(other) => return Some(other),
-            Ok(false) => {}
-            Ok(true) => self.take_settings(now),
-        }
-        None
-    }
-
-    /// Puts the settings in force, with this region's share of the budget.
-    pub(super) fn take_settings(&mut self, now: Nanos) {
-        let Some(reloader) = &self.reloader else { return };
-        let config = reloader.config();
-        let regions = self.region.as_ref().map_or(1, |region| region.count);
+impl Limits {
+    /// The share of one region. `descriptors` is the open-file limit of the process.
+    pub fn new(config: &Config, regions: usize, descriptors: u64) -> Self {
         let budget = Budget::new(config, regions);
-        self.settings.memory = budget.request_memory();
-        let descriptors = process::raise_descriptor_limit();
-        self.settings.max_connections =
-            connections_within(config.get(&settings::MAX_CONNECTIONS), descriptors, regions);
-        let tables = crate::open_tables_within(self.settings.max_connections, descriptors, regions);
-        self.service.set_max_open_tables(tables);
-        self.settings.timeouts = Timeouts::of(config);
-        self.settings.drain_timeout = super::nanos(config.get(&settings::DRAIN_TIMEOUT));
-        self.records.set_threshold(super::nanos(config.get(&settings::SLOW_LOG)));
-        self.recorder.set_p99_bound(super::nanos(config.get(&settings::P99_BOUND)));
-        self.service.tune(now, budget.tuning());
-        self.service.set_settings(reloader.shown());
-        // A shorter timeout may expire before the planned sweep.
-        self.sweep_at = Some(now);
+        let max_connections = budget.connections(descriptors);
+        Self {
+            max_connections,
+            memory: budget.request_memory(),
+            timeouts: Timeouts::of(config),
+            drain_timeout: nanos(config.get(&settings::DRAIN_TIMEOUT)),
+            slow_log: nanos(config.get(&settings::SLOW_LOG)),
+            p99_bound: nanos(config.get(&settings::P99_BOUND)),
+            open_tables: budget.open_tables(descriptors, max_connections),
+        }
     }
+}
+
+/// Starts the jobs that read the config file and the certificates.
+pub(super) fn begin(cx: &mut Context) {
+    if let Some(reloader) = &mut cx.settings.reloader {
+        reloader.begin(&*cx.jobs);
+    }
+    cx.settings.tls.read_again(&*cx.jobs);
+}
+
+/// Takes the completion of reading certificates and uses them from now on; passes on any other.
+pub(super) fn certified(cx: &mut Context, done: Completion) -> Option<Completion> {
+    match cx.settings.tls.job_done(done) {
+        Ok(Some(read)) => {
+            read.warn_of_expiry(os::wall_clock());
+            cx.service.set_certificates(read.expiry());
+            cx.peers.set_tls(read.peer);
+        }
+        Ok(None) => {}
+        Err(other) => return Some(other),
+    }
+    None
+}
+
+/// Puts the settings in force, with the share of one of this many regions.
+pub(super) fn apply(cx: &mut Context, recorder: &mut Recorder, regions: usize) {
+    let Some(reloader) = &cx.settings.reloader else { return };
+    cx.limits = Limits::new(reloader.config(), regions, process::raise_descriptor_limit());
+    cx.records.set_threshold(cx.limits.slow_log);
+    recorder.set_p99_bound(cx.limits.p99_bound);
+
+    cx.service.set_max_open_tables(cx.limits.open_tables);
+    cx.service.tune(cx.now, Budget::new(reloader.config(), regions).tuning());
+    cx.service.set_settings(reloader.shown());
+
+    // A shorter timeout may expire before the planned sweep.
+    cx.sweep_by(cx.now);
 }

@@ -1,10 +1,11 @@
 //! Reads from the connections that are ready, and passes their requests to the node.
 
-use super::{EventLoop, Front, READ_BUDGET_BYTES, TURN_BUDGET, log_failed};
+use super::client_table::log_failed;
+use super::front::Front;
+use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET};
 use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::clients::connection::LoginStep;
 use crate::clients::login_delays::WaitingLogin;
-use crate::event_loop::service::Service;
 use crate::net::socket_batch::{MAX_SOCKETS, Operation, Results};
 use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
@@ -24,13 +25,13 @@ pub(super) enum Input {
     Login(WaitingLogin),
 }
 
-impl<S: Service> EventLoop<S> {
+impl EventLoop {
     /// Serves the ready connections until [`TURN_BUDGET`] is used up. The others come first in the
     /// next turn. Requests are admitted in rounds, so that one connection cannot fill the node's
     /// queue alone.
-    pub(super) fn serve_ready(&mut self, now: Nanos) {
+    pub(super) fn serve_ready(&mut self) {
         // The time spent on peers and finished jobs does not count against the clients' budget.
-        let began = self.clock.now();
+        let began = self.cx.clock.now();
         let mut waiting = std::mem::take(&mut self.clients.ready);
         if self.is_behind {
             self.clients.alternate_users(&mut waiting);
@@ -38,27 +39,27 @@ impl<S: Service> EventLoop<S> {
         // First, each waiting connection gets one read and one round.
         let mut served = 0;
         while served < waiting.len() {
-            let at = self.clock.now();
+            let at = self.cx.clock.now();
             if served > 0 && at.since(began) >= TURN_BUDGET {
                 break;
             }
             let results = self.read_together(&waiting[served..]);
             if results.is_empty() {
-                self.serve(now, at, waiting[served], Input::Socket);
+                self.serve(at, waiting[served], Input::Socket);
                 served += 1;
             }
             for (place, result) in results.into_iter().enumerate() {
-                let at = self.clock.now();
+                let at = self.cx.clock.now();
                 let has_time = served == 0 || at.since(began) < TURN_BUDGET;
                 let input = Input::Batch { start: place * SMALL_READ_BYTES, result, has_time };
-                self.serve(now, at, waiting[served], input);
+                self.serve(at, waiting[served], input);
                 served += 1;
             }
         }
         waiting.drain(..served);
-        self.is_behind = !waiting.is_empty() || self.clock.now().since(began) >= TURN_BUDGET;
+        self.is_behind = !waiting.is_empty() || self.cx.clock.now().since(began) >= TURN_BUDGET;
         // Then the connections with more requests get further rounds, while time is left.
-        while self.clock.now().since(began) < TURN_BUDGET {
+        while self.cx.clock.now().since(began) < TURN_BUDGET {
             let open = |key: &ClientKey| {
                 self.clients.get(*key).filter(|client| client.lingering.is_none())
             };
@@ -77,7 +78,7 @@ impl<S: Service> EventLoop<S> {
                 self.clients.ready.iter().copied().partition(has_more);
             self.clients.ready = rest;
             for key in round {
-                self.serve(now, self.clock.now(), key, Input::Nothing);
+                self.serve(self.cx.clock.now(), key, Input::Nothing);
             }
         }
         // The connections that were not served stay at the front of the queue.
@@ -105,8 +106,9 @@ impl<S: Service> EventLoop<S> {
 
     /// Serves one connection, starting at the time `at`: first its leftover requests, then its new
     /// input.
-    pub(super) fn serve(&mut self, now: Nanos, at: Nanos, key: ClientKey, input: Input) {
-        let gauges = self.gauges();
+    pub(super) fn serve(&mut self, at: Nanos, key: ClientKey, input: Input) {
+        let now = self.cx.now;
+        let gauges = self.clients.gauges();
         let Some(client) = self.clients.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
         let arrived = match input {
@@ -115,34 +117,22 @@ impl<S: Service> EventLoop<S> {
             _ => client.queued.take().unwrap_or(now),
         };
         if client.lingering.is_some() {
-            return self.drop_input(now, key);
+            let scratch = &mut self.scratch;
+            return self.stopping.drop_input(&mut self.cx, &mut self.clients, key, scratch);
         }
         let mut failed = false;
-        let requests = self.counters.requests;
+        let requests = self.cx.counters.requests;
         let mut front = Front {
-            service: &mut self.service,
-            effects: &mut self.effects,
-            counters: &mut self.counters,
-            calls: &self.calls,
-            records: &mut self.records,
-            recorder: &self.recorder,
-            trace_cache: &mut self.trace_cache,
-            refused_clients: &mut self.refused_clients,
-            login_delays: &mut self.login_delays,
-            passwords: &mut self.passwords,
-            questions: &mut self.questions,
-            peers: &self.peers,
-            reloader: self.reloader.as_ref(),
+            cx: &mut self.cx,
+            admin: &mut self.admin,
+            recording: &mut self.recording,
+            logins: &mut self.logins,
             gauges,
-            started: self.started,
-            now,
             at,
             conn: key.number(),
             address: client.caller.address,
             has_new_user: false,
             login_step: LoginStep::Check,
-            is_tls: self.settings.tls.is_on_for_clients(),
-            is_peer_tls: self.settings.tls.has_peer_tls(),
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),
         };
         let was_http2 = client.connection.http2_silence(now).is_some();
@@ -159,7 +149,7 @@ impl<S: Service> EventLoop<S> {
             Input::Socket if client.wants_read() && !client.skipped_read => {
                 // If the server already holds many bytes, every connection continues in small
                 // steps.
-                let is_much = gauges.input_bytes > self.settings.memory.input_bytes / 2;
+                let is_much = gauges.input_bytes > front.cx.limits.memory.input_bytes / 2;
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
                 (0, client.read(&mut self.scratch[..budget]))
             }
@@ -176,13 +166,13 @@ impl<S: Service> EventLoop<S> {
             Ok(Some(0)) => client.connection.end_input(now, &mut front),
             Ok(Some(n)) => {
                 let bytes = &self.scratch[start..start + n];
-                front.counters.bytes_in += n as u64;
+                front.cx.counters.bytes_in += n as u64;
                 client.usage.total.received_bytes += n as u64;
                 // The node does not know a refused connection, and would not learn of its end.
                 if !client.refused {
                     front.introduce(client.socket.take_names());
                 }
-                self.input_rate.served(n);
+                self.shedder.note_input(n);
                 if client.socket.is_plain_on_tls() {
                     client.connection.ask_for_tls(now, bytes);
                 } else {
@@ -191,26 +181,27 @@ impl<S: Service> EventLoop<S> {
             }
             Ok(None) => {}
             Err(e) => {
-                front.note_failed_read(&e);
+                front.admin.note_failed_read(now, front.address, &e);
                 log_failed("reading", key, &e);
                 failed = true;
             }
         }
         let has_new_user = front.has_new_user;
-        self.http2_bound +=
-            usize::from(!was_http2 && client.connection.http2_silence(now).is_some());
-        client.usage.total.requests += self.counters.requests - requests;
+        if !was_http2 && client.connection.http2_silence(now).is_some() {
+            self.shedder.note_http2();
+        }
+        client.usage.total.requests += self.cx.counters.requests - requests;
         let has_output = !client.connection.output().is_empty();
         self.clients.recount(key);
         if failed {
-            return self.close(now, key, CloseReason::Failed);
+            return self.clients.close(&mut self.cx, key, CloseReason::Failed);
         }
         if has_output {
             self.clients.mark_dirty(key);
         }
         if has_new_user {
-            self.identify(key);
+            self.clients.identify(&self.cx, key);
         }
-        self.requeue(now, key);
+        self.clients.requeue(&mut self.cx, key);
     }
 }

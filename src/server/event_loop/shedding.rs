@@ -18,14 +18,14 @@
 //! refused. A user with less than half the unsent bytes of another user is never refused. The same
 //! holds for a connection while the reserve has room.
 
-use super::EventLoop;
+use super::client_table::Clients;
+use super::context::Context;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::found_bytes;
-use crate::event_loop::service::Service;
-use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_FRAME_BYTES;
+use beachdb_node::ServiceRate;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ const OUTPUT_PER_HTTP2: usize = 20 << 10;
 const NO_LOGIN_WEIGHT: u64 = 8;
 
 /// A turn in which large replies have no room, although the slowest readers were closed.
-pub(super) struct Crowding {
+struct Crowding {
     at: Nanos,
     /// The memory of each user's unsent replies.
     by_user: BTreeMap<UserName, u64>,
@@ -49,86 +49,113 @@ pub(super) struct Crowding {
     heaviest_connection: usize,
 }
 
-impl<S: Service> EventLoop<S> {
+/// Enforces the memory limits of all connections together.
+#[derive(Default)]
+pub(super) struct Shedder {
+    /// An upper bound on the number of HTTP/2 connections. They are counted only if it exceeds the
+    /// limit.
+    http2_bound: usize,
+    /// The last turn in which there was no room for a large reply.
+    crowding: Option<Crowding>,
+    /// How fast clients send the rest of half-received requests.
+    input_rate: ServiceRate,
+}
+
+impl Shedder {
+    /// A connection has read this many bytes.
+    pub fn note_input(&mut self, bytes: usize) {
+        self.input_rate.served(bytes);
+    }
+
+    /// A connection has begun to use HTTP/2.
+    pub const fn note_http2(&mut self) {
+        self.http2_bound += 1;
+    }
+
+    pub fn end_turn(&mut self, now: Nanos, clients: &Clients) {
+        self.input_rate.turn(now, clients.input_bytes() > 0);
+    }
+
     /// Skips half-received frames until there is room for others.
-    pub(super) fn shed_input(&mut self, now: Nanos) {
-        let most = self.settings.memory.input_bytes;
-        if self.clients.input_bytes() <= most {
+    pub fn shed_input(&self, cx: &mut Context, clients: &mut Clients) {
+        let most = cx.limits.memory.input_bytes;
+        if clients.input_bytes() <= most {
             return;
         }
-        for key in self.clients.costliest(|connection| connection.input_cost(now)) {
-            if self.clients.input_bytes() <= most {
+
+        let now = cx.now;
+        for key in clients.costliest(|connection| connection.input_cost(now)) {
+            if clients.input_bytes() <= most {
                 return;
             }
-            let retry_after_ms = self.input_rate.retry_after_ms(0, self.clients.input_bytes());
-            let connection = &mut self.clients[key].connection;
+            let retry_after_ms = self.input_rate.retry_after_ms(0, clients.input_bytes());
+            let connection = &mut clients[key].connection;
             if connection.skip_partial_frame(now, retry_after_ms) || connection.refuse_partial(now)
             {
-                self.counters.skipped_frames += 1;
-                self.clients.note_output(key);
+                cx.counters.skipped_frames += 1;
+                clients.note_output(key);
             }
         }
     }
 
     /// Closes HTTP/2 connections if their buffers need too much memory.
-    pub(super) fn shed_http2(&mut self, now: Nanos) {
-        let most = self.settings.memory.output_bytes / OUTPUT_PER_HTTP2;
+    pub fn shed_http2(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let most = cx.limits.memory.output_bytes / OUTPUT_PER_HTTP2;
         if self.http2_bound <= most {
             return;
         }
+
+        let now = cx.now;
         let counts =
-            self.clients.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
+            clients.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
         let rank = |(key, client): (ClientKey, &Client)| {
             let weight = if client.caller.user.is_none() { NO_LOGIN_WEIGHT } else { 1 };
             Some((counts[&client.caller.user] * weight, client.connection.http2_silence(now)?, key))
         };
-        let mut ranked: Vec<_> = self.clients.iter().filter_map(rank).collect();
+        let mut ranked: Vec<_> = clients.iter().filter_map(rank).collect();
         ranked.sort_unstable();
         self.http2_bound = ranked.len().min(most);
+
         let message = "the server has no memory for more HTTP/2 connections";
         let error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
         for (.., key) in ranked.into_iter().skip(most) {
-            let Client { connection, caller, .. } = &mut self.clients[key];
+            let Client { connection, caller, .. } = &mut clients[key];
             log::warn!(
                 "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",
                 caller.address
             );
             connection.refuse(now, &error);
-            self.counters.refused += 1;
-            self.clients.note_output(key);
+            cx.counters.refused += 1;
+            clients.note_output(key);
         }
-    }
-
-    /// Closes connections until there is room for the replies to others.
-    pub(super) fn shed_output(&mut self, now: Nanos) {
-        self.close_costliest(now, self.settings.memory.output_bytes, 0);
     }
 
     /// Whether there is room for a reply to this connection. It may close slow readers to make
     /// room.
-    pub(super) fn finds_room_for(
+    pub fn finds_room_for(
         &mut self,
-        now: Nanos,
+        cx: &mut Context,
+        clients: &mut Clients,
         key: ClientKey,
         response: &Response,
     ) -> bool {
-        let most = self.settings.memory.output_bytes - MAX_FRAME_BYTES;
-        if self.clients.output_bytes() <= most || found_bytes(response) < LARGE {
+        let most = cx.limits.memory.output_bytes - MAX_FRAME_BYTES;
+        if clients.output_bytes() <= most || found_bytes(response) < LARGE {
             return true;
         }
+
         // If no connection could be closed, they are not searched again in the same turn.
-        if self.crowding.as_ref().is_none_or(|crowding| crowding.at != now) {
-            self.close_costliest(now, most, MUCH_FOR_LONG);
-            let by_user =
-                self.clients.sum_by_user(|connection| connection.output().held_bytes() as u64);
-            let unsent =
-                self.clients.values().map(|client| client.connection.output().held_bytes());
+        if self.crowding.as_ref().is_none_or(|crowding| crowding.at != cx.now) {
+            close_costliest(cx, clients, most, MUCH_FOR_LONG);
+            let by_user = clients.sum_by_user(|connection| connection.output().held_bytes() as u64);
+            let unsent = clients.values().map(|client| client.connection.output().held_bytes());
             let crowding =
-                Crowding { at: now, by_user, heaviest_connection: unsent.max().unwrap_or(0) };
-            self.crowding = (self.clients.output_bytes() > most).then_some(crowding);
+                Crowding { at: cx.now, by_user, heaviest_connection: unsent.max().unwrap_or(0) };
+            self.crowding = (clients.output_bytes() > most).then_some(crowding);
         }
+
         let (Some(Crowding { by_user, heaviest_connection, .. }), Some(client)) =
-            (&mut self.crowding, self.clients.get(key))
+            (&mut self.crowding, clients.get(key))
         else {
             return true;
         };
@@ -139,41 +166,32 @@ impl<S: Service> EventLoop<S> {
         if 2 * with_reply >= heaviest {
             let is_light =
                 2 * (client.connection.output().held_bytes() + bytes) < *heaviest_connection;
-            return is_light
-                && self.clients.output_bytes() + bytes <= self.settings.memory.output_bytes;
+            return is_light && clients.output_bytes() + bytes <= cx.limits.memory.output_bytes;
         }
+
         // A light user takes the room that is kept for the largest reply. Connections are closed
         // only if that is used up, too.
         *own = with_reply;
-        self.shed_output(now);
+        shed_output(cx, clients);
         true
     }
+}
 
-    /// Closes connections until no more than `most` bytes are unsent, but none that costs less than
-    /// `least`.
-    fn close_costliest(&mut self, now: Nanos, most: usize, least: u64) {
-        if self.clients.output_bytes() <= most {
-            return;
-        }
-        for key in self.clients.costliest(|connection| connection.output_cost(now)) {
-            if self.clients.output_bytes() > most
-                && self.clients[key].connection.output_cost(now) >= least
-            {
-                self.close_slow_reader(now, key);
-            }
-        }
+/// Closes connections until there is room for the replies to others.
+pub(super) fn shed_output(cx: &mut Context, clients: &mut Clients) {
+    close_costliest(cx, clients, cx.limits.memory.output_bytes, 0);
+}
+
+/// Closes connections until no more than `most` bytes are unsent, but none that costs less than
+/// `least`.
+fn close_costliest(cx: &mut Context, clients: &mut Clients, most: usize, least: u64) {
+    if clients.output_bytes() <= most {
+        return;
     }
 
-    /// Closes a connection whose client does not take its replies.
-    pub(super) fn close_slow_reader(&mut self, now: Nanos, key: ClientKey) {
-        let Client { connection, caller, .. } = &self.clients[key];
-        log::info!(
-            "clients: closed a slow reader connection={} unsent_bytes={} client={} user={}",
-            key.number(),
-            connection.output().len(),
-            caller.address,
-            caller.user.as_deref().unwrap_or("\"no login\"")
-        );
-        self.close(now, key, CloseReason::SlowReader);
+    for key in clients.costliest(|connection| connection.output_cost(cx.now)) {
+        if clients.output_bytes() > most && clients[key].connection.output_cost(cx.now) >= least {
+            clients.close_slow_reader(cx, key);
+        }
     }
 }

@@ -5,23 +5,30 @@
 
 #![allow(clippy::disallowed_methods, reason = "clients of the loop are threads, and wait")]
 
+use super::service::Service;
 use super::*;
+use crate::clients::connection::Timeouts;
+use crate::net::tls_config::TlsConfig;
+use crate::observation::counters::{CloseReason, Counters};
 use crate::observation::metrics::Scrape;
 use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Standing};
-use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES};
+use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
 use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
-use beachdb_env::sim;
-use beachdb_proto::TraceRequest;
+use beachdb_env::{Clock, Env, sim};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerMessage};
+use beachdb_proto::{ErrorCode, Request, TraceRequest};
 use beachdb_tls::ServerTls;
+use mio::Poll;
+use std::cell::RefCell;
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpStream as Client};
+use std::net::{Shutdown, SocketAddr, TcpStream as Client};
+use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
 mod documents;
@@ -46,17 +53,21 @@ struct Small {
     member: Option<(u64, String)>,
 }
 
-impl Service for Small {
+/// The loop and the test both hold the node.
+type Shared = Rc<RefCell<Small>>;
+
+impl Service for Shared {
     fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>) {
+        let mut node = self.borrow_mut();
         let path = |received_at: Nanos, bytes| {
             let mut path = Breakdown::begun(received_at, bytes);
             path.until(Stage::Parse, now);
             path
         };
         match event {
-            Event::Request { origin, request: Request::Get { .. }, .. } => self.kept.push(origin),
+            Event::Request { origin, request: Request::Get { .. }, .. } => node.kept.push(origin),
             Event::Request { origin, request: Request::Stats, received_at, bytes, .. } => {
-                for origin in self.kept.drain(..) {
+                for origin in node.kept.drain(..) {
                     effects.push(Action::Reply {
                         origin,
                         opcode: Opcode::Get,
@@ -64,7 +75,7 @@ impl Service for Small {
                         path: path(received_at, bytes),
                     });
                 }
-                self.turn.push((origin, Opcode::Stats, path(received_at, bytes)));
+                node.turn.push((origin, Opcode::Stats, path(received_at, bytes)));
             }
             Event::Request { origin, request: Request::Users, received_at, bytes, .. } => {
                 let none = beachdb_proto::Effect::None;
@@ -80,19 +91,19 @@ impl Service for Small {
                 if request == Request::Register {
                     thread::sleep(SLOW);
                 }
-                self.stop |= request == Request::Status;
-                self.hands_over ^= request == Request::Members;
-                self.turn.push((origin, request.opcode(), path(received_at, bytes)));
+                node.stop |= request == Request::Status;
+                node.hands_over ^= request == Request::Members;
+                node.turn.push((origin, request.opcode(), path(received_at, bytes)));
             }
-            Event::ConnectionClosed { .. } => self.closed += 1,
-            Event::Peer { .. } => self.heard_at = Some(now),
+            Event::ConnectionClosed { .. } => node.closed += 1,
+            Event::Peer { .. } => node.heard_at = Some(now),
             Event::EndOfTurn => {
-                self.ended_at = Some(now);
-                for (origin, opcode, path) in self.turn.drain(..) {
+                node.ended_at = Some(now);
+                for (origin, opcode, path) in node.turn.drain(..) {
                     let response = Response::Pong;
                     effects.push(Action::Reply { origin, opcode, response, path });
                 }
-                if self.stop {
+                if node.stop {
                     effects.push(Action::Drained);
                 }
             }
@@ -111,7 +122,7 @@ impl Service for Small {
     fn measured(&mut self, _: Stage, _: u64) {}
     fn read_refused(&mut self, _: Opcode) {}
     fn record(&mut self, _: Nanos, event: TraceEvent) {
-        self.recorded.push(event);
+        self.borrow_mut().recorded.push(event);
     }
     fn ready(&self, _: Nanos) -> Result<(), String> {
         Err("a small one never is".into())
@@ -120,14 +131,14 @@ impl Service for Small {
         false
     }
     fn is_handing_over(&self) -> bool {
-        self.hands_over
+        self.borrow().hands_over
     }
     fn role(&self) -> &'static str {
         "small"
     }
     /// A log group that never completes is in flight while a GET waits.
     fn few_wait_for_log(&self) -> Option<u64> {
-        (!self.kept.is_empty()).then_some(7)
+        (!self.borrow().kept.is_empty()).then_some(7)
     }
     fn status(&self, _: Nanos) -> String {
         "{}".into()
@@ -137,12 +148,12 @@ impl Service for Small {
     fn set_settings(&mut self, _: serde_json::Value) {}
     fn set_certificates(&mut self, _: beachdb_node::CertificateExpiry) {}
     fn stood_still(&mut self, _: Nanos) {
-        self.stood_still += 1;
+        self.borrow_mut().stood_still += 1;
     }
     fn metrics(&self, _: Nanos, _: &mut Scrape) {}
 }
 
-impl Standing for Small {
+impl Standing for Shared {
     fn has_members(&self) -> bool {
         false
     }
@@ -155,39 +166,47 @@ impl Standing for Small {
         false
     }
     fn known(&self, _: NodeId) -> u64 {
-        self.member.as_ref().map_or(0, |(incarnation, _)| *incarnation)
+        self.borrow().member.as_ref().map_or(0, |(incarnation, _)| *incarnation)
     }
     fn each_wanted(&self, tell: &mut dyn FnMut(NodeId, &str)) {
-        if let Some((_, address)) = &self.member {
+        if let Some((_, address)) = &self.borrow().member {
             tell(NodeId(2), address);
         }
     }
 }
 
-fn settings(max_connections: usize, timeouts: Timeouts, tls: Option<ServerTls>) -> LoopConfig {
-    LoopConfig {
-        exits_when_removed: false,
-        io_uring: true,
+fn limits(max_connections: usize, timeouts: Timeouts) -> Limits {
+    Limits {
         max_connections,
         memory: RequestMemory::default(),
         timeouts,
         drain_timeout: 500_000_000,
-        on_terminal: false,
-        node_id: 1,
         slow_log: SLOW.as_nanos() as u64 / 2,
-        data_dir: String::new(),
-        tls: TlsConfig::new(Default::default(), sim::env(1).0.disk, tls),
+        p99_bound: u64::MAX,
+        open_tables: 0,
     }
 }
 
+/// A loop on ports that the system has picked.
+struct Assembled {
+    it: EventLoop,
+    small: Shared,
+    listen: SocketAddr,
+    peer: SocketAddr,
+}
+
 fn assemble(
-    poll: Poll,
-    ports: Ports,
-    signals: Signals,
+    signals: &[i32],
     clock: Arc<dyn Clock>,
-    settings: LoopConfig,
-) -> EventLoop<Small> {
-    let jobs = sim::env(1).0.jobs;
+    limits: Limits,
+    tls: Option<ServerTls>,
+) -> Assembled {
+    let env = Env { clock, ..sim::env(1).0 };
+    let poll = Poll::new().unwrap();
+    let ports = bind_any(&poll);
+    let listen = ports.listener.local_addr().unwrap();
+    let peer = ports.peer.local_addr().unwrap();
+
     let me = Me {
         replica: ReplicaId { node: NodeId(1), incarnation: 1 },
         cluster: "beach".into(),
@@ -198,18 +217,29 @@ fn assemble(
     };
     let registry = poll.registry().try_clone().unwrap();
     let random = Box::new(sim::SimRandom::new(1));
-    let peers = Peers::new(me, ports.peer, registry, Arc::clone(&jobs), random);
-    let sockets = (ports.listener, ports.http);
+    let peers = Peers::new(me, ports.peer, registry, Arc::clone(&env.jobs), random);
+
     let dumper = Dumper {
         replica: ReplicaId { node: NodeId(1), incarnation: 1 },
         dir: String::new().into(),
         events: TraceRing::new(1).reader(),
-        clock: Arc::clone(&clock),
+        clock: Arc::clone(&env.clock),
     };
-    let recorder = Recorder::new(dumper, u64::MAX);
-    let driven =
-        Driven { service: Small::default(), peers, reloader: None, recorder, region: None };
-    EventLoop::new(poll, sockets, signals, clock, jobs, driven, settings).unwrap()
+    let settings = LoopConfig {
+        node_id: 1,
+        reloader: None,
+        data_dir: String::new(),
+        prints_ready: true,
+        on_terminal: false,
+        tls: TlsConfig::new(Default::default(), Arc::clone(&env.disk), tls),
+        io_uring: true,
+        exits_when_removed: false,
+    };
+    let small = Shared::default();
+    let cx = Context::new(poll, env, Box::new(Rc::clone(&small)), peers, settings, limits);
+    let signals = Signals::new(signals).unwrap();
+    let it = EventLoop::new(cx, ports.listener, ports.http, signals, dumper, None).unwrap();
+    Assembled { it, small, listen, peer }
 }
 
 /// A client port and a peer port that the system picks.
@@ -244,24 +274,22 @@ impl Running {
         signals: &[i32],
         clock: Arc<dyn Clock>,
     ) -> Self {
-        let signals = Signals::new(signals).unwrap();
-        let poll = Poll::new().unwrap();
-        let ports = bind_any(&poll);
-        let listen = ports.listener.local_addr().unwrap();
-        let settings = settings(max_connections, timeouts, None);
+        let signals = signals.to_vec();
+        let limits = limits(max_connections, timeouts);
         let (tell, told) = mpsc::channel();
         let thread = thread::spawn(move || {
+            let Assembled { mut it, small, listen, .. } = assemble(&signals, clock, limits, None);
             // SAFETY: gettid(2) takes nothing and cannot fail.
-            tell.send(unsafe { libc::gettid() }).unwrap();
-            let mut it = assemble(poll, ports, signals, clock, settings);
+            tell.send((listen, unsafe { libc::gettid() })).unwrap();
             let result = it.run();
             assert!(
                 result.is_err()
                     || (it.clients.output_bytes() == 0 && it.clients.input_bytes() == 0)
             );
-            (result, it.counters, it.service)
+            (result, it.cx.counters, small.take())
         });
-        Self { listen, tid: told.recv().unwrap(), thread }
+        let (listen, tid) = told.recv().unwrap();
+        Self { listen, tid, thread }
     }
 
     /// Waits until the loop has nothing to do and sleeps.
@@ -607,15 +635,15 @@ fn one_busy_connection_does_not_starve_the_others() {
     running.stop();
 }
 
-/// A loop whose turns the test runs, with its client address and its peer address.
-fn by_hand(clock: &sim::SimClock) -> (EventLoop<Small>, SocketAddr, SocketAddr) {
-    let poll = Poll::new().unwrap();
-    let ports = bind_any(&poll);
-    let listen = ports.listener.local_addr().unwrap();
-    let peer = ports.peer.local_addr().unwrap();
-    let signals = Signals::new([0; 0]).unwrap();
-    let settings = settings(10, PATIENT, None);
-    (assemble(poll, ports, signals, Arc::new(clock.clone()), settings), listen, peer)
+/// A loop whose turns the test runs.
+fn by_hand(clock: &sim::SimClock) -> Assembled {
+    assemble(&[], Arc::new(clock.clone()), limits(10, PATIENT), None)
+}
+
+fn accept(it: &mut EventLoop, now: Nanos) {
+    it.cx.now = now;
+    it.acceptor.on_event();
+    it.acceptor.accept(&mut it.cx, &mut it.clients, false);
 }
 
 fn say(node: &mut Client, frame: &PeerFrame) {
@@ -649,17 +677,17 @@ fn hello(incarnation: u64, peer_address: String) -> PeerFrame {
 #[test]
 fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
     let clock = sim::SimClock::new();
-    let (mut it, _, at) = by_hand(&clock);
+    let Assembled { mut it, small, peer: at, .. } = by_hand(&clock);
     let bind = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let successor = bind();
     successor.set_nonblocking(true).unwrap();
     let nobody = bind().local_addr().unwrap();
-    it.service.member = Some((7, nobody.to_string()));
+    small.borrow_mut().member = Some((7, nobody.to_string()));
     let mut node = Client::connect(at).unwrap();
     say(&mut node, &hello(8, successor.local_addr().unwrap().to_string()));
     let mut events = Events::with_capacity(16);
     let is_dialed = (0..5_000).any(|_| {
-        it.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
+        it.cx.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
         clock.advance(10_000_000);
         assert!(!it.turn(clock.now(), &events).unwrap());
         successor.accept().is_ok()
@@ -673,12 +701,12 @@ fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
 #[test]
 fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_it() {
     let clock = sim::SimClock::new();
-    let (mut it, _, at) = by_hand(&clock);
+    let Assembled { mut it, small, peer: at, .. } = by_hand(&clock);
     let mut node = Client::connect(at).unwrap();
     node.set_nonblocking(true).unwrap();
     let mut events = Events::with_capacity(16);
-    let mut turn = |it: &mut EventLoop<Small>| {
-        it.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
+    let mut turn = |it: &mut EventLoop| {
+        it.cx.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
         let begun_at = clock.now();
         clock.advance(1_000);
         assert!(!it.turn(begun_at, &events).unwrap());
@@ -688,10 +716,10 @@ fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_i
         turn(&mut it);
     }
     say(&mut node, &PeerFrame::Raft(Term(1), PeerMessage::ReadIndex { read: 1 }));
-    while it.service.heard_at.is_none() {
+    while small.borrow().heard_at.is_none() {
         turn(&mut it);
     }
-    assert_eq!([it.service.heard_at, it.service.ended_at], [Some(clock.now()); 2]);
+    assert_eq!([small.borrow().heard_at, small.borrow().ended_at], [Some(clock.now()); 2]);
 }
 
 /// The time for clients starts when the loop begins to serve them, so a long turn does not reduce
@@ -699,15 +727,14 @@ fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_i
 #[test]
 fn clients_have_their_time_however_long_the_turn_has_lasted() {
     let clock = sim::SimClock::new();
-    let (mut it, listen, _) = by_hand(&clock);
+    let Assembled { mut it, listen, .. } = by_hand(&clock);
     let _clients = [(); 3].map(|()| Client::connect(listen).unwrap());
     let now = clock.now();
     while it.clients.len() < 3 {
-        it.listener.on_event();
-        it.accept(now);
+        accept(&mut it, now);
     }
     clock.advance(2 * TURN_BUDGET);
-    it.serve_ready(now);
+    it.serve_ready();
     assert!(it.clients.ready.is_empty(), "{} wait for the next turn", it.clients.ready.len());
 }
 
@@ -715,25 +742,25 @@ fn clients_have_their_time_however_long_the_turn_has_lasted() {
 #[test]
 fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     let clock = sim::SimClock::new();
-    let (mut it, listen, _) = by_hand(&clock);
+    let Assembled { mut it, listen, .. } = by_hand(&clock);
     let mut client = Client::connect(listen).unwrap();
     let mut bytes = Vec::new();
     Request::Ping.encode(&mut bytes, 1, 0).unwrap();
     client.write_all(&bytes[..12]).unwrap();
     let now = clock.now();
     while it.clients.is_empty() {
-        it.listener.on_event();
-        it.accept(now);
+        accept(&mut it, now);
     }
     let key = it.clients.keys()[0];
     while it.clients.input_bytes() == 0 {
         it.clients[key].readable = true;
-        it.serve(now, now, key, serving::Input::Socket);
+        it.serve(now, key, serving::Input::Socket);
     }
     let mut is_given_up = |waits: bool| {
         clock.advance(PATIENT.frame + 1);
         it.clients[key].readable = waits;
-        it.sweep_one(clock.now(), key);
+        it.cx.now = clock.now();
+        sweep::check_timeouts(&mut it.cx, &mut it.clients, key);
         !it.clients[key].connection.output().is_empty()
     };
     assert!(!is_given_up(true));
@@ -746,8 +773,8 @@ fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
 #[test]
 fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
     let clock = sim::SimClock::new();
-    let (mut it, listen, _) = by_hand(&clock);
-    it.settings.memory = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES);
+    let Assembled { mut it, small, listen, .. } = by_hand(&clock);
+    it.cx.limits.memory = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES);
     let mut clients = [(); 10].map(|()| Client::connect(listen).unwrap());
     let seq = SequenceNumber::ZERO;
     let applied = SequenceNumber::ZERO;
@@ -757,18 +784,18 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
     for (id, asking, stay) in [(1, 10, 10), (2, 5, 5)] {
         clients.iter_mut().for_each(|client| send(client, GET, id));
         let now = clock.now();
-        while it.service.kept.len() < asking {
-            it.listener.on_event();
-            it.accept(now);
+        while small.borrow().kept.len() < asking {
+            accept(&mut it, now);
             for key in it.clients.keys() {
                 it.clients[key].readable = true;
-                it.serve(now, now, key, serving::Input::Socket);
+                it.serve(now, key, serving::Input::Socket);
             }
         }
-        for origin in std::mem::take(&mut it.service.kept) {
-            it.reply(now, (origin, Opcode::Get), &value, Breakdown::begun(now, 0));
+        let kept = std::mem::take(&mut small.borrow_mut().kept);
+        for origin in kept {
+            it.reply(origin, Opcode::Get, &value, Breakdown::begun(now, 0));
         }
-        it.shed_output(now);
+        shedding::shed_output(&mut it.cx, &mut it.clients);
         assert_eq!((it.clients.len(), it.clients.output_bytes() / MAX_VALUE_BYTES), (stay, 5));
         clock.advance(1_000_000_000);
     }

@@ -15,7 +15,7 @@
 
 use beachdb_base::Nanos;
 use beachdb_base::RegionId;
-use beachdb_env::os::OsJobs;
+use beachdb_env::os::{self, OsJobs};
 use beachdb_env::{Clock, JobOutput, Jobs, Lane};
 use env_logger::{Target, WriteStyle};
 use log::{Level, LevelFilter, Log, Metadata, Record};
@@ -40,6 +40,9 @@ const PATIENCE: Duration = Duration::from_millis(100);
 /// The longest time that the end of the process waits for the last lines to be written.
 const LAST_LINES: Duration = Duration::from_secs(2);
 
+/// The longest time that the loop waits for stderr to take the log, and for stdout to take a line.
+const STDOUT_PATIENCE: Duration = Duration::from_millis(100);
+
 thread_local! {
     static REGION: Cell<Option<RegionId>> = const { Cell::new(None) };
 }
@@ -47,6 +50,21 @@ thread_local! {
 /// From now on, the lines of this thread name the region whose loop it runs.
 pub(crate) fn tag_thread(region: RegionId) {
     REGION.set(Some(region));
+}
+
+/// Prints a line on stdout. The node keeps serving if stdout is closed or blocked. In the latter
+/// case, a thread waits for it.
+pub(crate) fn print_line(line: String) {
+    let print = move || {
+        // A reader of this line may look at the log next. The flush is in this thread, because one
+        // blocked terminal may serve both streams.
+        log::logger().flush();
+        let mut out = io::stdout().lock();
+        if let Err(e) = writeln!(out, "{line}").and_then(|()| out.flush()) {
+            log::warn!("start: cannot write to stdout line={line:?} error={:?}", e.to_string());
+        }
+    };
+    os::within(STDOUT_PATIENCE, print);
 }
 
 /// The log. Clones are the same one.

@@ -9,8 +9,7 @@ pub(crate) mod files;
 
 use crate::offline::next_steps::{Host, split_region};
 use crate::settings::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
-use crate::settings::config::{Config, Formation, Values};
-use crate::{Advertised, advertised};
+use crate::settings::config::{Advertised, Config, Formation, Values};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::{MAX_SESSIONS, MAX_SPLIT_KEY_BYTES};
 use beachdb_base::new_history::NewHistory;
@@ -146,10 +145,7 @@ pub fn run(
     random: &mut dyn Random,
     out: &mut dyn Write,
 ) -> Result<(), RestoreCommandError> {
-    let at = Advertised {
-        client: advertised(config.advertise.as_ref(), config.listen),
-        peer: advertised(config.advertise_peer.as_ref(), config.peer_listen),
-    };
+    let at = config.advertised(&config.addresses());
     let plan = plan(args, config, &at, random);
     let options = options(config);
     if !files::is_file(&*env.disk, &plan.from) {

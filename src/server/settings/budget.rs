@@ -1,12 +1,12 @@
-//! [`Budget`]: the memory and log space of the process, and each region's equal share of them.
+//! [`Budget`]: each region's equal share of the memory, log space, and file descriptors.
 //!
 //! The shares of memory change whenever a region starts or ends. A log keeps the segment size that
 //! it started with.
 
-use crate::settings::config::{Config, settings};
+use crate::settings::config::{Config, RESERVED_DESCRIPTORS, settings};
 use beachdb_base::limits::{
-    MAX_GROUP_BYTES, MAX_HOSTED_REGIONS, MAX_REQUEST_MEMORY_BYTES, MIN_REQUEST_MEMORY_BYTES,
-    RequestMemory,
+    MAX_GROUP_BYTES, MAX_HOSTED_REGIONS, MAX_OPEN_TABLES, MAX_REQUEST_MEMORY_BYTES,
+    MIN_REQUEST_MEMORY_BYTES, RequestMemory,
 };
 use beachdb_base::units::show_bytes;
 use beachdb_node::Tuning;
@@ -63,6 +63,30 @@ impl<'a> Budget<'a> {
     fn reserve_bytes(self) -> u64 {
         self.regions
             * (self.segment_bytes().max(2 * MAX_GROUP_BYTES as u64) + self.memtable_bytes())
+    }
+
+    /// The configured number of connections, or fewer if the descriptors do not suffice for them,
+    /// the log segments, and the sstables. Regions share the descriptors.
+    pub fn connections(self, descriptors: u64) -> usize {
+        let wanted = self.config.get(&settings::MAX_CONNECTIONS);
+        let descriptors = descriptors / self.regions;
+        let reserved = RESERVED_DESCRIPTORS.min(descriptors / 4);
+        let room = usize::try_from(descriptors - reserved).unwrap_or(usize::MAX).max(1);
+        if room < wanted {
+            log::warn!(
+                "start: the limit of open files is too low for --max-connections, raise `ulimit -n` or lower --max-connections \
+                 files={descriptors} room_for={room} wanted={wanted}"
+            );
+        }
+        room.min(wanted)
+    }
+
+    /// The number of sstables that a region may keep open. They get all descriptors that its
+    /// connections cannot need.
+    pub fn open_tables(self, descriptors: u64, connections: usize) -> usize {
+        let descriptors = descriptors / self.regions;
+        let spare = descriptors.saturating_sub(RESERVED_DESCRIPTORS + connections as u64);
+        MAX_OPEN_TABLES.saturating_add(usize::try_from(spare).unwrap_or(usize::MAX))
     }
 
     /// Why the process cannot take one more region.

@@ -176,6 +176,13 @@ pub struct Config {
     has_etcd_flags: bool,
 }
 
+/// The addresses at which others reach a region on this node; empty if they are unknown.
+#[derive(Clone, Debug)]
+pub(crate) struct Advertised {
+    pub client: String,
+    pub peer: String,
+}
+
 /// What the settings are for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Purpose {
@@ -351,6 +358,20 @@ impl Config {
             listen: with(self.listen, &self.addresses.listen),
             peer: with(self.peer_listen, &self.addresses.peer),
             http: self.http.map(|first| with(first, &self.addresses.http)).unwrap_or_default(),
+        }
+    }
+
+    /// The configured addresses, or else these listen addresses. An address is empty if the node
+    /// listens on every address, or if its port is not chosen yet.
+    pub(crate) fn advertised(&self, at: &Addresses) -> Advertised {
+        let address = |given: &Option<String>, listen: SocketAddr| match given {
+            Some(given) => given.clone(),
+            None if listen.ip().is_unspecified() || listen.port() == 0 => String::new(),
+            None => listen.to_string(),
+        };
+        Advertised {
+            client: address(&self.advertise, at.listen[0]),
+            peer: address(&self.advertise_peer, at.peer[0]),
         }
     }
 

@@ -3,4 +3,5 @@
 pub mod budget;
 pub mod config;
 pub mod etcd_flags;
+pub mod process;
 pub mod reload;

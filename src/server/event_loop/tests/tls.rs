@@ -18,7 +18,7 @@ fn identity(name: &str) -> Identity {
 const CA: &str = "/ca.pem";
 
 struct Turning {
-    it: EventLoop<Small>,
+    it: EventLoop,
     events: Events,
     listen: SocketAddr,
     peer: SocketAddr,
@@ -37,25 +37,21 @@ struct Guest {
 impl Turning {
     fn new(timeouts: Timeouts) -> Self {
         let disk = files(&["beach", "alice"]).disk;
-        let poll = Poll::new().unwrap();
-        let ports = bind_any(&poll);
-        let listen = ports.listener.local_addr().unwrap();
-        let peer = ports.peer.local_addr().unwrap();
         let tls = ServerTls::load(
             &disk,
             &identity("beach"),
             Some(beachdb_tls::Clients::of(Path::new(CA))),
         )
         .unwrap();
-        let settings = settings(10, timeouts, Some(tls));
         let clock = Arc::new(beachdb_env::os::OsClock::new());
-        let it = assemble(poll, ports, Signals::new([0; 0]).unwrap(), clock, settings);
+        let Assembled { it, listen, peer, .. } =
+            assemble(&[], clock, limits(10, timeouts), Some(tls));
         Self { it, events: Events::with_capacity(64), listen, peer, disk }
     }
 
     fn turn(&mut self) {
-        self.it.poll.poll(&mut self.events, Some(Duration::from_millis(1))).unwrap();
-        let now = self.it.clock.now();
+        self.it.cx.poll.poll(&mut self.events, Some(Duration::from_millis(1))).unwrap();
+        let now = self.it.cx.clock.now();
         assert!(!self.it.turn(now, &self.events).unwrap());
     }
 
@@ -81,7 +77,7 @@ impl Turning {
         let name = "beach.example".to_owned();
         let port = PeerPort { identity: identity("beach"), ca: CA.into(), name };
         let tls = TlsFiles { client: None, peer: Some(port) }.load(&self.disk).unwrap().peer;
-        self.it.peers.set_tls(tls.clone());
+        self.it.cx.peers.set_tls(tls.clone());
         tls.unwrap()
     }
 
@@ -154,7 +150,7 @@ fn a_silent_client_stays_and_one_that_does_not_take_what_tls_holds_for_it_goes()
         assert!(socket.write(&[7; 16 << 10]).unwrap() > 0);
     }
     turning.until("the deaf one goes", &mut silent, |it, _| it.it.clients.get(key).is_none());
-    assert_eq!(turning.it.counters.closed[CloseReason::SlowReader as usize], 1);
+    assert_eq!(turning.it.cx.counters.closed[CloseReason::SlowReader as usize], 1);
     silent.ping(7);
     turning.until("an answer", &mut silent, |_, silent| !silent.got.is_empty());
 }
@@ -163,38 +159,38 @@ fn a_silent_client_stays_and_one_that_does_not_take_what_tls_holds_for_it_goes()
 #[test]
 fn unfinished_handshakes_are_bounded_and_a_finished_one_gives_its_place_back() {
     let mut turning = Turning::new(PATIENT);
-    let one = || turning.it.settings.tls.accept().unwrap().unwrap().1;
+    let one = || turning.it.cx.settings.tls.accept().unwrap().unwrap().1;
     let mut others: Vec<_> = (0..MAX_TLS_HANDSHAKES).map(|_| one()).collect();
     let mut refused = turning.guest();
     turning.until("a refusal", &mut refused, |_, refused| refused.end.is_some());
     assert!(matches!(refused.end, Some(Err(_))), "{:?}", refused.end);
-    assert_eq!((turning.it.counters.refused, turning.it.clients.len()), (1, 0));
+    assert_eq!((turning.it.cx.counters.refused, turning.it.clients.len()), (1, 0));
     others.pop();
     // Both guests use the one free slot, one after the other.
     let guests = [turning.greeted(), turning.greeted()];
     let silent = Client::connect(turning.listen).unwrap();
     turning.turn();
-    assert!(turning.it.settings.tls.is_full(), "one that says nothing has a place");
+    assert!(turning.it.cx.settings.tls.is_full(), "one that says nothing has a place");
     drop(silent);
     let begin = Instant::now();
-    while turning.it.settings.tls.is_full() {
+    while turning.it.cx.settings.tls.is_full() {
         assert!(begin.elapsed() < Duration::from_secs(10), "its place is lost");
         turning.turn();
     }
-    assert_eq!((turning.it.counters.refused, turning.it.clients.len()), (1, guests.len()));
+    assert_eq!((turning.it.cx.counters.refused, turning.it.clients.len()), (1, guests.len()));
 }
 
 /// Guarantee: T3
 #[test]
 fn the_oldest_unfinished_handshake_makes_room_for_the_next_one() {
     let mut turning = Turning::new(PATIENT);
-    let one = || turning.it.settings.tls.accept().unwrap().unwrap().1;
+    let one = || turning.it.cx.settings.tls.accept().unwrap().unwrap().1;
     let others: Vec<_> = (1..MAX_TLS_HANDSHAKES).map(|_| one()).collect();
     let silent = Client::connect(turning.listen).unwrap();
     turning.turn();
-    assert!(turning.it.settings.tls.is_full());
+    assert!(turning.it.cx.settings.tls.is_full());
     let guest = turning.greeted();
-    assert_eq!((turning.it.counters.refused, turning.it.clients.len()), (1, 1));
+    assert_eq!((turning.it.cx.counters.refused, turning.it.clients.len()), (1, 1));
     drop((others, silent, guest));
 }
 
@@ -228,5 +224,5 @@ fn what_a_node_sends_is_read_in_one_turn() {
     assert_eq!(sent, bytes.len());
     // It is no frame.
     turning.until("a refusal", &mut node, |_, node| !node.got.is_empty());
-    assert_ne!(turning.it.peers.next_wakeup(), Some(Nanos::ZERO), "there is more to read");
+    assert_ne!(turning.it.cx.peers.next_wakeup(), Some(Nanos::ZERO), "there is more to read");
 }

@@ -1,11 +1,11 @@
-//! The administration of clients: their users, their refusals, the list of `beachctl clients`, and
-//! requests to disconnect them.
+//! [`ClientAdmin`]: the refusals of clients, the list of `beachctl clients`, and requests to
+//! disconnect clients.
 
-use super::{EventLoop, Front};
+use super::client_table::Clients;
+use super::context::Context;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
-use crate::clients::refused_clients::Cause;
-use crate::event_loop::service::Service;
+use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::observation::counters::CloseReason;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
@@ -26,23 +26,10 @@ use std::net::{IpAddr, SocketAddr};
 const MAX_LISTED: usize = 1_000;
 
 /// A request about all connections. It is answered after the connections are served.
-pub(super) enum Question {
+enum Question {
     List,
     DisconnectAddress(String),
     DisconnectUser(String),
-}
-
-impl Question {
-    pub fn of(request: &Request<'_>) -> Option<Self> {
-        match *request {
-            Request::Trace(TraceRequest::Clients) => Some(Self::List),
-            Request::Admin(AdminRequest::Disconnect(filter)) => Some(match filter {
-                ClientFilter::Address(address) => Self::DisconnectAddress(address.to_owned()),
-                ClientFilter::User(name) => Self::DisconnectUser(name.to_owned()),
-            }),
-            _ => None,
-        }
-    }
 }
 
 /// The load that one connection, or all connections of a user, put on the node.
@@ -90,45 +77,36 @@ impl Load {
     }
 }
 
-impl<S: Service> Front<'_, S> {
+/// What administrators can ask about clients.
+#[derive(Default)]
+pub(super) struct ClientAdmin {
+    refused: RefusedClients,
+    /// The questions of this turn, each with its request's time so far.
+    questions: Vec<(Origin, Question, Breakdown)>,
+}
+
+impl ClientAdmin {
+    pub fn note_failed_login(&mut self, now: Nanos, address: SocketAddr, user: &str, cause: Cause) {
+        self.refused.note(now, address, Some(user), cause);
+    }
+
     /// A read has failed. The cause may be TLS.
-    pub(super) fn note_failed_read(&mut self, error: &io::Error) {
+    pub fn note_failed_read(&mut self, now: Nanos, address: SocketAddr, error: &io::Error) {
         let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<SessionError>())
         else {
             return;
         };
-        log::info!(
-            "clients: TLS handshake failed client={} reason={:?}",
-            self.address,
-            error.to_string()
-        );
+
+        log::info!("clients: TLS handshake failed client={address} reason={:?}", error.to_string());
         if let Some(fault) = error.fault {
             let name = error.name.as_deref();
-            self.refused_clients.note(self.now, self.address, name, Cause::Certificate(fault));
-        }
-    }
-}
-
-impl<S: Service> EventLoop<S> {
-    /// Asks the node for the user of a connection. A login that has ended keeps its name.
-    pub(super) fn identify(&mut self, key: ClientKey) {
-        let known = &mut self.clients[key].caller.user;
-        if let Some(user) =
-            self.service.user_of(key.number()).filter(|user| known.as_deref() != Some(user))
-        {
-            *known = Some(user.into());
+            self.refused.note(now, address, name, Cause::Certificate(fault));
         }
     }
 
     /// Counts or logs an error reply that concerns a login or a right.
-    pub(super) fn note_error(
-        &mut self,
-        now: Nanos,
-        key: ClientKey,
-        opcode: Opcode,
-        code: ErrorCode,
-    ) {
-        let Client { caller, connection, .. } = &self.clients[key];
+    pub fn note_error(&mut self, now: Nanos, client: &Client, opcode: Opcode, code: ErrorCode) {
+        let Client { caller, connection, .. } = client;
         let cause = match code {
             ErrorCode::AuthFailed => {
                 return log::warn!("clients: login failed client={}", caller.address);
@@ -143,98 +121,118 @@ impl<S: Service> EventLoop<S> {
             ErrorCode::PermissionDenied if opcode != Opcode::Trace => Cause::NoRight,
             _ => return,
         };
-        self.refused_clients.note(now, caller.address, caller.user.as_deref(), cause);
+        self.refused.note(now, caller.address, caller.user.as_deref(), cause);
+    }
+
+    /// Keeps a request about all connections for [`ClientAdmin::answer_questions`].
+    pub fn ask(&mut self, origin: Origin, request: &Request<'_>, path: Breakdown) {
+        let question = match *request {
+            Request::Trace(TraceRequest::Clients) => Question::List,
+            Request::Admin(AdminRequest::Disconnect(filter)) => match filter {
+                ClientFilter::Address(address) => Question::DisconnectAddress(address.to_owned()),
+                ClientFilter::User(name) => Question::DisconnectUser(name.to_owned()),
+            },
+            _ => return,
+        };
+        self.questions.push((origin, question, path));
     }
 
     /// Answers the questions of this turn.
-    pub(super) fn answer_questions(&mut self, now: Nanos) {
+    pub fn answer_questions(&mut self, cx: &mut Context, clients: &mut Clients) {
+        if self.questions.is_empty() {
+            return;
+        }
+
         let mut list = None;
         for (origin, question, path) in std::mem::take(&mut self.questions) {
             let (opcode, response) = match question {
-                Question::List => (
-                    Opcode::Trace,
-                    Response::Trace(list.get_or_insert_with(|| self.list_clients(now)).clone()),
-                ),
+                Question::List => {
+                    let list = list.get_or_insert_with(|| self.list_clients(cx, clients));
+                    (Opcode::Trace, Response::Trace(list.clone()))
+                }
                 Question::DisconnectUser(name) => {
                     let is_meant = |client: &Client| client.caller.user.as_deref() == Some(&name);
-                    (Opcode::Admin, self.disconnect(now, origin, is_meant))
+                    (Opcode::Admin, disconnect(cx, clients, origin, is_meant))
                 }
                 Question::DisconnectAddress(text) => {
-                    (Opcode::Admin, self.disconnect_address(now, origin, &text))
+                    (Opcode::Admin, disconnect_address(cx, clients, origin, &text))
                 }
             };
-            self.effects.push(Action::Reply { origin, opcode, response, path });
+            cx.effects.push(Action::Reply { origin, opcode, response, path });
         }
     }
 
-    fn list_clients(&self, now: Nanos) -> Bytes {
-        let clients = self.clients.iter().filter(|(_, client)| !client.refused);
+    fn list_clients(&self, cx: &Context, clients: &Clients) -> Bytes {
+        let clients = clients.iter().filter(|(_, client)| !client.refused);
         let mut clients: Vec<_> =
-            clients.map(|(key, client)| (Load::of(client, now), key, client)).collect();
+            clients.map(|(key, client)| (Load::of(client, cx.now), key, client)).collect();
         let mut by_user = BTreeMap::<&UserName, Load>::new();
         for (load, _, client) in &clients {
             by_user.entry(&client.caller.user).or_default().add(*load);
         }
+
         let mut users: Vec<_> = by_user.into_iter().collect();
         users.sort_by_key(|(_, load)| load.rank());
         clients.sort_by_key(|(load, ..)| load.rank());
+
         let connection = |(load, key, client): &(Load, ClientKey, &Client)| {
             let mut json = load.json(&client.caller.user);
             json["connection"] = key.number().into();
             json["client"] = client.caller.address.to_string().into();
-            json["age_ms"] = (now.since(client.socket.opened_at()) / 1_000_000).into();
+            json["age_ms"] = (cx.now.since(client.socket.opened_at()) / 1_000_000).into();
             json
         };
         let document = json!({
             "schema": 1,
-            "node": self.settings.node_id,
+            "node": cx.settings.node_id,
             "users": users.iter().map(|(user, load)| load.json(user)).collect::<Vec<_>>(),
             "connections": clients.iter().take(MAX_LISTED).map(connection).collect::<Vec<_>>(),
-            "refused": self.refused_clients.json(now),
+            "refused": self.refused.json(cx.now),
         });
         document.to_string().into()
     }
-
-    fn disconnect_address(&mut self, now: Nanos, asker: Origin, text: &str) -> Response {
-        let (ip, port) = match (text.parse::<SocketAddr>(), text.parse::<IpAddr>()) {
-            (Ok(address), _) => (address.ip(), Some(address.port())),
-            (_, Ok(ip)) => (ip, None),
-            _ => {
-                let message = format!(
-                    "{text} is neither IP:PORT nor IP; beachctl clients lists the addresses"
-                );
-                return Response::Error(ErrorReply::new(
-                    ErrorCode::BadRequest,
-                    Effect::NotApplied,
-                    message,
-                ));
-            }
-        };
-        self.disconnect(now, asker, |Client { caller, .. }| {
-            caller.address.ip().to_canonical() == ip.to_canonical()
-                && port.is_none_or(|port| port == caller.address.port())
-        })
-    }
-
-    /// Closes connections at once. Their proposed writes continue. The sequence numbers of the
-    /// reply carry the number of closed connections.
-    fn disconnect(
-        &mut self,
-        now: Nanos,
-        asker: Origin,
-        is_meant: impl Fn(&Client) -> bool,
-    ) -> Response {
-        let meant = self.clients.iter().filter(|(key, client)| {
-            key.number() != asker.conn && !client.refused && is_meant(client)
-        });
-        let keys: Vec<ClientKey> = meant.map(|(key, _)| key).collect();
-        let by = self.service.user_of(asker.conn).unwrap_or("\"no login\"");
-        log::info!("clients: disconnected on request connections={} by={by}", keys.len());
-        keys.iter().for_each(|key| self.close(now, *key, CloseReason::Killed));
-        let count = SequenceNumber(keys.len() as u64);
-        Response::Written { index: LogIndex::ZERO, first_seq: count, last_seq: count }
-    }
 }
 
-/// The questions of a turn, each with its request's time so far.
-pub(super) type Questions = Vec<(Origin, Question, Breakdown)>;
+fn disconnect_address(
+    cx: &mut Context,
+    clients: &mut Clients,
+    asker: Origin,
+    text: &str,
+) -> Response {
+    let (ip, port) = match (text.parse::<SocketAddr>(), text.parse::<IpAddr>()) {
+        (Ok(address), _) => (address.ip(), Some(address.port())),
+        (_, Ok(ip)) => (ip, None),
+        _ => {
+            let message =
+                format!("{text} is neither IP:PORT nor IP; beachctl clients lists the addresses");
+            let error = ErrorReply::new(ErrorCode::BadRequest, Effect::NotApplied, message);
+            return Response::Error(error);
+        }
+    };
+
+    disconnect(cx, clients, asker, |Client { caller, .. }| {
+        caller.address.ip().to_canonical() == ip.to_canonical()
+            && port.is_none_or(|port| port == caller.address.port())
+    })
+}
+
+/// Closes connections at once. Their proposed writes continue. The sequence numbers of the
+/// reply carry the number of closed connections.
+fn disconnect(
+    cx: &mut Context,
+    clients: &mut Clients,
+    asker: Origin,
+    is_meant: impl Fn(&Client) -> bool,
+) -> Response {
+    let meant = clients
+        .iter()
+        .filter(|(key, client)| key.number() != asker.conn && !client.refused && is_meant(client));
+    let keys: Vec<ClientKey> = meant.map(|(key, _)| key).collect();
+
+    let by = cx.service.user_of(asker.conn).unwrap_or("\"no login\"");
+    log::info!("clients: disconnected on request connections={} by={by}", keys.len());
+    keys.iter().for_each(|key| clients.close(cx, *key, CloseReason::Killed));
+
+    let count = SequenceNumber(keys.len() as u64);
+    Response::Written { index: LogIndex::ZERO, first_seq: count, last_seq: count }
+}

@@ -1,0 +1,154 @@
+//! [`Context`]: the state with which every part of the loop works.
+
+use super::reloading::Limits;
+use super::service::Service;
+use crate::clients::request_records::RequestRecords;
+use crate::nanos;
+use crate::net::tls_config::TlsConfig;
+use crate::observation::counters::{Counters, Gauges, process_metrics};
+use crate::observation::metrics::Scrape;
+use crate::observation::metrics::etcd::CallCounts;
+use crate::peers::Peers;
+use crate::settings::config::exposure::allows_host;
+use crate::settings::reload::Reloader;
+use beachdb_base::{Nanos, NodeId};
+use beachdb_env::{Clock, Env, Jobs, os};
+use beachdb_node::{Action, Event};
+use mio::Poll;
+use std::rc::Rc;
+use std::sync::Arc;
+
+/// The longest time between two sweeps while a connection is open.
+const SWEEP_PERIOD: u64 = 1_000_000_000;
+
+/// What the loop is set up with.
+pub struct LoopConfig {
+    /// The node id, for the `ready` line and the documents of the loop.
+    pub node_id: u64,
+    /// Reads the config file again after SIGHUP.
+    pub reloader: Option<Reloader>,
+    /// The data directory as given.
+    pub data_dir: String,
+    /// Whether this loop prints the `ready` line.
+    pub prints_ready: bool,
+    /// Stdin was a terminal at the start.
+    pub on_terminal: bool,
+    /// The certificates.
+    pub tls: TlsConfig,
+    /// Whether to try a [`SocketBatch`].
+    pub io_uring: bool,
+    /// Whether the process ends after the removal of its node, as etcd does.
+    pub exits_when_removed: bool,
+}
+
+/// The time, the node, its peers, the settings, and the counters. It holds no part of the loop, so
+/// a part that receives it cannot reach another one.
+pub struct Context {
+    /// When the present turn began.
+    pub now: Nanos,
+    /// When the loop last began to encode and send replies.
+    pub responding_at: Nanos,
+    pub poll: Poll,
+    pub clock: Arc<dyn Clock>,
+    /// Declared before `service`, so that the jobs end before the node releases its lock.
+    pub jobs: Arc<dyn Jobs>,
+    pub service: Box<dyn Service>,
+    /// The actions that the loop has yet to carry out.
+    pub effects: Vec<Action>,
+    pub peers: Peers,
+    pub settings: LoopConfig,
+    pub limits: Limits,
+    pub counters: Counters,
+    /// Each connection that uses etcd's API counts its calls here.
+    pub calls: Rc<CallCounts>,
+    pub records: RequestRecords,
+    /// When the process began, in nanoseconds since 1970.
+    started: u64,
+    /// When the timeouts of all connections are checked next.
+    sweep_at: Option<Nanos>,
+}
+
+impl Context {
+    pub fn new(
+        poll: Poll,
+        env: Env,
+        service: Box<dyn Service>,
+        peers: Peers,
+        settings: LoopConfig,
+        limits: Limits,
+    ) -> Self {
+        let now = env.clock.now();
+        Self {
+            now,
+            responding_at: Nanos::ZERO,
+            poll,
+            clock: env.clock,
+            jobs: env.jobs,
+            service,
+            effects: Vec::new(),
+            peers,
+            records: RequestRecords::new(NodeId(settings.node_id), limits.slow_log),
+            settings,
+            limits,
+            counters: Counters::default(),
+            calls: Rc::default(),
+            started: nanos(os::wall_clock()).saturating_sub(now.0),
+            sweep_at: None,
+        }
+    }
+
+    /// Passes an event to the node, and queues its actions.
+    #[inline]
+    pub fn step(&mut self, at: Nanos, event: Event<'_>) {
+        self.service.step(at, event, &mut self.effects);
+    }
+
+    /// Gives the node the present state of the links, for its status.
+    pub fn update_links(&mut self) {
+        self.service.set_links(self.peers.status(self.now), wall_ms());
+    }
+
+    /// The text of `/metrics`.
+    pub fn metrics(&self, gauges: Gauges) -> String {
+        let mut out = Scrape::default();
+        self.counters.metrics(&mut out, gauges);
+        self.calls.write(&mut out);
+        self.peers.metrics(self.now, &*self.service).write(&mut out);
+        self.service.metrics(self.now, &mut out);
+        process_metrics(&mut out, self.started);
+        out.page()
+    }
+
+    /// Whether this host name is in `--advertise`, or is allowed by the settings.
+    pub fn is_own_name(&self, name: &str) -> bool {
+        let own = self.service.own_address().and_then(|address| address.rsplit_once(':'));
+        let config = self.settings.reloader.as_ref().map(Reloader::config);
+        own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
+            || config.is_some_and(|config| allows_host(config, name))
+    }
+
+    pub const fn next_sweep(&self) -> Option<Nanos> {
+        self.sweep_at
+    }
+
+    /// Plans a regular sweep, unless a sweep is planned.
+    pub fn plan_sweep(&mut self) {
+        let shortest = self.limits.timeouts.idle.min(self.limits.timeouts.frame);
+        self.sweep_at.get_or_insert(self.now.plus(SWEEP_PERIOD.min(shortest / 4)));
+    }
+
+    /// Plans a sweep for this time at the latest.
+    pub fn sweep_by(&mut self, at: Nanos) {
+        self.sweep_at = Some(self.sweep_at.unwrap_or(at).min(at));
+    }
+
+    /// Returns true once for each sweep that is due.
+    pub fn take_due_sweep(&mut self) -> bool {
+        self.sweep_at.take_if(|at| *at <= self.now).is_some()
+    }
+}
+
+/// The wall-clock time, in milliseconds since 1970.
+pub fn wall_ms() -> u64 {
+    nanos(os::wall_clock()) / 1_000_000
+}

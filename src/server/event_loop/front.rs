@@ -1,0 +1,169 @@
+//! [`Front`]: the [`Sink`] through which a connection reaches the node during its turn.
+
+use super::admin::ClientAdmin;
+use super::context::Context;
+use super::logins::Logins;
+use super::recording::Recording;
+use crate::clients::connection::{Incoming, LoginStep, Sink};
+use crate::observation::counters::Gauges;
+use beachdb_base::Nanos;
+use beachdb_base::access::{Account, AccountKey, SlowSalt};
+use beachdb_base::breakdown::Breakdown;
+use beachdb_base::trace::Stage;
+use beachdb_etcd::{CallObserver, Condition, NodeView};
+use beachdb_node::{Action, Event, NodeState, Origin};
+use beachdb_proto::{AdminRequest, ErrorCode, Request, Response, TraceRequest};
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+/// Hands a connection's requests to the node.
+pub(super) struct Front<'a> {
+    pub cx: &'a mut Context,
+    pub admin: &'a mut ClientAdmin,
+    pub recording: &'a mut Recording,
+    pub logins: &'a mut Logins,
+    /// As of the beginning of the connection's turn.
+    pub gauges: Gauges,
+    /// When the connection's turn began.
+    pub at: Nanos,
+    pub conn: u64,
+    pub address: SocketAddr,
+    /// The client has logged in, or has shown a certificate.
+    pub has_new_user: bool,
+    /// The decision about the last AUTH.
+    pub login_step: LoginStep,
+    /// The turn's budget is not used up.
+    pub has_time: bool,
+}
+
+impl Sink for Front<'_> {
+    fn request(&mut self, incoming: Incoming<'_>) {
+        self.cx.counters.requests += 1;
+        if matches!(incoming.request, Request::Status) {
+            self.cx.update_links();
+        }
+        let origin = Origin { conn: self.conn, request_id: incoming.request_id };
+        if matches!(
+            incoming.request,
+            Request::Trace(_) | Request::Monitor(_) | Request::Admin(AdminRequest::Disconnect(_))
+        ) {
+            return self.answer(origin, &incoming);
+        }
+        self.cx.records.asked(origin, &incoming.request);
+        match incoming.request {
+            Request::Auth(auth) => self.begin_login(&incoming, auth),
+            _ => self.pass_on(&incoming),
+        }
+    }
+
+    fn login_step(&self) -> LoginStep {
+        self.login_step
+    }
+
+    fn has_time(&self) -> bool {
+        self.has_time
+    }
+
+    fn is_stranger(&self) -> bool {
+        self.cx.service.needs_login(self.conn)
+    }
+
+    fn view(&self) -> NodeView {
+        let is_tls = self.cx.settings.tls.is_on_for_clients();
+        let is_peer_tls = self.cx.settings.tls.has_peer_tls();
+        NodeView { is_tls, is_peer_tls, ..self.cx.service.view() }
+    }
+
+    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
+        self.cx.service.account(self.conn, key)
+    }
+
+    fn act_as(&mut self, user: u64) {
+        self.cx.service.act_as(self.conn, user);
+        self.has_new_user = true;
+    }
+
+    fn has_login_tokens(&self) -> bool {
+        self.cx.service.has_login_tokens()
+    }
+
+    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
+        self.begin_stretch(request_id, password, salt);
+    }
+
+    fn is_own_name(&self, name: &str) -> bool {
+        self.cx.is_own_name(name)
+    }
+
+    fn include_previous(&mut self, request_id: u64) {
+        self.cx.service.include_previous(Origin { conn: self.conn, request_id });
+    }
+
+    fn end_wait(&mut self, request_id: u64) {
+        self.cx.step(self.at, Event::EndWait(Origin { conn: self.conn, request_id }));
+    }
+
+    fn state(&self) -> NodeState {
+        self.cx.service.state()
+    }
+
+    fn condition(&self) -> Condition {
+        self.cx.service.condition(self.cx.now)
+    }
+
+    fn metrics(&self) -> String {
+        self.cx.metrics(self.gauges)
+    }
+
+    fn call_observer(&self) -> Option<Rc<dyn CallObserver>> {
+        Some(Rc::clone(&self.cx.calls) as _)
+    }
+
+    fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
+        match self.cx.effects.last()? {
+            Action::Reply { origin, response: Response::Error(error), .. } => {
+                (*origin == Origin { conn: self.conn, request_id }).then_some(error.code)
+            }
+            _ => None,
+        }
+    }
+}
+
+impl Front<'_> {
+    /// Passes a request to the node.
+    pub fn pass_on(&mut self, incoming: &Incoming<'_>) {
+        let Incoming { request_id, request, received_at, deadline, bytes } = *incoming;
+        let origin = Origin { conn: self.conn, request_id };
+        let event = Event::Request { origin, request, deadline, received_at, bytes };
+        self.cx.step(self.at, event);
+    }
+
+    /// The client has shown a certificate with these names.
+    pub fn introduce(&mut self, names: Vec<String>) {
+        if !names.is_empty() {
+            let event = Event::Certificate { conn: self.conn, names };
+            self.cx.step(self.at, event);
+            self.has_new_user = true;
+        }
+    }
+
+    /// Answers a request that does not need the node, if the client has the right to send it.
+    fn answer(&mut self, origin: Origin, incoming: &Incoming<'_>) {
+        let request = &incoming.request;
+        let mut path = Breakdown::begun(incoming.received_at, incoming.bytes);
+        path.until(Stage::Parse, self.at);
+        let response = match (self.cx.service.check_access(self.conn, request), request) {
+            (Err(denied), _) => denied,
+            (_, Request::Trace(TraceRequest::Events)) => self.recording.events(),
+            (_, Request::Trace(TraceRequest::Slow)) => self.recording.slow_log(self.cx, self.at),
+            (_, Request::Trace(TraceRequest::Request(id))) => {
+                Response::Trace(self.cx.records.request(self.at, self.conn, *id).into())
+            }
+            (_, Request::Monitor(wanted)) => {
+                self.cx.records.monitor(self.cx.now, self.conn, wanted)
+            }
+            _ => return self.admin.ask(origin, request, path),
+        };
+        self.cx.effects.push(Action::Reply { origin, opcode: request.opcode(), response, path });
+    }
+}

@@ -1,0 +1,73 @@
+//! [`Readiness`]: prints the `ready` line, and logs why the node is not ready.
+
+use super::context::Context;
+use crate::observation::logging::print_line;
+use beachdb_base::Nanos;
+use std::net::SocketAddr;
+
+/// While the node is not ready, the reason is logged this often.
+const EXPLAIN: u64 = 10_000_000_000;
+
+/// What the loop has reported about the node's readiness.
+pub(super) struct Readiness {
+    listen: SocketAddr,
+    http: Option<SocketAddr>,
+    is_announced: bool,
+    /// When the loop next logs why the node is not ready.
+    explain_at: Option<Nanos>,
+}
+
+impl Readiness {
+    pub const fn new(listen: SocketAddr, http: Option<SocketAddr>) -> Self {
+        Self { listen, http, is_announced: false, explain_at: None }
+    }
+
+    /// Whether the node has ever been ready.
+    pub const fn is_announced(&self) -> bool {
+        self.is_announced
+    }
+
+    pub const fn next_wakeup(&self) -> Option<Nanos> {
+        self.explain_at
+    }
+
+    /// Prints the `ready` line once. While the node is not ready, logs the reason periodically.
+    pub fn announce(&mut self, cx: &mut Context, is_draining: bool) {
+        if !cx.service.is_ready() {
+            return self.explain(cx, is_draining);
+        }
+        if self.explain_at.take().is_some() {
+            // The sweep wakes the calls of etcd's API that have waited for a leader.
+            cx.sweep_by(cx.now);
+        }
+        if std::mem::replace(&mut self.is_announced, true) {
+            return;
+        }
+
+        let role = cx.service.role();
+        let listen = self.listen;
+        if !cx.settings.prints_ready {
+            return log::info!("regions: ready role={role} listen={listen}");
+        }
+        let http = self.http.as_ref().map_or("off".into(), ToString::to_string);
+        print_line(format!(
+            "beachd ready node={} role={role} listen={listen} http={http} data={}",
+            cx.settings.node_id, cx.settings.data_dir
+        ));
+    }
+
+    fn explain(&mut self, cx: &mut Context, is_draining: bool) {
+        if is_draining {
+            self.explain_at = None;
+        } else if self.explain_at.is_none_or(|at| at <= cx.now) {
+            // The reason includes why other nodes cannot be reached.
+            cx.update_links();
+            if self.explain_at.is_some()
+                && let Err(reason) = cx.service.ready(cx.now)
+            {
+                log::warn!("ready: not yet reason={reason:?}");
+            }
+            self.explain_at = Some(cx.now.plus(EXPLAIN));
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Checks the timeouts of a client connection. A *sweep* does this for all of them.
+
+use super::client_table::{Clients, LINGER};
+use super::context::Context;
+use crate::clients::client::ClientKey;
+use crate::clients::connection::Patience;
+use crate::observation::counters::CloseReason;
+
+pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: ClientKey) {
+    // The user of a certificate may have been added after the handshake.
+    clients.identify(cx, key);
+    let client = &mut clients[key];
+    client.usage.sample(cx.now);
+
+    if let Some(since) = client.lingering {
+        if cx.now.since(since) >= LINGER {
+            clients.close(cx, key, CloseReason::Finished);
+        }
+        return;
+    }
+    if client.socket.is_late(cx.now) {
+        cx.counters.timeouts += 1;
+        return clients.close(cx, key, CloseReason::Failed);
+    }
+
+    let timeouts = cx.limits.timeouts;
+    // Replies that TLS has taken are not in the connection's output any more.
+    if client.socket.is_unsent() && client.connection.is_deaf(cx.now, timeouts) {
+        return clients.close(cx, key, CloseReason::SlowReader);
+    }
+
+    if client.readable {
+        client.connection.left_waiting(cx.now);
+    }
+    match client.connection.check_time(cx.now, timeouts) {
+        Patience::Fine if client.connection.can_resume() => clients.requeue(cx, key),
+        Patience::Fine => {}
+        Patience::Deaf => clients.close(cx, key, CloseReason::SlowReader),
+        Patience::Told => {
+            cx.counters.timeouts += 1;
+            clients.note_output(key);
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! [`Website`]: the loop's work for the HTTP port. It fills the pages, answers the members that ask
+//! for its report, and sends frames to the viewers of the live page.
+
+use super::context::{Context, wall_ms};
+use crate::observation::counters::Gauges;
+use crate::observation::http::{HttpPort, Pages};
+use crate::observation::rounds::Rounds;
+use beachdb_base::Nanos;
+use beachdb_base::breakdown::Breakdown;
+use beachdb_env::Completion;
+use beachdb_etcd::Condition;
+use beachdb_page::live::{Received, Records};
+use beachdb_page::roles::Roles;
+use beachdb_page::traffic::Traffic;
+use beachdb_proto::peer::ReportFrame;
+use beachdb_proto::{Opcode, Response};
+use bytes::Bytes;
+
+/// A report has this many slow requests.
+const SLOW_REQUESTS: usize = 8;
+
+/// The HTTP port, and the records for the live page. Other members show them even if this node's
+/// port is off.
+#[derive(Default)]
+pub(super) struct Website {
+    http: Option<HttpPort>,
+    traffic: Traffic,
+    roles: Roles,
+    rounds: Rounds,
+}
+
+impl Website {
+    pub fn new(http: Option<HttpPort>) -> Self {
+        Self { http, ..Self::default() }
+    }
+
+    pub const fn port(&self) -> Option<&HttpPort> {
+        self.http.as_ref()
+    }
+
+    pub fn next_wakeup(&self) -> Option<Nanos> {
+        self.rounds.next_wakeup(self.has_viewers())
+    }
+
+    /// Serves the listener or the connection that has this token.
+    pub fn serve(&mut self, cx: &mut Context, token: usize, gauges: Gauges, is_draining: bool) {
+        let Some(http) = &mut self.http else { return };
+        cx.update_links();
+        http.on_event(token, cx.now, cx.poll.registry(), &View { cx, gauges, is_draining });
+        cx.plan_sweep();
+    }
+
+    /// Closes the connections that have timed out. Returns whether another sweep is needed.
+    pub fn sweep(&mut self, now: Nanos) -> bool {
+        self.http.as_mut().is_some_and(|http| http.sweep(now))
+    }
+
+    /// Counts a reply for the live page.
+    pub fn answered(
+        &mut self,
+        cx: &Context,
+        opcode: Opcode,
+        response: &Response,
+        path: &Breakdown,
+    ) {
+        self.traffic.answered(cx.now, (opcode, response), path, || cx.service.view().last_seq);
+    }
+
+    fn has_viewers(&self) -> bool {
+        self.http.as_ref().is_some_and(HttpPort::has_viewers)
+    }
+
+    /// Runs at the end of each turn.
+    pub fn serve_viewers(&mut self, cx: &mut Context) {
+        if let Some(standing) = cx.service.standing() {
+            self.roles.note(cx.now, cx.settings.node_id, standing);
+        }
+
+        let begins_round = self.has_viewers() && self.rounds.is_due(cx.now);
+        if begins_round || cx.peers.has_reports() {
+            self.exchange_reports(cx, begins_round);
+        }
+        self.rounds.compose(cx.now, &*cx.jobs);
+    }
+
+    fn exchange_reports(&mut self, cx: &mut Context, begins_round: bool) {
+        let mut askers = Vec::new();
+        for (from, frame) in cx.peers.take_reports() {
+            if frame.is_request() {
+                askers.push(from);
+            } else {
+                self.rounds.receive((cx.now, wall_ms()), from, frame.json);
+            }
+        }
+        if askers.is_empty() && !begins_round {
+            return;
+        }
+
+        let wall_ms = wall_ms();
+        cx.service.set_links(cx.peers.status(cx.now), wall_ms);
+        let slow = cx.records.slow_without_clients(cx.now, SLOW_REQUESTS);
+        let records = Records { traffic: &mut self.traffic, roles: &self.roles, slow };
+        let json = Bytes::from(cx.service.report(cx.now, records));
+        for to in askers {
+            cx.peers.send_report(to, &ReportFrame { json: json.clone() });
+        }
+
+        if begins_round {
+            let is_member = |node: &_| cx.service.known(*node) != 0;
+            let asked: Vec<_> = cx.peers.reporters().filter(is_member).collect();
+            let request = ReportFrame { json: Bytes::new() };
+            asked.iter().for_each(|to| cx.peers.send_report(*to, &request));
+            let own = Received { from: cx.settings.node_id, json, between_ms: (wall_ms, wall_ms) };
+            self.rounds.begin(cx.now, own, &asked);
+        }
+        cx.peers.flush(cx.now);
+    }
+
+    /// Sends a composed frame to the viewers. Returns the completion of any other job.
+    pub fn job_done(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
+        let frame = match self.rounds.job_done(done) {
+            Ok(frame) => frame,
+            Err(other) => return Some(other),
+        };
+        if let Some(http) = &mut self.http {
+            http.broadcast(now, &format!("data: {frame}\n\n").into());
+        }
+        None
+    }
+}
+
+/// The content of the pages at one moment.
+struct View<'a> {
+    cx: &'a Context,
+    gauges: Gauges,
+    is_draining: bool,
+}
+
+impl Pages for View<'_> {
+    fn ready(&self) -> Result<(), String> {
+        if self.is_draining {
+            return Err("draining, about to stop".into());
+        }
+        self.cx.service.ready(self.cx.now)
+    }
+
+    fn status(&self) -> String {
+        self.cx.service.status(self.cx.now)
+    }
+
+    fn metrics(&self) -> String {
+        self.cx.metrics(self.gauges)
+    }
+
+    fn condition(&self) -> Condition {
+        self.cx.service.condition(self.cx.now)
+    }
+
+    fn wall_s(&self) -> Option<u64> {
+        Some(wall_ms() / 1_000)
+    }
+
+    fn is_own_name(&self, name: &str) -> bool {
+        self.cx.is_own_name(name)
+    }
+}
