@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""instructions.py: counts the instructions that beachd executes for a put and for a get, and compares them with stored counts.
+"""instructions.py: counts the instructions that beachd executes for a put, a get, and etcd's Txn and Range, and compares them with stored counts.
 
     bash .ci/run instructions                    builds beachd as CI does, and runs this script
     python3 scripts/instructions.py [BEACHD]     default: target/release/beachd
@@ -18,11 +18,12 @@ import tempfile
 import zlib
 from pathlib import Path
 
+from lib.grpc import Caller, field
 from lib.launch import Launcher
 from lib.script import TARGET, help_if_asked, need
 
 # For CI's build, which has no link-time optimization, and with a history.
-STORED = {"put": 10_720, "get": 6_000}
+STORED = {"put": 10_720, "get": 6_000, "txn": 60_000, "range": 50_000}
 ALLOWED_RATIO = 1.1
 REQUESTS = 12_800
 # For a single put, the loop would wait awake for the sync, and the count would depend on its duration.
@@ -30,6 +31,7 @@ BURST = 64
 VALUE = bytes(range(100))
 GET, WRITE = 3, 6
 NO_CRC = 1
+MOD_REVISION = 2
 HEADER = struct.Struct(">IBBHQII")
 OUT = TARGET / "instructions"
 
@@ -58,8 +60,31 @@ def ask(server: socket.socket, requests: list[tuple[int, bytes]]) -> None:
             sys.exit(f"instructions.py: a request has failed: {reply!r}")
 
 
-def count(beachd: str, name: str, requests: list[tuple[int, bytes]]) -> int:
-    """The instructions of a whole run with these requests."""
+def txn(number: int) -> bytes:
+    """The shape of Kubernetes' writes: put the key if its revision is the expected one, and otherwise read it."""
+    key = key_of(number)
+    compare = field(2, MOD_REVISION) + field(3, key) + field(6, 0)
+    return field(1, compare) + field(2, field(2, field(1, key) + field(2, VALUE))) + field(3, field(1, field(1, key)))
+
+
+def send(server: socket.socket, kind: str) -> None:
+    """Sends all requests of one kind."""
+    bursts = [range(at, at + BURST) for at in range(0, REQUESTS, BURST)]
+    if kind in ("put", "get"):
+        for burst in bursts:
+            ask(server, list(map(put if kind == "put" else get, burst)))
+        return
+
+    caller = Caller(server, b"/etcdserverpb.KV/" + kind.title().encode())
+    for burst in bursts:
+        for response in caller.call([txn(n) if kind == "txn" else field(1, key_of(n)) for n in burst]):
+            # Only a successful Txn has not read the value.
+            if not response or (VALUE in response) != (kind == "range"):
+                sys.exit(f"instructions.py: a call has failed: {response!r}")
+
+
+def count(beachd: str, name: str, kinds: list[str]) -> int:
+    """The instructions of a whole run with the requests of these kinds."""
     profile = OUT / f"{name}.out"
     # In memory if possible: on a slow disk, the node would run its timers more often.
     with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT) as work, Launcher(Path(work)) as launcher:
@@ -71,8 +96,10 @@ def count(beachd: str, name: str, requests: list[tuple[int, bytes]]) -> int:
             if not server.recv(100).startswith(b"PUT"):
                 sys.exit("instructions.py: the first transaction has failed")
         with socket.create_connection(address) as server:
-            for at in range(0, len(requests), BURST):
-                ask(server, requests[at:at + BURST])
+            ask(server, [put(REQUESTS + n) for n in range(BURST)])
+        for kind in kinds:
+            with socket.create_connection(address) as server:
+                send(server, kind)
         launcher.stop("beachd", signal.SIGTERM)  # callgrind writes the profile at the exit
     return next(int(line.split()[1]) for line in profile.read_text().splitlines() if line.startswith(("totals:", "summary:")))
 
@@ -82,16 +109,14 @@ def main() -> int:
     need("valgrind")
     beachd = sys.argv[1] if len(sys.argv) > 1 else str(TARGET / "release/beachd")
     OUT.mkdir(parents=True, exist_ok=True)
-    # Each run repeats the one before it and adds requests, so their difference is the cost of these requests.
-    requests = [put(REQUESTS + n) for n in range(BURST)]
-    before, has_risen = count(beachd, "start", requests), False
-    for request in [put, get]:
-        name = request.__name__
-        requests += map(request, range(REQUESTS))
-        after = count(beachd, name, requests)
-        each, before = (after - before) // REQUESTS, after
-        print(f"{name}: {each} instructions, {each / STORED[name]:.3f} of the stored {STORED[name]}")
-        has_risen |= each > ALLOWED_RATIO * STORED[name]
+    start, has_risen = count(beachd, "start", []), False
+    for write, read in [("put", "get"), ("txn", "range")]:
+        # Each run repeats the one before it and adds requests, so their difference is the cost of these requests.
+        written = count(beachd, write, [write])
+        for name, total in [(write, written - start), (read, count(beachd, read, [write, read]) - written)]:
+            each = total // REQUESTS
+            print(f"{name}: {each} instructions, {each / STORED[name]:.3f} of the stored {STORED[name]}")
+            has_risen |= each > ALLOWED_RATIO * STORED[name]
     return int(has_risen)
 
 
