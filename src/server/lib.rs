@@ -17,6 +17,7 @@
 //! invalid, or if one of its own limits is reached.
 
 mod clients;
+mod compat;
 mod daemon;
 mod event_loop;
 mod net;

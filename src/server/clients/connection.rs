@@ -44,6 +44,7 @@ use beachdb_etcd::CallObserver;
 pub use beachdb_etcd::{Condition, NodeView};
 use beachdb_node::NodeState;
 use beachdb_proto::frame::{self, CrcPolicy};
+use beachdb_proto::internal::{Command, Reply};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, Wire, classify};
 use binary::Binary;
 use input::Input;
@@ -90,6 +91,16 @@ pub enum LoginStep {
 pub trait Sink {
     /// One complete, well-formed request.
     fn request(&mut self, incoming: Incoming<'_>);
+    /// One command of etcd's API.
+    #[doc(hidden)]
+    fn submit(&mut self, command: Command<'_>) {
+        crate::compat::sink::submit(self, &command);
+    }
+    /// The connection has a call of another user than before.
+    #[doc(hidden)]
+    fn note_user(&mut self, user: u64) {
+        self.act_as(user);
+    }
     /// Whether the client must log in first: no large frame is collected for it.
     fn is_stranger(&self) -> bool;
     /// The error of the last request, if it is already refused. The reply is sent at the end of the
@@ -410,6 +421,21 @@ impl Connection {
         is_read.then(|| Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, message)))
     }
 
+    /// Takes the node's reply to a command, like [`Connection::reply`].
+    #[inline]
+    pub(crate) fn deliver(&mut self, now: Nanos, opcode: Opcode, id: u64, reply: Reply) -> bool {
+        match &mut self.protocol {
+            Protocol::Etcd(etcd) => {
+                etcd.deliver(id, reply);
+                self.active_at = now;
+                false
+            }
+            // The call was cancelled.
+            Protocol::Ended(_) => false,
+            _ => self.reply(now, opcode, id, &reply.into_response()),
+        }
+    }
+
     /// Takes the reply to a request that the sink has received. Returns whether the client may ask
     /// later what the request waited for.
     pub fn reply(
@@ -426,13 +452,9 @@ impl Connection {
             Protocol::Text(text) => {
                 text.reply(now, opcode, request_id, response, common).map(|()| false)
             }
-            Protocol::Etcd(etcd) => {
-                etcd.reply(request_id, response);
-                self.active_at = now;
-                return false;
+            Protocol::Etcd(_) | Protocol::Ended(_) => {
+                return self.deliver(now, opcode, request_id, Reply::of_response(response));
             }
-            // The call was cancelled.
-            Protocol::Ended(_) => return false,
             Protocol::Undecided => None,
         };
         let Some(explain) = explain else {

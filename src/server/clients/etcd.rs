@@ -12,23 +12,24 @@
 //! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the
 //!   connection runnable.
 //! - [`EtcdPort::held_bytes`] changes only there, in [`EtcdPort::abandon`], and in
-//!   [`EtcdPort::reply`].
+//!   [`EtcdPort::deliver`].
 
 mod authority;
 mod http1;
 mod http2;
 mod websocket;
 
-use crate::clients::connection::{Incoming, Sink};
+use crate::clients::connection::Sink;
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
 use beachdb_env::os::{OsRandom, wall_clock};
+use beachdb_etcd::internal::{Accounts, Health, NodePort};
 use beachdb_etcd::{Backend, CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
 use beachdb_node::NodeState;
-use beachdb_proto::{Request, Response};
+use beachdb_proto::internal::{Command, Reply};
 use http1::Http1;
 use http2::Http2;
 use std::rc::Rc;
@@ -80,26 +81,31 @@ impl<S: Sink> Host for S {
 }
 
 /// Adapts a sink to the node interface of the crate `etcd`.
-struct Node<'a, S> {
-    sink: &'a mut S,
-    now: Nanos,
+struct Node<'a> {
+    sink: &'a mut dyn Sink,
 }
 
-impl<S: Sink> Backend for Node<'_, S> {
+impl NodePort for Node<'_> {
     fn view(&self) -> NodeView {
         self.sink.view()
     }
 
-    fn request(&mut self, request_id: u64, request: Request<'_>, deadline: Nanos, bytes: usize) {
-        self.sink.request(Incoming { request_id, request, received_at: self.now, deadline, bytes });
+    fn submit(&mut self, command: Command<'_>) {
+        self.sink.submit(command);
     }
 
+    fn end_wait(&mut self, request_id: u64) {
+        self.sink.end_wait(request_id);
+    }
+}
+
+impl Accounts for Node<'_> {
     fn account(&self, key: AccountKey<'_>) -> Option<Account> {
         self.sink.account(key)
     }
 
-    fn act_as(&mut self, user: u64) {
-        self.sink.act_as(user);
+    fn note_user(&mut self, user: u64) {
+        self.sink.note_user(user);
     }
 
     fn unix_s(&self) -> u64 {
@@ -118,15 +124,9 @@ impl<S: Sink> Backend for Node<'_, S> {
     fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
         self.sink.stretch(request_id, password, salt);
     }
+}
 
-    fn include_previous(&mut self, request_id: u64) {
-        self.sink.include_previous(request_id);
-    }
-
-    fn end_wait(&mut self, request_id: u64) {
-        self.sink.end_wait(request_id);
-    }
-
+impl Health for Node<'_> {
     fn condition(&self) -> Condition {
         self.sink.condition()
     }
@@ -191,11 +191,11 @@ impl EtcdPort {
         if self.is_winding_down {
             self.calls.end_endless();
         }
-        self.calls.run(now, &mut Node { sink, now });
+        self.calls.poll(now, &mut Node { sink });
         if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
             && sink.is_stranger()
         {
-            self.calls.find_user(&mut Node { sink, now });
+            self.calls.note_valid_user(&mut Node { sink });
             if sink.is_stranger() {
                 self.stop(output);
             }
@@ -209,9 +209,9 @@ impl EtcdPort {
     }
 
     /// The reply to a request. The next [`EtcdPort::drive`] uses it.
-    pub fn reply(&mut self, request_id: u64, response: &Response) {
+    pub fn deliver(&mut self, request_id: u64, reply: Reply) {
         let before = self.calls.held_bytes();
-        self.calls.reply(request_id, response);
+        self.calls.deliver(request_id, reply);
         self.held_bytes += self.calls.held_bytes() - before;
     }
 
@@ -219,7 +219,7 @@ impl EtcdPort {
     /// Campaign calls.
     pub fn abandon(&mut self, now: Nanos, sink: &mut impl Sink) {
         self.calls.cancel_all();
-        self.calls.run(now, &mut Node { sink, now });
+        self.calls.poll(now, &mut Node { sink });
         self.count_held_bytes();
     }
 

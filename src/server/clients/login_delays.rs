@@ -9,10 +9,11 @@
 //! - At most [`MAX_WAITING`] logins from one address wait under the same name. This bounds the
 //!   guesses of a client with many connections or calls.
 
-use crate::clients::connection::{Incoming, LoginStep};
+use crate::clients::connection::LoginStep;
 use beachdb_base::Nanos;
 use beachdb_base::access::Secret;
-use beachdb_proto::{AuthRequest, Request};
+use beachdb_proto::AuthRequest;
+use beachdb_proto::internal::{Command, Operation};
 use std::collections::{BTreeMap, VecDeque};
 use std::net::IpAddr;
 
@@ -34,17 +35,17 @@ pub(crate) struct WaitingLogin {
     /// `token` is the slow hash of the client's password.
     pub is_stretched: bool,
     /// The request without its credentials.
-    envelope: Incoming<'static>,
+    envelope: Command<'static>,
 }
 
 impl WaitingLogin {
-    pub fn new(conn: u64, incoming: &Incoming<'_>, auth: AuthRequest<'_>) -> Self {
+    pub fn new(conn: u64, command: &Command<'_>, auth: AuthRequest<'_>) -> Self {
         Self {
             conn,
             user: auth.user.to_owned(),
             token: auth.token.0.to_vec(),
             is_stretched: false,
-            envelope: Incoming { request: Request::Ping, ..*incoming },
+            envelope: Command { operation: Operation::Ping, ..*command },
         }
     }
 
@@ -52,8 +53,8 @@ impl WaitingLogin {
         AuthRequest { user: &self.user, token: Secret(&self.token) }
     }
 
-    pub fn incoming(&self) -> Incoming<'_> {
-        Incoming { request: Request::Auth(self.auth()), ..self.envelope }
+    pub fn command(&self) -> Command<'_> {
+        Command { operation: Operation::Auth(self.auth()), ..self.envelope }
     }
 }
 
@@ -79,7 +80,7 @@ impl LoginDelays {
         &mut self,
         now: Nanos,
         (conn, address): (u64, IpAddr),
-        incoming: &Incoming<'_>,
+        command: &Command<'_>,
         auth: AuthRequest<'_>,
     ) -> LoginStep {
         if self.recent_failures(now, address) < FREE_FAILURES {
@@ -90,7 +91,7 @@ impl LoginDelays {
             return LoginStep::Refuse;
         }
         *count += 1;
-        let login = WaitingLogin::new(conn, incoming, auth);
+        let login = WaitingLogin::new(conn, command, auth);
         self.waiting.push_back((now.plus(DELAY_NS), address, login));
         LoginStep::Delay
     }
@@ -136,10 +137,9 @@ mod tests {
 
     fn arrive(delays: &mut LoginDelays, now: Nanos, from: (u64, IpAddr), user: &str) -> LoginStep {
         let auth = AuthRequest { user, token: Secret(b"guess") };
-        let request = Request::Auth(auth);
-        let incoming =
-            Incoming { request_id: 1, request, received_at: now, deadline: now, bytes: 9 };
-        delays.arrive(now, from, &incoming, auth)
+        let request = beachdb_proto::Request::Auth(auth);
+        let command = Command::of_request(1, request, now, now, 9);
+        delays.arrive(now, from, &command, auth)
     }
 
     #[test]

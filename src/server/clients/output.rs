@@ -287,7 +287,7 @@ mod tests {
         let mut output = Output::default();
         let request = |id, at| {
             let path = Breakdown::begun(Nanos(at), 0);
-            RequestRecord::new(id, Opcode::Ping, &Response::Pong, path)
+            RequestRecord::new(id, Opcode::Ping, &Response::Pong.into(), path)
         };
         let follow = |output: &mut Output, bytes: usize, request: RequestRecord| {
             output.append(|out| out.resize(out.len() + bytes, 7));

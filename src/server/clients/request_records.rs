@@ -33,8 +33,9 @@ use beachdb_base::limits::{MAX_MONITOR_EVENTS, MAX_MONITOR_KEY_BYTES, MAX_MONITO
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, NodeId};
 use beachdb_node::Origin;
+use beachdb_proto::internal::{Operation, Reply};
 use beachdb_proto::monitor::MonitorRequest;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, ScanRange, text};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response, ScanRange, text};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -67,16 +68,11 @@ pub struct RequestRecord {
 }
 
 impl RequestRecord {
-    /// The record of a request with this response, before its reply is encoded.
-    pub const fn new(
-        request_id: u64,
-        opcode: Opcode,
-        response: &Response,
-        path: Breakdown,
-    ) -> Self {
-        let (error, index) = match response {
-            Response::Error(error) => (Some(error.code), None),
-            Response::Written { index, .. } => (None, Some(*index)),
+    /// The record of a request with this reply, before its reply is encoded.
+    pub const fn new(request_id: u64, opcode: Opcode, reply: &Reply, path: Breakdown) -> Self {
+        let (error, index) = match reply {
+            Reply::Refused(refusal) => (Some(refusal.error.code), None),
+            Reply::Done(Response::Written { index, .. }) => (None, Some(*index)),
             _ => (None, None),
         };
         Self { request_id, opcode, error, index, reply_bytes: 0, explain: false, path }
@@ -247,7 +243,7 @@ impl RequestRecords {
     }
 
     /// A request is given to the node.
-    pub fn asked(&mut self, origin: Origin, request: &Request<'_>) {
+    pub fn asked(&mut self, origin: Origin, request: &Operation<'_>) {
         if self.monitors.is_empty() {
             return;
         }
@@ -363,19 +359,17 @@ impl RequestRecords {
 }
 
 /// The first key that a request is about; empty when it has none.
-fn key_of<'a>(request: &Request<'a>) -> &'a [u8] {
+fn key_of<'a>(request: &Operation<'a>) -> &'a [u8] {
     let of_scan = |range: &ScanRange<'a>| match *range {
         ScanRange::Range { start, .. } => start,
         ScanRange::Prefix(prefix) => prefix,
     };
     match request {
-        Request::Get { key, .. } | Request::StaleGet { key, .. } => key,
-        Request::MultiGet(keys) | Request::StaleMultiGet(keys) => {
-            keys.keys().next().unwrap_or_default()
-        }
-        Request::Scan(scan) | Request::StaleScan(scan) => of_scan(&scan.range),
-        Request::Watch { start, .. } => start,
-        Request::Write { batch, .. } => match batch.ops().next() {
+        Operation::Get { key, .. } => key,
+        Operation::MultiGet(keys) => keys.keys().next().unwrap_or_default(),
+        Operation::Scan(scan) => of_scan(&scan.range),
+        Operation::Watch(watch) => watch.start,
+        Operation::Write { batch, .. } => match batch.ops().next() {
             Some(Op::Put { key, .. } | Op::Delete { key }) => key,
             Some(Op::DeleteRange { start, .. }) => start,
             _ => b"",
@@ -407,7 +401,7 @@ mod tests {
         let mut path = Breakdown::begun(begun, 60);
         path.until(Stage::Queue, begun.plus(ns / 3));
         path.until(Stage::Sync, begun.plus(ns));
-        let record = RequestRecord::new(request_id, Opcode::Put, &Response::Pong, path);
+        let record = RequestRecord::new(request_id, Opcode::Put, &Response::Pong.into(), path);
         log.finished(7, &caller(), &RequestRecord { explain, ..record });
     }
 
@@ -464,7 +458,7 @@ mod tests {
         // Another reason.
         let mut path = Breakdown::begun(Nanos(2_000_000_000), 60);
         path.until(Stage::Flush, Nanos(2_003_000_000));
-        let record = RequestRecord::new(9, Opcode::Put, &Response::Pong, path);
+        let record = RequestRecord::new(9, Opcode::Put, &Response::Pong.into(), path);
         log.finished(7, &caller(), &record);
         finish(&mut log, 2, 6_000, 2_000_000, false);
         let document = parsed(&log.slow_log(Nanos(5_000_000_000)));
@@ -483,17 +477,17 @@ mod tests {
         assert_eq!((&document["threshold_ms"], &document["seen"]), (&Value::Null, &json!(0)));
     }
 
-    const GET: Request<'_> = Request::Get { key: b"user/7", snapshot: SequenceNumber::ZERO };
+    const GET: Operation<'_> = Operation::Get { key: b"user/7", snapshot: SequenceNumber::ZERO };
 
     fn unmonitored() -> RequestRecords {
         RequestRecords::new(NodeId(1), u64::MAX)
     }
 
-    fn serve(records: &mut RequestRecords, request_id: u64, request: &Request<'_>, us: u64) {
+    fn serve(records: &mut RequestRecords, request_id: u64, request: &Operation<'_>, us: u64) {
         records.asked(Origin { conn: 1, request_id }, request);
         let mut path = Breakdown::begun(Nanos(0), 40);
         path.until(Stage::Queue, Nanos(us * 1_000));
-        let record = RequestRecord::new(request_id, request.opcode(), &Response::Pong, path);
+        let record = RequestRecord::new(request_id, request.opcode(), &Response::Pong.into(), path);
         records.answered(1, &caller(), &record);
     }
 

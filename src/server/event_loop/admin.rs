@@ -9,10 +9,11 @@ use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::observation::counters::CloseReason;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
-use beachdb_node::{Action, Origin};
+use beachdb_node::Origin;
+use beachdb_node::internal::Output;
+use beachdb_proto::internal::Operation;
 use beachdb_proto::{
-    AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, Opcode, Request, Response,
-    TraceRequest,
+    AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, Opcode, Response, TraceRequest,
 };
 use beachdb_tls::SessionError;
 use bytes::Bytes;
@@ -125,10 +126,10 @@ impl ClientAdmin {
     }
 
     /// Keeps a request about all connections for [`ClientAdmin::answer_questions`].
-    pub fn ask(&mut self, origin: Origin, request: &Request<'_>, path: Breakdown) {
+    pub fn ask(&mut self, origin: Origin, request: &Operation<'_>, path: Breakdown) {
         let question = match *request {
-            Request::Trace(TraceRequest::Clients) => Question::List,
-            Request::Admin(AdminRequest::Disconnect(filter)) => match filter {
+            Operation::Trace(TraceRequest::Clients) => Question::List,
+            Operation::Admin(AdminRequest::Disconnect(filter)) => match filter {
                 ClientFilter::Address(address) => Question::DisconnectAddress(address.to_owned()),
                 ClientFilter::User(name) => Question::DisconnectUser(name.to_owned()),
             },
@@ -158,7 +159,7 @@ impl ClientAdmin {
                     (Opcode::Admin, disconnect_address(cx, clients, origin, &text))
                 }
             };
-            cx.effects.push(Action::Reply { origin, opcode, response, path });
+            cx.effects.push(Output::Reply { origin, opcode, reply: response.into(), path });
         }
     }
 

@@ -13,7 +13,8 @@ use crate::settings::config::exposure::allows_host;
 use crate::settings::reload::Reloader;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Clock, Env, Jobs, os};
-use beachdb_node::{Action, Event};
+use beachdb_node::Event;
+use beachdb_node::internal::Output;
 use mio::Poll;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -54,7 +55,7 @@ pub struct Context {
     pub jobs: Arc<dyn Jobs>,
     pub service: Box<dyn Service>,
     /// The actions that the loop has yet to carry out.
-    pub effects: Vec<Action>,
+    pub effects: Vec<Output>,
     pub peers: Peers,
     pub settings: LoopConfig,
     pub limits: Limits,
@@ -100,7 +101,7 @@ impl Context {
     /// Passes an event to the node, and queues its actions.
     #[inline]
     pub fn step(&mut self, at: Nanos, event: Event<'_>) {
-        self.service.step(at, event, &mut self.effects);
+        self.service.handle(at, event, &mut self.effects);
     }
 
     /// Gives the node the present state of the links, for its status.

@@ -11,8 +11,10 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_etcd::{CallObserver, Condition, NodeView};
-use beachdb_node::{Action, Event, NodeState, Origin};
-use beachdb_proto::{AdminRequest, ErrorCode, Request, Response, TraceRequest};
+use beachdb_node::internal::Output;
+use beachdb_node::{Event, NodeState, Origin};
+use beachdb_proto::internal::{Command, Operation, Reply, Subject};
+use beachdb_proto::{AdminRequest, ErrorCode, Response, TraceRequest};
 use std::net::SocketAddr;
 use std::rc::Rc;
 
@@ -38,21 +40,28 @@ pub(super) struct Front<'a> {
 
 impl Sink for Front<'_> {
     fn request(&mut self, incoming: Incoming<'_>) {
+        let Incoming { request_id, request, received_at, deadline, bytes } = incoming;
+        self.submit(Command::of_request(request_id, request, received_at, deadline, bytes));
+    }
+
+    #[inline]
+    fn submit(&mut self, command: Command<'_>) {
         self.cx.counters.requests += 1;
-        if matches!(incoming.request, Request::Status) {
-            self.cx.update_links();
+        let origin = Origin { conn: self.conn, request_id: command.id };
+        match command.operation {
+            Operation::Document(Subject::Status) => self.cx.update_links(),
+            Operation::Trace(_)
+            | Operation::Monitor(_)
+            | Operation::Admin(AdminRequest::Disconnect(_)) => {
+                return self.answer(origin, &command);
+            }
+            _ => {}
         }
-        let origin = Origin { conn: self.conn, request_id: incoming.request_id };
-        if matches!(
-            incoming.request,
-            Request::Trace(_) | Request::Monitor(_) | Request::Admin(AdminRequest::Disconnect(_))
-        ) {
-            return self.answer(origin, &incoming);
-        }
-        self.cx.records.asked(origin, &incoming.request);
-        match incoming.request {
-            Request::Auth(auth) => self.begin_login(&incoming, auth),
-            _ => self.pass_on(&incoming),
+
+        self.cx.records.asked(origin, &command.operation);
+        match command.operation {
+            Operation::Auth(auth) => self.begin_login(&command, auth),
+            _ => self.pass_on(command),
         }
     }
 
@@ -78,8 +87,8 @@ impl Sink for Front<'_> {
         self.cx.service.account(self.conn, key)
     }
 
-    fn act_as(&mut self, user: u64) {
-        self.cx.service.act_as(self.conn, user);
+    fn note_user(&mut self, user: u64) {
+        self.cx.service.note_user(self.conn, user);
         self.has_new_user = true;
     }
 
@@ -93,10 +102,6 @@ impl Sink for Front<'_> {
 
     fn is_own_name(&self, name: &str) -> bool {
         self.cx.is_own_name(name)
-    }
-
-    fn include_previous(&mut self, request_id: u64) {
-        self.cx.service.include_previous(Origin { conn: self.conn, request_id });
     }
 
     fn end_wait(&mut self, request_id: u64) {
@@ -121,8 +126,8 @@ impl Sink for Front<'_> {
 
     fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
         match self.cx.effects.last()? {
-            Action::Reply { origin, response: Response::Error(error), .. } => {
-                (*origin == Origin { conn: self.conn, request_id }).then_some(error.code)
+            Output::Reply { origin, reply: Reply::Refused(refusal), .. } => {
+                (*origin == Origin { conn: self.conn, request_id }).then_some(refusal.error.code)
             }
             _ => None,
         }
@@ -130,12 +135,10 @@ impl Sink for Front<'_> {
 }
 
 impl Front<'_> {
-    /// Passes a request to the node.
-    pub fn pass_on(&mut self, incoming: &Incoming<'_>) {
-        let Incoming { request_id, request, received_at, deadline, bytes } = *incoming;
-        let origin = Origin { conn: self.conn, request_id };
-        let event = Event::Request { origin, request, deadline, received_at, bytes };
-        self.cx.step(self.at, event);
+    /// Passes a command to the node.
+    #[inline]
+    pub fn pass_on(&mut self, command: Command<'_>) {
+        self.cx.service.submit(self.at, self.conn, command, &mut self.cx.effects);
     }
 
     /// The client has shown a certificate with these names.
@@ -148,22 +151,27 @@ impl Front<'_> {
     }
 
     /// Answers a request that does not need the node, if the client has the right to send it.
-    fn answer(&mut self, origin: Origin, incoming: &Incoming<'_>) {
-        let request = &incoming.request;
-        let mut path = Breakdown::begun(incoming.received_at, incoming.bytes);
+    fn answer(&mut self, origin: Origin, command: &Command<'_>) {
+        let request = &command.operation;
+        let mut path = Breakdown::begun(command.received_at, command.bytes);
         path.until(Stage::Parse, self.at);
-        let response = match (self.cx.service.check_access(self.conn, request), request) {
-            (Err(denied), _) => denied,
-            (_, Request::Trace(TraceRequest::Events)) => self.recording.events(),
-            (_, Request::Trace(TraceRequest::Slow)) => self.recording.slow_log(self.cx, self.at),
-            (_, Request::Trace(TraceRequest::Request(id))) => {
+        let response = match (self.cx.service.authorize(self.conn, command), request) {
+            (Err(denied), _) => Response::Error(denied.error),
+            (_, Operation::Trace(TraceRequest::Events)) => self.recording.events(),
+            (_, Operation::Trace(TraceRequest::Slow)) => self.recording.slow_log(self.cx, self.at),
+            (_, Operation::Trace(TraceRequest::Request(id))) => {
                 Response::Trace(self.cx.records.request(self.at, self.conn, *id).into())
             }
-            (_, Request::Monitor(wanted)) => {
+            (_, Operation::Monitor(wanted)) => {
                 self.cx.records.monitor(self.cx.now, self.conn, wanted)
             }
             _ => return self.admin.ask(origin, request, path),
         };
-        self.cx.effects.push(Action::Reply { origin, opcode: request.opcode(), response, path });
+        self.cx.effects.push(Output::Reply {
+            origin,
+            opcode: request.opcode(),
+            reply: response.into(),
+            path,
+        });
     }
 }

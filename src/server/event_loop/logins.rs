@@ -5,7 +5,7 @@ use super::EventLoop;
 use super::front::Front;
 use super::serving::Input;
 use crate::clients::client::ClientKey;
-use crate::clients::connection::{Incoming, LoginStep, Sink};
+use crate::clients::connection::{LoginStep, Sink};
 use crate::clients::login_delays::{DELAY_NS, LoginDelays, WaitingLogin};
 use crate::clients::password_lane::{PasswordLane, Waiter};
 use crate::clients::refused_clients::Cause;
@@ -13,7 +13,9 @@ use beachdb_base::access::{SlowSalt, Verifier};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::Completion;
-use beachdb_node::{Action, Origin};
+use beachdb_node::Origin;
+use beachdb_node::internal::Output;
+use beachdb_proto::internal::Command;
 use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response};
 
 const TOO_MANY_HASHES: &str =
@@ -32,26 +34,31 @@ impl Logins {
     }
 }
 
-fn reply(origin: Origin, received_at: Nanos, response: Response) -> Action {
-    Action::Reply { origin, opcode: Opcode::Auth, response, path: Breakdown::begun(received_at, 0) }
+fn reply(origin: Origin, received_at: Nanos, response: Response) -> Output {
+    Output::Reply {
+        origin,
+        opcode: Opcode::Auth,
+        reply: response.into(),
+        path: Breakdown::begun(received_at, 0),
+    }
 }
 
 impl Front<'_> {
     /// An AUTH has arrived.
-    pub(super) fn begin_login(&mut self, incoming: &Incoming<'_>, auth: AuthRequest<'_>) {
+    pub(super) fn begin_login(&mut self, command: &Command<'_>, auth: AuthRequest<'_>) {
         let address = self.address.ip();
         let is_slow = self.cx.service.verifier(auth.user).slow_salt().is_some();
         if is_slow && self.logins.passwords.is_full(address) {
-            return self.refuse_login(incoming.request_id, TOO_MANY_HASHES);
+            return self.refuse_login(command.id, TOO_MANY_HASHES);
         }
-        self.login_step = self.logins.delays.arrive(self.at, (self.conn, address), incoming, auth);
+        self.login_step = self.logins.delays.arrive(self.at, (self.conn, address), command, auth);
         match self.login_step {
-            LoginStep::Check => self.continue_login(WaitingLogin::new(self.conn, incoming, auth)),
+            LoginStep::Check => self.continue_login(WaitingLogin::new(self.conn, command, auth)),
             LoginStep::Delay => {}
             LoginStep::Refuse => {
                 let message = "turn: logins from this address have failed, and too many logins as this \
                                user are waiting; retry";
-                self.refuse_login(incoming.request_id, message);
+                self.refuse_login(command.id, message);
             }
         }
     }
@@ -63,7 +70,7 @@ impl Front<'_> {
                 self.login_step = LoginStep::Delay;
                 self.logins.passwords.push(self.address.ip(), Waiter::Login(login), salt);
             }
-            _ => self.check_login(&login.incoming(), login.auth()),
+            _ => self.check_login(login.command(), login.auth()),
         }
     }
 
@@ -91,10 +98,11 @@ impl Front<'_> {
     }
 
     /// Lets the node check a login.
-    fn check_login(&mut self, incoming: &Incoming<'_>, auth: AuthRequest<'_>) {
-        self.pass_on(incoming);
+    fn check_login(&mut self, command: Command<'_>, auth: AuthRequest<'_>) {
+        let id = command.id;
+        self.pass_on(command);
         self.has_new_user = true;
-        let refusal = self.refusal(incoming.request_id);
+        let refusal = self.refusal(id);
         // A node that lags answers a wrong token with BUSY, which also reveals that it is wrong.
         if refusal.is_some() {
             self.logins.delays.failed(self.at, self.address.ip());

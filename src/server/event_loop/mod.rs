@@ -73,8 +73,10 @@ use beachdb_base::limits::CONNECTION_OUTPUT_HARD_BYTES;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Completion, Lane};
+use beachdb_node::internal::Output;
 use beachdb_node::{Action, Event, Origin};
-use beachdb_proto::{Opcode, Response};
+use beachdb_proto::Opcode;
+use beachdb_proto::internal::Reply;
 use client_table::Clients;
 use draining::Stopping;
 use logins::Logins;
@@ -486,32 +488,14 @@ impl EventLoop {
     /// Carries out the node's effects, including those that result from closing connections
     /// meanwhile.
     fn carry_out(&mut self) -> Result<(), ServerError> {
-        let now = self.cx.now;
         while !self.cx.effects.is_empty() {
             let mut effects = std::mem::take(&mut self.cx.effects);
             for effect in effects.drain(..) {
                 match effect {
-                    Action::Reply { origin, opcode, response, path } => {
-                        self.reply(origin, opcode, &response, path);
+                    Output::Reply { origin, opcode, reply, path } => {
+                        self.reply(origin, opcode, reply, path);
                     }
-                    Action::Send(message) => self.cx.peers.send(now, &message),
-                    Action::Belongs(cluster) => self.cx.peers.belongs(now, cluster),
-                    Action::Begin { to, cluster, members } => {
-                        self.cx.peers.begin(now, to, cluster, members);
-                    }
-                    Action::Introduce { token, node, address } => {
-                        let is_claim = self.cx.service.claims(NodeId::ZERO, &address);
-                        self.cx.peers.introduce(now, node, &address, token, is_claim);
-                    }
-                    Action::StartRegion(id) => {
-                        if let Some(region) = &self.region {
-                            region.start(&self.cx, id)?;
-                        }
-                    }
-                    Action::Removed => self.stopping.removed(&mut self.cx, &mut self.clients),
-                    Action::Observed(_) => {}
-                    Action::Drained => self.stopping.drained(&mut self.cx, &mut self.clients),
-                    Action::Fatal(error) => return Err(ServerError::Fatal(error)),
+                    Output::Other(action) => self.act(action)?,
                 }
             }
             if self.cx.effects.is_empty() {
@@ -521,39 +505,67 @@ impl EventLoop {
         Ok(())
     }
 
+    fn act(&mut self, action: Action) -> Result<(), ServerError> {
+        let now = self.cx.now;
+        match action {
+            Action::Send(message) => self.cx.peers.send(now, &message),
+            Action::Belongs(cluster) => self.cx.peers.belongs(now, cluster),
+            Action::Begin { to, cluster, members } => {
+                self.cx.peers.begin(now, to, cluster, members);
+            }
+            Action::Introduce { token, node, address } => {
+                let is_claim = self.cx.service.claims(NodeId::ZERO, &address);
+                self.cx.peers.introduce(now, node, &address, token, is_claim);
+            }
+            Action::StartRegion(id) => {
+                if let Some(region) = &self.region {
+                    region.start(&self.cx, id)?;
+                }
+            }
+            Action::Removed => self.stopping.removed(&mut self.cx, &mut self.clients),
+            Action::Observed(_) => {}
+            Action::Drained => self.stopping.drained(&mut self.cx, &mut self.clients),
+            Action::Fatal(error) => return Err(ServerError::Fatal(error)),
+            Action::Reply { .. } => unreachable!("a reply is an output of its own"),
+        }
+        Ok(())
+    }
+
     /// Encodes a reply into the output of its connection, and records its request.
-    fn reply(&mut self, origin: Origin, opcode: Opcode, response: &Response, mut path: Breakdown) {
+    fn reply(&mut self, origin: Origin, opcode: Opcode, mut reply: Reply, mut path: Breakdown) {
         let key = ClientKey::of(origin.conn);
-        let has_room = self.shedder.finds_room_for(&mut self.cx, &mut self.clients, key, response);
+        let has_room = match &reply {
+            Reply::Done(response) => {
+                self.shedder.finds_room_for(&mut self.cx, &mut self.clients, key, response)
+            }
+            _ => true,
+        };
         let Some(client) = self.clients.get_mut(key) else {
             self.cx.counters.late_replies += 1;
             return;
         };
 
-        let refusal = client.connection.refusal(response, has_room);
-        if refusal.is_some() {
+        if let Reply::Done(response) = &reply
+            && let Some(refusal) = client.connection.refusal(response, has_room)
+        {
             self.cx.service.read_refused(opcode);
+            reply = refusal.into();
         }
-        let response = refusal.as_ref().unwrap_or(response);
-        if let Response::Error(error) = response {
-            self.admin.note_error(self.cx.now, client, opcode, error.code);
+        if let Some(code) = reply.code() {
+            self.admin.note_error(self.cx.now, client, opcode, code);
         }
-
-        let unsent = client.connection.output().held_bytes();
-        let explain = client.connection.reply(self.cx.now, opcode, origin.request_id, response);
 
         path.until(Stage::Respond, self.cx.responding_at);
         self.recording.recorder.answered(opcode, path.total());
-        self.website.answered(&self.cx, opcode, response, &path);
-        let reply_bytes = client.connection.output().held_bytes() - unsent;
-        let record = RequestRecord {
-            reply_bytes,
-            explain,
-            ..RequestRecord::new(origin.request_id, opcode, response, path)
-        };
+        self.website.answered(&self.cx, opcode, &reply, &path);
+        let mut record = RequestRecord::new(origin.request_id, opcode, &reply, path);
+
+        let unsent = client.connection.output().held_bytes();
+        record.explain = client.connection.deliver(self.cx.now, opcode, origin.request_id, reply);
+        record.reply_bytes = client.connection.output().held_bytes() - unsent;
         self.cx.records.answered(origin.conn, &client.caller, &record);
         // The reply to a call of etcd's API is encoded in a later turn, if at all.
-        if reply_bytes == 0 || !client.connection.output_mut().follow(&record) {
+        if record.reply_bytes == 0 || !client.connection.output_mut().follow(&record) {
             self.cx.records.finished(origin.conn, &client.caller, &record);
         }
         self.cx.counters.replies += 1;

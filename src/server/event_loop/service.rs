@@ -9,22 +9,25 @@ use beachdb_base::region::Region;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, NodeId, RegionId, ReplicaId};
 use beachdb_etcd::{Condition, NodeView};
+use beachdb_node::internal::Output;
 use beachdb_node::{
-    Action, CertificateExpiry, Event, LinkStatus, Neighbors, Node, RegionVersion, StateMachine,
-    Tuning,
+    CertificateExpiry, Event, LinkStatus, Neighbors, Node, RegionVersion, StateMachine, Tuning,
 };
 use beachdb_node::{IdentityError, NodeState};
 use beachdb_page::{live, roles};
-use beachdb_proto::{Opcode, Request, Response};
+use beachdb_proto::Opcode;
+use beachdb_proto::internal::{Command, Refusal};
 use beachdb_raft::LogStore;
 
 /// The sans-I/O core behind the sockets: [`Node`], or a small one in tests.
 pub trait Service: Standing {
-    /// One event in; its effects are appended to `effects`.
-    fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>);
+    /// Handles a command of the connection `conn`, and appends what follows to `effects`.
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>);
+    /// The same for any other event.
+    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>);
     /// Checks the rights for a request that the loop answers itself. `Err` has the reply if the
     /// client may not send it.
-    fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response>;
+    fn authorize(&mut self, conn: u64, command: &Command<'_>) -> Result<(), Refusal>;
     /// Whether the client of this connection must log in before it may ask for anything.
     fn needs_login(&self, conn: u64) -> bool;
     /// When the node next needs an [`Event::Tick`].
@@ -103,11 +106,8 @@ pub trait Service: Standing {
     /// Changes the number of sstables that may be open at the same time.
     fn set_max_open_tables(&mut self, _most: usize) {}
 
-    /// The next request is a watch that needs [previous values](Node::include_previous).
-    fn include_previous(&mut self, _origin: beachdb_node::Origin) {}
-
-    /// The next requests of this connection belong to the user with this id.
-    fn act_as(&mut self, _conn: u64, _user: u64) {}
+    /// The connection has a call of the user with this id.
+    fn note_user(&mut self, _conn: u64, _user: u64) {}
 
     /// Whether every member can store login tokens and slow hashes.
     fn has_login_tokens(&self) -> bool {
@@ -141,8 +141,12 @@ pub trait Service: Standing {
 }
 
 impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
-    fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>) {
-        self.step(now, event, effects);
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
+        self.submit(now, conn, command, effects);
+    }
+
+    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
+        self.handle(now, event, effects);
     }
 
     fn peer_died(&mut self, now: Nanos, peer: ReplicaId) {
@@ -228,12 +232,8 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
         self.set_max_open_tables(most);
     }
 
-    fn include_previous(&mut self, origin: beachdb_node::Origin) {
-        self.include_previous(origin);
-    }
-
-    fn act_as(&mut self, conn: u64, user: u64) {
-        self.act_as(conn, user);
+    fn note_user(&mut self, conn: u64, user: u64) {
+        self.note_user(conn, user);
     }
 
     fn has_login_tokens(&self) -> bool {
@@ -248,8 +248,8 @@ impl<L: LogStore, S: StateMachine> Service for Node<L, S> {
         self.client_address(self.identity().node_id)
     }
 
-    fn check_access(&mut self, conn: u64, request: &Request<'_>) -> Result<(), Response> {
-        self.check_access(conn, request)
+    fn authorize(&mut self, conn: u64, command: &Command<'_>) -> Result<(), Refusal> {
+        self.authorize(conn, command)
     }
 
     fn needs_login(&self, conn: u64) -> bool {

@@ -19,6 +19,7 @@ use beachdb_base::trace::Stage;
 use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
 use beachdb_env::{Clock, Env, sim};
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
+use beachdb_proto::internal::{Command, Refusal};
 use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerMessage};
 use beachdb_proto::{ErrorCode, Request, TraceRequest};
 use beachdb_tls::ServerTls;
@@ -57,60 +58,51 @@ struct Small {
 type Shared = Rc<RefCell<Small>>;
 
 impl Service for Shared {
-    fn step(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Action>) {
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
         let mut node = self.borrow_mut();
-        let path = |received_at: Nanos, bytes| {
-            let mut path = Breakdown::begun(received_at, bytes);
-            path.until(Stage::Parse, now);
-            path
-        };
-        match event {
-            Event::Request { origin, request: Request::Get { .. }, .. } => node.kept.push(origin),
-            Event::Request { origin, request: Request::Stats, received_at, bytes, .. } => {
+        let origin = Origin { conn, request_id: command.id };
+        let mut path = Breakdown::begun(command.received_at, command.bytes);
+        path.until(Stage::Parse, now);
+        let opcode = command.operation.opcode();
+        match opcode {
+            Opcode::Get => return node.kept.push(origin),
+            Opcode::Stats => {
                 for origin in node.kept.drain(..) {
-                    effects.push(Action::Reply {
-                        origin,
-                        opcode: Opcode::Get,
-                        response: Response::Pong,
-                        path: path(received_at, bytes),
-                    });
+                    let reply = Response::Pong.into();
+                    effects.push(Output::Reply { origin, opcode: Opcode::Get, reply, path });
                 }
-                node.turn.push((origin, Opcode::Stats, path(received_at, bytes)));
             }
-            Event::Request { origin, request: Request::Users, received_at, bytes, .. } => {
-                let none = beachdb_proto::Effect::None;
-                let busy = beachdb_proto::ErrorReply::new(ErrorCode::Busy, none, "queue: full");
-                effects.push(Action::Reply {
-                    origin,
-                    opcode: Opcode::Users,
-                    response: Response::Error(busy),
-                    path: path(received_at, bytes),
-                });
+            Opcode::Users => {
+                let busy =
+                    Refusal::new(ErrorCode::Busy, beachdb_proto::Effect::None, "queue: full");
+                return effects.push(Output::Reply { origin, opcode, reply: busy.into(), path });
             }
-            Event::Request { origin, request, received_at, bytes, .. } => {
-                if request == Request::Register {
-                    thread::sleep(SLOW);
-                }
-                node.stop |= request == Request::Status;
-                node.hands_over ^= request == Request::Members;
-                node.turn.push((origin, request.opcode(), path(received_at, bytes)));
-            }
+            Opcode::Register => thread::sleep(SLOW),
+            Opcode::Status => node.stop = true,
+            Opcode::Members => node.hands_over ^= true,
+            _ => {}
+        }
+        node.turn.push((origin, opcode, path));
+    }
+    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
+        let mut node = self.borrow_mut();
+        match event {
             Event::ConnectionClosed { .. } => node.closed += 1,
             Event::Peer { .. } => node.heard_at = Some(now),
             Event::EndOfTurn => {
                 node.ended_at = Some(now);
                 for (origin, opcode, path) in node.turn.drain(..) {
                     let response = Response::Pong;
-                    effects.push(Action::Reply { origin, opcode, response, path });
+                    effects.push(Action::Reply { origin, opcode, response, path }.into());
                 }
                 if node.stop {
-                    effects.push(Action::Drained);
+                    effects.push(Action::Drained.into());
                 }
             }
             _ => {}
         }
     }
-    fn check_access(&mut self, _: u64, _: &Request<'_>) -> Result<(), Response> {
+    fn authorize(&mut self, _: u64, _: &Command<'_>) -> Result<(), Refusal> {
         Ok(())
     }
     fn needs_login(&self, _: u64) -> bool {

@@ -12,6 +12,8 @@ use beachdb_etcd::Condition;
 use beachdb_page::live::{Received, Records};
 use beachdb_page::roles::Roles;
 use beachdb_page::traffic::Traffic;
+use beachdb_proto::ErrorReply;
+use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::peer::ReportFrame;
 use beachdb_proto::{Opcode, Response};
 use bytes::Bytes;
@@ -56,13 +58,14 @@ impl Website {
     }
 
     /// Counts a reply for the live page.
-    pub fn answered(
-        &mut self,
-        cx: &Context,
-        opcode: Opcode,
-        response: &Response,
-        path: &Breakdown,
-    ) {
+    pub fn answered(&mut self, cx: &Context, opcode: Opcode, reply: &Reply, path: &Breakdown) {
+        let response = match reply {
+            Reply::Done(response) => response,
+            Reply::Refused(Refusal { error, .. }) => {
+                &Response::Error(ErrorReply::new(error.code, error.effect, ""))
+            }
+            Reply::Described(_) => return,
+        };
         self.traffic.answered(cx.now, (opcode, response), path, || cx.service.view().last_seq);
     }
 
