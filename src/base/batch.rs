@@ -591,19 +591,17 @@ impl WriteBatch {
         is_large: bool,
         has_reads: bool,
     ) -> Result<Self, BatchError> {
-        // The length comes first. The encoding moves only if the estimate has a different width.
-        let estimate = txn.size_hint(values);
+        let len = txn.encoded_len(values, has_reads)?;
         let mut batch = Self::new();
-        batch.bytes.reserve_exact(estimate);
         batch.bytes.push(kind::TXN);
-        varint::put_u64(&mut batch.bytes, estimate as u64);
+        varint::put_u64(&mut batch.bytes, len as u64);
+
         let start = batch.bytes.len();
+        batch.bytes.reserve_exact(len);
         txn.encode_with(&mut values, has_reads, &mut batch.bytes);
-        txn::check_bytes(&batch.bytes[start..])?;
-        let mut len = Vec::new();
-        varint::put_u64(&mut len, (batch.bytes.len() - start) as u64);
-        batch.bytes.splice(BATCH_HEADER_BYTES + 1..start, len);
-        batch.check_room(0)?;
+        assert_eq!(batch.bytes.len() - start, len, "the transaction was measured wrongly");
+        debug_assert_eq!(txn::check_bytes(&batch.bytes[start..]), Ok(()));
+
         batch.set_ops(1);
         batch.bytes[1] = if is_large { FLAG_LARGE_TXN } else { 0 };
         Ok(batch)

@@ -189,15 +189,6 @@ impl Txn {
         }
     }
 
-    /// About the length of the encoding, so that one allocation is enough for most transactions.
-    pub(super) fn size_hint(&self, mut values: Values<'_>) -> usize {
-        // The other branch often reads the compared key.
-        let compared = |compare: &Compare| CHANGE_BYTES + 2 * compare.start.len();
-        self.compares.iter().map(compared).sum::<usize>()
-            + self.changed(&mut values).0
-            + CHANGE_BYTES
-    }
-
     /// About the memory that it holds. A short operation takes thirty times as much as its
     /// encoding.
     #[must_use]
@@ -605,7 +596,7 @@ impl<'a, const KEEP: bool> Decoder<'a, KEEP> {
     ) -> Result<Vec<T>, BatchError> {
         let count = self.reader.number()?;
         // The count is not checked yet.
-        let mut items = Vec::with_capacity(if KEEP { count.min(16) as usize } else { 0 });
+        let mut items = if KEEP { Vec::with_capacity(count.min(16) as usize) } else { Vec::new() };
         for _ in 0..count {
             self.items += 1;
             if self.items > MAX_BATCH_OPS {

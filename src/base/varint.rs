@@ -7,6 +7,7 @@
 pub const MAX_VARINT_BYTES: usize = 10;
 
 /// Appends `value` to `out`.
+#[inline]
 pub fn put_u64(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push((value as u8) | 0x80);
@@ -17,12 +18,14 @@ pub fn put_u64(out: &mut Vec<u8>, mut value: u64) {
 
 /// How many bytes `value` takes.
 #[must_use]
+#[inline]
 pub const fn len_u64(value: u64) -> usize {
     let bits = 64 - (value | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }
 
 /// Appends the length of `bytes`, and them.
+#[inline]
 pub fn put_slice(out: &mut Vec<u8>, bytes: &[u8]) {
     put_u64(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
@@ -30,6 +33,7 @@ pub fn put_slice(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// How many bytes [`put_slice`] appends.
 #[must_use]
+#[inline]
 pub const fn len_slice(bytes: &[u8]) -> usize {
     len_u64(bytes.len() as u64) + bytes.len()
 }

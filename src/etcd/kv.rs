@@ -9,7 +9,7 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, MemoryReservation, unexpected};
-use crate::codec::{Body, PagedList, Reply};
+use crate::codec::{Body, Outgoing, PagedList};
 use crate::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, Empty, HeaderResponse,
     LeaseTimeToLiveRequest, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
@@ -67,7 +67,7 @@ type Lists = BTreeMap<usize, PagedList<Selection>>;
 pub(crate) async fn serve_delete_range(
     call: &Call,
     request: DeleteRangeRequest,
-) -> Result<Reply<DeleteRangeResponse, Selection>, Status> {
+) -> Result<Outgoing<DeleteRangeResponse, Selection>, Status> {
     let op = RequestOp { request_delete_range: Some(request), ..RequestOp::default() };
     let request = TxnRequest { success: vec![op], ..TxnRequest::default() };
     let (mut response, mut lists) = txn(call, request).await?;
@@ -75,8 +75,8 @@ pub(crate) async fn serve_delete_range(
     let response =
         DeleteRangeResponse { header: response.header, ..deleted.ok_or_else(unexpected)? };
     Ok(match lists.remove(&0) {
-        None => Reply::Whole(response),
-        list => Reply::InPieces(Body::new(call.codec, &response).with_list(PREV_KVS, list)),
+        None => Outgoing::Whole(response),
+        list => Outgoing::InPieces(Body::new(call.codec, &response).with_list(PREV_KVS, list)),
     })
 }
 
@@ -86,8 +86,8 @@ pub(crate) async fn delete_range(
     request: DeleteRangeRequest,
 ) -> Result<DeleteRangeResponse, Status> {
     match serve_delete_range(call, request).await? {
-        Reply::Whole(response) => Ok(response),
-        Reply::InPieces(_) => Err(unexpected()),
+        Outgoing::Whole(response) => Ok(response),
+        Outgoing::InPieces(_) => Err(unexpected()),
     }
 }
 
@@ -95,11 +95,11 @@ pub(crate) async fn delete_range(
 pub(crate) async fn serve_txn(
     call: &Call,
     request: TxnRequest,
-) -> Result<Reply<TxnResponse, Selection>, Status> {
+) -> Result<Outgoing<TxnResponse, Selection>, Status> {
     let (response, mut lists) = txn(call, request).await?;
     Ok(match lists.is_empty() {
-        true => Reply::Whole(response),
-        false => Reply::InPieces(body(call.codec, response, &mut lists, &mut (0..))),
+        true => Outgoing::Whole(response),
+        false => Outgoing::InPieces(body(call.codec, response, &mut lists, &mut (0..))),
     })
 }
 
@@ -302,7 +302,11 @@ impl Translation {
     }
 
     fn txn(self, request: &TxnRequest) -> Result<Txn, Status> {
-        let mut txn = Txn::default();
+        let mut txn = Txn {
+            compares: Vec::with_capacity(request.compare.len()),
+            then_ops: Vec::with_capacity(request.success.len()),
+            else_ops: Vec::with_capacity(request.failure.len()),
+        };
         for compare in &request.compare {
             txn.compares.extend(translate_compare(compare)?);
         }
@@ -459,7 +463,7 @@ impl Results<'_> {
         result: TxnResult,
     ) -> Result<TxnResponse, Status> {
         let mut results = result.ops.into_iter();
-        let mut responses = Vec::new();
+        let mut responses = Vec::with_capacity(results.len());
         for op in if result.succeeded { &request.success } else { &request.failure } {
             responses.push(self.of_op(op, &mut results).await?);
         }

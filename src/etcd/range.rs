@@ -9,7 +9,7 @@ mod selection;
 pub(crate) use selection::{Scan, Selection};
 
 use crate::call::{Call, unexpected};
-use crate::codec::{Body, Pages, Reply, Sender, list_bytes};
+use crate::codec::{Body, Outgoing, Pages, Sender, list_bytes};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
@@ -346,11 +346,11 @@ async fn first_page(
 pub(crate) async fn serve(
     call: &Call,
     request: RangeRequest,
-) -> Result<Reply<RangeResponse, Selection>, Status> {
+) -> Result<Outgoing<RangeResponse, Selection>, Status> {
     let (read, found, seq) = first_page(call, &request).await?;
     let header = call.header(seq);
     let Some(read) = read else {
-        return Ok(Reply::Whole(RangeResponse { header, ..RangeResponse::default() }));
+        return Ok(Outgoing::Whole(RangeResponse { header, ..RangeResponse::default() }));
     };
     let is_counted = found.count.is_some();
     let (response, list) = if read.lacks(&found) {
@@ -365,17 +365,17 @@ pub(crate) async fn serve(
     }
     let response = RangeResponse { header, ..response };
     Ok(match list {
-        None => Reply::Whole(response),
-        list => Reply::InPieces(Body::new(call.codec, &response).with_list(KVS, list)),
+        None => Outgoing::Whole(response),
+        list => Outgoing::InPieces(Body::new(call.codec, &response).with_list(KVS, list)),
     })
 }
 
 /// A range with a small result, for other calls.
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     match serve(call, request).await? {
-        Reply::Whole(response) => Ok(response),
+        Outgoing::Whole(response) => Ok(response),
         // The other calls of the connection hold its memory.
-        Reply::InPieces(_) => Err(Status::TOO_MANY_REQUESTS),
+        Outgoing::InPieces(_) => Err(Status::TOO_MANY_REQUESTS),
     }
 }
 

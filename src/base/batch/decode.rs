@@ -224,6 +224,7 @@ impl<'a> BatchRef<'a> {
 
     /// The change of regions that this batch contains; `None`: it contains something else.
     #[must_use]
+    #[inline]
     pub fn keys(&self) -> Option<KeysChange> {
         match self.internal()? {
             Op::Keys(encoded) => Some(KeysChange::decode(encoded).expect("batch was validated")),
@@ -233,12 +234,14 @@ impl<'a> BatchRef<'a> {
 
     /// Whether it contains a change of leases.
     #[must_use]
+    #[inline]
     pub fn is_lease(&self) -> bool {
         self.bytes.get(self.ops_at) == Some(&kind::LEASE)
     }
 
     /// Whether it contains a transaction.
     #[must_use]
+    #[inline]
     pub fn is_txn(&self) -> bool {
         self.bytes.get(self.ops_at) == Some(&kind::TXN)
     }
@@ -353,6 +356,7 @@ impl<'a> BatchRef<'a> {
 
     /// The internal operation, which is alone in its batch; `None`: a user's batch.
     #[must_use]
+    #[inline]
     pub fn internal(&self) -> Option<Op<'a>> {
         let is_internal = self.bytes.get(self.ops_at).is_some_and(|&k| k >= kind::INTERNAL);
         if is_internal { self.ops().next() } else { None }
@@ -432,7 +436,7 @@ fn decode_conditions(bytes: &[u8]) -> Result<usize, BatchError> {
     Ok(offset)
 }
 
-#[inline]
+#[inline(always)]
 fn decode_op(bytes: &[u8], at: usize) -> Result<(Op<'_>, usize), BatchError> {
     let Some(&kind_byte) = bytes.get(at) else {
         return Err(BatchError::Truncated { offset: at });

@@ -121,7 +121,13 @@ impl ExecutedOps<'_> {
         let TxnOp::Read { start, end, limit, keys_only, count, snapshot } = op else { return None };
         let end = end.clone().map_or_else(|| Some(after(start)), not_empty);
         let changes = if *snapshot == SequenceNumber::ZERO { &self.0[..] } else { &[] };
-        let parts = parts(changes, at, start, end.as_deref());
+
+        // Most reads are alone, and lie after the reserved keys.
+        let parts = if changes.len() <= 1 && start.as_slice() >= RESERVED_KEY_END {
+            [ReadPart { start: start.clone(), end, after: true }].into()
+        } else {
+            parts(changes, at, start, end.as_deref())
+        };
         Some(ExecutedRead {
             parts,
             limit: *limit,

@@ -11,18 +11,29 @@ impl TxnRef<'_> {
     /// The length or the error of [`txn_request`](crate::batch::WriteBatch::txn_request).
     #[doc(hidden)]
     pub fn request_bytes(&self) -> Length {
-        let txn = Measure { values: Values(&self.values), items: 0 }.txn(&self.outline, 1)?;
-        let bytes = BATCH_HEADER_BYTES + 1 + len_u64(txn as u64) + txn;
-        if bytes > MAX_BATCH_BYTES {
-            return Err(BatchError::TooLarge { ops: 1, bytes: bytes as u64 });
-        }
-        Ok(bytes)
+        self.outline.encoded_len(Values(&self.values), true).map(batch_bytes)
     }
+}
+
+impl Txn {
+    /// The length that [`Txn::encode_with`] appends, unless a decoder would refuse the batch.
+    pub(crate) fn encoded_len(&self, values: Values<'_>, has_reads: bool) -> Length {
+        let len = Measure { values, has_reads, items: 0 }.txn(self, 1)?;
+        if batch_bytes(len) > MAX_BATCH_BYTES {
+            return Err(BatchError::TooLarge { ops: 1, bytes: batch_bytes(len) as u64 });
+        }
+        Ok(len)
+    }
+}
+
+const fn batch_bytes(txn_bytes: usize) -> usize {
+    BATCH_HEADER_BYTES + 1 + len_u64(txn_bytes as u64) + txn_bytes
 }
 
 /// Visits the fields in the decoder's order, so that both find the same error first.
 struct Measure<'a> {
     values: Values<'a>,
+    has_reads: bool,
     /// Compares and operations so far.
     items: usize,
 }
@@ -44,10 +55,14 @@ impl Measure<'_> {
             };
         }
         for ops in [&txn.then_ops, &txn.else_ops] {
-            bytes += len_u64(ops.len() as u64);
+            let mut count = 0;
             for op in ops {
-                bytes += self.item()? + self.op(op, depth)?;
+                if self.has_reads || op.is_logged() {
+                    bytes += self.item()? + self.op(op, depth)?;
+                    count += 1;
+                }
             }
+            bytes += len_u64(count);
         }
         Ok(bytes)
     }

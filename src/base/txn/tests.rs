@@ -299,9 +299,14 @@ fn any_txn() -> impl Strategy<Value = Txn> {
 }
 
 fn assert_measured_like_encoded(txn: Txn) {
-    let txn = TxnRef::from(txn);
-    let encoded = WriteBatch::txn_request(&txn).map(|batch| batch.as_bytes().len());
-    assert_eq!(txn.request_bytes(), encoded);
+    let mut batch = WriteBatch::txn(&Txn::default()).unwrap().into_bytes();
+    batch.truncate(BATCH_HEADER_BYTES + 1);
+    varint::put_slice(&mut batch, &encoded(&txn));
+    let parsed = match BatchRef::parse(&batch) {
+        Err(BatchError::TooLarge { bytes, .. }) => Err(BatchError::TooLarge { ops: 1, bytes }),
+        parsed => parsed.map(|_| batch.len()),
+    };
+    assert_eq!(TxnRef::from(txn).request_bytes(), parsed);
 }
 
 #[test]

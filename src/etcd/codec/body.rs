@@ -57,7 +57,7 @@ pub(crate) struct Body<P> {
 }
 
 /// A response, which is either in memory or read while it is sent.
-pub(crate) enum Reply<M, P> {
+pub(crate) enum Outgoing<M, P> {
     Whole(M),
     InPieces(Body<P>),
 }
@@ -287,16 +287,16 @@ impl Call {
     /// Like [`Call::unary`], but the response may have any size.
     pub async fn unary_in_pieces<Q: Message, M: Message, P: Pages>(
         &self,
-        serve: impl AsyncFnOnce(&Self, Q) -> Result<Reply<M, P>, Status>,
+        serve: impl AsyncFnOnce(&Self, Q) -> Result<Outgoing<M, P>, Status>,
     ) -> Result<(), Status> {
         let (request, len): (Q, _) = self.message_with_len().await?.unwrap_or_default();
         let _held = self.hold(len);
         let body = match Box::pin(serve(self, request)).await? {
-            Reply::Whole(message) => {
+            Outgoing::Whole(message) => {
                 self.send(&message);
                 return Ok(());
             }
-            Reply::InPieces(body) => body,
+            Outgoing::InPieces(body) => body,
         };
         Box::pin(async { body.send(Sender::new(self).await).await }).await
     }

@@ -136,6 +136,12 @@ unsafe impl BufMut for RopeWriter {
         self.own.extend_from_slice(bytes);
     }
 
+    /// prost writes each byte of a number here.
+    #[inline]
+    fn put_u8(&mut self, byte: u8) {
+        self.own.push(byte);
+    }
+
     /// prost passes a field of the type `Bytes` here, whose `copy_to_bytes` copies nothing.
     fn put<T: Buf>(&mut self, mut field: T) {
         match field.remaining() {
