@@ -24,6 +24,12 @@ impl Backoff {
         Self { first_ns, max_ns, failures: 0 }
     }
 
+    /// A series whose last delay is `factor` times its first one.
+    #[must_use]
+    pub const fn up_to_factor(first_ns: u64, factor: u64) -> Self {
+        Self::from_nanos(first_ns, first_ns.saturating_mul(factor))
+    }
+
     /// The failures since the last success.
     #[must_use]
     pub const fn failures(&self) -> u32 {

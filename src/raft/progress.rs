@@ -28,13 +28,14 @@
 //! of another session change nothing (pitfall 11). A follower that has lost what it acknowledged
 //! gets a new session.
 
+use beachdb_base::backoff::Backoff;
 use beachdb_base::{LogIndex, Nanos};
 use std::collections::VecDeque;
 
-/// A follower is asked less and less often whether it has what was sent, up to so many doublings.
-const ASKED_DOUBLINGS: u32 = 2;
-/// What was lost more than once waits for a heartbeat, doubled with each loss, up to so many times.
-const LOST_DOUBLINGS: u32 = 3;
+/// A silent follower is asked less and less often. The wait grows by at most this factor.
+const ASKED_FACTOR: u64 = 4;
+/// Entries that were lost more than once wait for at most this many heartbeats.
+const LOST_HEARTBEATS: u64 = 8;
 
 /// Where a follower stands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
@@ -268,7 +269,7 @@ impl Progress {
         let pause_ns = match times {
             0 => return true,
             1 => 0,
-            _ => heartbeat_ns.saturating_mul(1 << (times - 1).min(LOST_DOUBLINGS)),
+            _ => Backoff::up_to_factor(heartbeat_ns, LOST_HEARTBEATS).delay_ns(times - 1),
         };
         self.window.messages() == 0 && now.since(sent_at) >= pause_ns
     }
@@ -277,7 +278,7 @@ impl Progress {
     /// `patience_ns`, and longer each time.
     pub fn is_to_be_asked(&mut self, now: Nanos, patience_ns: u64) -> bool {
         let (asked_at, times) = self.asked;
-        let patience_ns = patience_ns.saturating_mul(1 << times.min(ASKED_DOUBLINGS));
+        let patience_ns = Backoff::up_to_factor(patience_ns, ASKED_FACTOR).delay_ns(times);
         let since = self.window.oldest().map(|at| at.max(self.moved_at).max(asked_at));
         let due = self.state == ProgressState::Replicate
             && since.is_some_and(|at| now.since(at) >= patience_ns);

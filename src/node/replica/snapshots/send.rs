@@ -40,6 +40,7 @@ use crate::replica::jobs::JobOwner;
 use crate::replica::machine::SnapshotSource;
 use crate::replica::pace::{Meter, Pace};
 use crate::replica::step::Step;
+use beachdb_base::backoff::Backoff;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;
 use beachdb_base::recorder::TraceEvent;
@@ -242,8 +243,8 @@ impl Sender {
         election_timeout_ns: u64,
     ) -> (Nanos, u32) {
         let failures = self.rests.get(&to).map_or(0, |rest| rest.failures) + 1;
-        let timeouts = MOST_REST_TIMEOUTS.min(1 << (failures - 1).min(16));
-        let until = now.plus(timeouts * election_timeout_ns);
+        let backoff = Backoff::up_to_factor(election_timeout_ns, MOST_REST_TIMEOUTS);
+        let until = now.plus(backoff.delay_ns(failures - 1));
         self.rests.insert(to, Rest { until, failures, reason });
         (until, failures)
     }
