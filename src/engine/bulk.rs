@@ -14,25 +14,24 @@ use crate::compaction::{CompactJob, Fault, Pick, Reason};
 use crate::edit::{State, VersionEdit};
 use crate::flush::BuildJob;
 use crate::level_iter::LevelIter;
-use crate::manifest::table_file_name;
 use crate::memtable::Memtable;
 use crate::merge::{Merge, Source};
 use crate::options::TableFormat;
+use crate::table_dir::TableDir;
 use crate::version::LiveTable;
 use crate::{EngineError, EngineOptions};
 use beachdb_base::internal_key::ValueKind;
 use beachdb_base::limits::MAX_FILE_NUMBER;
 use beachdb_base::{KeyVersion, LogIndex, SequenceNumber, Term, key_version};
 use beachdb_env::{Disk, IoError};
-use beachdb_sstable::{BlockCache, Fetch, TableCache};
+use beachdb_sstable::Fetch;
 use std::io;
 use std::sync::Arc;
 
 /// An unfinished load into an existing, empty directory.
 pub struct BulkLoad {
-    disk: Arc<dyn Disk>,
+    dir: TableDir,
     options: EngineOptions,
-    sstables: Arc<TableCache>,
     memtable: Memtable,
     /// The newest first.
     runs: Vec<Arc<LiveTable>>,
@@ -46,17 +45,10 @@ impl BulkLoad {
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, options: EngineOptions) -> Self {
         // Each block is read once, so a cache would not help.
-        let sstables = TableCache::new(Arc::clone(&disk), BlockCache::new(0), 1);
+        let options = EngineOptions { cache_bytes: 0, max_open_tables: 1, ..options };
+        let dir = TableDir::new(disk, &options);
         let memtable = Memtable::new();
-        Self {
-            disk,
-            options,
-            sstables,
-            memtable,
-            runs: Vec::new(),
-            next_file: 1,
-            stored: Vec::new(),
-        }
+        Self { dir, options, memtable, runs: Vec::new(), next_file: 1, stored: Vec::new() }
     }
 
     /// Adds a put of a transaction. `position` orders the changes of one sequence number.
@@ -107,16 +99,14 @@ impl BulkLoad {
             return Ok(());
         }
         let job = BuildJob {
-            disk: Arc::clone(&self.disk),
-            sstables: Arc::clone(&self.sstables),
-            dir: self.options.dir.clone(),
+            dir: self.dir.clone(),
             number: self.next_file,
             memtable: Arc::new(std::mem::take(&mut self.memtable)),
             deletes: Arc::default(),
             horizon: SequenceNumber::ZERO,
             row_horizon: SequenceNumber::ZERO,
             // Nothing reads the changes of a run, so it needs no sequence index.
-            format: TableFormat::dense(&self.options, SequenceNumber::MAX),
+            format: TableFormat::new(&self.options, Some(SequenceNumber::MAX)),
         };
         self.next_file += 1;
         self.runs.splice(0..0, job.run()?.sstable);
@@ -157,11 +147,11 @@ impl BulkLoad {
         oldest_readable: SequenceNumber,
     ) -> Result<State, EngineError> {
         self.end_run()?;
-        let Self { disk, options, sstables, runs, next_file, .. } = self;
+        let Self { dir, options, runs, next_file, .. } = self;
         let failed = |source| {
             EngineError::from(IoError {
                 op: "load into",
-                path: options.dir.clone(),
+                path: dir.path.clone(),
                 offset: None,
                 source,
             })
@@ -176,10 +166,8 @@ impl BulkLoad {
             drops: false,
         };
         let job = CompactJob {
-            disk: Arc::clone(&disk),
-            sstables,
-            dir: options.dir.clone(),
-            build: TableFormat::dense(&options, oldest_readable.next()),
+            dir: dir.clone(),
+            build: TableFormat::new(&options, Some(oldest_readable.next())),
             pick,
             version: Arc::default(),
             horizon: oldest_readable,
@@ -200,7 +188,7 @@ impl BulkLoad {
             Fault::Cancelled => unreachable!("nothing cancels this job"),
         })?;
         for run in runs {
-            disk.remove(&options.dir.join(table_file_name(run.meta.number)))?;
+            dir.disk.remove(&dir.file(run.meta.number))?;
         }
         let added: Vec<_> = merged.sstables.iter().map(|sstable| sstable.meta.clone()).collect();
         let edit = VersionEdit {

@@ -4,7 +4,7 @@
 //! An estimate neither blocks nor copies a value. It ignores range deletes and compression, so
 //! callers must use it only to order reads.
 
-use super::Engine;
+use super::context::Context;
 use super::edit::MAX_LEVELS;
 use super::memtable::{MemIter, Memtable};
 use super::version::LiveTable;
@@ -39,45 +39,45 @@ impl ReadExtent<'_> {
     pub const ENTRY_BYTES: usize = 512;
 }
 
-impl Engine {
-    /// The bytes of the values in `extent` at `seq`, plus [`ReadExtent::ENTRY_BYTES`] for each key.
-    #[must_use]
-    pub fn estimate_read(&self, extent: ReadExtent<'_>, seq: SequenceNumber) -> usize {
-        let bytes = match extent {
-            ReadExtent::Key(key) => self.estimate_get(key, seq),
-            ReadExtent::Range { start, end, .. } if end.is_some_and(|end| end <= start) => 0,
-            ReadExtent::Range { start, end, limit } => {
-                // No key is empty, and a seek needs a key.
-                let start = if start.is_empty() { &[0] } else { start };
-                let in_memory =
-                    self.memtables().map(|one| in_memtable(one, start, end, limit, seq));
-                let top = self.version.level(0).iter().filter(|live| live.overlaps(start, end));
-                let below = (1..MAX_LEVELS).flat_map(|level| {
-                    let overlapping = self.version.overlapping(level, start, end);
-                    self.version.level(level)[overlapping].iter().take(MAX_SSTABLES)
-                });
-                let on_disk = top.chain(below).map(|live| in_sstable(live, start, end, limit));
-                in_memory.chain(on_disk).fold(0, usize::saturating_add)
-            }
-        };
-        bytes.saturating_add(ReadExtent::ENTRY_BYTES)
+/// The bytes of the values in `extent` at `seq`, plus [`ReadExtent::ENTRY_BYTES`] for each key.
+pub(super) fn read(cx: &Context, extent: ReadExtent<'_>, seq: SequenceNumber) -> usize {
+    let version = cx.versions.current();
+    let bytes = match extent {
+        ReadExtent::Key(key) => get(cx, key, seq),
+        ReadExtent::Range { start, end, .. } if end.is_some_and(|end| end <= start) => 0,
+        ReadExtent::Range { start, end, limit } => {
+            // No key is empty, and a seek needs a key.
+            let start = if start.is_empty() { &[0] } else { start };
+            let in_memory =
+                cx.memtables.newest_first().map(|one| in_memtable(one, start, end, limit, seq));
+            let top = version.level(0).iter().filter(|live| live.overlaps(start, end));
+            let below = (1..MAX_LEVELS).flat_map(|level| {
+                let overlapping = version.overlapping(level, start, end);
+                version.level(level)[overlapping].iter().take(MAX_SSTABLES)
+            });
+            let on_disk = top.chain(below).map(|live| in_sstable(live, start, end, limit));
+            in_memory.chain(on_disk).fold(0, usize::saturating_add)
+        }
+    };
+    bytes.saturating_add(ReadExtent::ENTRY_BYTES)
+}
+
+fn get(cx: &Context, key: &[u8], seq: SequenceNumber) -> usize {
+    if let Some(entry) = cx.memtables.newest_first().find_map(|memtable| memtable.newest(key, seq))
+    {
+        return entry.value.len();
     }
 
-    fn estimate_get(&self, key: &[u8], seq: SequenceNumber) -> usize {
-        if let Some(entry) = self.memtables().find_map(|memtable| memtable.newest(key, seq)) {
-            return entry.value.len();
-        }
-        let mut probe = Probe::of(key);
-        let candidates = self.version.around(key).filter(|live| live.may_hold(&mut probe));
-        let block_bytes = |live: &LiveTable| {
-            let of_block = |sstable: &Table| {
-                let block = sstable.block_of(key, seq);
-                bytes_of(sstable, block..block + 1, 1)
-            };
-            live.if_open(of_block).unwrap_or_else(|| in_closed_sstable(live, 1))
+    let mut probe = Probe::of(key);
+    let candidates = cx.versions.current().around(key).filter(|live| live.may_hold(&mut probe));
+    let block_bytes = |live: &LiveTable| {
+        let of_block = |sstable: &Table| {
+            let block = sstable.block_of(key, seq);
+            bytes_of(sstable, block..block + 1, 1)
         };
-        candidates.map(|live| block_bytes(live)).max().unwrap_or(0)
-    }
+        live.if_open(of_block).unwrap_or_else(|| in_closed_sstable(live, 1))
+    };
+    candidates.map(|live| block_bytes(live)).max().unwrap_or(0)
 }
 
 fn in_memtable(

@@ -6,107 +6,104 @@
 //! ```
 //!
 //! The owner sets the *floor*, and raises it as time passes. Flushes and compactions may drop only
-//! what is hidden just below the floor ([`Engine::horizon`]). A tombstone at the floor therefore
+//! what is hidden just below the floor ([`History::horizon`]). A tombstone at the floor therefore
 //! stays, and so does the value before it.
 //!
 //! The floor is not on the disk. The owner may learn a floor after a restart that is lower than the
 //! last one before it. So every edit that drops a change raises the oldest readable sequence
-//! number, and [`Engine::changes`] refuses what is not above that.
+//! number, and `Engine::changes` refuses what is not above that.
 //!
 //! Invariants:
-//! - A read at the floor or above finds its versions without a pin, and [`Engine::changes`] finds
+//! - A read at the floor or above finds its versions without a pin, and `Engine::changes` finds
 //!   every change from the floor on.
 //! - A range delete at the floor or above is live, even if no sstable needs it any more.
-//! - Without a floor, versions and range deletes are dropped as if this file did not exist.
+//! - Flushes and compactions keep every version that a reader at a *pin* can see. Without a floor,
+//!   only pins keep old versions.
 
-use super::Engine;
-use super::edit::VersionEdit;
-use super::flush::Flush;
+use crate::EngineStats;
+use crate::edit::State;
 use beachdb_base::SequenceNumber;
+use std::collections::BTreeMap;
 
-impl Engine {
-    /// Keeps every version from `floor` on, and for each key the newest one before it. `None`: no
-    /// history.
-    ///
-    /// After [`Engine::open`] and after the install of a snapshot, the owner sets the floor again
-    /// before it starts a flush or a compaction.
-    ///
-    /// The first floor must be above every sequence number that was assigned before this call,
-    /// because a running flush may drop older versions. So it is at least the number of the log
-    /// entry that introduces it. Later floors are never lower.
-    pub fn keep_history(&mut self, floor: Option<SequenceNumber>) {
-        if floor == self.history {
-            return;
-        }
+/// The sequence numbers that readers may still ask for.
+#[derive(Default)]
+pub(crate) struct History {
+    /// The read snapshots: for each sequence number, the count of its pins, which is at least 1.
+    pins: BTreeMap<SequenceNumber, usize>,
+    floor: Option<SequenceNumber>,
+    /// A flush or a compaction of this process may have dropped versions that are hidden at this
+    /// sequence number, or lower ones.
+    dropped_at: SequenceNumber,
+    /// The horizon before the floor last rose, until the next tick has seen it.
+    released_after: Option<SequenceNumber>,
+}
+
+impl History {
+    /// Every version from here on is kept. `None`: no history.
+    pub const fn floor(&self) -> Option<SequenceNumber> {
+        self.floor
+    }
+
+    /// Changes the floor. `horizon` is that of the memtables before this change.
+    pub fn set_floor(&mut self, floor: Option<SequenceNumber>, horizon: SequenceNumber) {
         debug_assert!(
             floor.is_none_or(|floor| floor > self.dropped_at),
             "history from {floor:?} on is not complete: versions up to {} may be gone",
             self.dropped_at
         );
-        let horizon = self.compaction_horizon();
-        let in_memory = self.horizon(self.last_seq);
-        if self.history.is_none() {
-            // An earlier process may have kept any of them for its history.
-            self.range_deletes_kept_above = Some(SequenceNumber::ZERO);
+        self.floor = floor;
+        self.released_after.get_or_insert(horizon);
+    }
+
+    /// The earlier horizon, if the floor has changed since the last call.
+    pub const fn take_released(&mut self) -> Option<SequenceNumber> {
+        self.released_after.take()
+    }
+
+    pub fn pin(&mut self, seq: SequenceNumber) {
+        *self.pins.entry(seq).or_insert(0) += 1;
+    }
+
+    pub fn is_pinned(&self, seq: SequenceNumber) -> bool {
+        self.pins.contains_key(&seq)
+    }
+
+    /// Removes one pin of `seq`, and returns whether it was the last one.
+    pub fn unpin(&mut self, seq: SequenceNumber) -> bool {
+        match self.pins.get_mut(&seq) {
+            Some(1) => return self.pins.remove(&seq).is_some(),
+            Some(count) => *count -= 1,
+            None => debug_assert!(false, "snapshot {seq} is released but was not pinned"),
         }
-        self.history = floor;
-        if self.compaction_horizon() > horizon {
-            self.look_for_compactions();
-        }
-        self.released_after = Some(self.released_after.unwrap_or(in_memory));
-        self.forget_range_deletes();
+        false
     }
 
-    /// Writes an edit that forgets range deletes which were only kept for the history or for a pin
-    /// in it, unless the manifest is in use. Without this edit they would count towards the limit
-    /// until the next flush.
-    pub(super) fn forget_range_deletes(&mut self) {
-        let may_write = self.may_forget_range_deletes()
-            && self.has_manifest
-            && self.incoming.is_none()
-            && matches!(self.flush, Flush::Idle)
-            && self.manifest_is_free();
-        if may_write {
-            let install = self.change_for(VersionEdit::default(), None, false);
-            self.submit_install(install);
-        }
+    /// Lets a job drop the versions that are hidden at `horizon`. Call it before the job starts, so
+    /// that no reader pins such a version in the meantime.
+    pub fn allow_drops(&mut self, horizon: SequenceNumber) {
+        self.dropped_at = self.dropped_at.max(horizon);
     }
 
-    /// Whether the manifest has range deletes that the last edit kept for readers, and that no
-    /// reader needs any more.
-    fn may_forget_range_deletes(&self) -> bool {
-        let Some(kept_above) = self.range_deletes_kept_above else { return false };
-        let last = self.durable.last_seq;
-        // Without a history, no range delete is kept for readers.
-        let horizon = if self.history.is_some() { self.horizon(last) } else { last };
-        horizon > kept_above
-            && self.durable.range_deletes.range(kept_above.next().0..=horizon.0).next().is_some()
+    /// Whether no job can have dropped a version that a reader at `seq` sees.
+    pub fn is_whole_at(&self, seq: SequenceNumber, durable: &State) -> bool {
+        seq >= self.dropped_at.max(durable.oldest_readable)
     }
 
-    /// The floor; `None`: no history.
-    #[must_use]
-    pub const fn history_floor(&self) -> Option<SequenceNumber> {
-        self.history
-    }
-
-    /// Every change with this sequence number or a later one is still there.
-    pub(super) fn oldest_change(&self) -> SequenceNumber {
-        let floor = self.history.unwrap_or_else(|| self.last_seq.next());
-        floor.max(self.oldest_readable_seq().next())
-    }
-
-    /// The horizon of the rows under the reserved prefix, which have no history.
-    pub(super) fn row_horizon(&self) -> SequenceNumber {
-        self.oldest_pin().unwrap_or(self.last_seq)
+    /// The oldest pinned sequence number that is still readable: versions from there on stay.
+    pub fn oldest_pin(&self, durable: &State) -> Option<SequenceNumber> {
+        self.pins.range(durable.oldest_readable..).next().map(|(seq, _)| *seq)
     }
 
     /// Nobody can ask for what is hidden at this sequence number: the smallest of `last`, the
     /// oldest pin, and the number before the floor.
-    pub(super) fn horizon(&self, last: SequenceNumber) -> SequenceNumber {
-        let before = |floor: SequenceNumber| {
-            if beachdb_base::planted!(HorizonIsFloor) { floor } else { floor.prev() }
-        };
-        let needed = self.oldest_pin().into_iter().chain(self.history.map(before));
-        needed.fold(last, SequenceNumber::min)
+    pub fn horizon(&self, last: SequenceNumber, durable: &State) -> SequenceNumber {
+        let pinned = self.oldest_pin(durable).unwrap_or(last).min(last);
+        let Some(floor) = self.floor else { return pinned };
+        pinned.min(if beachdb_base::planted!(HorizonIsFloor) { floor } else { floor.prev() })
+    }
+
+    pub fn report(&self, stats: &mut EngineStats) {
+        stats.snapshots = self.pins.values().map(|&n| n as u64).sum();
+        stats.oldest_snapshot = self.pins.keys().next().map(|seq| seq.0);
     }
 }

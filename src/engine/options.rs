@@ -1,6 +1,6 @@
 //! [`EngineOptions`]: the directory, the sizes, and the sstable format of an engine.
 
-use super::{CompactionOptions, Engine};
+use super::CompactionOptions;
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN_TABLES};
 use beachdb_env::File;
@@ -63,21 +63,6 @@ impl EngineOptions {
             compaction: CompactionOptions::default(),
         }
     }
-
-    fn build_options(&self) -> BuildOptions {
-        let filter: Arc<dyn FilterPolicy> = match self.bits_per_key {
-            0 => Arc::new(NoFilter),
-            bits => Arc::new(BloomPolicy::new(bits.min(MAX_BITS_PER_KEY))),
-        };
-        BuildOptions {
-            block_bytes: self
-                .block_bytes
-                .clamp(*BLOCK_BYTES_RANGE.start(), *BLOCK_BYTES_RANGE.end()),
-            filter,
-            compression: self.compression,
-            restart_interval: RESTART_INTERVAL,
-        }
-    }
 }
 
 /// How a job builds its sstables.
@@ -89,9 +74,19 @@ pub(crate) struct TableFormat {
 }
 
 impl TableFormat {
-    /// Dense sstables, whose sequence index begins at `indexed_from`.
-    pub fn dense(options: &EngineOptions, indexed_from: SequenceNumber) -> Self {
-        Self { options: options.build_options(), indexed_from: Some(indexed_from) }
+    pub fn new(options: &EngineOptions, indexed_from: Option<SequenceNumber>) -> Self {
+        let filter: Arc<dyn FilterPolicy> = match options.bits_per_key {
+            0 => Arc::new(NoFilter),
+            bits => Arc::new(BloomPolicy::new(bits.min(MAX_BITS_PER_KEY))),
+        };
+        let (least, most) = BLOCK_BYTES_RANGE.into_inner();
+        let options = BuildOptions {
+            block_bytes: options.block_bytes.clamp(least, most),
+            filter,
+            compression: options.compression,
+            restart_interval: RESTART_INTERVAL,
+        };
+        Self { options, indexed_from }
     }
 
     pub fn builder(&self, file: Arc<dyn File>) -> TableBuilder {
@@ -104,24 +99,5 @@ impl TableFormat {
 
     pub const fn block_bytes(&self) -> usize {
         self.options.block_bytes
-    }
-}
-
-impl Engine {
-    /// Chooses whether new sstables are dense (format version 3), which older releases cannot read.
-    /// This setting is not on the disk, and is off at first.
-    pub const fn write_dense_tables(&mut self, is_dense: bool) {
-        self.writes_dense = is_dense;
-    }
-
-    /// Changes the largest number of sstables that are open at the same time.
-    pub fn set_max_open_tables(&self, most: usize) {
-        self.sstables.set_max_open(most);
-    }
-
-    /// The format for a job with this horizon. No watch can ask for a change up to the horizon.
-    pub(super) fn table_format(&self, horizon: SequenceNumber) -> TableFormat {
-        let indexed_from = self.writes_dense.then(|| horizon.next());
-        TableFormat { options: self.options.build_options(), indexed_from }
     }
 }

@@ -10,7 +10,7 @@
 //! later change of a key is then in a memtable or is a live range delete, and a lookup checks both
 //! first.
 
-use super::Engine;
+use super::context::Context;
 use super::lookups::Lookups;
 use super::reads::{GetVersioned, find_in_sstables};
 use super::version::Version;
@@ -52,6 +52,18 @@ pub struct TableVersions {
 }
 
 impl ReadAhead {
+    /// The job that looks up those of `keys` that no memtable has; `None` if there are none.
+    pub(super) fn new(
+        cx: &Context,
+        lookups: &Arc<Lookups>,
+        mut keys: Vec<AheadKey>,
+    ) -> Option<Self> {
+        let seq = cx.memtables.last_seq();
+        keys.retain(|k| cx.memtables.newest_first().all(|m| m.newest(&k.key, seq).is_none()));
+        let sstables = Arc::clone(cx.versions.current());
+        (!keys.is_empty()).then(|| Self { sstables, seq, keys, lookups: Arc::clone(lookups) })
+    }
+
     /// Looks up all keys. The disk gets their reads at the same time. A key that cannot be read is
     /// left out, so that its later lookup reports the error.
     #[must_use]
@@ -85,6 +97,11 @@ impl ReadAhead {
 pub(super) struct KeptVersions(VecDeque<TableVersions>);
 
 impl KeptVersions {
+    pub fn keep(&mut self, found: TableVersions) {
+        self.0.truncate(KEPT_RESULTS - 1);
+        self.0.push_front(found);
+    }
+
     /// The newest version of `key` in `sstables` for a reader at `seq`. The outer `None`: no result
     /// has it.
     pub fn get(
@@ -100,29 +117,5 @@ impl KeptVersions {
             let at = versions.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?;
             Some(versions[at].1)
         })
-    }
-}
-
-impl Engine {
-    /// Whether there are any sstables.
-    #[must_use]
-    pub fn has_tables(&self) -> bool {
-        !self.version.is_empty()
-    }
-
-    /// The job that looks up those of `keys` that no memtable has; `None` if there are none.
-    #[must_use]
-    pub fn read_ahead(&self, mut keys: Vec<AheadKey>) -> Option<ReadAhead> {
-        let seq = self.last_seq;
-        keys.retain(|AheadKey { key, .. }| self.memtables().all(|m| m.newest(key, seq).is_none()));
-        let sstables = Arc::clone(&self.version);
-        let lookups = Arc::clone(&self.lookups);
-        (!keys.is_empty()).then_some(ReadAhead { sstables, seq, keys, lookups })
-    }
-
-    /// Keeps the result of such a job for the next lookups.
-    pub fn keep_read_ahead(&mut self, found: TableVersions) {
-        self.read_ahead.0.truncate(KEPT_RESULTS - 1);
-        self.read_ahead.0.push_front(found);
     }
 }

@@ -1,4 +1,4 @@
-//! Reading: gets, slices of scans, and the pins that keep a moment readable.
+//! Reading: gets, and slices of scans.
 //!
 //! ```text
 //!  get ─▶ active memtable ─▶ frozen ones, newest first ─▶ sstables around the key, newest first
@@ -8,18 +8,18 @@
 //! ```
 //!
 //! Invariants:
-//! - Nothing here blocks but [`GetJob::run`] and [`Engine::internal_rows`].
+//! - Nothing here blocks but [`GetJob::run`] and [`read_internal_rows`].
 //! - The first version at or before the reader's sequence number counts; a range delete that is
 //!   newer hides it.
-//! - What is pinned stays readable: flush and compaction keep every version that a reader at a pin
-//!   can see.
 
+use super::compaction::Garbage;
+use super::context::Context;
 use super::error::EngineError;
 use super::lookups::Lookups;
 use super::memtable::Memtable;
-use super::scan::{self, Scan, ScanOptions};
+use super::read_ahead::KeptVersions;
+use super::scan::{self, Scan, ScanJob, ScanOptions};
 use super::version::{LiveTable, Version};
-use super::{Engine, InternalRows};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::internal_key::{ValueKind, pack_trailer};
 use beachdb_base::lease::{LINKS_END, LINKS_START};
@@ -32,7 +32,7 @@ use std::sync::Arc;
 /// A value, with the version of its key.
 pub type VersionedValue = (KeyVersion, Bytes);
 
-/// What [`Engine::get_versioned`] found, or the work that finds it.
+/// What [`crate::Engine::get_versioned`] found, or the work that finds it.
 #[derive(Debug)]
 pub enum GetVersioned {
     /// The value, if the key has one.
@@ -131,67 +131,56 @@ impl GetJob {
     }
 }
 
-impl Engine {
-    /// The rows under the reserved prefix as they are now, by ascending key, without the
-    /// [attachments](LINKS_START) of leases. Blocks on the disk: for the time before the owner's
-    /// loop begins.
-    pub fn internal_rows(&self) -> Result<InternalRows, EngineError> {
-        self.each_internal_row().collect()
-    }
+/// The state that reads leave for later reads, for compactions, and for the statistics.
+#[derive(Default)]
+pub(super) struct Reads {
+    pub lookups: Arc<Lookups>,
+    pub read_ahead: KeptVersions,
+    pub garbage: Garbage,
+}
 
-    /// The same rows one by one. Only a few thousand of them are in memory at a time. An error is
-    /// the last item.
-    pub fn each_internal_row(&self) -> impl Iterator<Item = Result<(Vec<u8>, Bytes), EngineError>> {
-        let frozen = self.frozen.iter().map(|frozen| Arc::clone(&frozen.memtable)).collect();
-        read_internal_rows(&self.active, frozen, &self.version, self.last_seq)
-    }
-
-    /// Whether an sstable may hold rows under the reserved prefix, for all that is known without
-    /// reading it.
-    #[must_use]
-    pub fn may_have_internal_rows(&self) -> bool {
-        self.version.tables().any(|t| t.overlaps(RESERVED_KEY_PREFIX, Some(RESERVED_KEY_END)))
-    }
-
-    /// The newest version of `key` at `seq` (`None` = the last sequence number). Never blocks: what
-    /// memtables, the filters of open sstables, and the block cache cannot answer is a job.
-    pub fn get(&self, key: &[u8], seq: Option<SequenceNumber>) -> Result<Get, EngineError> {
-        Ok(self.find(key, seq, Wanted::Value, Bytes::copy_from_slice)?.into())
-    }
-
-    /// The same, with the version of the key. A value in a memtable is copied, but at most its
-    /// first `most` bytes. What an sstable has is returned whole, unless `most` is 0.
-    pub fn get_versioned(
+impl Reads {
+    /// The newest version of `key` at `seq`. `copy` makes the value of what is in a memtable.
+    #[inline]
+    pub fn find(
         &self,
+        cx: &Context,
         key: &[u8],
         seq: Option<SequenceNumber>,
-        most: usize,
+        wanted: Wanted,
+        copy: impl Fn(&[u8]) -> Bytes,
     ) -> Result<GetVersioned, EngineError> {
-        let wanted = if most == 0 { Wanted::Version } else { Wanted::Value };
-        self.find(key, seq, wanted, |value| Bytes::copy_from_slice(&value[..value.len().min(most)]))
+        let seq = check_seq(cx, seq)?;
+        let hidden_below = cx.range_deletes.all().covering(key, seq);
+        if let Some(found) = find_in_memtables(cx, key, hidden_below..=seq, copy) {
+            return Ok(GetVersioned::Ready(found));
+        }
+
+        if matches!(wanted, Wanted::Version)
+            && let Some(found) = self.read_ahead.get(cx.versions.current(), key, seq)
+        {
+            let found = found.filter(|version| version.modified >= hidden_below);
+            return Ok(GetVersioned::Ready(found.map(|version| (version, Bytes::new()))));
+        }
+        find_in_sstables(cx.versions.current(), &self.lookups, key, hidden_below..=seq, wanted)
     }
 
-    /// The newest version of `key` now, for callers that want the sequence number that wrote it. A
-    /// value in a memtable is left out.
-    pub fn get_seq(&self, key: &[u8]) -> Result<Get, EngineError> {
-        Ok(self.find(key, None, Wanted::Value, |_| Bytes::new())?.into())
-    }
-
-    /// The version of `key` at `seq`, which a later change has replaced. The cache hardly ever has
-    /// such a value, so the job also searches the filters and indexes.
-    pub fn get_superseded(
+    /// Like [`Reads::find`], but leaves all work on sstables to the job.
+    pub fn find_superseded(
         &self,
+        cx: &Context,
         key: &[u8],
         seq: SequenceNumber,
     ) -> Result<GetVersioned, EngineError> {
-        let seq = self.check_seq(Some(seq))?;
-        let hidden_below = self.range_deletes.covering(key, seq);
-        if let Some(found) = self.find_in_memtables(key, hidden_below..=seq, Bytes::copy_from_slice)
+        let seq = check_seq(cx, Some(seq))?;
+        let hidden_below = cx.range_deletes.all().covering(key, seq);
+        if let Some(found) = find_in_memtables(cx, key, hidden_below..=seq, Bytes::copy_from_slice)
         {
             return Ok(GetVersioned::Ready(found));
         }
+
         let sstables: Vec<_> =
-            candidates(&self.version, key, hidden_below..=seq).cloned().collect();
+            candidates(cx.versions.current(), key, hidden_below..=seq).cloned().collect();
         if sstables.is_empty() {
             return Ok(GetVersioned::Ready(None));
         }
@@ -206,123 +195,49 @@ impl Engine {
         }))
     }
 
-    /// The newest version of `key` in the memtables, if its sequence number is among `seqs`. The
-    /// outer `None`: the sstables decide.
-    #[inline]
-    fn find_in_memtables(
+    pub fn prepare_scan(
         &self,
-        key: &[u8],
-        seqs: RangeInclusive<SequenceNumber>,
-        copy: impl Fn(&[u8]) -> Bytes,
-    ) -> Option<Option<VersionedValue>> {
-        let entry = self.memtables().find_map(|memtable| memtable.newest(key, *seqs.end()))?;
-        let found = KeyVersion::decode(entry.trailer, entry.value);
-        let found = found.filter(|(version, _)| version.modified >= *seqs.start());
-        Some(found.map(|(version, value)| (version, copy(value))))
+        cx: &Context,
+        options: &ScanOptions,
+    ) -> Result<ScanJob, EngineError> {
+        let seq = check_seq(cx, options.seq)?;
+        let seq = if beachdb_base::planted!(ScanSeesNewer) { cx.memtables.last_seq() } else { seq };
+        let frozen = cx.memtables.frozen().iter().map(|frozen| &frozen.memtable);
+        let garbage = self.garbage.sink(cx);
+        let deletes = cx.range_deletes.all();
+        Ok(scan::prepare(frozen, cx.versions.current(), deletes, options, seq, garbage))
+    }
+}
+
+/// The newest version of `key` in the memtables, if its sequence number is among `seqs`. The
+/// outer `None`: the sstables decide.
+#[inline]
+fn find_in_memtables(
+    cx: &Context,
+    key: &[u8],
+    seqs: RangeInclusive<SequenceNumber>,
+    copy: impl Fn(&[u8]) -> Bytes,
+) -> Option<Option<VersionedValue>> {
+    let entry =
+        cx.memtables.newest_first().find_map(|memtable| memtable.newest(key, *seqs.end()))?;
+    let found = KeyVersion::decode(entry.trailer, entry.value);
+    let found = found.filter(|(version, _)| version.modified >= *seqs.start());
+    Some(found.map(|(version, value)| (version, copy(value))))
+}
+
+/// The sequence number of a read, if it is readable. `None` stands for the last one.
+fn check_seq(cx: &Context, seq: Option<SequenceNumber>) -> Result<SequenceNumber, EngineError> {
+    let last_seq = cx.memtables.last_seq();
+    let Some(seq) = seq else { return Ok(last_seq) };
+    if seq > last_seq {
+        return Err(EngineError::SnapshotInFuture { seq, last_seq });
     }
 
-    /// `copy` makes the value of what is in a memtable.
-    fn find(
-        &self,
-        key: &[u8],
-        seq: Option<SequenceNumber>,
-        wanted: Wanted,
-        copy: impl Fn(&[u8]) -> Bytes,
-    ) -> Result<GetVersioned, EngineError> {
-        let seq = self.check_seq(seq)?;
-        let hidden_below = self.range_deletes.covering(key, seq);
-        if let Some(found) = self.find_in_memtables(key, hidden_below..=seq, copy) {
-            return Ok(GetVersioned::Ready(found));
-        }
-        if matches!(wanted, Wanted::Version)
-            && let Some(found) = self.read_ahead.get(&self.version, key, seq)
-        {
-            let found = found.filter(|version| version.modified >= hidden_below);
-            return Ok(GetVersioned::Ready(found.map(|version| (version, Bytes::new()))));
-        }
-        find_in_sstables(&self.version, &self.lookups, key, hidden_below..=seq, wanted)
+    let oldest_readable = cx.versions.durable().oldest_readable;
+    if seq < oldest_readable {
+        return Err(EngineError::SnapshotTooOld { seq, oldest_readable });
     }
-
-    /// The memtables that have entries, the newest first.
-    pub(super) fn memtables(&self) -> impl Iterator<Item = &Memtable> {
-        let frozen = self.frozen.iter().rev().map(|frozen| &*frozen.memtable);
-        std::iter::once(&self.active).chain(frozen).filter(|memtable| !memtable.is_empty())
-    }
-
-    /// One slice of a scan. Never blocks: what memtables and, if the options say so, the block
-    /// cache do not have of it is a job.
-    pub fn scan(&self, options: &ScanOptions) -> Result<Scan, EngineError> {
-        self.prepare_scan(options)?.scan(&self.active)
-    }
-
-    /// Like [`Engine::scan`], but it only counts the keys. A slice may exceed the options' limits.
-    pub fn count(&self, options: &ScanOptions) -> Result<scan::Count, EngineError> {
-        self.prepare_scan(options)?.count(&self.active)
-    }
-
-    fn prepare_scan(&self, options: &ScanOptions) -> Result<scan::ScanJob, EngineError> {
-        let seq = self.check_seq(options.seq)?;
-        let seq = if beachdb_base::planted!(ScanSeesNewer) { self.last_seq } else { seq };
-        let frozen = self.frozen.iter().map(|frozen| &frozen.memtable);
-        let garbage = self.garbage_sink();
-        Ok(scan::prepare(frozen, &self.version, &self.range_deletes, options, seq, garbage))
-    }
-
-    fn check_seq(&self, seq: Option<SequenceNumber>) -> Result<SequenceNumber, EngineError> {
-        let Some(seq) = seq else { return Ok(self.last_seq) };
-        if seq > self.last_seq {
-            return Err(EngineError::SnapshotInFuture { seq, last_seq: self.last_seq });
-        }
-        let oldest_readable = self.oldest_readable_seq();
-        if seq < oldest_readable {
-            return Err(EngineError::SnapshotTooOld { seq, oldest_readable });
-        }
-        Ok(seq)
-    }
-
-    /// Pins the present state: what a read at the returned sequence number sees stays readable
-    /// until [`Engine::release_snapshot`]. Pins are counted, and forgotten at a restart.
-    pub fn snapshot(&mut self) -> SequenceNumber {
-        let seq =
-            if beachdb_base::planted!(TornScan) { self.last_seq.prev() } else { self.last_seq };
-        *self.snapshots.entry(seq).or_insert(0) += 1;
-        seq
-    }
-
-    /// Pins the state at `seq`, as [`Engine::snapshot`] pins the present one. Returns `false` if a
-    /// part of it may be gone: only a sequence number that was assigned recently can still be
-    /// pinned.
-    pub fn snapshot_at(&mut self, seq: SequenceNumber) -> bool {
-        let is_whole =
-            seq >= self.dropped_at.max(self.oldest_readable_seq()) && seq <= self.last_seq;
-        if is_whole {
-            *self.snapshots.entry(seq).or_insert(0) += 1;
-        }
-        is_whole
-    }
-
-    /// Pins `seq`, which is pinned already, once more.
-    pub fn pin(&mut self, seq: SequenceNumber) {
-        debug_assert!(self.snapshots.contains_key(&seq), "{seq} is not pinned");
-        *self.snapshots.entry(seq).or_insert(0) += 1;
-    }
-
-    /// Gives back one pin of `seq`.
-    pub fn release_snapshot(&mut self, seq: SequenceNumber) {
-        match self.snapshots.get_mut(&seq) {
-            Some(1) => {
-                let horizon = self.compaction_horizon();
-                self.snapshots.remove(&seq);
-                // The look goes through all sstables, and each scan ends here.
-                if self.compaction_horizon() != horizon {
-                    self.look_for_compactions();
-                    self.forget_range_deletes();
-                }
-            }
-            Some(count) => *count -= 1,
-            None => debug_assert!(false, "snapshot {seq} is released but was not pinned"),
-        }
-    }
+    Ok(seq)
 }
 
 /// The newest version of `key` in the sstables, if its sequence number is among `seqs`. Never

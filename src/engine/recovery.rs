@@ -16,149 +16,80 @@
 //!
 //! Time and memory grow with the number of sstables, not with the data.
 
-use super::compaction::{Compaction, Leveled};
+use super::EngineOptions;
+use super::context::Context;
 use super::edit::State;
 use super::error::EngineError;
 use super::manifest::{self, Manifest, TMP_SUFFIX, parse_table_file_name, remove_or_warn};
-use super::memtable::Memtable;
-use super::range_delete::RangeDeletes;
-use super::read_ahead::KeptVersions;
+use super::table_dir::TableDir;
+use super::unused_files::UnusedFiles;
 use super::version::Version;
-use super::{Engine, EngineOptions, FirstFailure, Flush, snapshot, stats};
+use super::versions::Versions;
 use beachdb_env::{DirEntry, Disk, Env};
-use beachdb_sstable::{BlockCache, TableCache};
 use beachdb_wal::LogKind;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-impl Engine {
-    /// Opens the engine in `options.dir`, creating it when there is none. Blocks. The owner holds
-    /// the directory's lock.
-    ///
-    /// # Errors
-    /// [`EngineError::MissingTable`], [`EngineError::WrongTable`], [`EngineError::CurrentMissing`],
-    /// [`EngineError::Corrupt`], [`EngineError::Unsupported`], or an I/O error: nothing was
-    /// changed, or only what the next open repeats.
-    pub fn open(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
-        env.disk.create_dir_all(&options.dir)?;
-        // Steps 1 to 3.
-        let DirContents { files, current, mut state, may_return, sstables, version } =
-            DirContents::read(env, &options)?;
-        // Never reuse a number, not even one of a file that no edit names.
-        let highest = files.iter().filter_map(|f| file_number(&f.name)).max().unwrap_or(0);
-        state.next_file = state.next_file.max(highest + 1).max(1);
-        // Step 4.
-        let mut manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
-        let mut rotate = |state: &mut State| {
-            let number = state.next_file;
-            state.next_file += 1;
-            manifest.rotate(number, state).map(|()| number)
-        };
-        let mut rotated = rotate(&mut state);
-        // Unreferenced files may be what fills the disk. Remove those that no power loss can make
-        // necessary again, and retry.
-        if let (Err(e), Some(current)) = (&rotated, current)
+/// Runs all steps. On a full disk, the result has no manifest, and is read-only.
+pub(super) fn open(env: &Env, options: EngineOptions) -> Result<Context, EngineError> {
+    env.disk.create_dir_all(&options.dir)?;
+
+    // Steps 1 to 3.
+    let DirContents { files, current, mut state, may_return, dir, version } =
+        DirContents::read(env, &options)?;
+    // Never reuse a number, not even one of a file that no edit names.
+    let highest = files.iter().filter_map(|f| file_number(&f.name)).max().unwrap_or(0);
+    state.next_file = state.next_file.max(highest + 1).max(1);
+
+    // Step 4.
+    let mut manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
+    let mut rotate = |state: &mut State| {
+        let number = state.next_file;
+        state.next_file += 1;
+        manifest.rotate(number, state).map(|()| number)
+    };
+    let mut rotated = rotate(&mut state);
+    // Unreferenced files may be what fills the disk. Remove those that no power loss can make
+    // necessary again, and retry.
+    if let (Err(e), Some(current)) = (&rotated, current)
             && e.is_disk_full()
             // If a second manifest exists, a power loss could leave either of them.
             && files.iter().filter(|f| is_manifest(&f.name)).count() == 1
-        {
-            remove_orphans(env, &options, &files, &state, (current, &may_return));
-            rotated = rotate(&mut state);
+    {
+        remove_orphans(env, &options, &files, &state, (current, &may_return));
+        rotated = rotate(&mut state);
+    }
+
+    let mut read_only = None;
+    let mut left = Vec::new();
+    match rotated {
+        Ok(number) => {
+            // Step 5.
+            remove_orphans(env, &options, &files, &state, (number, &BTreeSet::new()));
+            manifest.preallocate()?;
         }
-        let mut read_only = None;
-        let mut flush = Flush::Idle;
-        let mut left = Vec::new();
-        match rotated {
-            Ok(number) => {
-                // Step 5.
-                remove_orphans(env, &options, &files, &state, (number, &BTreeSet::new()));
-                manifest.preallocate()?;
-            }
-            Err(e) if e.is_disk_full() && current.is_some() => {
-                // `Engine::tick` retries step 4 before any flush, and step 5 follows it. Until
-                // then, the owner may not release its log (`Engine::releasable`).
-                log::warn!("open: starting read-only error={:?}", e.to_string());
-                read_only = Some(format!("the disk is full: {e}"));
-                flush = Flush::Waiting { until: env.clock.now(), then: None };
-                // No manifest has this number yet.
-                left = orphans(&options, &files, &state, (state.next_file, &BTreeSet::new()));
-            }
-            Err(e) => return Err(e),
+        Err(e) if e.is_disk_full() && current.is_some() => {
+            // `Engine::tick` retries step 4 before any flush, and step 5 follows it. Until
+            // then, the owner may not release its log (`Engine::releasable`).
+            log::warn!("open: starting read-only error={:?}", e.to_string());
+            read_only = Some(format!("the disk is full: {e}"));
+            // No manifest has this number yet.
+            left = orphans(&options, &files, &state, (state.next_file, &BTreeSet::new()));
         }
-        let has_manifest = read_only.is_none();
-        let engine = Self::of(env, options, state, (sstables, version), manifest);
-        Ok(Self { has_manifest, orphans: left, flush, read_only, ..engine })
+        Err(e) => return Err(e),
     }
 
-    /// Opens the engine in `options.dir` for reading only. It never changes the directory, even if
-    /// entries are applied. Blocks.
-    ///
-    /// # Errors
-    /// Those of [`Engine::open`] about what is in the directory.
-    pub fn open_to_look(env: &Env, options: EngineOptions) -> Result<Self, EngineError> {
-        let DirContents { state, sstables, version, .. } = DirContents::read(env, &options)?;
-        let manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
-        let read_only = Some("the database was opened read-only".to_owned());
-        let engine = Self::of(env, options, state, (sstables, version), manifest);
-        Ok(Self { flush: Flush::Failed, read_only, ..engine })
-    }
+    let cx = Context::new(env, options, dir, Versions::new(state, version, manifest));
+    Ok(Context { unused: UnusedFiles::new(left), read_only, ..cx })
+}
 
-    /// Opens every sstable once, and checks that it matches the manifest and that its index,
-    /// filter, and properties are valid. Data blocks are not read. Blocks on the disk. For callers
-    /// that must not continue with a damaged sstable.
-    ///
-    /// # Errors
-    /// What is wrong with the first sstable with which something is.
-    pub fn check_tables(&self) -> Result<(), EngineError> {
-        self.version.tables().try_for_each(|sstable| sstable.open().map(drop))
-    }
-
-    fn of(
-        env: &Env,
-        options: EngineOptions,
-        state: State,
-        (sstables, version): (Arc<TableCache>, Version),
-        manifest: Manifest,
-    ) -> Self {
-        let range_deletes = RangeDeletes::new(state.all_range_deletes());
-        let mut engine = Self {
-            env: env.clone(),
-            active: Memtable::new(),
-            frozen: VecDeque::new(),
-            version: Arc::default(),
-            sstables,
-            applied: state.applied,
-            last_seq: state.last_seq,
-            next_file: state.next_file,
-            durable: Arc::new(state),
-            snapshots: BTreeMap::new(),
-            dropped_at: beachdb_base::SequenceNumber::ZERO,
-            history: None,
-            released_after: None,
-            writes_dense: false,
-            numbers_rows: true,
-            range_deletes_kept_above: None,
-            manifest: Some(manifest),
-            has_manifest: false,
-            orphans: Vec::new(),
-            flush: Flush::Idle,
-            compaction: Compaction::new(Box::new(Leveled)),
-            incoming: None,
-            holds: snapshot::SnapshotRetention::default(),
-            read_only: None,
-            counters: stats::Counters::default(),
-            lookups: Arc::default(),
-            read_ahead: KeptVersions::default(),
-            range_deletes: Arc::new(range_deletes),
-            last_frozen: stats::FrozenSize::default(),
-            first_failure: FirstFailure::default(),
-            options,
-        };
-        engine.put_version(version);
-        engine.forgive_debt();
-        engine
-    }
+/// Runs steps 1 to 3, which change nothing.
+pub(super) fn open_read_only(env: &Env, options: EngineOptions) -> Result<Context, EngineError> {
+    let DirContents { state, dir, version, .. } = DirContents::read(env, &options)?;
+    let manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
+    let cx = Context::new(env, options, dir, Versions::new(state, version, manifest));
+    Ok(Context { read_only: Some("the database was opened read-only".to_owned()), ..cx })
 }
 
 /// The result of steps 1 to 3, which change nothing.
@@ -168,7 +99,7 @@ struct DirContents {
     state: State,
     /// See [`manifest::Replay`].
     may_return: BTreeSet<u64>,
-    sstables: Arc<TableCache>,
+    dir: TableDir,
     version: Version,
 }
 
@@ -182,10 +113,9 @@ impl DirContents {
             Some(number) => read_manifest(disk, dir, number)?,
             None => (new_state(options, &files)?, BTreeSet::new()),
         };
-        let cache = BlockCache::new(options.cache_bytes);
-        let sstables = TableCache::new(Arc::clone(&env.disk), cache, options.max_open_tables);
-        let version = Version::of_state(&sstables, dir, &state, &files)?;
-        Ok(Self { files, current, state, may_return, sstables, version })
+        let dir = TableDir::new(Arc::clone(&env.disk), options);
+        let version = Version::of_state(&dir.cache, &dir.path, &state, &files)?;
+        Ok(Self { files, current, state, may_return, dir, version })
     }
 }
 

@@ -10,11 +10,12 @@
 //! An sstable that compaction has replaced in the meantime is skipped, because compaction has
 //! checked all of its blocks and has read its outputs back.
 
+use super::context::Context;
 use super::edit::TableMeta;
 use super::error::EngineError;
 use super::manifest::{self, table_file_name};
+use super::recovery;
 use super::version::{Difference, Hold, check_properties};
-use super::{Engine, recovery};
 use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::Table;
 use beachdb_sstable::format::FILE_HEADER_BYTES;
@@ -97,20 +98,15 @@ enum Log {
     Checking(Box<LogCheck>),
 }
 
-impl Engine {
-    /// The work that checks the manifest, the sstables, and `log`, of this kind in this directory.
-    #[must_use]
-    pub fn scrub(&self, log: Option<(LogKind, PathBuf)>) -> Scrub {
-        let wanted = self
-            .version
-            .tables()
-            .map(|t| PendingSstable { meta: t.meta.clone(), hold: Some(t.hold()) });
-        let disk = Arc::clone(&self.env.disk);
-        Scrub::new(disk, self.options.dir.clone(), wanted, log)
-    }
-}
-
 impl Scrub {
+    /// The verification of a running engine.
+    pub(super) fn of_engine(cx: &Context, log: Option<(LogKind, PathBuf)>) -> Self {
+        let sstables = cx.versions.current().tables();
+        let wanted =
+            sstables.map(|t| PendingSstable { meta: t.meta.clone(), hold: Some(t.hold()) });
+        Self::new(Arc::clone(&cx.dir.disk), cx.dir.path.clone(), wanted, log)
+    }
+
     /// The verification of a directory that is not in use.
     ///
     /// # Errors
@@ -309,12 +305,7 @@ fn open_sstable(disk: &dyn Disk, path: PathBuf, meta: &TableMeta) -> Result<Tabl
     }
     let file = disk.open(&path, OpenMode::Read)?;
     let bytes = file.len()?;
-    let wrong = |Difference { what, expected, found }| EngineError::WrongTable {
-        path: path.clone(),
-        what,
-        expected,
-        found,
-    };
+    let wrong = |difference: Difference| difference.in_file(&path);
     Difference::unless_equal("its length", meta.bytes, bytes).map_err(wrong)?;
     let sstable = Table::open(file, meta.number)?;
     check_properties(meta, &sstable).map_err(wrong)?;

@@ -1,13 +1,12 @@
 //! The statistics of the engine.
 
-use super::compaction::{Reason, RunningCompaction, StallReason};
+use super::LookupStats;
+use super::compaction::{Reason, RunningCompaction, Shape, StallReason};
+use super::context::Context;
 use super::edit::{MAX_LEVELS, TableMeta};
-use super::memtable::Memtable;
-use super::{Engine, Flush, LookupStats};
 use beachdb_sstable::{CacheStats, TableCacheStats};
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
 /// Flushes and compactions that are remembered.
 const HISTORY: usize = 32;
@@ -15,50 +14,25 @@ const HISTORY: usize = 32;
 /// Counted since the start.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
-    pub flushes: u64,
-    pub flushed_bytes: u64,
-    pub flush_ns: u64,
-    pub versions_dropped: u64,
-    pub freezes: u64,
-    /// Freezes of memtables without entries counted too.
-    pub generations: u64,
-    pub installs: u64,
-    pub installs_failed: u64,
+    flushes: u64,
+    flushed_bytes: u64,
+    flush_ns: u64,
     /// The time that the flush took which is installed next.
-    pub last_flush_ns: u64,
-    pub levels: [LevelCounters; MAX_LEVELS as usize],
-    pub compactions: u64,
-    pub moves: u64,
-    pub drops: u64,
-    pub tombstones_dropped: u64,
-    pub history: VecDeque<Work>,
-    /// Key and value bytes of the operations applied, those of the replay too: their sstables are
-    /// written once more.
-    pub user_bytes: u64,
-    pub stalls: Stalls,
-    pub flushed: FlushedMemtables,
-}
-
-/// Flushed memtables with their bytes. Readers may still hold them.
-#[derive(Debug, Default)]
-pub(super) struct FlushedMemtables(Vec<(Weak<Memtable>, u64)>);
-
-impl FlushedMemtables {
-    pub fn add(&mut self, memtable: &Arc<Memtable>) {
-        self.0.retain(|(memtable, _)| memtable.strong_count() > 0);
-        self.0.push((Arc::downgrade(memtable), memtable.memory_bytes() as u64));
-    }
-
-    /// How many are held, and their bytes.
-    fn held(&self) -> (u64, u64) {
-        let held = self.0.iter().filter(|(memtable, _)| memtable.strong_count() > 0);
-        held.fold((0, 0), |(count, sum), (_, bytes)| (count + 1, sum + bytes))
-    }
+    last_flush_ns: u64,
+    /// The bytes that were read, written, and moved for each level.
+    levels: [LevelStats; MAX_LEVELS as usize],
+    compactions: u64,
+    moves: u64,
+    drops: u64,
+    pub versions_dropped: u64,
+    tombstones_dropped: u64,
+    history: VecDeque<Work>,
+    stalls: Stalls,
 }
 
 /// Nanoseconds that writers were held up, by [`StallReason`]. Writers add to it, when they go on.
 #[derive(Debug, Default)]
-pub(super) struct Stalls([AtomicU64; 5]);
+struct Stalls([AtomicU64; 5]);
 
 impl Stalls {
     fn stats(&self) -> StallStats {
@@ -86,14 +60,6 @@ pub struct StallStats {
     pub space_ms: u64,
     /// Flush and compaction of other replicas, without which there is no majority.
     pub followers_ms: u64,
-}
-
-/// What compactions into one level did.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LevelCounters {
-    pub read_bytes: u64,
-    pub written_bytes: u64,
-    pub moved_bytes: u64,
 }
 
 /// A flush or a compaction that was installed.
@@ -129,6 +95,20 @@ pub struct Work {
 }
 
 impl Counters {
+    pub fn last_compaction(&self) -> (u64, Option<&Work>) {
+        (self.compactions, self.history.back().filter(|work| work.reason.is_some()))
+    }
+
+    pub fn note_stall(&self, reason: StallReason, ns: u64) {
+        self.stalls.0[reason as usize].fetch_add(ns, Ordering::Relaxed);
+    }
+
+    /// The job of a flush has ended after `ns` nanoseconds.
+    pub const fn note_build(&mut self, ns: u64) {
+        self.flush_ns += ns;
+        self.last_flush_ns = ns;
+    }
+
     /// A compaction was installed.
     pub fn note(&mut self, work: Work) {
         let level = &mut self.levels[usize::from(work.output)];
@@ -149,6 +129,8 @@ impl Counters {
 
     /// The sstable of a flush was installed.
     pub fn note_flush(&mut self, sstable: &TableMeta) {
+        self.flushes += 1;
+        self.flushed_bytes += sstable.bytes;
         self.levels[0].written_bytes += sstable.bytes;
         self.remember(Work {
             reason: None,
@@ -332,143 +314,67 @@ pub struct FrozenSize {
     pub bytes: u64,
 }
 
-impl Engine {
-    /// How many memtables with entries were frozen since the start, and the size of the last one:
-    /// so that the owner can tell that one was, without a list here that grows when nobody asks.
-    #[must_use]
-    pub const fn freezes(&self) -> (u64, FrozenSize) {
-        (self.counters.freezes, self.last_frozen)
-    }
-
-    /// How many compactions were installed since the start, and the last one, if nothing else was
-    /// installed since.
-    #[must_use]
-    pub fn last_compaction(&self) -> (u64, Option<&Work>) {
-        let last = self.counters.history.back().filter(|work| work.reason.is_some());
-        (self.counters.compactions, last)
-    }
-
-    /// Records that writes were delayed for `ns` nanoseconds. The owner delays them, and calls
-    /// this.
-    pub fn note_stall(&self, reason: StallReason, ns: u64) {
-        self.counters.stalls.0[reason as usize].fetch_add(ns, Ordering::Relaxed);
-    }
-
-    /// All memory of the memtables, frozen ones included.
-    #[must_use]
-    pub fn memtable_bytes(&self) -> u64 {
-        self.active.memory_bytes() as u64 + self.frozen_bytes()
-    }
-
-    fn frozen_bytes(&self) -> u64 {
-        self.frozen.iter().map(|f| f.memtable.memory_bytes() as u64).sum()
-    }
-
-    /// The numbers of the live sstables: each has a file.
-    #[must_use]
-    pub fn table_numbers(&self) -> Vec<u64> {
-        self.version.tables().map(|sstable| sstable.meta.number).collect()
-    }
-
-    /// The numbers now.
-    #[must_use]
-    pub fn stats(&self) -> EngineStats {
-        let holds = self.holds.stats();
-        let (held_memtables, held_memtable_bytes) = self.counters.flushed.held();
-        let levels: Vec<_> = (0..MAX_LEVELS).map(|level| self.level_stats(level)).collect();
-        let lookups = self.lookups.stats();
-        let user_bytes = self.counters.user_bytes;
-        let written: u64 = levels.iter().map(|level| level.written_bytes).sum();
-        let on_disk = self.version.bytes() + holds.obsolete_bytes;
-        let mut below_0 = levels[1..].iter().filter(|level| level.tables > 0);
-        let sorted_runs = levels[0].tables + below_0.clone().count() as u64;
-        let space_amp = below_0.next_back().map(|deepest| on_disk as f64 / deepest.bytes as f64);
-        let avoided = self.compaction.avoided.iter();
-        EngineStats {
-            applied_index: self.applied.0.0,
-            applied_term: self.applied.1.0,
-            flushed_index: self.durable.applied.0.0,
-            last_seq: self.last_seq.0,
-            oldest_readable_seq: self.durable.oldest_readable.0,
-            memtable_entries: self.active.len() as u64,
-            memtable_bytes: self.active.memory_bytes() as u64,
-            frozen_memtables: self.frozen.len() as u64,
-            frozen_bytes: self.frozen_bytes(),
-            held_memtables,
-            held_memtable_bytes,
-            tables: self.version.len() as u64,
-            table_bytes: self.version.bytes(),
+impl EngineStats {
+    /// The numbers of the shared parts. The background work adds its own.
+    pub(super) fn of(cx: &Context, shape: &Shape, lookups: LookupStats) -> Self {
+        let Context { counters, versions, .. } = cx;
+        let levels: Vec<_> = (0..MAX_LEVELS).map(|level| level_stats(cx, shape, level)).collect();
+        let mut stats = Self {
+            flushed_index: versions.durable().applied.0.0,
+            oldest_readable_seq: versions.durable().oldest_readable.0,
+            tables: versions.current().len() as u64,
+            table_bytes: versions.current().bytes(),
             table_entries: levels.iter().map(|level| level.entries).sum(),
             table_tombstones: levels.iter().map(|level| level.tombstones).sum(),
-            cache: self.sstables.blocks().stats(),
-            open_tables: self.sstables.stats(),
-            range_deletes: self.range_deletes.len() as u64,
-            flushed_range_deletes: self.durable.all_range_deletes().count() as u64,
-            snapshots: self.snapshots.values().map(|&n| n as u64).sum(),
-            oldest_snapshot: self.snapshots.keys().next().map(|s| s.0),
-            flushes: self.counters.flushes,
-            flushed_bytes: self.counters.flushed_bytes,
-            flush_ms: self.counters.flush_ns / 1_000_000,
-            versions_dropped: self.counters.versions_dropped,
-            flush_state: match self.flush {
-                Flush::Idle => "idle",
-                Flush::Building { .. } => "building",
-                Flush::Built { .. } => "waiting for the manifest",
-                Flush::Installing { .. } => "installing",
-                Flush::Waiting { .. } => "waiting for space",
-                Flush::Failed => "failed",
-            },
-            file_snapshots: holds.pins,
-            oldest_file_snapshot: holds.oldest,
-            file_snapshot_bytes: holds.bytes,
-            obsolete_tables: holds.obsolete,
-            obsolete_bytes: holds.obsolete_bytes,
-            installs: self.counters.installs,
-            installs_failed: self.counters.installs_failed,
-            install_state: self.incoming.as_ref().map_or("idle", super::snapshot::Incoming::name),
+            cache: cx.dir.cache.blocks().stats(),
+            open_tables: cx.dir.cache.stats(),
+            range_deletes: cx.range_deletes.all().len() as u64,
+            flushed_range_deletes: versions.durable().all_range_deletes().count() as u64,
+            flushes: counters.flushes,
+            flushed_bytes: counters.flushed_bytes,
+            flush_ms: counters.flush_ns / 1_000_000,
+            versions_dropped: counters.versions_dropped,
             levels,
-            compaction_state: self.compaction_state(),
-            compaction: self.compaction.running(),
-            compaction_asked_for: self.is_compacting_range(),
-            compactions: self.counters.compactions,
-            tables_moved: self.counters.moves,
-            tables_dropped: self.counters.drops,
-            compaction_debt_bytes: self.compaction.shape.debt,
-            tombstones_dropped: self.counters.tombstones_dropped,
-            unreadable_tables: avoided.map(|(number, a)| (*number, a.why.clone())).collect(),
-            write_pressure: self.pressure().value(),
-            stalls: self.counters.stalls.stats(),
+            compactions: counters.compactions,
+            tables_moved: counters.moves,
+            tables_dropped: counters.drops,
+            tombstones_dropped: counters.tombstones_dropped,
+            stalls: counters.stalls.stats(),
             lookups,
-            user_bytes,
-            write_amp: (user_bytes > 0).then(|| written as f64 / user_bytes as f64),
             read_amp: (lookups.found + lookups.missing > 0).then(|| lookups.tables_read()),
-            sorted_runs,
-            space_amp,
-            history: self.counters.history.iter().copied().collect(),
-            read_only: self.read_only.clone(),
-        }
-    }
+            history: counters.history.iter().copied().collect(),
+            read_only: cx.read_only.clone(),
+            ..Self::default()
+        };
+        cx.memtables.report(&mut stats);
+        cx.history.report(&mut stats);
+        cx.unused.report(&mut stats);
 
-    fn level_stats(&self, level: u8) -> LevelStats {
-        let at = usize::from(level);
-        let shape = &self.compaction.shape.levels[at];
-        let counters = &self.counters.levels[at];
-        // Once over the sstables: there may be thousands.
-        let sstables = self.version.level(level).iter().map(|sstable| &sstable.meta);
-        let (entries, tombstones) = sstables.fold((0, 0), |(entries, tombstones), sstable| {
-            (entries + sstable.entries, tombstones + sstable.deletes)
-        });
-        LevelStats {
-            level,
-            tables: shape.tables as u64,
-            bytes: shape.bytes,
-            entries,
-            tombstones,
-            target_bytes: shape.target,
-            score: shape.score,
-            read_bytes: counters.read_bytes,
-            written_bytes: counters.written_bytes,
-            moved_bytes: counters.moved_bytes,
-        }
+        // The amplifications follow from the numbers above.
+        let written: u64 = stats.levels.iter().map(|level| level.written_bytes).sum();
+        stats.write_amp = (stats.user_bytes > 0).then(|| written as f64 / stats.user_bytes as f64);
+        let on_disk = stats.table_bytes + stats.obsolete_bytes;
+        let mut below_0 = stats.levels[1..].iter().filter(|level| level.tables > 0);
+        stats.sorted_runs = stats.levels[0].tables + below_0.clone().count() as u64;
+        stats.space_amp = below_0.next_back().map(|deepest| on_disk as f64 / deepest.bytes as f64);
+        stats
     }
+}
+
+fn level_stats(cx: &Context, shape: &Shape, level: u8) -> LevelStats {
+    let shape = &shape.levels[usize::from(level)];
+    let mut stats = LevelStats {
+        level,
+        tables: shape.tables as u64,
+        bytes: shape.bytes,
+        target_bytes: shape.target,
+        score: shape.score,
+        ..cx.counters.levels[usize::from(level)]
+    };
+
+    for sstable in cx.versions.current().level(level).iter() {
+        stats.entries += sstable.meta.entries;
+        stats.tombstones += sstable.meta.deletes;
+    }
+    stats
 }

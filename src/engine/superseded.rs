@@ -12,7 +12,7 @@
 //! no stored state, so it survives restarts. A change counts after its flush; a range delete counts
 //! immediately.
 
-use super::Engine;
+use super::context::Context;
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
 use super::level_iter::LevelIter;
@@ -38,20 +38,15 @@ pub struct HistorySample {
     budget_bytes: u64,
 }
 
-impl Engine {
-    /// The job that finds the floor for a history of `budget_bytes`; `None` if all sstables
-    /// together are smaller.
-    #[must_use]
-    pub fn sample_history(&self, budget_bytes: u64) -> Option<HistorySample> {
-        (self.version.bytes() > budget_bytes).then(|| HistorySample {
-            version: Arc::clone(&self.version),
-            deletes: Arc::clone(&self.range_deletes),
+impl HistorySample {
+    pub(super) fn new(cx: &Context, budget_bytes: u64) -> Option<Self> {
+        (cx.versions.current().bytes() > budget_bytes).then(|| Self {
+            version: Arc::clone(cx.versions.current()),
+            deletes: Arc::clone(cx.range_deletes.all()),
             budget_bytes,
         })
     }
-}
 
-impl HistorySample {
     /// The lowest floor at which the history fits the budget; 0 if all of it fits. Blocks on the
     /// disk.
     ///

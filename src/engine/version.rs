@@ -72,12 +72,7 @@ impl LiveTable {
     /// again.
     pub fn open(&self) -> Result<Arc<Table>, EngineError> {
         self.sstable.open(|sstable| {
-            let wrong = |Difference { what, expected, found }| EngineError::WrongTable {
-                path: self.sstable.path().to_path_buf(),
-                what,
-                expected,
-                found,
-            };
+            let wrong = |difference: Difference| difference.in_file(self.sstable.path());
             Difference::unless_equal("its length", self.meta.bytes, sstable.bytes())
                 .map_err(wrong)?;
             check_properties(&self.meta, sstable).map_err(wrong)
@@ -170,6 +165,11 @@ pub(super) struct Difference {
 }
 
 impl Difference {
+    pub fn in_file(self, path: &Path) -> EngineError {
+        let Self { what, expected, found } = self;
+        EngineError::WrongTable { path: path.to_path_buf(), what, expected, found }
+    }
+
     pub fn unless_equal<T: PartialEq + ToString>(
         what: &'static str,
         expected: T,
@@ -237,10 +237,7 @@ impl Version {
             let Some(file) = found.ok().map(|at| &files[at]).filter(|file| !file.is_dir) else {
                 return Err(EngineError::MissingTable { path: path() });
             };
-            let wrong = |Difference { what, expected, found }| {
-                let path = path();
-                EngineError::WrongTable { path, what, expected, found }
-            };
+            let wrong = |difference: Difference| difference.in_file(&path());
             Difference::unless_equal("its length", meta.bytes, file.len).map_err(wrong)?;
         }
         let live = |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(sstables, dir, meta));

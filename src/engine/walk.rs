@@ -9,6 +9,7 @@
 //! installed meanwhile; the files that it reads stay until it is dropped or renews its sources.
 
 use super::Engine;
+use super::context::Context;
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
 use super::level_iter::LevelIter;
@@ -72,23 +73,46 @@ enum Next {
     Replace(RunIter, Vec<u8>),
 }
 
-impl Engine {
-    /// Changes with each freeze of the active memtable.
-    const fn generation(&self) -> u64 {
-        self.counters.generations
-    }
+/// All sources, with an empty run.
+fn visible_for(
+    cx: &Context,
+    start: &[u8],
+    end: Option<&[u8]>,
+    seq: SequenceNumber,
+) -> Visible<'static> {
+    let mut sources = vec![Source::Run(RunIter::new(Arc::default()))];
+    let is_wanted = |m: &&Arc<Memtable>| !m.is_empty() && end.is_none_or(|end| start < end);
+    let frozen = cx.memtables.frozen().iter().rev().map(|f| &f.memtable).filter(is_wanted);
+    sources.extend(frozen.map(|m| Source::Frozen(MemIter::new(Arc::clone(m)))));
 
-    /// A walk of the keys from `start` up to and without `end` as a reader at `seq` sees them,
-    /// which is pinned. Aim it first.
-    pub fn walk(&self, start: &[u8], end: Option<&[u8]>, seq: SequenceNumber) -> Walk {
+    let wanted = cx.versions.current().level(0).iter();
+    let wanted = wanted.filter(|t| t.meta.smallest_seq <= seq.0 && t.overlaps(start, end));
+    sources.extend(wanted.map(|t| {
+        // Opened when it is sought, outside of the engine.
+        let sstables = std::iter::once(Arc::clone(t)).collect();
+        Source::Level(LevelIter::new(sstables, 0..1, Fetch::Scan))
+    }));
+
+    for level in 1..MAX_LEVELS {
+        let range = cx.versions.current().overlapping(level, start, end);
+        if !range.is_empty() {
+            let sstables = Arc::clone(cx.versions.current().level(level));
+            sources.push(Source::Level(LevelIter::new(sstables, range, Fetch::Scan)));
+        }
+    }
+    Visible::new(Merge::new(sources), Arc::clone(cx.range_deletes.all()), seq)
+}
+
+impl Walk {
+    pub(super) fn new(cx: &Context, start: &[u8], end: Option<&[u8]>, seq: SequenceNumber) -> Self {
         // No key is empty: the same range, and a legal seek.
         let start = if start.is_empty() { &[0] } else { start };
-        Walk {
+        Self {
             seq,
             start: start.to_vec(),
             end: end.map(<[u8]>::to_vec),
-            visible: self.visible_for(start, end, seq),
-            generation: self.generation(),
+            visible: visible_for(cx, start, end, seq),
+            generation: cx.memtables.generation(),
             run_bound: None,
             run_entries: FIRST_RUN,
             back: false,
@@ -98,36 +122,6 @@ impl Engine {
         }
     }
 
-    /// All sources, with an empty run.
-    fn visible_for(
-        &self,
-        start: &[u8],
-        end: Option<&[u8]>,
-        seq: SequenceNumber,
-    ) -> Visible<'static> {
-        let mut sources = vec![Source::Run(RunIter::new(Arc::default()))];
-        let is_wanted = |m: &&Arc<Memtable>| !m.is_empty() && end.is_none_or(|end| start < end);
-        let frozen = self.frozen.iter().rev().map(|frozen| &frozen.memtable).filter(is_wanted);
-        sources.extend(frozen.map(|m| Source::Frozen(MemIter::new(Arc::clone(m)))));
-        let wanted = self.version.level(0).iter();
-        let wanted = wanted.filter(|t| t.meta.smallest_seq <= seq.0 && t.overlaps(start, end));
-        sources.extend(wanted.map(|t| {
-            // Opened when it is sought, outside of the engine.
-            let sstables = std::iter::once(Arc::clone(t)).collect();
-            Source::Level(LevelIter::new(sstables, 0..1, Fetch::Scan))
-        }));
-        for level in 1..MAX_LEVELS {
-            let range = self.version.overlapping(level, start, end);
-            if !range.is_empty() {
-                let sstables = Arc::clone(self.version.level(level));
-                sources.push(Source::Level(LevelIter::new(sstables, range, Fetch::Scan)));
-            }
-        }
-        Visible::new(Merge::new(sources), Arc::clone(&self.range_deletes), seq)
-    }
-}
-
-impl Walk {
     /// Prepares to go to the first entry at or after `key` that is in the bounds; [`Walk::go`]
     /// does. No I/O.
     pub fn aim(&mut self, engine: &Engine, key: &[u8]) {
@@ -157,10 +151,10 @@ impl Walk {
 
     /// Reads from new sources if the active memtable was replaced.
     fn take_sources(&mut self, engine: &Engine) -> bool {
-        let renewed = self.generation != engine.generation();
+        let renewed = self.generation != engine.cx.memtables.generation();
         if renewed {
-            self.generation = engine.generation();
-            self.visible = engine.visible_for(&self.start, self.end.as_deref(), self.seq);
+            self.generation = engine.cx.memtables.generation();
+            self.visible = visible_for(&engine.cx, &self.start, self.end.as_deref(), self.seq);
         }
         renewed
     }
@@ -179,7 +173,7 @@ impl Walk {
             Some(key) if !self.back => (key, self.end.as_deref()),
             end => (self.start.as_slice(), end),
         };
-        let (run, bound) = Run::copy(&engine.active, start, end, self.seq, limits);
+        let (run, bound) = Run::copy(engine.cx.memtables.active(), start, end, self.seq, limits);
         self.run_bound = bound;
         self.steps = self.steps.saturating_sub(run.newer());
         RunIter::new(Arc::new(run))

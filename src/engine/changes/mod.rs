@@ -1,4 +1,4 @@
-//! [`Engine::changes`]: every change of a range since a sequence number, for watches and change
+//! [`read`]: every change of a range since a sequence number, for watches and change
 //! feeds.
 //!
 //! ```text
@@ -32,11 +32,10 @@
 mod blocks;
 mod smallest;
 
-use super::Engine;
+use super::context::Context;
 use super::error::EngineError;
 use super::memtable::Memtable;
 use super::version::LiveTable;
-use beachdb_base::SequenceNumber;
 #[cfg(doc)]
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::change::{Changes, ChangesOf};
@@ -107,53 +106,50 @@ impl ChangesJob {
     }
 }
 
-impl Engine {
-    /// The changes of a range. Never blocks: what sstables and frozen memtables may have of them is
-    /// a job.
-    ///
-    /// # Errors
-    /// [`EngineError::SnapshotTooOld`]: the history does not reach back to the first sequence
-    /// number ([`Engine::keep_history`]).
-    pub fn changes(&self, of: &ChangesOf<'_>) -> Result<ChangesRead, EngineError> {
-        let oldest = self.oldest_change();
-        if of.from < oldest {
-            return Err(EngineError::SnapshotTooOld { seq: of.from, oldest_readable: oldest });
-        }
-        let through = of.through.min(self.last_seq);
-        let mut found = Smallest::new(of, through);
-        if through < of.from {
-            return Ok(ChangesRead::Ready(found.finish()));
-        }
-        let has_some = |first: u64, last: u64| first <= through.0 && last >= of.from.0;
-        let sstables = self.version.tables().filter(|sstable| {
-            has_some(sstable.meta.smallest_seq, sstable.meta.largest_seq)
-                && sstable.overlaps(of.start, of.end)
-        });
-        let mut sstables: Vec<_> = sstables.cloned().collect();
-        let frozen = self.frozen.iter();
-        let frozen = frozen.filter(|f| !f.memtable.is_empty() && f.last_seq >= of.from);
-        let frozen: Vec<_> = frozen.map(|f| Arc::clone(&f.memtable)).collect();
-        let needs_job = !sstables.is_empty() || !frozen.is_empty();
-        if needs_job {
-            found.end_before(self.first_active_seq());
-        } else {
-            found.add_memtable(&self.active, SCAN_SLICE_STEPS);
-        }
-        let mut last = (0, 0);
-        for delete in self.range_deletes.between(of.from, through) {
-            let before = if last.0 == delete.seq { last.1 } else { 0 };
-            last = (delete.seq, before + RANGE_POSITION_STEP);
-            found.add_range_delete(delete, last.1);
-        }
-        if !needs_job {
-            return Ok(ChangesRead::Ready(found.finish()));
-        }
-        sstables.sort_by_key(|sstable| sstable.meta.smallest_seq);
-        Ok(ChangesRead::NeedsDisk(ChangesJob { found, sstables, frozen }))
+/// The changes of a range, or the job that finds them. Never blocks.
+pub(super) fn read(cx: &Context, of: &ChangesOf<'_>) -> Result<ChangesRead, EngineError> {
+    let durable = cx.versions.durable();
+    let floor = cx.history.floor().unwrap_or_else(|| cx.memtables.last_seq().next());
+    let oldest = floor.max(durable.oldest_readable.next());
+    if of.from < oldest {
+        return Err(EngineError::SnapshotTooOld { seq: of.from, oldest_readable: oldest });
     }
 
-    /// What is older is in sstables or in frozen memtables.
-    fn first_active_seq(&self) -> SequenceNumber {
-        self.frozen.back().map_or(self.durable.last_seq, |frozen| frozen.last_seq).next()
+    let through = of.through.min(cx.memtables.last_seq());
+    let mut found = Smallest::new(of, through);
+    if through < of.from {
+        return Ok(ChangesRead::Ready(found.finish()));
     }
+
+    let has_some = |first: u64, last: u64| first <= through.0 && last >= of.from.0;
+    let sstables = cx.versions.current().tables().filter(|sstable| {
+        has_some(sstable.meta.smallest_seq, sstable.meta.largest_seq)
+            && sstable.overlaps(of.start, of.end)
+    });
+    let mut sstables: Vec<_> = sstables.cloned().collect();
+    let frozen = cx.memtables.frozen().iter();
+    let frozen = frozen.filter(|f| !f.memtable.is_empty() && f.last_seq >= of.from);
+    let frozen: Vec<_> = frozen.map(|f| Arc::clone(&f.memtable)).collect();
+
+    let needs_job = !sstables.is_empty() || !frozen.is_empty();
+    if needs_job {
+        // The answer ends where the active memtable begins.
+        let last = cx.memtables.frozen().back().map_or(durable.last_seq, |f| f.last_seq);
+        found.end_before(last.next());
+    } else {
+        found.add_memtable(cx.memtables.active(), SCAN_SLICE_STEPS);
+    }
+
+    let mut last = (0, 0);
+    for delete in cx.range_deletes.all().between(of.from, through) {
+        let before = if last.0 == delete.seq { last.1 } else { 0 };
+        last = (delete.seq, before + RANGE_POSITION_STEP);
+        found.add_range_delete(delete, last.1);
+    }
+
+    if !needs_job {
+        return Ok(ChangesRead::Ready(found.finish()));
+    }
+    sstables.sort_by_key(|sstable| sstable.meta.smallest_seq);
+    Ok(ChangesRead::NeedsDisk(ChangesJob { found, sstables, frozen }))
 }

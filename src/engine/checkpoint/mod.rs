@@ -35,11 +35,12 @@ mod pinned;
 pub use description::{DESCRIPTION_NAME, Description, Origin};
 pub use pinned::PinnedTables;
 
+use super::context::Context;
 use super::edit::{State, TableMeta};
 use super::error::EngineError;
 use super::manifest::{Manifest, TMP_SUFFIX, remove_or_warn, table_file_name, tmp};
+use super::recovery;
 use super::version::Version;
-use super::{Engine, recovery};
 use beachdb_env::{Disk, File, IoError, IoResult, LockGuard, OpenMode};
 use beachdb_wal::LogKind;
 use std::io;
@@ -227,29 +228,26 @@ pub struct CheckpointWork {
     _pin: Arc<Version>,
 }
 
-impl Engine {
-    /// Prepares a checkpoint of all flushed data in `dir`.
-    #[must_use]
-    pub fn checkpoint(&self, dir: PathBuf, origin: Option<Origin>) -> CheckpointWork {
-        let mut state = State::clone(&self.durable);
+impl CheckpointWork {
+    pub(crate) fn new(cx: &Context, dir: &Path, origin: Option<Origin>) -> Self {
+        let mut state = State::clone(cx.versions.durable());
         beachdb_base::planted!(CheckpointMissesFlush).then(|| state.tables.pop_last());
         let sstables = state.tables.values().cloned().collect();
+
         // Without a slash at the end, because the temporary directory is called DIR.tmp.
         let dir: PathBuf = dir.components().collect();
         let to = tmp(&dir).join(ENGINE_DIR);
-        let disk = Arc::clone(&self.env.disk);
-        CheckpointWork {
+        let disk = Arc::clone(&cx.dir.disk);
+        Self {
             description: Description::of(&state, origin),
-            files: Transfer::new(disk, self.options.dir.clone(), to, sstables),
+            files: Transfer::new(disk, cx.options.dir.clone(), to, sstables),
             state,
             dir,
             lock: None,
-            _pin: Arc::clone(&self.version),
+            _pin: Arc::clone(cx.versions.current()),
         }
     }
-}
 
-impl CheckpointWork {
     /// The bytes of the finished sstables, and of all sstables.
     #[must_use]
     pub const fn progress(&self) -> (u64, u64) {

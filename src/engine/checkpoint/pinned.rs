@@ -2,9 +2,10 @@
 //! split starts its child from it.
 
 use super::{Transfer, write_manifest};
+use crate::EngineError;
+use crate::context::Context;
 use crate::edit::State;
 use crate::version::Version;
-use crate::{Engine, EngineError};
 use beachdb_env::Disk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,20 +18,16 @@ pub struct PinnedTables {
     _pin: Arc<Version>,
 }
 
-impl Engine {
-    /// Pins the sstables of the last flush.
-    #[must_use]
-    pub fn pin_tables(&self) -> PinnedTables {
-        PinnedTables {
-            disk: Arc::clone(&self.env.disk),
-            from: self.options.dir.clone(),
-            state: State::clone(&self.durable),
-            _pin: Arc::clone(&self.version),
+impl PinnedTables {
+    pub(crate) fn new(cx: &Context) -> Self {
+        Self {
+            disk: Arc::clone(&cx.dir.disk),
+            from: cx.options.dir.clone(),
+            state: State::clone(cx.versions.durable()),
+            _pin: Arc::clone(cx.versions.current()),
         }
     }
-}
 
-impl PinnedTables {
     /// The bytes of the sstables before `key`, and of all sstables. An sstable with keys on both
     /// sides counts half.
     #[must_use]

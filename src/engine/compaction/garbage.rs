@@ -12,7 +12,7 @@
 //! readers have lost before, even if they cannot remove the tombstones.
 
 use super::Shape;
-use crate::Engine;
+use crate::context::Context;
 use crate::edit::MAX_LEVELS;
 use crate::memtable::MemIter;
 use beachdb_base::SequenceNumber;
@@ -37,6 +37,37 @@ struct Credit {
 }
 
 impl Credit {
+    /// The horizon has risen from `before`. If it has passed all tombstones of the active memtable,
+    /// they count as read once. The first reader of a quiet queue then need not pay for them.
+    fn released(cx: &Context, before: SequenceNumber) -> Option<Self> {
+        let active = cx.memtables.active();
+        if active.last_delete() <= before || active.last_delete() > cx.horizon() {
+            return None;
+        }
+
+        let mut keys = MemIter::new(active);
+        keys.seek_to_first();
+        let start = keys.entry().map(|entry| entry.key.to_vec()).unwrap_or_default();
+        keys.seek_to_last();
+        let end = keys.entry().map(|entry| [entry.key, b"\0"].concat());
+        Some(Self { start, end, tombstones: active.deletes() as u64, is_new: true })
+    }
+
+    /// Whether the credit covers the sstables that a compaction of its range would rewrite.
+    fn pays(&self, cx: &Context, Shape { levels, base, .. }: &Shape) -> bool {
+        if self.tombstones < MIN_CREDIT {
+            return false;
+        }
+
+        // The memtable is flushed, and level 0 is merged with the whole base level.
+        let whole = levels[0].bytes + levels[usize::from(*base)].bytes;
+        let deeper =
+            (base + 1..MAX_LEVELS).flat_map(|level| cx.versions.current().level(level).iter());
+        let inside = deeper.filter(|sstable| sstable.overlaps(&self.start, self.end.as_deref()));
+        let cost = whole + inside.map(|sstable| sstable.meta.bytes).sum::<u64>();
+        self.tombstones.saturating_mul(BYTES_PER_TOMBSTONE) >= cost
+    }
+
     /// Whether the ranges overlap or touch.
     fn meets(&self, other: &Self) -> bool {
         let reaches = |a: &Self, b: &Self| a.end.as_ref().is_none_or(|end| *end >= b.start);
@@ -55,9 +86,35 @@ impl Credit {
 
 /// The ranges in which scans have met garbage. Scans on any thread add to it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Garbage(Arc<Mutex<Vec<Credit>>>);
+pub(crate) struct Garbage(Arc<Mutex<Vec<Credit>>>);
 
 impl Garbage {
+    /// Where a scan that begins now reports; `None` if compactions are not automatic.
+    pub fn sink(&self, cx: &Context) -> Option<GarbageSink> {
+        let is_automatic = cx.options.compaction.automatic;
+        is_automatic.then(|| GarbageSink { garbage: self.clone(), horizon: cx.horizon() })
+    }
+
+    /// Uses up a credit that has grown enough, and returns its range. `released` is the earlier
+    /// horizon, if the history floor has just changed.
+    pub fn take_due(
+        &self,
+        cx: &Context,
+        shape: &Shape,
+        released: Option<SequenceNumber>,
+    ) -> Option<(Vec<u8>, Option<Vec<u8>>)> {
+        let is_due =
+            |credit: &mut Credit| std::mem::take(&mut credit.is_new) && credit.pays(cx, shape);
+        let Credit { start, end, tombstones, .. } =
+            match released.and_then(|before| Credit::released(cx, before)) {
+                Some(credit) if credit.pays(cx, shape) => credit,
+                _ => self.lock().extract_if(.., is_due).next()?,
+            };
+
+        log::info!("compaction: deleted keys slow down reads of a range tombstones={tombstones}");
+        Some((start, end))
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<Credit>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -89,72 +146,5 @@ impl GarbageSink {
         credits.sort_by_key(|credit| std::cmp::Reverse(credit.tombstones));
         credits.truncate(MAX_RANGES - 1);
         credits.push(met.into_iter().fold(new, Credit::join));
-    }
-}
-
-impl Engine {
-    /// Where a scan that begins now reports; `None` if compactions are not automatic.
-    pub(crate) fn garbage_sink(&self) -> Option<GarbageSink> {
-        self.options.compaction.automatic.then(|| GarbageSink {
-            garbage: self.compaction.garbage.clone(),
-            horizon: self.horizon(self.last_seq),
-        })
-    }
-
-    /// Compacts a range whose credit has grown enough.
-    pub(super) fn collect_garbage(&mut self) {
-        if let Some(before) = self.released_after.take() {
-            self.collect_released(before);
-        }
-        if !self.may_collect() {
-            return;
-        }
-        let mut credits = self.compaction.garbage.lock();
-        let is_due = |credit: &mut Credit| std::mem::take(&mut credit.is_new) && self.pays(credit);
-        let due = credits.extract_if(.., is_due).next();
-        drop(credits);
-        due.into_iter().for_each(|credit| self.collect(&credit));
-    }
-
-    /// The horizon has risen from `before`. If it has passed all tombstones of the active memtable,
-    /// they count as read once. The first reader of a quiet queue then need not pay for them.
-    fn collect_released(&mut self, before: SequenceNumber) {
-        let last = self.active.last_delete();
-        if !self.may_collect() || last <= before || last > self.horizon(self.last_seq) {
-            return;
-        }
-        let mut keys = MemIter::new(&self.active);
-        keys.seek_to_first();
-        let start = keys.entry().map(|entry| entry.key.to_vec()).unwrap_or_default();
-        keys.seek_to_last();
-        let end = keys.entry().map(|entry| [entry.key, b"\0"].concat());
-        let credit = Credit { start, end, tombstones: self.active.deletes() as u64, is_new: true };
-        if self.pays(&credit) {
-            self.collect(&credit);
-        }
-    }
-
-    const fn may_collect(&self) -> bool {
-        self.options.compaction.automatic
-            && !self.compaction.is_manual()
-            && !self.compaction.is_short
-            && self.incoming.is_none()
-    }
-
-    fn pays(&self, Credit { start, end, tombstones, .. }: &Credit) -> bool {
-        let cost = || {
-            // The memtable is flushed, and level 0 is merged with the whole base level.
-            let Shape { levels, base, .. } = &self.compaction.shape;
-            let whole = levels[0].bytes + levels[usize::from(*base)].bytes;
-            let deeper = (base + 1..MAX_LEVELS).flat_map(|level| self.version.level(level).iter());
-            let inside = deeper.filter(|sstable| sstable.overlaps(start, end.as_deref()));
-            whole + inside.map(|sstable| sstable.meta.bytes).sum::<u64>()
-        };
-        *tombstones >= MIN_CREDIT && tombstones.saturating_mul(BYTES_PER_TOMBSTONE) >= cost()
-    }
-
-    fn collect(&mut self, Credit { start, end, tombstones, .. }: &Credit) {
-        log::info!("compaction: deleted keys slow down reads of a range tombstones={tombstones}");
-        self.compact(start, end.as_deref());
     }
 }

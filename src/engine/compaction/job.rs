@@ -18,19 +18,19 @@ use super::super::error::EngineError;
 use super::super::flush::meta_of;
 use super::super::gc::{Keep, Verdict};
 use super::super::level_iter::LevelIter;
-use super::super::manifest::{remove_or_warn, table_file_name};
+use super::super::manifest::remove_or_warn;
 use super::super::merge::{Merge, Source};
 use super::super::options::TableFormat;
 use super::super::range_delete::RangeDeletes;
+use super::super::table_dir::TableDir;
 use super::super::version::{LiveTable, Tables, Version};
 use super::policy::Pick;
 use super::reclaim::Survey;
 use super::warming::HotKeys;
 use beachdb_base::{SequenceNumber, internal_key};
-use beachdb_env::{Disk, OpenMode};
-use beachdb_sstable::{Fetch, TableBuilder, TableCache, TableError};
+use beachdb_env::OpenMode;
+use beachdb_sstable::{Fetch, TableBuilder, TableError};
 use std::ops::Range;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -55,9 +55,7 @@ pub(crate) struct Progress {
 
 /// The input of a compaction.
 pub(crate) struct CompactJob {
-    pub disk: Arc<dyn Disk>,
-    pub sstables: Arc<TableCache>,
-    pub dir: PathBuf,
+    pub dir: TableDir,
     pub build: TableFormat,
     pub pick: Pick,
     /// What the sstables were when it was picked: what is below, and what is beside.
@@ -122,7 +120,7 @@ impl CompactJob {
             measure_at: MEASURE_BYTES_MIN,
             last_key: Vec::new(),
             grandparents: Grandparents::new(&self),
-            hot: HotKeys::new(self.sstables.blocks().capacity(), self.build.block_bytes()),
+            hot: HotKeys::new(self.dir.cache.blocks().capacity(), self.build.block_bytes()),
         };
         // 2. Merge. Each output is synced when it ends.
         let merged = merge(&self, |at| outputs.add(at));
@@ -153,7 +151,7 @@ impl CompactJob {
             .inputs()
             .filter(|_| beachdb_base::planted!(InputsRemovedEarly) && result.is_ok());
         for number in written.filter(|_| !keep).chain(inputs.map(|input| input.meta.number)) {
-            remove_or_warn(&*self.disk, &self.dir.join(table_file_name(number)));
+            remove_or_warn(&*self.dir.disk, &self.dir.file(number));
         }
         result
     }
@@ -174,7 +172,7 @@ impl CompactJob {
     /// Fails unless `bytes` and the spare room are free. If that is unknown, the writes will tell.
     fn check_room(&self, bytes: u64) -> Result<(), Fault> {
         let needed = bytes + self.spare_bytes;
-        match self.disk.free_bytes(&self.dir) {
+        match self.dir.disk.free_bytes(&self.dir.path) {
             Ok(free) if free < needed => Err(Fault::NoRoom { needed, free }),
             _ => Ok(()),
         }
@@ -402,8 +400,8 @@ impl Outputs<'_> {
         if self.open.is_none() {
             let number = self.next;
             self.next += 1;
-            let path = self.job.dir.join(table_file_name(number));
-            let file = self.job.disk.open(&path, OpenMode::CreateNew)?;
+            let path = self.job.dir.file(number);
+            let file = self.job.dir.disk.open(&path, OpenMode::CreateNew)?;
             self.open = Some((number, self.job.build.builder(file)));
             self.grandparents.overlap = 0;
         }
@@ -443,18 +441,18 @@ impl Outputs<'_> {
     /// Ends the last one, makes the names durable, opens all, and caches their hot blocks.
     fn finish(mut self) -> Result<Vec<Arc<LiveTable>>, EngineError> {
         self.end()?;
-        let CompactJob { disk, sstables, dir, .. } = self.job;
+        let dir = &self.job.dir;
         if !self.done.is_empty() && !beachdb_base::planted!(TableDirNotSynced) {
-            disk.sync_dir(dir)?;
+            dir.disk.sync_dir(&dir.path)?;
         }
         let open = |meta| {
-            let sstable = LiveTable::new(sstables, dir, meta);
+            let sstable = dir.sstable(meta);
             // What cannot be read back is not installed.
             sstable.open()?;
-            Ok(Arc::new(sstable))
+            Ok(sstable)
         };
         let outputs = self.done.iter().map(open).collect::<Result<Vec<_>, EngineError>>()?;
-        self.hot.warm(sstables.blocks(), self.job.pick.inputs(), &outputs);
+        self.hot.warm(dir.cache.blocks(), self.job.pick.inputs(), &outputs);
         Ok(outputs)
     }
 }

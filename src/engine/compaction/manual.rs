@@ -7,11 +7,10 @@
 //! - There is one at a time; a request that meets another one is joined to it.
 //! - What is due by itself has every other turn, so that writers go on.
 
-use super::policy::{BOTTOM, Pick};
-use super::{Reason, Stage};
-use crate::Engine;
+use super::policy::{BOTTOM, Pick, Reason, View};
 use crate::version::LiveTable;
-use beachdb_base::{LogIndex, SequenceNumber};
+use crate::versions::Versions;
+use beachdb_base::LogIndex;
 use std::sync::Arc;
 
 /// A requested compaction of a range.
@@ -28,6 +27,25 @@ pub(super) struct Manual {
 }
 
 impl Manual {
+    /// A request for the entries up to `after`. It includes the range of an `earlier` request.
+    pub fn new(start: &[u8], end: Option<&[u8]>, after: LogIndex, earlier: Option<Self>) -> Self {
+        let mut start = start.to_vec();
+        let mut end = end.map(<[u8]>::to_vec);
+        if let Some(other) = earlier {
+            start = start.min(other.start);
+            end = end.zip(other.end).map(|(a, b)| a.max(b));
+        }
+        Self { cursor: start.clone(), start, end, after, first_number: None, level: 0 }
+    }
+
+    /// The first file number that is younger than the request; `None` until its data is flushed.
+    pub fn begin(&mut self, versions: &mut Versions) -> Option<u64> {
+        if versions.durable().applied.0 < self.after {
+            return None;
+        }
+        Some(*self.first_number.get_or_insert_with(|| versions.discard_spare_numbers()))
+    }
+
     /// Resumes at `first`, because the pick that begins there was not done. Level 0 has no
     /// position to resume at. A compaction that was requested meanwhile is kept.
     pub fn return_to(&mut self, first: &[u8]) {
@@ -35,90 +53,46 @@ impl Manual {
             self.cursor = first.max(&self.start).to_vec();
         }
     }
-}
-
-impl Engine {
-    /// Requests the compaction of all applied data in `start..end` (`None` = to the last key) down
-    /// to the bottom level, which is rewritten. The compaction starts after the owner has flushed
-    /// that data. [`Engine::is_compacting_range`] returns whether it is still running. A request
-    /// during another one is merged with it: both ranges are compacted from the start.
-    pub fn compact(&mut self, start: &[u8], end: Option<&[u8]>) {
-        self.freeze();
-        let mut start = start.to_vec();
-        let mut end = end.map(<[u8]>::to_vec);
-        if let Some(other) = self.compaction.manual.take() {
-            start = start.min(other.start);
-            end = end.zip(other.end).map(|(a, b)| a.max(b));
-        }
-        self.compaction.manual = Some(Manual {
-            cursor: start.clone(),
-            start,
-            end,
-            after: self.applied.0,
-            first_number: None,
-            level: 0,
-        });
-        // The caller may have just made room, or raised the history floor.
-        if matches!(self.compaction.stage, Stage::Waiting { then: None, .. }) {
-            self.retry_compaction();
-        }
-        self.compaction.settled = false;
-    }
-
-    /// Whether a compaction that was asked for is not done.
-    #[must_use]
-    pub const fn is_compacting_range(&self) -> bool {
-        self.compaction.is_manual()
-    }
 
     /// The next step of the manual compaction. Level by level, the data of the range moves down. In
     /// the last level that contains data, the sstables that were there before are rewritten.
-    pub(super) fn pick_manual(&mut self, horizon: SequenceNumber) -> Option<Pick> {
-        let mut manual = self.compaction.manual.take()?;
-        if self.durable.applied.0 < manual.after {
-            self.compaction.manual = Some(manual);
-            return None;
-        }
-        if manual.first_number.is_none() {
-            // So that all sstables from here on have numbers above those that are there.
-            self.compaction.spare_numbers = 0..0;
-        }
-        let first_number = *manual.first_number.get_or_insert(self.next_file);
-        let view = self.view(horizon);
+    pub fn next_pick(&mut self, view: &View<'_>, first_number: u64) -> Option<Pick> {
         let bottom = (1..=BOTTOM).rev().find(|&l| !view.version.level(l).is_empty());
         loop {
-            let level = manual.level;
+            let level = self.level;
             if level == 0 {
                 let old = |t: &Arc<LiveTable>| {
                     t.meta.number < first_number
-                        && t.meta.overlaps(&manual.start, manual.end.as_deref())
+                        && t.meta.overlaps(&self.start, self.end.as_deref())
                 };
                 // It takes the oldest sstables first, be they in the range or not.
                 if view.version.level(0).iter().any(old)
                     && let Some(pick) = view.level_0(Reason::Manual, true)
                 {
-                    self.compaction.manual = Some(manual);
                     return Some(pick);
                 }
-                manual.level = 1;
+                self.level = 1;
                 continue;
             }
+
             if bottom.is_none_or(|bottom| level > bottom) {
                 log::info!("compaction: the requested range is compacted");
                 return None;
             }
-            let range = view.version.overlapping(level, &manual.cursor, manual.end.as_deref());
+            let range = view.version.overlapping(level, &self.cursor, self.end.as_deref());
             let Some(at) = range.clone().next() else {
-                manual.level += 1;
-                manual.cursor.clone_from(&manual.start);
+                self.level += 1;
+                self.cursor.clone_from(&self.start);
                 continue;
             };
+
             let meta = &view.version.level(level)[at].meta;
-            manual.cursor.clone_from(&meta.largest_key);
-            manual.cursor.push(0);
+            self.cursor.clone_from(&meta.largest_key);
+            self.cursor.push(0);
             if view.avoided.contains_key(&meta.number) {
                 continue;
             }
+
             let pick = if Some(level) == bottom {
                 (meta.number < first_number).then(|| view.rewrite(level, at, Reason::Manual))
             } else {
@@ -126,10 +100,9 @@ impl Engine {
             };
             if let Some(pick) = pick {
                 if let Some(last) = pick.upper.last() {
-                    manual.cursor.clone_from(&last.meta.largest_key);
-                    manual.cursor.push(0);
+                    self.cursor.clone_from(&last.meta.largest_key);
+                    self.cursor.push(0);
                 }
-                self.compaction.manual = Some(manual);
                 return Some(pick);
             }
         }

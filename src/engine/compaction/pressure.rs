@@ -70,7 +70,7 @@ impl Pressure {
     }
 
     /// The same, of the sstables in level 0 and the debt that count.
-    pub(super) fn of_backlog(
+    pub(crate) fn of_backlog(
         memtables: f64,
         backlog: Option<(usize, u64)>,
         options: &CompactionOptions,

@@ -685,7 +685,7 @@ impl Lead<'_> {
             log.known.clear();
         }
         let log_is_large = log.unflushed_bytes
-            > LOG_MEMTABLES.saturating_mul(engine.options.memtable_bytes as u64);
+            > LOG_MEMTABLES.saturating_mul(engine.cx.memtables.max_bytes as u64);
         if engine.needs_flush() || (log_is_large && !engine.is_flushed()) {
             engine.start_flush();
         }

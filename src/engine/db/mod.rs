@@ -94,6 +94,7 @@ use super::{
     StallReason, WriteRoom,
 };
 use beachdb_base::batch::{BatchRef, WriteBatch, prefix_end};
+use beachdb_base::conditions::first_failed;
 use beachdb_base::limits::{
     DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN_TABLES, MAX_SEGMENT_BYTES,
     SEGMENTS_AT_OPEN,
@@ -289,7 +290,8 @@ impl Db {
         };
         let (writer, recovery, failure) = replay(&env, log_options, &mut engine)?;
         log::debug!("db: opened dir={path:?} log={:?}", recovery.to_string());
-        let is_large = engine.active.memory_bytes() >= options.memtable_bytes / FLUSHED_AT_OPEN;
+        let is_large =
+            engine.cx.memtables.active().memory_bytes() >= options.memtable_bytes / FLUSHED_AT_OPEN;
         if is_large || writer.segments() > SEGMENTS_AT_OPEN {
             engine.freeze();
         }
@@ -498,7 +500,7 @@ impl Db {
     pub fn verify(&self, rate: Option<u64>) -> ScrubReport {
         let mut scrub = {
             let engine = self.inner.engine();
-            engine.scrub(Some((LogKind::Wal, engine.options.dir.with_file_name("wal"))))
+            engine.scrub(Some((LogKind::Wal, engine.cx.options.dir.with_file_name("wal"))))
         };
         while let Some(rest_ns) = scrub.step_at(rate) {
             os::pause(Duration::from_nanos(rest_ns));
@@ -628,7 +630,8 @@ fn replay_one(engine: &mut Engine, record: &wal::Record<'_>) -> Result<(), DbErr
     let batch = BatchRef::parse(record.payload).map_err(|e| bad(format!("batch {index}: {e}")))?;
     // The result is the same as at the write, because the state is the one at the same position of
     // the log.
-    let failed = engine.judge_blocking(&batch)?;
+    let failed =
+        first_failed(&batch, |key| engine.get_seq(key)?.run().map(|found| Some(found?.0)))?;
     engine.apply(index, Term::ZERO, Some(batch).filter(|_| failed.is_none()), &[]);
     Ok(())
 }

@@ -1,23 +1,22 @@
-//! The two jobs of a flush, as pure functions: the sstable is built, and the edit that installs it
-//! made durable.
+//! The job of a flush, as a pure function: it writes a memtable to an sstable.
 //!
 //! Versions of a key that no reader can want any more are left out ([`Keep`]). Tombstones stay: a
 //! flush does not know what older sstables hold.
 
-use crate::FirstFailure;
 use crate::edit::TableMeta;
 use crate::error::EngineError;
 use crate::gc::{Keep, Verdict};
-use crate::manifest::{Change, Manifest, remove_or_warn, table_file_name};
+use crate::manifest::remove_or_warn;
 use crate::memtable::{MemIter, Memtable};
 use crate::options::TableFormat;
 use crate::range_delete::RangeDeletes;
+use crate::table_dir::TableDir;
 use crate::version::LiveTable;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::ValueKind;
-use beachdb_env::{Disk, OpenMode};
-use beachdb_sstable::{TableBuilder, TableCache, TableSummary};
-use std::path::{Path, PathBuf};
+use beachdb_env::OpenMode;
+use beachdb_sstable::{TableBuilder, TableSummary};
+use std::path::Path;
 use std::sync::Arc;
 
 /// Share of versions, one of so many, that stay for pinned snapshots only, from which on an sstable
@@ -29,9 +28,7 @@ const PREFETCHED: usize = 8;
 
 /// The input of an sstable build.
 pub(crate) struct BuildJob {
-    pub disk: Arc<dyn Disk>,
-    pub sstables: Arc<TableCache>,
-    pub dir: PathBuf,
+    pub dir: TableDir,
     pub number: u64,
     pub memtable: Arc<Memtable>,
     /// Those live when the flush began, all of the memtable's among them.
@@ -42,6 +39,7 @@ pub(crate) struct BuildJob {
 }
 
 /// An sstable that is on the disk and in no manifest yet.
+#[derive(Default)]
 pub(crate) struct Built {
     /// `None`: everything was left out.
     pub sstable: Option<Arc<LiveTable>>,
@@ -52,33 +50,33 @@ pub(crate) struct Built {
 impl BuildJob {
     /// Builds, syncs, and opens the sstable. Leaves no file behind when it may be built again.
     pub fn run(self) -> Result<Built, EngineError> {
-        let path = self.dir.join(table_file_name(self.number));
+        let path = self.dir.file(self.number);
         let built = self.build(&path);
         if built.as_ref().is_err_and(EngineError::may_build_again) {
-            remove_or_warn(&*self.disk, &path);
+            remove_or_warn(&*self.dir.disk, &path);
         }
         built
     }
 
     fn build(&self, path: &Path) -> Result<Built, EngineError> {
-        let file = self.disk.open(path, OpenMode::CreateNew)?;
+        let file = self.dir.disk.open(path, OpenMode::CreateNew)?;
         let mut builder = self.format.builder(file);
         let dropped = add_visible(self, &mut builder)?;
         if dropped == self.memtable.len() as u64 {
             drop(builder);
-            remove_or_warn(&*self.disk, path);
+            remove_or_warn(&*self.dir.disk, path);
             return Ok(Built { sstable: None, dropped });
         }
         // The contents and the name must both be durable before an edit names the sstable.
         let summary = builder.finish()?;
         if !beachdb_base::planted!(TableDirNotSynced) {
-            self.disk.sync_dir(&self.dir)?;
+            self.dir.disk.sync_dir(&self.dir.path)?;
         }
         let meta = meta_of(self.number, &summary, &self.deletes, self.horizon);
-        let sstable = LiveTable::new(&self.sstables, &self.dir, &meta);
+        let sstable = self.dir.sstable(&meta);
         // What cannot be read back is not installed.
         sstable.open()?;
-        Ok(Built { sstable: Some(Arc::new(sstable)), dropped })
+        Ok(Built { sstable: Some(sstable), dropped })
     }
 }
 
@@ -137,28 +135,4 @@ pub(crate) fn meta_of(
         deletes.cleared_to(&meta, horizon.0)
     };
     meta
-}
-
-/// The input of an installation. It takes the manifest along and brings it back.
-pub(crate) struct InstallJob {
-    pub manifest: Manifest,
-    pub change: Change,
-    pub rotate_bytes: u64,
-    pub first_failure: FirstFailure,
-}
-
-/// An installation that was tried.
-pub(crate) struct Installed {
-    pub manifest: Manifest,
-    pub result: Result<(), EngineError>,
-}
-
-impl InstallJob {
-    /// Makes the edit durable, unless something has failed for good.
-    pub fn run(mut self) -> Installed {
-        let may = self.first_failure.check();
-        let result = may.and_then(|()| self.manifest.install(&self.change, self.rotate_bytes));
-        let result = result.and_then(|()| self.manifest.preallocate());
-        Installed { manifest: self.manifest, result }
-    }
 }

@@ -11,7 +11,7 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | `job` | the two jobs, as pure functions |
+//! | `job` | builds the sstable |
 //! | here | one flush at a time from freeze to install, and full disks |
 //!
 //! Invariants:
@@ -24,346 +24,263 @@
 
 mod job;
 
-pub(super) use job::{BuildJob, Built, InstallJob, Installed, meta_of};
+pub(super) use job::{BuildJob, Built, meta_of};
 
-use super::edit::VersionEdit;
-use super::error::EngineError;
-use super::manifest::Change;
-use super::memtable::Memtable;
+use super::context::Context;
+use super::edit::{RangeDelete, VersionEdit};
+use super::jobs::Output;
 use super::version::LiveTable;
-use super::{Engine, EngineOutput, FrozenSize, JobOutcome, RETRY_NS};
-use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
+use super::{EngineError, JobOutcome, RETRY_NS};
+use beachdb_base::limits::MAX_RANGE_DELETES;
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{JobId, Lane};
 use std::sync::Arc;
 
-#[derive(Debug)]
-pub(super) struct Frozen {
-    pub memtable: Arc<Memtable>,
-    /// The last entry applied before the freeze.
-    pub applied: (LogIndex, Term),
-    /// The last sequence number before the freeze.
-    pub last_seq: SequenceNumber,
-}
-
-/// A flush that is on the disk and has yet to be installed.
-pub(super) struct Install {
-    change: Change,
-    pub sstable: Option<Arc<LiveTable>>,
+/// The changes in memory that follow an edit.
+#[derive(Default)]
+struct Install {
+    sstable: Option<Arc<LiveTable>>,
     /// Whether the install also removes the oldest frozen memtable.
     pops: bool,
 }
 
-/// Where the one flush at a time is.
-pub(super) enum Flush {
+/// The one flush at a time.
+#[derive(Default)]
+pub(super) struct Flush(Stage);
+
+#[derive(Default)]
+enum Stage {
+    #[default]
     Idle,
-    Building {
-        job: JobId,
-        number: u64,
-        horizon: SequenceNumber,
-    },
-    /// The sstable is complete, and another job holds the manifest.
-    Built {
-        sstable: Option<Arc<LiveTable>>,
-        dropped: u64,
-        horizon: SequenceNumber,
-    },
-    Installing {
-        job: JobId,
-        install: Install,
-    },
-    /// The disk was full.
-    Waiting {
-        until: Nanos,
-        then: Option<Install>,
-    },
+    /// The job builds the sstable, with this horizon.
+    Building(JobId, SequenceNumber),
+    /// The sstable is complete, and its edit waits for the manifest.
+    Built(Built, SequenceNumber),
+    Installing(JobId, Install),
+    /// The disk was full. At this time, the edit is retried, or else the whole flush.
+    Waiting(Nanos, Option<Install>),
     /// A sync or write failed, and the engine no longer flushes.
     Failed,
 }
 
-impl Engine {
-    /// Whether a flush should be started: a memtable is frozen, or the active one is full.
-    #[must_use]
-    pub fn needs_flush(&self) -> bool {
-        matches!(self.flush, Flush::Idle)
-            && self.incoming.is_none()
-            && (!self.frozen.is_empty()
-                || self.active_is_full()
-                || self.range_deletes_want_a_flush())
+impl Flush {
+    /// The state of an engine that writes nothing any more.
+    pub const FAILED: Self = Self(Stage::Failed);
+
+    /// The state after an open on a full disk.
+    pub const fn waiting(until: Nanos) -> Self {
+        Self(Stage::Waiting(until, None))
     }
 
-    /// Whether a flush is under way, waiting for space included.
-    #[must_use]
-    pub const fn is_flushing(&self) -> bool {
-        !matches!(self.flush, Flush::Idle | Flush::Failed)
+    pub const fn is_idle(&self) -> bool {
+        matches!(self.0, Stage::Idle)
     }
 
-    /// Whether a job of a flush is under way.
-    #[must_use]
-    pub const fn is_working(&self) -> bool {
-        match self.flush {
-            Flush::Building { .. } | Flush::Installing { .. } => true,
+    pub const fn is_building(&self) -> bool {
+        matches!(self.0, Stage::Building(..))
+    }
+
+    pub const fn has_failed(&self) -> bool {
+        matches!(self.0, Stage::Failed)
+    }
+
+    /// Whether the flush waits for a job.
+    pub const fn is_working(&self, cx: &Context) -> bool {
+        match self.0 {
+            Stage::Building(..) | Stage::Installing(..) => true,
             // A compaction is being installed, and brings the manifest back.
-            Flush::Built { .. } => self.manifest.is_none(),
-            Flush::Idle | Flush::Waiting { .. } | Flush::Failed => false,
+            Stage::Built(..) => cx.versions.is_writing(),
+            Stage::Idle | Stage::Waiting(..) | Stage::Failed => false,
         }
     }
 
-    /// Whether everything applied is in sstables.
-    #[must_use]
-    pub fn is_flushed(&self) -> bool {
-        self.durable.applied == self.applied && self.frozen.is_empty() && self.active.is_empty()
+    /// The time of the next attempt, if the flush waits for space.
+    pub const fn retry_at(&self) -> Option<Nanos> {
+        if let Stage::Waiting(until, _) = self.0 { Some(until) } else { None }
     }
 
-    pub(super) fn active_is_full(&self) -> bool {
-        self.active_is_full_of_range_deletes()
-            || (!self.active.is_empty()
-                && (self.active.memory_bytes() >= self.options.memtable_bytes
-                    || !self.active.has_room()))
-    }
-
-    /// Freezes the active memtable, so that the flushes from here on hold everything applied so
-    /// far. No-op when nothing was applied since the last freeze.
-    pub fn freeze(&mut self) {
-        let last = self.frozen.back().map_or(self.durable.applied, |frozen| frozen.applied);
-        if last == self.applied {
-            debug_assert!(self.active.is_empty());
-            return;
+    pub const fn state_name(&self) -> &'static str {
+        match self.0 {
+            Stage::Idle => "idle",
+            Stage::Building(..) => "building",
+            Stage::Built(..) => "waiting for the manifest",
+            Stage::Installing(..) => "installing",
+            Stage::Waiting(..) => "waiting for space",
+            Stage::Failed => "failed",
         }
-        let memtable = Arc::new(std::mem::take(&mut self.active));
-        self.counters.generations += 1;
-        if !memtable.is_empty() {
-            self.counters.freezes += 1;
-            self.last_frozen = FrozenSize {
-                entries: memtable.len() as u64,
-                bytes: memtable.memory_bytes() as u64,
-            };
-        }
-        self.frozen.push_back(Frozen { memtable, applied: self.applied, last_seq: self.last_seq });
     }
 
-    /// Starts the flush of the oldest frozen memtable; freezes the active one first when there is
-    /// none. Returns whether a flush was started. No-op while one is under way, while a snapshot is
-    /// installed, or when there is nothing to flush.
-    pub fn start_flush(&mut self) -> bool {
-        if !matches!(self.flush, Flush::Idle) || self.incoming.is_some() {
+    /// Whether a flush should start.
+    #[inline]
+    pub fn is_due(&self, cx: &Context) -> bool {
+        if !self.is_idle() {
             return false;
         }
-        if self.frozen.is_empty() {
-            self.freeze();
-        }
-        let Some(oldest) = self.frozen.front() else { return false };
-        // Entries that changed no key need no sstable, but the edit must record them as flushed.
-        if oldest.memtable.is_empty() {
-            self.flush = Flush::Built { sstable: None, dropped: 0, horizon: SequenceNumber::ZERO };
-            self.go_on();
+        if !cx.memtables.frozen().is_empty() || cx.memtables.active_is_full() {
             return true;
         }
-        // The job may drop versions that are hidden at the horizon. `dropped_at` rises before the
-        // job starts, so that no reader pins such a version in the meantime.
-        let horizon = self.horizon(oldest.last_seq);
-        self.dropped_at = self.dropped_at.max(horizon);
-        let number = self.next_file;
-        self.next_file += 1;
+
+        // A flush may make room for further range deletes.
+        let Some(first) = cx.memtables.active().range_deletes().first() else { return false };
+        let may_go = cx.history.floor().is_none() || first.seq <= cx.horizon().0;
+        may_go && cx.range_deletes.all().cost() >= MAX_RANGE_DELETES / 4 * 3
+    }
+
+    /// Starts the flush of the oldest memtable. Returns `false` if everything is flushed.
+    pub fn start(&mut self, cx: &mut Context) -> bool {
+        assert!(self.is_idle(), "one flush at a time");
+        if cx.memtables.frozen().is_empty() {
+            cx.memtables.freeze(cx.versions.durable());
+        }
+        let Some(oldest) = cx.memtables.frozen().front() else { return false };
+
+        // Entries that changed no key need no sstable, but the edit must record them as flushed.
+        if oldest.memtable.is_empty() {
+            self.0 = Stage::Built(Built::default(), SequenceNumber::ZERO);
+            self.install(cx);
+            return true;
+        }
+
+        let horizon = cx.history.horizon(oldest.last_seq, cx.versions.durable());
+        cx.history.allow_drops(horizon);
         let build = BuildJob {
-            disk: Arc::clone(&self.env.disk),
-            sstables: Arc::clone(&self.sstables),
-            dir: self.options.dir.clone(),
-            number,
+            dir: cx.dir.clone(),
+            number: cx.versions.take_numbers(1).start,
             memtable: Arc::clone(&oldest.memtable),
-            deletes: Arc::clone(&self.range_deletes),
+            deletes: Arc::clone(cx.range_deletes.all()),
             horizon,
-            row_horizon: self.row_horizon(),
-            format: self.table_format(horizon),
+            row_horizon: cx.row_horizon(),
+            format: cx.table_format(horizon),
         };
-        let job = self.submit(Lane::Flush, move || EngineOutput::Built(build.run()));
-        self.flush = Flush::Building { job, number, horizon };
+        let job = cx.jobs.submit(Lane::Flush, move || Output::Built(build.run()));
+        self.0 = Stage::Building(job, horizon);
         true
     }
 
-    pub(super) fn install_flush(&mut self) {
-        if !self.manifest_is_free() {
+    /// Submits the edit of a flush that is built, if the manifest is free.
+    pub fn install(&mut self, cx: &mut Context) {
+        let Stage::Built(Built { sstable, dropped }, horizon) = &mut self.0 else { return };
+        if !cx.versions.is_free() {
             return;
         }
-        match std::mem::replace(&mut self.flush, Flush::Idle) {
-            Flush::Built { sstable, dropped, horizon } => {
-                let install = self.prepare_install(sstable, dropped, horizon);
-                self.submit_install(install);
-            }
-            flush => self.flush = flush,
-        }
-    }
 
-    /// Takes a finished step of a flush; gives it back when it is another engine's.
-    pub(super) fn flush_step(
-        &mut self,
-        id: JobId,
-        output: EngineOutput,
-        (started_at, finished_at): (Nanos, Nanos),
-    ) -> Result<Result<JobOutcome, EngineOutput>, EngineError> {
-        match (output, std::mem::replace(&mut self.flush, Flush::Failed)) {
-            (EngineOutput::Built(result), Flush::Building { job, number, horizon })
-                if job == id =>
-            {
-                let ns = finished_at.since(started_at);
-                self.counters.flush_ns += ns;
-                self.counters.last_flush_ns = ns;
-                self.built(result, number, horizon, finished_at).map(Ok)
-            }
-            (EngineOutput::Installed(done), Flush::Installing { job, install }) if job == id => {
-                let Installed { manifest, result } = *done;
-                self.manifest = Some(manifest);
-                self.installed(install, result, finished_at).map(Ok)
-            }
-            (output, flush) => {
-                self.flush = flush;
-                Ok(Err(output))
-            }
-        }
-    }
-
-    fn built(
-        &mut self,
-        result: Result<Built, EngineError>,
-        number: u64,
-        horizon: SequenceNumber,
-        now: Nanos,
-    ) -> Result<JobOutcome, EngineError> {
-        match result {
-            Ok(built) => {
-                debug_assert!(built.sstable.as_ref().is_none_or(|t| t.meta.number == number));
-                let Built { sstable, dropped } = built;
-                self.flush = Flush::Built { sstable, dropped, horizon };
-                Ok(JobOutcome::Nothing)
-            }
-            Err(e) => self.flush_failed(e, None, now),
-        }
-    }
-
-    /// The edit that installs the oldest frozen memtable's sstable.
-    fn prepare_install(
-        &mut self,
-        sstable: Option<Arc<LiveTable>>,
-        dropped: u64,
-        horizon: SequenceNumber,
-    ) -> Install {
-        let oldest = self.frozen.front().expect("a flush has a frozen memtable");
-        let mut edit = VersionEdit {
-            // The memtable ends at its own entry. Later entries are still only in the log.
-            applied: Some(if beachdb_base::planted!(FlushClaimsTooMuch) {
-                self.applied
-            } else {
-                oldest.applied
-            }),
+        // The memtable ends at its own entry. Later entries are still only in the log.
+        let oldest = cx.memtables.frozen().front().expect("a flush has a frozen memtable");
+        let claims_all = beachdb_base::planted!(FlushClaimsTooMuch);
+        let deletes = oldest.memtable.range_deletes().iter();
+        let edit = VersionEdit {
+            applied: Some(if claims_all { cx.memtables.applied() } else { oldest.applied }),
             last_seq: Some(oldest.last_seq),
-            oldest_readable: self.readable_after(dropped, horizon),
+            oldest_readable: cx.versions.readable_after(*dropped, *horizon),
+            added: sstable.iter().map(|t| t.meta.clone()).collect(),
+            range_deletes: deletes.map(|delete| RangeDelete::clone(delete)).collect(),
             ..VersionEdit::default()
         };
-        edit.added.extend(sstable.iter().map(|t| t.meta.clone()));
-        edit.range_deletes.extend(oldest.memtable.range_deletes().iter().map(|d| (**d).clone()));
-        self.counters.versions_dropped += dropped;
-        self.change_for(edit, sstable, true)
+
+        cx.counters.versions_dropped += *dropped;
+        let job = cx.write_edit(edit).expect("the engine's own edits fit its state");
+        self.0 = Stage::Installing(job, Install { sstable: sstable.take(), pops: true });
     }
 
-    pub(super) fn change_for(
+    /// Submits an edit without a memtable. It forgets range deletes, or creates the manifest.
+    pub fn write_empty_edit(&mut self, cx: &mut Context) {
+        assert!(self.is_idle(), "one flush at a time");
+        let job = cx.write_edit(VersionEdit::default()).expect("an empty edit fits every state");
+        self.0 = Stage::Installing(job, Install::default());
+    }
+
+    /// Whether this is the result of the flush's job.
+    pub fn awaits(&self, id: JobId, output: &Output) -> bool {
+        match (&self.0, output) {
+            (Stage::Building(job, _), Output::Built(_))
+            | (Stage::Installing(job, _), Output::Written(_)) => *job == id,
+            _ => false,
+        }
+    }
+
+    /// Takes the result of a job that has run for `ns` nanoseconds.
+    pub fn job_done(
         &mut self,
-        edit: VersionEdit,
-        sstable: Option<Arc<LiveTable>>,
-        pops: bool,
-    ) -> Install {
-        Install { change: self.change_of(edit), sstable, pops }
-    }
-
-    pub(super) fn submit_install(&mut self, install: Install) {
-        let job = self.submit_change(&install.change);
-        self.flush = Flush::Installing { job, install };
-    }
-
-    fn installed(
-        &mut self,
-        install: Install,
-        result: Result<(), EngineError>,
+        cx: &mut Context,
+        output: Output,
+        ns: u64,
         now: Nanos,
     ) -> Result<JobOutcome, EngineError> {
-        if let Err(e) = result {
-            return self.flush_failed(e, Some(install), now);
-        }
-        // The edit is durable. The sstable is added and the memtable removed within this call, so
-        // no read can miss their data.
-        self.durable = install.change.state;
-        self.flush = Flush::Idle;
-        self.read_only = None;
-        let sstable = install.sstable.as_ref().map(|t| (t.meta.number, t.meta.bytes));
-        if let Some(sstable) = install.sstable {
-            self.counters.flushes += 1;
-            self.counters.flushed_bytes += sstable.meta.bytes;
-            self.counters.note_flush(&sstable.meta);
-            self.put_version(self.version.with(&[], vec![sstable]));
-        }
-        self.range_deletes_settled();
-        self.look_for_compactions();
-        if !install.pops {
-            return Ok(JobOutcome::Nothing);
-        }
-        let frozen = self.frozen.pop_front().expect("the flushed memtable is the oldest");
-        if !frozen.memtable.is_empty() {
-            self.counters.flushed.add(&frozen.memtable);
-            // Freeing a large memtable takes milliseconds: not on the loop.
-            self.submit(Lane::Maintenance, move || {
-                drop(frozen.memtable);
-                EngineOutput::Dropped
-            });
-        }
-        let (index, term) = self.durable.applied;
-        Ok(JobOutcome::Flushed { index, term, table: sstable })
-    }
+        let (error, install) = match (std::mem::take(&mut self.0), output) {
+            (Stage::Building(_, horizon), Output::Built(result)) => {
+                cx.counters.note_build(ns);
+                match result {
+                    Ok(built) => {
+                        self.0 = Stage::Built(built, horizon);
+                        return Ok(JobOutcome::Nothing);
+                    }
+                    Err(e) if e.is_disk_full() || e.may_build_again() => (e, None),
+                    Err(e) => return Err(e),
+                }
+            }
+            (Stage::Installing(_, install), Output::Written(done)) => {
+                match cx.finish_edit(done, install.sstable.as_slice()) {
+                    Ok(()) => return Ok(install.finish(cx)),
+                    Err(e) if e.is_disk_full() => (e, Some(install)),
+                    Err(e) => return Err(e),
+                }
+            }
+            _ => unreachable!("the flush awaits this job"),
+        };
 
-    fn flush_failed(
-        &mut self,
-        error: EngineError,
-        then: Option<Install>,
-        now: Nanos,
-    ) -> Result<JobOutcome, EngineError> {
-        let passes = error.is_disk_full() || (then.is_none() && error.may_build_again());
-        if !passes {
-            self.flush = Flush::Failed;
-            return Err(error);
-        }
         log::warn!(
             "flush: failed, the data stays in memory and in the log retry_ms=1000 error={:?}",
             error.to_string()
         );
         let what = if error.is_disk_full() { "the disk is full" } else { "no table can be built" };
-        self.read_only = Some(format!("{what}: {error}"));
-        self.flush = Flush::Waiting { until: now.plus(RETRY_NS), then };
+        cx.read_only = Some(format!("{what}: {error}"));
+        self.0 = Stage::Waiting(now.plus(RETRY_NS), install);
         Ok(JobOutcome::Nothing)
     }
 
-    /// Tries again at once what a full disk stopped. It waits while a snapshot is installed, which
-    /// may make it needless.
-    pub fn retry_now(&mut self) {
-        if self.incoming.is_some() {
-            return;
-        }
-        if self.compaction.holds_manifest() {
-            self.retry_compaction();
-        }
-        match std::mem::replace(&mut self.flush, Flush::Idle) {
-            Flush::Waiting { then: Some(mut install), .. } => {
-                // A new number: a file of the old one may have been left behind.
-                self.renumber(&mut install.change);
-                self.submit_install(install);
+    /// Retries the step that a full disk has stopped.
+    pub fn retry(&mut self, cx: &mut Context) {
+        match std::mem::take(&mut self.0) {
+            Stage::Waiting(_, Some(install)) => {
+                self.0 = Stage::Installing(cx.retry_edit(), install)
             }
-            Flush::Waiting { then: None, .. } => {
-                if !self.has_manifest {
-                    // The disk was full when the engine was opened. A manifest fits where no
-                    // sstable does, and lets sstables go.
-                    let install = self.change_for(VersionEdit::default(), None, false);
-                    self.submit_install(install);
-                } else if !self.start_flush() {
-                    self.read_only = None;
+            // The disk was full when the engine was opened. A manifest fits where no sstable does,
+            // and allows the removal of sstables.
+            Stage::Waiting(_, None) if !cx.versions.has_manifest() => self.write_empty_edit(cx),
+            Stage::Waiting(_, None) => {
+                if !self.start(cx) {
+                    cx.read_only = None;
                 }
             }
-            other => self.flush = other,
+            stage => self.0 = stage,
         }
+    }
+
+    /// Discards an unfinished flush, because a snapshot has replaced its memtable.
+    pub fn discard(&mut self, cx: &mut Context) {
+        match std::mem::take(&mut self.0) {
+            Stage::Waiting(_, Some(install)) => cx.unused.retire(install.sstable),
+            Stage::Built(built, _) => cx.unused.retire(built.sstable),
+            _ => {}
+        }
+    }
+}
+
+impl Install {
+    /// The edit is durable, and reads use its sstable. So they no longer need the memtable.
+    fn finish(self, cx: &mut Context) -> JobOutcome {
+        cx.read_only = None;
+        if !self.pops {
+            return JobOutcome::Nothing;
+        }
+
+        if let Some(sstable) = &self.sstable {
+            cx.counters.note_flush(&sstable.meta);
+        }
+        cx.memtables.remove_oldest(&cx.jobs);
+
+        let (index, term) = cx.versions.durable().applied;
+        let table = self.sstable.map(|t| (t.meta.number, t.meta.bytes));
+        JobOutcome::Flushed { index, term, table }
     }
 }

@@ -1,13 +1,11 @@
 //! Range deletes in a running engine: what apply, flushes, and compactions do with them.
 
-use super::super::edit::{TableMeta, VersionEdit};
-use super::super::version::Version;
-use super::super::{Engine, EngineError};
 use super::{RangeDelete, RangeDeletes};
-use crate::edit::MAX_LEVELS;
+use crate::edit::{MAX_LEVELS, State, TableMeta, VersionEdit};
+use crate::history::History;
+use crate::version::Version;
+use crate::versions::Versions;
 use beachdb_base::SequenceNumber;
-use beachdb_base::batch::BatchRef;
-use beachdb_base::limits::MAX_RANGE_DELETES;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -105,54 +103,44 @@ impl RangeDeletes {
     }
 }
 
-impl Engine {
-    /// Applies one, under the last sequence number.
-    pub(crate) fn delete_range(&mut self, start: &[u8], end: &[u8]) {
-        let start = start.to_vec();
-        let end = end.to_vec();
-        let delete = Arc::new(RangeDelete { seq: self.last_seq.0, start, end });
-        self.active.delete_range(Arc::clone(&delete));
-        Arc::make_mut(&mut self.range_deletes).insert(delete);
+/// The live range deletes of the memtables and the manifest.
+pub(crate) struct LiveRangeDeletes {
+    all: Arc<RangeDeletes>,
+    /// The last edit kept all range deletes above this number, because there was a history. `None`:
+    /// it kept none for that reason.
+    kept_above: Option<SequenceNumber>,
+}
+
+impl LiveRangeDeletes {
+    /// The range deletes of a manifest or a snapshot. Its writer may have kept any of them for its
+    /// own readers.
+    pub fn new(durable: &State, has_history: bool) -> Self {
+        let all = Arc::new(RangeDeletes::new(durable.all_range_deletes()));
+        Self { all, kept_above: has_history.then_some(SequenceNumber::ZERO) }
     }
 
-    /// What the range deletes that are live, in memory and in the manifest, count of
-    /// [`MAX_RANGE_DELETES`].
-    #[must_use]
-    pub fn range_deletes(&self) -> usize {
-        self.range_deletes.cost()
+    pub const fn all(&self) -> &Arc<RangeDeletes> {
+        &self.all
     }
 
-    /// Refuses a batch with more range deletes than may be live at once, with `coming` that were
-    /// let in and are not applied.
-    ///
-    /// # Errors
-    /// [`EngineError::TooManyRangeDeletes`]: it may be tried again when compaction has applied
-    /// some.
-    pub fn check_range_deletes(
-        &self,
-        batch: &BatchRef<'_>,
-        coming: usize,
-    ) -> Result<(), EngineError> {
-        let live = self.range_deletes() + coming;
-        if batch.has_range_deletes() && live + batch.range_deletes() > MAX_RANGE_DELETES {
-            return Err(EngineError::TooManyRangeDeletes { live });
-        }
-        Ok(())
+    pub fn insert(&mut self, delete: Arc<RangeDelete>) {
+        Arc::make_mut(&mut self.all).insert(delete);
     }
 
-    /// Whether the active memtable holds so many that it should be flushed for their sake: only
-    /// flushed ones can be forgotten.
-    pub(crate) fn active_is_full_of_range_deletes(&self) -> bool {
-        self.active.range_deletes().len() >= MAX_RANGE_DELETES / 4
+    /// Records that the manifest keeps those above `horizon` for the history.
+    pub const fn keep_above(&mut self, horizon: Option<SequenceNumber>) {
+        self.kept_above = horizon;
     }
 
-    /// Whether there will soon be no room for more, and a flush may make some.
-    pub(crate) fn range_deletes_want_a_flush(&self) -> bool {
-        let may_go = |first: &Arc<RangeDelete>| {
-            self.history_floor().is_none() || first.seq <= self.horizon(self.last_seq).0
-        };
-        self.active.range_deletes().first().is_some_and(may_go)
-            && self.range_deletes.cost() >= MAX_RANGE_DELETES / 4 * 3
+    /// Whether the manifest has range deletes that the last edit kept for readers, and that no
+    /// reader needs any more.
+    pub fn may_forget(&self, durable: &State, history: &History) -> bool {
+        let Some(kept_above) = self.kept_above else { return false };
+        let last = durable.last_seq;
+        // Without a history, no range delete is kept for readers.
+        let horizon = if history.floor().is_some() { history.horizon(last, durable) } else { last };
+        horizon > kept_above
+            && durable.range_deletes.range(kept_above.next().0..=horizon.0).next().is_some()
     }
 
     /// Completes an edit, of a flush or a compaction: of the range deletes that it brings only
@@ -162,57 +150,46 @@ impl Engine {
     ///
     /// With a history, those above the horizon stay in any case. The others may be changes that a
     /// reader below the horizon would miss, so the edit ends such reads.
-    pub(crate) fn settle_range_deletes(&self, edit: &mut VersionEdit) {
-        if edit.range_deletes.is_empty() && self.durable.range_deletes.is_empty() {
+    pub fn settle(&self, edit: &mut VersionEdit, versions: &Versions, history: &History) {
+        let durable = versions.durable();
+        if edit.range_deletes.is_empty() && durable.range_deletes.is_empty() {
             return;
         }
-        let added = &edit.added;
-        let removed = &edit.removed;
+
         let is_needed = |delete: &RangeDelete| {
             !beachdb_base::planted!(RangeDeleteForgottenEarly)
-                && (added.iter().any(|sstable| delete.may_hide_in(sstable))
-                    || delete.is_needed_by(&self.version, removed))
+                && (edit.added.iter().any(|sstable| delete.may_hide_in(sstable))
+                    || delete.is_needed_by(versions.current(), &edit.removed))
         };
-        let last = edit.last_seq.unwrap_or(self.durable.last_seq);
-        let horizon = self.horizon(last);
-        let superseded = self.range_deletes.superseded(horizon.0);
+        let last = edit.last_seq.unwrap_or(durable.last_seq);
+        let horizon = history.horizon(last, durable);
+        let superseded = self.all.superseded(horizon.0);
+
         let mut ends_reads = false;
-        let has_history = self.history_floor().is_some();
+        let has_history = history.floor().is_some();
         let mut stays = |delete: &RangeDelete| {
             if has_history && delete.seq > horizon.0 {
                 return true;
             }
             let seq = SequenceNumber(delete.seq);
-            let is_needed = self.range_deletes.between(seq, seq).any(|same| is_needed(same));
+            let is_needed = self.all.between(seq, seq).any(|same| is_needed(same));
             let stays = is_needed && !superseded.contains(&delete.seq);
             ends_reads |= !stays && (is_needed || has_history);
             stays
         };
+
         edit.range_deletes.retain(&mut stays);
-        let durable = self.durable.range_deletes.values();
-        let forgotten: Vec<_> = durable.filter(|d| !stays(d)).map(|d| d.seq).collect();
-        edit.forgotten.extend(forgotten);
-        if ends_reads && horizon > self.durable.oldest_readable {
+        edit.forgotten.extend(durable.range_deletes.values().filter(|d| !stays(d)).map(|d| d.seq));
+        if ends_reads && horizon > durable.oldest_readable {
             edit.oldest_readable = edit.oldest_readable.max(Some(horizon));
         }
     }
 
     /// An edit is durable: those that it left out or forgot are gone.
-    pub(crate) fn range_deletes_settled(&mut self) {
-        if self.range_deletes.is_empty() {
-            return;
-        }
-        let durable = &self.durable;
+    pub fn settled(&mut self, durable: &State) {
         let gone = |seq| seq <= durable.last_seq.0 && !durable.range_deletes.contains_key(&seq);
-        if self.range_deletes.iter().any(|delete| gone(delete.seq)) {
-            Arc::make_mut(&mut self.range_deletes).forget(gone);
+        if self.all.iter().any(|delete| gone(delete.seq)) {
+            Arc::make_mut(&mut self.all).forget(gone);
         }
-    }
-
-    /// All that counts is what the manifest says: at open, and when a snapshot is installed.
-    pub(crate) fn load_range_deletes(&mut self) {
-        self.range_deletes = Arc::new(RangeDeletes::new(self.durable.all_range_deletes()));
-        // The node that sent a snapshot may have kept any of them for its own readers.
-        self.range_deletes_kept_above = self.history_floor().map(|_| SequenceNumber::ZERO);
     }
 }

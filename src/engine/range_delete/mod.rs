@@ -42,6 +42,7 @@ mod live;
 mod tests;
 
 pub use super::edit::RangeDelete;
+pub(crate) use live::LiveRangeDeletes;
 
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX, range_delete_cost};

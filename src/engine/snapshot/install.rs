@@ -1,19 +1,23 @@
 //! Receiving a snapshot: its files, their checks, and the edit that makes them the state.
 
-use super::{Received, SnapshotBody};
+use super::SnapshotBody;
+use crate::context::Context;
 use crate::edit::{State, TableMeta};
 use crate::error::EngineError;
-use crate::manifest::{Manifest, table_file_name, tmp};
+use crate::jobs::Output;
+use crate::manifest::tmp;
 use crate::memtable::Memtable;
+use crate::memtables::Memtables;
+use crate::range_delete::LiveRangeDeletes;
 use crate::reads::read_internal_rows;
-use crate::version::{Difference, LiveTable, Version, check_properties};
-use crate::{Engine, EngineOutput, Flush, InternalRows, JobOutcome};
+use crate::table_dir::TableDir;
+use crate::version::{Difference, Version, check_properties};
+use crate::{EngineStats, InternalRows, JobOutcome};
 use beachdb_base::limits::MAX_KEY_BYTES;
-use beachdb_base::{LogIndex, SequenceNumber, Term};
-use beachdb_env::{Disk, File, JobId, Lane, OpenMode};
-use beachdb_sstable::{Properties, Table, TableCache};
+use beachdb_base::{LogIndex, Term};
+use beachdb_env::{File, JobId, Lane, OpenMode};
+use beachdb_sstable::{Properties, Table};
 use bytes::Bytes;
-use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -39,9 +43,7 @@ type Checked = Arc<Mutex<Vec<TableMeta>>>;
 /// Where the files are.
 #[derive(Clone)]
 struct Place {
-    disk: Arc<dyn Disk>,
-    sstables: Arc<TableCache>,
-    dir: PathBuf,
+    dir: TableDir,
     /// The number of the first sstable here.
     first_number: u64,
 }
@@ -53,11 +55,40 @@ impl Place {
     }
 
     fn path(&self, sstable: usize) -> PathBuf {
-        self.dir.join(table_file_name(self.first_number + sstable as u64))
+        self.dir.file(self.first_number + sstable as u64)
     }
 }
 
 impl SnapshotFiles {
+    /// Checks the description of a snapshot against its announcement, and reserves file numbers.
+    pub(crate) fn new(
+        cx: &mut Context,
+        applied: (LogIndex, Term),
+        bytes: u64,
+        body: &[u8],
+    ) -> Result<Self, String> {
+        let body = SnapshotBody::decode(body).map_err(|e| e.to_string())?;
+        if (body.applied_index, body.applied_term, body.stream_bytes())
+            != (applied.0, applied.1, bytes)
+        {
+            return Err(format!(
+                "the leader announced a snapshot at entry {} of term {} with {bytes} bytes, but its description has \
+                 entry {} of term {} and {} bytes",
+                applied.0,
+                applied.1,
+                body.applied_index,
+                body.applied_term,
+                body.stream_bytes()
+            ));
+        }
+        check_newer(&cx.memtables, &body)?;
+
+        let numbers = cx.versions.take_numbers(body.tables.len() as u64);
+        let place = Place { dir: cx.dir.clone(), first_number: numbers.start };
+        let alive = cx.unused.guard(numbers);
+        Ok(Self { place, body, written: 0, checked: Arc::default(), alive })
+    }
+
     /// What is received.
     #[must_use]
     pub const fn body(&self) -> &SnapshotBody {
@@ -110,6 +141,45 @@ impl SnapshotFiles {
         }
         WriteJob { place, checked, pieces, fault: None }
     }
+
+    /// Stages the files, which were checked as they came. Blocks on the disk.
+    fn stage(self) -> Result<Box<Staged>, InstallFault> {
+        let Self { place, body, written, checked, alive } = self;
+
+        // 1. Make every check before the first rename, so that a refused snapshot leaves only
+        //    temporary files.
+        if written != body.stream_bytes() {
+            let total = body.stream_bytes();
+            let fault =
+                format!("the stream is not complete: {written} of {total} bytes have arrived");
+            return Err(InstallFault::Refused(fault));
+        }
+        let metas = std::mem::take(&mut *checked.lock().unwrap_or_else(PoisonError::into_inner));
+        let found = metas.len();
+        let of = body.tables.len();
+        if found != of {
+            let fault = format!("only {found} of {of} tables were written without an error");
+            return Err(InstallFault::Refused(fault));
+        }
+        // Sstables whose keys were not described may turn out to overlap.
+        let next_file = place.first_number + of as u64;
+        let state = body.state(next_file, metas).map_err(InstallFault::Refused)?;
+
+        // 2. Give the files their names. No manifest lists them yet, so after a crash the next
+        //    open removes them.
+        for i in 0..of {
+            let path = place.path(i);
+            place.dir.disk.rename(&tmp(&path), &path).map_err(EngineError::from)?;
+        }
+        // Writing the new manifest syncs this directory too, but the names must not depend on that.
+        place.dir.disk.sync_dir(&place.dir.path).map_err(EngineError::from)?;
+
+        // 3. Read the internal rows in this job, because the loop needs them and must not block.
+        let version = Version::new(state.tables.values().map(|meta| place.dir.sstable(meta)));
+        let rows = read_internal_rows(&Memtable::new(), Vec::new(), &version, state.last_seq)
+            .collect::<Result<_, _>>()?;
+        Ok(Box::new(Staged { state: Arc::new(state), version, rows, _alive: alive }))
+    }
 }
 
 /// Part of one sstable.
@@ -149,7 +219,7 @@ impl WriteJob {
         for Piece { sstable, at, data, then } in self.pieces {
             let path = tmp(&self.place.path(sstable));
             let mode = if at == 0 { OpenMode::CreateNew } else { OpenMode::ReadWrite };
-            let file = self.place.disk.open(&path, mode).map_err(EngineError::from)?;
+            let file = self.place.dir.disk.open(&path, mode).map_err(EngineError::from)?;
             file.write_at(at, &data).map_err(EngineError::from)?;
             match then {
                 Then::Nothing => {}
@@ -165,53 +235,12 @@ impl WriteJob {
     }
 }
 
-/// Where the one install at a time is.
-pub(crate) enum Incoming {
-    /// Its files are checked.
-    Checking { job: JobId },
-    /// Checked; a flush has the manifest.
-    Checked(Box<Staged>),
-    /// The new manifest is written.
-    Installing { job: JobId, staged: Box<Staged> },
-    /// A sync or write failed: the process stops. Whether the files count is decided at the next
-    /// open.
-    Failed { _staged: Option<Box<Staged>> },
-}
-
-impl Incoming {
-    pub const fn name(&self) -> &'static str {
-        match self {
-            Self::Checking { .. } => "checking",
-            Self::Checked(_) => "waiting for a flush",
-            Self::Installing { .. } => "installing",
-            Self::Failed { .. } => "failed",
-        }
-    }
-}
-
 /// Sstables that are checked, durable under their names, and in no manifest.
 pub(crate) struct Staged {
-    state: Box<State>,
+    state: Arc<State>,
     version: Version,
     rows: InternalRows,
     _alive: Arc<()>,
-}
-
-/// A finished job of an install.
-pub(crate) enum Step {
-    Checked(Result<Box<Staged>, InstallFault>),
-    Replaced { manifest: Box<Manifest>, state: Box<State>, result: Result<(), EngineError> },
-}
-
-impl Step {
-    /// The failure after which nothing may be installed, if it is one.
-    pub fn final_error(&self) -> Option<&EngineError> {
-        match self {
-            Self::Checked(Err(InstallFault::Fatal(e))) => Some(e),
-            Self::Replaced { result: Err(e), .. } => Some(e).filter(|e| !e.is_disk_full()),
-            Self::Checked(_) | Self::Replaced { result: Ok(()), .. } => None,
-        }
-    }
 }
 
 /// Why a snapshot is not taken in.
@@ -234,50 +263,6 @@ impl From<EngineError> for InstallFault {
         } else {
             Self::Refused(error.to_string())
         }
-    }
-}
-
-/// Stages the files of a snapshot, which were checked as they came.
-struct CheckJob {
-    files: SnapshotFiles,
-}
-
-impl CheckJob {
-    fn run(self) -> Result<Box<Staged>, InstallFault> {
-        let SnapshotFiles { place, body, written, checked, alive } = self.files;
-        // 1. Make every check before the first rename, so that a refused snapshot leaves only
-        //    temporary files.
-        if written != body.stream_bytes() {
-            let total = body.stream_bytes();
-            let fault =
-                format!("the stream is not complete: {written} of {total} bytes have arrived");
-            return Err(InstallFault::Refused(fault));
-        }
-        let metas = std::mem::take(&mut *checked.lock().unwrap_or_else(PoisonError::into_inner));
-        let found = metas.len();
-        let of = body.tables.len();
-        if found != of {
-            let fault = format!("only {found} of {of} tables were written without an error");
-            return Err(InstallFault::Refused(fault));
-        }
-        // Sstables whose keys were not described may turn out to overlap.
-        let next_file = place.first_number + of as u64;
-        let state = body.state(next_file, metas).map_err(InstallFault::Refused)?;
-        // 2. Give the files their names. No manifest lists them yet, so after a crash the next
-        //    open removes them.
-        for i in 0..of {
-            let path = place.path(i);
-            place.disk.rename(&tmp(&path), &path).map_err(EngineError::from)?;
-        }
-        // Writing the new manifest syncs this directory too, but the names must not depend on that.
-        place.disk.sync_dir(&place.dir).map_err(EngineError::from)?;
-        // 3. Read the internal rows in this job, because the loop needs them and must not block.
-        let live =
-            |meta: &Arc<TableMeta>| Arc::new(LiveTable::new(&place.sstables, &place.dir, meta));
-        let version = Version::new(state.tables.values().map(live));
-        let rows = read_internal_rows(&Memtable::new(), Vec::new(), &version, state.last_seq)
-            .collect::<Result<_, _>>()?;
-        Ok(Box::new(Staged { state: Box::new(state), version, rows, _alive: alive }))
     }
 }
 
@@ -313,214 +298,148 @@ pub(super) fn check_sstable(
     Ok(meta)
 }
 
-impl Engine {
-    /// Prepares the install of the snapshot at `applied` that `body` describes, with a stream of
-    /// `bytes` bytes.
-    ///
-    /// # Errors
-    /// The reason as text: the description is not valid, or it is not newer than the applied
-    /// entries (pitfall 24).
-    pub fn begin_install(
-        &mut self,
-        applied: (LogIndex, Term),
-        bytes: u64,
-        body: &[u8],
-    ) -> Result<SnapshotFiles, String> {
-        let body = SnapshotBody::decode(body).map_err(|e| e.to_string())?;
-        if (body.applied_index, body.applied_term, body.stream_bytes())
-            != (applied.0, applied.1, bytes)
-        {
-            return Err(format!(
-                "the leader announced a snapshot at entry {} of term {} with {bytes} bytes, but its description has \
-                 entry {} of term {} and {} bytes",
-                applied.0,
-                applied.1,
-                body.applied_index,
-                body.applied_term,
-                body.stream_bytes()
-            ));
-        }
-        if let Some(reason) = self.refuses(&body) {
-            return Err(reason);
-        }
-        let first_number = self.next_file;
-        self.next_file += body.tables.len() as u64;
-        let alive = Arc::new(());
-        let numbers: Range<u64> = first_number..self.next_file;
-        self.holds.received.push(Received { alive: Arc::downgrade(&alive), numbers });
-        let disk = Arc::clone(&self.env.disk);
-        let dir = self.options.dir.clone();
-        let checked = Arc::default();
-        let place = Place { disk, sstables: Arc::clone(&self.sstables), dir, first_number };
-        Ok(SnapshotFiles { place, body, written: 0, checked, alive })
+/// Refuses a snapshot that is not newer than the applied entries.
+fn check_newer(memtables: &Memtables, body: &SnapshotBody) -> Result<(), String> {
+    let SnapshotBody { applied_index: index, last_seq: seq, .. } = *body;
+    let applied = memtables.applied().0;
+    if index <= applied {
+        return Err(format!(
+            "the snapshot ends at entry {index}, but entry {applied} is applied already"
+        ));
     }
 
-    fn refuses(&self, body: &SnapshotBody) -> Option<String> {
-        let index = body.applied_index;
-        let seq = body.last_seq;
-        if index <= self.applied.0 {
-            return Some(format!(
-                "the snapshot ends at entry {index}, but entry {} is applied already",
-                self.applied.0
-            ));
-        }
-        (seq < self.last_seq).then(|| {
-            format!(
-                "the snapshot ends at entry {index} with sequence number {seq}, but this node has already used {} at \
-                 entry {}; the snapshot belongs to another history",
-                self.last_seq, self.applied.0
-            )
-        })
+    let used = memtables.last_seq();
+    if seq < used {
+        return Err(format!(
+            "the snapshot ends at entry {index} with sequence number {seq}, but this node has already used {used} at \
+             entry {applied}; the snapshot belongs to another history"
+        ));
     }
+    Ok(())
+}
 
-    /// Whether an install is in flight: nothing may be applied then.
-    #[must_use]
+/// The one install at a time. During an install, no entry is applied, and no flush or compaction
+/// starts.
+#[derive(Default)]
+pub(crate) struct Incoming {
+    stage: Option<Stage>,
+    installs: u64,
+    failures: u64,
+}
+
+enum Stage {
+    /// Its files are checked.
+    Checking(JobId),
+    /// Checked; a flush has the manifest.
+    Checked(Box<Staged>),
+    /// The new manifest is written.
+    Installing(JobId, Box<Staged>),
+    /// A sync or write failed: the process stops. Whether the files count is decided at the next
+    /// open.
+    Failed { _staged: Option<Box<Staged>> },
+}
+
+impl Incoming {
     pub const fn is_installing(&self) -> bool {
-        self.incoming.is_some()
+        self.stage.is_some()
     }
 
-    /// Installs a received snapshot: answered by [`JobOutcome::SnapshotInstalled`] or
-    /// [`JobOutcome::SnapshotFailed`]. Its last write must be done. Until then the owner applies
-    /// nothing.
-    pub fn install(&mut self, files: SnapshotFiles) {
-        assert!(self.incoming.is_none(), "one install at a time");
-        // The snapshot replaces the inputs of a running compaction.
-        self.cancel_compaction();
+    /// Submits the job that stages the files.
+    pub fn start(&mut self, cx: &Context, files: SnapshotFiles) {
+        assert!(self.stage.is_none(), "one install at a time");
+
         // Check again, because entries may have been applied while the files arrived.
-        let refusal = self.refuses(&files.body);
+        let checked = check_newer(&cx.memtables, &files.body).map_err(InstallFault::Refused);
+        let work = move || Output::Staged(checked.and_then(|()| files.stage()));
         // The job uses the lane of flushes, so a running flush job ends first.
-        let job = self.submit(Lane::Flush, move || {
-            let checked = match refusal {
-                Some(reason) => Err(InstallFault::Refused(reason)),
-                None => CheckJob { files }.run(),
-            };
-            EngineOutput::Snapshot(Step::Checked(checked))
-        });
-        self.incoming = Some(Incoming::Checking { job });
+        self.stage = Some(Stage::Checking(cx.jobs.submit(Lane::Flush, work)));
     }
 
-    /// Takes a finished step of an install; gives it back when it is another engine's.
-    pub(crate) fn install_step(
-        &mut self,
-        id: JobId,
-        step: Step,
-    ) -> Result<Result<JobOutcome, Step>, EngineError> {
-        match (step, self.incoming.take()) {
-            (Step::Checked(checked), Some(Incoming::Checking { job })) if job == id => {
-                match checked {
-                    Ok(staged) => {
-                        self.incoming = Some(Incoming::Checked(staged));
-                        Ok(Ok(JobOutcome::Nothing))
-                    }
-                    Err(InstallFault::Refused(reason)) => Ok(Ok(self.install_failed(reason))),
-                    Err(InstallFault::Fatal(error)) => {
-                        self.incoming = Some(Incoming::Failed { _staged: None });
-                        Err(error)
-                    }
-                }
+    /// Writes the manifest of a checked snapshot, once no job has the old one.
+    pub fn write_manifest(&mut self, cx: &mut Context) {
+        match self.stage.take() {
+            Some(Stage::Checked(mut staged)) if !cx.versions.is_writing() => {
+                let job = cx.versions.write_snapshot(&cx.jobs, &mut staged.state);
+                self.stage = Some(Stage::Installing(job, staged));
             }
-            (
-                Step::Replaced { manifest, state, result },
-                Some(Incoming::Installing { job, staged }),
-            ) if job == id => {
-                self.manifest = Some(*manifest);
-                match result {
-                    Ok(()) => Ok(Ok(self.replace_all(*staged, *state))),
-                    Err(e) if e.is_disk_full() => Ok(Ok(self.install_failed(e.to_string()))),
+            stage => self.stage = stage,
+        }
+    }
+
+    /// Whether this is the result of the install's job.
+    pub fn awaits(&self, id: JobId, output: &Output) -> bool {
+        match (&self.stage, output) {
+            (Some(Stage::Checking(job)), Output::Staged(_))
+            | (Some(Stage::Installing(job, _)), Output::Written(_)) => *job == id,
+            _ => false,
+        }
+    }
+
+    pub fn job_done(
+        &mut self,
+        cx: &mut Context,
+        output: Output,
+    ) -> Result<JobOutcome, EngineError> {
+        match (self.stage.take(), output) {
+            (_, Output::Staged(Ok(staged))) => {
+                self.stage = Some(Stage::Checked(staged));
+                Ok(JobOutcome::Nothing)
+            }
+            (_, Output::Staged(Err(InstallFault::Refused(reason)))) => Ok(self.refuse(reason)),
+            (_, Output::Staged(Err(InstallFault::Fatal(error)))) => {
+                self.stage = Some(Stage::Failed { _staged: None });
+                Err(error)
+            }
+            (Some(Stage::Installing(_, staged)), Output::Written(done)) => {
+                match cx.versions.take_back(done) {
+                    Ok(()) => Ok(self.replace_all(cx, *staged)),
+                    Err(e) if e.is_disk_full() => Ok(self.refuse(e.to_string())),
                     Err(e) => {
-                        self.incoming = Some(Incoming::Failed { _staged: Some(staged) });
+                        self.stage = Some(Stage::Failed { _staged: Some(staged) });
                         Err(e)
                     }
                 }
             }
-            (step, incoming) => {
-                self.incoming = incoming;
-                Ok(Err(step))
-            }
+            _ => unreachable!("the install awaits this job"),
         }
     }
 
-    fn install_failed(&mut self, reason: String) -> JobOutcome {
+    fn refuse(&mut self, reason: String) -> JobOutcome {
         log::warn!("snapshot: not installed reason={reason:?}");
-        self.counters.installs_failed += 1;
+        self.failures += 1;
         JobOutcome::SnapshotFailed { reason }
     }
 
-    /// Writes the manifest of a checked snapshot, once no flush has the old one.
-    pub(crate) fn go_on_installing(&mut self) {
-        let building = matches!(self.flush, Flush::Building { .. });
-        let free = self.manifest.is_some() && !building;
-        if !free || !matches!(self.incoming, Some(Incoming::Checked(_))) {
-            return;
-        }
-        let (Some(mut manifest), Some(Incoming::Checked(mut staged))) =
-            (self.manifest.take(), self.incoming.take())
-        else {
-            unreachable!("no flush has the manifest, and a snapshot is checked")
-        };
-        let number = self.next_file;
-        self.next_file += 1;
-        let mut state = std::mem::take(&mut staged.state);
-        state.next_file = self.next_file;
-        // The oldest readable sequence number never decreases, even if the sender kept more.
-        state.oldest_readable = state.oldest_readable.max(self.durable.oldest_readable);
-        let first_failure = self.first_failure.clone();
-        let job = self.submit(Lane::Manifest, move || {
-            let result = first_failure.check().and_then(|()| manifest.rotate(number, &state));
-            let result = result.and_then(|()| manifest.preallocate());
-            EngineOutput::Snapshot(Step::Replaced { manifest: Box::new(manifest), state, result })
-        });
-        self.incoming = Some(Incoming::Installing { job, staged });
-    }
-
     /// Replaces the state in memory, after the manifest of the snapshot has become durable.
-    fn replace_all(&mut self, staged: Staged, state: State) -> JobOutcome {
-        let Staged { version, rows, .. } = staged;
-        // 1. Switch to the new sstables. Reads in progress keep the old ones, so these are only
-        //    retired.
-        let old_version = Arc::clone(&self.version);
-        self.put_version(version);
-        self.retire(old_version.tables().cloned().collect::<Vec<_>>());
-        // 2. Discard unfinished work. Its sstables belong to the old state, and must never be added
-        //    to the new one.
-        match std::mem::replace(&mut self.flush, Flush::Idle) {
-            Flush::Waiting { then: Some(install), .. } => self.retire(install.sstable),
-            Flush::Built { sstable, .. } => self.retire(sstable),
-            _ => {}
-        }
-        self.forget_compaction();
-        drop(old_version);
-        // 3. Drop the memtables in a job, because freeing them takes milliseconds.
-        let memtables = (std::mem::take(&mut self.active), std::mem::take(&mut self.frozen));
-        self.submit(Lane::Maintenance, move || {
-            drop(memtables);
-            EngineOutput::Dropped
-        });
-        // 4. Continue after the snapshot. The range deletes are loaded last, from `durable`.
-        self.read_only = None;
-        self.applied = state.applied;
-        self.last_seq = state.last_seq;
-        self.durable = Arc::new(state);
-        self.load_range_deletes();
-        self.counters.installs += 1;
-        let (index, term) = self.applied;
+    fn replace_all(&mut self, cx: &mut Context, staged: Staged) -> JobOutcome {
+        let Staged { state, version, rows, .. } = staged;
+        cx.memtables.reset(&cx.jobs, &state);
+        cx.range_deletes = LiveRangeDeletes::new(&state, cx.history.floor().is_some());
+        cx.read_only = None;
+
+        // Reads in progress keep the old sstables, so these are only retired.
+        let old = cx.versions.replace(state, version);
+        cx.unused.retire(old.tables().cloned());
+
+        self.installs += 1;
+        let (index, term) = cx.memtables.applied();
         log::info!(
             "snapshot: installed its tables entry={index} term={term} tables={} bytes={}",
-            self.version.len(),
-            self.version.bytes()
+            cx.versions.current().len(),
+            cx.versions.current().bytes()
         );
         JobOutcome::SnapshotInstalled { index, term, rows }
     }
 
-    /// The entry of the snapshot that the durable state is, as long as nothing was flushed after
-    /// it: a log that does not hold it is legitimately behind.
-    #[must_use]
-    pub fn installed_from_snapshot(&self) -> Option<(LogIndex, Term)> {
-        self.durable.installed
-    }
-
-    /// The oldest pinned sequence number that is still readable: versions from there on stay.
-    pub(crate) fn oldest_pin(&self) -> Option<SequenceNumber> {
-        self.snapshots.range(self.durable.oldest_readable..).next().map(|(seq, _)| *seq)
+    pub const fn report(&self, stats: &mut EngineStats) {
+        stats.installs = self.installs;
+        stats.installs_failed = self.failures;
+        stats.install_state = match self.stage {
+            None => "idle",
+            Some(Stage::Checking(_)) => "checking",
+            Some(Stage::Checked(_)) => "waiting for a flush",
+            Some(Stage::Installing(..)) => "installing",
+            Some(Stage::Failed { .. }) => "failed",
+        };
     }
 }

@@ -38,33 +38,30 @@
 //!
 //! What it does not do: decide when to send, cut the stream into messages, or keep membership and
 //! sessions apart: those are rows in the sstables like any other (pitfall 26).
+//!
+//! [`Engine::file_snapshot`]: crate::Engine::file_snapshot
+//! [`Engine::begin_install`]: crate::Engine::begin_install
+//! [`Engine::install`]: crate::Engine::install
 
 mod body;
 mod install;
 mod unpack;
 
 pub use body::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION, SnapshotBody, SnapshotBodyError};
-pub(super) use install::{Incoming, Step};
+pub(super) use install::{Incoming, Staged};
 pub use install::{InstallFault, SnapshotFiles, WriteJob};
 pub use unpack::unpack;
 
+use super::EngineStats;
 use super::edit::State;
 use super::error::EngineError;
-use super::manifest::{remove_or_warn, table_file_name, tmp};
 use super::version::{LiveTable, Version};
-use super::{Engine, EngineOutput};
 use beachdb_base::limits::MAX_SNAPSHOT_BODY_BYTES;
 use beachdb_base::{LogIndex, Term, checksum};
-use beachdb_env::Lane;
 use beachdb_sstable::Table;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-
-/// Replaced sstables that one sweep looks at: while a large snapshot is sent, it may hold thousands
-/// for hours.
-const SWEPT_AT_ONCE: usize = 256;
 
 /// A pinned snapshot, to be sent. Dropping it unpins.
 #[derive(Clone, Debug)]
@@ -138,7 +135,7 @@ impl FileSnapshot {
     }
 }
 
-/// A read of a snapshot's stream: pure, for [`Lane::Replica`]. It holds the pin.
+/// A read of a snapshot's stream: pure, for `Lane::Replica`. It holds the pin.
 #[derive(Debug)]
 pub struct PieceJob {
     pin: Arc<Pin>,
@@ -182,52 +179,6 @@ impl PieceJob {
     }
 }
 
-/// Files that came with a snapshot and may have to go.
-pub(super) struct Received {
-    /// Alive while the files are being written or installed.
-    alive: Weak<()>,
-    numbers: std::ops::Range<u64>,
-}
-
-/// What the engine remembers for the sake of snapshots.
-#[derive(Default)]
-pub(super) struct SnapshotRetention {
-    /// Sent, or to be.
-    pins: Vec<Weak<Pin>>,
-    /// Received, or being.
-    received: Vec<Received>,
-    /// Sstables that are no longer part of the state. Their files are removed when they are no
-    /// longer in use.
-    obsolete: Vec<Arc<LiveTable>>,
-}
-
-/// For [`EngineStats`](super::EngineStats).
-#[derive(Default)]
-pub(super) struct HoldStats {
-    pub pins: u64,
-    pub oldest: Option<u64>,
-    pub bytes: u64,
-    pub obsolete: u64,
-    pub obsolete_bytes: u64,
-}
-
-impl SnapshotRetention {
-    pub fn stats(&self) -> HoldStats {
-        let mut stats = HoldStats::default();
-        let mut held = BTreeMap::new();
-        for pin in self.pins.iter().filter_map(Weak::upgrade) {
-            stats.pins += 1;
-            let index = pin.applied.0.0;
-            stats.oldest = Some(stats.oldest.map_or(index, |oldest| oldest.min(index)));
-            held.extend(pin.files.iter().map(|(_, t)| (t.meta.number, t.meta.bytes)));
-        }
-        stats.bytes = held.values().sum();
-        stats.obsolete = self.obsolete.len() as u64;
-        stats.obsolete_bytes = self.obsolete.iter().map(|t| t.meta.bytes).sum();
-        stats
-    }
-}
-
 /// The description of `state`. It leaves out the sstables' keys when it would be too long with
 /// them.
 fn describe(state: &State) -> Vec<u8> {
@@ -242,78 +193,45 @@ fn describe(state: &State) -> Vec<u8> {
     SnapshotBody::keyless(state).encode()
 }
 
-impl Engine {
-    /// Pins what is flushed, to be sent to another replica; `None` when nothing was flushed yet.
-    /// Never forces a flush.
-    pub fn file_snapshot(&mut self) -> Option<FileSnapshot> {
-        if self.durable.applied.0 == LogIndex::ZERO {
+/// The snapshots that are pinned to be sent.
+#[derive(Default)]
+pub(super) struct Outgoing {
+    pins: Vec<Weak<Pin>>,
+}
+
+impl Outgoing {
+    /// Pins the flushed state; `None` if there is none, or if its description is too long.
+    pub fn pin(&mut self, durable: &State, version: &Version) -> Option<FileSnapshot> {
+        if durable.applied.0 == LogIndex::ZERO {
             return None;
         }
-        let body = describe(&self.durable);
+
+        let body = describe(durable);
         if body.len() > MAX_SNAPSHOT_BODY_BYTES {
             log::error!(
                 "snapshot: too many tables for one snapshot, followers that need one receive none until data is \
                  deleted or moved to another cluster tables={} bytes={} limit={MAX_SNAPSHOT_BODY_BYTES}",
-                self.durable.tables.len(),
+                durable.tables.len(),
                 body.len()
             );
             return None;
         }
-        let pin = Arc::new(Pin::new(self.durable.applied, &self.version));
-        debug_assert_eq!(pin.bytes, self.durable.tables.values().map(|t| t.bytes).sum::<u64>());
-        self.holds.pins.retain(|pin| pin.strong_count() > 0);
-        self.holds.pins.push(Arc::downgrade(&pin));
+
+        let pin = Arc::new(Pin::new(durable.applied, version));
+        debug_assert_eq!(pin.bytes, durable.tables.values().map(|t| t.bytes).sum::<u64>());
+        self.pins.retain(|pin| pin.strong_count() > 0);
+        self.pins.push(Arc::downgrade(&pin));
         Some(FileSnapshot { pin, body: body.into() })
     }
 
-    /// Bytes of a snapshot that is taken now.
-    #[must_use]
-    pub fn snapshot_bytes(&self) -> u64 {
-        self.version.bytes()
-    }
+    pub fn report(&self, stats: &mut EngineStats) {
+        let pins: Vec<_> = self.pins.iter().filter_map(Weak::upgrade).collect();
+        stats.file_snapshots = pins.len() as u64;
+        stats.oldest_file_snapshot = pins.iter().map(|pin| pin.applied.0.0).min();
 
-    /// Marks replaced sstables. Their files are removed when they are no longer in use.
-    pub(super) fn retire(&mut self, sstables: impl IntoIterator<Item = Arc<LiveTable>>) {
-        self.holds.obsolete.extend(sstables);
-    }
-
-    /// Removes files that are no longer in use. Must be cheap, because every tick and completion
-    /// calls it.
-    pub(super) fn sweep(&mut self) {
-        let obsolete = &mut self.holds.obsolete;
-        let looked_at = obsolete.len().min(SWEPT_AT_ONCE);
-        // No version contains these sstables, so no new user can appear: a count of one remains
-        // one.
-        let free = obsolete.extract_if(..looked_at, |sstable| LiveTable::is_last(sstable));
-        let free: Vec<_> = free.collect();
-        // The next sweep begins behind those that stay.
-        obsolete.rotate_left(looked_at - free.len());
-        free.iter().for_each(|sstable| sstable.give_up());
-        let dir = &self.options.dir;
-        let mut paths: Vec<PathBuf> =
-            free.iter().map(|sstable| dir.join(table_file_name(sstable.meta.number))).collect();
-        for gone in self.holds.received.extract_if(.., |r| r.alive.strong_count() == 0) {
-            for number in gone.numbers.filter(|n| !self.durable.tables.contains_key(n)) {
-                let path = dir.join(table_file_name(number));
-                paths.extend([tmp(&path), path]);
-            }
-        }
-        if self.has_manifest {
-            paths.append(&mut self.orphans);
-        }
-        if paths.is_empty() {
-            return;
-        }
-        let disk = Arc::clone(&self.env.disk);
-        self.submit(Lane::Maintenance, move || {
-            for path in paths {
-                remove_or_warn(&*disk, &path);
-            }
-            for sstable in &free {
-                sstable.forget_blocks();
-            }
-            drop(free);
-            EngineOutput::Dropped
-        });
+        // An sstable counts once, even if several snapshots hold it.
+        let files = pins.iter().flat_map(|pin| &pin.files);
+        let held: BTreeMap<_, _> = files.map(|(_, t)| (t.meta.number, t.meta.bytes)).collect();
+        stats.file_snapshot_bytes = held.values().sum();
     }
 }

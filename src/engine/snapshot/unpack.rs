@@ -2,7 +2,7 @@
 //! backup.
 
 use super::body::SnapshotBody;
-use super::install::{InstallFault, check_sstable};
+use super::install::check_sstable;
 use crate::edit::{State, TableMeta};
 use beachdb_env::File;
 use std::sync::Arc;
@@ -16,12 +16,7 @@ pub fn unpack(
     let mut offset = 0;
     let mut checked = Vec::with_capacity(body.tables.len());
     for meta in &body.tables {
-        checked.push(check_sstable(open(offset, meta)?, meta.clone()).map_err(
-            |fault| match fault {
-                InstallFault::Refused(reason) => reason,
-                InstallFault::Fatal(error) => error.to_string(),
-            },
-        )?);
+        checked.push(check_sstable(open(offset, meta)?, meta.clone()).map_err(|e| e.to_string())?);
         offset += meta.bytes;
     }
     let next_file = body.tables.iter().map(|meta| meta.number + 1).max().unwrap_or(1);

@@ -445,7 +445,7 @@ fn search_for_few_changes_costs_less_than_a_walk() {
     };
     let search = fastest(&|| rig.engine.changes(&of).unwrap().run().unwrap().changes.len());
     let walk = fastest(&|| {
-        let sstables = rig.engine.version.tables();
+        let sstables = rig.live().tables();
         let mut found = Vec::new();
         for sstable in sstables {
             let mut iter = sstable.iter(beachdb_sstable::Fetch::Scan).unwrap();

@@ -42,16 +42,16 @@ impl Rig {
     /// What the state checks when it is read, and that the version is that state.
     fn check_levels(&self) {
         let mut again = State::default();
-        again.apply(&self.engine.durable.to_edit()).unwrap();
-        assert_eq!(again, *self.engine.durable);
+        again.apply(&self.durable().to_edit()).unwrap();
+        assert_eq!(again, **self.durable());
         let of = |level| {
             let mut numbers: Vec<u64> =
-                self.engine.version.level(level).iter().map(|t| t.meta.number).collect();
+                self.live().level(level).iter().map(|t| t.meta.number).collect();
             numbers.sort_unstable();
             numbers
         };
         for level in 0..MAX_LEVELS {
-            let mut said: Vec<u64> = self.engine.durable.level(level).map(|t| t.number).collect();
+            let mut said: Vec<u64> = self.durable().level(level).map(|t| t.number).collect();
             said.sort_unstable();
             assert_eq!(of(level), said, "level {level}");
         }
@@ -354,10 +354,10 @@ fn a_sweep_looks_at_a_bounded_number_of_held_tables_and_the_next_one_at_others()
     let mut rig = Rig::new(1);
     let sstable = |number| {
         let meta = sstable_meta(1, number, b"a", b"b");
-        Arc::new(LiveTable::new(&rig.engine.sstables, &rig.options.dir, &meta))
+        rig.engine.cx.dir.sstable(&meta)
     };
     let mut held: Vec<_> = (0..1_000).map(sstable).collect();
-    rig.engine.retire(held.clone());
+    rig.engine.cx.unused.retire(held.clone());
     held.truncate(900);
     let left = [(); 4].map(|()| {
         rig.engine.tick(rig.env.clock.now());
@@ -382,8 +382,8 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
         rig.flush();
     }
     rig.compact_all();
-    let outputs = rig.engine.version.level(5);
-    let below = rig.engine.version.level(6);
+    let outputs = rig.live().level(5);
+    let below = rig.live().level(6);
     assert_eq!(
         outputs.iter().map(|t| t.meta.entries).sum::<u64>(),
         20,
@@ -416,7 +416,7 @@ fn the_same_input_makes_the_same_bytes() {
             rig.flush();
             rig.compact_all();
         }
-        let files = rig.engine.durable.tables.values().map(|meta| {
+        let files = rig.durable().tables.values().map(|meta| {
             let path = rig.options.dir.join(manifest::table_file_name(meta.number));
             (meta.clone(), rig.sim.disk.read_file(path).unwrap())
         });
@@ -645,7 +645,8 @@ fn a_pick_that_is_no_move_has_every_table_between_its_ends() {
             let keys = (0..1 + random.below(30) as u32).map(|i| (first + i * stride) % 1_300);
             rig.write_all(&if random.chance(1, 2) { deletes(keys) } else { puts(keys, "v") });
             rig.flush();
-            let view = rig.engine.view(rig.engine.last_seq());
+            let mut view = rig.engine.compaction.picker.view(&rig.engine.cx);
+            view.horizon = rig.engine.last_seq();
             if let Some(pick) = Leveled.pick(&view).filter(|pick| !pick.moves) {
                 let from = pick.inputs().map(|t| &t.meta.smallest_key).min().unwrap();
                 let to = pick.inputs().map(|t| &t.meta.largest_key).max().unwrap();
@@ -696,15 +697,18 @@ fn what_a_range_delete_hides_goes_and_internal_rows_stay() {
     rig.compact_all();
     let seq = rig.engine.last_seq().0;
     let delete = crate::edit::RangeDelete { seq, start: Vec::new(), end: b"key00400".to_vec() };
-    Arc::make_mut(&mut rig.engine.durable).range_deletes.insert(seq, delete);
-    rig.engine.load_range_deletes();
-    rig.engine.look_for_compactions();
+    let cx = &mut rig.engine.cx;
+    let mut state = State::clone(cx.versions.durable());
+    state.range_deletes.insert(seq, delete);
+    cx.range_deletes = range_delete::LiveRangeDeletes::new(&state, false);
+    cx.versions.replace(Arc::new(state), cx.versions.current().with(&[], Vec::new()));
+    rig.engine.compaction.picker.look_again();
     rig.compact_all();
     assert_eq!(rig.scan(ScanOptions::default()).len(), 200);
     let cleared = |t: &Arc<LiveTable>| {
         t.meta.cleared_to == seq || t.meta.smallest_key >= b"key00400".to_vec()
     };
-    assert!(rig.engine.version.tables().all(cleared));
+    assert!(rig.live().tables().all(cleared));
 }
 
 /// A node pins for the time of a job only, which holds its sstables anyway: the simulator cannot
@@ -792,7 +796,11 @@ fn compactions_use_up_few_file_numbers() {
         stats.levels.iter().map(|level| level.written_bytes).sum::<u64>() / (1 << 10);
     let most = 2 * (edits + sstables) + 1_024;
     assert!(stats.compactions > 30, "{stats:#?}");
-    assert!(rig.engine.next_file < most, "{} numbers, {edits} edits", rig.engine.next_file);
+    assert!(
+        rig.engine.cx.versions.next_file() < most,
+        "{} numbers, {edits} edits",
+        rig.engine.cx.versions.next_file()
+    );
 }
 
 /// Guarantee: B5
@@ -833,7 +841,7 @@ fn a_check_tells_a_table_that_was_just_replaced_from_one_that_is_missing() {
     let report = of_dir.run();
     assert_eq!((report.tables, report.damaged), (3, 0), "{report:?}");
     let scrub = rig.engine.scrub(None);
-    let sstables: Vec<_> = rig.engine.version.tables().cloned().collect();
+    let sstables: Vec<_> = rig.live().tables().cloned().collect();
     for sstable in &sstables[..2] {
         let path = rig.options.dir.join(manifest::table_file_name(sstable.meta.number));
         rig.env.disk.remove(&path).unwrap();

@@ -202,11 +202,11 @@ fn after_a_failed_sync_nothing_else_that_is_under_way_is_installed() {
         rig.env.jobs.poll(&mut done);
         let failed: Vec<_> = done.into_iter().map(|d| rig.engine.job_done(d).is_err()).collect();
         assert_eq!(failed, [true, false], "{first:?} is told, {second:?} is not");
-        let before = Arc::clone(&rig.engine.durable);
+        let before = Arc::clone(rig.durable());
         rig.engine.retry_now();
         assert!(!rig.engine.start_flush() && !rig.engine.start_compaction());
         rig.settle();
-        assert_eq!(rig.engine.durable, before);
+        assert_eq!(*rig.durable(), before);
         let stats = rig.engine.stats();
         assert_eq!((stats.flush_state, stats.compaction_state), ("failed", "failed"));
         assert_eq!((stats.tables, stats.obsolete_tables), (2, 0));
@@ -280,7 +280,7 @@ fn a_damaged_input_is_left_alone_and_named_and_the_rest_goes_on() {
     write(&mut rig, 0);
     write(&mut rig, 1_000);
     rig.compact_all();
-    let bad = rig.engine.version.tables().find(|t| t.meta.smallest_key < b"key00500".to_vec());
+    let bad = rig.live().tables().find(|t| t.meta.smallest_key < b"key00500".to_vec());
     let number = bad.unwrap().meta.number;
     let path = rig.options.dir.join(manifest::table_file_name(number));
     rig.sim.disk.flip(&path, 100, 1);
@@ -297,7 +297,7 @@ fn a_damaged_input_is_left_alone_and_named_and_the_rest_goes_on() {
     assert_eq!(named, [number], "{:?}", stats.unreadable_tables);
     assert!(stats.unreadable_tables[0].1.contains("corrupt"), "{:?}", stats.unreadable_tables);
     assert_eq!(rig.sim.disk.read_file(&path).unwrap(), damaged, "nothing was destroyed");
-    assert!(rig.engine.version.tables().any(|t| t.meta.number == number));
+    assert!(rig.live().tables().any(|t| t.meta.number == number));
     assert_eq!(rig.get("key01250").as_deref(), Some("v1250"));
     assert!(stats.write_pressure < 1.0, "writers are not held up for what cannot be done");
 }
@@ -316,16 +316,16 @@ fn writers_are_not_held_up_for_what_cannot_be_compacted_while_something_else_is(
     for keys in [["a", "b"], ["a", "b"], ["x", "y"], ["x", "y"]] {
         write(&mut rig, keys);
     }
-    let below: Vec<u64> = rig.engine.version.level(6).iter().map(|t| t.meta.number).collect();
+    let below: Vec<u64> = rig.live().level(6).iter().map(|t| t.meta.number).collect();
     assert_eq!(below.len(), 2);
     // A compaction does not read the value blocks of the versions that it drops.
-    let (.., keys) = rig.engine.version.level(6)[0].open().unwrap().index_entry(0);
+    let (.., keys) = rig.live().level(6)[0].open().unwrap().index_entry(0);
     rig.sim.disk.flip(rig.options.dir.join(manifest::table_file_name(below[0])), keys.offset, 1);
     rig.reopen().unwrap();
     for _ in 0..20 {
         write(&mut rig, ["a", "y"]);
     }
-    assert_eq!(rig.engine.version.level(0).len(), 20);
+    assert_eq!(rig.live().level(0).len(), 20);
     rig.engine.compact(b"", None);
     assert!(rig.engine.start_compaction(), "the other one is written anew");
     assert_eq!(rig.engine.write_room(), WriteRoom::Ok);
@@ -368,7 +368,7 @@ fn a_compaction_that_cannot_create_or_read_back_its_output_is_tried_again() {
             rig.write(&[("a", Some(value)), ("b", Some(value))]);
             rig.flush();
         }
-        let output = manifest::table_file_name(rig.engine.next_file);
+        let output = manifest::table_file_name(rig.engine.cx.versions.next_file());
         let on = FailOn::Matching { op: Some(op), path: output, nth: 0 };
         rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
         assert!(rig.engine.start_compaction());
@@ -393,7 +393,7 @@ fn compactions_that_find_no_room_use_up_no_file_numbers() {
     }
     rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes()));
     assert!(rig.engine.start_compaction());
-    let before = rig.engine.next_file;
+    let before = rig.engine.cx.versions.next_file();
     for _ in 0..3 {
         rig.settle();
         while rig.engine.start_compaction() {
@@ -403,7 +403,7 @@ fn compactions_that_find_no_room_use_up_no_file_numbers() {
         rig.engine.tick(rig.env.clock.now());
         assert!(rig.engine.start_compaction(), "it tries again");
     }
-    assert_eq!(rig.engine.next_file, before);
+    assert_eq!(rig.engine.cx.versions.next_file(), before);
 }
 
 /// Two keys, in one sstable.
@@ -488,7 +488,7 @@ fn a_nearly_full_disk_is_compacted_in_small_steps_until_deleted_space_is_back() 
         flush_all(&mut rig);
     }
     rig.compact_all();
-    let bytes = |rig: &Rig| rig.engine.version.tables().map(|t| t.meta.bytes).sum::<u64>();
+    let bytes = |rig: &Rig| rig.live().tables().map(|t| t.meta.bytes).sum::<u64>();
     let before = bytes(&rig);
     let used = rig.sim.disk.used_bytes();
     assert!(before > 200_000, "{before}");
@@ -526,10 +526,10 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
         flush_all(&mut rig);
     }
     rig.compact_all();
-    let bytes = |rig: &Rig| rig.engine.version.bytes();
+    let bytes = |rig: &Rig| rig.live().bytes();
     let before = bytes(&rig);
-    let largest = rig.engine.version.tables().map(|t| t.meta.bytes).max();
-    assert!(before > 400_000 && rig.engine.version.len() > 2);
+    let largest = rig.live().tables().map(|t| t.meta.bytes).max();
+    assert!(before > 400_000 && rig.live().len() > 2);
     let gone: Vec<_> = (0..2_000).filter(|i| i % 10 != 0).map(|i| format!("key{i:05}")).collect();
     let ops: Vec<_> = gone.iter().map(|k| (k.as_str(), None)).collect();
     rig.write(&ops);

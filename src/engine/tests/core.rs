@@ -302,7 +302,7 @@ fn no_ops_alone_are_flushed_without_a_table() {
 #[test]
 fn the_manifest_is_rotated_when_large_and_at_every_open() {
     let mut rig = Rig::new(1);
-    rig.engine.options.manifest_rotate_bytes = 2_000;
+    rig.engine.cx.options.manifest_rotate_bytes = 2_000;
     let manifests = |rig: &Rig| {
         let files = rig.env.disk.list(std::path::Path::new("db/engine")).unwrap();
         files.into_iter().filter(|f| f.name.ends_with(".manifest")).collect::<Vec<_>>()
@@ -455,7 +455,7 @@ fn a_table_that_cannot_be_created_or_read_back_is_built_again() {
 #[test]
 fn a_rotation_without_room_goes_on_in_the_old_manifest() {
     let mut rig = Rig::new(1);
-    rig.engine.options.manifest_rotate_bytes = 1;
+    rig.engine.cx.options.manifest_rotate_bytes = 1;
     rig.sim.disk.fail(FailPoint {
         on: FailOn::Matching { op: Some(OpKind::Create), path: ".manifest.tmp".into(), nth: 0 },
         error: FailKind::Enospc,

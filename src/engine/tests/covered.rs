@@ -16,7 +16,7 @@ fn filled(seed: u64) -> Rig {
     write(&mut rig, (0..KEYS).step_by(2), VALUE);
     write(&mut rig, (1..KEYS).step_by(2), VALUE);
     rig.compact_all();
-    assert!(rig.engine.version.len() > 10);
+    assert!(rig.live().len() > 10);
     rig
 }
 
@@ -70,11 +70,11 @@ fn an_edit_takes_a_few_covered_tables_away() {
     rig.flush();
     let mut most = 0;
     while rig.engine.start_compaction() {
-        let before = rig.engine.version.len();
+        let before = rig.live().len();
         rig.settle();
-        most = most.max(before - rig.engine.version.len());
+        most = most.max(before - rig.live().len());
     }
-    assert_eq!((most, rig.engine.version.len()), (MAX_COVERED_TABLES, 0));
+    assert_eq!((most, rig.live().len()), (MAX_COVERED_TABLES, 0));
 }
 
 /// Guarantee: X3
@@ -121,7 +121,7 @@ fn a_snapshot_keeps_covered_tables_and_reads_below_are_refused_once_they_are_gon
     rig.compact_all();
     assert_eq!(rig.engine.stats().tables, 0);
     // Of the state on the disk, and so before any file was removed.
-    assert!(rig.engine.durable.oldest_readable > pinned);
+    assert!(rig.durable().oldest_readable > pinned);
     let too_old =
         |rig: &Rig| matches!(rig.engine.scan(&at), Err(EngineError::SnapshotTooOld { .. }));
     assert!(too_old(&rig));
@@ -146,7 +146,7 @@ fn a_snapshot_keeps_covered_tables_and_reads_below_are_refused_once_they_are_gon
 #[test]
 fn a_damaged_table_can_be_got_rid_of_by_deleting_its_range() {
     let mut rig = filled(5);
-    let number = rig.engine.version.tables().next().unwrap().meta.number;
+    let number = rig.live().tables().next().unwrap().meta.number;
     rig.sim.disk.flip(rig.options.dir.join(manifest::table_file_name(number)), 100, 1);
     rig.reopen().unwrap();
     rig.engine.compact(b"", None);

@@ -40,7 +40,7 @@ impl Rig {
     /// The blocks that `work` asks for.
     fn blocks_of(&self, work: impl FnOnce()) -> u64 {
         let asked = || {
-            let cache = self.engine.sstables.blocks().stats();
+            let cache = self.engine.cx.dir.cache.blocks().stats();
             cache.hits + cache.misses
         };
         let before = asked();
@@ -49,7 +49,7 @@ impl Rig {
     }
 
     fn formats(&self) -> Vec<u8> {
-        self.engine.version.tables().map(|live| live.open().unwrap().format_version()).collect()
+        self.live().tables().map(|live| live.open().unwrap().format_version()).collect()
     }
 }
 
@@ -78,7 +78,7 @@ fn list_of_keys_reads_no_values() {
         let options = ScanOptions { keys_only: true, reverse, ..ScanOptions::default() };
         let keys = || rig.engine.scan(&options).unwrap().run().unwrap().entries.len();
 
-        let values = rig.engine.version.tables().map(|live| live.open().unwrap());
+        let values = rig.live().tables().map(|live| live.open().unwrap());
         let values: u64 = values.map(|table| table.dense().unwrap().value_blocks).sum();
         let blocks = rig.blocks_of(|| assert_eq!(keys(), 1_000));
         assert!(blocks < values / 10, "{blocks} of {values}, reverse: {reverse}");

@@ -61,7 +61,7 @@ fn range_deletes_are_live_until_the_floor_has_passed_them() {
     assert_eq!(rig.engine.range_deletes(), 1, "no flush is necessary");
     rig.keep_from(second + 1);
     assert_eq!(rig.engine.range_deletes(), 0);
-    assert!(rig.engine.durable.range_deletes.is_empty());
+    assert!(rig.durable().range_deletes.is_empty());
     assert_eq!(rig.get("z").as_deref(), Some("1"));
 }
 
@@ -81,7 +81,7 @@ fn range_deletes_that_a_pin_kept_are_forgotten_when_it_is_released() {
         rig.engine.keep_history(Some(floor));
         if released_during_flush {
             assert!(rig.engine.start_flush());
-            while !matches!(rig.engine.flush, Flush::Installing { .. }) {
+            while rig.engine.stats().flush_state != "installing" {
                 rig.run_one_round();
             }
         } else {
@@ -91,10 +91,10 @@ fn range_deletes_that_a_pin_kept_are_forgotten_when_it_is_released() {
         rig.engine.release_snapshot(pin);
         rig.settle();
         assert_eq!(rig.engine.range_deletes(), 0, "during a flush: {released_during_flush}");
-        assert!(rig.engine.durable.range_deletes.is_empty());
+        assert!(rig.durable().range_deletes.is_empty());
         // There is nothing left to write.
         rig.engine.forget_range_deletes();
-        assert!(matches!(rig.engine.flush, Flush::Idle));
+        assert_eq!(rig.engine.stats().flush_state, "idle");
     }
 }
 
@@ -112,7 +112,7 @@ fn range_deletes_in_the_history_do_not_cause_flushes() {
             delete_200(&mut rig);
             rig.engine.freeze();
         }
-        while !rig.engine.frozen.is_empty() {
+        while !rig.engine.cx.memtables.frozen().is_empty() {
             rig.flush();
         }
         delete_200(&mut rig);

@@ -28,8 +28,8 @@ impl Rig {
     }
 
     fn sstable_paths(&self) -> Vec<std::path::PathBuf> {
-        let dir = &self.engine.options.dir;
-        let numbers = self.engine.durable.tables.keys();
+        let dir = &self.engine.cx.options.dir;
+        let numbers = self.durable().tables.keys();
         numbers.map(|&number| dir.join(manifest::table_file_name(number))).collect()
     }
 }
@@ -68,7 +68,7 @@ fn a_newer_table_that_is_not_in_memory_is_asked_before_an_older_one_that_is() {
     let mut rig = Rig::with_sstables(1, 3, &options);
     rig.reopen_with(&options).unwrap();
     // The oldest sstable is open, with its block in the cache.
-    let oldest = rig.engine.version.tables().last().unwrap().clone();
+    let oldest = rig.live().tables().last().unwrap().clone();
     let mut probe = Probe::of(b"all");
     let seq = rig.engine.last_seq();
     oldest
@@ -159,7 +159,7 @@ fn a_scan_finds_the_same_wherever_a_job_takes_over() {
     let mut slices = 0;
     let mut from_memory = 0;
     for case in 0..500 {
-        rig.engine.version.tables().for_each(|sstable| sstable.forget_blocks());
+        rig.live().tables().for_each(|sstable| sstable.forget_blocks());
         let start = any_key(&mut random).into();
         let end = Some(any_key(&mut random).into());
         rig.scan(ScanOptions { start, end, ..ScanOptions::default() });
@@ -267,7 +267,7 @@ fn no_bits_for_a_key_are_no_filter_and_too_many_are_cut() {
     for (bits_per_key, bits) in [(0, None), (64, Some(64)), (u32::MAX, Some(64))] {
         let options = EngineOptions { bits_per_key, ..options() };
         let mut rig = Rig::with_sstables(1, 1, &options);
-        let sstable = rig.engine.version.tables().next().unwrap().open().unwrap();
+        let sstable = rig.live().tables().next().unwrap().open().unwrap();
         let found = sstable.filter().map(|filter| filter.summary());
         assert_eq!(found.map(|found| found.bits / found.keys), bits, "{bits_per_key}");
         rig.reopen_with(&options).unwrap();
@@ -285,7 +285,7 @@ fn tables_of_both_compressions_are_read_side_by_side() {
         rig.write(&[(&format!("long{i:03}"), Some(&text))]);
     }
     rig.flush();
-    let newest = rig.engine.version.tables().next().unwrap().open().unwrap();
+    let newest = rig.live().tables().next().unwrap().open().unwrap();
     assert_eq!(newest.compression(), Compression::Lz4);
     assert!(newest.bytes() < 10_000, "{} bytes of 31,000", newest.bytes());
     rig.reopen_with(&options()).unwrap();

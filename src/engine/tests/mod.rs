@@ -22,8 +22,18 @@ mod txns;
 mod versions;
 
 use super::*;
-use beachdb_base::batch::WriteBatch;
+use crate::edit::{State, VersionEdit};
+use crate::manifest::{Change, Manifest};
+use crate::version::Version;
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
+use beachdb_base::txn::Change as TxnChange;
+use beachdb_base::{InternalOp, KeyVersion, Nanos};
 use beachdb_env::sim::{self, SimHandles};
+use beachdb_env::{Env, Lane};
+use beachdb_sstable::TableCache;
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// An engine whose jobs run when the test says so.
 struct Rig {
@@ -73,6 +83,14 @@ fn sstable_meta(
 }
 
 impl Rig {
+    fn live(&self) -> &Arc<Version> {
+        self.engine.cx.versions.current()
+    }
+
+    fn durable(&self) -> &Arc<State> {
+        self.engine.cx.versions.durable()
+    }
+
     fn new(seed: u64) -> Self {
         Self::with(seed, options())
     }

@@ -44,7 +44,7 @@ fn it_removes_what_only_it_can_have_left_and_goes_on_behind_its_numbers() {
     for name in others {
         assert!(is_there(name), "{name} is gone");
     }
-    assert_eq!((current(&rig), rig.engine.next_file), (Some(0x100), 0x101));
+    assert_eq!((current(&rig), rig.engine.cx.versions.next_file()), (Some(0x100), 0x101));
 }
 
 #[test]

@@ -75,7 +75,7 @@ fn a_range_delete_that_no_table_needs_is_forgotten_with_its_flush() {
     assert_eq!((rig.engine.range_deletes(), rig.keys(false, None).as_str()), (1, ""));
     rig.flush();
     assert_eq!(rig.engine.range_deletes(), 0, "everything that it hid was in its own memtable");
-    assert!(rig.engine.version.is_empty(), "nothing was left for a table");
+    assert!(rig.live().is_empty(), "nothing was left for a table");
     rig.write(&[("b", Some("2"))]);
     rig.flush();
     rig.delete_range("c", "d");
@@ -225,14 +225,15 @@ fn long_bounds_count_more_so_that_the_bytes_of_live_range_deletes_are_bounded() 
     assert!((100..200).contains(&taken), "{taken} of 8 KiB");
     assert!(rig.engine.needs_flush(), "so that those that nobody needs go");
     rig.flush();
-    assert!(rig.engine.durable.to_edit().encode().len() < 2 << 20);
+    assert!(rig.durable().to_edit().encode().len() < 2 << 20);
 }
 
 /// All sstables in level 1, side by side.
 fn move_down(rig: &mut Rig) {
-    let sstables = rig.engine.version.tables().map(|sstable| Arc::new(sstable.moved_to(1)));
+    let sstables = rig.live().tables().map(|sstable| Arc::new(sstable.moved_to(1)));
     let version = Version::new(sstables.collect::<Vec<_>>());
-    rig.engine.version = Arc::new(version);
+    let state = Arc::clone(rig.durable());
+    rig.engine.cx.versions.replace(state, version);
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl Rig {
         while self.engine.start_compaction() {
             self.settle();
         }
-        self.engine.version.bytes()
+        self.live().bytes()
     }
 
     fn compact_everything(&mut self) {
@@ -126,7 +126,7 @@ fn fill_the_disk_before_each_edit(reopens: bool) {
             rig.reopen().unwrap();
         }
         rig.end_history();
-        let before = rig.engine.version.bytes();
+        let before = rig.live().bytes();
         rig.engine.set_short_of_space(true);
         while rig.engine.start_compaction() {
             rig.sim.disk.set_capacity(None);
@@ -135,7 +135,7 @@ fn fill_the_disk_before_each_edit(reopens: bool) {
             rig.settle();
         }
         assert_eq!(rig.engine.read_only_reason(), None, "round {round}");
-        assert!(rig.engine.version.bytes() < before - 40_000, "round {round}");
+        assert!(rig.live().bytes() < before - 40_000, "round {round}");
     }
 }
 
@@ -147,7 +147,7 @@ fn reclaim_rewrites_one_table_at_a_time() {
     // The new values are live, and overlap with all sstables below. No compaction is due.
     rig.put_round(1, (0..1_000).step_by(4));
     rig.end_history();
-    let before = (rig.engine.version.bytes(), rig.scan(ScanOptions::default()));
+    let before = (rig.live().bytes(), rig.scan(ScanOptions::default()));
     rig.leave_room(TABLE_BYTES + (16 << 10));
     assert!(!rig.engine.start_compaction(), "space is not short yet");
     let bytes = rig.reclaim();
@@ -164,11 +164,11 @@ fn reclaim_keeps_what_snapshots_read() {
     rig.put_round(2, 0..50);
     rig.end_history();
     rig.reclaim();
-    assert_eq!(rig.engine.version.len(), 2, "only the oldest table is hidden");
+    assert_eq!(rig.live().len(), 2, "only the oldest table is hidden");
     assert_eq!(rig.try_get(&key(7), Some(pinned.0)).unwrap(), Some(value(1)));
     rig.engine.release_snapshot(pinned);
     rig.reclaim();
-    assert_eq!(rig.engine.version.len(), 1);
+    assert_eq!(rig.live().len(), 1);
     assert!(rig.try_get(&key(7), Some(pinned.0)).is_err());
 }
 
@@ -180,7 +180,7 @@ fn reclaim_keeps_tombstones_above_older_values() {
     flush_all(&mut rig);
     rig.end_history();
     rig.reclaim();
-    assert_eq!((rig.engine.version.len(), rig.get(&key(7))), (2, None));
+    assert_eq!((rig.live().len(), rig.get(&key(7))), (2, None));
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn manual_compaction_needs_no_room_for_hidden_versions() {
     rig.end_history();
     rig.leave_room(48 << 10);
     rig.compact_everything();
-    assert!(rig.engine.version.bytes() < 20_000);
+    assert!(rig.live().bytes() < 20_000);
     assert_eq!(rig.get(&key(7)), Some(value(9)));
 }
 
@@ -221,6 +221,6 @@ fn compaction_resumes_while_surveys_continue() {
         rig.engine.start_compaction();
         rig.settle();
     }
-    let sstables = rig.engine.version.level(0).len();
+    let sstables = rig.live().level(0).len();
     assert!(sstables < 8, "{sstables} tables in level 0");
 }

@@ -124,7 +124,7 @@ fn versions_count_puts_since_the_last_delete_wherever_they_lie() {
 #[test]
 fn tables_without_versions_keep_their_format() {
     let version_of_sstable = |rig: &Rig| {
-        let sstable = rig.engine.version.tables().next().unwrap().open().unwrap();
+        let sstable = rig.live().tables().next().unwrap().open().unwrap();
         sstable.verify().unwrap();
         sstable.format_version()
     };
@@ -146,7 +146,7 @@ fn tables_without_versions_keep_their_format() {
     while rig.engine.start_compaction() {
         rig.settle();
     }
-    assert_eq!(rig.engine.version.len(), 1);
+    assert_eq!(rig.live().len(), 1);
     assert_eq!(version_of_sstable(&rig), 1);
 }
 
@@ -249,7 +249,7 @@ fn txn_range_deletes_are_durable_together() {
         let is_applied = rig.engine.last_seq().0 == 4;
         let found = ["b", "m", "y"].map(|key| rig.get(key).is_some());
         assert_eq!(found, [!is_applied, true, !is_applied], "crash at {at}");
-        let state = &rig.engine.durable;
+        let state = rig.durable();
         let bodies = [SnapshotBody::of(state), SnapshotBody::keyless(state)];
         let versions = (state.to_edit().version(), bodies.each_ref().map(SnapshotBody::version));
         assert_eq!(versions, if is_applied { (2, [4, 5]) } else { (1, [1, 3]) });

@@ -1,0 +1,118 @@
+//! [`Context`]: the parts that reads, flushes, compactions, and snapshot installs share.
+//!
+//! Each part keeps its own invariants. The methods here are the rules that involve several parts.
+//! The context knows nothing about the progress of background work.
+
+use crate::edit::VersionEdit;
+use crate::history::History;
+use crate::jobs::{Jobs, Written};
+use crate::memtables::Memtables;
+use crate::options::TableFormat;
+use crate::range_delete::LiveRangeDeletes;
+use crate::stats::Counters;
+use crate::table_dir::TableDir;
+use crate::unused_files::UnusedFiles;
+use crate::version::LiveTable;
+use crate::versions::Versions;
+use crate::{EngineError, EngineOptions};
+use beachdb_base::SequenceNumber;
+use beachdb_env::{Clock, Env, JobId};
+use std::sync::Arc;
+
+/// The data of an engine, and its access to the disk.
+pub(crate) struct Context {
+    /// The options of the open. The memtables and the caches have their present sizes.
+    pub options: EngineOptions,
+    pub writes_dense: bool,
+    pub clock: Arc<dyn Clock>,
+    pub jobs: Jobs,
+    pub dir: TableDir,
+    pub memtables: Memtables,
+    pub versions: Versions,
+    pub history: History,
+    pub range_deletes: LiveRangeDeletes,
+    pub unused: UnusedFiles,
+    pub counters: Counters,
+    /// The reason to refuse writes, such as a full disk.
+    pub read_only: Option<String>,
+}
+
+impl Context {
+    pub fn new(env: &Env, options: EngineOptions, dir: TableDir, versions: Versions) -> Self {
+        Self {
+            writes_dense: false,
+            clock: Arc::clone(&env.clock),
+            jobs: Jobs::new(env),
+            dir,
+            memtables: Memtables::new(versions.durable(), options.memtable_bytes),
+            history: History::default(),
+            range_deletes: LiveRangeDeletes::new(versions.durable(), false),
+            unused: UnusedFiles::default(),
+            counters: Counters::default(),
+            read_only: None,
+            versions,
+            options,
+        }
+    }
+
+    /// The [horizon](History::horizon) of all applied data.
+    pub fn horizon(&self) -> SequenceNumber {
+        self.history.horizon(self.memtables.last_seq(), self.versions.durable())
+    }
+
+    /// The horizon of the sstables, which hold nothing above the last durable sequence number.
+    pub fn compaction_horizon(&self) -> SequenceNumber {
+        let durable = self.versions.durable();
+        if beachdb_base::planted!(CompactionIgnoresPins) {
+            return durable.last_seq;
+        }
+        self.history.horizon(durable.last_seq, durable)
+    }
+
+    /// The horizon of the rows under the reserved prefix, which have no history.
+    pub fn row_horizon(&self) -> SequenceNumber {
+        self.history.oldest_pin(self.versions.durable()).unwrap_or(self.memtables.last_seq())
+    }
+
+    /// The format for a job with this horizon. No watch can ask for a change up to the horizon.
+    pub fn table_format(&self, horizon: SequenceNumber) -> TableFormat {
+        TableFormat::new(&self.options, self.writes_dense.then(|| horizon.next()))
+    }
+
+    /// Completes `edit` with the range deletes to forget, and submits it. Fails if it contradicts
+    /// the state.
+    pub fn write_edit(&mut self, mut edit: VersionEdit) -> Result<JobId, String> {
+        let durable = self.versions.durable();
+        let horizon = self.history.horizon(edit.last_seq.unwrap_or(durable.last_seq), durable);
+        self.range_deletes.settle(&mut edit, &self.versions, &self.history);
+
+        self.versions.prepare(edit)?;
+        self.range_deletes.keep_above(self.history.floor().map(|_| horizon));
+        Ok(self.versions.write(&self.jobs, self.options.manifest_rotate_bytes))
+    }
+
+    /// Submits the edit again that a full disk has stopped.
+    pub fn retry_edit(&mut self) -> JobId {
+        self.versions.renumber();
+        self.versions.write(&self.jobs, self.options.manifest_rotate_bytes)
+    }
+
+    /// Takes the result of an edit. If it is durable, new reads use the `added` sstables.
+    pub fn finish_edit(
+        &mut self,
+        done: Written,
+        added: &[Arc<LiveTable>],
+    ) -> Result<(), EngineError> {
+        self.versions.finish(done, added)?;
+        self.range_deletes.settled(self.versions.durable());
+        Ok(())
+    }
+
+    /// Asserts the invariants between memory and the manifest.
+    pub fn debug_check(&self) {
+        let durable = self.versions.durable();
+        debug_assert!(durable.applied.0 <= self.memtables.applied().0);
+        debug_assert!(durable.last_seq <= self.memtables.last_seq());
+        debug_assert_eq!(durable.tables.len(), self.versions.current().len());
+    }
+}
