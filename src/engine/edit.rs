@@ -230,14 +230,9 @@ impl VersionEdit {
                 return Err(EditFault::Bad { offset, expected: "tags in ascending order" });
             }
             last_place = place;
-            let body = input.slice("a field")?;
-            let start = input.at - body.len();
-            let end = input.at;
-            let mut field = Input { bytes: &bytes[..end], at: start };
+            let mut field = input.part("a field")?;
             edit.decode_field(tag, offset, &mut field)?;
-            if field.at != end {
-                return Err(EditFault::Bad { offset: field.at, expected: "the end of the field" });
-            }
+            field.end("the end of the field")?;
         }
         if edit.version() != version {
             let expected = "the oldest format version that can encode the rest";
@@ -369,6 +364,18 @@ pub(super) struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
+    /// The next part, which begins with its length. Its offsets continue those of this input.
+    pub fn part(&mut self, expected: &'static str) -> Result<Self, EditFault> {
+        let len = self.slice(expected)?.len();
+        Ok(Self { bytes: &self.bytes[..self.at], at: self.at - len })
+    }
+
+    /// Fails if bytes are left.
+    pub fn end(&self, expected: &'static str) -> Result<(), EditFault> {
+        let offset = self.at;
+        if offset == self.bytes.len() { Ok(()) } else { Err(EditFault::Bad { offset, expected }) }
+    }
+
     pub fn take(&mut self, len: usize, expected: &'static str) -> Result<&'a [u8], EditFault> {
         let bad = EditFault::Bad { offset: self.at, expected };
         let end = self.at.checked_add(len).ok_or_else(|| bad.clone())?;

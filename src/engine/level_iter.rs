@@ -33,12 +33,7 @@ impl LevelIter {
         let sstables = &self.sstables[self.range.clone()];
         let before = sstables.partition_point(|t| t.meta.largest_key.as_slice() < key);
         self.open(self.range.start + before)?;
-        let Some(iter) = &mut self.iter else { return Ok(()) };
-        if let Err(e) = iter.seek(key, trailer) {
-            self.iter = None;
-            return Err(e.into());
-        }
-        if iter.valid() { Ok(()) } else { self.first_of(self.at + 1) }
+        self.advance(false, |iter| iter.seek(key, trailer))
     }
 
     /// Moves to the last entry at or before (`key`, `trailer`).
@@ -50,12 +45,7 @@ impl LevelIter {
             return Ok(());
         };
         self.open(self.range.start + at)?;
-        let Some(iter) = &mut self.iter else { return Ok(()) };
-        if let Err(e) = iter.seek_for_prev(key, trailer) {
-            self.iter = None;
-            return Err(e.into());
-        }
-        if iter.valid() { Ok(()) } else { self.last_before(self.at) }
+        self.advance(true, |iter| iter.seek_for_prev(key, trailer))
     }
 
     /// Moves to the last entry.
@@ -65,12 +55,7 @@ impl LevelIter {
 
     /// Moves to the previous entry. Does nothing without a position.
     pub fn prev(&mut self) -> Result<(), EngineError> {
-        let Some(iter) = &mut self.iter else { return Ok(()) };
-        if let Err(e) = iter.prev() {
-            self.iter = None;
-            return Err(e.into());
-        }
-        if iter.valid() { Ok(()) } else { self.last_before(self.at) }
+        self.advance(true, TableIter::prev)
     }
 
     /// Passes over what lies below `end` (`None` = everything) in the *present sstable*: the
@@ -95,18 +80,20 @@ impl LevelIter {
     /// Moves to the next entry. Does nothing at the end.
     #[inline]
     pub fn next(&mut self) -> Result<(), EngineError> {
-        self.advance(TableIter::next)
+        self.advance(false, TableIter::next)
     }
 
     /// Moves past the older versions of the present key. Does nothing at the end.
     #[inline]
     pub fn next_key(&mut self) -> Result<(), EngineError> {
-        self.advance(TableIter::next_key)
+        self.advance(false, TableIter::next_key)
     }
 
+    /// Moves within the present sstable, and at its end into the next or the previous one.
     #[inline]
     fn advance(
         &mut self,
+        back: bool,
         step: impl FnOnce(&mut TableIter) -> Result<(), TableError>,
     ) -> Result<(), EngineError> {
         let Some(iter) = &mut self.iter else { return Ok(()) };
@@ -114,7 +101,11 @@ impl LevelIter {
             self.iter = None;
             return Err(e.into());
         }
-        if iter.valid() { Ok(()) } else { self.first_of(self.at + 1) }
+        if iter.valid() {
+            return Ok(());
+        }
+
+        if back { self.last_before(self.at) } else { self.first_of(self.at + 1) }
     }
 
     /// The sstable iterator at the position, valid; `None` at the end.

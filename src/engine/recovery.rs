@@ -36,59 +36,46 @@ pub(super) fn open(env: &Env, options: EngineOptions) -> Result<Context, EngineE
     env.disk.create_dir_all(&options.dir)?;
 
     // Steps 1 to 3.
-    let DirContents { files, current, mut state, may_return, dir, version } =
-        DirContents::read(env, &options)?;
+    let mut found = DirContents::read(env, &options)?;
     // Never reuse a number, not even one of a file that no edit names.
-    let highest = files.iter().filter_map(|f| file_number(&f.name)).max().unwrap_or(0);
-    state.next_file = state.next_file.max(highest + 1).max(1);
+    let highest = found.files.iter().filter_map(|f| file_number(&f.name)).max().unwrap_or(0);
+    found.state.next_file = found.state.next_file.max(highest + 1);
 
     // Step 4.
-    let mut manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
-    let mut rotate = |state: &mut State| {
-        let number = state.next_file;
-        state.next_file += 1;
-        manifest.rotate(number, state).map(|()| number)
-    };
-    let mut rotated = rotate(&mut state);
+    let mut rotated = found.rotate();
     // Unreferenced files may be what fills the disk. Remove those that no power loss can make
-    // necessary again, and retry.
-    if let (Err(e), Some(current)) = (&rotated, current)
-            && e.is_disk_full()
-            // If a second manifest exists, a power loss could leave either of them.
-            && files.iter().filter(|f| is_manifest(&f.name)).count() == 1
+    // necessary again, and retry. If a second manifest exists, a power loss could leave either one.
+    if let (Err(e), Some(current)) = (&rotated, found.current)
+        && e.is_disk_full()
+        && found.files.iter().filter(|f| is_manifest(&f.name)).count() == 1
     {
-        remove_orphans(env, &options, &files, &state, (current, &may_return));
-        rotated = rotate(&mut state);
+        found.remove_orphans(current, &found.may_return);
+        rotated = found.rotate();
     }
 
-    let mut read_only = None;
-    let mut left = Vec::new();
     match rotated {
         Ok(number) => {
             // Step 5.
-            remove_orphans(env, &options, &files, &state, (number, &BTreeSet::new()));
-            manifest.preallocate()?;
+            found.remove_orphans(number, &BTreeSet::new());
+            found.manifest.preallocate()?;
+            Ok(found.into_context(env, options))
         }
-        Err(e) if e.is_disk_full() && current.is_some() => {
+        Err(e) if e.is_disk_full() && found.current.is_some() => {
             // `Engine::tick` retries step 4 before any flush, and step 5 follows it. Until
             // then, the owner may not release its log (`Engine::releasable`).
             log::warn!("open: starting read-only error={:?}", e.to_string());
-            read_only = Some(format!("the disk is full: {e}"));
+            let read_only = Some(format!("the disk is full: {e}"));
             // No manifest has this number yet.
-            left = orphans(&options, &files, &state, (state.next_file, &BTreeSet::new()));
+            let unused = UnusedFiles::new(found.orphans(found.state.next_file, &BTreeSet::new()));
+            Ok(Context { unused, read_only, ..found.into_context(env, options) })
         }
-        Err(e) => return Err(e),
+        Err(e) => Err(e),
     }
-
-    let cx = Context::new(env, options, dir, Versions::new(state, version, manifest));
-    Ok(Context { unused: UnusedFiles::new(left), read_only, ..cx })
 }
 
 /// Runs steps 1 to 3, which change nothing.
 pub(super) fn open_read_only(env: &Env, options: EngineOptions) -> Result<Context, EngineError> {
-    let DirContents { state, dir, version, .. } = DirContents::read(env, &options)?;
-    let manifest = Manifest::new(Arc::clone(&env.disk), options.dir.clone());
-    let cx = Context::new(env, options, dir, Versions::new(state, version, manifest));
+    let cx = DirContents::read(env, &options)?.into_context(env, options);
     Ok(Context { read_only: Some("the database was opened read-only".to_owned()), ..cx })
 }
 
@@ -101,6 +88,8 @@ struct DirContents {
     may_return: BTreeSet<u64>,
     dir: TableDir,
     version: Version,
+    /// It has no file before step 4.
+    manifest: Manifest,
 }
 
 impl DirContents {
@@ -115,7 +104,41 @@ impl DirContents {
         };
         let dir = TableDir::new(Arc::clone(&env.disk), options);
         let version = Version::of_state(&dir.cache, &dir.path, &state, &files)?;
-        Ok(Self { files, current, state, may_return, dir, version })
+        let manifest = Manifest::new(Arc::clone(&dir.disk), dir.path.clone());
+        Ok(Self { files, current, state, may_return, dir, version, manifest })
+    }
+
+    /// Writes a new manifest, and returns its number.
+    fn rotate(&mut self) -> Result<u64, EngineError> {
+        let number = self.state.next_file;
+        self.state.next_file += 1;
+        self.manifest.rotate(number, &self.state).map(|()| number)
+    }
+
+    /// The engine's files that the state does not name, except for the manifest and the sstables
+    /// with these numbers. The next new manifest removes `CURRENT.tmp`.
+    fn orphans(&self, manifest: u64, stay: &BTreeSet<u64>) -> Vec<PathBuf> {
+        let is_orphan = |name: &str| {
+            let unfinished = name.ends_with(TMP_SUFFIX);
+            let old_manifest =
+                LogKind::Manifest.parse_file_name(name).is_some_and(|n| n != manifest);
+            let orphan_sstable = parse_table_file_name(name)
+                .is_some_and(|n| !self.state.tables.contains_key(&n) && !stay.contains(&n));
+            file_number(name).is_some() && (unfinished || old_manifest || orphan_sstable)
+        };
+        let found = self.files.iter().filter(|file| !file.is_dir && is_orphan(&file.name));
+        found.map(|file| self.dir.path.join(&file.name)).collect()
+    }
+
+    fn remove_orphans(&self, manifest: u64, stay: &BTreeSet<u64>) {
+        for path in self.orphans(manifest, stay) {
+            log::info!("open: removing an unreferenced file file={path:?}");
+            remove_or_warn(&*self.dir.disk, &path);
+        }
+    }
+
+    fn into_context(self, env: &Env, options: EngineOptions) -> Context {
+        Context::new(env, options, self.dir, Versions::new(self.state, self.version, self.manifest))
     }
 }
 
@@ -142,13 +165,14 @@ fn read_manifest(
 
 /// What the manifest in `dir` says; there must be one.
 pub(super) fn read_state(disk: &dyn Disk, dir: &Path) -> Result<State, EngineError> {
-    match manifest::read_current(disk, dir)? {
-        Some(number) => Ok(read_manifest(disk, dir, number)?.0),
-        None => {
-            let path = dir.join(manifest::CURRENT);
-            Err(EngineError::corrupt(&path, 0, "the name of the manifest", "no such file"))
-        }
-    }
+    Ok(read_manifest(disk, dir, current_manifest(disk, dir)?)?.0)
+}
+
+/// The number of the manifest in `dir`; there must be one.
+pub(super) fn current_manifest(disk: &dyn Disk, dir: &Path) -> Result<u64, EngineError> {
+    let path = dir.join(manifest::CURRENT);
+    let missing = || EngineError::corrupt(&path, 0, "the name of the manifest", "no such file");
+    manifest::read_current(disk, dir)?.ok_or_else(missing)
 }
 
 /// Whether an engine may have made a file of this name, finished or not.
@@ -182,38 +206,4 @@ fn file_number(name: &str) -> Option<u64> {
 
 fn is_manifest(name: &str) -> bool {
     LogKind::Manifest.parse_file_name(name).is_some()
-}
-
-/// What `state` does not name, but for the manifest and sstables with these numbers. Files that are
-/// not ours are none of it, and `CURRENT.tmp` is removed by who makes a manifest.
-fn orphans(
-    options: &EngineOptions,
-    files: &[DirEntry],
-    state: &State,
-    (manifest_number, stay): (u64, &BTreeSet<u64>),
-) -> Vec<PathBuf> {
-    let is_orphan = |name: &str| {
-        let unfinished = name.ends_with(TMP_SUFFIX);
-        let old_manifest =
-            LogKind::Manifest.parse_file_name(name).is_some_and(|n| n != manifest_number);
-        let orphan_sstable = parse_table_file_name(name)
-            .is_some_and(|n| !state.tables.contains_key(&n) && !stay.contains(&n));
-        file_number(name).is_some() && (unfinished || old_manifest || orphan_sstable)
-    };
-    let found = files.iter().filter(|file| !file.is_dir && is_orphan(&file.name));
-    found.map(|file| options.dir.join(&file.name)).collect()
-}
-
-/// Removes the [`orphans`].
-fn remove_orphans(
-    env: &Env,
-    options: &EngineOptions,
-    files: &[DirEntry],
-    state: &State,
-    kept: (u64, &BTreeSet<u64>),
-) {
-    for path in orphans(options, files, state, kept) {
-        log::info!("open: removing an unreferenced file file={path:?}");
-        remove_or_warn(&*env.disk, &path);
-    }
 }

@@ -215,10 +215,7 @@ impl Scrub {
     }
 
     fn read_manifest(&self) -> Result<u64, EngineError> {
-        let Some(number) = manifest::read_current(&*self.disk, &self.dir)? else {
-            let path = self.dir.join(manifest::CURRENT);
-            return Err(EngineError::corrupt(&path, 0, "the name of the manifest", "no such file"));
-        };
+        let number = recovery::current_manifest(&*self.disk, &self.dir)?;
         let path = self.dir.join(LogKind::Manifest.file_name(number));
         manifest::replay(&*self.disk, &path, Some(number), &mut |_, _| {})?;
         Ok(self.disk.open(&path, OpenMode::Read)?.len()?)

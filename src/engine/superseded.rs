@@ -99,9 +99,7 @@ impl HistorySample {
         all.seek_for_prev(key, (seq + 1) << 8)?;
         let next = all.key().filter(|(found, _)| *found == key).map(|(_, next)| next >> 8);
         let deletes = self.deletes.iter().filter(|delete| {
-            delete.seq > seq
-                && *delete.start <= *key
-                && (delete.end.is_empty() || *key < *delete.end)
+            delete.seq > seq && *delete.start <= *key && delete.end().is_none_or(|end| key < end)
         });
         Ok(deletes.map(|delete| delete.seq).chain(next).min().map(SequenceNumber))
     }

@@ -214,7 +214,7 @@ impl Flush {
                         self.0 = Stage::Built(built, horizon);
                         return Ok(JobOutcome::Nothing);
                     }
-                    Err(e) if e.is_disk_full() || e.may_build_again() => (e, None),
+                    Err(e) if e.may_build_again() => (e, None),
                     Err(e) => return Err(e),
                 }
             }

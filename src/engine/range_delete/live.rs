@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 impl RangeDelete {
     /// `None` = past the last key.
-    fn end(&self) -> Option<&[u8]> {
+    pub(crate) fn end(&self) -> Option<&[u8]> {
         Some(self.end.as_slice()).filter(|end| !end.is_empty())
     }
 

@@ -246,7 +246,10 @@ impl SnapshotBody {
             if is_keyless { decode_keyless_sstable } else { decode_sstable };
         let mut sstables = Vec::new();
         for _ in 0..input.u32("a number of tables")? {
-            let (at, sstable) = decode_part(content, &mut input, "a table", decode)?;
+            let mut part = input.part("a table")?;
+            let at = part.at;
+            let sstable = decode(&mut part)?;
+            part.end("the end of the part")?;
             if version == PLAIN_VERSION && sstable.level > 0 {
                 let found = sstable.level;
                 return Err(SnapshotBodyError::Newer { offset: at, what: "level", found });
@@ -257,14 +260,13 @@ impl SnapshotBody {
         let mut range_deletes = Vec::new();
         if version > PLAIN_VERSION {
             for _ in 0..input.u32("a number of range deletes")? {
-                let (_, delete) =
-                    decode_part(content, &mut input, "a range delete", decode_range_delete)?;
-                range_deletes.push(delete);
+                let mut part = input.part("a range delete")?;
+                range_deletes.push(decode_range_delete(&mut part)?);
+                part.end("the end of the part")?;
             }
         }
-        if input.at != content.len() {
-            return Err(bad(input.at, "the checksum after the last part"));
-        }
+        input.end("the checksum after the last part")?;
+
         let body = Self {
             applied_index,
             applied_term,
@@ -355,24 +357,6 @@ impl SnapshotBody {
         state.apply(&edit)?;
         Ok(state)
     }
-}
-
-/// One part behind its length, and where it begins.
-fn decode_part<T>(
-    content: &[u8],
-    input: &mut Input<'_>,
-    what: &'static str,
-    decode: impl FnOnce(&mut Input<'_>) -> Result<T, EditFault>,
-) -> Result<(usize, T), SnapshotBodyError> {
-    let len = input.slice(what)?.len();
-    let start = input.at - len;
-    let end = input.at;
-    let mut field = Input { bytes: &content[..end], at: start };
-    let part = decode(&mut field)?;
-    if field.at != end {
-        return Err(SnapshotBodyError::Bad { offset: field.at, expected: "the end of the part" });
-    }
-    Ok((start, part))
 }
 
 #[cfg(test)]
