@@ -65,6 +65,7 @@ mod bulk;
 mod changes;
 pub mod checkpoint;
 pub mod compaction;
+mod compat;
 mod context;
 pub mod db;
 pub mod edit;

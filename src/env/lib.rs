@@ -15,6 +15,7 @@
 //! a [`Job`]: a closure over immutable inputs that is submitted to a [`Lane`]. The completion, with
 //! the job's id, is returned as an event.
 
+mod compat;
 #[cfg(test)]
 mod conformance;
 mod memory;
@@ -173,7 +174,10 @@ pub trait Disk: Send + Sync {
         true
     }
     /// Keeps a directory open, to detect later whether it was renamed, removed, or unmounted.
-    fn hold_dir(&self, dir: &Path) -> IoResult<Arc<dyn HeldDir>>;
+    /// The default detects nothing, and always reports [`DirFate::InPlace`].
+    fn hold_dir(&self, _dir: &Path) -> IoResult<Arc<dyn HeldDir>> {
+        Ok(Arc::new(compat::UnwatchedDir))
+    }
     /// Whether `path` exists.
     fn exists(&self, path: &Path) -> IoResult<bool>;
     /// The path with all symbolic links resolved. It remains valid if the process changes its
@@ -199,6 +203,10 @@ pub trait File: Send + Sync + fmt::Debug {
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> IoResult<usize>;
     /// Writes all of `data` at `offset`. After an error any part of it may have been written.
     fn write_at(&self, offset: u64, data: &[u8]) -> IoResult<()>;
+    /// The same as [`File::write_at`], for bytes that the file already has. BeachDB never calls it.
+    fn overwrite_at(&self, offset: u64, data: &[u8]) -> IoResult<()> {
+        self.write_at(offset, data)
+    }
     /// Starts writing `len` bytes from `offset` to the disk, without waiting. A later sync then has
     /// less to write, and delays syncs of other files less. This is only a hint: a failed write is
     /// reported by the later sync.

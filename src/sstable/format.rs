@@ -209,14 +209,6 @@ impl BlockHandle {
         varint::put_u64(out, self.offset);
         varint::put_u64(out, self.len);
     }
-
-    /// Reads a handle that takes exactly all of `bytes`.
-    #[must_use]
-    pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let (offset, n) = varint::get_u64(bytes)?;
-        let (len, m) = varint::get_u64(bytes.get(n..)?)?;
-        (n + m == bytes.len()).then_some(Self { offset, len })
-    }
 }
 
 /// The file header.

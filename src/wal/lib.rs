@@ -36,6 +36,7 @@
 //! on its directory, it does not interpret payloads, and it does not check that indexes are
 //! contiguous.
 
+mod compat;
 mod error;
 mod format;
 mod job;

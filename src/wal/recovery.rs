@@ -200,15 +200,6 @@ pub struct RecoveryReport {
     pub new_segment: u64,
 }
 
-impl RecoveryReport {
-    /// Whether the log was closed, or no write was in progress when its process ended. Bytes after
-    /// the end of a recycled segment do not matter.
-    #[must_use]
-    pub fn was_clean(&self) -> bool {
-        self.cut.as_ref().is_none_or(|cut| cut.recycled) && self.copied_records == 0
-    }
-}
-
 impl fmt::Display for RecoveryReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(

@@ -59,6 +59,7 @@ fn write_unsynced(writer: &mut Writer) {
 /// Does the next job of maintenance, which there must be.
 fn maintain_once(writer: &mut Writer) {
     let job = writer.maintenance().unwrap();
+    assert_eq!(job.lane(), beachdb_env::Lane::Maintenance);
     writer.maintenance_done(job.run()).unwrap();
 }
 

@@ -58,18 +58,8 @@ pub struct Pressure {
 }
 
 impl Pressure {
-    /// Of so many memtables, and of compaction where it works (`None`: it cannot, and holding up
-    /// writers would not help it).
-    #[must_use]
-    pub fn of(memtables: f64, shape: Option<&Shape>, options: &CompactionOptions) -> Self {
-        Self::of_backlog(
-            memtables,
-            shape.map(|shape| (shape.levels[0].tables, shape.debt)),
-            options,
-        )
-    }
-
-    /// The same, of the sstables in level 0 and the debt that count.
+    /// The pressure of so many memtables, and of the sstables in level 0 and the debt that count.
+    /// `backlog` is `None` if compaction cannot work, because delays would not help it.
     pub(crate) fn of_backlog(
         memtables: f64,
         backlog: Option<(usize, u64)>,
