@@ -29,6 +29,7 @@ use beachdb_proto::{ErrorCode, LeaseIds, LeaseInfo, LeaseReply, LeaseRequest, Re
 use bytes::Bytes;
 use std::time::Duration;
 
+/// # Leases
 impl Client {
     /// Begins a lease that ends after `ttl`, unless the caller [renews](Client::renew_lease) it.
     /// The cluster raises a TTL that would not outlast an election. The request is repeated after a

@@ -1,4 +1,4 @@
-//! L3: the blocking client library.
+//! The blocking client library of BeachDB. Start with [`Client`].
 //!
 //! ```no_run
 //! use beachdb_client::Client;
@@ -10,11 +10,40 @@
 //! # Ok::<(), beachdb_client::ClientError>(())
 //! ```
 //!
-//! A [`Client`] is one connection with one request in flight, for one thread; make one per thread.
-//! Many writes at once: [`Client::pipeline`]. Pages of a range at one moment: [`Client::scan`].
-//! Writes that depend on several keys: [`Client::txn`]. Changes as they happen: [`Client::watch`].
-//! Keys that expire: [`Client::lease`]. One process at a time: [`Client::lock`], [`Election`]. Rows
-//! and columns: [`table`]. A cluster with several regions: [`Regions`].
+//! # Tasks
+//!
+//! | Task | Start at |
+//! |---|---|
+//! | Connect to several nodes, with TLS or a login | [`ClientOptions`], [`ClientTls`], [`Login`] |
+//! | Read keys | [`Client::get`], [`Client::multi_get`], [`Client::scan`] |
+//! | Write keys | [`Client::put`], [`Client::delete`], [`Client::write`] |
+//! | Write only if a condition holds | [`Client::put_if`], [`txn`] |
+//! | Keep many writes in flight | [`Client::write_many`], [`Pipeline`] |
+//! | Apply a write exactly once, even if its reply is lost | [`session`] |
+//! | Receive changes as they happen | [`watch`] |
+//! | Let keys expire | [`lease`] |
+//! | Let one process work at a time | [`lock`], [`election`] |
+//! | Store rows and columns | [`table`] |
+//! | Use a cluster with several regions | [`Regions`] |
+//! | Inspect or change the cluster | [`Client::status`], [`Client::members`], [`Client::admin`] |
+//!
+//! # Errors and retries
+//!
+//! A write that fails may have been applied. [`ClientError::effect`] distinguishes the cases:
+//!
+//! ```no_run
+//! use beachdb_client::{Client, Effect};
+//!
+//! let mut client = Client::connect("127.0.0.1:7400")?;
+//! match client.put(b"beach", b"sand") {
+//!     Ok(written) => println!("sequence number {}", written.last_seq),
+//!     Err(error) if error.effect() == Effect::NotApplied => println!("not written: {error}"),
+//!     Err(error) => println!("read the key before writing again: {error}"),
+//! }
+//! # Ok::<(), beachdb_client::ClientError>(())
+//! ```
+//!
+//! Each call takes these steps:
 //!
 //! ```text
 //!   call ──► connect (each endpoint in turn) ──► HELLO ──► send ──► receive ──► answer
@@ -27,31 +56,35 @@
 //! Invariants:
 //! - **A write is sent again only when it is known not to be applied**: the frame did not leave
 //!   completely, or the server answered `not_applied` with a retryable code. Anything else is
-//!   [`ClientError::Unknown`].
-//! - Every call ends by its deadline ([`ClientOptions::timeout`]), retries and back-off included,
-//!   plus a quarter of a second in which the server's own "deadline exceeded" can still arrive and
-//!   say what became of the write.
+//!   [`ClientError::Unknown`]. A [`Session`] also retries such a write, because the cluster
+//!   recognizes the second copy.
+//! - Every call ends by its deadline ([`ClientOptions::timeout`]), including retries and back-off.
+//!   The client waits another 250 ms for the server's own `DEADLINE_EXCEEDED`, which reports the
+//!   effect of the write.
 //! - A connection that failed in any way is dropped, never reused.
 //!
-//! - **Unless it is written in a [`Session`]**, which the cluster remembers: [`Client::session`],
-//!   exactly once.
-//!
 //! # Several nodes
-//! The client speaks with one node at a time: the first of its endpoints that answers, and then the
-//! same one as long as it can. Any node serves linearizable reads, so a client that only reads
-//! stays where it is. A write that meets a follower is sent again to the leader that the follower
-//! names, at once, also to an address that is not among the endpoints; the client then stays with
-//! the leader. A node that does not answer, or whose disk cannot read what is asked for, is left
-//! for the next one. With several endpoints a read is given up for another node after a third of
-//! the time that it has.
 //!
-//! What it does not do: share a connection between threads, keep a pool, or spread its reads over
-//! the nodes (give each client the endpoints in another order).
+//! The client uses one node at a time, beginning with the first endpoint that replies.
+//!
+//! - Any node serves linearizable reads, so a client that only reads stays with its node.
+//! - A follower redirects a write to the leader. The client moves there at once and stays, even if
+//!   the leader is not among its endpoints. [`ClientOptions::follow_leader`] controls this.
+//! - The client moves to the next node if its node does not reply, or cannot read its disk. With
+//!   several endpoints, a read waits for one node for at most a third of the timeout.
+//!
+//! # Several threads
+//!
+//! A [`Client`] has one connection, and no pool. Create one for each thread, for example with
+//! [`Client::sibling`]. To spread reads over the nodes, give each client the endpoints in a
+//! different order.
 
 mod connection;
 pub mod election;
 mod endpoints;
 mod error;
+#[doc(hidden)]
+pub mod internal;
 pub mod lease;
 pub mod lock;
 mod login;
@@ -94,6 +127,7 @@ pub use watch::{ChangesReply, Watch, WatchOptions};
 pub use beachdb_tls::{ClientTls, Identity, TlsError};
 
 use beachdb_base::access::{AccessChange, Secret};
+use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_KEY_BYTES;
@@ -106,11 +140,13 @@ use beachdb_proto::{
 use bytes::Bytes;
 use connection::{Broken, Connection, decode_reply, left};
 use route::Route;
+use session::Outcome;
 use std::sync::Weak;
 use std::time::Duration;
 
-const FIRST_BACKOFF: Duration = Duration::from_millis(10);
 const LAST_BACKOFF: Duration = Duration::from_millis(200);
+/// The pauses between the attempts of one call.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), LAST_BACKOFF);
 /// Tries that fit between the begin of a call and its deadline, at least, when there is more than
 /// one node to try.
 const TRIES_MIN: u32 = 3;
@@ -181,7 +217,8 @@ pub struct Written {
     pub last_seq: SequenceNumber,
 }
 
-/// A blocking client; see the [module](self).
+/// A blocking connection to a cluster, for one thread. It follows the leader, and retries a request
+/// when that is safe. The [crate's page](crate) lists the methods by task.
 #[derive(Debug)]
 pub struct Client {
     options: ClientOptions,
@@ -203,6 +240,8 @@ pub struct Client {
 enum Attempt {
     /// The server cannot have taken the request.
     NotSent(String),
+    /// No connection was made, and a node has refused HELLO or AUTH with `BUSY`.
+    Busy(String),
     /// The server may have taken the request.
     Lost(String),
     /// The server refused it and closes the connection.
@@ -211,6 +250,7 @@ enum Attempt {
     Protocol(String),
 }
 
+/// # Connection
 impl Client {
     /// Connects to one node with the default options.
     pub fn connect(endpoint: &str) -> Result<Self, ClientError> {
@@ -223,20 +263,24 @@ impl Client {
     }
 
     fn connected(
-        mut options: ClientOptions,
+        options: ClientOptions,
         binding: Option<regions::Binding>,
     ) -> Result<Self, ClientError> {
+        let mut client = Self { binding, ..Self::configured(options)? };
+        match client.ensure_connected(client.deadline()) {
+            Ok(()) => Ok(client),
+            Err(attempt) => Err(client.failure(attempt, Effect::NotApplied)),
+        }
+    }
+
+    /// Checks the endpoints, and loads the system's certificates if an endpoint needs them.
+    fn configured(mut options: ClientOptions) -> Result<Self, ClientError> {
         let endpoints = Endpoints::read(&options.endpoints)?;
         if endpoints.tls && options.tls.is_none() {
             let tls = ClientTls::load(&OsDisk::new(), None, None, None);
             options.tls = Some(tls.map_err(|e| ClientError::NotSent { cause: e.to_string() })?);
         }
-        let mut client = Self { binding, ..Self::unconnected(options, endpoints.addresses) };
-        let deadline = client.deadline();
-        match client.ensure_connected(deadline) {
-            Ok(()) => Ok(client),
-            Err(attempt) => Err(client.failure(attempt, Effect::NotApplied)),
-        }
+        Ok(Self::unconnected(options, endpoints.addresses))
     }
 
     fn unconnected(options: ClientOptions, addresses: Vec<String>) -> Self {
@@ -310,7 +354,10 @@ impl Client {
             other => Err(self.unexpected(Opcode::Ping, &other)),
         }
     }
+}
 
+/// # Reads and writes
+impl Client {
     /// Reads a key; `None` when it has no value.
     pub fn get(&mut self, key: &[u8]) -> Result<Option<Found>, ClientError> {
         self.get_at(key, SequenceNumber::ZERO)
@@ -419,12 +466,12 @@ impl Client {
     fn write_as(&mut self, opcode: Opcode, batch: &WriteBatch) -> Result<Written, ClientError> {
         let batch = BatchRef::parse(batch.as_bytes())?;
         batch.check_user()?;
-        match self.call(&Request::Write { opcode, batch })? {
-            Response::Written { index, first_seq, last_seq } => {
-                Ok(Written { index, first_seq, last_seq })
-            }
-            other => Err(self.unexpected(opcode, &other)),
-        }
+        self.call_for_written(&Request::Write { opcode, batch })
+    }
+
+    fn call_for_written(&mut self, request: &Request<'_>) -> Result<Written, ClientError> {
+        let response = self.call(request)?;
+        Written::of(&response).ok_or_else(|| self.unexpected(request.opcode(), &response))
     }
 
     /// One page of a range or prefix; [`Client::scan`] asks for all pages.
@@ -454,28 +501,59 @@ impl Client {
         Scan::new(self, options)
     }
 
+    /// Many writes in flight at once, at most `window` of them; see [`Pipeline`].
+    pub fn pipeline(&mut self, window: usize) -> Pipeline<'_> {
+        Pipeline::new(self, window)
+    }
+
+    /// Writes many batches with up to `window` in flight, and returns an outcome for each, in
+    /// order. Accepted batches are applied in this order. No batch is sent twice, and a refused
+    /// batch does not stop those after it.
+    pub fn write_many<'b>(
+        &mut self,
+        batches: impl IntoIterator<Item = &'b WriteBatch>,
+        window: usize,
+    ) -> Vec<Result<Written, ClientError>> {
+        let mut outcomes = std::collections::BTreeMap::new();
+        let mut next = 0u64;
+        let mut pipeline = self.pipeline(window);
+        for batch in batches {
+            while pipeline.is_full()
+                && let Some((ticket, outcome)) = pipeline.wait()
+            {
+                outcomes.insert(ticket, outcome);
+            }
+            match pipeline.submit(batch) {
+                Ok(ticket) => next = ticket.0 + 1,
+                Err(e) => {
+                    outcomes.insert(Ticket(next), Err(e));
+                    pipeline.skip_ticket();
+                    next += 1;
+                }
+            }
+        }
+        while let Some((ticket, outcome)) = pipeline.wait() {
+            outcomes.insert(ticket, outcome);
+        }
+        outcomes.into_values().collect()
+    }
+}
+
+/// # Observation and administration
+impl Client {
     /// The node's state: a JSON document.
     pub fn status(&mut self) -> Result<String, ClientError> {
-        match self.call(&Request::Status)? {
-            Response::Status(json) => Ok(json),
-            other => Err(self.unexpected(Opcode::Status, &other)),
-        }
+        self.document(&Request::Status)
     }
 
     /// The engine's figures: a JSON document.
     pub fn stats(&mut self) -> Result<String, ClientError> {
-        match self.call(&Request::Stats)? {
-            Response::Stats(json) => Ok(json),
-            other => Err(self.unexpected(Opcode::Stats, &other)),
-        }
+        self.document(&Request::Stats)
     }
 
     /// Who belongs to the cluster, as far as the node that is asked knows: a JSON document.
     pub fn members(&mut self) -> Result<String, ClientError> {
-        match self.call(&Request::Members)? {
-            Response::Members(json) => Ok(json),
-            other => Err(self.unexpected(Opcode::Members, &other)),
-        }
+        self.document(&Request::Members)
     }
 
     /// The regions that the node knows. A router, [`Regions`], uses them by itself.
@@ -530,6 +608,18 @@ impl Client {
         self.trace(TraceRequest::Events)
     }
 
+    /// Makes a request whose reply is a JSON document.
+    fn document(&mut self, request: &Request<'_>) -> Result<String, ClientError> {
+        match (request.opcode(), self.call(request)?) {
+            (Opcode::Status, Response::Status(json))
+            | (Opcode::Stats, Response::Stats(json))
+            | (Opcode::Members, Response::Members(json))
+            | (Opcode::Monitor, Response::Monitor(json))
+            | (Opcode::Users, Response::Users(json)) => Ok(json),
+            (opcode, other) => Err(self.unexpected(opcode, &other)),
+        }
+    }
+
     fn trace(&mut self, what: TraceRequest) -> Result<Bytes, ClientError> {
         match self.call(&Request::Trace(what))? {
             Response::Trace(document) => Ok(document),
@@ -541,19 +631,13 @@ impl Client {
     /// arguments, as a JSON document. The first call starts the recording. A new connection starts
     /// a new one.
     pub fn monitor(&mut self, wanted: &MonitorRequest<'_>) -> Result<String, ClientError> {
-        match self.call(&Request::Monitor(*wanted))? {
-            Response::Monitor(json) => Ok(json),
-            other => Err(self.unexpected(Opcode::Monitor, &other)),
-        }
+        self.document(&Request::Monitor(*wanted))
     }
 
     /// The users and their permissions, as far as the node that is asked knows them: a JSON
     /// document. For admins, if the cluster requires authentication.
     pub fn users(&mut self) -> Result<String, ClientError> {
-        match self.call(&Request::Users)? {
-            Response::Users(json) => Ok(json),
-            other => Err(self.unexpected(Opcode::Users, &other)),
-        }
+        self.document(&Request::Users)
     }
 
     /// Changes who may do what. Returns the entry that did.
@@ -580,67 +664,26 @@ impl Client {
     }
 
     fn changed_cluster(&mut self, request: &AdminRequest<'_>) -> Result<Written, ClientError> {
-        match self.call(&Request::Admin(*request))? {
-            Response::Written { index, first_seq, last_seq } => {
-                Ok(Written { index, first_seq, last_seq })
-            }
-            other => Err(self.unexpected(Opcode::Admin, &other)),
-        }
+        self.call_for_written(&Request::Admin(*request))
     }
+}
 
-    /// Many writes in flight at once, at most `window` of them; see [`Pipeline`].
-    pub fn pipeline(&mut self, window: usize) -> Pipeline<'_> {
-        Pipeline::new(self, window)
-    }
-
-    /// Writes many batches with up to `window` in flight, and returns an outcome for each, in
-    /// order. Accepted batches are applied in this order. No batch is sent twice, and a refused
-    /// batch does not stop those after it.
-    pub fn write_many<'b>(
-        &mut self,
-        batches: impl IntoIterator<Item = &'b WriteBatch>,
-        window: usize,
-    ) -> Vec<Result<Written, ClientError>> {
-        let mut outcomes = std::collections::BTreeMap::new();
-        let mut next = 0u64;
-        let mut pipeline = self.pipeline(window);
-        for batch in batches {
-            while pipeline.is_full()
-                && let Some((ticket, outcome)) = pipeline.wait()
-            {
-                outcomes.insert(ticket, outcome);
-            }
-            match pipeline.submit(batch) {
-                Ok(ticket) => next = ticket.0 + 1,
-                Err(e) => {
-                    outcomes.insert(Ticket(next), Err(e));
-                    pipeline.skip_ticket();
-                    next += 1;
-                }
-            }
-        }
-        while let Some((ticket, outcome)) = pipeline.wait() {
-            outcomes.insert(ticket, outcome);
-        }
-        outcomes.into_values().collect()
-    }
-
+/// # Any request
+impl Client {
     /// Makes a request and waits for its answer, with the retries that are safe. An error reply
     /// becomes an `Err`.
     pub fn call(&mut self, request: &Request<'_>) -> Result<Response, ClientError> {
         let deadline = self.deadline();
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut asked = 1;
         let stays = self.route.len() < 2 || may_change(request);
         loop {
-            let until = match stays {
-                true => deadline,
-                false => self.try_deadline(deadline),
-            };
+            let until = if stays { deadline } else { self.try_deadline(deadline) };
             let error = match self.try_once(request, until) {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
+
             if error.code() == Some(ErrorCode::ReadError) && asked < self.route.len() {
                 // What one disk has lost the others have.
                 self.move_on(&error);
@@ -651,6 +694,7 @@ impl Client {
             if !error.safe_to_retry() {
                 return Err(error);
             }
+
             let mut wait = error.retry_after();
             if self.leaves_full_node(request, &error) {
                 // The hint is about the node that was left, unless all are full.
@@ -698,7 +742,7 @@ impl Client {
 
     /// Waits before the next try, at least `wait`, unless the leader was just named; `false` when
     /// the deadline leaves no time for one.
-    fn back_off(&mut self, backoff: &mut Duration, wait: Duration, deadline: Nanos) -> bool {
+    fn back_off(&mut self, backoff: &mut Backoff, wait: Duration, deadline: Nanos) -> bool {
         let pause_for = self.next_pause(backoff, wait);
         if pause_for >= left(&self.clock, deadline) {
             return false;
@@ -709,13 +753,11 @@ impl Client {
     }
 
     /// How long to wait before the next attempt; zero if another node can be asked at once.
-    fn next_pause(&mut self, backoff: &mut Duration, wait: Duration) -> Duration {
+    fn next_pause(&mut self, backoff: &mut Backoff, wait: Duration) -> Duration {
         if self.route.take_at_once() {
             return Duration::ZERO;
         }
-        let pause_for = wait.max(self.jitter(*backoff));
-        *backoff = (*backoff * 2).min(LAST_BACKOFF);
-        pause_for
+        wait.max(Duration::from_nanos(backoff.next_jittered_ns(self.random.next_u64())))
     }
 
     fn pause(&mut self, pause_for: Duration) {
@@ -801,7 +843,9 @@ impl Client {
         if self.connection.is_some() {
             return Ok(());
         }
+
         let mut causes = Vec::new();
+        let mut is_busy = false;
         for untried in (1..=self.route.len()).rev() {
             let endpoint = self.route.next().to_owned();
             self.route.asking();
@@ -813,6 +857,7 @@ impl Client {
                 Some(binding) => binding.accept(connection, &self.clock, until),
                 None => Ok(connection),
             });
+
             match opened {
                 Ok(connection) => {
                     self.connection = Some(connection);
@@ -827,14 +872,20 @@ impl Client {
                 Err(Broken::Protocol(cause)) if self.route.len() == 1 => {
                     return Err(Attempt::Protocol(cause));
                 }
-                Err(e) => causes.push(format!("{endpoint}: {e}")),
+                Err(e) => {
+                    is_busy |=
+                        matches!(&e, Broken::Closed(reply, _) if reply.code == ErrorCode::Busy);
+                    causes.push(format!("{endpoint}: {e}"));
+                }
             }
             self.route.rotate();
         }
+
         if causes.is_empty() {
             causes.push("no endpoint was given".to_owned());
         }
-        Err(Attempt::NotSent(causes.join("; ")))
+        let causes = causes.join("; ");
+        Err(if is_busy { Attempt::Busy(causes) } else { Attempt::NotSent(causes) })
     }
 
     /// Where to go after a refusal, if not to the same node again.
@@ -867,7 +918,7 @@ impl Client {
     fn failure(&mut self, attempt: Attempt, lost: Effect) -> ClientError {
         let endpoint = self.route.asked().to_owned();
         match attempt {
-            Attempt::NotSent(cause) => ClientError::NotSent { cause },
+            Attempt::NotSent(cause) | Attempt::Busy(cause) => ClientError::NotSent { cause },
             Attempt::Refused(reply) => {
                 self.after_refusal(&reply);
                 // It speaks of whatever was sent last: of HELLO or AUTH, when the request was not.
@@ -893,13 +944,6 @@ impl Client {
 
     fn deadline(&self) -> Nanos {
         self.clock.now().plus(u64::try_from(self.options.timeout.as_nanos()).unwrap_or(u64::MAX))
-    }
-
-    /// Between half and all of `backoff`, so that clients that failed together do not come back
-    /// together.
-    fn jitter(&mut self, backoff: Duration) -> Duration {
-        let half = (backoff / 2).as_nanos() as u64;
-        Duration::from_nanos(half + self.random.next_u64() % half.max(1))
     }
 }
 

@@ -54,6 +54,7 @@ pub struct Contender {
 #[must_use = "dropping a lock releases it"]
 pub struct Lock(Contender);
 
+/// # Locks
 impl Client {
     /// Waits for the lock `name`, however long it takes. If this process fails, the cluster
     /// releases the lock after `ttl`.

@@ -50,7 +50,7 @@ pub const MAX_MOVES: usize = 4;
 /// The first and the longest pause between requests for the address of a region that has none yet.
 const ADDRESS_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// See the [module](self).
+/// A router that sends each request to the region of its key. The [module](self) has the rules.
 #[derive(Debug)]
 pub struct Regions {
     options: ClientOptions,

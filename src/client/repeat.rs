@@ -1,7 +1,7 @@
 //! Writes that are sent again after a lost reply, because a second copy does no harm. They need no
 //! session.
 
-use super::{Client, ClientError, FIRST_BACKOFF};
+use super::{BACKOFF, Client, ClientError};
 use beachdb_proto::{Effect, Request, Response};
 
 impl Client {
@@ -14,7 +14,7 @@ impl Client {
         settles: impl Fn(&ClientError) -> Option<Response>,
     ) -> Result<Response, ClientError> {
         let deadline = self.deadline();
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut lost = None;
         loop {
             let until = if self.route.len() > 1 { self.try_deadline(deadline) } else { deadline };

@@ -32,15 +32,15 @@
 //! client needs its numbers on the client's own disk, before each write.
 
 use super::connection::left;
-use super::{Client, ClientError, FIRST_BACKOFF, Pipeline, Ticket, Written};
+use super::{BACKOFF, Client, ClientError, Pipeline, Ticket, Written};
 use beachdb_base::Nanos;
+use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_SESSION_WINDOW;
 use beachdb_base::txn::TxnResult;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Registered, Request, Response};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 /// The numbers of a session: its id, and which of its writes are open. [`Session::suspend`] gives
 /// it, [`Client::resume_session`] takes it, on the same or another connection to the cluster; never
@@ -102,13 +102,15 @@ impl SessionState {
     }
 }
 
-/// See the [module](self). Made by [`Client::session`].
+/// A client whose writes are applied exactly once, even if they are retried. [`Client::session`]
+/// creates it, and the [module](self) has the rules.
 #[derive(Debug)]
 pub struct Session<'c> {
     client: &'c mut Client,
     state: SessionState,
 }
 
+/// # Exactly-once writes
 impl Client {
     /// Begins a session for exactly-once writes, which costs one commit. The cluster keeps a few
     /// thousand of them and drops the one unused the longest: use one for many writes.
@@ -125,7 +127,7 @@ impl Client {
 
     /// Registers until it succeeds. A lost reply leaves an unused session behind.
     fn register(&mut self, deadline: Nanos) -> Result<SessionState, ClientError> {
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let until = self.try_deadline(deadline);
             let error = match self.try_once(&Request::Register, until) {
@@ -216,7 +218,7 @@ impl Session<'_> {
     ) -> Result<T, ClientError> {
         let mut write = Open::new(&mut self.state, self.client);
         let deadline = write.deadline;
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         let outcome = loop {
             write.number(&self.state, batch);
             match write.judge(self.try_write(opcode, batch, deadline)) {
@@ -266,7 +268,7 @@ impl Session<'_> {
     ) -> Vec<Result<Written, ClientError>> {
         let mut many = Many::default();
         let mut source = batches.into_iter().enumerate().fuse();
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let before = many.outcomes.len();
             many.round(self, &mut source, window);
@@ -275,7 +277,7 @@ impl Session<'_> {
                 return many.outcomes.into_values().collect();
             }
             if many.outcomes.len() > before {
-                backoff = FIRST_BACKOFF;
+                backoff.reset();
             }
             many.pause(self, &mut backoff);
         }
@@ -552,7 +554,7 @@ impl<'b> Many<'b> {
     }
 
     /// Waits before the next round, and gives up the writes that have no time for one.
-    fn pause(&mut self, session: &mut Session<'_>, backoff: &mut Duration) {
+    fn pause(&mut self, session: &mut Session<'_>, backoff: &mut Backoff) {
         let Session { client, state } = session;
         let Some((_, error)) = self.again.back() else { return };
         client.move_on(error);

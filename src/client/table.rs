@@ -46,6 +46,7 @@ pub use row::Row;
 pub use scan::{RowRange, Rows, StoredRow};
 
 use crate::{ScanOptions, Written};
+use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_proto::text;
@@ -53,8 +54,7 @@ use std::time::Duration;
 
 /// The pauses of [`Table::update`] after a conflict. They are short, because a row is free as soon
 /// as the other write is applied.
-const FIRST_CONFLICT_BACKOFF: Duration = Duration::from_millis(1);
-const LAST_CONFLICT_BACKOFF: Duration = Duration::from_millis(16);
+const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
 
 impl Table {
     /// Reads the description of an existing table.
@@ -164,7 +164,7 @@ impl Table {
     ) -> Result<Written, TableError> {
         let encoded = self.encode_key(key)?;
         let deadline = writer.client().deadline();
-        let mut backoff = FIRST_CONFLICT_BACKOFF;
+        let mut backoff = CONFLICT_BACKOFF;
         loop {
             let (old, expect) = match self.get(writer, key)? {
                 Some(stored) => (stored.row, Expect::Seq(stored.seq)),
@@ -183,7 +183,6 @@ impl Table {
                 Err(error) if error.failed_condition().is_some() => {}
                 outcome => return Ok(outcome?),
             }
-            backoff = backoff.min(LAST_CONFLICT_BACKOFF);
             if !writer.client().back_off(&mut backoff, Duration::ZERO, deadline) {
                 return Err(TableError::Contended { key: text::quote(&encoded) });
             }

@@ -43,6 +43,7 @@ pub struct TxnBuilder<C> {
     in_else: bool,
 }
 
+/// # Transactions
 impl Client {
     /// Begins to build a [transaction](Txn).
     pub fn txn(&mut self) -> TxnBuilder<&mut Self> {

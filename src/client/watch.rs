@@ -27,7 +27,7 @@
 //!   are none. So a watch reads a key after some quiet replies. Only a node that is up to date can
 //!   answer a read, and the client leaves any other.
 
-use super::{Client, ClientError, FIRST_BACKOFF, LAST_BACKOFF, check_key};
+use super::{BACKOFF, Client, ClientError, LAST_BACKOFF, check_key};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchError, prefix_end};
 use beachdb_base::change::{Change, Changes};
@@ -140,6 +140,7 @@ pub struct Watch<'c> {
     is_over: bool,
 }
 
+/// # Watches
 impl Client {
     /// The changes of a key, a prefix, or a range, from a sequence number or from now on. The
     /// iterator waits for the next change, so give it a client of its own.
@@ -245,7 +246,7 @@ impl Watch<'_> {
                 client.move_on(&error);
             }
             let deadline = client.deadline();
-            if !client.back_off(&mut { FIRST_BACKOFF }, wait, deadline) {
+            if !client.back_off(&mut { BACKOFF }, wait, deadline) {
                 return Err(error);
             }
         }

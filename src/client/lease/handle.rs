@@ -24,6 +24,7 @@ pub struct Lease {
     ttl: Duration,
 }
 
+/// # Leases that renew themselves
 impl Client {
     /// Begins a [`Lease`] that renews itself. The cluster raises a TTL that would not outlast an
     /// election.

@@ -16,7 +16,7 @@
 //! - The thread runs while there are handles.
 
 use super::tenure::{LeaseState, Tenure};
-use crate::{Client, ClientError, FIRST_BACKOFF, LAST_BACKOFF, Login};
+use crate::{BACKOFF, Client, ClientError, LAST_BACKOFF, Login};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::Clock;
@@ -194,7 +194,7 @@ impl Keeper {
     }
 
     fn run(&self, mut client: Client) {
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut patience = FIRST_TRY;
         while let Some(round) = self.next_round() {
             let time = patience.min(round.most_time).max(SHORTEST_TRY);
@@ -204,7 +204,7 @@ impl Keeper {
             let response = client.try_once(&Request::Lease(request), until);
             match client.as_leases(&request, response) {
                 Ok(reply) => {
-                    backoff = FIRST_BACKOFF;
+                    backoff.reset();
                     patience = FIRST_TRY;
                     self.renewed(&round, sent, &reply);
                 }
