@@ -10,6 +10,7 @@ pub(crate) mod states;
 mod syncs;
 
 use super::{Finding, Level};
+use crate::compat::{self, Silence};
 use crate::survey::{Answer, Survey, grouped, time};
 use beachdb_proto::documents::{CertificateExpiry, Link, Member, RosterEntry, Stalls};
 use beachdb_terminal::text::{or_dash, size};
@@ -309,19 +310,17 @@ fn voters(survey: &Survey) -> Vec<Finding> {
 
 /// How to bring back a node, given the last error of the connection to it.
 fn revival(error: &str) -> &'static str {
-    match error.rsplit_once("connect: ") {
-        Some((_, why)) if why.to_lowercase().contains("refused") => {
-            "its port is closed, so start the node"
+    match compat::silence(error) {
+        Silence::PortClosed => "its port is closed, so start the node",
+        Silence::HostUnreachable => {
+            "its host cannot be reached, so check the machine and the network"
         }
-        Some(_) => "its host cannot be reached, so check the machine and the network",
-        None if error.contains("timed out") => {
+        Silence::Timeout => {
             "its port accepts connections, but it does not reply. Resume it if it is stopped (kill -CONT) or its machine is paused, \
              and otherwise restart it"
         }
-        None if error.contains("cannot resolve") => {
-            "its name cannot be resolved, so check DNS and its --advertise"
-        }
-        None => "start it if it is down",
+        Silence::NameUnresolved => "its name cannot be resolved, so check DNS and its --advertise",
+        Silence::Other => "start it if it is down",
     }
 }
 
@@ -459,12 +458,12 @@ fn read_only(survey: &Survey) -> Vec<Finding> {
         }
         let reason = answer.status.read_only.as_deref()?;
         let free = answer.status.disk_free_bytes.map_or("?".to_owned(), size);
-        let (why, todo) = if reason.starts_with("no table can be built") {
+        let (why, todo) = if compat::cannot_flush(reason) {
             (
                 "it cannot write tables",
                 "check the disk for errors, and the owner of the files. The node accepts puts again as soon as it can write tables",
             )
-        } else if reason.contains("inodes are free") {
+        } else if compat::lacks_inodes(reason) {
             (
                 "its disk has no inodes left for new files",
                 "delete files of any size on its disk, such as many small files of another program, or old checkpoints. The node accepts puts again \
