@@ -7,8 +7,8 @@
 //! - `1,234` is ambiguous. `--decimal`, the file's other numbers, or the separator must determine
 //!   the mark; otherwise the file is refused.
 
-use super::args::Decimal;
-use crate::load::remarks::{Remarks, excerpt};
+use crate::bulk::remarks::{Remarks, excerpt};
+use crate::cli::table_args::Decimal;
 use std::borrow::Cow;
 
 /// Marks between thousands that are never a decimal mark. A plain space is not one, because phone

@@ -6,7 +6,7 @@
 //! A spreadsheet runs a cell that begins with `=`, `+`, `-`, or `@` as a formula. The writer puts
 //! an apostrophe before such text, and the reader removes it.
 
-use crate::load::record::{Dialect, Field, Record};
+use crate::bulk::record::{Dialect, Field, Record};
 use std::borrow::Cow;
 
 /// Most cells of a record, as in Excel.

@@ -2,9 +2,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files")]
 
-use crate::load::progress::Progress;
-use crate::load::remarks::excerpt;
-use crate::text_lines::TextLines;
+use crate::bulk::progress::Progress;
+use crate::bulk::remarks::excerpt;
+use crate::text::text_lines::TextLines;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb_base::text_reader::TextReader;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};

@@ -3,11 +3,11 @@
 //! The header is the first record that names every part of the table's key, unless that record is
 //! a line of metadata above a wider table. The header also determines the separator.
 
-use super::args::{Csv, Quotes};
 use super::cells;
 use super::csv::{self, Cell};
 use super::input::Input;
-use crate::load::remarks::{Remarks, excerpt};
+use crate::bulk::remarks::{Remarks, excerpt};
+use crate::cli::table_args::{Csv, HEAD_LINES, Quotes};
 use beachdb_client::table::Table;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -15,8 +15,7 @@ use std::collections::BTreeSet;
 const SEPARATORS: [char; 4] = [',', ';', '\t', '|'];
 /// Databases and shell tools write these separators, and no quotes around cells.
 const SEPARATORS_WITHOUT_QUOTES: [char; 2] = ['\t', '|'];
-/// The header begins within so many lines, and so many bytes.
-pub const HEAD_LINES: usize = 50;
+/// The header begins within so many bytes.
 const HEAD_BYTES: usize = 1 << 20;
 /// The name in `--columns` of a column that is not loaded.
 const SKIPPED: &str = "-";

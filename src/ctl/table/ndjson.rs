@@ -2,12 +2,12 @@
 //!
 //! The parts of the key are members of each object.
 
+use super::format::{Checked, FileRow, Format, Summary};
 use super::input::{Input, Lines};
-use super::load::{Checked, FileRow, Format, Summary};
 use super::parts;
 use super::print::ColumnNames;
-use crate::load::progress::Progress;
-use crate::load::remarks::{Remarks, excerpt};
+use crate::bulk::progress::Progress;
+use crate::bulk::remarks::{Remarks, excerpt};
 use beachdb_client::table::{KeyColumn, Part, Row, Table};
 use serde_json::value::RawValue;
 use std::collections::{BTreeMap, BTreeSet};

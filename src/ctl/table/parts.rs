@@ -1,9 +1,8 @@
 //! The parts of a key, from and to text. Only the type `bytes` has escapes.
 
-use super::json_string;
-use crate::bytes::show;
-use crate::load::remarks::{Remarks, excerpt};
-use crate::output::Failure;
+use crate::bulk::remarks::{Remarks, excerpt};
+use crate::text::bytes::show;
+use crate::text::output::Failure;
 use beachdb_client::table::{KeyColumn, Part, PartType, Table};
 use beachdb_proto::text;
 use serde_json::value::{RawValue, to_raw_value};
@@ -83,4 +82,8 @@ pub fn shown(part: &Part) -> String {
         Part::Bytes(bytes) => excerpt(&String::from_utf8_lossy(bytes)),
         Part::Int(number) => number.to_string(),
     }
+}
+
+pub(super) fn json_string(text: &str) -> Box<RawValue> {
+    to_raw_value(text).expect("every text has a JSON form")
 }

@@ -3,13 +3,13 @@
 //! Columns are not declared, so a header is known only after the last row. Until then the rows wait
 //! in memory, or in a temporary file.
 
-use super::args::Scan;
 use super::grid::{Grid, Style};
 use super::parts;
 use super::visible::visible;
-use crate::Session;
-use crate::document::Line;
-use crate::output::Failure;
+use crate::cli::table_args::Scan;
+use crate::cluster::session::Session;
+use crate::text::document::Line;
+use crate::text::output::Failure;
 use beachdb_client::table::{Part, Row, RowRange, Table, TableError};
 use std::collections::BTreeSet;
 use std::io::{self, BufRead, BufReader, BufWriter, IsTerminal, Seek, Write};
@@ -59,7 +59,7 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     if is_json && args.csv {
         return Err(Failure::Usage("--csv cannot be used with --json".into()));
     }
-    let table = super::open(session, &args.name)?;
+    let table = Table::open(session.regions()?, &args.name)?;
     let mut skipped = 0;
     let rows = table.scan(session.regions()?, &range(&table, args)?)?.filter_map(|row| match row {
         Ok(stored) => Some(Ok(selected(with_key(&table, &stored.key, &stored.row), &args.columns))),

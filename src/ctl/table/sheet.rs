@@ -1,13 +1,13 @@
 //! [`Sheet`]: turns the lines of a CSV file into rows.
 
-use super::args::{Csv, Decimal};
 use super::cells::{self, ColumnType};
 use super::csv::{self, Cell};
+use super::format::{FileRow, Format};
 use super::input::{Lines, MAX_ROW_BYTES};
 use super::layout::Layout;
-use super::load::{FileRow, Format};
 use super::parts;
-use crate::load::record::Record;
+use crate::bulk::record::Record;
+use crate::cli::table_args::{Csv, Decimal};
 use beachdb_client::table::{KeyColumn, Part, PartType, Table};
 use serde_json::Value;
 

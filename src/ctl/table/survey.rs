@@ -5,17 +5,17 @@
 //! ordinary characters. From the first quote on, the survey therefore reads such a file in both
 //! ways. It chooses one reading at the end of the file.
 
-use super::args::{Csv, Decimal, Quotes};
 use super::cells::{self, ColumnType, Evidence};
 use super::csv::{self, Cell, KEEP_QUOTES};
+use super::format::{Checked, FileRow, Summary};
 use super::input::Lines;
 use super::layout::{Layout, same_name};
-use super::load::{Checked, FileRow, Summary};
 use super::parts;
 use super::sheet::{BadRow, Entry, Sheet};
-use crate::load::progress::Progress;
-use crate::load::record::Record;
-use crate::load::remarks::{Remarks, excerpt};
+use crate::bulk::progress::Progress;
+use crate::bulk::record::Record;
+use crate::bulk::remarks::{Remarks, excerpt};
+use crate::cli::table_args::{Csv, Decimal, Quotes};
 use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_client::table::{Part, Table};
 

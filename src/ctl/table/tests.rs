@@ -1,9 +1,10 @@
 //! How files become rows. Tests with a server are in `tests/black_box/beachctl/tables.rs`.
 
-use super::args::{Decimal, Load};
+use super::format::{Checked, FileRow};
 use super::input::Input;
-use super::load::{Checked, FileRow};
+use super::load::check;
 use super::{cells, csv};
+use crate::cli::table_args::{Decimal, Load};
 use beachdb_client::table::{Row, Table};
 use clap::Parser;
 
@@ -18,7 +19,7 @@ fn read_with(key: &str, file: &[u8], options: &str) -> Result<(Vec<String>, Stri
     let table = Table::new("t", key.split(',').map(|part| part.parse().unwrap())).unwrap();
     let args = Line::parse_from(["load", "t"].into_iter().chain(options.split_whitespace())).load;
     let input = Input::copy_of(&mut &file[..], "f".into(), args.encoding)?;
-    let checked = Checked::of(&input, &table, &args)?;
+    let checked = check(&input, &table, &args)?;
     let rows = checked.sample_rows(&table).unwrap().iter().map(ToString::to_string).collect();
     // The second reading must find the rows of the first one, in the library's form.
     let Checked { mut format, sample, summary, .. } = checked;

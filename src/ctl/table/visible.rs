@@ -3,9 +3,9 @@
 //! Clients choose the cells and the column names. A control character in them could change the
 //! user's screen, and a character such as U+202E could hide or reorder the text after it.
 
-use crate::document::Line;
-use crate::output::Failure;
-use crate::readable::{is_readable, is_terminal};
+use crate::text::document::Line;
+use crate::text::output::Failure;
+use crate::text::readable::{is_readable, is_terminal};
 use std::borrow::Cow;
 use std::fmt::Display;
 

@@ -1,0 +1,182 @@
+//! backup: downloads the sstables of each region into one file.
+//!
+//! ```text
+//!  each region:  a read selects a node ─▶ begin: the node flushes ─▶ piece ─▶ piece ─▶ …
+//! ```
+//!
+//! Invariants:
+//! - Without `--stale`, a region has every write that was acknowledged before its download began.
+//! - All pieces of a region come from one connection, because the node pins its sstables for it.
+//! - The exit code is 0 only if the whole backup was written, even if the reader closes the pipe.
+#![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
+
+mod destination;
+
+use crate::bulk::progress::Progress;
+use crate::cli::args::Backup;
+use crate::cluster::regions;
+use crate::cluster::session::Session;
+use crate::keys::outcome::print_staleness;
+use crate::text::exit::Exit;
+use crate::text::output::Failure;
+use beachdb_base::SequenceNumber;
+use beachdb_base::backup::{BackupError, BackupRead, BackupWriter, RegionHead};
+use beachdb_client::{Client, ClientError, ErrorCode};
+use beachdb_proto::{Request, Response};
+use beachdb_terminal::text::size;
+use bytes::Bytes;
+use destination::{Destination, NO_BACKUP, not_written};
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// `backup`.
+pub fn run(session: &mut Session, args: &Backup) -> Result<(), Failure> {
+    let out = session.out;
+    let is_stdout = args.file.as_os_str() == "-";
+    // The document of a failure must not become a part of the backup.
+    session.out.json &= !is_stdout;
+    if session.global.region.is_some() {
+        return Err(Failure::Usage("a backup has all regions: remove --region".into()));
+    }
+    let begun = Instant::now();
+    let destination = match is_stdout {
+        true => Destination::stdout()?,
+        false => Destination::create(&args.file)?,
+    };
+    let name = destination.name().to_owned();
+    let (bytes, regions) = write(session, args, destination).map_err(explain)?;
+
+    let content = match &regions[..] {
+        [only] => format!("all data up to sequence number {}", only["last_seq"]),
+        several => format!("{} regions", several.len()),
+    };
+    let seconds = begun.elapsed().as_secs_f64();
+    let text = format!("OK {name} contains {content}: {}, {seconds:.2} s", size(bytes));
+    let file = args.file.display().to_string();
+    let result = json!({"file": file, "bytes": bytes, "seconds": seconds, "regions": regions});
+    match (is_stdout, out.json) {
+        (false, _) => out.line(&text, &result)?,
+        (true, true) => eprintln!("{result}"),
+        (true, false) => eprintln!("beachctl: {text}"),
+    }
+    Ok(())
+}
+
+/// Writes the whole backup. Returns its length, and a document about each region.
+fn write(
+    session: &mut Session,
+    args: &Backup,
+    destination: Destination,
+) -> Result<(u64, Vec<Value>), Failure> {
+    let mut writer = BackupWriter::new(destination).map_err(not_written)?;
+    let regions = match regions::on_this_node(session)? {
+        None => vec![download(session, args, &mut writer)?],
+        Some(regions) => {
+            eprintln!("beachctl: each region is consistent, but they are read at different times");
+            let each = regions.into_iter().map(|(_, mut at)| download(&mut at, args, &mut writer));
+            each.collect::<Result<_, _>>()?
+        }
+    };
+    let destination = writer.finish().map_err(|error| match error {
+        BackupError::Io(error) => not_written(error),
+        error => Failure::NotServed(error.to_string()),
+    })?;
+    Ok((destination.complete()?, regions))
+}
+
+/// Adds the region of the session's endpoints.
+fn download(
+    session: &mut Session,
+    args: &Backup,
+    writer: &mut BackupWriter<Destination>,
+) -> Result<Value, Failure> {
+    let applied = select_node(session, args.stale)?;
+    let endpoint = session.client()?.endpoint().to_owned();
+    // A client with one endpoint cannot move to another node.
+    let mut client = Client::with_options(session.options(std::slice::from_ref(&endpoint)))?;
+    client.set_timeout(args.wait.max(session.global.timeout));
+    let head = RegionHead::decode(&read(&mut client, BackupRead::Begin)?).ok_or_else(|| {
+        Failure::Failed(format!(
+            "{endpoint} replied in an unknown format; use a beachctl of its version"
+        ))
+    })?;
+    if head.last_seq < applied {
+        let why = format!("{endpoint} was restarted, and has not caught up yet; {NO_BACKUP}");
+        return Err(Failure::NotServed(why));
+    }
+    let result = json!({
+        "region": head.region.0, "endpoint": endpoint, "last_seq": head.last_seq.0,
+        "bytes": head.bytes,
+    });
+
+    let mut progress = Progress::new("downloaded", Some(head.bytes)).of_command("backup");
+    writer.begin_region(head).map_err(not_written)?;
+    let mut due = Instant::now();
+    while let Some(offset) = writer.next_piece() {
+        std::thread::sleep(due.saturating_duration_since(Instant::now()));
+        let piece = read(&mut client, BackupRead::Piece(offset)).map_err(|error| {
+            Failure::NotServed(format!("the download has failed: {error}; {NO_BACKUP}"))
+        })?;
+        writer.add_piece(&piece).map_err(not_written)?;
+        progress.advance_bytes(offset + piece.len() as u64);
+        // Time that was lost is not made up for, because a burst would delay other clients.
+        let interval = Duration::from_secs_f64(piece.len() as f64 / args.rate as f64);
+        due = (due + interval).max(Instant::now());
+    }
+    Ok(result)
+}
+
+/// Reads a key of the region, so that the session stays with a node that can serve it. A follower
+/// serves a linearizable read only after it has applied all acknowledged writes. Returns the last
+/// sequence number that the backup must have.
+fn select_node(session: &mut Session, is_stale: bool) -> Result<SequenceNumber, Failure> {
+    let regions = session.regions()?;
+    let start = regions.map().get(regions.home()).map(|region| region.range.start.clone());
+    let key = start.filter(|start| !start.is_empty()).unwrap_or_else(|| vec![0]);
+    let client = regions.client(regions.home())?;
+    if is_stale {
+        let (_, staleness) = client.get_stale(&key)?;
+        return print_staleness(session, staleness).map(|()| SequenceNumber::ZERO);
+    }
+    match client.call(&Request::Get { key: &key, snapshot: SequenceNumber::ZERO }) {
+        Ok(Response::Value { applied, .. } | Response::NotFound { applied }) => Ok(applied),
+        Ok(other) => Err(unexpected(client, &other).into()),
+        Err(error) if Exit::of(&error) == Exit::NotServed => Err(Failure::Noted(
+            error,
+            "no backup was made. If the cluster has lost its majority, use --stale",
+        )),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn read(client: &mut Client, step: BackupRead) -> Result<Bytes, ClientError> {
+    match client.call(&Request::Get { key: &step.key(), snapshot: SequenceNumber::ZERO })? {
+        Response::Value { value, .. } => Ok(value),
+        other => Err(unexpected(client, &other)),
+    }
+}
+
+fn unexpected(client: &Client, response: &Response) -> ClientError {
+    ClientError::Protocol {
+        endpoint: client.endpoint().to_owned(),
+        cause: format!("unexpected reply to GET: {response:?}"),
+        effect: beachdb_client::Effect::None,
+    }
+}
+
+/// Replaces the node's messages about a key, because the user has not named one.
+fn explain(failure: Failure) -> Failure {
+    let Failure::Client(ClientError::Refused { endpoint, mut reply }) = failure else {
+        return failure;
+    };
+    match reply.code {
+        ErrorCode::PermissionDenied => reply.message = "only an admin may make a backup".into(),
+        ErrorCode::ReservedKey => {
+            reply.message = "this node runs a version without backups: upgrade it, or use \
+                             beachctl checkpoint"
+                .into();
+        }
+        _ => {}
+    }
+    Failure::Noted(ClientError::Refused { endpoint, reply }, NO_BACKUP)
+}

@@ -1,0 +1,8 @@
+//! The commands that manage the cluster: members, regions, users, backups, and upkeep.
+
+pub mod backup;
+pub mod members;
+mod membership;
+pub mod region;
+pub mod upkeep;
+pub mod users;

@@ -1,0 +1,206 @@
+//! `region split`: check every member, reserve a number, split, wait for the child's leader,
+//! announce both regions.
+
+#![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
+
+use crate::cli::region_args::Split;
+use crate::cluster::look::Look;
+use crate::cluster::regions::{announce, discover, find, finish};
+use crate::cluster::session::Session;
+use crate::cluster::survey::{self, Survey, time};
+use crate::text::bytes::parse;
+use crate::text::output::Failure;
+use crate::text::readable::{quote, show};
+use beachdb_base::limits::{MAX_DEADLINE_MS, MAX_SPLIT_KEY_BYTES};
+use beachdb_base::trace::Stage;
+use beachdb_base::{NodeId, RegionId};
+use beachdb_client::{Client, ClientError, Effect, ErrorCode, RegionRequest, Written};
+use beachdb_terminal::text::size;
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+/// A check searches the keys of the child, and a split flushes.
+const LONG_REQUEST: Duration = Duration::from_millis(MAX_DEADLINE_MS);
+/// How long the child has to elect a leader.
+const CHILD_PATIENCE: Duration = Duration::from_secs(30);
+const PAUSE: Duration = Duration::from_millis(20);
+/// The syncs of a split: the flush, the manifests, the directories, IDENTITY twice, and the child's
+/// log.
+const SYNCS: u64 = 25;
+/// A disk whose median sync takes longer will suffer from another log.
+const SLOW_SYNC_NS: u64 = 2_000_000;
+
+pub(super) fn run(session: &mut Session, args: &Split) -> Result<(), Failure> {
+    let key = key(session, args)?;
+    let map = discover(session)?;
+    let parent = map.owner(&key).map_or(RegionId::FIRST, |owner| owner.id);
+    let region = find(session, parent)?;
+    if region.range.start == key {
+        return Err(Failure::Failed(format!(
+            "region {parent} begins at this key already; see beachctl region list"
+        )));
+    }
+    let look = Look { survey: survey::take(&session.at(parent, region.endpoints())), region };
+    if let Some(leader) =
+        args.leader.filter(|leader| look.members().iter().all(|member| member.node != *leader))
+    {
+        return Err(Failure::Failed(format!("node {leader} is not a member of region {parent}")));
+    }
+    let Written { first_seq: kept, last_seq: all, .. } = check(session, &look, &key)?;
+    let kept = kept.0;
+    let moved = all.0.saturating_sub(kept);
+    print_cost(&look, (kept, moved));
+    if parent == RegionId::FIRST {
+        warn_of_etcd(&key);
+    }
+    let mut result = json!({"parent": parent, "child": null, "kept_bytes": kept, "moved_bytes": moved, "leader": null});
+    if args.dry_run {
+        return Ok(session.out.line(
+            &format!("OK region {parent} can be split at {}", show(&key, false)),
+            &result,
+        )?);
+    }
+    let highest = map.iter().map(|region| region.id).max().unwrap_or(RegionId::FIRST);
+    let reserved = session
+        .regions()?
+        .client(RegionId::FIRST)?
+        .change_regions(RegionRequest::Reserve(highest))?;
+    let child = RegionId(reserved.last_seq.0);
+    let request =
+        RegionRequest::Split { key: &key, child, leader: NodeId(args.leader.unwrap_or_default()) };
+    match slowly(session.regions()?.client(parent)?, request) {
+        Err(error) if error.effect() == Effect::Unknown => {
+            return Err(Failure::Noted(
+                error,
+                "beachctl region list shows whether the region was split",
+            ));
+        }
+        split => split?,
+    };
+    let leader = wait_for_leader(session, parent, child)?;
+    result["child"] = json!(child);
+    result["leader"] = json!(leader);
+    let text = format!(
+        "OK region {child} has the keys from {} on, and node {leader} leads it",
+        show(&key, false)
+    );
+    let failed = announce(session, &[parent, child])?;
+    session.out.line(&text, &result).map_err(Failure::after_write)?;
+    finish(&failed, "the split is done; run beachctl region repair when all regions answer")
+}
+
+fn key(session: &mut Session, args: &Split) -> Result<Vec<u8>, Failure> {
+    let key = match (&args.table, &args.key[..]) {
+        (Some(table), words) => crate::table::first_parts(session, table, words)?,
+        (None, [key]) => parse("KEY", key, args.hex)?,
+        (None, _) => {
+            return Err(Failure::Usage(
+                "expected one KEY, or --table NAME with parts of a key".into(),
+            ));
+        }
+    };
+    match (1..=MAX_SPLIT_KEY_BYTES).contains(&key.len()) {
+        true => Ok(key),
+        false => Err(Failure::Usage(format!(
+            "the key has {} bytes, expected 1 to {MAX_SPLIT_KEY_BYTES}",
+            key.len()
+        ))),
+    }
+}
+
+fn slowly(client: &mut Client, request: RegionRequest<'_>) -> Result<Written, ClientError> {
+    client.with_timeout(LONG_REQUEST, |client| client.change_regions(request))
+}
+
+/// Has each member check the split, the leader first. Returns the leader's answer.
+fn check(session: &Session, look: &Look, key: &[u8]) -> Result<Written, Failure> {
+    let refused = |why: String| Failure::NotServed(format!("{why}; nothing was changed"));
+    let (leader, _) = look
+        .survey
+        .leader()
+        .ok_or_else(|| refused(format!("region {} has no leader that answers", look.region.id)))?;
+    if let Some(member) = look.members().iter().find(|member| !look.has_replica(member)) {
+        return Err(refused(format!(
+            "node {} does not answer, but every member must take part in a split",
+            member.node
+        )));
+    }
+    let ask = |node: u64| {
+        let mut client =
+            Client::with_options(session.options(&[look.survey.endpoint(node).to_owned()]))?;
+        // This refusal names a node with an older version more clearly.
+        client.regions().map_err(|error| Failure::Failed(format!("node {node}: {error}")))?;
+        match client.change_regions(RegionRequest::CheckSplit(key)) {
+            Err(error) if error.code() == Some(ErrorCode::DeadlineExceeded) => {
+                eprintln!(
+                    "beachctl: node {node} is still flushing, or searching for keys of transactions"
+                );
+                Ok::<_, Failure>(slowly(&mut client, RegionRequest::CheckSplit(key))?)
+            }
+            checked => Ok(checked?),
+        }
+    };
+    let of_leader = ask(leader)?;
+    look.survey
+        .answers()
+        .filter(|(node, _)| *node != leader)
+        .try_for_each(|(node, _)| ask(node).map(drop))?;
+    Ok(of_leader)
+}
+
+fn print_cost(look: &Look, (kept, moved): (u64, u64)) {
+    let syncs = look
+        .survey
+        .answers()
+        .filter_map(|(_, answer)| answer.status.stages.get(Stage::Sync.name())?.p50_us);
+    let sync_ns = (syncs.fold(0.0, f64::max) * 1e3) as u64;
+    eprintln!(
+        "beachctl: region {} keeps about {} of its tables, and about {} move. Its writes will pause for a flush and {SYNCS} syncs of {} each",
+        look.region.id,
+        size(kept),
+        size(moved),
+        time(sync_ns)
+    );
+    eprintln!(
+        "beachctl: regions help only if the event loop of one leader is the bottleneck, and the nodes have idle cores"
+    );
+    if sync_ns > SLOW_SYNC_NS {
+        eprintln!(
+            "beachctl: warning: the disk is slow already, and each region syncs a log of its own"
+        );
+    }
+}
+
+/// Only region 1 serves etcd's API, so a split of it takes keys and calls away from that API.
+fn warn_of_etcd(key: &[u8]) {
+    eprintln!(
+        "beachctl: warning: after the split, etcd's API refuses the keys from {} on, and ranges \
+         and watches that include them. It also refuses etcdctl snapshot save, endpoint hashkv, \
+         and changes of users. Use beachctl backup instead of snapshot save",
+        quote(key)
+    );
+}
+
+/// The node that leads the child, as soon as one does.
+fn wait_for_leader(
+    session: &mut Session,
+    parent: RegionId,
+    child: RegionId,
+) -> Result<u64, Failure> {
+    let until = Instant::now() + CHILD_PATIENCE;
+    loop {
+        let known = session.regions()?.client(parent)?.regions().ok();
+        let endpoints = known.and_then(|known| known.map.get(child).map(|child| child.endpoints()));
+        let survey = endpoints.map(|endpoints| survey::take(&session.at(child, endpoints)));
+        if let Some((leader, _)) = survey.as_ref().and_then(Survey::leader) {
+            return Ok(leader);
+        }
+        if Instant::now() >= until {
+            return Err(Failure::Partial(format!(
+                "the split is done, but region {child} has no leader yet. Its ports may be in use or blocked; see the log of each node, and \
+                 beachctl doctor"
+            )));
+        }
+        std::thread::sleep(PAUSE);
+    }
+}

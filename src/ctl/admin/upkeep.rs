@@ -1,0 +1,248 @@
+//! checkpoint, verify, and compact: what the node that is asked does with its own files.
+#![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
+
+use crate::cli::args::{Checkpoint, Compact, Verify};
+use crate::cluster::regions;
+use crate::cluster::session::Session;
+use crate::text::bytes::parse;
+use crate::text::output::Failure;
+use crate::text::printable;
+use beachdb_client::{AdminRequest, Client};
+use beachdb_proto::documents::{self, Document, Stats, Status};
+use beachdb_terminal::text::or_dash;
+use serde_json::{Value, json};
+use std::time::{Duration, Instant};
+
+/// The time between two requests for the progress.
+const PAUSE: Duration = Duration::from_millis(100);
+/// How often progress is printed.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A client that stays with the session's current node, because another node would report its own
+/// files.
+fn this_node(session: &mut Session) -> Result<Client, Failure> {
+    let endpoint = session.client()?.endpoint().to_owned();
+    session.disconnect();
+    Ok(Client::with_options(session.options(&[endpoint]))?)
+}
+
+/// The node's STATUS.
+fn status(client: &mut Client) -> Result<Document<Status>, Failure> {
+    let text = client.status()?;
+    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATUS is {why}")))
+}
+
+/// The STATUS of a node that has started some work. Fails if the node has restarted since, because
+/// it has then forgotten the work.
+fn status_since(client: &mut Client, begun: Instant) -> Result<Document<Status>, Failure> {
+    let ms = begun.elapsed().as_millis() as u64;
+    let status = status(client)?;
+    if status.uptime_ms.is_some_and(|uptime| uptime < ms) {
+        return Err(Failure::NotServed(format!(
+            "node {} was restarted, and may not have completed the work",
+            or_dash(status.node)
+        )));
+    }
+    Ok(status)
+}
+
+/// `checkpoint`: one for each region.
+pub fn checkpoint(session: &mut Session, args: &Checkpoint) -> Result<(), Failure> {
+    let Some(regions) = regions::on_this_node(session)? else {
+        return checkpoint_here(session, args, &args.dir);
+    };
+    eprintln!(
+        "beachctl: each region gets its own checkpoint, and the checkpoints are taken at different times"
+    );
+    let dir = args.dir.trim_end_matches('/');
+    regions
+        .into_iter()
+        .try_for_each(|(id, mut region)| checkpoint_here(&mut region, args, &id.name(dir)))
+}
+
+fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Result<(), Failure> {
+    let timeout = session.global.timeout;
+    let mut client = this_node(session)?;
+
+    // A linearizable read makes the node apply all acknowledged writes. It has its own client,
+    // because it may be sent on to the leader.
+    let reader = Client::with_options(session.options(&[client.endpoint().to_owned()]));
+    let acknowledged = reader.and_then(|mut reader| reader.txn().commit()).map(|read| read.seq.0);
+
+    let request = AdminRequest::Checkpoint { dir };
+    let index = client.with_timeout(args.wait.max(timeout), |client| client.admin(&request))?;
+    let status = status(&mut client)?;
+    let endpoint = client.endpoint();
+    let checkpoint = status.checkpoint.as_ref();
+    let dir = checkpoint.map_or(dir, |checkpoint| &checkpoint.dir);
+    let node = or_dash(status.node);
+    let last_seq = checkpoint.and_then(|checkpoint| checkpoint.last_seq);
+    if !acknowledged.is_ok_and(|acknowledged| Some(acknowledged) <= last_seq) {
+        eprintln!(
+            "beachctl: warning: this checkpoint may lack acknowledged writes, because node {node} could not confirm that it is current"
+        );
+    }
+    let seq = json!(last_seq);
+    let text = format!(
+        "OK {dir} on the machine of node {node} ({endpoint}) contains all data up to log index {index}, sequence number {seq}"
+    );
+    let bytes = checkpoint.map(|checkpoint| checkpoint.bytes);
+    let mut answer = json!({
+        "dir": dir, "node": status.node, "index": index.0, "last_seq": seq, "bytes": bytes,
+    });
+    add_number(&mut answer, &status);
+    Ok(session.out.line(&text, &answer)?)
+}
+
+/// `verify`: checks the node at each endpoint, one after the other, so that only one of them is
+/// slowed down.
+pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
+    let ports = |endpoint: &String| regions::ports_of_node(session, endpoint);
+    let endpoints: Vec<String> = session.global.endpoints.iter().flat_map(ports).collect();
+    if let [endpoint] = &endpoints[..] {
+        return verify_at(session, endpoint, args);
+    }
+    let mut damaged = Vec::new();
+    let mut unchecked = Vec::new();
+    for endpoint in &endpoints {
+        match verify_at(session, endpoint, args) {
+            Ok(()) | Err(Failure::OutputClosed) => {}
+            Err(Failure::Failed(why)) => damaged.push(format!("{endpoint}: {why}")),
+            Err(other) => unchecked.push(format!(
+                "{endpoint} was not checked: {}",
+                other.message().unwrap_or_default()
+            )),
+        }
+    }
+    let message = [&damaged[..], &unchecked].concat().join("\nbeachctl: ");
+    match (damaged.len(), unchecked.len()) {
+        (0, 0) => Ok(()),
+        (0, _) => Err(Failure::NotServed(message)),
+        _ => Err(Failure::Failed(message)),
+    }
+}
+
+fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Failure> {
+    let rate = args.rate.unwrap_or(0);
+    let mut client = Client::with_options(session.options(&[endpoint.to_owned()]))?;
+    client.admin(&AdminRequest::Verify { rate })?;
+    let begun = Instant::now();
+    let mut printed_at = Instant::now();
+    loop {
+        let status = status_since(&mut client, begun)?;
+        let in_region = status.region.map_or_else(String::new, |n| format!(" in region {n}"));
+        let node = format!("{}{in_region}", or_dash(status.node));
+        let Some(verify) = &status.verify else {
+            return Err(Failure::NotServed(format!(
+                "node {node} was restarted, and may not have completed the work"
+            )));
+        };
+        let documents::Verify { bytes, total_bytes: total, tables, segments, damaged, .. } =
+            **verify;
+        let mut answer = verify.json().clone();
+        answer["node"] = status.node.into();
+        add_number(&mut answer, &status);
+        if args.no_wait {
+            let text = format!(
+                "OK node {node} is checking {total} bytes of tables, and its log; beachctl status shows its progress"
+            );
+            return Ok(session.out.line(&text, &answer)?);
+        }
+        if verify.done {
+            if damaged == 0 {
+                let text = format!(
+                    "OK node {node}: {tables} tables, {segments} log segments, {bytes} bytes, no damage"
+                );
+                return Ok(session.out.line(&text, &answer)?);
+            }
+            if session.out.json {
+                // The damage is a failure even if the output cannot be written.
+                drop(session.out.line("", &answer));
+            }
+
+            return Err(Failure::Failed(format!(
+                "node {node}: {damaged} files are damaged or unreadable: {}",
+                verify.faults.join("; ")
+            )));
+        }
+        if printed_at.elapsed() >= PROGRESS_INTERVAL {
+            printed_at = Instant::now();
+            eprintln!("beachctl: {bytes} bytes checked so far; the tables have {total} bytes");
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+/// The node's STATS.
+fn engine_stats(client: &mut Client) -> Result<Document<Stats>, Failure> {
+    let text = client.stats()?;
+    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATS is {why}")))
+}
+
+/// `compact`: each region of the node, one after the other.
+pub fn compact(session: &mut Session, args: &Compact) -> Result<(), Failure> {
+    let key = |name, text: &Option<String>| parse(name, text.as_deref().unwrap_or(""), args.hex);
+    let start = key("START", &args.start)?;
+    let end = key("END", &args.end)?;
+    if !end.is_empty() && end <= start {
+        return Err(Failure::Usage("END must be greater than START: this range is empty".into()));
+    }
+    let client = this_node(session)?;
+    let request = AdminRequest::Compact { start: &start, end: &end };
+    if client.server().and_then(|server| server.region()).is_none() {
+        return compact_at(session, client, &request, args);
+    }
+    regions::ports_of_node(session, client.endpoint()).into_iter().try_for_each(|port| {
+        compact_at(session, Client::with_options(session.options(&[port]))?, &request, args)
+    })
+}
+
+fn compact_at(
+    session: &Session,
+    mut client: Client,
+    request: &AdminRequest<'_>,
+    args: &Compact,
+) -> Result<(), Failure> {
+    client.admin(request)?;
+    let begun = Instant::now();
+    let mut printed_at = Instant::now();
+    loop {
+        let stats = engine_stats(&mut client)?;
+        let engine = &stats.engine;
+        let state = engine.compaction_state.as_deref().unwrap_or("unknown");
+        let asked = engine.compaction_asked_for;
+        let answer = json!({
+            "done": !asked, "compaction_state": state, "table_bytes": engine.table_bytes,
+            "ms": begun.elapsed().as_millis() as u64,
+        });
+        if args.no_wait && asked {
+            return Ok(session.out.line(
+                "OK the compaction has started; beachctl stats shows its progress",
+                &answer,
+            )?);
+        }
+        if !asked {
+            status_since(&mut client, begun)?;
+            let ms = begun.elapsed().as_millis();
+            return Ok(session.out.line(&format!("OK compacted in {ms} ms"), &answer)?);
+        }
+        if matches!(state, "failed" | "waiting for space") {
+            return Err(Failure::Failed(format!(
+                "the compaction is not complete (state: {state}). It resumes automatically when there is space; the node's log has the reason"
+            )));
+        }
+        if printed_at.elapsed() >= PROGRESS_INTERVAL {
+            printed_at = Instant::now();
+            let merged = json!(engine.compaction.as_ref().map(|running| running.merged_bytes));
+            eprintln!("beachctl: {state}, {merged} bytes merged in this step");
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
+/// Adds the number of the region to a result, if STATUS has one.
+fn add_number(result: &mut Value, status: &Status) {
+    if let Some(region) = status.region {
+        result["region"] = region.into();
+    }
+}

@@ -1,0 +1,289 @@
+//! user and auth: users, their rights, and whether authentication is required.
+//!
+//! This program creates each token, and sends only its verifier to the cluster. The token is
+//! printed once and stored nowhere.
+
+use crate::cli::args::{Auth, User, UserAdd, UserGrant};
+use crate::cluster::regions::{finish, is_for_all};
+use crate::cluster::session::Session;
+use crate::text::output::{Failure, table};
+use crate::text::{bytes, printable, readable};
+use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
+use beachdb_base::{LogIndex, RegionId};
+use beachdb_client::{ClientError, Effect, ErrorCode};
+use beachdb_env::Random;
+use beachdb_env::os::OsRandom;
+use beachdb_proto::documents::{self, Document, Role, Users};
+use beachdb_terminal::text::or_dash;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::io::Write;
+
+/// `user …`.
+pub fn run(session: &mut Session, command: &User) -> Result<(), Failure> {
+    match command {
+        User::Add(add) => self::add(session, add),
+        User::List => list(session),
+        User::Delete(user) => {
+            let index = change(session, &AccessChange::Delete(user.name.clone()))?;
+            done(session, &user.name, index, "is deleted")
+        }
+        User::Grant(grant) => {
+            let rights = rights(grant);
+            let index = self::grant(session, &grant.name, &grant.prefix, rights)?;
+            done(
+                session,
+                &grant.name,
+                index,
+                &format!("may {} keys with this prefix", rights.name()),
+            )
+        }
+        User::Revoke(revoke) => {
+            let index = self::grant(session, &revoke.name, &revoke.prefix, Rights::default())?;
+            let left = left(session, &revoke.name);
+            let what = format!("no longer has a grant on this prefix{left}");
+            done(session, &revoke.name, index, &what)
+        }
+        User::Token(user) => {
+            let (token, verifier) = new_token();
+            let change = AccessChange::Token { user: user.name.clone(), token: verifier };
+            give(session, &change, &token)
+        }
+    }
+}
+
+/// `auth …`.
+pub fn auth(session: &mut Session, command: &Auth) -> Result<(), Failure> {
+    let on = match command {
+        Auth::Status => return status(session),
+        Auth::Enable => true,
+        Auth::Disable => false,
+    };
+    let LogIndex(index) = change(session, &AccessChange::Require(on))?;
+    let what =
+        if on { "authentication is required" } else { "authentication is no longer required" };
+    let document = json!({"required": on, "index": index});
+    Ok(session.out.line(&format!("OK {what} (log index {index})"), &document)?)
+}
+
+fn change(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Failure> {
+    // What is over the limits is refused here, where the words are.
+    AccessChange::decode(&change.encode()).map_err(|e| Failure::Usage(e.to_string()))?;
+    change_users(session, change)
+}
+
+fn new_token() -> (Token, Verifier) {
+    let mut random = OsRandom::new();
+    let token = Token::new(|| random.next_u64());
+    let verifier = Verifier::new(&token, || random.next_u64());
+    (token, verifier)
+}
+
+const fn rights(grant: &UserGrant) -> Rights {
+    // The default is both.
+    let both = !grant.read && !grant.write;
+    Rights { read: grant.read || both, write: grant.write || both }
+}
+
+fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
+    let mut grants: BTreeMap<Vec<u8>, Rights> = BTreeMap::new();
+    for prefix in &add.read {
+        grants.entry(bytes::parse("--read", prefix, false)?).or_default().read = true;
+    }
+    for prefix in &add.write {
+        grants.entry(bytes::parse("--write", prefix, false)?).or_default().write = true;
+    }
+    let (token, verifier) = new_token();
+    let name = add.name.clone();
+    let certificate = add.certificate.as_deref().map(str::to_lowercase);
+    let verifier = certificate.is_none().then_some(verifier);
+    let user = access::User { name, admin: add.admin, token: verifier, certificate, grants };
+    let change = AccessChange::Add(user);
+    if verifier.is_some() {
+        return give(session, &change, &token);
+    }
+    let index = self::change(session, &change)?;
+    done(session, &add.name, index, "is added, and authenticates by certificate")
+}
+
+/// Makes a change that gives a user this token. Only the token is printed to stdout, so that it can
+/// be redirected to a file.
+fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(), Failure> {
+    let name = change.user();
+    let outcome = self::change(session, change);
+    let (index, what) = match &outcome {
+        Ok(LogIndex(index)) => (Some(index), "shown only once"),
+        // It may be the user's only valid token from now on.
+        Err(Failure::Client(e)) if e.effect() == Effect::Unknown => {
+            (None, "valid only if the change was applied")
+        }
+        Err(Failure::Partial(_)) => {
+            (None, "valid only in the regions that have applied the change")
+        }
+        Err(_) => return outcome.map(drop),
+    };
+    if !session.out.json {
+        eprintln!("beachctl: the token of {name}, {what}:");
+    }
+    let document = json!({"user": name, "index": index, "token": token.reveal()});
+    if let Err(e) = session.out.line(token.reveal(), &document) {
+        // This is the only copy, and the previous token may be invalid now.
+        eprintln!("beachctl: cannot write to stdout: {e}; the token is {}", token.reveal());
+        outcome?;
+        return Err(Failure::Silent);
+    }
+    outcome.map(drop)
+}
+
+fn grant(
+    session: &mut Session,
+    user: &str,
+    prefix: &str,
+    rights: Rights,
+) -> Result<LogIndex, Failure> {
+    let prefix = bytes::parse("PREFIX", prefix, false)?;
+    change(session, &AccessChange::Grant { user: user.to_owned(), prefix, rights })
+}
+
+/// What a user may do after a grant was taken back, by the node that did it: a prefix is easily
+/// mistyped, and another one may cover it.
+fn left(session: &mut Session, name: &str) -> String {
+    let Ok(document) = document(session) else { return String::new() };
+    let user = document.users.iter().find(|user| user.name == name);
+    user.map_or_else(String::new, |user| match may(user) {
+        may if may.is_empty() => ", and has no other grants".to_owned(),
+        may => format!("; remaining grants: {may}"),
+    })
+}
+
+fn done(
+    session: &Session,
+    name: &str,
+    LogIndex(index): LogIndex,
+    what: &str,
+) -> Result<(), Failure> {
+    let text = format!("OK {name} {what} (log index {index})");
+    Ok(session.out.line(&text, &json!({"user": name, "index": index}))?)
+}
+
+fn document(session: &mut Session) -> Result<Document<Users>, Failure> {
+    let text = session.client()?.users()?;
+    printable::parse(&text).map_err(|why| Failure::Failed(format!("the reply is {why}")))
+}
+
+/// What a user of the USERS document may do, for people; empty: nothing.
+fn may(user: &documents::User) -> String {
+    if user.admin {
+        return "everything".to_owned();
+    }
+    let grants = user.grants.iter().map(|grant| {
+        let rights = Rights { read: grant.read, write: grant.write };
+        format!("{} \"{}\"", rights.name(), readable::for_stdout(grant.prefix.clone()))
+    });
+    let roles = user.roles.iter().map(|role| format!("role {role}"));
+    grants.chain(roles).collect::<Vec<_>>().join(", ")
+}
+
+fn list(session: &mut Session) -> Result<(), Failure> {
+    let document = document(session)?;
+    if session.out.json {
+        writeln!(std::io::stdout(), "{}", document.json())?;
+        return Ok(());
+    }
+    let mut rows = vec![["USER", "LOGS IN BY", "MAY"].map(str::to_owned).to_vec()];
+    for user in &document.users {
+        let ways = match (user.token, &user.certificate) {
+            (true, None) => "token".to_owned(),
+            (true, Some(name)) => format!("token, certificate {name}"),
+            (false, name) => format!("certificate {}", or_dash(name.as_ref())),
+        };
+        let may = may(user);
+        rows.push(vec![user.name.clone(), ways, if may.is_empty() { "-".into() } else { may }]);
+    }
+    table(&rows)?;
+    if document.roles.is_empty() {
+        return Ok(());
+    }
+    let mut rows = vec![["ROLE", "MAY"].map(str::to_owned).to_vec()];
+    rows.extend(document.roles.iter().map(|role| vec![role.name.clone(), role_may(role)]));
+    writeln!(std::io::stdout())?;
+    Ok(table(&rows)?)
+}
+
+/// The permissions of a role of the USERS document, for people.
+fn role_may(role: &Role) -> String {
+    let permissions = role.permissions.iter().map(|permission| {
+        let rights = Rights { read: permission.read, write: permission.write }.name();
+        match (&permission.start, &permission.end) {
+            (start, end) if end.is_empty() => format!("{rights} from \"{start}\""),
+            (start, end) if *end == format!("{start}\\x00") => format!("{rights} key \"{start}\""),
+            (start, end) => format!("{rights} from \"{start}\" to \"{end}\""),
+        }
+    });
+    Some(permissions.collect::<Vec<_>>().join(", "))
+        .filter(|may| !may.is_empty())
+        .unwrap_or_else(|| "-".into())
+}
+
+fn status(session: &mut Session) -> Result<(), Failure> {
+    let (required, here) = match document(session) {
+        Ok(document) => (document.required, document.required_here),
+        // A refusal shows that authentication is required.
+        Err(Failure::Client(e))
+            if matches!(
+                e.code(),
+                Some(ErrorCode::Unauthenticated | ErrorCode::PermissionDenied)
+            ) =>
+        {
+            (true, true)
+        }
+        Err(e) => return Err(e),
+    };
+    let text = match (required, here) {
+        (true, true) => "on: authentication is required",
+        (true, false) => "on, but this node was started with --auth off and does not require it",
+        (false, true) => "off, but this node was started with --auth on and requires it",
+        (false, false) => "off: authentication is not required",
+    };
+    Ok(session.out.line(text, &json!({"required": required, "required_here": here}))?)
+}
+
+/// Changes the users in the region of the endpoints, and then in the others, because each region
+/// has its own copy.
+fn change_users(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Failure> {
+    // An earlier run may have deleted the user in some regions only.
+    let is_gone = |error: &ClientError| {
+        matches!(change, AccessChange::Delete(_))
+            && error.code() == Some(ErrorCode::BadRequest)
+            && error.to_string().contains("no user")
+    };
+    // Before the change, which may end this login.
+    session.mapped_regions()?;
+    let at_home = session.client()?.change_users(change);
+    let goes_on = at_home
+        .as_ref()
+        .err()
+        .is_none_or(|error| error.effect() == Effect::Unknown || is_gone(error));
+    if !goes_on || !is_for_all(session)? {
+        return Ok(at_home?);
+    }
+    let regions = session.regions()?;
+    let home = regions.home();
+    regions.refresh();
+    let others: Vec<RegionId> =
+        regions.map().iter().map(|region| region.id).filter(|id| *id != home).collect();
+    let mut failed = Vec::new();
+    for region in others {
+        let changed = regions.client(region).and_then(|client| client.change_users(change));
+        let error = changed.err().filter(|error| !is_gone(error));
+        failed.extend(
+            error.map(|error| format!("region {region} has not confirmed the change: {error}")),
+        );
+    }
+    regions.client(home)?;
+    let again = match change {
+        AccessChange::Add(_) => "when all regions answer, delete the user and add it again",
+        _ => "run the command again when all regions answer",
+    };
+    finish(&failed, again).and(at_home.map_err(Failure::from))
+}

@@ -1,0 +1,96 @@
+//! One key and its value as a line of JSON.
+//!
+//! Bytes that are UTF-8 are the string `key` or `value`, without the escapes that `scan` adds.
+//! Other bytes are `key_base64` or `value_base64`.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// Every byte of a key and a value as `\u0000`, and the names of the fields.
+pub const MAX_LINE_BYTES: usize = 6 * (MAX_KEY_BYTES + MAX_VALUE_BYTES) + 1024;
+
+/// Other fields are refused, because `key` has escapes in the output of other commands.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fields {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+}
+
+/// The document of one line.
+pub fn encode(key: &[u8], value: &[u8]) -> Value {
+    let mut document = json!({});
+    for (names, bytes) in [(["key", "key_base64"], key), (["value", "value_base64"], value)] {
+        match std::str::from_utf8(bytes) {
+            Ok(text) => document[names[0]] = text.into(),
+            Err(_) => document[names[1]] = STANDARD.encode(bytes).into(),
+        }
+    }
+    document
+}
+
+/// The key and the value of a line.
+pub fn decode(line: &[u8]) -> Result<[Vec<u8>; 2], String> {
+    if !line.trim_ascii_start().starts_with(b"{") {
+        return Err(r#"expected {"key":…,"value":…}, as beachctl export writes it"#.into());
+    }
+    let fields: Fields = serde_json::from_slice(line).map_err(|error| match error.is_eof() {
+        true => "the line is incomplete; check that the file is complete".to_owned(),
+        // The parser has seen only this line, so its line number would mislead.
+        false => error.to_string().replace(" at line 1 column ", " at column "),
+    })?;
+    let key = bytes_of("key", fields.key, fields.key_base64)?;
+    Ok([key, bytes_of("value", fields.value, fields.value_base64)?])
+}
+
+fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into_bytes()),
+        (None, Some(base64)) => {
+            STANDARD.decode(base64).map_err(|error| format!("{name}_base64 is invalid: {error}"))
+        }
+        _ => Err(format!("expected exactly one of the fields {name} and {name}_base64")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::text::document::Line;
+
+    #[test]
+    fn bytes_round_trip() {
+        let all: Vec<u8> = (0..=255).collect();
+        let texts = ["", "C:\\x41 \"a\"\r\n", "\u{feff}Köln\u{9b}\u{2028}🏖"].map(str::as_bytes);
+        for bytes in texts.into_iter().chain([&all[..], &all[..128]]) {
+            let line = Line(&encode(bytes, bytes)).to_string();
+            assert!(!line.contains(['\n', '\r']), "{line}");
+            assert_eq!(decode(line.as_bytes()).unwrap(), [bytes, bytes]);
+        }
+        assert_eq!(encode(b"a\\b", b"\xff\0"), json!({"key": "a\\b", "value_base64": "/wA="}));
+    }
+
+    #[test]
+    fn bad_lines_name_their_fault() {
+        for (line, fault) in [
+            ("a\t1", "as beachctl export writes it"),
+            (r#"["a",null,"1",null]"#, "as beachctl export writes it"),
+            (r#"{"key":"a","value":"1"#, "incomplete"),
+            (r#"{"key":"a"}"#, "one of the fields value and value_base64"),
+            (r#"{"key":"a","key_base64":"YQ==","value":""}"#, "one of the fields key and"),
+            (r#"{"key":"a","key":"b","value":""}"#, "duplicate field"),
+            (r#"{"key":"a","value":7}"#, "expected a string at column 20"),
+            (r#"{"key":"a","value_base64":"?"}"#, "value_base64 is invalid"),
+            (r#"{"type":"entry","key":"a","value":"1"}"#, "unknown field `type`"),
+            (r#"{"key":"a","value":""}{"key":"b","value":""}"#, "trailing characters"),
+        ] {
+            let why = decode(line.as_bytes()).unwrap_err();
+            assert!(why.contains(fault), "{line}: {why}");
+        }
+    }
+}

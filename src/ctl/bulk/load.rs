@@ -1,0 +1,467 @@
+//! load: each line of a file becomes a put, in batches, several batches in flight, in the order of
+//! the file.
+//!
+//! Invariants:
+//! - *Acknowledged through line N* means that every line up to N was answered OK, so it is durable.
+//!   Only that is reported and written to the acknowledgement log.
+//! - A batch that was refused and not applied is sent again **together with all batches after it**,
+//!   in order, so that a later line of the same key always wins. A batch with an unknown outcome
+//!   ends the load.
+//! - With `--exactly-once` the client's session sends a batch again even if its reply was lost, and
+//!   it is applied once. One batch is in flight at a time: a retry then overtakes nothing, and the
+//!   order is kept.
+//! - Memory is bounded: each batch has a bounded size, and so has the set of remembered keys.
+//! - A remark is printed before its row is sent. A regular file is read twice, so that
+//!   all remarks precede the first write.
+#![allow(clippy::disallowed_methods, reason = "a tool reads the user's files and times itself")]
+
+use super::chunks::{Chunk, Chunks, Sent, Source};
+use super::pairs::{MAX_ROW_BYTES, Pairs};
+use super::progress::Progress;
+use super::{absent, remarks};
+use crate::cli::args::Load;
+use crate::cli::options::Sending;
+use crate::cluster::session::Session;
+use crate::text::exit::Exit;
+use crate::text::output::{Failure, error_document};
+use crate::text::text_lines::TextLines;
+use beachdb_base::{LogIndex, SequenceNumber};
+use beachdb_client::{Client, ClientError, Effect, ErrorCode, Pipeline, Regions, Ticket, Written};
+use serde_json::{Value, json};
+use std::collections::VecDeque;
+use std::fs::{File, OpenOptions};
+use std::io::Write;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+/// Batches in flight, unless `--pipeline` says otherwise.
+const PIPELINE: u32 = 8;
+const FIRST_BACKOFF: Duration = Duration::from_millis(10);
+const LAST_BACKOFF: Duration = Duration::from_millis(500);
+
+/// Which command sends the rows.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mode {
+    /// `load` or `table load`.
+    Load,
+    /// `import`.
+    Import,
+    /// `import --if-absent`: existing keys stay, and one batch is in flight at a time.
+    ImportAbsent,
+}
+
+impl Mode {
+    const fn command(self) -> &'static str {
+        match self {
+            Self::Load => "load",
+            Self::Import | Self::ImportAbsent => "import",
+        }
+    }
+}
+
+/// Why a load ends before the end of the file.
+enum Stop {
+    Input(String),
+    Client(ClientError),
+}
+
+impl std::fmt::Display for Stop {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Input(why) => f.write_str(why),
+            Self::Client(e) => e.fmt(f),
+        }
+    }
+}
+
+/// `load`.
+pub fn run(session: &mut Session, args: &Load) -> Result<(), Failure> {
+    check_usage(session, &args.sending, Mode::Load)?;
+    let open = || TextLines::open(&args.file, MAX_ROW_BYTES).map(|lines| Pairs::new(lines, args));
+    let bytes = length_of(&args.file);
+    let mut pairs = open()?;
+    if bytes.is_some() {
+        remarks::print(&pairs.check(Progress::new("checked", bytes)));
+        pairs = open()?.without_remarks();
+    }
+    send(session, &mut pairs, bytes, &args.sending, Mode::Load)
+}
+
+/// The length of a regular file; `None` for stdin or a pipe.
+pub fn length_of(file: &Path) -> Option<u64> {
+    let about = std::fs::metadata(file).ok().filter(|_| file.as_os_str() != "-");
+    about.filter(|about| about.is_file()).map(|about| about.len())
+}
+
+/// Refuses options that [`send`] cannot combine.
+pub fn check_usage(session: &Session, args: &Sending, mode: Mode) -> Result<(), Failure> {
+    if session.global.exactly_once && args.pipeline.is_some() {
+        let why = "--exactly-once sends one batch at a time, to keep the order during retries";
+        return Err(Failure::Usage(format!("{} {why}: remove --pipeline", mode.command())));
+    }
+    Ok(())
+}
+
+/// Writes the rows of a file, and reports the outcome. `file_bytes` is its length, if that is
+/// known.
+pub fn send(
+    session: &mut Session,
+    source: &mut dyn Source,
+    file_bytes: Option<u64>,
+    args: &Sending,
+    mode: Mode,
+) -> Result<(), Failure> {
+    let json = session.out.json;
+    let patience = session.global.timeout;
+    let once = session.global.exactly_once;
+    let ack_log = args.ack_log.as_ref().map(|path| {
+        OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(path)
+            .map_err(|e| Failure::Failed(format!("cannot open {}: {e}", path.display())))
+    });
+    let mut loader = Loader {
+        window: args.pipeline.unwrap_or(PIPELINE) as usize,
+        ack_log: ack_log.transpose()?,
+        progress: Progress::new("acknowledged", file_bytes).of_command(mode.command()),
+        mode,
+        printed_remarks: 0,
+        input: Chunks::new(source, args),
+        chunks: VecDeque::new(),
+        input_error: None,
+        tally: Tally { acknowledged: args.resume_from - 1, ..Tally::default() },
+        patience,
+    };
+    let begun = Instant::now();
+    let regions = session.regions()?;
+    let stop = match once || mode == Mode::ImportAbsent || regions.is_split() {
+        true => loader.run_serially(regions),
+        false => match loader.run(regions.last_client()) {
+            // The first split came during the load.
+            Err(Stop::Client(e)) if is_of_regions(&e) && !loader.tally.lost => {
+                loader.run_serially(regions)
+            }
+            stop => stop,
+        },
+    };
+    // Their replies were not awaited.
+    loader.tally.lost |= loader.chunks.iter().any(|c| matches!(c.sent, Sent::InFlight(_)));
+    drop(loader.progress);
+    report(&loader.tally, args, mode, stop.err(), begun.elapsed(), json)
+}
+
+/// What is known so far.
+#[derive(Default)]
+struct Tally {
+    /// Every line up to this one is durable.
+    acknowledged: u64,
+    /// The last line that was ever sent.
+    sent: u64,
+    /// The last line that was ever answered OK, even after a batch that was refused.
+    applied: u64,
+    /// The outcome of a batch is not known.
+    lost: bool,
+    lines: u64,
+    /// The lines that were not written, because their keys existed.
+    skipped: u64,
+    batches: u64,
+    first_seq: u64,
+    last_seq: u64,
+}
+
+impl Tally {
+    /// How a load ends that stops here.
+    fn exit(&self, stop: &Stop) -> Exit {
+        match stop {
+            _ if self.lost || self.applied > self.acknowledged => Exit::Unknown,
+            Stop::Input(_) => Exit::Refused,
+            Stop::Client(e) => Exit::of(e),
+        }
+    }
+}
+
+struct Loader<'a> {
+    /// Batches in flight at most.
+    window: usize,
+    mode: Mode,
+    input: Chunks<'a>,
+    ack_log: Option<File>,
+    progress: Progress,
+    printed_remarks: usize,
+    chunks: VecDeque<Chunk>,
+    /// Why the line after `chunks` cannot be read.
+    input_error: Option<Stop>,
+    tally: Tally,
+    patience: Duration,
+}
+
+impl Loader<'_> {
+    /// Reads the next chunk, and prints the remarks about its rows.
+    fn next_chunk(&mut self) -> Result<Option<Chunk>, String> {
+        let chunk = self.input.next_chunk();
+        let remarks = self.input.remarks();
+        if remarks.len() > self.printed_remarks {
+            self.progress.suspend(|| remarks::print(&remarks[self.printed_remarks..]));
+            self.printed_remarks = remarks.len();
+        }
+        chunk
+    }
+
+    /// One batch after the other, each divided among the regions of its keys.
+    fn run_serially(&mut self, regions: &mut Regions) -> Result<(), Stop> {
+        self.chunks.iter_mut().for_each(|chunk| chunk.sent = Sent::No);
+        loop {
+            let chunk = match (self.chunks.pop_front(), &self.input_error) {
+                (None, None) => self.next_chunk().map_err(Stop::Input)?,
+                (chunk, _) => chunk,
+            };
+            let Some(chunk) = chunk else { return self.input_error.take().map_or(Ok(()), Err) };
+            self.tally.sent = self.tally.sent.max(chunk.last_line);
+            let written = match self.mode {
+                Mode::ImportAbsent => self.write_absent(regions, &chunk),
+                Mode::Load | Mode::Import => regions.write_each(&chunk.batch),
+            };
+            let written = written.map_err(|e| {
+                self.tally.lost |= Exit::of(&e) == Exit::Unknown;
+                Stop::Client(e)
+            })?;
+            self.note_acknowledged(&chunk, written)?;
+        }
+    }
+
+    /// The sequence numbers are 0 if all keys existed.
+    fn write_absent(
+        &mut self,
+        regions: &mut Regions,
+        chunk: &Chunk,
+    ) -> Result<Written, ClientError> {
+        let mut outcome = absent::Outcome::default();
+        absent::write(regions, &chunk.batch, &mut outcome)
+            .inspect_err(|_| self.tally.lost |= outcome.seqs.is_some())?;
+        self.tally.skipped += outcome.skipped;
+        let (first_seq, last_seq) = outcome.seqs.unwrap_or_default();
+        Ok(Written { index: LogIndex::ZERO, first_seq, last_seq })
+    }
+
+    fn run(&mut self, client: &mut Client) -> Result<(), Stop> {
+        let mut pipeline = client.pipeline(self.window);
+        let mut more = true;
+        let mut last_progress = Instant::now();
+        let mut backoff = FIRST_BACKOFF;
+        loop {
+            let reading = Instant::now();
+            while more && self.chunks.len() < self.window {
+                match self.next_chunk() {
+                    Ok(Some(chunk)) => self.chunks.push_back(chunk),
+                    Ok(None) => more = false,
+                    // The lines before the bad one are still worth finishing.
+                    Err(why) => {
+                        more = false;
+                        self.input_error = Some(Stop::Input(why));
+                    }
+                }
+            }
+            // The patience is for the server, not for the input.
+            last_progress += reading.elapsed();
+            let outcome = self.send(&mut pipeline).and_then(|()| match pipeline.wait() {
+                None => Ok(None),
+                Some((ticket, Ok(written))) => Ok(Some((ticket, written))),
+                Some((ticket, Err(e))) => Err(self.note_failed(ticket, e)),
+            });
+            match outcome {
+                Ok(None) => return self.input_error.take().map_or(Ok(()), Err),
+                Ok(Some((ticket, written))) => {
+                    if self.acknowledge(ticket, written)? {
+                        last_progress = Instant::now();
+                        backoff = FIRST_BACKOFF;
+                    }
+                }
+                Err(e) => {
+                    let waited = last_progress.elapsed() + backoff;
+                    self.settle(&mut pipeline)?;
+                    if !e.safe_to_retry() || waited > self.patience {
+                        return Err(Stop::Client(e));
+                    }
+                    std::thread::sleep(backoff.max(retry_after(&e)));
+                    backoff = (backoff * 2).min(LAST_BACKOFF);
+                }
+            }
+        }
+    }
+
+    /// Submits every chunk that is not on its way.
+    fn send(&mut self, pipeline: &mut Pipeline<'_>) -> Result<(), ClientError> {
+        for chunk in &mut self.chunks {
+            if matches!(chunk.sent, Sent::No) {
+                chunk.sent = Sent::InFlight(pipeline.submit(&chunk.batch)?);
+                self.tally.sent = self.tally.sent.max(chunk.last_line);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes an answer; returns whether the acknowledged part grew.
+    fn acknowledge(&mut self, ticket: Ticket, written: Written) -> Result<bool, Stop> {
+        for chunk in &mut self.chunks {
+            if matches!(chunk.sent, Sent::InFlight(t) if t == ticket) {
+                chunk.sent = Sent::Acknowledged(written);
+                self.tally.applied = self.tally.applied.max(chunk.last_line);
+            }
+        }
+        let mut grew = false;
+        while let Some(Chunk { sent: Sent::Acknowledged(written), .. }) = self.chunks.front() {
+            let written = *written;
+            let chunk = self.chunks.pop_front().expect("front was there");
+            grew = true;
+            self.note_acknowledged(&chunk, written)?;
+        }
+        Ok(grew)
+    }
+
+    /// Notes that a batch was refused or lost.
+    fn note_failed(&mut self, ticket: Ticket, e: ClientError) -> ClientError {
+        self.tally.lost |= Exit::of(&e) == Exit::Unknown;
+        for chunk in &mut self.chunks {
+            if matches!(chunk.sent, Sent::InFlight(t) if t == ticket) {
+                chunk.sent = Sent::No;
+            }
+        }
+        e
+    }
+
+    /// The acknowledged part grew by this.
+    fn note_acknowledged(&mut self, chunk: &Chunk, written: Written) -> Result<(), Stop> {
+        let tally = &mut self.tally;
+        tally.acknowledged = chunk.last_line;
+        tally.lines += chunk.batch.len() as u64;
+        tally.batches += 1;
+        if tally.first_seq == 0 {
+            tally.first_seq = written.first_seq.0;
+        }
+        if written.last_seq != SequenceNumber::ZERO {
+            tally.last_seq = written.last_seq.0;
+        }
+        self.progress.advance(chunk.end_byte, chunk.last_line);
+        let Some(log) = &mut self.ack_log else {
+            return Ok(());
+        };
+        let line = format!(
+            "{}\t{}\t{}\t{}\n",
+            chunk.first_line, chunk.last_line, written.first_seq, written.last_seq
+        );
+        log.write_all(line.as_bytes())
+            .map_err(|e| Stop::Input(format!("cannot write the acknowledgement log: {e}")))
+    }
+
+    /// After a failure: takes the outcomes of all batches in flight, and marks everything from the
+    /// first one that failed as not sent, even if later batches were acknowledged. Ends the load if
+    /// any outcome is unknown.
+    fn settle(&mut self, pipeline: &mut Pipeline<'_>) -> Result<(), Stop> {
+        let mut fatal = None;
+        while let Some((ticket, outcome)) = pipeline.wait() {
+            match outcome {
+                Ok(written) => {
+                    self.acknowledge(ticket, written)?;
+                }
+                Err(e) => {
+                    let e = self.note_failed(ticket, e);
+                    fatal = fatal.or(Some(e).filter(|e| !e.safe_to_retry()));
+                }
+            }
+        }
+        if let Some(e) = fatal {
+            return Err(Stop::Client(e));
+        }
+        for chunk in &mut self.chunks {
+            chunk.sent = Sent::No;
+        }
+        Ok(())
+    }
+}
+
+const fn is_of_regions(e: &ClientError) -> bool {
+    matches!(e.code(), Some(ErrorCode::Moved | ErrorCode::CrossRegion))
+}
+
+fn retry_after(e: &ClientError) -> Duration {
+    match e {
+        ClientError::Refused { reply, .. } => Duration::from_millis(reply.retry_after_ms.into()),
+        _ => Duration::ZERO,
+    }
+}
+
+fn report(
+    tally: &Tally,
+    args: &Sending,
+    mode: Mode,
+    stop: Option<Stop>,
+    took: Duration,
+    json: bool,
+) -> Result<(), Failure> {
+    let command = mode.command();
+    let resume_from = tally.acknowledged + 1;
+    // A failure is reported even if the output cannot be written.
+    let mut printed = Ok(());
+    if json {
+        let mut document = json!({
+            "lines": tally.lines, "batches": tally.batches, "first_seq": tally.first_seq,
+            "last_seq": tally.last_seq, "seconds": took.as_secs_f64(),
+            "acknowledged_through": tally.acknowledged, "resume_from": resume_from,
+        });
+        if mode != Mode::Load {
+            document["skipped"] = tally.skipped.into();
+        }
+        if let Some(stop) = &stop {
+            document["error"] = stop_document(stop);
+            if tally.exit(stop) == Exit::Unknown {
+                document["error"]["effect"] = Effect::Unknown.name().into();
+            }
+            document["sent_through"] = tally.sent.max(tally.acknowledged).into();
+        }
+        printed = writeln!(std::io::stdout(), "{document}");
+    }
+    let Some(stop) = stop else {
+        if !json {
+            let skipped = match mode {
+                Mode::ImportAbsent => format!("; skipped {} whose keys exist", tally.skipped),
+                Mode::Load | Mode::Import => String::new(),
+            };
+            printed = writeln!(
+                std::io::stdout(),
+                "{command}ed {} lines in {} batches, sequences {}..{}, {:.2} s{skipped}",
+                tally.lines - tally.skipped,
+                tally.batches,
+                tally.first_seq,
+                tally.last_seq,
+                took.as_secs_f64()
+            );
+        }
+        return printed.map_err(Failure::after_write);
+    };
+    eprintln!("beachctl: {command} stopped: {stop}");
+    if tally.lines > 0 {
+        let from = args.resume_from;
+        let to = tally.acknowledged;
+        eprintln!("beachctl: lines {from} to {to} are acknowledged and durable");
+    } else {
+        eprintln!("beachctl: no line is acknowledged");
+    }
+    if tally.sent > tally.acknowledged {
+        let to = tally.sent;
+        let fate = match tally.exit(&stop) {
+            Exit::Unknown => "they may have been applied",
+            _ => "they were not applied",
+        };
+        eprintln!("beachctl: lines {resume_from} to {to} were sent; {fate}");
+    }
+    eprintln!("beachctl: to continue, run {command} again with --resume-from {resume_from}");
+    Err(Failure::Printed(tally.exit(&stop)))
+}
+
+fn stop_document(stop: &Stop) -> Value {
+    match stop {
+        Stop::Input(why) => json!({"code": "INPUT", "effect": "none", "message": why}),
+        Stop::Client(e) => error_document(e),
+    }
+}

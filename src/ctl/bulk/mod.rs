@@ -1,0 +1,12 @@
+//! The commands that move many keys between files and the cluster: load, import, and export.
+
+mod absent;
+pub mod chunks;
+pub mod export;
+pub mod import;
+pub mod load;
+mod pairs;
+pub(crate) mod progress;
+pub(crate) mod record;
+pub(crate) mod remarks;
+pub(crate) mod repeats;

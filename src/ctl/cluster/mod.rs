@@ -1,0 +1,7 @@
+//! The connections to the cluster, and requests to all of its nodes or regions.
+
+pub(crate) mod answers;
+pub(crate) mod look;
+pub(crate) mod regions;
+pub(crate) mod session;
+pub mod survey;

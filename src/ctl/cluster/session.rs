@@ -1,0 +1,148 @@
+//! [`Session`]: the options and the connections that the commands of one run share.
+
+use crate::cli::args::Global;
+use crate::text::output::{Failure, Output};
+use beachdb_base::{Nanos, RegionId};
+use beachdb_client::{Client, ClientError, ClientOptions, ClientTls, Endpoints, Login, Regions};
+use beachdb_env::Clock;
+use beachdb_env::os::OsClock;
+
+/// How long a map of the regions counts as recent.
+const MAP_AGE_NS: u64 = 1_000_000_000;
+
+/// A session: the options that all commands share, and the connection once it is needed.
+pub struct Session {
+    /// The options before the command.
+    pub global: Global,
+    /// Where results go.
+    pub out: Output,
+    regions: Option<Regions>,
+    /// When the router has last received a map for certain.
+    mapped_at: Nanos,
+    clock: OsClock,
+    /// `global.endpoints` are those of `--region` by now.
+    is_in_region: bool,
+    tls: Option<ClientTls>,
+    login: Option<Login>,
+}
+
+impl Session {
+    pub(crate) fn new(mut global: Global) -> Result<Self, Failure> {
+        let out = Output { json: global.json };
+        let endpoints = Endpoints::read(&global.endpoints);
+        let endpoints = endpoints.map_err(|e| Failure::Usage(format!("--endpoints: {e}")))?;
+        global.endpoints = endpoints.addresses;
+        global.tls.tls = global.tls.tls || endpoints.tls;
+        let tls = global.tls.load().map_err(|e| Failure::Usage(e.to_string()))?;
+        let login = global.login.load().map_err(|e| Failure::Usage(e.to_string()))?;
+        let mapped_at = Nanos::ZERO;
+        let clock = OsClock::new();
+        Ok(Self { global, out, regions: None, mapped_at, clock, is_in_region: false, tls, login })
+    }
+
+    /// The client's options for these endpoints.
+    #[must_use]
+    pub fn options(&self, endpoints: &[String]) -> ClientOptions {
+        let mut options = ClientOptions::new(endpoints);
+        options.timeout = self.global.timeout;
+        options.connect_timeout = self.global.timeout.min(options.connect_timeout);
+        options.name = format!("beachctl {}", beachdb_base::VERSION);
+        options.cluster = self.global.cluster.clone().unwrap_or_default();
+        options.tls.clone_from(&self.tls);
+        options.login.clone_from(&self.login);
+        options
+    }
+
+    /// The router, connected on first use and kept.
+    ///
+    /// Without `--exactly-once`, a write whose answer is lost is unknown, and not sent again: a
+    /// session costs a commit, and a shell loop of short ones would drive the sessions of others
+    /// out of the cluster's memory.
+    pub fn regions(&mut self) -> Result<&mut Regions, ClientError> {
+        if self.regions.is_none() {
+            self.regions = Some(Regions::with_options(self.options(&self.global.endpoints))?);
+            self.mapped_at = self.clock.now();
+        }
+        let regions = self.regions.as_mut().expect("made above");
+        regions.explain(self.global.explain);
+        regions.set_exactly_once(self.global.exactly_once);
+        Ok(regions)
+    }
+
+    /// The connection to the region of the last request. A command begins with the region of the
+    /// endpoints.
+    pub fn client(&mut self) -> Result<&mut Client, ClientError> {
+        Ok(self.regions()?.last_client())
+    }
+
+    /// The router with a recent map, for commands that cannot follow `MOVED`. A prompt may be older
+    /// than a split.
+    pub(crate) fn mapped_regions(&mut self) -> Result<&mut Regions, ClientError> {
+        let now = self.clock.now();
+        if let Some(regions) = &mut self.regions
+            && now.since(self.mapped_at) > MAP_AGE_NS
+        {
+            regions.reconnect();
+            self.mapped_at = now;
+        }
+        self.client()?;
+        self.regions()
+    }
+
+    /// The connection to the region that has `key`.
+    pub(crate) fn client_for(&mut self, key: &[u8]) -> Result<&mut Client, ClientError> {
+        let regions = self.mapped_regions()?;
+        let owner = regions.map().owner(key).map_or(regions.home(), |owner| owner.id);
+        regions.client(owner)
+    }
+
+    /// Writes in the region that has `key`, as `--exactly-once` says.
+    pub(crate) fn write_once<T>(
+        &mut self,
+        key: &[u8],
+        once: impl FnMut(&mut beachdb_client::Session<'_>) -> Result<T, ClientError>,
+        plainly: impl FnMut(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        self.regions()?.change(key, once, plainly)
+    }
+
+    /// A session like this one, for these endpoints of one region.
+    pub(crate) fn at(&self, region: RegionId, endpoints: Vec<String>) -> Self {
+        let global = Global { endpoints, region: Some(region.0), ..self.global.clone() };
+        let tls = self.tls.clone();
+        let login = self.login.clone();
+        Self {
+            global,
+            out: self.out,
+            regions: None,
+            mapped_at: Nanos::ZERO,
+            clock: OsClock::new(),
+            is_in_region: true,
+            tls,
+            login,
+        }
+    }
+
+    /// Whether the endpoints are already those of `--region`.
+    pub(super) const fn is_in_region(&self) -> bool {
+        self.is_in_region
+    }
+
+    /// Returns to the region of the endpoints, if the router is connected.
+    pub(super) fn return_home(&mut self) -> Result<(), ClientError> {
+        if let Some(regions) = &mut self.regions {
+            regions.client(regions.home())?;
+        }
+        Ok(())
+    }
+
+    /// The router, if it is connected.
+    pub(crate) const fn connected(&self) -> Option<&Regions> {
+        self.regions.as_ref()
+    }
+
+    /// Closes the connections. The next request connects to the first endpoint that replies.
+    pub(crate) fn disconnect(&mut self) {
+        self.regions = None;
+    }
+}

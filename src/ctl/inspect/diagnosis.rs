@@ -1,0 +1,211 @@
+//! What `doctor` and `top` add for a cluster with several regions.
+
+use crate::cluster::look::Look;
+use crate::cluster::regions::ask_node;
+use crate::cluster::session::Session;
+use crate::cluster::survey::Survey;
+use crate::text::readable::for_stdout;
+use beachdb_base::RegionId;
+use beachdb_base::region::{Region, RegionMap};
+use beachdb_client::RegionsReply;
+use beachdb_doctor::{Finding, Level};
+use beachdb_proto::text::quote;
+use std::collections::BTreeSet;
+
+/// All regions, starting from the nodes of `survey`; `None` if one region has all keys, or if
+/// `--region` has chosen one.
+pub(crate) fn all_regions(session: &Session, survey: &Survey) -> Option<RegionMap> {
+    let split = survey
+        .answers()
+        .filter(|(_, answer)| answer.status.region.is_some() && session.global.region.is_none());
+    let mut map = RegionMap::default();
+    for reply in split.filter_map(|(node, _)| ask_node(session, survey.endpoint(node))) {
+        map.extend(reply.map.iter());
+    }
+    Some(map).filter(|map| map.iter().nth(1).is_some() || !gaps(map).is_empty())
+}
+
+/// What is wrong between the regions.
+pub(crate) fn findings(session: &Session, looks: &[Look]) -> Vec<Finding> {
+    let ask = |look: &Look| {
+        let replies = look
+            .survey
+            .answers()
+            .filter_map(|(node, _)| ask_node(session, look.survey.endpoint(node)));
+        replies.collect::<Vec<RegionsReply>>()
+    };
+    let replies: Vec<RegionsReply> = looks.iter().flat_map(ask).collect();
+    let own = replies.iter().filter_map(|reply| reply.map.get(reply.region?));
+    let truth: RegionMap = own.collect();
+    let mut found = overlaps(&truth);
+    found.extend(gaps(&looks.iter().map(|look| &look.region).collect()));
+    found.extend(old_addresses(&truth, &replies));
+    found.extend(misplaced_replicas(looks, &replies));
+    found
+}
+
+/// Replaces the advice for a region of which no replica replies. The endpoints are not the cause.
+pub(crate) fn explain_silence(region: &Region, findings: &mut [Finding]) {
+    let id = region.id;
+    let restore = restore_advice(Some(id));
+    for finding in findings.iter_mut().filter(|finding| finding.rule == "unreachable") {
+        let keys = keys(&region.range.start, &region.range.end);
+        finding.what = format!("no replica of region {id} replies, so {keys} are unavailable");
+        finding.todo = if region.addresses.is_empty() {
+            finding.seen = "no region knows its address, as after a restore or a recovery".into();
+            format!(
+                "if it runs on other nodes, run beachctl region repair with one of its addresses \
+                 in --endpoints, too. Otherwise {restore}"
+            )
+        } else {
+            format!(
+                "start its nodes, and check their logs and the firewall for its ports. If all its \
+                 replicas are lost, {restore}"
+            )
+        };
+    }
+}
+
+/// How to restore a region, whose number may be unknown.
+fn restore_advice(id: Option<RegionId>) -> String {
+    let number = id.map_or("R".to_owned(), |id| id.to_string());
+    let [from, name] =
+        ["DIR", "NAME"].map(|first| id.map_or(format!("{first}.R"), |id| id.name(first)));
+    let unknown = if id.is_none() { "R is the region's number, " } else { "" };
+    format!(
+        "restore its checkpoint with beachd restore --no-start --from {from} --data-dir \
+         DATA/regions/{number} --cluster-id {name} --node-id N --listen HOST:PORT --peer-listen \
+         HOST:PEERPORT, and restart node N. {unknown}DIR is the checkpoint of region 1, NAME its \
+         cluster name, and DATA the node's data directory. The ports are those of the node, plus \
+         100 for each region number above its first region"
+    )
+}
+
+/// A range of keys, in words.
+fn keys(start: &[u8], end: &[u8]) -> String {
+    for_stdout(match (start, end) {
+        ([], _) => format!("the keys before {}", quote(end)),
+        (_, []) => format!("the keys from {} on", quote(start)),
+        _ => format!("the keys from {} up to {}", quote(start), quote(end)),
+    })
+}
+
+/// A key as an argument that a shell passes on unchanged.
+fn shell_word(key: &[u8]) -> String {
+    let shown = crate::text::readable::show(key, false);
+    match shown.chars().all(|c| c.is_alphanumeric() || "/._:".contains(c)) {
+        true => shown,
+        // The report is folded at spaces, and a leading dash would begin an option.
+        false => {
+            let escape = |text: String, c: char| text.replace(c, &format!("\\x{:02x}", c as u8));
+            format!("'{}'", [' ', '\'', '-'].into_iter().fold(shown, escape))
+        }
+    }
+}
+
+/// Keys that belong to no known region, as after `--range-end` without a restore of the child.
+fn gaps(map: &RegionMap) -> Vec<Finding> {
+    let regions = map.by_key();
+    let gap = |(at, region): (usize, &&Region)| {
+        let end = &region.range.end;
+        let next = regions.get(at + 1).map(|next| &next.range.start[..]);
+        (!end.is_empty() && next.is_none_or(|next| &end[..] < next)).then(|| Finding {
+            rule: "keys_without_region",
+            level: Level::Now,
+            nodes: Vec::new(),
+            what: format!("no region has {}", keys(end, next.unwrap_or_default())),
+            seen: format!("region {} ends there, and knows no region that follows", region.id),
+            todo: format!(
+                "if that region runs on other nodes, run beachctl region repair with one of its \
+                 addresses in --endpoints, too. Otherwise {}",
+                restore_advice(None)
+            ),
+        })
+    };
+    regions.iter().enumerate().filter_map(gap).collect()
+}
+
+/// `truth` has what each region says of itself.
+fn overlaps(truth: &RegionMap) -> Vec<Finding> {
+    let overlap = |pair: &[&Region]| {
+        let id = pair[0].id;
+        let other = pair[1].id;
+        let end = shell_word(&pair[1].range.start);
+        let epoch = pair[0].epoch;
+        let other_epoch = pair[1].epoch;
+        pair[0].range.overlap(&pair[1].range).map(|_| Finding {
+            rule: "regions_overlap",
+            level: Level::Now,
+            nodes: Vec::new(),
+            what: format!("regions {id} and {other} both accept some keys, so clients may see different values"),
+            seen: format!("region {id} at epoch {epoch} does not end at {end}, where region {other} at epoch {other_epoch} begins"),
+            todo: format!("region {id} was restored or recovered from before a split. Repeat beachd restore or beachd recover with --range-end {end}"),
+        })
+    };
+    truth.by_key().windows(2).filter_map(overlap).collect()
+}
+
+fn old_addresses(truth: &RegionMap, replies: &[RegionsReply]) -> Vec<Finding> {
+    let outdated = |region: &Region| {
+        let is_old = |reply: &&RegionsReply| {
+            let known = reply
+                .map
+                .get(region.id)
+                .map(|known| known.addresses.iter().collect::<BTreeSet<_>>());
+            reply.region.is_some() && known != Some(region.addresses.iter().collect())
+        };
+        let wrong: BTreeSet<RegionId> = replies
+            .iter()
+            .filter(is_old)
+            .filter_map(|reply| reply.region)
+            .filter(|id| *id != region.id)
+            .collect();
+        let wrong: Vec<String> = wrong.iter().map(RegionId::to_string).collect();
+        (!wrong.is_empty()).then(|| Finding {
+            rule: "region_addresses_old",
+            level: Level::Soon,
+            nodes: Vec::new(),
+            what: format!("some regions send the clients of region {} to old addresses", region.id),
+            seen: format!(
+                "it is at {}, but replicas of these regions have another list: {}",
+                region.addresses.join(","),
+                wrong.join(", ")
+            ),
+            todo: "run beachctl region repair".to_owned(),
+        })
+    };
+    truth.iter().filter_map(outdated).collect()
+}
+
+/// Members without a replica, and replicas that are not members.
+fn misplaced_replicas(looks: &[Look], replies: &[RegionsReply]) -> Vec<Finding> {
+    let nodes: BTreeSet<(u64, &[RegionId])> =
+        replies.iter().map(|reply| (reply.node.0, &reply.hosted[..])).collect();
+    let mut found = Vec::new();
+    for (look, (node, hosted)) in
+        looks.iter().flat_map(|look| nodes.iter().map(move |node| (look, *node)))
+    {
+        let id = look.region.id;
+        let is_member = look.members().iter().any(|member| member.node == node);
+        let (rule, what, todo) = match (is_member, hosted.contains(&id)) {
+            (true, false) => {
+                ("replica_missing", "is a member of", "run beachctl region repair".to_owned())
+            }
+            (false, true) if let Some((leader, _)) = look.survey.leader() => (
+                "replica_stray",
+                "is not a member of",
+                format!(
+                    "delete the replica with beachctl region move {id} --from {node} --to {leader}, or \
+                     make the node a member with beachctl region add {id} --to {node}"
+                ),
+            ),
+            _ => continue,
+        };
+        let has = if is_member { "has no" } else { "has a" };
+        let hosted: Vec<String> = hosted.iter().map(RegionId::to_string).collect();
+        let seen = format!("its process runs these regions: {}", hosted.join(", "));
+        let what = format!("node {node} {what} region {id}, but {has} replica of it");
+        found.push(Finding { rule, level: Level::Soon, nodes: vec![node], what, seen, todo });
+    }
+    found
+}

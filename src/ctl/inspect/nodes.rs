@@ -1,0 +1,159 @@
+//! status and stats: all endpoints are queried in parallel.
+//!
+//! status also asks the other members, at the addresses that the endpoints name. If such a member
+//! does not reply, it gets a row in the table. The command fails for a missing reply only if the
+//! node is an endpoint.
+
+use super::tree::picture;
+use crate::cluster::answers::{Answer, all_answered, ask, finish_json};
+use crate::cluster::session::Session;
+use crate::text::output::{Failure, table};
+use crate::text::printable::fetch;
+use beachdb_client::Client;
+use beachdb_doctor::new_cluster;
+use beachdb_proto::documents::{Document, Stats, Status};
+use beachdb_terminal::text::{or_dash, size};
+use std::collections::BTreeSet;
+use std::io::{self, Write};
+
+/// `status`.
+pub fn status(session: &mut Session) -> Result<(), Failure> {
+    let status = |client: &mut Client| fetch::<Status>(client, Client::status);
+    let mut answers = ask(session, &session.global.endpoints, status);
+    let given = answers.len();
+    let (unknown, others): (Vec<_>, Vec<_>) =
+        other_members(&answers).into_iter().partition(|(_, address)| address.is_empty());
+    let addresses: Vec<String> = others.iter().map(|(_, address)| address.clone()).collect();
+    answers.extend(ask(session, &addresses, status));
+    for (answer, (node, _)) in answers[given..].iter_mut().zip(others) {
+        answer.node = Some(node);
+    }
+    for (node, _) in unknown {
+        eprintln!("beachctl: node {node} is a member, too, but its client address is unknown");
+    }
+    if session.out.json {
+        return finish_json(&answers, given, "status");
+    }
+    let mut rows = vec![
+        [
+            "ENDPOINT",
+            "NODE",
+            "ROLE",
+            "TERM",
+            "LEADER",
+            "COMMIT",
+            "APPLIED",
+            "LAG",
+            "READY",
+            "DISK FREE",
+            "VERSION",
+            "CLUSTER",
+        ]
+        .map(str::to_owned)
+        .to_vec(),
+    ];
+    let mut notes = Vec::new();
+    for Answer { endpoint, node, document } in &answers {
+        match document {
+            Ok(document) => {
+                rows.push(status_row(endpoint, document));
+                let state = document.state.clone().filter(|state| state != "serving");
+                for (name, why) in [
+                    ("state", &state),
+                    ("not ready reason", &document.not_ready_reason),
+                    ("read only", &document.read_only),
+                    ("read fault", &document.read_fault),
+                ] {
+                    notes.extend(why.as_ref().map(|why| format!("{endpoint}: {name}: {why}")));
+                }
+            }
+            Err(e) => {
+                let mut row = vec![endpoint.clone(), or_dash(*node), "unreachable".to_owned()];
+                row.resize(rows[0].len(), "-".to_owned());
+                rows.push(row);
+                notes.push(format!("{endpoint}: {e}"));
+            }
+        }
+    }
+    notes.extend(
+        answers.iter().find_map(|answer| new_cluster::notice(answer.document.as_ref().ok()?)),
+    );
+    let answered = answers.iter().any(|answer| answer.document.is_ok());
+    let printed = if answered { table(&rows) } else { Ok(()) };
+    for note in notes {
+        eprintln!("beachctl: {note}");
+    }
+    all_answered(&answers[..given])?;
+    Ok(printed?)
+}
+
+/// The members that the answers name and that were not asked, with their client addresses. An
+/// address is empty if no answer has it.
+fn other_members(answers: &[Answer<Document<Status>>]) -> Vec<(u64, String)> {
+    let documents = || answers.iter().filter_map(|answer| answer.document.as_ref().ok());
+    // The endpoints may belong to several clusters or regions, which repeat the numbers.
+    let mut seen: BTreeSet<(String, u64)> =
+        documents().filter_map(|own| Some((cluster(own), own.node?))).collect();
+    let mut members: Vec<((String, u64), &str)> = documents()
+        .flat_map(|document| {
+            document
+                .members
+                .iter()
+                .map(move |member| ((cluster(document), member.node), &*member.client_address))
+        })
+        .collect();
+    let is_given = |address: &str| answers.iter().any(|answer| answer.endpoint == address);
+    members.sort_by_key(|(id, address)| (id.clone(), !is_given(address), address.is_empty()));
+    members.retain(|(id, address)| seen.insert(id.clone()) && !is_given(address));
+    members.into_iter().map(|((_, node), address)| (node, address.to_owned())).collect()
+}
+
+fn status_row(endpoint: &str, status: &Status) -> Vec<String> {
+    vec![
+        endpoint.to_owned(),
+        or_dash(status.node),
+        or_dash(status.role.as_ref()),
+        or_dash(status.term),
+        or_dash(status.leader),
+        or_dash(status.commit),
+        or_dash(status.applied),
+        or_dash(status.lag()),
+        if status.ready { "yes" } else { "no" }.to_owned(),
+        or_dash(status.disk_free_bytes.map(size)),
+        or_dash(status.version.as_ref()),
+        cluster(status),
+    ]
+}
+
+/// The name and the uid of a node's cluster. Two clusters may have the same name.
+fn cluster(status: &Status) -> String {
+    let name = or_dash(status.cluster.as_ref());
+    match &status.cluster_uid {
+        Some(uid) => format!("{name}/{uid}"),
+        None => name,
+    }
+}
+
+/// `stats`: a picture of each engine; JSON has all figures.
+pub fn stats(session: &mut Session) -> Result<(), Failure> {
+    let answers =
+        ask(session, &session.global.endpoints, |client| fetch::<Stats>(client, Client::stats));
+    if session.out.json {
+        return finish_json(&answers, answers.len(), "stats");
+    }
+    let mut out = io::stdout().lock();
+    let mut first = true;
+    let mut printed = Ok(());
+    for Answer { endpoint, document, .. } in &answers {
+        match document {
+            Ok(document) => {
+                let again = if first { "" } else { "\n" };
+                printed = printed.and(write!(out, "{again}# {endpoint}\n{}", picture(document)));
+                first = false;
+            }
+            Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
+        }
+    }
+    all_answered(&answers)?;
+    Ok(printed?)
+}

@@ -1,0 +1,96 @@
+//! history: the versions of a key that the cluster still has, and where the history starts.
+
+use super::watch::line;
+use crate::cli::args::{History, HistoryAction};
+use crate::cluster::regions;
+use crate::cluster::session::Session;
+use crate::text::bytes::typed;
+use crate::text::output::Failure;
+use beachdb_base::SequenceNumber;
+use beachdb_base::change::{Change, ChangeKind};
+use beachdb_client::{Client, ClientError, ErrorCode, WatchOptions};
+use serde_json::json;
+use std::collections::VecDeque;
+use std::io::{self, BufWriter, Write};
+
+/// Attempts to read the history before it is trimmed in the middle of one.
+const ATTEMPTS: u32 = 3;
+
+/// `history`.
+pub fn run(session: &mut Session, args: &History) -> Result<(), Failure> {
+    match (&args.action, &args.key) {
+        (Some(HistoryAction::Trim { seq }), _) => trim(session, SequenceNumber(*seq)),
+        (None, Some(key)) => versions(session, args, &typed("KEY", key, args.hex, args.raw)?),
+        (None, None) => Err(Failure::Usage("expected a KEY, or trim SEQ".into())),
+    }
+}
+
+fn versions(session: &mut Session, args: &History, key: &[u8]) -> Result<(), Failure> {
+    let as_json = session.out.json;
+    let most = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+    let client = session.client_for(key)?;
+    let mut attempt = 1;
+    let versions = loop {
+        match read(client, key, most) {
+            Err(e) if e.code() == Some(ErrorCode::SnapshotTooOld) && attempt < ATTEMPTS => {
+                attempt += 1;
+            }
+            result => break result?,
+        }
+    };
+    let mut out = BufWriter::new(io::stdout().lock());
+    for version in versions.iter().rev() {
+        out.write_all(&line(version, as_json, args.hex))?;
+    }
+    out.flush()?;
+    if versions.is_empty() { Err(Failure::Silent) } else { Ok(()) }
+}
+
+/// The last versions, at most `most`, oldest first.
+fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>, ClientError> {
+    // After this read, the node has applied every write that was acknowledged before.
+    client.get(key)?;
+    let options = WatchOptions::key(key);
+    let now = client.changes(&options)?;
+    let floor = now.floor;
+    let last = now.changes.through;
+    let mut versions = VecDeque::new();
+    // What the key had when the history started.
+    let before = client.get_at(key, floor.min(last))?.filter(|found| found.seq < floor);
+    if let Some(found) = before {
+        let seq = found.seq;
+        let value = found.value;
+        let kind = ChangeKind::Put {
+            value,
+            version: 0,
+            created: SequenceNumber::ZERO,
+            lease: Default::default(),
+        };
+        versions.push_back(Change { seq, key: key.to_vec().into(), kind });
+    }
+    let mut from = floor;
+    // A watch would wait for a change after those that the sstables have.
+    while from <= last {
+        let found = client.changes(&options.clone().from(from))?.changes;
+        if found.through < from {
+            // Another node replied, and it lags. After a read it has the rest.
+            client.get(key)?;
+        }
+        from = from.max(found.through.next());
+        for change in found.changes {
+            versions.push_back(change);
+            if versions.len() > most {
+                versions.pop_front();
+            }
+        }
+    }
+    Ok(versions)
+}
+
+/// `history trim`.
+fn trim(session: &mut Session, seq: SequenceNumber) -> Result<(), Failure> {
+    regions::require_one(session, "choose the region of this sequence number with --region N")?;
+    let (index, floor) = session.client()?.trim_history(seq)?;
+    let text = format!("OK the history starts at sequence number {floor} (log index {index})");
+    Ok(session.out.line(&text, &json!({"history_floor": floor.0, "index": index.0}))?)
+}

@@ -1,0 +1,238 @@
+//! lock: waits for a lock, and holds it while a command runs, or until a signal.
+//!
+//! ```text
+//!  a renewal is sent     the next one      SIGTERM   SIGKILL   the lease can expire, unless a
+//!  ├─────────────────────┼─────────────────┼─────────┼─────────┤ later renewal is acknowledged
+//!  0                     1/3               2/3       5/6       1 TTL
+//! ```
+//!
+//! Invariants:
+//! - The process group of the command has received SIGKILL before the lock is released, and before
+//!   its lease can have expired.
+//! - The main thread sends no request while the command runs, so a network that hangs cannot delay
+//!   the signals.
+#![allow(clippy::disallowed_methods, reason = "a tool starts threads")]
+
+use super::lease::note_raised_ttl;
+use crate::cli::args::{Holding, Lock as Args};
+use crate::cluster::session::Session;
+use crate::process::job::{self, Job, not_started};
+use crate::process::signals::{self, Signals};
+use crate::text::bytes::{self, typed};
+use crate::text::document::{Line, add_key};
+use crate::text::output::Failure;
+use crate::text::readable::{quote, show};
+use beachdb_base::SequenceNumber;
+use beachdb_base::change::{Change, ChangeKind};
+use beachdb_client::{Client, ErrorCode, LeaseState, Lock, WatchOptions};
+use serde_json::json;
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+/// How often the main thread looks at the lease.
+const TICK: Duration = Duration::from_millis(50);
+/// The time between SIGTERM and SIGKILL if the lock is known to be lost. The next holder may be
+/// running already.
+const SHORT_GRACE: Duration = Duration::from_millis(500);
+
+/// `lock`.
+pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
+    hold(session, &name(&args.name, args.raw)?, b"", &args.holding)
+}
+
+/// The name of a lock or an election.
+pub(super) fn name(text: &str, raw: bool) -> Result<Vec<u8>, Failure> {
+    if text.is_empty() {
+        return Err(Failure::Usage("NAME must not be empty".into()));
+    }
+    typed("NAME", text, false, raw)
+}
+
+/// Acquires the lock `name` with a key that has `value`, holds it as `args` say, and releases it.
+pub(super) fn hold(
+    session: &mut Session,
+    name: &[u8],
+    value: &[u8],
+    args: &Holding,
+) -> Result<(), Failure> {
+    let signals = Signals::catch().map_err(|e| not_started("cannot catch signals", &e))?;
+    let lock = acquire(session, &signals, (name, value), args)?;
+    let held = WatchedLock::watch(&lock, session.client()?.sibling())?;
+    let result = match args.command.is_empty() {
+        true => held.until_signal(session, &signals),
+        false => held.while_running(args, &signals),
+    };
+    drop(held);
+    // From here on, a second Ctrl-C ends this program at once.
+    drop(signals);
+    let ttl = lock.lease().ttl();
+    if let Err(e) = lock.unlock() {
+        let ttl = beachdb_base::units::show_duration(ttl);
+        eprintln!("beachctl: the lock may remain until its TTL of {ttl} has passed: {e}");
+    }
+    result
+}
+
+/// Waits in another thread, so that this one can leave the queue after a signal.
+fn acquire(
+    session: &mut Session,
+    signals: &Signals,
+    (name, value): (&[u8], &[u8]),
+    args: &Holding,
+) -> Result<Lock, Failure> {
+    let client = session.client_for(&[name, b"/"].concat())?;
+    let contender = client.contend(name, value, args.ttl)?;
+    note_raised_ttl(args.ttl, contender.lease().ttl());
+    let lease = contender.lease().id();
+    let wait = args.wait.unwrap_or(Duration::MAX);
+    let mut sibling = client.sibling();
+    let (done, is_done) = mpsc::channel();
+    spawn(move || {
+        // After a signal there is no receiver.
+        drop(done.send(contender.try_acquire(&mut sibling, wait)));
+        signals::wake();
+    })?;
+    loop {
+        if let Ok(acquired) = is_done.try_recv() {
+            let busy = || format!("{} is held by another client", quote(name));
+            return acquired?.ok_or_else(|| Failure::Failed(busy()));
+        }
+        if let Some(signal) = signals.wait(Duration::MAX) {
+            // If this fails, the lease expires after this program has ended.
+            drop(client.revoke_lease(lease));
+            return Err(Failure::Status(job::code_of_signal(signal)));
+        }
+    }
+}
+
+/// A lock, and a thread that watches its key.
+struct WatchedLock<'a> {
+    lock: &'a Lock,
+    /// The key is gone, or this value was dropped. Either ends the thread.
+    is_over: Arc<AtomicBool>,
+}
+
+impl<'a> WatchedLock<'a> {
+    /// The lease alone would report a revocation late, and a deleted key never.
+    fn watch(lock: &'a Lock, mut client: Client) -> Result<Self, Failure> {
+        let is_over = Arc::new(AtomicBool::new(false));
+        let there = Arc::clone(&is_over);
+        let guard = lock.guard();
+        let lease = lock.lease().id();
+        let key = WatchOptions::key(lock.key());
+        let mut from = SequenceNumber(lock.fence()).next();
+        let ends = move |change: &Change| !matches!(change.kind, ChangeKind::Put { lease: own, .. } if own == lease);
+        spawn(move || {
+            while !there.load(Ordering::SeqCst) {
+                let mut watch = client.watch(key.clone().from(from));
+                let is_gone = loop {
+                    match watch.wait() {
+                        Ok(changes) if changes.iter().any(ends) => break true,
+                        _ if there.load(Ordering::SeqCst) => return,
+                        Err(e) if e.code() == Some(ErrorCode::SnapshotTooOld) => break false,
+                        // The watch pauses after an error. The lease covers an outage.
+                        Ok(_) | Err(_) => {}
+                    }
+                };
+                // The history no longer has all changes, so the present state decides.
+                let result = (!is_gone).then(|| client.txn().compare(guard.clone()).commit());
+                match result {
+                    Some(Ok(result)) if result.succeeded => from = result.seq.next(),
+                    Some(Err(_)) => std::thread::sleep(TICK),
+                    Some(Ok(_)) | None => there.store(true, Ordering::SeqCst),
+                }
+            }
+            signals::wake();
+        })?;
+        Ok(Self { lock, is_over })
+    }
+
+    /// Whether the cluster has reported that the lock is lost.
+    fn is_gone(&self) -> bool {
+        self.is_over.load(Ordering::SeqCst) || self.lock.lease().state() == LeaseState::Ended
+    }
+
+    fn lost(&self, consequence: &str) -> Failure {
+        let key = quote(self.lock.key());
+        let why = match self.lock.lease().renewal_error() {
+            _ if self.is_gone() => {
+                "is lost, because its lease has ended or its key was deleted".into()
+            }
+            Some(e) => format!("may be lost, because its lease was not renewed in time ({e})"),
+            None => "may be lost, because its lease was not renewed in time".into(),
+        };
+        Failure::LockLost(format!("the lock {key} {why}{consequence}"))
+    }
+
+    fn until_signal(&self, session: &Session, signals: &Signals) -> Result<(), Failure> {
+        let fence = self.lock.fence();
+        let lease = self.lock.lease();
+        let key = self.lock.key();
+        if session.out.json {
+            let mut document = json!({"fence": fence, "lease": lease.id().0});
+            add_key(&mut document, key, false);
+            writeln!(io::stdout(), "{}", Line(&document))?;
+        } else {
+            writeln!(
+                io::stdout(),
+                "OK fence={fence} lease={} key={}",
+                lease.id(),
+                show(key, false)
+            )?;
+        }
+        while !self.is_gone() && lease.is_held() {
+            if signals.wait(TICK.min(lease.time_left())).is_some() {
+                return Ok(());
+            }
+        }
+        Err(self.lost(""))
+    }
+
+    fn while_running(&self, args: &Holding, signals: &Signals) -> Result<(), Failure> {
+        let lease = self.lock.lease();
+        let grace = lease.ttl() / 6;
+        // After a long wait in an outage, the last renewal may be old.
+        while lease.time_left() <= 2 * grace && !self.is_gone() && lease.is_held() {
+            if let Some(signal) = signals.wait(TICK) {
+                return Err(Failure::Status(job::code_of_signal(signal)));
+            }
+        }
+        if self.is_gone() || !lease.is_held() {
+            return Err(self.lost("; the command was not started"));
+        }
+        let variables = [
+            ("BEACH_FENCE", self.lock.fence().to_string()),
+            ("BEACH_LEASE", lease.id().to_string()),
+            ("BEACH_LOCK_KEY", bytes::show(self.lock.key(), false)),
+        ];
+        let mut job = Job::start(&args.command, &variables, || lease.time_left())?;
+        while !self.is_gone() {
+            let left = job.allow(|| lease.time_left());
+            if left <= grace {
+                break;
+            }
+            if let Some(code) = job.exit_code() {
+                return if code == 0 { Ok(()) } else { Err(Failure::Status(code)) };
+            }
+            if let Some(signal) = signals.wait(TICK.min(left - grace)) {
+                job.signal(signal);
+            }
+        }
+        let failure = self.lost("; the command was stopped, and may have done a part of its work");
+        job.stop(if self.is_gone() { grace.min(SHORT_GRACE) } else { grace });
+        Err(failure)
+    }
+}
+
+impl Drop for WatchedLock<'_> {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::SeqCst);
+    }
+}
+
+fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
+    let spawned = std::thread::Builder::new().spawn(work);
+    spawned.map(drop).map_err(|e| not_started("cannot start a thread", &e))
+}

@@ -1,0 +1,157 @@
+//! scan, keys, and get --prefix: the entries of a range or prefix, at one moment in each region.
+
+use super::outcome::{aged, print_staleness};
+use crate::cli::args::{Get, Keys, Listing, Scan};
+use crate::cluster::session::Session;
+use crate::text::bytes::{show, show_into, typed};
+use crate::text::document::{Line, add_key, add_value};
+use crate::text::output::Failure;
+use crate::text::readable::{self, quote};
+use beachdb_base::SequenceNumber;
+use beachdb_client::{ClientError, ScanOptions};
+use beachdb_proto::text;
+use serde_json::json;
+use std::cmp::Ordering;
+use std::io::{self, BufWriter, Write};
+
+/// `scan`.
+pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
+    let listing = &args.listing;
+    let bytes = |what, text: &Option<String>| {
+        typed(what, text.as_deref().unwrap_or_default(), listing.hex, listing.raw)
+    };
+    let start = bytes("START", &args.start)?;
+    let end = bytes("END", &args.end)?;
+    if !end.is_empty() {
+        let order = "START is the smaller key, even with --reverse";
+        match start.cmp(&end) {
+            Ordering::Less => {}
+            // A program that reads range by range may come to this.
+            Ordering::Equal => {
+                eprintln!("beachctl: START and END are equal, so the range is empty")
+            }
+            Ordering::Greater => {
+                let why = "END is less than START";
+                return Err(Failure::Usage(format!("{why}: {order}")));
+            }
+        }
+    }
+    let prefix = args.prefix.is_some().then(|| bytes("PREFIX", &args.prefix)).transpose()?;
+    let options = ScanOptions { start, end, prefix, ..options(listing, args.keys_only) };
+    print(session, options, listing).map(drop)
+}
+
+/// `keys`.
+pub fn keys(session: &mut Session, args: &Keys) -> Result<(), Failure> {
+    let listing = &args.listing;
+    let prefix = args.prefix.as_ref().or(args.prefix_option.as_ref()).map_or("", |p| p);
+    let prefix = typed("PREFIX", prefix, listing.hex, listing.raw)?;
+    let pattern = prefix.ends_with(b"*").then(|| quote(&prefix));
+    let options = ScanOptions { prefix: Some(prefix), ..options(listing, true) };
+    if print(session, options, listing)? == 0
+        && let Some(pattern) = pattern
+    {
+        eprintln!("beachctl: no key begins with {pattern}; prefixes have no wildcards");
+    }
+    Ok(())
+}
+
+/// `get --prefix`.
+pub fn get_prefix(session: &mut Session, get: &Get, prefix: &[u8]) -> Result<(), Failure> {
+    let listing =
+        Listing { snapshot: get.snapshot, stale: get.stale, hex: get.hex, ..Listing::default() };
+    let options = ScanOptions { prefix: Some(prefix.to_vec()), ..options(&listing, false) };
+    if print(session, options, &listing)? == 0 {
+        eprintln!("beachctl: no key begins with {}", quote(prefix));
+        return Err(Failure::Silent);
+    }
+    Ok(())
+}
+
+/// How many keys with this prefix there were at the read snapshot.
+pub fn count(
+    session: &mut Session,
+    prefix: &[u8],
+    snapshot: SequenceNumber,
+) -> Result<u64, ClientError> {
+    let options = ScanOptions { keys_only: true, snapshot, ..ScanOptions::prefix(prefix) };
+    session.regions()?.scan(options).try_fold(0, |count, entry| entry.map(|_| count + 1))
+}
+
+fn options(listing: &Listing, keys_only: bool) -> ScanOptions {
+    ScanOptions {
+        limit: listing.limit,
+        keys_only: keys_only || listing.count,
+        reverse: listing.reverse,
+        snapshot: SequenceNumber(listing.snapshot.unwrap_or(0)),
+        stale: listing.stale,
+        ..ScanOptions::default()
+    }
+}
+
+/// Prints the entries, or only their number; returns it.
+fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u64, Failure> {
+    let json_lines = session.out.json;
+    let keys_only = options.keys_only;
+    let mut out = BufWriter::new(io::stdout().lock());
+    let mut entries = session.regions()?.scan(options);
+    let mut count = 0u64;
+    let mut line = Vec::new();
+    for entry in entries.by_ref() {
+        let entry = match entry {
+            Ok(entry) => entry,
+            Err(e) => {
+                out.flush()?;
+                return Err(e.into());
+            }
+        };
+        count += 1;
+        if how.count {
+            continue;
+        }
+        if json_lines {
+            let mut document = json!({"type": "entry", "seq": entry.seq.0});
+            add_key(&mut document, &entry.key, how.hex);
+            if !keys_only {
+                add_value(&mut document, &entry.value, how.hex);
+            }
+            writeln!(out, "{}", Line(&document))?;
+            continue;
+        }
+        line.clear();
+        let put = |line: &mut Vec<u8>, bytes: &[u8]| match how.hex {
+            true => line.extend_from_slice(text::to_hex(bytes).as_bytes()),
+            false if readable::is_terminal() => line.extend(readable::show(bytes, false).bytes()),
+            false => show_into(line, bytes),
+        };
+        put(&mut line, &entry.key);
+        if !keys_only {
+            line.push(b'\t');
+            put(&mut line, &entry.value);
+        }
+        line.push(b'\n');
+        out.write_all(&line)?;
+    }
+    let more = entries.resume_key().map(|key| show(key, how.hex));
+    let snapshot = entries.has_one_snapshot().then_some(entries.snapshot().0);
+    let staleness = entries.staleness();
+    if json_lines {
+        let end = json!({"type": "end", "count": count, "snapshot": snapshot, "more": more});
+        writeln!(out, "{}", aged(end, staleness))?;
+    } else if how.count {
+        writeln!(out, "{count}")?;
+    }
+    out.flush()?;
+    if let Some(staleness) = staleness {
+        print_staleness(session, staleness)?;
+    }
+    if let Some(more) = more.filter(|_| !json_lines).map(readable::for_stderr) {
+        let direction = if how.reverse { format!("before {more}") } else { format!("from {more}") };
+        let at = snapshot.map_or_else(String::new, |snapshot| format!(" (snapshot {snapshot})"));
+        let seen = if how.count { "counted" } else { "shown" };
+        eprintln!(
+            "beachctl: {count} entries {seen}, which is the limit; there may be more {direction}{at}"
+        );
+    }
+    Ok(count)
+}

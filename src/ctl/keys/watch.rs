@@ -1,0 +1,144 @@
+//! watch: the changes of a key, a prefix, or a range, as they happen; and how `watch` and `history`
+//! print a change.
+
+use crate::cli::args::Watch as Args;
+use crate::cluster::session::Session;
+use crate::text::bytes::typed;
+use crate::text::document::{Line, add_end, add_key, add_value};
+use crate::text::output::Failure;
+use crate::text::readable::{quote, show};
+use beachdb_base::change::{Change, ChangeKind};
+use beachdb_base::{LeaseId, SequenceNumber};
+use beachdb_client::WatchOptions;
+use beachdb_proto::inline::deletes_one_key;
+use serde_json::json;
+use std::io::{self, Write};
+
+/// `watch`.
+pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
+    let options = options(args)?;
+    let as_json = session.out.json;
+    let client = session.client_for(options.start())?;
+    let from = match args.from {
+        Some(from) => SequenceNumber(from),
+        None if args.all => client.changes(&options)?.floor,
+        None => SequenceNumber::ZERO,
+    };
+    let mut left = args.count.unwrap_or(u64::MAX);
+    let mut watch = client.watch(options.from(from));
+    let mut is_away = false;
+    let mut next = None;
+    while left > 0 {
+        let had_begun = watch.has_begun();
+        let changes = match watch.wait() {
+            Ok(changes) => changes,
+            // Nothing is lost as long as the history reaches back to the last change.
+            Err(e) if had_begun && e.safe_to_retry() => {
+                if !std::mem::replace(&mut is_away, true) {
+                    eprintln!("beachctl: {e}; the watch continues as soon as a node replies");
+                }
+                end_if_unread()?;
+                continue;
+            }
+            Err(e) => return Err(e.into()),
+        };
+        is_away = false;
+        if !had_begun {
+            let from = if from == SequenceNumber::ZERO { watch.next_seq() } else { from };
+            eprintln!("beachctl: watching from sequence number {from}");
+        }
+        let mut out = io::stdout().lock();
+        for change in &changes {
+            if left == 0 {
+                // If this is the rest of a transaction, the next watch repeats its first changes.
+                next = Some(change.seq);
+                break;
+            }
+            left -= 1;
+            out.write_all(&line(change, as_json, args.hex))?;
+            out.flush()?;
+        }
+        end_if_unread()?;
+    }
+    eprintln!("beachctl: to continue, use --from {}", next.unwrap_or_else(|| watch.next_seq()));
+    Ok(())
+}
+
+fn options(args: &Args) -> Result<WatchOptions, Failure> {
+    let bytes = |what, text: &str| typed(what, text, args.hex, args.raw);
+    if let Some(prefix) = &args.prefix {
+        return Ok(WatchOptions::prefix(&bytes("PREFIX", prefix)?));
+    }
+    let key = args.key.as_deref().unwrap_or_default();
+    let Some(end) = &args.end else {
+        let key = bytes("KEY", key)?;
+        if let Some(prefix) = key.strip_suffix(b"*") {
+            let key = quote(&key);
+            let prefix = quote(prefix);
+            eprintln!(
+                "beachctl: {key} is one key; for all keys with a prefix, use --prefix {prefix}"
+            );
+        }
+        return Ok(WatchOptions::key(&key));
+    };
+    let start = bytes("START", key)?;
+    let end = bytes("END", end)?;
+    if !end.is_empty() && end <= start {
+        return Err(Failure::Usage("END must be greater than START: this range is empty".into()));
+    }
+    Ok(WatchOptions::range(&start, &end))
+}
+
+/// Ends the command if no one reads its output. Without this, it would end at the next change,
+/// which may never come.
+pub(super) fn end_if_unread() -> Result<(), Failure> {
+    let mut stdout = libc::pollfd { fd: 1, events: 0, revents: 0 };
+    // SAFETY: it is given one valid pollfd.
+    let ready = unsafe { libc::poll(&raw mut stdout, 1, 0) };
+    match ready > 0 && stdout.revents & (libc::POLLERR | libc::POLLHUP) != 0 {
+        true => Err(Failure::OutputClosed),
+        false => Ok(()),
+    }
+}
+
+/// A change as a line of text or JSON, with its end.
+pub(super) fn line(change: &Change, as_json: bool, hex: bool) -> Vec<u8> {
+    let Change { seq, key, kind } = change;
+    let is_one_key = deletes_one_key(change);
+    let lease = match kind {
+        ChangeKind::Put { lease, .. } if *lease != LeaseId::ZERO => Some(*lease),
+        _ => None,
+    };
+    if !as_json {
+        let (op, rest) = match kind {
+            ChangeKind::Put { value, .. } => ("put", Some(value)),
+            ChangeKind::DeleteRange { end } if !is_one_key => ("delrange", Some(end)),
+            ChangeKind::Delete | ChangeKind::DeleteRange { .. } => ("del", None),
+        };
+        let rest = rest.map_or_else(String::new, |rest| format!("\t{}", show(rest, hex)));
+        let lease = lease.map_or_else(String::new, |lease| format!("\tlease={lease}"));
+        return format!("{seq}\t{op}\t{}{rest}{lease}\n", show(key, hex)).into_bytes();
+    }
+    let mut document = json!({"seq": seq.0, "op": "del"});
+    add_key(&mut document, key, hex);
+    match kind {
+        ChangeKind::Put { value, version, created, .. } => {
+            document["op"] = "put".into();
+            // They are unknown for what a key had when the history started.
+            if *version > 0 {
+                document["version"] = (*version).into();
+                document["created"] = created.0.into();
+            }
+            if let Some(lease) = lease {
+                document["lease"] = lease.0.into();
+            }
+            add_value(&mut document, value, hex);
+        }
+        ChangeKind::DeleteRange { end } if !is_one_key => {
+            document["op"] = "delrange".into();
+            add_end(&mut document, end, hex);
+        }
+        ChangeKind::Delete | ChangeKind::DeleteRange { .. } => {}
+    }
+    format!("{}\n", Line(&document)).into_bytes()
+}

@@ -1,0 +1,295 @@
+//! The prompt: the same commands, one connection kept. Words may be 'in single quotes' or "quoted
+//! with \xNN".
+
+mod saved_lines;
+
+use super::dispatch::run_any;
+use crate::cli::any_command::AnyCommand;
+use crate::cli::args::Command;
+use crate::cli::completion::Completion;
+use crate::cli::{habits, help};
+use crate::cluster::session::Session;
+use crate::process::worker::{self, Worker};
+use crate::text::output::{Failure, Output};
+use crate::text::words;
+use beachdb_proto::text::Token;
+use clap::{Args as ClapArgs, CommandFactory, Parser};
+use rustyline::Editor;
+use rustyline::error::ReadlineError;
+use saved_lines::SavedLines;
+use std::os::unix::process::ExitStatusExt;
+
+/// The line that makes the worker connect and name the server. No command is empty.
+const GREETING: &str = "";
+const MAY_BE_APPLIED: &str = "writes that it has already sent may have been applied";
+
+/// Commands of the prompt; enter quit to leave
+#[derive(Parser, Debug)]
+#[command(name = "", no_binary_name = true, disable_version_flag = true, help_template = help::template::<Command>())]
+pub(crate) struct Line {
+    #[command(flatten)]
+    flags: Flags,
+    #[command(subcommand)]
+    pub(super) command: AnyCommand,
+}
+
+/// Options of all commands that one line may add to those of the session. The others are about the
+/// connection.
+#[derive(ClapArgs, Debug, Clone, Copy)]
+#[command(next_help_heading = "Global options")]
+struct Flags {
+    /// Retry a write even if its reply is lost, but apply it only once
+    #[arg(long, global = true)]
+    exactly_once: bool,
+    /// Print to stderr how long a read or write spent in each stage
+    #[arg(long, global = true)]
+    explain: bool,
+    /// Print results as JSON
+    #[arg(long, global = true)]
+    json: bool,
+}
+
+/// What a line says.
+pub(crate) enum Entered {
+    /// To be run.
+    Line(Box<Line>),
+    /// To be printed.
+    Help(String),
+    /// `quit` or `exit`.
+    Quit,
+}
+
+/// Reads and runs lines until end of input, `quit`, or `exit`.
+pub fn run(session: &mut Session) -> Result<(), Failure> {
+    let no_editor = |e| Failure::Failed(format!("no line editor: {e}"));
+    let config = SavedLines::config().map_err(no_editor)?;
+    let (mut saved, history) = SavedLines::load(config.clone());
+    let mut editor = Editor::with_history(config, history).map_err(no_editor)?;
+    editor.set_helper(Some(Completion::new(Line::command())));
+    let mut worker = Worker::new(|line: &str| execute(session, line));
+    let mut run = |line: &str, only_reads: bool| {
+        let ended = worker.run(line);
+        match ended.map_err(|e| Failure::Failed(format!("cannot start a process: {e}")))? {
+            None => {}
+            Some(status) if status.signal() != Some(libc::SIGINT) => {
+                eprintln!("beachctl: the command has ended with {status}; {MAY_BE_APPLIED}");
+            }
+            // The terminal has printed `^C` without a line end.
+            Some(_) if only_reads => eprintln!(""),
+            Some(_) => eprintln!("\nbeachctl: interrupted; {MAY_BE_APPLIED}"),
+        }
+        Ok::<_, Failure>(())
+    };
+    run(GREETING, true)?;
+    loop {
+        let entered = match editor.readline("beachdb> ") {
+            Ok(entered) => entered,
+            Err(ReadlineError::Interrupted) => continue,
+            Err(ReadlineError::Eof) => return Ok(()),
+            Err(e) => return Err(Failure::Failed(format!("cannot read the terminal: {e}"))),
+        };
+        worker::take_interrupt();
+        let lines: Vec<&str> = commands(&entered).collect();
+        for (at, typed) in lines.iter().enumerate() {
+            if worker::take_interrupt() {
+                eprintln!("beachctl: pasted lines that were skipped: {}", lines.len() - at);
+                break;
+            }
+            let line = typed.trim();
+            // A line that is not remembered is no reason to stop.
+            drop(editor.add_history_entry(line));
+            match parse(line.as_bytes()) {
+                // Such a line is not saved, because it may be a login or a pasted secret.
+                Err(message) => eprintln!("{message}"),
+                Ok(Entered::Help(help)) => print!("{help}"),
+                Ok(Entered::Quit) => return Ok(()),
+                Ok(Entered::Line(parsed)) => {
+                    use Command as C;
+                    // A frame may be that of AUTH.
+                    if !typed.starts_with(' ')
+                        && !matches!(parsed.command.released(), Some(C::Frame(_)))
+                    {
+                        saved.add(line);
+                    }
+                    let only_reads = matches!(
+                        parsed.command.released(),
+                        Some(
+                            C::Watch(_)
+                                | C::Monitor(_)
+                                | C::Top(_)
+                                | C::Scan(_)
+                                | C::Keys(_)
+                                | C::Export(_)
+                                | C::Backup(_)
+                        )
+                    );
+                    run(line, only_reads)?;
+                }
+            }
+        }
+    }
+}
+
+/// Runs a line that the prompt has checked, in the worker.
+fn execute(session: &mut Session, line: &str) {
+    if line == GREETING {
+        let endpoints = session.global.endpoints.join(",");
+        match session.client().map(|c| c.server().map(|h| h.server.clone()).unwrap_or_default()) {
+            Ok(server) => println!("{server} at {endpoints}; help lists the commands, quit leaves"),
+            Err(e) => eprintln!("beachctl: {e}; trying again with each command"),
+        }
+    } else if let Ok(Entered::Line(line)) = parse(line.as_bytes())
+        && let Err((failure, out)) = line.run(session)
+    {
+        // The prompt has no exit code.
+        let _code: std::process::ExitCode = failure.report(out);
+    }
+}
+
+impl Line {
+    /// Runs the command with the line's own options; a failure is to be reported as they say.
+    pub(super) fn run(&self, session: &mut Session) -> Result<(), (Box<Failure>, Output)> {
+        let global = session.global.clone();
+        let out = session.out;
+        session.global.exactly_once |= self.flags.exactly_once;
+        session.global.explain |= self.flags.explain;
+        session.out.json |= self.flags.json;
+        let result = run_any(session, &self.command);
+        let result = result.map_err(|failure| (Box::new(failure), session.out));
+        session.global.exactly_once = global.exactly_once;
+        session.global.explain = global.explain;
+        session.out = out;
+        result
+    }
+}
+
+/// The commands in what was entered: a paste comes as one, with its line ends, and perhaps with the
+/// byte-order mark of its file.
+fn commands(entered: &str) -> impl Iterator<Item = &str> {
+    let lines = entered.lines().map(|line| line.trim_start_matches('\u{feff}'));
+    lines.filter(|line| !line.trim().is_empty() && !line.trim().starts_with('#'))
+}
+
+/// What one line says; an error is for people.
+pub(crate) fn parse(line: &[u8]) -> Result<Entered, String> {
+    let is_raw = |word: &Token| !word.quoted && word.bytes == b"--raw";
+    let typed = words::split(line, true)?;
+    // JSON has escapes of its own.
+    let name =
+        typed.iter().find(|word| !word.is_keyword("beachctl") && !word.bytes.starts_with(b"--"));
+    let has_json = name.is_some_and(|name| name.is_keyword("table"));
+    // That of `frame encode` is about its output.
+    let raw = has_json || typed.iter().any(is_raw) && !typed[0].is_keyword("frame");
+    let mut tokens = if raw { typed } else { words::split(line, false)? };
+    if tokens.len() > 1 && tokens[0].is_keyword("beachctl") {
+        // A line of a shell, pasted.
+        tokens.remove(0);
+    }
+    if let [word] = &tokens[..]
+        && (word.is_keyword("quit") || word.is_keyword("exit"))
+    {
+        return Ok(Entered::Quit);
+    }
+    let mut words = Vec::with_capacity(tokens.len());
+    for (i, token) in tokens.iter().enumerate() {
+        words.push(match std::str::from_utf8(&token.bytes) {
+            Ok(text) if i == 0 => text.to_lowercase(),
+            Ok(text) if raw => text.to_owned(),
+            // The commands resolve escapes themselves, so that their arguments are text here. It
+            // may name a file, which has none.
+            Ok(text) if !text.is_ascii() => text.replace('\\', "\\\\"),
+            Err(_) if has_json => return Err("table takes UTF-8 only".to_owned()),
+            Err(_) if raw => return Err("--raw takes UTF-8 only".to_owned()),
+            _ => crate::text::bytes::show(&token.bytes, false),
+        });
+    }
+    match Line::try_parse_from(words) {
+        Ok(line) => Ok(Entered::Line(Box::new(line))),
+        Err(e) if !e.use_stderr() => Ok(Entered::Help(e.to_string())),
+        Err(e) => Err(words::open_quote(&tokens).unwrap_or_else(|| habits::advise(e).to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::PathBuf;
+
+    fn command(line: &str) -> Command {
+        let AnyCommand::Released(command) = any_command(line) else { panic!("{line}") };
+        *command
+    }
+
+    fn any_command(line: &str) -> AnyCommand {
+        match parse(line.as_bytes()) {
+            Ok(Entered::Line(line)) => line.command,
+            Ok(_) => panic!("{line}: no command"),
+            Err(e) => panic!("{line}: {e}"),
+        }
+    }
+
+    fn put(line: &str) -> (String, Option<String>, Option<PathBuf>) {
+        let Command::Put(put) = command(line) else { panic!("{line}: no put") };
+        (put.key, put.value, put.file)
+    }
+
+    #[test]
+    fn lines_are_the_commands_of_the_shell() {
+        assert_eq!(
+            put("PUT \"a key\" \\x00\\\\"),
+            ("a key".into(), Some("\\x00\\\\".into()), None)
+        );
+        assert_eq!(put("set beach 'fine sand'").1.as_deref(), Some("fine sand"));
+        assert!(matches!(command("scan --prefix a --limit 3"), Command::Scan(_)));
+        assert!(matches!(command("ls user/"), Command::Keys(_)));
+        assert!(matches!(command("rm --prefix user/"), Command::Del(_)));
+        assert!(matches!(parse(b"EXIT"), Ok(Entered::Quit)));
+        assert!(matches!(parse(b"help put"), Ok(Entered::Help(help)) if help.contains("--raw")));
+        for (line, why) in [
+            ("nonsense", "unrecognized"),
+            ("get \"open", "not closed"),
+            ("put beach 'fine sand", "the quote before fine is not closed"),
+        ] {
+            assert!(parse(line.as_bytes()).err().unwrap().contains(why), "{line}");
+        }
+    }
+
+    #[test]
+    fn lines_may_be_those_of_help() {
+        let examples = help::examples();
+        let examples = examples.map(|example| example.trim_start_matches("beachctl "));
+        let examples = examples.map(|example| example.split(" | ").next().unwrap());
+        // Those of the connection are for the shell, and so are files.
+        let is_shells = |line: &str| {
+            [" > ", "--endpoints", "--timeout", "--user "].iter().any(|s| line.contains(s))
+        };
+        let lines: Vec<&str> = examples.filter(|line| !is_shells(line)).collect();
+        assert!(lines.len() >= 30, "{lines:?}");
+        for line in lines {
+            any_command(&format!("beachctl {line}"));
+        }
+    }
+
+    #[test]
+    fn raw_words_are_exactly_as_typed() {
+        let value = |line| put(line).1.unwrap();
+        assert_eq!(value(r"put k C:\temp --raw"), r"C:\temp");
+        assert_eq!(value(r#"put k '{"a": "b\n"}' --raw"#), r#"{"a": "b\n"}"#);
+        assert_eq!(value(r"put k 'C:\\temp'"), r"C:\\temp", "with its escape");
+    }
+
+    /// A file name at the prompt can have any letters, because only keys and values have escapes.
+    #[test]
+    fn a_files_name_may_have_any_letters() {
+        let (key, _, file) = put("put caf\\xc3\\xa9\\\\ --file café.txt");
+        assert_eq!(file, Some(PathBuf::from("café.txt")));
+        assert_eq!(key, "café\\\\", "with its backslash as an escape");
+    }
+
+    /// Each line of pasted text is a command.
+    #[test]
+    fn each_line_of_a_paste_is_a_command() {
+        let pasted: Vec<&str> = commands("\u{feff}put k v\r\n\n# a comment\nget k\n").collect();
+        assert_eq!(pasted, ["put k v", "get k"]);
+    }
+}

@@ -1,0 +1,86 @@
+//! What each kind of file provides to `table load`: its rows, and the result of its check.
+
+use super::input::Lines;
+use super::{parts, print};
+use crate::bulk::remarks::Remarks;
+use crate::bulk::repeats::RepeatedKeys;
+use beachdb_base::limits::MAX_VALUE_BYTES;
+use beachdb_client::table::{Part, Row, Table, TableError};
+
+/// Rows that a dry run prints.
+const SAMPLE_ROWS: u64 = 5;
+
+/// A row of a file, as it is stored.
+#[derive(Clone, Default)]
+pub struct FileRow {
+    /// Where it begins.
+    pub line: u64,
+    /// Its encoded key.
+    pub key: Vec<u8>,
+    /// Its other columns, as the text form of a [`Row`].
+    pub value: Vec<u8>,
+}
+
+impl FileRow {
+    /// Fails if the value is too long to be stored.
+    pub fn check_length(&self) -> Result<(), String> {
+        match self.value.len() {
+            ..=MAX_VALUE_BYTES => Ok(()),
+            bytes => Err(format!("the row has {bytes} bytes, and the limit is {MAX_VALUE_BYTES}")),
+        }
+    }
+}
+
+/// The reader of a kind of file, after the check has understood the file.
+pub trait Format {
+    /// Replaces `row` with the next one; `false` at the end of the file. An error names the line.
+    fn next_row(&mut self, lines: &mut Lines, row: &mut FileRow) -> Result<bool, String>;
+}
+
+/// What the check of any kind of file has found so far.
+#[derive(Clone, Default)]
+pub struct Summary {
+    rows: u64,
+    keys: RepeatedKeys,
+    /// What the user may not expect.
+    pub remarks: Remarks,
+}
+
+impl Summary {
+    /// Counts a valid row, and returns whether it belongs to the sample.
+    pub fn add(&mut self, line: u64, encoded_key: &[u8], key: &[Part]) -> bool {
+        let shown = || key.iter().map(parts::shown).collect::<Vec<_>>().join(" ");
+        self.keys.add(line, encoded_key, &mut self.remarks, shown);
+        self.rows += 1;
+        self.rows <= SAMPLE_ROWS
+    }
+
+    /// The number of valid rows.
+    pub const fn rows(&self) -> u64 {
+        self.rows
+    }
+}
+
+/// A file whose rows are all valid.
+pub struct Checked<'a> {
+    /// Reads the rows again.
+    pub format: Box<dyn Format + 'a>,
+    /// How the file was understood.
+    pub description: String,
+    /// The name and type of each column that has values and is not a part of the key.
+    pub columns: Vec<(String, String)>,
+    /// The first rows.
+    pub sample: Vec<FileRow>,
+    /// The number of rows, and the remarks.
+    pub summary: Summary,
+}
+
+impl Checked<'_> {
+    /// The first rows, with the parts of their keys.
+    pub fn sample_rows(&self, table: &Table) -> Result<Vec<Row>, TableError> {
+        let decoded = |row: &FileRow| {
+            Ok(print::with_key(table, &table.decode_key(&row.key)?, &Row::parse(&row.value)?))
+        };
+        self.sample.iter().map(decoded).collect()
+    }
+}

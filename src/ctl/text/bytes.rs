@@ -1,0 +1,107 @@
+//! Keys and values: text with escapes, hex digits, files. And how they are shown.
+#![allow(clippy::disallowed_methods, reason = "a tool reads the user's files")]
+
+pub use super::escapes::{show, show_into};
+
+use super::output::Failure;
+use super::readable::is_readable;
+use beachdb_proto::text;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+/// The bytes of an argument: text with escapes, or hex digits.
+pub fn parse(what: &str, argument: &str, hex: bool) -> Result<Vec<u8>, Failure> {
+    if hex {
+        return text::from_hex(argument).ok_or_else(|| {
+            Failure::Usage(format!("{what}: `{argument}` is not pairs of hex digits"))
+        });
+    }
+    text::unescape(argument.as_bytes()).map_err(|e| Failure::Usage(format!("{what}: {e}")))
+}
+
+/// As [`parse`]; with `raw` the bytes of the argument itself.
+pub fn typed(what: &str, argument: &str, hex: bool, raw: bool) -> Result<Vec<u8>, Failure> {
+    if raw {
+        return Ok(argument.as_bytes().to_vec());
+    }
+    parse(what, argument, hex).map_err(|failure| match failure {
+        Failure::Usage(why) if !hex => {
+            Failure::Usage(format!("{why}; --raw takes backslashes as they are"))
+        }
+        failure => failure,
+    })
+}
+
+/// Whether a terminal shows these bytes as they are: visible UTF-8, tabs, and line ends.
+#[must_use]
+pub fn is_printable(bytes: &[u8]) -> bool {
+    let Ok(text) = std::str::from_utf8(bytes) else { return false };
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let is_plain =
+        |line: &str| line.char_indices().all(|(at, c)| c == '\t' || is_readable(&line[..at], c));
+    text.split('\n').all(|line| is_plain(line.strip_suffix('\r').unwrap_or(line)))
+}
+
+/// Opens a file, or stdin for `-`.
+pub fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
+    if path.as_os_str() == "-" {
+        return Ok(Box::new(io::stdin()));
+    }
+    match File::open(path) {
+        Ok(file) => Ok(Box::new(file)),
+        Err(e) => Err(Failure::Failed(format!("cannot open {}: {e}", path.display()))),
+    }
+}
+
+/// All bytes of a file (or of stdin), refused above `limit`.
+pub fn read_all(path: &Path, limit: usize) -> Result<Vec<u8>, Failure> {
+    let mut bytes = Vec::new();
+    open(path)?
+        .take(limit as u64 + 1)
+        .read_to_end(&mut bytes)
+        .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", path.display())))?;
+    if bytes.len() > limit {
+        let why = format!("{} is longer than the limit of {limit} bytes", path.display());
+        return Err(Failure::Failed(why));
+    }
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_shown_can_be_typed_again() {
+        let all: Vec<u8> = (0..=255).collect();
+        assert_eq!(parse("key", &show(&all, false), false).unwrap(), all);
+        assert_eq!(parse("key", &show(&all, true), true).unwrap(), all);
+        assert_eq!(show(b"a \"b\" \\ \t", false), "a \"b\" \\\\ \\x09");
+    }
+
+    #[test]
+    fn printable_text_has_no_control_characters() {
+        for text in ["", "Köln\t🏖\r\nb\n", "C:\\temp", "\u{feff}Strand\u{ad}korb 5\u{2009}m"] {
+            assert!(is_printable(text.as_bytes()), "{text:?}");
+        }
+        let binary = [&b"a\x1b[31m"[..], b"\xff", b"over\rwritten", b"\0", "\u{9b}31m".as_bytes()];
+        assert!(!binary.into_iter().any(is_printable));
+        assert!(!is_printable("a\u{202e}b".as_bytes()) && is_printable("❤\u{fe0f}".as_bytes()));
+    }
+
+    #[test]
+    fn raw_arguments_keep_their_backslashes() {
+        assert_eq!(typed("KEY", "C:\\temp\\x00", false, true).unwrap(), b"C:\\temp\\x00");
+        let Err(Failure::Usage(why)) = typed("VALUE", "C:\\dir", false, false) else { panic!() };
+        assert!(why.contains("column 3") && why.contains("--raw"), "{why}");
+    }
+
+    #[test]
+    fn bad_text_is_a_usage_error() {
+        assert!(
+            matches!(parse("key", "a\\q", false), Err(Failure::Usage(m)) if m.contains("column 2"))
+        );
+        assert!(matches!(parse("key", "abc", true), Err(Failure::Usage(_))));
+    }
+}

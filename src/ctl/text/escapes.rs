@@ -1,0 +1,29 @@
+//! Bytes as ASCII text with escapes, or as hex digits.
+
+use beachdb_proto::text;
+
+/// Appends bytes as text for a line of output: printable ASCII as it is, a backslash doubled, the
+/// rest `\xNN`. [`text::unescape`] gives the same bytes back.
+pub fn show_into(out: &mut Vec<u8>, bytes: &[u8]) {
+    for piece in bytes.split_inclusive(|b| *b == b'"') {
+        let (quote, plain) = match piece.split_last() {
+            Some((b'"', plain)) => (true, plain),
+            _ => (false, piece),
+        };
+        text::escape_into(out, plain);
+        if quote {
+            out.push(b'"');
+        }
+    }
+}
+
+/// As [`show_into`], as a string.
+#[must_use]
+pub fn show(bytes: &[u8], hex: bool) -> String {
+    if hex {
+        return text::to_hex(bytes);
+    }
+    let mut out = Vec::new();
+    show_into(&mut out, bytes);
+    String::from_utf8_lossy(&out).into_owned()
+}

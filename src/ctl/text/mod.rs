@@ -1,0 +1,11 @@
+//! Text in and out: results, errors, exit codes, escapes, words, and the lines of files.
+
+pub mod bytes;
+pub mod document;
+mod escapes;
+pub mod exit;
+pub mod output;
+pub mod printable;
+pub mod readable;
+pub mod text_lines;
+pub mod words;

@@ -1,0 +1,219 @@
+//! Text and JSON on stdout, errors on stderr, and exit codes.
+
+use super::exit::Exit;
+use super::readable;
+use beachdb_client::ClientError;
+use beachdb_proto::ErrorCode;
+use beachdb_terminal::text::columns;
+use serde_json::{Value, json};
+use std::io::{self, Write};
+use std::process::ExitCode;
+
+/// How results are shown.
+#[derive(Clone, Copy, Debug)]
+pub struct Output {
+    /// JSON instead of text.
+    pub json: bool,
+}
+
+impl Output {
+    /// Prints a line: `document` with `--json`, else `text`.
+    pub fn line(self, text: &str, document: &Value) -> io::Result<()> {
+        let mut out = io::stdout().lock();
+        if self.json { writeln!(out, "{document}") } else { writeln!(out, "{text}") }
+    }
+}
+
+/// Why a command ends with an exit code other than 0.
+#[derive(Debug)]
+pub enum Failure {
+    /// Wrong usage.
+    Usage(String),
+    /// The answer is no, or something on this machine failed.
+    Failed(String),
+    /// No node served the request, and nothing was written.
+    NotServed(String),
+    /// Some steps were done, or some regions were changed, and the others were not.
+    Partial(String),
+    /// A write was applied, but its result could not be printed.
+    Applied(io::Error),
+    /// The call failed.
+    Client(ClientError),
+    /// The call failed, and this follows from it.
+    Noted(ClientError, &'static str),
+    /// A lock was lost while it was held, so the work under it may be done in part.
+    LockLost(String),
+    /// The exit code of a command that ran under a lock, or that of a signal. It needs no message.
+    Status(u8),
+    /// The answer is no, and everything about it was printed already.
+    Silent,
+    /// The request was not served, or its outcome is not known, and everything about it was printed
+    /// already.
+    Printed(Exit),
+    /// The reader of our output went away: exit 0.
+    OutputClosed,
+}
+
+impl Failure {
+    /// How the command ends; `None`: well.
+    #[must_use]
+    pub const fn exit(&self) -> Option<Exit> {
+        Some(match self {
+            Self::OutputClosed => return None,
+            Self::Silent | Self::Failed(_) | Self::Status(_) => Exit::Refused,
+            Self::Usage(_) => Exit::Usage,
+            Self::NotServed(_) => Exit::NotServed,
+            Self::Applied(_) | Self::Partial(_) | Self::LockLost(_) => Exit::Unknown,
+            Self::Client(e) | Self::Noted(e, _) => Exit::of(e),
+            Self::Printed(exit) => *exit,
+        })
+    }
+
+    /// The output of a write that was applied fails.
+    #[must_use]
+    pub fn after_write(e: io::Error) -> Self {
+        match e.kind() {
+            io::ErrorKind::BrokenPipe => Self::OutputClosed,
+            _ => Self::Applied(e),
+        }
+    }
+
+    /// Says what happened; returns the exit code.
+    #[must_use]
+    pub fn report(&self, out: Output) -> ExitCode {
+        if let Self::Status(code) = self {
+            return ExitCode::from(*code);
+        }
+        let Some(exit) = self.exit() else { return ExitCode::SUCCESS };
+        let Some(message) = self.message() else { return exit.into() };
+        eprintln!("beachctl: {message}");
+        if out.json {
+            let document = json!({"error": self.document()});
+            // If stdout is closed, there is no other place for the document.
+            drop(writeln!(io::stdout(), "{document}"));
+        }
+        exit.into()
+    }
+
+    /// For people; `None`: it was printed already.
+    pub(crate) fn message(&self) -> Option<String> {
+        Some(match self {
+            Self::OutputClosed | Self::Silent | Self::Printed(_) | Self::Status(_) => return None,
+            Self::Usage(message)
+            | Self::Failed(message)
+            | Self::NotServed(message)
+            | Self::Partial(message)
+            | Self::LockLost(message) => message.clone(),
+            Self::Applied(e) => format!("cannot write the output: {e}; the write is applied"),
+            Self::Noted(e, note) => format!("{e}; {note}"),
+            Self::Client(e @ ClientError::NotSent { cause }) => {
+                format!("{e}\nbeachctl: {}", what_helps(cause))
+            }
+            Self::Client(e) if !e.retry_after().is_zero() => {
+                format!("{e}; try again in {} ms", e.retry_after().as_millis())
+            }
+            Self::Client(e) => readable::for_stderr(e.to_string()),
+        })
+    }
+
+    /// The failure as JSON: code, effect, message.
+    #[must_use]
+    pub fn document(&self) -> Value {
+        match self {
+            Self::Client(e) => error_document(e),
+            Self::Noted(e, note) => {
+                let mut document = error_document(e);
+                document["message"] = format!("{e}; {note}").into();
+                document
+            }
+            Self::Usage(message) => json!({"code": "USAGE", "effect": "none", "message": message}),
+            Self::Failed(message) => {
+                json!({"code": "FAILED", "effect": "none", "message": message})
+            }
+            Self::NotServed(message) => {
+                json!({"code": "NOT_SERVED", "effect": "none", "message": message})
+            }
+            Self::Applied(_) => {
+                json!({"code": "FAILED", "effect": "applied", "message": self.message()})
+            }
+            Self::Partial(message) => {
+                json!({"code": "PARTIAL", "effect": "unknown", "message": message})
+            }
+            Self::LockLost(message) => {
+                json!({"code": "LOCK_LOST", "effect": "unknown", "message": message})
+            }
+            Self::Silent | Self::Printed(_) | Self::Status(_) | Self::OutputClosed => Value::Null,
+        }
+    }
+}
+
+/// What to look at when no server took the request. Only errors of TLS speak of the other side.
+fn what_helps(cause: &str) -> &'static str {
+    if cause.contains("the other side") {
+        "for TLS, set --tls-ca to the CA of the server's certificate, and --tls-cert and --tls-key to those of the client. Without these options, \
+             beachctl does not use TLS"
+    } else {
+        "check that beachd is running there, or set --endpoints to other addresses"
+    }
+}
+
+/// A client's error as JSON: code, effect, and message; also the server's retry delay, and the
+/// reason of BUSY.
+#[must_use]
+pub fn error_document(e: &ClientError) -> Value {
+    let code = match e {
+        ClientError::Refused { reply, .. } => reply.code.name(),
+        ClientError::Invalid(_) => "INVALID",
+        ClientError::NotSent { .. } => "NOT_SENT",
+        ClientError::Unknown { .. } => "UNKNOWN",
+        ClientError::NoAnswer { .. } => "NO_ANSWER",
+        ClientError::Lost { .. } => "LOCK_LOST",
+        _ => "PROTOCOL",
+    };
+    let mut document = json!({"code": code, "effect": e.effect().name(), "message": e.to_string()});
+    if let ClientError::Refused { reply, .. } = e {
+        if reply.retry_after_ms > 0 {
+            document["retry_after_ms"] = reply.retry_after_ms.into();
+        }
+        if reply.code == ErrorCode::Busy
+            && let Some((reason, _)) = reply.message.split_once(": ")
+        {
+            document["reason"] = reason.into();
+        }
+    }
+    document
+}
+
+impl From<ClientError> for Failure {
+    fn from(e: ClientError) -> Self {
+        Self::Client(e)
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(e: io::Error) -> Self {
+        match e.kind() {
+            io::ErrorKind::BrokenPipe => Self::OutputClosed,
+            _ => Self::Failed(format!("cannot write the output: {e}")),
+        }
+    }
+}
+
+/// Prints rows with their columns aligned.
+pub(crate) fn table(rows: &[Vec<String>]) -> io::Result<()> {
+    write!(io::stdout().lock(), "{}", columns(rows, usize::MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A TLS error has its own hint, such as the missing option.
+    #[test]
+    fn who_is_refused_by_tls_is_told_what_to_give() {
+        let refused = "127.0.0.1:7400: connect: Connection refused (os error 111)";
+        assert!(what_helps(refused).starts_with("check that beachd is running"));
+        let no_certificate = "receive: the other side requires a certificate, but none was sent";
+        assert!(what_helps(no_certificate).contains("--tls-cert"));
+    }
+}

@@ -1,0 +1,131 @@
+//! Keys and values for people: a terminal shows `Zürich` where a pipe gets `Z\xc3\xbcrich`.
+//!
+//! Invariant: both forms produce the same bytes when they are used as input. A character that a
+//! reader could not [see](is_readable) keeps its escapes.
+
+use super::escapes;
+use beachdb_base::character::is_visible;
+use beachdb_proto::text;
+use std::io::{self, IsTerminal};
+use std::sync::LazyLock;
+
+static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+
+/// The length of `\xNN`.
+const ESCAPE_LEN: usize = 4;
+
+/// Whether stdout is a terminal.
+#[must_use]
+pub fn is_terminal() -> bool {
+    *IS_TERMINAL
+}
+
+/// A key or a value for stdout.
+#[must_use]
+pub fn show(bytes: &[u8], hex: bool) -> String {
+    for_stdout(escapes::show(bytes, hex))
+}
+
+/// A key as one word of a message on stderr.
+#[must_use]
+pub fn quote(key: &[u8]) -> String {
+    for_stderr(text::quote(key))
+}
+
+/// Adapts text that contains escaped keys or values to stdout.
+#[must_use]
+pub fn for_stdout(escaped: String) -> String {
+    if is_terminal() { with_letters(&escaped) } else { escaped }
+}
+
+/// Adapts a message that contains escaped keys to stderr.
+#[must_use]
+pub fn for_stderr(escaped: String) -> String {
+    if io::stderr().is_terminal() { with_letters(&escaped) } else { escaped }
+}
+
+/// Whether a character may reach a terminal as it is. `before` is the text that precedes it.
+#[must_use]
+pub fn is_readable(before: &str, found: char) -> bool {
+    let follows = |test: fn(char) -> bool| before.chars().next_back().is_some_and(test);
+    match found {
+        // Joiners shape Persian words and emojis.
+        '\u{200c}' | '\u{200d}' => follows(|c| c == '\u{fe0f}' || !c.is_ascii() && is_visible(c)),
+        // This selector colors an emoji or a keycap.
+        '\u{fe0f}' => {
+            follows(|c| matches!(c, '0'..='9' | '#' | '*') || !c.is_ascii() && is_visible(c))
+        }
+        _ => is_spacing(found) || is_visible(found),
+    }
+}
+
+/// The soft hyphen, and the wide, thin, and non-breaking spaces of ordinary prose.
+const fn is_spacing(found: char) -> bool {
+    matches!(found, '\u{a0}' | '\u{ad}' | '\u{2000}'..='\u{200a}' | '\u{202f}' | '\u{3000}')
+}
+
+/// Replaces the escapes of each visible character with the character.
+fn with_letters(escaped: &str) -> String {
+    let mut out = String::with_capacity(escaped.len());
+    let mut rest = escaped;
+    // An accent needs a letter. Otherwise it would merge with a separator or with an escape.
+    let mut follows_letter = false;
+    while let Some(first) = rest.chars().next() {
+        let fits = |found: &char| {
+            !found.is_ascii()
+                && is_readable(&out, *found)
+                // Otherwise two keys in a list could look the same.
+                && !is_spacing(*found)
+                && (follows_letter || found.escape_debug().len() == 1)
+        };
+        if let Some(found) = escaped_char(rest).filter(fits) {
+            out.push(found);
+            rest = &rest[ESCAPE_LEN * found.len_utf8()..];
+            follows_letter = true;
+            continue;
+        }
+        let len = match escaped_byte(rest) {
+            Some(_) => ESCAPE_LEN,
+            None if rest.starts_with(r"\\") => 2,
+            None => first.len_utf8(),
+        };
+        out.push_str(&rest[..len]);
+        rest = &rest[len..];
+        follows_letter = first.is_alphanumeric();
+    }
+    out
+}
+
+/// The character whose bytes are escaped at the start of `text`.
+fn escaped_char(text: &str) -> Option<char> {
+    let bytes = (0..4).map_while(|n| escaped_byte(text.get(ESCAPE_LEN * n..)?));
+    bytes.collect::<Vec<u8>>().utf8_chunks().next()?.valid().chars().next()
+}
+
+fn escaped_byte(text: &str) -> Option<u8> {
+    u8::from_str_radix(text.strip_prefix(r"\x")?.get(..2)?, 16).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_visible_text_is_unescaped() {
+        let cases: [(&[u8], &str); 9] = [
+            ("می\u{200c}شود ❤\u{fe0f}".as_bytes(), "می\u{200c}شود ❤\u{fe0f}"),
+            ("a\u{200d}\u{a0}b".as_bytes(), r"a\xe2\x80\x8d\xc2\xa0b"),
+            ("Zürich 東京 🏖 हिन्दी".as_bytes(), "Zürich 東京 🏖 हिन्दी"),
+            ("u\u{308}\t\u{308}".as_bytes(), "u\u{308}\\x09\\xcc\\x88"),
+            ("é\u{202e}é\u{200b}".as_bytes(), r"é\xe2\x80\xaeé\xe2\x80\x8b"),
+            ("\u{1b}[2J\u{9b}\n".as_bytes(), r"\x1b[2J\xc2\x9b\x0a"),
+            (b"\xc3\xc3\xbc\xbc\xe6\x9d", r"\xc3ü\xbc\xe6\x9d"),
+            (b"\\xc3\xbc", r"\\xc3\xbc"),
+            ("\\ü".as_bytes(), r"\\ü"),
+        ];
+        for (bytes, expected) in cases {
+            assert_eq!(with_letters(&escapes::show(bytes, false)), expected);
+            assert_eq!(text::unescape(expected.as_bytes()).unwrap(), bytes);
+        }
+    }
+}
