@@ -15,6 +15,8 @@
 //! | `cli` | The syntax of the commands, their help, and their completion |
 //! | `process` | Child processes, signals, and the modes of the terminal |
 //! | `text` | Results, errors, exit codes, escapes, words, and the lines of files |
+//!
+//! `compat/messages.rs` recognizes errors by their text. It uses no folder, and all may use it.
 
 // `eprintln!` of this crate: the standard one panics if stderr is closed.
 #[macro_use]
@@ -40,8 +42,7 @@ pub use shell::program::main;
 pub use admin::{backup, members, region, upkeep, users};
 pub use bulk::{chunks, export, import, load};
 pub use cli::{args, completion, habits};
-pub use cluster::survey;
-pub use compat::help;
+pub use compat::{help, survey};
 pub use inspect::{clients, doctor, explained, frames, monitor, nodes, perfetto, top, trace, tree};
 pub use keys::{batch, data, elect, history, lease, lock, scan, txn, watch};
 pub use process::screen;

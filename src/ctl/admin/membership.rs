@@ -17,13 +17,13 @@
 use crate::cli::args::Replace;
 use crate::cli::options::Wait;
 use crate::cluster::session::Session;
+use crate::compat::messages;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::{LogIndex, NodeId};
 use beachdb_client::internal::ask_node;
 use beachdb_client::{AdminRequest, Client, ClientError, Effect, ErrorCode};
 use beachdb_proto::documents::{Document, Members, Status};
-use beachdb_raft::ProposeError;
 use beachdb_terminal::text::or_dash;
 use std::time::{Duration, Instant};
 
@@ -278,19 +278,17 @@ pub(super) fn make_voter(
     Ok((promote(session, node, args.wait)?, true))
 }
 
-/// Before a member is removed: that its replacement can be added at this address. The leader is
-/// asked to do that, and refuses the number of a silent member in these words only when all else is
-/// well. (An older one does at once.)
+/// Checks that the replacement of a silent member can be added at this address, by asking the
+/// leader to add it. The leader objects to the member's number only after all other checks have
+/// passed. An older leader objects at once.
 fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Result<(), Failure> {
-    let well = ProposeError::AlreadyMember(node).to_string();
-    let why = match session.client()?.admin(&AdminRequest::Add { node, peer_address }) {
-        Err(ClientError::Refused { reply, .. }) if reply.message == well => return Ok(()),
-        Err(error) => return Err(Failure::Noted(error, "no member was removed")),
-        Ok(_) => format!(
+    match session.client()?.admin(&AdminRequest::Add { node, peer_address }) {
+        Err(error) if messages::is_already_member(&error, node) => Ok(()),
+        Err(error) => Err(Failure::Noted(error, "no member was removed")),
+        Ok(_) => Err(Failure::Failed(format!(
             "another client removed node {node} at the same time. It has been added as a learner: try again"
-        ),
-    };
-    Err(Failure::Failed(why))
+        ))),
+    }
 }
 
 /// Before a member is removed: that a new life of it is there to be added. One that is only down

@@ -6,6 +6,7 @@
 use crate::cli::args::{Auth, User, UserAdd, UserGrant};
 use crate::cluster::regions::{finish, is_for_all};
 use crate::cluster::session::Session;
+use crate::compat::messages;
 use crate::text::output::{Failure, table};
 use crate::text::{bytes, printable, readable};
 use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
@@ -253,20 +254,20 @@ fn status(session: &mut Session) -> Result<(), Failure> {
 fn change_users(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Failure> {
     // An earlier run may have deleted the user in some regions only.
     let is_gone = |error: &ClientError| {
-        matches!(change, AccessChange::Delete(_))
-            && error.code() == Some(ErrorCode::BadRequest)
-            && error.to_string().contains("no user")
+        matches!(change, AccessChange::Delete(_)) && messages::is_unknown_user(error)
     };
+
     // Before the change, which may end this login.
     session.mapped_regions()?;
     let at_home = session.client()?.change_users(change);
-    let goes_on = at_home
-        .as_ref()
-        .err()
-        .is_none_or(|error| error.effect() == Effect::Unknown || is_gone(error));
+    let goes_on = match &at_home {
+        Ok(_) => true,
+        Err(error) => error.effect() == Effect::Unknown || is_gone(error),
+    };
     if !goes_on || !is_for_all(session)? {
         return Ok(at_home?);
     }
+
     let regions = session.regions()?;
     let home = regions.home();
     regions.refresh();
@@ -275,12 +276,14 @@ fn change_users(session: &mut Session, change: &AccessChange) -> Result<LogIndex
     let mut failed = Vec::new();
     for region in others {
         let changed = regions.client(region).and_then(|client| client.change_users(change));
-        let error = changed.err().filter(|error| !is_gone(error));
-        failed.extend(
-            error.map(|error| format!("region {region} has not confirmed the change: {error}")),
-        );
+        if let Err(error) = changed
+            && !is_gone(&error)
+        {
+            failed.push(format!("region {region} has not confirmed the change: {error}"));
+        }
     }
     regions.client(home)?;
+
     let again = match change {
         AccessChange::Add(_) => "when all regions answer, delete the user and add it again",
         _ => "run the command again when all regions answer",

@@ -25,6 +25,7 @@ use crate::cluster::session::Session;
 use crate::text::exit::Exit;
 use crate::text::output::{Failure, error_document};
 use crate::text::text_lines::TextLines;
+use beachdb_base::backoff::Backoff;
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_client::{Client, ClientError, Effect, ErrorCode, Pipeline, Regions, Ticket, Written};
 use serde_json::{Value, json};
@@ -36,8 +37,7 @@ use std::time::{Duration, Instant};
 
 /// Batches in flight, unless `--pipeline` says otherwise.
 const PIPELINE: u32 = 8;
-const FIRST_BACKOFF: Duration = Duration::from_millis(10);
-const LAST_BACKOFF: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// Which command sends the rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -248,7 +248,7 @@ impl Loader<'_> {
         let mut pipeline = client.pipeline(self.window);
         let mut more = true;
         let mut last_progress = Instant::now();
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         loop {
             let reading = Instant::now();
             while more && self.chunks.len() < self.window {
@@ -264,6 +264,7 @@ impl Loader<'_> {
             }
             // The patience is for the server, not for the input.
             last_progress += reading.elapsed();
+
             let outcome = self.send(&mut pipeline).and_then(|()| match pipeline.wait() {
                 None => Ok(None),
                 Some((ticket, Ok(written))) => Ok(Some((ticket, written))),
@@ -274,17 +275,17 @@ impl Loader<'_> {
                 Ok(Some((ticket, written))) => {
                     if self.acknowledge(ticket, written)? {
                         last_progress = Instant::now();
-                        backoff = FIRST_BACKOFF;
+                        backoff.reset();
                     }
                 }
                 Err(e) => {
-                    let waited = last_progress.elapsed() + backoff;
+                    let pause = Duration::from_nanos(backoff.next_ns());
+                    let waited = last_progress.elapsed() + pause;
                     self.settle(&mut pipeline)?;
                     if !e.safe_to_retry() || waited > self.patience {
                         return Err(Stop::Client(e));
                     }
-                    std::thread::sleep(backoff.max(retry_after(&e)));
-                    backoff = (backoff * 2).min(LAST_BACKOFF);
+                    std::thread::sleep(pause.max(e.retry_after()));
                 }
             }
         }
@@ -382,13 +383,6 @@ impl Loader<'_> {
 
 const fn is_of_regions(e: &ClientError) -> bool {
     matches!(e.code(), Some(ErrorCode::Moved | ErrorCode::CrossRegion))
-}
-
-fn retry_after(e: &ClientError) -> Duration {
-    match e {
-        ClientError::Refused { reply, .. } => Duration::from_millis(reply.retry_after_ms.into()),
-        _ => Duration::ZERO,
-    }
 }
 
 fn report(

@@ -4,7 +4,7 @@ pub(crate) mod any_command;
 pub mod args;
 pub mod completion;
 pub mod habits;
-pub mod help;
+pub(crate) mod help;
 mod member_update;
 pub(crate) mod options;
 pub mod region_args;

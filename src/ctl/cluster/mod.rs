@@ -4,4 +4,4 @@ pub(crate) mod answers;
 pub(crate) mod look;
 pub(crate) mod regions;
 pub(crate) mod session;
-pub mod survey;
+pub(crate) mod survey;

@@ -96,16 +96,6 @@ impl Session {
         regions.client(owner)
     }
 
-    /// Writes in the region that has `key`, as `--exactly-once` says.
-    pub(crate) fn write_once<T>(
-        &mut self,
-        key: &[u8],
-        once: impl FnMut(&mut beachdb_client::Session<'_>) -> Result<T, ClientError>,
-        plainly: impl FnMut(&mut Client) -> Result<T, ClientError>,
-    ) -> Result<T, ClientError> {
-        self.regions()?.change(key, once, plainly)
-    }
-
     /// A session like this one, for these endpoints of one region.
     pub(crate) fn at(&self, region: RegionId, endpoints: Vec<String>) -> Self {
         let global = Global { endpoints, region: Some(region.0), ..self.global.clone() };

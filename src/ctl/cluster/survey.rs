@@ -3,15 +3,18 @@
 //! Each node is asked for STATUS, STATS, and MEMBERS on one connection, all nodes at the same time.
 //! Those that the given endpoints do not name are found in the membership.
 
-pub use beachdb_doctor::survey::{Answer, Histogram, Node, Survey, grouped, time};
+pub use beachdb_doctor::survey::{Answer, Node, Survey, grouped, time};
 
-use super::answers::{ask, ask_with};
+use super::answers::{self, ask, ask_with};
 use super::session::Session;
 use crate::text::printable::fetch;
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use beachdb_env::os::wall_clock;
 use beachdb_proto::documents::{Document, Status};
 use std::collections::BTreeMap;
+
+/// The codes with which a node refuses the login or the expected cluster.
+pub const LOGIN_REFUSALS: [ErrorCode; 2] = [ErrorCode::AuthFailed, ErrorCode::WrongCluster];
 
 /// Requests STATUS, STATS, and MEMBERS.
 fn documents(client: &mut Client) -> Result<Answer, ClientError> {
@@ -46,24 +49,41 @@ type Call = fn(&mut Client) -> Result<Answer, ClientError>;
 /// Asks the given endpoints, then the members that none of them is.
 #[must_use]
 pub fn take(session: &Session) -> Survey {
-    take_by(session, documents)
+    take_by(session, documents).0
 }
 
 /// The same, with the clients of each node. This costs a node with many connections some
 /// milliseconds.
 #[must_use]
 pub fn take_with_clients(session: &Session) -> Survey {
-    take_by(session, documents_and_clients)
+    take_by(session, documents_and_clients).0
 }
 
-fn take_by(session: &Session, call: Call) -> Survey {
+/// Like [`take_with_clients`], followed by [`ask_without_login`].
+pub fn take_even_if_refused(session: &Session) -> Survey {
+    let (mut survey, refusing) = take_by(session, documents_and_clients);
+    ask_without_login(&mut survey, session, |node| refusing.contains(&node.endpoint));
+    survey
+}
+
+/// Also returns the endpoints that have replied with one of [`LOGIN_REFUSALS`].
+fn take_by(session: &Session, call: Call) -> (Survey, Vec<String>) {
+    let mut refusing = Vec::new();
+    let mut to_node = |answer: answers::Answer<Answer>, number| {
+        if let Err(error) = &answer.document
+            && error.code().is_some_and(|code| LOGIN_REFUSALS.contains(&code))
+        {
+            refusing.push(answer.endpoint.clone());
+        }
+        Node::new(answer.endpoint, number, answer.document.map_err(|e| e.to_string()))
+    };
+
     let mut survey = Survey::default();
-    add_answers(
-        &mut survey,
-        session,
-        call,
-        session.global.endpoints.iter().map(|e| (None, e.clone())).collect(),
-    );
+    for answer in ask(session, &session.global.endpoints, call) {
+        survey.nodes.push(to_node(answer, None));
+    }
+
+    // The answers name the other members.
     let known: Vec<u64> = survey.nodes.iter().filter_map(|node| node.number).collect();
     let mut others = BTreeMap::new();
     for member in survey.answers().flat_map(|(_, answer)| &answer.members.members) {
@@ -71,6 +91,7 @@ fn take_by(session: &Session, call: Call) -> Survey {
             others.insert(member.node, member.client_address.clone());
         }
     }
+
     // An address that was given and did not answer need not be asked once more.
     for (number, address) in &others {
         if let Some(node) = survey.nodes.iter_mut().find(|node| node.endpoint == *address) {
@@ -78,42 +99,32 @@ fn take_by(session: &Session, call: Call) -> Survey {
         }
     }
     others.retain(|_, address| survey.nodes.iter().all(|node| node.endpoint != *address));
-    add_answers(
-        &mut survey,
-        session,
-        call,
-        others.into_iter().map(|(n, address)| (Some(n), address)).collect(),
-    );
+    let addresses: Vec<String> = others.values().cloned().collect();
+    for (number, answer) in others.into_keys().zip(ask(session, &addresses, call)) {
+        survey.nodes.push(to_node(answer, Some(number)));
+    }
+
     // Two endpoints may lead to one node.
     survey.nodes.sort_by_key(|node| node.number);
     survey.nodes.dedup_by(|b, a| a.number.is_some() && a.number == b.number);
-    survey
-}
-
-fn add_answers(
-    survey: &mut Survey,
-    session: &Session,
-    call: Call,
-    whom: Vec<(Option<u64>, String)>,
-) {
-    let endpoints: Vec<String> = whom.iter().map(|(_, endpoint)| endpoint.clone()).collect();
-    for ((number, _), answer) in whom.iter().zip(ask(session, &endpoints, call)) {
-        let reply = answer.document.map_err(|e| e.to_string());
-        survey.nodes.push(Node::new(answer.endpoint, *number, reply));
-    }
+    (survey, refusing)
 }
 
 /// If no node has answered, asks those that have refused the login or the expected cluster
 /// again without them. They may have formed a new cluster, which has no users.
-pub fn ask_again_unauthenticated(survey: &mut Survey, session: &Session) {
+pub fn ask_without_login(
+    survey: &mut Survey,
+    session: &Session,
+    has_refused: impl Fn(&Node) -> bool,
+) {
     if survey.answers().next().is_some() {
         return;
     }
+
     let options = ClientOptions { login: None, cluster: String::new(), ..session.options(&[]) };
-    let codes = [ErrorCode::AuthFailed, ErrorCode::WrongCluster];
     for node in &mut survey.nodes {
         if let Err(refusal) = &node.answer
-            && codes.iter().any(|code| refusal.contains(code.name()))
+            && has_refused(node)
             && let Some(again) =
                 ask_with(&options, std::slice::from_ref(&node.endpoint), documents).pop()
             && let Ok(answer) = again.document

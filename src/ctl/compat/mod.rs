@@ -1,4 +1,6 @@
-//! Released items that `beachctl` no longer uses.
+//! Released items that `beachctl` no longer uses, and the matching of error text.
+
+pub(crate) mod messages;
 
 /// The texts of `--help`.
 pub mod help {
@@ -8,5 +10,23 @@ pub mod help {
     #[must_use]
     pub fn template() -> String {
         crate::cli::help::template::<crate::cli::args::Command>()
+    }
+}
+
+/// Asks all nodes of a cluster for their documents.
+pub mod survey {
+    pub use crate::cluster::survey::{take, take_with_clients};
+    pub use beachdb_doctor::survey::{Answer, Histogram, Node, Survey, grouped, time};
+
+    use super::messages::names_code;
+    use crate::cluster::session::Session;
+    use crate::cluster::survey::{LOGIN_REFUSALS, ask_without_login};
+
+    /// If no node has answered, asks those that have refused the login or the expected cluster
+    /// again without them.
+    pub fn ask_again_unauthenticated(survey: &mut Survey, session: &Session) {
+        ask_without_login(survey, session, |node| {
+            node.answer.as_ref().is_err_and(|error| names_code(error, &LOGIN_REFUSALS))
+        });
     }
 }

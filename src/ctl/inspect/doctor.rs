@@ -44,8 +44,7 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
                 return run_in_regions(session, args, map);
             }
             std::thread::sleep(args.window);
-            let mut survey = survey::take_with_clients(session);
-            survey::ask_again_unauthenticated(&mut survey, session);
+            let mut survey = survey::take_even_if_refused(session);
             survey.compare(&before, begun.elapsed().as_secs_f64());
             survey
         }

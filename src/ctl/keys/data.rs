@@ -34,11 +34,8 @@ pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
     let written = match expect {
         None => session.regions()?.put(&key, &value)?,
         Some(expect) => session
-            .write_once(
-                &key,
-                |s| s.put_if(&key, &value, expect),
-                |c| c.put_if(&key, &value, expect),
-            )
+            .regions()?
+            .change(&key, |s| s.put_if(&key, &value, expect), |c| c.put_if(&key, &value, expect))
             .map_err(|e| explain_condition(e.into(), &[&key]))?,
     };
     report_written(session, written, 1)
@@ -61,7 +58,8 @@ pub fn del(session: &mut Session, del: &Del) -> Result<(), Failure> {
     let written = match expected(&del.conditions) {
         None => session.regions()?.delete(&key)?,
         Some(expect) => session
-            .write_once(&key, |s| s.delete_if(&key, expect), |c| c.delete_if(&key, expect))
+            .regions()?
+            .change(&key, |s| s.delete_if(&key, expect), |c| c.delete_if(&key, expect))
             .map_err(|e| explain_condition(e.into(), &[&key]))?,
     };
     report_written(session, written, 1)

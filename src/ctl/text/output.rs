@@ -2,8 +2,8 @@
 
 use super::exit::Exit;
 use super::readable;
+use crate::compat::messages;
 use beachdb_client::ClientError;
-use beachdb_proto::ErrorCode;
 use beachdb_terminal::text::columns;
 use serde_json::{Value, json};
 use std::io::{self, Write};
@@ -119,37 +119,30 @@ impl Failure {
     /// The failure as JSON: code, effect, message.
     #[must_use]
     pub fn document(&self) -> Value {
-        match self {
-            Self::Client(e) => error_document(e),
-            Self::Noted(e, note) => {
+        let (code, effect) = match self {
+            Self::Client(e) => return error_document(e),
+            Self::Noted(e, _) => {
                 let mut document = error_document(e);
-                document["message"] = format!("{e}; {note}").into();
-                document
+                document["message"] = self.message().into();
+                return document;
             }
-            Self::Usage(message) => json!({"code": "USAGE", "effect": "none", "message": message}),
-            Self::Failed(message) => {
-                json!({"code": "FAILED", "effect": "none", "message": message})
+            Self::Silent | Self::Printed(_) | Self::Status(_) | Self::OutputClosed => {
+                return Value::Null;
             }
-            Self::NotServed(message) => {
-                json!({"code": "NOT_SERVED", "effect": "none", "message": message})
-            }
-            Self::Applied(_) => {
-                json!({"code": "FAILED", "effect": "applied", "message": self.message()})
-            }
-            Self::Partial(message) => {
-                json!({"code": "PARTIAL", "effect": "unknown", "message": message})
-            }
-            Self::LockLost(message) => {
-                json!({"code": "LOCK_LOST", "effect": "unknown", "message": message})
-            }
-            Self::Silent | Self::Printed(_) | Self::Status(_) | Self::OutputClosed => Value::Null,
-        }
+            Self::Usage(_) => ("USAGE", "none"),
+            Self::Failed(_) => ("FAILED", "none"),
+            Self::NotServed(_) => ("NOT_SERVED", "none"),
+            Self::Applied(_) => ("FAILED", "applied"),
+            Self::Partial(_) => ("PARTIAL", "unknown"),
+            Self::LockLost(_) => ("LOCK_LOST", "unknown"),
+        };
+        json!({"code": code, "effect": effect, "message": self.message()})
     }
 }
 
-/// What to look at when no server took the request. Only errors of TLS speak of the other side.
+/// What to look at when no server took the request.
 fn what_helps(cause: &str) -> &'static str {
-    if cause.contains("the other side") {
+    if messages::is_tls_failure(cause) {
         "for TLS, set --tls-ca to the CA of the server's certificate, and --tls-cert and --tls-key to those of the client. Without these options, \
              beachctl does not use TLS"
     } else {
@@ -175,9 +168,7 @@ pub fn error_document(e: &ClientError) -> Value {
         if reply.retry_after_ms > 0 {
             document["retry_after_ms"] = reply.retry_after_ms.into();
         }
-        if reply.code == ErrorCode::Busy
-            && let Some((reason, _)) = reply.message.split_once(": ")
-        {
+        if let Some(reason) = messages::busy_reason(reply) {
             document["reason"] = reason.into();
         }
     }

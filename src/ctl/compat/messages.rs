@@ -1,0 +1,35 @@
+//! Causes that errors carry only in their text. No other file of this crate matches such text.
+
+use beachdb_base::NodeId;
+use beachdb_client::{ClientError, ErrorCode, ErrorReply};
+use beachdb_raft::ProposeError;
+
+/// Whether the leader has refused to add `node` only because a silent member has this number. The
+/// whole message must match, because refusals of a bad address also mention the member.
+pub fn is_already_member(error: &ClientError, node: NodeId) -> bool {
+    let expected = ProposeError::AlreadyMember(node).to_string();
+    matches!(error, ClientError::Refused { reply, .. } if reply.message == expected)
+}
+
+/// Whether a change was refused because its user does not exist.
+pub fn is_unknown_user(error: &ClientError) -> bool {
+    error.code() == Some(ErrorCode::BadRequest) && error.to_string().contains("no user")
+}
+
+/// The reason of `BUSY`. `proto-spec/errors.md` defines it as the first word of the message.
+pub fn busy_reason(reply: &ErrorReply) -> Option<&str> {
+    match reply.message.split_once(": ") {
+        Some((reason, _)) if reply.code == ErrorCode::Busy => Some(reason),
+        _ => None,
+    }
+}
+
+/// Whether the cause of [`ClientError::NotSent`] is a TLS error. Only those use these words.
+pub fn is_tls_failure(cause: &str) -> bool {
+    cause.contains("the other side")
+}
+
+/// Whether the text of an error names one of the `codes`.
+pub(super) fn names_code(error: &str, codes: &[ErrorCode]) -> bool {
+    codes.iter().any(|code| error.contains(code.name()))
+}
