@@ -18,6 +18,9 @@
 //!
 //! `compat/messages.rs` recognizes errors by their text. It uses no folder, and all may use it.
 
+// The exceptions are in `process`, for the system calls that have no safe form.
+#![deny(unsafe_code)]
+
 // `eprintln!` of this crate: the standard one panics if stderr is closed.
 #[macro_use]
 extern crate beachdb_terminal;

@@ -102,7 +102,7 @@ fn acquire(
         if let Some(signal) = signals.wait(Duration::MAX) {
             // If this fails, the lease expires after this program has ended.
             drop(client.revoke_lease(lease));
-            return Err(Failure::Status(job::code_of_signal(signal)));
+            return Err(Failure::Status(job::code_of_signal(signal as i32)));
         }
     }
 }
@@ -196,7 +196,7 @@ impl<'a> WatchedLock<'a> {
         // After a long wait in an outage, the last renewal may be old.
         while lease.time_left() <= 2 * grace && !self.is_gone() && lease.is_held() {
             if let Some(signal) = signals.wait(TICK) {
-                return Err(Failure::Status(job::code_of_signal(signal)));
+                return Err(Failure::Status(job::code_of_signal(signal as i32)));
             }
         }
         if self.is_gone() || !lease.is_held() {

@@ -3,6 +3,7 @@
 
 use crate::cli::args::Watch as Args;
 use crate::cluster::session::Session;
+use crate::process::system;
 use crate::text::bytes::typed;
 use crate::text::document::{Line, add_end, add_key, add_value};
 use crate::text::output::Failure;
@@ -11,8 +12,10 @@ use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_client::WatchOptions;
 use beachdb_proto::inline::deletes_one_key;
+use nix::poll::PollFlags;
 use serde_json::json;
 use std::io::{self, Write};
+use std::time::Duration;
 
 /// `watch`.
 pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
@@ -92,13 +95,11 @@ fn options(args: &Args) -> Result<WatchOptions, Failure> {
 /// Ends the command if no one reads its output. Without this, it would end at the next change,
 /// which may never come.
 pub(super) fn end_if_unread() -> Result<(), Failure> {
-    let mut stdout = libc::pollfd { fd: 1, events: 0, revents: 0 };
-    // SAFETY: it is given one valid pollfd.
-    let ready = unsafe { libc::poll(&raw mut stdout, 1, 0) };
-    match ready > 0 && stdout.revents & (libc::POLLERR | libc::POLLHUP) != 0 {
-        true => Err(Failure::OutputClosed),
-        false => Ok(()),
+    let events = system::poll(io::stdout(), PollFlags::empty(), Duration::ZERO);
+    if events.intersects(PollFlags::POLLERR | PollFlags::POLLHUP) {
+        return Err(Failure::OutputClosed);
     }
+    Ok(())
 }
 
 /// A change as a line of text or JSON, with its end.

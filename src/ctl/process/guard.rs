@@ -11,13 +11,17 @@
 //! The guard has a process group of its own and blocks all signals, so a signal to the group of
 //! `beachctl` does not end it.
 
-use super::signals::poll_timeout;
+use super::system;
 use beachdb_base::Nanos;
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
-use std::io::{self, PipeWriter, Write};
-use std::mem::MaybeUninit;
-use std::os::fd::{AsRawFd, RawFd};
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::poll::PollFlags;
+use nix::sys::signal::{SIGKILL, SigSet, kill, killpg};
+use nix::sys::wait::WaitPidFlag;
+use nix::unistd::{ForkResult, Pid, fork, setpgid};
+use std::io::{self, PipeReader, PipeWriter, Read, Write};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Set in a message with a process group. Any other message is a deadline.
@@ -28,58 +32,47 @@ const LONGEST_WAIT: Duration = Duration::from_millis(100);
 
 /// The guard process and the pipe to it. Dropping it ends the guard, which then kills nothing.
 pub(super) struct Guard {
-    pid: libc::pid_t,
-    pipe: PipeWriter,
+    pid: Pid,
+    pipe: Arc<PipeWriter>,
     clock: OsClock,
     deadline: Nanos,
 }
 
 impl Guard {
     /// Starts a guard whose deadline is after the time that `left` returns.
+    #[expect(unsafe_code, reason = "fork has no safe form")]
     pub fn start(left: impl Fn() -> Duration) -> io::Result<Self> {
         let (reader, pipe) = io::pipe()?;
         let clock = OsClock::new();
         let deadline = deadline(&clock, left);
+
         // SAFETY: the child makes only system calls, which need no lock that another thread could
         // hold, and it never returns.
-        match unsafe { libc::fork() } {
-            -1 => Err(io::Error::last_os_error()),
-            0 => {
-                drop(pipe);
-                run(reader.as_raw_fd(), clock, deadline)
-            }
-            pid => {
-                // SAFETY: these calls take no pointers. A guard that does not read must not block
-                // this program.
-                unsafe {
-                    libc::setpgid(pid, pid);
-                    libc::fcntl(pipe.as_raw_fd(), libc::F_SETFL, libc::O_NONBLOCK);
-                }
-                Ok(Self { pid, pipe, clock, deadline })
-            }
-        }
+        let ForkResult::Parent { child: pid } = unsafe { fork() }? else {
+            drop(pipe);
+            run(reader, clock, deadline);
+            // SAFETY: the call takes no pointers. Unlike `exit`, it runs no code of the parent.
+            unsafe { nix::libc::_exit(0) }
+        };
+
+        setpgid(pid, pid).ok();
+        // A guard that does not read must not block this program.
+        fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).ok();
+        Ok(Self { pid, pipe: Arc::new(pipe), clock, deadline })
     }
 
     /// A function for a new child that leads a process group. It reports this group to the guard,
     /// and is safe between fork and exec.
     pub fn enrollment(&self) -> impl Fn() -> io::Result<()> + Send + Sync + 'static {
-        let pipe = self.pipe.as_raw_fd();
-        move || {
-            let message = (GROUP | u64::from(std::process::id())).to_ne_bytes();
-            // SAFETY: it reads the bytes of `message`.
-            match unsafe { libc::write(pipe, message.as_ptr().cast(), message.len()) } {
-                -1 => Err(io::Error::last_os_error()),
-                _ => Ok(()),
-            }
-        }
+        let pipe = Arc::clone(&self.pipe);
+        move || send(&pipe, GROUP | u64::from(std::process::id()))
     }
 
     /// Moves the deadline to after the time that `left` returns, unless it has passed.
     pub fn extend(&mut self, left: impl Fn() -> Duration) {
         let deadline = deadline(&self.clock, left);
         let is_later = deadline > self.deadline.plus(1_000_000);
-        if is_later && !self.left().is_zero() && self.pipe.write(&deadline.0.to_ne_bytes()).is_ok()
-        {
+        if is_later && !self.left().is_zero() && send(&self.pipe, deadline.0).is_ok() {
             self.deadline = deadline;
         }
     }
@@ -92,12 +85,14 @@ impl Guard {
 
 impl Drop for Guard {
     fn drop(&mut self) {
-        // SAFETY: the pid is that of a child that was not waited for, and no status is requested.
-        unsafe {
-            libc::kill(self.pid, libc::SIGKILL);
-            libc::waitpid(self.pid, std::ptr::null_mut(), 0);
-        }
+        kill(self.pid, SIGKILL).ok();
+        system::wait(self.pid, WaitPidFlag::empty());
     }
+}
+
+/// A pipe does not split such a short message.
+fn send(mut pipe: &PipeWriter, message: u64) -> io::Result<()> {
+    pipe.write_all(&message.to_ne_bytes())
 }
 
 /// Reads the clock before it calls `left`, so that a pause in between makes the deadline earlier.
@@ -107,16 +102,12 @@ fn deadline(clock: &OsClock, left: impl Fn() -> Duration) -> Nanos {
 }
 
 /// The guard process.
-fn run(pipe: RawFd, clock: OsClock, mut deadline: Nanos) -> ! {
-    let mut all = MaybeUninit::uninit();
-    // SAFETY: `sigfillset` initializes the set, and the name is a C string.
-    unsafe {
-        libc::sigfillset(all.as_mut_ptr());
-        libc::sigprocmask(libc::SIG_SETMASK, all.as_ptr(), std::ptr::null_mut());
-        // Another name, so that it survives the end of all processes that are named beachctl.
-        #[cfg(target_os = "linux")]
-        libc::prctl(libc::PR_SET_NAME, c"beach-guard".as_ptr());
-    }
+fn run(mut pipe: PipeReader, clock: OsClock, mut deadline: Nanos) {
+    SigSet::all().thread_set_mask().ok();
+    // Another name, so that it survives the end of all processes that are named beachctl.
+    #[cfg(target_os = "linux")]
+    nix::sys::prctl::set_name(c"beach-guard").ok();
+
     let mut group = None;
     loop {
         let left = Duration::from_nanos(deadline.since(clock.now()));
@@ -124,27 +115,21 @@ fn run(pipe: RawFd, clock: OsClock, mut deadline: Nanos) -> ! {
             break;
         }
         let time = if group.is_some() { left.min(LONGEST_WAIT) } else { LONGEST_WAIT };
-        let mut ready = libc::pollfd { fd: pipe, events: libc::POLLIN, revents: 0 };
-        // SAFETY: it is given one valid pollfd.
-        if unsafe { libc::poll(&raw mut ready, 1, poll_timeout(time)) } <= 0 {
+        if system::poll(&pipe, PollFlags::POLLIN, time).is_empty() {
             continue;
         }
+
         let mut message = [0; 8];
-        // SAFETY: there is room for the bytes that it may write. A pipe does not split such a short
-        // message.
-        if unsafe { libc::read(pipe, message.as_mut_ptr().cast(), message.len()) } != 8 {
+        if pipe.read_exact(&mut message).is_err() {
             break;
         }
         match u64::from_ne_bytes(message) {
-            message if message & GROUP != 0 => group = Some((message & !GROUP) as libc::pid_t),
+            message if message & GROUP != 0 => group = Some((message & !GROUP) as i32),
             time => deadline = Nanos(time),
         }
     }
-    // SAFETY: these calls take no pointers.
-    unsafe {
-        if let Some(group) = group {
-            libc::kill(-group, libc::SIGKILL);
-        }
-        libc::_exit(0)
+
+    if let Some(group) = group {
+        killpg(Pid::from_raw(group), SIGKILL).ok();
     }
 }

@@ -10,12 +10,15 @@
 )]
 
 use super::guard::Guard;
+use super::{handlers, system};
 use crate::text::output::Failure;
+use nix::sys::signal::{SigHandler, Signal, kill, killpg};
+use nix::sys::wait::WaitPidFlag;
+use nix::unistd::{Pid, getpgrp, tcgetpgrp, tcsetpgrp};
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -25,7 +28,7 @@ const STOP_TICK: Duration = Duration::from_millis(10);
 /// A running command. Dropping it kills all processes that remain in the group.
 pub(crate) struct Job {
     /// Of the command, and of its group.
-    pid: libc::pid_t,
+    pid: Pid,
     /// `Some` after the command was waited for.
     code: Option<u8>,
     /// The terminal, while the group has it.
@@ -41,6 +44,7 @@ pub(crate) const fn code_of_signal(signal: i32) -> u8 {
 impl Job {
     /// Starts `words`, which may run for the time that `left` returns. Call it on the main thread:
     /// the command is killed when its thread ends.
+    #[expect(unsafe_code, reason = "pre_exec has no safe form")]
     pub fn start(
         words: &[OsString],
         variables: &[(&str, String)],
@@ -49,13 +53,24 @@ impl Job {
         let guard = Guard::start(left).map_err(|e| not_started("cannot start a process", &e))?;
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).envs(variables.iter().cloned()).process_group(0);
+
         let enroll = guard.enrollment();
-        // SAFETY: both functions make only system calls.
-        unsafe { command.pre_exec(move || end_with_parent().and_then(|()| enroll())) };
+        let prepare = move || {
+            // The command ends with this program, even if the guard is killed, too.
+            #[cfg(target_os = "linux")]
+            nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?;
+            enroll()
+        };
+        // SAFETY: the function makes only system calls.
+        unsafe { command.pre_exec(prepare) };
+
         match command.spawn() {
-            Ok(child) => {
-                Ok(Self { pid: child.id() as libc::pid_t, code: None, terminal: None, guard })
-            }
+            Ok(child) => Ok(Self {
+                pid: Pid::from_raw(child.id() as i32),
+                code: None,
+                terminal: None,
+                guard,
+            }),
             Err(e) => {
                 eprintln!("beachctl: cannot run {}: {e}", words[0].display());
                 Err(Failure::Status(if e.kind() == ErrorKind::NotFound { 127 } else { 126 }))
@@ -72,52 +87,57 @@ impl Job {
 
     /// The exit code of the command, if it has ended.
     pub fn exit_code(&mut self) -> Option<u8> {
-        let mut status = 0;
-        let flags = libc::WNOHANG | libc::WUNTRACED;
-        // SAFETY: `status` is valid, and the pid is that of a child that was not waited for.
-        if self.code.is_none() && unsafe { libc::waitpid(self.pid, &raw mut status, flags) } > 0 {
-            if libc::WIFSTOPPED(status) {
-                self.stopped_by(libc::WSTOPSIG(status));
-            } else if libc::WIFSIGNALED(status) {
-                self.code = Some(code_of_signal(libc::WTERMSIG(status)));
-            } else {
-                self.code = Some(libc::WEXITSTATUS(status) as u8);
-            }
+        if self.code.is_some() {
+            return self.code;
+        }
+
+        let status = system::wait(self.pid, WaitPidFlag::WNOHANG | WaitPidFlag::WUNTRACED)?;
+        if let Some(signal) = status.stopped_signal() {
+            self.stopped_by(Signal::try_from(signal).ok()?);
+        } else if let Some(signal) = status.signal() {
+            self.code = Some(code_of_signal(signal));
+        } else {
+            self.code = status.code().map(|code| code as u8);
         }
         self.code
     }
 
-    fn stopped_by(&mut self, signal: i32) {
-        if matches!(signal, libc::SIGTTIN | libc::SIGTTOU) && self.terminal.is_none() {
-            // SAFETY: `getpgrp` has no arguments.
-            let own = unsafe { libc::getpgrp() };
-            self.terminal = File::open("/dev/tty").ok().filter(|tty| pass(tty, own, self.pid));
+    fn stopped_by(&mut self, signal: Signal) {
+        // The group gets the terminal only if this program has it.
+        if matches!(signal, Signal::SIGTTIN | Signal::SIGTTOU)
+            && self.terminal.is_none()
+            && let Ok(terminal) = File::open("/dev/tty")
+            && tcgetpgrp(&terminal) == Ok(getpgrp())
+            && tcsetpgrp(&terminal, self.pid).is_ok()
+        {
+            self.terminal = Some(terminal);
         }
+
         // Ctrl-Z would leave the terminal to a stopped group, and the shell would not notice.
-        if self.terminal.is_some() && signal != libc::SIGSTOP {
-            self.send(libc::SIGCONT);
+        if self.terminal.is_some() && signal != Signal::SIGSTOP {
+            self.send(Signal::SIGCONT);
         }
     }
 
     /// Sends a signal to the group, and lets it run, so that a stopped process acts on the signal.
-    pub fn signal(&self, signal: i32) {
+    pub fn signal(&self, signal: Signal) {
         self.send(signal);
-        self.send(libc::SIGCONT);
+        self.send(Signal::SIGCONT);
     }
 
     /// Returns whether the group has a process.
-    fn send(&self, signal: i32) -> bool {
-        // SAFETY: the call takes no pointers.
-        unsafe { libc::kill(-self.pid, signal) == 0 }
+    fn send(&self, signal: impl Into<Option<Signal>>) -> bool {
+        killpg(self.pid, signal).is_ok()
     }
 
     /// Sends SIGTERM to the group, and SIGKILL after `grace` or at the deadline, whichever is
     /// first.
     pub fn stop(mut self, grace: Duration) {
-        self.signal(libc::SIGTERM);
+        self.signal(Signal::SIGTERM);
         let begun = Instant::now();
         let grace = grace.min(self.guard.left());
-        while begun.elapsed() + STOP_TICK < grace && (self.exit_code().is_none() || self.send(0)) {
+        while begun.elapsed() + STOP_TICK < grace && (self.exit_code().is_none() || self.send(None))
+        {
             std::thread::sleep(STOP_TICK);
         }
     }
@@ -125,44 +145,23 @@ impl Job {
 
 impl Drop for Job {
     fn drop(&mut self) {
-        self.send(libc::SIGKILL);
+        self.send(Signal::SIGKILL);
         if self.code.is_none() {
-            // SAFETY: the pid is that of a child that was not waited for. It may have left its
-            // group.
-            unsafe {
-                libc::kill(self.pid, libc::SIGKILL);
-                libc::waitpid(self.pid, std::ptr::null_mut(), 0);
-            }
+            // The command may have left its group.
+            kill(self.pid, Signal::SIGKILL).ok();
+            system::wait(self.pid, WaitPidFlag::empty());
         }
+
         if let Some(terminal) = &self.terminal {
-            // SAFETY: these calls take no pointers. Without ignoring SIGTTOU, this program would be
-            // stopped in the background.
-            unsafe {
-                let before = libc::signal(libc::SIGTTOU, libc::SIG_IGN);
-                libc::tcsetpgrp(terminal.as_raw_fd(), libc::getpgrp());
-                libc::signal(libc::SIGTTOU, before);
-            }
+            // SIGTTOU would stop this program, which is in the background.
+            let before = handlers::set(Signal::SIGTTOU, SigHandler::SigIgn);
+            tcsetpgrp(terminal, getpgrp()).ok();
+            handlers::set(Signal::SIGTTOU, before);
         }
     }
 }
 
-/// Passes the terminal to the group `to`, if the group `from` has it.
-fn pass(terminal: &File, from: libc::pid_t, to: libc::pid_t) -> bool {
-    let terminal = terminal.as_raw_fd();
-    // SAFETY: these calls take no pointers.
-    unsafe { libc::tcgetpgrp(terminal) == from && libc::tcsetpgrp(terminal, to) == 0 }
-}
-
-/// Makes the system kill this process when its parent ends, in case the guard is killed, too.
-fn end_with_parent() -> io::Result<()> {
-    // SAFETY: the call takes no pointers.
-    #[cfg(target_os = "linux")]
-    if unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
-}
-
+/// A failure on this machine that prevents the start of the command.
 pub(crate) fn not_started(what: &str, error: &io::Error) -> Failure {
     Failure::Failed(format!("{what}: {error}; the command was not started"))
 }

@@ -1,8 +1,10 @@
 //! Child processes, signals, and the modes of the terminal.
 
 mod guard;
+mod handlers;
 pub(crate) mod job;
 pub(crate) mod removal;
 pub mod screen;
 pub(crate) mod signals;
+pub(crate) mod system;
 pub(crate) mod worker;

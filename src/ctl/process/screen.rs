@@ -7,13 +7,18 @@
 //!                                                              └─ panic (may abort)   ┘
 //! ```
 
+use super::{handlers, system};
+use nix::poll::PollFlags;
+use nix::sys::signal::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SigHandler, Signal};
+use nix::sys::termios::{SetArg, tcgetattr, tcsetattr};
+use nix::{libc, unistd};
 use std::io::{self, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 /// Signals that end the program.
-const SIGNALS: [i32; 4] = [libc::SIGINT, libc::SIGTERM, libc::SIGHUP, libc::SIGQUIT];
+const SIGNALS: [Signal; 4] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT];
 /// The other screen, cleared, without a cursor.
 const ENTER: &str = "\x1b[?1049h\x1b[?25l\x1b[2J\x1b[1;1H";
 /// Long lines wrap, the cursor is back, and so is the first screen.
@@ -33,7 +38,10 @@ impl Screen {
     /// Takes the terminal. May be called once in a process.
     #[allow(clippy::disallowed_methods, reason = "a panic must leave a terminal that can be used")]
     pub fn enter() -> io::Result<Self> {
-        let keys = KEYS.get_or_init(keys);
+        // The first use of stdin or stdout allocates a buffer, so it must precede the handlers.
+        let keys = KEYS.get_or_init(|| tcgetattr(io::stdin()).ok().map(Into::into));
+        let mut out = io::stdout().lock();
+
         let before = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
             // First, so that the message is on the screen that stays.
@@ -41,21 +49,17 @@ impl Screen {
             before(panic);
         }));
         for signal in SIGNALS {
-            let handler: extern "C" fn(i32) = on_signal;
-            // SAFETY: the handler makes system calls and reads what does not change any more, which
-            // is safe in one.
-            unsafe { libc::signal(signal, handler as libc::sighandler_t) };
+            handlers::set(signal, SigHandler::Handler(on_signal));
         }
+
         IS_ENTERED.store(true, Ordering::SeqCst);
         if let Some(keys) = keys {
             let mut one_by_one = *keys;
             one_by_one.c_lflag &= !(libc::ICANON | libc::ECHO);
             // A stop would leave the shell with this screen.
             one_by_one.c_cc[libc::VSUSP] = 0;
-            // SAFETY: it reads a valid termios.
-            unsafe { libc::tcsetattr(0, libc::TCSANOW, &raw const one_by_one) };
+            tcsetattr(io::stdin(), SetArg::TCSANOW, &one_by_one.into()).ok();
         }
-        let mut out = io::stdout().lock();
         out.write_all(ENTER.as_bytes()).and_then(|()| out.flush()).map(|()| Self(()))
     }
 
@@ -73,18 +77,14 @@ impl Screen {
                 std::thread::sleep(left);
                 continue;
             }
-            let mut stdin = libc::pollfd { fd: 0, events: libc::POLLIN, revents: 0 };
-            let ms = i32::try_from(left.as_millis()).unwrap_or(i32::MAX).max(1);
-            // SAFETY: it is given one valid pollfd.
-            if unsafe { libc::poll(&raw mut stdin, 1, ms) } > 0 {
-                let mut key = 0_u8;
-                // SAFETY: there is room for the one byte that it may write.
-                let read = unsafe { libc::read(0, (&raw mut key).cast(), 1) };
-                if read == 1 && matches!(key, b'q' | b'Q') {
+
+            if !system::poll(io::stdin(), PollFlags::POLLIN, left).is_empty() {
+                let mut key = [0];
+                // The terminal may be gone.
+                reads = unistd::read(io::stdin(), &mut key) == Ok(1);
+                if matches!(key, [b'q' | b'Q']) {
                     return true;
                 }
-                // The terminal may be gone.
-                reads = read == 1;
             }
         }
     }
@@ -96,38 +96,28 @@ impl Drop for Screen {
     }
 }
 
-/// How the terminal at stdin reads its keys.
-fn keys() -> Option<libc::termios> {
-    let mut keys = std::mem::MaybeUninit::uninit();
-    // SAFETY: it is given room for a termios, which it has filled when it returns 0.
-    unsafe { (libc::tcgetattr(0, keys.as_mut_ptr()) == 0).then(|| keys.assume_init()) }
-}
-
 /// Gives the terminal back, once. Safe in a signal handler.
 fn restore() {
     if !IS_ENTERED.swap(false, Ordering::SeqCst) {
         return;
     }
-    // SAFETY: both calls read what is valid for as long as the process lives.
-    unsafe {
-        if let Some(Some(keys)) = KEYS.get() {
-            libc::tcsetattr(0, libc::TCSANOW, keys);
-        }
-        libc::write(1, LEAVE.as_ptr().cast(), LEAVE.len());
+
+    if let Some(&Some(keys)) = KEYS.get() {
+        tcsetattr(io::stdin(), SetArg::TCSANOW, &keys.into()).ok();
     }
+    unistd::write(io::stdout(), LEAVE).ok();
 }
 
+#[expect(unsafe_code, reason = "a handler must not call `exit`, and nix has no `_exit`")]
 extern "C" fn on_signal(signal: i32) {
     restore();
-    // SAFETY: these calls are safe in a handler. The signal comes again, to its default action,
-    // when this one returns; but the first process of a container has none.
-    unsafe {
-        if libc::getpid() == 1 {
-            libc::_exit(128 + signal);
-        }
-        libc::signal(signal, libc::SIG_DFL);
-        libc::raise(signal);
+
+    // The first process of a container has no default actions.
+    if std::process::id() == 1 {
+        // SAFETY: the call takes no pointers.
+        unsafe { libc::_exit(128 + signal) };
     }
+    handlers::raise_again(signal);
 }
 
 #[cfg(test)]

@@ -11,10 +11,13 @@
 //! - The prompt has one thread and no connection, so a fork of it is a complete program.
 //! - A worker does not outlive its prompt.
 
+use super::{handlers, system};
 use beachdb_env::os;
+use nix::sys::signal::{SIGINT, SIGTERM, SigHandler, kill};
+use nix::sys::wait::WaitPidFlag;
+use nix::unistd::{ForkResult, Pid, fork};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
@@ -35,16 +38,16 @@ extern "C" fn note_interrupt(_: i32) {
 pub(crate) struct Worker<F> {
     /// Called only in the child.
     execute: F,
-    child: Option<(libc::pid_t, UnixStream)>,
+    child: Option<(Pid, UnixStream)>,
     /// The action for SIGINT that the program was started with.
-    on_interrupt: libc::sighandler_t,
+    on_interrupt: SigHandler,
 }
 
 impl<F: FnMut(&str)> Worker<F> {
     /// From now on, SIGINT does not end this process.
     pub fn new(execute: F) -> Self {
-        let handler: extern "C" fn(i32) = note_interrupt;
-        Self { execute, child: None, on_interrupt: set_interrupt(handler as libc::sighandler_t) }
+        let on_interrupt = handlers::set(SIGINT, SigHandler::Handler(note_interrupt));
+        Self { execute, child: None, on_interrupt }
     }
 
     /// Runs a line, which has no line end. Returns the status of the child if that has ended.
@@ -60,18 +63,19 @@ impl<F: FnMut(&str)> Worker<F> {
         Ok(None)
     }
 
-    fn fork(&mut self) -> io::Result<(libc::pid_t, UnixStream)> {
+    #[expect(unsafe_code, reason = "fork has no safe form")]
+    fn fork(&mut self) -> io::Result<(Pid, UnixStream)> {
         let (ours, theirs) = UnixStream::pair()?;
         // The child would print the buffer again.
         io::stdout().flush()?;
+
         // SAFETY: this process has one thread, so the child inherits no lock that is held.
-        match unsafe { libc::fork() } {
-            -1 => Err(io::Error::last_os_error()),
-            0 => {
+        match unsafe { fork() }? {
+            ForkResult::Child => {
                 drop(ours);
                 std::process::exit(self.serve(theirs).map_or(1, |()| 0))
             }
-            pid => Ok((pid, ours)),
+            ForkResult::Parent { child } => Ok((child, ours)),
         }
     }
 
@@ -82,13 +86,13 @@ impl<F: FnMut(&str)> Worker<F> {
         os::spawn("prompt".into(), move || {
             reader.lines().map_while(Result::ok).for_each(|line| drop(sender.send(line)));
             // The prompt has ended, perhaps during a command.
-            // SAFETY: these calls take no pointers.
-            unsafe { libc::kill(libc::getpid(), libc::SIGTERM) };
+            kill(Pid::this(), SIGTERM).ok();
         })?;
+
         for line in lines {
-            set_interrupt(self.on_interrupt);
+            handlers::set(SIGINT, self.on_interrupt);
             (self.execute)(&line);
-            set_interrupt(libc::SIG_IGN);
+            handlers::set(SIGINT, SigHandler::SigIgn);
             io::stdout().flush()?;
             socket.write_all(&[0])?;
         }
@@ -105,17 +109,7 @@ impl<F> Drop for Worker<F> {
 }
 
 /// Ends a child, unless it has ended already, and waits for it.
-fn end(pid: libc::pid_t, socket: UnixStream) -> ExitStatus {
+fn end(pid: Pid, socket: UnixStream) -> ExitStatus {
     drop(socket);
-    let mut status = 0;
-    // SAFETY: `status` is valid for the call to write to.
-    unsafe { libc::waitpid(pid, &raw mut status, 0) };
-    ExitStatus::from_raw(status)
-}
-
-/// Sets the action for SIGINT, and returns the former one.
-fn set_interrupt(action: libc::sighandler_t) -> libc::sighandler_t {
-    // SAFETY: the action is `SIG_IGN`, a handler that only stores to an atomic, or one that the
-    // system has returned for this signal.
-    unsafe { libc::signal(libc::SIGINT, action) }
+    system::wait(pid, WaitPidFlag::empty()).unwrap_or_default()
 }

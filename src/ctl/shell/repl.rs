@@ -71,7 +71,7 @@ pub fn run(session: &mut Session) -> Result<(), Failure> {
         let ended = worker.run(line);
         match ended.map_err(|e| Failure::Failed(format!("cannot start a process: {e}")))? {
             None => {}
-            Some(status) if status.signal() != Some(libc::SIGINT) => {
+            Some(status) if status.signal() != Some(nix::libc::SIGINT) => {
                 eprintln!("beachctl: the command has ended with {status}; {MAY_BE_APPLIED}");
             }
             // The terminal has printed `^C` without a line end.

@@ -1,0 +1,51 @@
+//! Installs and restores signal handlers.
+//!
+//! Invariant: the handlers of this folder neither allocate memory nor wait for a lock. No other
+//! folder can install one.
+
+use nix::sys::signal::{self, SaFlags, SigAction, SigHandler, SigSet, Signal};
+
+/// Installed handlers. Dropping this value restores the former ones.
+pub(super) struct Handlers(Vec<(Signal, SigHandler)>);
+
+impl Handlers {
+    /// Installs `handler` for each signal, unless `keeps` accepts the signal's present handler.
+    pub fn install(
+        signals: &[Signal],
+        handler: extern "C" fn(i32),
+        keeps: fn(Signal, SigHandler) -> bool,
+    ) -> Self {
+        let mut former = Vec::new();
+        for &signal in signals {
+            let before = set(signal, SigHandler::Handler(handler));
+            if keeps(signal, before) {
+                set(signal, before);
+            }
+            former.push((signal, before));
+        }
+        Self(former)
+    }
+}
+
+impl Drop for Handlers {
+    fn drop(&mut self) {
+        for &(signal, before) in &self.0 {
+            set(signal, before);
+        }
+    }
+}
+
+/// Sets the handler of a signal, and returns the former one.
+#[expect(unsafe_code, reason = "the compiler cannot check what a handler calls")]
+pub(super) fn set(signal: Signal, handler: SigHandler) -> SigHandler {
+    let action = SigAction::new(handler, SaFlags::SA_RESTART, SigSet::empty());
+    // SAFETY: the handler keeps this module's invariant, or the system has returned it.
+    unsafe { signal::sigaction(signal, &action) }.expect("the signal can be caught").handler()
+}
+
+/// Lets a signal take its default action as soon as its handler returns.
+pub(super) fn raise_again(number: i32) {
+    let signal = Signal::try_from(number).expect("a handler receives its own signal");
+    set(signal, SigHandler::SigDfl);
+    signal::raise(signal).ok();
+}
