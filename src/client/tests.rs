@@ -827,3 +827,20 @@ fn after_the_goodbye_writes_of_a_pipeline_without_an_answer_are_refused_as_not_a
     assert_eq!(client.put(b"k", b"v").unwrap().index, LogIndex(9));
     assert_eq!(client.endpoint(), other);
 }
+
+#[test]
+fn a_node_is_asked_again_without_a_login_only_after_the_code_busy() {
+    for (code, is_asked_again) in [(ErrorCode::Busy, true), (ErrorCode::NotLeader, false)] {
+        let (endpoint, _) = serve(move |_, mut peer| {
+            let (opcode, id, _) = peer.request().unwrap();
+            let refusal = Response::Error(ErrorReply::new(code, Effect::None, "BUSY"));
+            let is_login = opcode == Opcode::Auth.byte();
+            peer.reply(opcode, id, if is_login { &refusal } else { &Response::Pong });
+        });
+        let token = beachdb_base::access::Token::new(|| 7);
+        let login = Some(Login { user: "app".into(), token });
+        let options = ClientOptions { login, timeout: LONG, ..ClientOptions::new([endpoint]) };
+
+        assert_eq!(internal::ask_node(options, Client::ping).is_ok(), is_asked_again, "{code}");
+    }
+}
