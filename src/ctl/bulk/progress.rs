@@ -1,5 +1,6 @@
 //! [`Progress`]: how far a load or a download has come, on stderr. It is a bar on a terminal, and
 //! otherwise one line per second.
+#![allow(clippy::disallowed_methods, reason = "a tool times itself")]
 
 use crate::text::text_lines::TextLines;
 use indicatif::{ProgressBar, ProgressStyle};

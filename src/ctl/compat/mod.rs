@@ -18,9 +18,9 @@ pub mod survey {
     pub use crate::cluster::survey::{take, take_with_clients};
     pub use beachdb_doctor::survey::{Answer, Histogram, Node, Survey, grouped, time};
 
-    use super::messages::names_code;
     use crate::cluster::session::Session;
     use crate::cluster::survey::{LOGIN_REFUSALS, ask_without_login};
+    use crate::compat::messages::names_code;
 
     /// If no node has answered, asks those that have refused the login or the expected cluster
     /// again without them.
