@@ -35,6 +35,7 @@ use crate::{
     Client, ClientError, ClientOptions, Found, Scan, ScanOptions, Session, SessionState, TRIES_MIN,
     Written,
 };
+use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::region::{Misplaced, Region, RegionMap, first_key};
 use beachdb_base::txn::{Txn, TxnResult};
@@ -47,8 +48,9 @@ use std::time::Duration;
 
 /// Most times that one request is sent to another region.
 pub const MAX_MOVES: usize = 4;
-/// The first and the longest pause between requests for the address of a region that has none yet.
-const ADDRESS_PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const FIRST_ADDRESS_PAUSE: Duration = Duration::from_millis(50);
+/// The pauses between the requests for the addresses of a region that has none yet.
+const ADDRESS_BACKOFF: Backoff = Backoff::new(FIRST_ADDRESS_PAUSE, Duration::from_secs(1));
 
 /// A router that sends each request to the region of its key. The [module](self) has the rules.
 #[derive(Debug)]
@@ -244,15 +246,6 @@ impl Regions {
         self.follow(|map| map.owner(key), |regions, region| call(regions.client(region)?))
     }
 
-    /// The same in the session of that region.
-    fn route_in_session<T>(
-        &mut self,
-        key: &[u8],
-        mut call: impl FnMut(&mut Session<'_>) -> Result<T, ClientError>,
-    ) -> Result<T, ClientError> {
-        self.follow(|map| map.owner(key), |regions, region| regions.in_session(region, &mut call))
-    }
-
     fn in_session<T>(
         &mut self,
         region: RegionId,
@@ -291,7 +284,7 @@ impl Regions {
         loop {
             let chosen = find(&self.map).map(version).ok_or_else(no_region)?;
             let region = chosen.0;
-            let is_delayed = self.find_if_away(region, (&clock, deadline)) || moves > 0;
+            let is_delayed = self.find_if_away(region, &clock, deadline) || moves > 0;
             let client = self.client(region)?;
             let own_timeout = client.options.timeout;
             client.set_timeout(if is_delayed { left(&clock, deadline) } else { timeout });
@@ -312,25 +305,24 @@ impl Regions {
     /// Asks the other regions for the addresses of a region that cannot be reached, because it may
     /// have moved. Retries until the deadline while the region has no address. Returns whether it
     /// had to ask.
-    fn find_if_away(&mut self, region: RegionId, (clock, deadline): (&OsClock, Nanos)) -> bool {
+    fn find_if_away(&mut self, region: RegionId, clock: &OsClock, deadline: Nanos) -> bool {
         if self.is_fixed || !self.is_split() || self.reach(region, left(clock, deadline)) {
             return false;
         }
-        self.ask_others_for(region, (clock, deadline));
+
+        self.ask_others_for(region, clock, deadline);
         // A restored region has no address until it has started.
-        let (shortest, longest) = ADDRESS_PAUSES;
-        let mut wait = shortest;
+        let mut backoff = ADDRESS_BACKOFF;
         while self.map.get(region).is_some_and(|record| record.endpoints().is_empty())
-            && left(clock, deadline) > shortest
+            && left(clock, deadline) > FIRST_ADDRESS_PAUSE
         {
-            pause(wait.min(left(clock, deadline) / 2));
-            wait = longest.min(2 * wait);
-            self.ask_others_for(region, (clock, deadline));
+            pause(Duration::from_nanos(backoff.next_ns()).min(left(clock, deadline) / 2));
+            self.ask_others_for(region, clock, deadline);
         }
         true
     }
 
-    fn ask_others_for(&mut self, region: RegionId, (clock, deadline): (&OsClock, Nanos)) {
+    fn ask_others_for(&mut self, region: RegionId, clock: &OsClock, deadline: Nanos) {
         let others: Vec<RegionId> =
             self.map.iter().map(|other| other.id).filter(|id| *id != region).collect();
         for other in others {
@@ -443,11 +435,14 @@ impl Regions {
     pub fn change<T>(
         &mut self,
         key: &[u8],
-        once: impl FnMut(&mut Session<'_>) -> Result<T, ClientError>,
+        mut once: impl FnMut(&mut Session<'_>) -> Result<T, ClientError>,
         plainly: impl FnMut(&mut Client) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         if self.is_exactly_once {
-            self.route_in_session(key, once)
+            self.follow(
+                |map| map.owner(key),
+                |regions, region| regions.in_session(region, &mut once),
+            )
         } else {
             self.route(key, plainly)
         }

@@ -186,11 +186,8 @@ impl Keeper {
     /// Revokes a lease in at most `time`, or in the time of a call if this is shorter.
     pub(super) fn revoke(&self, id: LeaseId, time: Duration) -> Result<(), ClientError> {
         let mut client = lock(&self.revoker);
-        let timeout = client.options.timeout;
-        client.set_timeout(time.min(timeout));
-        let revoked = client.revoke_lease(id);
-        client.set_timeout(timeout);
-        revoked
+        let timeout = time.min(client.options.timeout);
+        client.with_timeout(timeout, |client| client.revoke_lease(id))
     }
 
     fn run(&self, mut client: Client) {
