@@ -93,7 +93,7 @@ fn download(
     let applied = select_node(session, args.stale)?;
     let endpoint = session.client()?.endpoint().to_owned();
     // A client with one endpoint cannot move to another node.
-    let mut client = Client::with_options(session.options(std::slice::from_ref(&endpoint)))?;
+    let mut client = session.connect(&endpoint)?;
     client.set_timeout(args.wait.max(session.global.timeout));
     let head = RegionHead::decode(&read(&mut client, BackupRead::Begin)?).ok_or_else(|| {
         Failure::Failed(format!(

@@ -84,13 +84,12 @@ pub(super) fn members(session: &mut Session) -> Result<Document<Members>, Failur
         if document.leader.is_some() {
             break;
         }
-        let options = session.options(std::slice::from_ref(endpoint));
-        if let Ok(other) = Client::with_options(options).and_then(|mut client| ask(&mut client)) {
+        if let Ok(other) = session.connect(endpoint).and_then(|mut client| ask(&mut client)) {
             document = other;
         }
     }
     let Some(address) = leader_elsewhere(&document) else { return Ok(document) };
-    let leader = Client::with_options(session.options(&[address])).and_then(|mut c| ask(&mut c));
+    let leader = session.connect(&address).and_then(|mut c| ask(&mut c));
     match leader {
         Ok(of_leader) => Ok(of_leader),
         Err(e) => {
@@ -127,14 +126,14 @@ pub(super) fn promote(
     let mut may_be_done = false;
     loop {
         let left = until.saturating_duration_since(Instant::now());
-        let client = session.client()?;
-        client.set_timeout(PROMOTE_TRY.min(timeout).min(left.max(Duration::from_millis(1))));
-        let outcome = client.admin(&AdminRequest::Promote(node));
-        client.set_timeout(timeout);
+        let time = PROMOTE_TRY.min(timeout).min(left.max(Duration::from_millis(1)));
+        let request = AdminRequest::Promote(node);
+        let outcome = session.client()?.with_timeout(time, |client| client.admin(&request));
         let error = match outcome {
             Ok(index) => return Ok(index),
             Err(error) => error,
         };
+
         let unknown = error.effect() == Effect::Unknown;
         may_be_done |= unknown;
         if may_be_done && let Some(index) = has_role(session, node, Some("voter")) {
@@ -144,6 +143,7 @@ pub(super) fn promote(
         if !again || Instant::now() >= until {
             return Err(error.into());
         }
+
         if error.code() == Some(ErrorCode::Busy) {
             let progress = session.client()?.status().map(|text| catching_up(&text, node));
             let progress = progress.unwrap_or_default();

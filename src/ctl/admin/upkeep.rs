@@ -23,7 +23,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 fn this_node(session: &mut Session) -> Result<Client, Failure> {
     let endpoint = session.client()?.endpoint().to_owned();
     session.disconnect();
-    Ok(Client::with_options(session.options(&[endpoint]))?)
+    Ok(session.connect(&endpoint)?)
 }
 
 /// The node's STATUS.
@@ -66,7 +66,7 @@ fn checkpoint_here(session: &mut Session, args: &Checkpoint, dir: &str) -> Resul
 
     // A linearizable read makes the node apply all acknowledged writes. It has its own client,
     // because it may be sent on to the leader.
-    let reader = Client::with_options(session.options(&[client.endpoint().to_owned()]));
+    let reader = session.connect(client.endpoint());
     let acknowledged = reader.and_then(|mut reader| reader.txn().commit()).map(|read| read.seq.0);
 
     let request = AdminRequest::Checkpoint { dir };
@@ -124,7 +124,7 @@ pub fn verify(session: &mut Session, args: &Verify) -> Result<(), Failure> {
 
 fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Failure> {
     let rate = args.rate.unwrap_or(0);
-    let mut client = Client::with_options(session.options(&[endpoint.to_owned()]))?;
+    let mut client = session.connect(endpoint)?;
     client.admin(&AdminRequest::Verify { rate })?;
     let begun = Instant::now();
     let mut printed_at = Instant::now();
@@ -192,9 +192,9 @@ pub fn compact(session: &mut Session, args: &Compact) -> Result<(), Failure> {
     if client.server().and_then(|server| server.region()).is_none() {
         return compact_at(session, client, &request, args);
     }
-    regions::ports_of_node(session, client.endpoint()).into_iter().try_for_each(|port| {
-        compact_at(session, Client::with_options(session.options(&[port]))?, &request, args)
-    })
+    regions::ports_of_node(session, client.endpoint())
+        .into_iter()
+        .try_for_each(|port| compact_at(session, session.connect(&port)?, &request, args))
 }
 
 fn compact_at(

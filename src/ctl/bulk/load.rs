@@ -119,7 +119,7 @@ pub fn send(
             .create(true)
             .append(true)
             .open(path)
-            .map_err(|e| Failure::Failed(format!("cannot open {}: {e}", path.display())))
+            .map_err(|e| Failure::cannot("open", path, e))
     });
     let mut loader = Loader {
         window: args.pipeline.unwrap_or(PIPELINE) as usize,

@@ -53,6 +53,26 @@ pub(super) fn ask_with<T: Send>(
     })
 }
 
+/// Prints each answer with `show`, or with `--json` as the field `name`. Fails if one is missing.
+pub(crate) fn print_all<T: Serialize>(
+    session: &Session,
+    answers: &[Answer<T>],
+    name: &str,
+    show: impl Fn(&str, &T) -> io::Result<()>,
+) -> Result<(), Failure> {
+    if session.out.json {
+        return finish_json(answers, answers.len(), name);
+    }
+
+    for Answer { endpoint, document, .. } in answers {
+        match document {
+            Ok(document) => show(endpoint, document)?,
+            Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
+        }
+    }
+    all_answered(answers)
+}
+
 /// Prints everything. Only the first `given` nodes must have replied.
 pub(crate) fn finish_json(
     answers: &[Answer<impl Serialize>],
@@ -83,20 +103,12 @@ pub(crate) fn finish_json(
     Ok(printed?)
 }
 
-/// That some answered and others did not is an answer.
+/// Fails if a node has not answered. The exit code is that of the most successful request, and one
+/// answer makes it a negative result.
 pub(crate) fn all_answered<T>(answers: &[Answer<T>]) -> Result<(), Failure> {
-    let outcomes = answers.iter().map(|answer| answer.document.as_ref().map(drop));
-    match outcomes.clone().find_map(Result::err) {
-        None => Ok(()),
-        Some(_) => Err(Failure::Printed(least(outcomes))),
-    }
-}
+    let errors = answers.iter().filter_map(|answer| answer.document.as_ref().err());
+    let Some(least) = errors.map(Exit::of).min() else { return Ok(()) };
 
-/// The exit code of a command to which only some nodes replied: the one of the most successful
-/// request.
-pub(super) fn least<'e>(outcomes: impl Iterator<Item = Result<(), &'e ClientError>>) -> Exit {
-    outcomes
-        .map(|outcome| outcome.map_or_else(Exit::of, |()| Exit::Refused))
-        .min()
-        .unwrap_or(Exit::NotServed)
+    let has_answer = answers.iter().any(|answer| answer.document.is_ok());
+    Err(Failure::Printed(if has_answer { Exit::Refused } else { least }))
 }

@@ -4,7 +4,7 @@ use super::session::Session;
 use crate::text::output::Failure;
 use beachdb_base::RegionId;
 use beachdb_base::region::{Region, RegionMap};
-use beachdb_client::{Client, RegionRequest, RegionsReply};
+use beachdb_client::{RegionRequest, RegionsReply};
 
 /// Before a command: changes to the region of `--region`, or back to that of the endpoints.
 pub(crate) fn enter(session: &mut Session) -> Result<(), Failure> {
@@ -96,7 +96,7 @@ fn ports_for(session: &mut Session, region: &Region) -> Result<Vec<String>, Fail
 /// What the node at `endpoint` knows of regions; `None` if it does not answer, or if its cluster
 /// was never split.
 pub(crate) fn ask_node(session: &Session, endpoint: &str) -> Option<RegionsReply> {
-    let mut client = Client::with_options(session.options(&[endpoint.to_owned()])).ok()?;
+    let mut client = session.connect(endpoint).ok()?;
     client.server()?.region()?;
     client.regions().ok()
 }

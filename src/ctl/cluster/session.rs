@@ -53,6 +53,11 @@ impl Session {
         options
     }
 
+    /// Opens a separate connection to one node.
+    pub(crate) fn connect(&self, endpoint: &str) -> Result<Client, ClientError> {
+        Client::with_options(self.options(&[endpoint.to_owned()]))
+    }
+
     /// The router, connected on first use and kept.
     ///
     /// Without `--exactly-once`, a write whose answer is lost is unknown, and not sent again: a

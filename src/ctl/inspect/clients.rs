@@ -2,7 +2,7 @@
 //! them.
 
 use crate::cli::args::{Clients, ClientsKill};
-use crate::cluster::answers::{Answer, all_answered, ask, finish_json};
+use crate::cluster::answers::{Answer, ask, print_all};
 use crate::cluster::session::Session;
 use crate::cluster::survey::{grouped, time};
 use crate::text::output::{Failure, table};
@@ -22,16 +22,7 @@ pub fn run(session: &Session, args: &Clients) -> Result<(), Failure> {
     let answers = ask(session, &session.global.endpoints, |client| {
         fetch::<documents::Clients>(client, Client::clients)
     });
-    if session.out.json {
-        return finish_json(&answers, answers.len(), "clients");
-    }
-    for Answer { endpoint, document, .. } in &answers {
-        match document {
-            Ok(document) => show(endpoint, document, args.limit)?,
-            Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
-        }
-    }
-    all_answered(&answers)
+    print_all(session, &answers, "clients", |at, clients| show(at, clients, args.limit))
 }
 
 /// The client of a request as `user@address`, or only the address. Older nodes may report neither.
@@ -98,22 +89,14 @@ fn kill(session: &Session, args: &ClientsKill) -> Result<(), Failure> {
         (None, user) => ClientFilter::User(user.as_deref().unwrap_or_default()),
     };
     let ask = |endpoint: &String| {
-        let client = Client::with_options(session.options(std::slice::from_ref(endpoint)));
-        let closed = client.and_then(|mut client| client.disconnect(filter));
+        let closed = session.connect(endpoint).and_then(|mut client| client.disconnect(filter));
         Answer { endpoint: endpoint.clone(), node: None, document: closed }
     };
     let answers: Vec<_> = session.global.endpoints.iter().map(ask).collect();
-    if session.out.json {
-        finish_json(&answers, answers.len(), "closed")?;
-    } else {
-        for Answer { endpoint, document, .. } in &answers {
-            match document {
-                Ok(count) => writeln!(io::stdout(), "OK {endpoint}: connections closed: {count}")?,
-                Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
-            }
-        }
-        all_answered(&answers)?;
-    }
+    print_all(session, &answers, "closed", |endpoint, count| {
+        writeln!(io::stdout(), "OK {endpoint}: connections closed: {count}")
+    })?;
+
     if answers.iter().any(|answer| answer.document.as_ref().is_ok_and(|count| *count != 0)) {
         return Ok(());
     }

@@ -29,8 +29,7 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     let mut regions = None;
     let survey = match &args.from {
         Some(file) => {
-            let text = std::fs::read(file)
-                .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", file.display())))?;
+            let text = std::fs::read(file).map_err(|e| Failure::cannot("read", file, e))?;
             let document = serde_json::from_slice::<Value>(&text).ok();
             document.as_ref().and_then(Survey::from_json).ok_or_else(|| {
                 Failure::Failed(format!("{} was not written by doctor --save", file.display()))
@@ -51,7 +50,7 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     };
     if let Some(file) = &args.save {
         std::fs::write(file, format!("{}\n", survey.to_json()))
-            .map_err(|e| Failure::Failed(format!("cannot write {}: {e}", file.display())))?;
+            .map_err(|e| Failure::cannot("write", file, e))?;
     }
     if let Some(map) = &regions {
         eprintln!(

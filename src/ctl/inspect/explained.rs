@@ -1,7 +1,7 @@
 //! `--explain` and `slowlog`: what requests waited for.
 
 use super::clients::caller;
-use crate::cluster::answers::{Answer, all_answered, ask, finish_json};
+use crate::cluster::answers::{ask, print_all};
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, table};
 use crate::text::printable;
@@ -77,16 +77,7 @@ pub fn slow_log(session: &mut Session) -> Result<(), Failure> {
     let answers = ask(session, &session.global.endpoints, |client| {
         printable::fetch::<SlowLog>(client, Client::slow_log)
     });
-    if session.out.json {
-        return finish_json(&answers, answers.len(), "slow_log");
-    }
-    for Answer { endpoint, document, .. } in &answers {
-        match document {
-            Ok(document) => show(endpoint, document)?,
-            Err(e) => eprintln!("beachctl: {endpoint}: {e}"),
-        }
-    }
-    all_answered(&answers)
+    print_all(session, &answers, "slow_log", |endpoint, log| show(endpoint, log))
 }
 
 fn show(endpoint: &str, log: &SlowLog) -> io::Result<()> {

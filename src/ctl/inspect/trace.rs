@@ -9,7 +9,7 @@ use crate::text::output::Failure;
 use beachdb_base::breakdown::time;
 use beachdb_base::dump::{self, Dump};
 use beachdb_base::recorder::TraceEvent;
-use beachdb_client::{Client, ClientError, Effect};
+use beachdb_client::{ClientError, Effect};
 use serde_json::{Value, json};
 use std::fs;
 use std::io::{self, BufWriter, Write};
@@ -26,14 +26,10 @@ pub fn run(session: &mut Session, trace: &Trace) -> Result<(), Failure> {
     }
 }
 
-fn cannot(what: &str, file: &Path, why: impl std::fmt::Display) -> Failure {
-    Failure::Failed(format!("cannot {what} {}: {why}", file.display()))
-}
-
 /// A dump, with a word on stderr about what is missing in it.
 fn read(file: &Path) -> Result<Dump, Failure> {
-    let bytes = fs::read(file).map_err(|e| cannot("read", file, e))?;
-    let dump = dump::decode(&bytes).map_err(|e| cannot("read", file, e))?;
+    let bytes = fs::read(file).map_err(|e| Failure::cannot("read", file, e))?;
+    let dump = dump::decode(&bytes).map_err(|e| Failure::cannot("read", file, e))?;
     if let Some(fault) = &dump.fault {
         eprintln!("beachctl: {}: {fault}", file.display());
     }
@@ -45,7 +41,7 @@ fn dump_to(session: &mut Session, file: Option<&Path>) -> Result<(), Failure> {
     let found = dump::decode(&bytes)
         .map_err(|e| Failure::NotServed(format!("invalid reply to TRACE: {e}")))?;
     let Some(file) = file else { return show(session.out.json, &found) };
-    fs::write(file, &bytes).map_err(|e| cannot("write", file, e))?;
+    fs::write(file, &bytes).map_err(|e| Failure::cannot("write", file, e))?;
     let node = found.header.node.0;
     let events = found.records.len();
     let text = format!("OK wrote {events} events of node {node} to {}", file.display());
@@ -118,7 +114,7 @@ fn export_to(session: &Session, export: &TraceExport) -> Result<(), Failure> {
     }
     let document = timeline(&dumps);
     if let Some(file) = &export.output {
-        fs::write(file, document.to_string()).map_err(|e| cannot("write", file, e))?;
+        fs::write(file, document.to_string()).map_err(|e| Failure::cannot("write", file, e))?;
         eprintln!("beachctl: open {} at https://ui.perfetto.dev", file.display());
     } else {
         writeln!(io::stdout(), "{document}")?;
@@ -126,11 +122,10 @@ fn export_to(session: &Session, export: &TraceExport) -> Result<(), Failure> {
     if missing.is_some() { Err(Failure::Silent) } else { Ok(()) }
 }
 
-fn ask(session: &Session, endpoint: &String) -> Result<Dump, ClientError> {
-    let options = session.options(std::slice::from_ref(endpoint));
-    let bytes = Client::with_options(options).and_then(|mut client| client.trace_events())?;
+fn ask(session: &Session, endpoint: &str) -> Result<Dump, ClientError> {
+    let bytes = session.connect(endpoint)?.trace_events()?;
     dump::decode(&bytes).map_err(|e| ClientError::Protocol {
-        endpoint: endpoint.clone(),
+        endpoint: endpoint.to_owned(),
         cause: format!("invalid reply to TRACE: {e}"),
         effect: Effect::None,
     })

@@ -142,8 +142,7 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
         return Err(Failure::Silent);
     };
     if let Some(file) = get.file.as_ref().filter(|f| f.as_os_str() != "-") {
-        std::fs::write(file, &found.value)
-            .map_err(|e| Failure::Failed(format!("cannot write {}: {e}", file.display())))?;
+        std::fs::write(file, &found.value).map_err(|e| Failure::cannot("write", file, e))?;
         return Ok(());
     }
     let mut out = io::stdout().lock();

@@ -50,7 +50,7 @@ pub fn open(path: &Path) -> Result<Box<dyn Read>, Failure> {
     }
     match File::open(path) {
         Ok(file) => Ok(Box::new(file)),
-        Err(e) => Err(Failure::Failed(format!("cannot open {}: {e}", path.display()))),
+        Err(e) => Err(Failure::cannot("open", path, e)),
     }
 }
 
@@ -60,7 +60,7 @@ pub fn read_all(path: &Path, limit: usize) -> Result<Vec<u8>, Failure> {
     open(path)?
         .take(limit as u64 + 1)
         .read_to_end(&mut bytes)
-        .map_err(|e| Failure::Failed(format!("cannot read {}: {e}", path.display())))?;
+        .map_err(|e| Failure::cannot("read", path, e))?;
     if bytes.len() > limit {
         let why = format!("{} is longer than the limit of {limit} bytes", path.display());
         return Err(Failure::Failed(why));

@@ -7,6 +7,7 @@ use beachdb_client::ClientError;
 use beachdb_terminal::text::columns;
 use serde_json::{Value, json};
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 /// How results are shown.
@@ -67,6 +68,11 @@ impl Failure {
             Self::Client(e) | Self::Noted(e, _) => Exit::of(e),
             Self::Printed(exit) => *exit,
         })
+    }
+
+    /// An operation on a local file has failed.
+    pub(crate) fn cannot(verb: &str, file: &Path, why: impl std::fmt::Display) -> Self {
+        Self::Failed(format!("cannot {verb} {}: {why}", file.display()))
     }
 
     /// The output of a write that was applied fails.

@@ -69,8 +69,7 @@ impl Anchor {
         };
         let client_address = moved(&self.client_address)?;
         let peer_address = moved(&self.peer_address)?;
-        let mut anchor =
-            Client::with_options(session.options(std::slice::from_ref(&self.client_address)))?;
+        let mut anchor = session.connect(&self.client_address)?;
         anchor.change_regions(RegionRequest::Host(region))?;
         let until = Instant::now() + REPLICA_PATIENCE;
         loop {
@@ -245,7 +244,7 @@ pub(super) fn drop_replica(
     else {
         return Err(Failure::Failed(format!("the replica at {address} is not the expected one")));
     };
-    let mut replica = Client::with_options(session.options(&[address.to_owned()]))?;
+    let mut replica = session.connect(address)?;
     replica.set_timeout(REPLICA_PATIENCE);
     Ok(replica.change_regions(RegionRequest::Drop(incarnation)).map(drop)?)
 }
@@ -280,7 +279,7 @@ fn introduce_endpoints(session: &Session) -> Result<(), Failure> {
         for (_, other_cluster, other, _) in &nodes {
             let is_known = map.get(other.id).is_some_and(|known| !known.addresses.is_empty());
             if cluster == other_cluster && !is_known {
-                let mut client = Client::with_options(session.options(&[endpoint.to_string()]))?;
+                let mut client = session.connect(endpoint)?;
                 client.change_regions(RegionRequest::Locate(&other.to_bytes()))?;
             }
         }
