@@ -349,7 +349,7 @@ mod tests {
 
     /// Runs another process, so that the hook and the panic do not affect other tests.
     fn panic_in(dir: &Path) -> Output {
-        let name = "recorder::tests::panics_for_the_tests_above";
+        let name = "observation::recorder::tests::panics_for_the_tests_above";
         Command::new(std::env::current_exe().unwrap())
             .args(["--exact", name, "--ignored", "--nocapture"])
             .env(DIR, dir)
