@@ -28,7 +28,7 @@ use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream as Client};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
@@ -52,6 +52,17 @@ struct Small {
     ended_at: Option<Nanos>,
     /// The incarnation and the address of the member with node id 2.
     member: Option<(u64, String)>,
+    /// The time that its slow requests have taken.
+    busy_ns: Arc<AtomicU64>,
+}
+
+/// Adds [`Small::busy_ns`] to another clock, so that a slow request needs no sleep.
+struct BusyClock(Arc<dyn Clock>, Arc<AtomicU64>);
+
+impl Clock for BusyClock {
+    fn now(&self) -> Nanos {
+        self.0.now().plus(self.1.load(Ordering::Relaxed))
+    }
 }
 
 /// The loop and the test both hold the node.
@@ -77,7 +88,7 @@ impl Service for Shared {
                     Refusal::new(ErrorCode::Busy, beachdb_proto::Effect::None, "queue: full");
                 return effects.push(Output::Reply { origin, opcode, reply: busy.into(), path });
             }
-            Opcode::Register => thread::sleep(SLOW),
+            Opcode::Register => _ = node.busy_ns.fetch_add(nanos(SLOW), Ordering::Relaxed),
             Opcode::Status => node.stop = true,
             Opcode::Members => node.hands_over ^= true,
             _ => {}
@@ -193,6 +204,8 @@ fn assemble(
     limits: Limits,
     tls: Option<ServerTls>,
 ) -> Assembled {
+    let small = Shared::default();
+    let clock = Arc::new(BusyClock(clock, Arc::clone(&small.borrow().busy_ns)));
     let env = Env { clock, ..sim::env(1).0 };
     let poll = Poll::new().unwrap();
     let ports = bind_any(&poll);
@@ -227,16 +240,18 @@ fn assemble(
         io_uring: true,
         exits_when_removed: false,
     };
-    let small = Shared::default();
+
     let cx = Context::new(poll, env, Box::new(Rc::clone(&small)), peers, settings, limits);
     let signals = Signals::new(signals).unwrap();
     let it = EventLoop::new(cx, ports.listener, ports.http, signals, dumper, None).unwrap();
     Assembled { it, small, listen, peer }
 }
 
-/// A client port and a peer port that the system picks.
+/// A client port and a peer port that the system picks. Each loop has its own loopback address, so
+/// that no other test reopens a port that it has closed.
 fn bind_any(poll: &Poll) -> Ports {
-    let any = vec!["127.0.0.1:0".parse().unwrap()];
+    static HOST: AtomicU8 = AtomicU8::new(1);
+    let any = vec![SocketAddr::from(([127, 0, 200, HOST.fetch_add(1, Ordering::Relaxed)], 0))];
     let at =
         crate::settings::config::Addresses { listen: any.clone(), peer: any, http: Vec::new() };
     Ports::bind(poll, &at).unwrap()
@@ -471,7 +486,8 @@ fn a_slow_log_group_is_waited_for_awake_only_for_a_moment() {
     let running = Running::start(100, PATIENT);
     let mut client = running.connect();
     send(&mut client, GET, 1);
-    thread::sleep(Duration::from_millis(200));
+    see_a_turn(&mut client);
+    running.sleeps();
     send(&mut client, Request::Stats, 2);
     assert_eq!(hear(&mut client), Some((1, 0)));
     assert_eq!(hear(&mut client), Some((2, 0)));
@@ -540,28 +556,32 @@ fn the_clock_is_looked_at_for_turns_and_connections_and_not_for_each_reply() {
 /// stage `parse`.
 #[test]
 fn the_time_in_which_the_loop_serves_others_is_a_part_of_the_wait() {
-    let running = Running::start(100, PATIENT);
-    let mut clients: Vec<Client> = (0..4).map(|_| running.connect()).collect();
-    let mut document = serde_json::Value::Null;
-    // On a busy machine they may come too late to wait for each other.
-    let waited = (0..20).any(|_| {
-        // While the first one is served, the others come; each of them takes longer than a turn.
-        for client in &mut clients {
-            send(client, Request::Register, 1);
-            thread::sleep(SLOW / 10);
-        }
-        for client in &mut clients {
-            assert_eq!(hear(client), Some((1, 0)));
-        }
-        send(&mut clients[0], Request::Trace(TraceRequest::Slow), 2);
-        let (_, _, body) = hear_all(&mut clients[0]).unwrap();
-        document = serde_json::from_slice(&body).unwrap();
-        let requests = document["requests"].as_array().unwrap().iter();
-        let waited = requests.filter_map(|request| request["stages_ns"]["parse"].as_u64()).max();
-        waited >= Some(2 * SLOW.as_nanos() as u64)
-    });
-    assert!(waited, "the last one waited for two others: {document}");
-    running.stop();
+    let Assembled { mut it, listen, .. } = by_hand(&sim::SimClock::new());
+    let mut events = Events::with_capacity(16);
+    let mut turn_until = |replies: u64| {
+        let is_answered = (0..10_000).any(|_| {
+            it.cx.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
+            assert!(!it.turn(it.cx.clock.now(), &events).unwrap());
+            it.cx.counters.replies == replies
+        });
+        assert!(is_answered);
+    };
+
+    // All requests arrive before the first turn, and each takes longer than a turn.
+    let mut clients = [(); 4].map(|()| Client::connect(listen).unwrap());
+    clients.iter_mut().for_each(|client| send(client, Request::Register, 1));
+    turn_until(4);
+    for client in &mut clients {
+        assert_eq!(hear(client), Some((1, 0)));
+    }
+
+    send(&mut clients[0], Request::Trace(TraceRequest::Slow), 2);
+    turn_until(5);
+    let (_, _, body) = hear_all(&mut clients[0]).unwrap();
+    let document: serde_json::Value = serde_json::from_slice(&body).unwrap();
+    let requests = document["requests"].as_array().unwrap().iter();
+    let waited = requests.filter_map(|request| request["stages_ns"]["parse"].as_u64()).max();
+    assert!(waited >= Some(2 * nanos(SLOW)), "the last one waited for two others: {document}");
 }
 
 #[test]
@@ -670,12 +690,12 @@ fn hello(incarnation: u64, peer_address: String) -> PeerFrame {
 fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
     let clock = sim::SimClock::new();
     let Assembled { mut it, small, peer: at, .. } = by_hand(&clock);
-    let bind = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let successor = bind();
+    let successor = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     successor.set_nonblocking(true).unwrap();
-    let nobody = bind().local_addr().unwrap();
-    small.borrow_mut().member = Some((7, nobody.to_string()));
     let mut node = Client::connect(at).unwrap();
+    // This port refuses connections, and stays in use.
+    let nobody = node.local_addr().unwrap();
+    small.borrow_mut().member = Some((7, nobody.to_string()));
     say(&mut node, &hello(8, successor.local_addr().unwrap().to_string()));
     let mut events = Events::with_capacity(16);
     let is_dialed = (0..5_000).any(|_| {
@@ -796,6 +816,7 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
 #[test]
 fn a_late_answer_never_reaches_the_connection_that_took_the_slot() {
     let running = Running::start(100, PATIENT);
+    let mut witness = running.connect();
     let mut gone = running.connect();
     send(&mut gone, GET, 7);
     send(&mut gone, Request::Ping, 8);
@@ -803,7 +824,7 @@ fn a_late_answer_never_reaches_the_connection_that_took_the_slot() {
     // Closing a socket with unread bytes resets the connection; closing a read one could be half a
     // close.
     drop(gone);
-    thread::sleep(Duration::from_millis(50));
+    see_a_turn(&mut witness);
     // Every new connection is a candidate for the slot.
     let mut clients: Vec<Client> = (0..5).map(|_| running.connect()).collect();
     for client in &mut clients {
@@ -835,7 +856,7 @@ fn the_connection_over_the_limit_is_told_and_a_freed_place_is_given_again() {
     let again = (0..100).find_map(|_| {
         let mut client = running.connect();
         send(&mut client, Request::Ping, 1);
-        thread::sleep(Duration::from_millis(2));
+        see_a_turn(&mut first);
         (hear(&mut client) == Some((1, 0))).then_some(client)
     });
     // That ends the loop.
