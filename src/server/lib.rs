@@ -11,6 +11,7 @@
 //! | `settings` | The [`config`], [`etcd_flags`], and the reload after SIGHUP |
 //! | `observation` | The log, [`metrics`], the HTTP port, and the flight recorder |
 //! | `net` | Listeners, sockets, [`tls_config`], and HTTP/1.1 framing |
+//! | `compat` | Released items that the server no longer needs |
 //!
 //! Architecture invariant: only this crate uses mio, and only this crate and the crate `client` use
 //! sockets. This crate decides nothing about data. It refuses a request only if the bytes are
@@ -27,9 +28,10 @@ mod peers;
 mod settings;
 
 pub use clients::connection;
+pub use compat::http::http_answer;
 pub use daemon::run;
 pub use net::tls_config;
-pub use observation::http::{Pages, http_answer};
+pub use observation::http::Pages;
 pub use observation::logging::Logging;
 pub use observation::metrics;
 pub use offline::{etcd_dir, health, recover, rejoin, restore};

@@ -74,11 +74,6 @@ impl PeerTls {
         self.server.accept().map_err(|e| e.to_string())
     }
 
-    /// For a connection to another node, if all nodes have the same name.
-    pub fn connect(&self) -> Result<Session, String> {
-        self.connect_to("")
-    }
-
     /// For a connection to the node at `endpoint`, `HOST:PORT`.
     pub fn connect_to(&self, endpoint: &str) -> Result<Session, String> {
         self.client.connect(endpoint).map_err(|e| e.to_string())

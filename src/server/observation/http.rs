@@ -30,7 +30,7 @@
 //! The port changes nothing, and it is no data API. Keep it on loopback or a private network.
 
 mod exchange;
-mod page;
+pub(crate) mod page;
 mod request;
 
 use crate::net::listeners::Listeners;
@@ -221,11 +221,6 @@ impl HttpPort {
         }
         self.count_viewers();
     }
-}
-
-/// The answer to the first request in `input`, or `None` while it is not complete.
-pub fn http_answer(input: &[u8], pages: &dyn Pages) -> Option<Vec<u8>> {
-    page::answer(input, pages).map(|answer| answer.bytes)
 }
 
 #[cfg(test)]

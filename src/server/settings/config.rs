@@ -18,12 +18,14 @@
 
 mod addresses;
 pub(crate) mod exposure;
-mod form;
+pub(crate) mod form;
 mod given;
 pub(crate) mod settings;
 mod show;
 mod values;
 
+#[doc(hidden)]
+pub use crate::compat::config::{Loaded, Settings};
 pub(crate) use addresses::Addresses;
 pub use given::{Given, Problem, Problems};
 pub use settings::manual;

@@ -1,4 +1,5 @@
 use super::*;
+use crate::http_answer;
 use beachdb_base::limits::MAX_HTTP_REQUEST_BYTES;
 use page::{Answer, answer};
 use request::MAX_HTTP_LINE_BYTES;

@@ -68,13 +68,18 @@ pub struct Values(BTreeMap<&'static str, (Value, Origin)>);
 impl Values {
     /// The value of a setting, if it has one.
     pub(crate) fn find<T: FromValue>(&self, key: &Key<T>) -> Option<T> {
-        let (value, _) = self.0.get(key.setting.name)?;
+        let value = self.value(key.setting.name)?;
         Some(T::from_value(value).expect("the table names the type of the setting"))
     }
 
     /// The value of a setting that always has one after [`Values::add_defaults`].
     pub(crate) fn get<T: FromValue>(&self, key: &Key<T>) -> T {
         self.find(key).expect("the setting has a default")
+    }
+
+    /// The value of the setting with this name, if it has one.
+    pub(crate) fn value(&self, name: &str) -> Option<&Value> {
+        self.0.get(name).map(|(value, _)| value)
     }
 
     /// Where the value of the setting with this name comes from.
@@ -119,7 +124,7 @@ impl Values {
     pub(super) fn shown(&self) -> Vec<Shown> {
         let each = ALL.iter().map(|setting| Shown {
             name: setting.name,
-            value: self.0.get(setting.name).map(|(value, _)| setting.form.show(value)),
+            value: self.value(setting.name).map(|value| setting.form.show(value)),
             origin: self.origin(setting.name),
             is_live: setting.is_live,
         });
@@ -130,7 +135,7 @@ impl Values {
     /// selects.
     pub(super) fn errors(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<ConfigError> {
         let wanted = ALL.iter().filter(|setting| is_wanted(setting.name));
-        wanted.filter_map(|setting| setting.check(&self.0.get(setting.name)?.0).err()).collect()
+        wanted.filter_map(|setting| setting.check(self.value(setting.name)?).err()).collect()
     }
 }
 
