@@ -9,7 +9,7 @@
 //! moved keeps its old number. So while such a node is blank, it takes a claim for any number, and
 //! adopts the number in an invitation.
 
-use super::{Happened, Peers, Standing, backoff};
+use super::{Happened, Peers, Standing, dialing};
 use beachdb_base::NodeId;
 use beachdb_node::NodeState;
 use beachdb_proto::peer::PeerHello;
@@ -18,7 +18,7 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 pub(super) const CLAIM: u64 = 1 << 46;
 pub(super) const INVITATION: u64 = 1 << 47;
 /// Each running member dials a missing one within this time.
-pub const LISTEN_NS: u64 = backoff::MOST_NS * 3 / 2;
+pub const LISTEN_NS: u64 = dialing::MAX_REDIAL_NS * 3 / 2;
 
 impl Peers {
     /// This node's number is the hash of its address.

@@ -24,7 +24,6 @@
 //! - After a start, to each address in that list whose number belongs to no member. Under etcd's
 //!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
-use super::backoff::Backoff;
 use super::claims::{CLAIM, INVITATION};
 use super::clusters::may_meet;
 use super::deaths::DeathWatch;
@@ -33,6 +32,7 @@ use super::{Happened, Kind, Peers, Socket, Standing};
 use crate::net::transport::Transport;
 use crate::observation::metrics::Durations;
 use crate::peers::link::PeerLink;
+use beachdb_base::backoff::Backoff;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
 use beachdb_base::{Member, MemberRole, Nanos, NodeId, ReplicaId};
@@ -54,8 +54,10 @@ const MAX_INTRODUCTIONS: usize = 16;
 
 /// A bulk connection without messages is closed after this long.
 const BULK_IDLE_NS: u64 = 10_000_000_000;
-/// The reason for closing such a connection.
-const IDLE: &str = "idle";
+/// The delays between attempts to connect.
+const REDIAL: Backoff = Backoff::from_nanos(50_000_000, MAX_REDIAL_NS);
+/// A blank node listens for longer than this before it founds a cluster.
+pub(super) const MAX_REDIAL_NS: u64 = 1_000_000_000;
 /// A connection that was up for this long counts as stable. After its end, the backoff starts over,
 /// and the next attempt is logged.
 const STABLE_NS: u64 = 2_000_000_000;
@@ -124,7 +126,7 @@ impl Default for Slot {
             dial: Dial::Idle,
             replica: None,
             facts: None,
-            backoff: Backoff::default(),
+            backoff: REDIAL,
             death_watch: DeathWatch::default(),
             addresses: VecDeque::new(),
             held: Vec::new(),
@@ -140,6 +142,11 @@ impl Default for Slot {
 }
 
 impl Slot {
+    /// Whether a bulk connection is due to be closed.
+    fn is_idle(&self, now: Nanos) -> bool {
+        now.since(self.used_at) >= BULK_IDLE_NS
+    }
+
     /// Keeps a message until the connection is up. False when too many wait.
     pub fn hold(&mut self, message: &Message) -> bool {
         let (_, bytes) = super::class_of(message);
@@ -485,10 +492,8 @@ impl Peers {
                         continue;
                     }
                     Dial::Idle => lane == Lane::Raft || !slot.held.is_empty(),
-                    Dial::Open(token)
-                        if lane == Lane::Bulk && now.since(slot.used_at) >= BULK_IDLE_NS =>
-                    {
-                        self.close(now, token, IDLE);
+                    Dial::Open(token) if lane == Lane::Bulk && slot.is_idle(now) => {
+                        self.close(now, token, "idle");
                         continue;
                     }
                     _ => false,
@@ -841,7 +846,8 @@ impl Peers {
             && let Some(replica) = was_up
         {
             slot.dial = Dial::Idle;
-            if why != IDLE {
+            // The end of an idle connection is not an error.
+            if !slot.is_idle(now) {
                 slot.last_error = Some(why.to_owned());
             }
             self.happened.push(Happened::Event(Event::BulkLinkLost(replica)));
@@ -856,7 +862,8 @@ impl Peers {
         if let Some(replica) = was_up {
             slot.death_watch.link_ended(replica, lived >= STABLE_NS);
         }
-        let delay = slot.death_watch.take_probe().unwrap_or_else(|| slot.backoff.failed(random));
+        let probe = slot.death_watch.take_probe();
+        let delay = probe.unwrap_or_else(|| slot.backoff.next_jittered_ns(random));
         slot.dial = Dial::Waiting(now.plus(delay));
         if let Some(replica) = was_up {
             let line =
@@ -1012,5 +1019,29 @@ mod tests {
         peer.stated = None;
         peer.reported = Some((replica(10), "newer:1".to_owned()));
         assert_eq!(peer.set_stated("newer:1", 10), [0; 0], "it is on its way there");
+    }
+
+    #[test]
+    fn waits_double_up_to_a_second_and_begin_again_after_a_success() {
+        let mut longest = REDIAL;
+        let waits: Vec<u64> =
+            (0..8).map(|_| longest.next_jittered_ns(25_000_000) / 1_000_000).collect();
+        assert_eq!(waits[0], 50);
+        let mut backoff = REDIAL;
+        let steps = [50, 100, 200, 400, 800, 1_000, 1_000, 1_000];
+        for (n, step) in steps.into_iter().enumerate() {
+            let wait = backoff.next_jittered_ns((n as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+                / 1_000_000;
+            assert!((step / 2..=step).contains(&wait), "attempt {n}: {wait} ms, step {step} ms");
+        }
+        backoff.reset();
+        assert_eq!(backoff, REDIAL);
+    }
+
+    #[test]
+    fn nodes_that_failed_together_come_back_apart() {
+        let waits: std::collections::BTreeSet<u64> =
+            (0..100).map(|n| Slot::default().backoff.next_jittered_ns(n << 20)).collect();
+        assert!(waits.len() > 20, "{waits:?}");
     }
 }

@@ -21,7 +21,7 @@
 //! | `claims` | Why a node calls: to reach a member, or to add one |
 //! | `clusters` | Keeps the nodes of different clusters apart |
 //! | `reports` | The frames for the page |
-//! | `backoff`, `quiet` | The delay before a retry; the suppression of repeated log lines |
+//! | `quiet` | The suppression of repeated log lines |
 //!
 //! # Invariants
 //! - A message is sent only on a link whose handshake named the exact replica that it is addressed
@@ -54,7 +54,6 @@ macro_rules! log_once {
 }
 
 mod accepting;
-mod backoff;
 mod claims;
 mod clusters;
 mod deaths;
