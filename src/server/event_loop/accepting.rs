@@ -25,8 +25,6 @@ use mio::net::TcpStream;
 use std::cmp::Reverse;
 use std::net::SocketAddr;
 
-/// The pause after an error, which is usually a lack of descriptors or memory.
-const PAUSE: u64 = 100_000_000;
 /// The most connections that one turn accepts.
 const ACCEPTS_PER_TURN: usize = 256;
 /// Connections above the limit that may stay open until they have received the error.
@@ -52,22 +50,12 @@ struct Silent {
     key: ClientKey,
 }
 
-/// When the listening sockets are tried next.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Attempt {
-    /// After mio has reported them.
-    OnEvent,
-    /// A connection may be waiting. mio reports only the edge, so this lasts until accept blocks.
-    Now,
-    /// At this time, or as soon as one of this many connections has freed its descriptor.
-    AfterPause { until: Nanos, connections: usize },
-}
-
 /// The listening sockets of the client port.
 pub(super) struct Acceptor {
     /// `None` after [`Acceptor::close`].
     listeners: Option<Listeners>,
-    attempt: Attempt,
+    /// The number of connections at the last error. With fewer, a descriptor is free again.
+    paused_with: usize,
     /// The last attempt failed.
     is_failing: bool,
     created_at: Nanos,
@@ -81,7 +69,7 @@ impl Acceptor {
     pub const fn new(now: Nanos, listeners: Listeners) -> Self {
         Self {
             listeners: Some(listeners),
-            attempt: Attempt::Now,
+            paused_with: 0,
             is_failing: false,
             created_at: now,
             silent: None,
@@ -91,76 +79,60 @@ impl Acceptor {
 
     /// mio has reported a listening socket.
     pub fn on_event(&mut self) {
-        if self.attempt == Attempt::OnEvent {
-            self.attempt = Attempt::Now;
-        }
+        self.listeners.iter_mut().for_each(Listeners::on_event);
     }
 
-    pub fn next_wakeup(&self, clients: &Clients) -> Option<Nanos> {
-        match self.attempt {
-            Attempt::OnEvent => None,
-            Attempt::AfterPause { until, connections } if clients.len() >= connections => {
-                Some(until)
-            }
-            _ => Some(Nanos::ZERO),
+    /// When to accept again without a new event. It ends a pause if a connection was closed.
+    pub fn next_wakeup(&mut self, clients: &Clients) -> Option<Nanos> {
+        let listeners = self.listeners.as_mut()?;
+        if clients.len() < self.paused_with {
+            self.paused_with = 0;
+            listeners.end_pause();
         }
+        listeners.next_wakeup()
     }
 
     /// Drops the sockets, so that the kernel refuses new connections.
     pub fn close(&mut self) {
         self.listeners = None;
-        self.attempt = Attempt::OnEvent;
     }
 
     /// Leaves new connections in the kernel's queue while a single node elects itself.
-    pub fn await_first_election(&mut self, cx: &Context, clients: &Clients) {
+    pub fn await_first_election(&mut self, cx: &Context) {
+        let Some(listeners) = &mut self.listeners else { return };
         if cx.now.since(self.created_at) < FIRST_ELECTION && cx.service.is_about_to_lead() {
-            self.pause(cx.now.plus(ELECTION_CHECK), clients);
+            listeners.pause(cx.now.plus(ELECTION_CHECK));
         }
-    }
-
-    fn pause(&mut self, until: Nanos, clients: &Clients) {
-        self.attempt = Attempt::AfterPause { until, connections: clients.len() };
     }
 
     /// Accepts the waiting connections, unless the listener pauses.
     pub fn accept(&mut self, cx: &mut Context, clients: &mut Clients, is_draining: bool) {
-        if self.next_wakeup(clients).is_none_or(|at| at > cx.now) {
+        if self.next_wakeup(clients).is_none() {
             return;
         }
 
-        self.attempt = Attempt::Now;
         for _ in 0..ACCEPTS_PER_TURN {
-            let Some((socket, peer)) = self.next_socket(cx, clients) else { break };
-            self.open(cx, clients, socket, peer, is_draining);
+            match self.listeners.as_mut().map(|listeners| listeners.accept_due(cx.now)) {
+                Some(Ok(Some((socket, peer)))) => {
+                    self.is_failing = false;
+                    self.open(cx, clients, socket, peer, is_draining);
+                }
+                Some(Ok(None)) | None => break,
+                Some(Err(error)) => {
+                    if !std::mem::replace(&mut self.is_failing, true) {
+                        log::warn!(
+                            "clients: cannot accept connections connections={} retry_ms=100 error={:?}",
+                            clients.len(),
+                            error.to_string()
+                        );
+                    }
+                    cx.counters.accept_failures += 1;
+                    self.paused_with = clients.len();
+                    break;
+                }
+            }
         }
         self.silent = None;
-    }
-
-    fn next_socket(
-        &mut self,
-        cx: &mut Context,
-        clients: &Clients,
-    ) -> Option<(TcpStream, SocketAddr)> {
-        match self.listeners.as_mut().map(Listeners::accept) {
-            Some(Ok(Some(accepted))) => {
-                self.is_failing = false;
-                return Some(accepted);
-            }
-            Some(Ok(None)) | None => self.attempt = Attempt::OnEvent,
-            Some(Err(error)) => {
-                if !std::mem::replace(&mut self.is_failing, true) {
-                    log::warn!(
-                        "clients: cannot accept connections connections={} retry_ms=100 error={:?}",
-                        clients.len(),
-                        error.to_string()
-                    );
-                }
-                cx.counters.accept_failures += 1;
-                self.pause(cx.now.plus(PAUSE), clients);
-            }
-        }
-        None
     }
 
     fn open(

@@ -114,7 +114,7 @@ impl Context {
         let mut out = Scrape::default();
         self.counters.metrics(&mut out, gauges);
         self.calls.write(&mut out);
-        self.peers.metrics(self.now, &*self.service).write(&mut out);
+        self.peers.metrics(self.now, &*self.service, &mut out);
         self.service.metrics(self.now, &mut out);
         process_metrics(&mut out, self.started);
         out.page()

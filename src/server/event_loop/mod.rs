@@ -244,7 +244,7 @@ impl EventLoop {
         // 4. Serve the clients. A new connection is read in the turn that accepts it. Requests
         //    about all connections come last, because `serve` holds only one connection.
         if !self.readiness.is_announced() && !self.stopping.is_asked() {
-            self.acceptor.await_first_election(&self.cx, &self.clients);
+            self.acceptor.await_first_election(&self.cx);
         }
         self.acceptor.accept(&mut self.cx, &mut self.clients, self.stopping.is_asked());
         self.check_due_logins(now);

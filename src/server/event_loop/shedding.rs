@@ -132,6 +132,7 @@ impl Shedder {
 
     /// Whether there is room for a reply to this connection. It may close slow readers to make
     /// room.
+    #[inline]
     pub fn finds_room_for(
         &mut self,
         cx: &mut Context,

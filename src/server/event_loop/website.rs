@@ -58,6 +58,7 @@ impl Website {
     }
 
     /// Counts a reply for the live page.
+    #[inline]
     pub fn answered(&mut self, cx: &Context, opcode: Opcode, reply: &Reply, path: &Breakdown) {
         let response = match reply {
             Reply::Done(response) => response,

@@ -36,30 +36,16 @@ const ALIVE_NS: u64 = 1_500_000_000;
 /// A replica runs twice if its live connection is displaced from a different address this many
 /// times in a row.
 const DISPLACED: u64 = 3;
-/// The pause after an attempt to accept has failed.
-const ACCEPT_PAUSE: u64 = 100_000_000;
 
 impl Peers {
     pub(super) fn accept(&mut self, now: Nanos) {
-        if self.accept_at.is_some_and(|at| at <= now) {
-            self.accept_at = None;
-            self.accept_ready = true;
-        }
-        if !self.accept_ready || self.accept_at.is_some() {
-            return;
-        }
         for _ in 0..ACCEPTS_PER_TURN {
-            let Some(listener) = &mut self.listener else { return };
-            match listener.accept() {
+            match self.listener.accept_due(now) {
                 Ok(Some((stream, address))) => self.admit(now, stream, address),
-                Ok(None) => {
-                    self.accept_ready = false;
-                    return;
-                }
+                Ok(None) => return,
                 Err(e) => {
                     let error = e.to_string();
                     log_once!(warn, self, now, "peers: cannot accept connections error={error:?}");
-                    self.accept_at = Some(now.plus(ACCEPT_PAUSE));
                     return;
                 }
             }
@@ -111,9 +97,7 @@ impl Peers {
         if let Err(error) = answer {
             let node = hello.replica;
             let reason = error.message.clone();
-            socket.link.refuse(now, error);
-            self.counts.refused += 1;
-            self.mark_dirty(token);
+            self.refuse(now, token, error);
             return log_once!(
                 warn,
                 self,
@@ -278,11 +262,8 @@ impl Peers {
         let Some(there) = elsewhere else { return };
         let Some(peer) = self.peers.get_mut(&hello.replica.node) else { return };
         if peer.displaced(now) >= DISPLACED {
-            let mut one = &there;
-            let mut other = &here;
-            if one > other {
-                std::mem::swap(&mut one, &mut other);
-            }
+            let one = (&here).min(&there);
+            let other = (&here).max(&there);
             log_once!(
                 warn,
                 self,

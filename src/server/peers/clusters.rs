@@ -97,12 +97,7 @@ impl Peers {
         let message = self.other_cluster("the connecting node", cluster);
         let reason = message.clone();
         let error = ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message);
-        if let Some(socket) = self.sockets.get_mut(&token) {
-            socket.link.refuse(now, error);
-        }
-        self.counts.refused += 1;
-        self.forget_sender(token);
-        self.mark_dirty(token);
+        self.refuse(now, token, error);
         log_once!(warn, self, now, "peers: disconnected node={who} from={at} reason={reason:?}");
         false
     }

@@ -591,11 +591,7 @@ impl Peers {
         let sent_uid = self.me.cluster_uid;
         let kind = Kind::Dialed { purpose, connected: false, sent_uid };
         // The address before its name was resolved.
-        let endpoint = match purpose {
-            Purpose::Lane(node, _) => self.peers.get(&node).map(Peer::address),
-            Purpose::Introduction(id) => self.introductions.get(&id).map(|it| it.address.as_str()),
-        };
-        let endpoint = endpoint.unwrap_or_default();
+        let endpoint = self.dialed_address(purpose).unwrap_or_default();
         let tls = self.tls.as_ref().map(|tls| tls.connect_to(endpoint)).transpose();
         let opened = tls.map_err(io::Error::other).and_then(|tls| {
             let stream = Transport::dialed(now, TcpStream::connect(address)?, tls);
@@ -618,6 +614,14 @@ impl Peers {
                 self.connect_failed(purpose, &e);
                 self.dial_ended(now, purpose, &e.to_string(), 0);
             }
+        }
+    }
+
+    /// The address of an attempt, before its name is resolved.
+    fn dialed_address(&self, purpose: Purpose) -> Option<&str> {
+        match purpose {
+            Purpose::Lane(node, _) => self.peers.get(&node).map(Peer::address),
+            Purpose::Introduction(id) => self.introductions.get(&id).map(|it| it.address.as_str()),
         }
     }
 
@@ -666,11 +670,7 @@ impl Peers {
             }
         }
         // An answer may have come with the same event.
-        socket.readable = true;
-        if !socket.queued {
-            socket.queued = true;
-            self.ready.push_back(token);
-        }
+        self.mark_readable(token);
         self.mark_dirty(token);
     }
 
@@ -689,13 +689,7 @@ impl Peers {
             return self.close(now, token, "another connection has replaced this one");
         }
         let replica = welcome.replica;
-        let dialed = match purpose {
-            Purpose::Introduction(id) => {
-                self.introductions.get(&id).map(|introduction| introduction.address.clone())
-            }
-            Purpose::Lane(node, _) => self.peers.get(&node).map(|peer| peer.address().to_owned()),
-        };
-        let Some(address) = dialed else { return };
+        let Some(address) = self.dialed_address(purpose).map(str::to_owned) else { return };
         let advertised = Some(welcome.peer_address).filter(|advertised| !advertised.is_empty());
         let facts = PeerFacts {
             replica,

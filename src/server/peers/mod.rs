@@ -75,6 +75,7 @@ use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
+use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PeerFrame, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -217,9 +218,7 @@ pub struct Peers {
     registry: Registry,
     jobs: Arc<dyn Jobs>,
     random: Box<dyn Random>,
-    listener: Option<Listeners>,
-    accept_ready: bool,
-    accept_at: Option<Nanos>,
+    listener: Listeners,
     sockets: BTreeMap<usize, Socket>,
     next_token: usize,
     peers: BTreeMap<NodeId, Peer>,
@@ -258,9 +257,7 @@ impl Peers {
             registry,
             jobs,
             random,
-            listener: Some(listener),
-            accept_ready: true,
-            accept_at: None,
+            listener,
             sockets: BTreeMap::new(),
             next_token: FIRST,
             peers: BTreeMap::new(),
@@ -299,23 +296,18 @@ impl Peers {
     pub fn on_event(&mut self, now: Nanos, event: &mio::event::Event) {
         let token = event.token().0;
         if token == LISTEN {
-            self.accept_ready = true;
-            return;
+            return self.listener.on_event();
         }
         let Some(socket) = self.sockets.get_mut(&token) else { return };
         if matches!(socket.kind, Kind::Dialed { connected: false, .. }) {
             return self.check_connected(now, token);
         }
+        let is_readable = socket.short_reads.note(event);
         if event.is_writable() && (socket.link.unsent() > 0 || socket.stream.is_unsent()) {
             self.mark_dirty(token);
         }
-        let Some(socket) = self.sockets.get_mut(&token) else { return };
-        if socket.short_reads.note(event) {
-            socket.readable = true;
-            if !socket.queued {
-                socket.queued = true;
-                self.ready.push_back(token);
-            }
+        if is_readable {
+            self.mark_readable(token);
         }
     }
 
@@ -365,11 +357,9 @@ impl Peers {
 
     /// When [`Peers::turn`] must be called next. The time may be in the past.
     pub fn next_wakeup(&self) -> Option<Nanos> {
-        let more = !self.ready.is_empty()
-            || !self.happened.is_empty()
-            || (self.accept_ready && self.accept_at.is_none() && self.listener.is_some());
+        let more = !self.ready.is_empty() || !self.happened.is_empty();
         let links = self.sockets.values().map(|socket| socket.link.next_deadline());
-        let times = [more.then_some(Nanos::ZERO), self.accept_at, self.next_dial()];
+        let times = [more.then_some(Nanos::ZERO), self.listener.next_wakeup(), self.next_dial()];
         times.into_iter().flatten().chain(links).min().filter(|at| *at != Nanos::MAX)
     }
 
@@ -419,7 +409,7 @@ impl Peers {
             let known = standing.known(from.replica.node);
             socket.link.set_pong(PeerPong { blank, known, cluster_uid });
         }
-        let read = socket.read(scratch);
+        let read = socket.short_reads.read(&mut socket.stream, &mut socket.readable, scratch);
         let cost = socket.stream.cost();
         let mut received = std::mem::take(&mut self.received);
         let (total, broken) = match &read {
@@ -554,6 +544,24 @@ impl Peers {
         }
     }
 
+    /// Sends an error on an accepted connection, and takes no further message from it.
+    fn refuse(&mut self, now: Nanos, token: usize, error: ErrorReply) {
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        socket.link.refuse(now, error);
+        self.counts.refused += 1;
+        self.forget_sender(token);
+        self.mark_dirty(token);
+    }
+
+    /// Queues a connection whose socket may have bytes.
+    fn mark_readable(&mut self, token: usize) {
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        socket.readable = true;
+        if !std::mem::replace(&mut socket.queued, true) {
+            self.ready.push_back(token);
+        }
+    }
+
     fn is_closing(&self, token: usize) -> bool {
         self.sockets.get(&token).is_some_and(|socket| socket.link.is_closing())
     }
@@ -624,9 +632,7 @@ impl Peers {
                 log::debug!("peers: a connection to this node ended from={address} reason={why:?}");
             }
         }
-        if self.accept_at.is_some() {
-            self.accept_at = Some(now);
-        }
+        self.listener.end_pause();
     }
 
     /// Allows messages on a link, just before the node learns of it. Returns false if the link has
@@ -743,13 +749,6 @@ impl Peers {
         if self.dirty.is_empty() {
             self.dirty = dirty;
         }
-    }
-}
-
-impl Socket {
-    /// One read. `None`: nothing there now.
-    fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<usize>> {
-        self.short_reads.read(&mut self.stream, &mut self.readable, scratch)
     }
 }
 

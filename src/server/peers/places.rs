@@ -1,6 +1,6 @@
 //! Limits the connections and the memory of peers. Members have priority.
 //!
-//! - A connection without a HELLO gets a remaining slot, and 4 KiB of input (`peer_link`). The
+//! - A connection without a HELLO gets a remaining slot, and 4 KiB of input (`link`). The
 //!   oldest such connection is closed if the next one finds no slot.
 //! - While this node knows its members, all other nodes share `MAX_NON_MEMBER_CONNECTIONS` and
 //!   `MAX_NON_MEMBER_INPUT_BYTES`.
@@ -152,13 +152,10 @@ impl Peers {
         );
         let mut error = ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, message);
         error.retry_after_ms = 1_000;
-        let Some(socket) = self.sockets.get_mut(&victim) else { return };
+        let Some(socket) = self.sockets.get(&victim) else { return };
         let unknown = || "unknown".to_owned();
         let who = socket.dialer().map_or_else(unknown, |dialer| dialer.replica.to_string());
-        socket.link.refuse(now, error);
-        self.counts.refused += 1;
-        self.forget_sender(victim);
-        self.mark_dirty(victim);
+        self.refuse(now, victim, error);
         log_once!(
             warn,
             self,

@@ -1,21 +1,11 @@
 //! What STATUS and `/metrics` show of the other nodes.
 
 use super::dialing::{Dial, Peer};
-use super::{Counts, Kind, Peers, Standing};
-use crate::observation::metrics::{Durations, Metric, Scrape, etcd, seconds};
+use super::{Kind, Peers, Socket, Standing};
+use crate::observation::metrics::{Metric, Scrape, etcd, seconds};
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::LinkStatus;
 use beachdb_proto::peer::Lane;
-
-/// Figures of `/metrics`.
-#[derive(Clone, Debug, Default)]
-pub struct PeerMetrics {
-    counts: Counts,
-    links: Vec<LinkStatus>,
-    inbound: u64,
-    /// For each member: the failures to send to it, and the round trips.
-    members: Vec<(NodeId, u64, Durations)>,
-}
 
 impl Peers {
     /// Every lane to every peer.
@@ -70,33 +60,13 @@ impl Peers {
         }
     }
 
-    /// The current figures. Only links to members are listed, because other nodes choose their own
+    /// Adds the figures. Only links to members are listed, because other nodes choose their own
     /// ids and could create any number of series.
-    pub fn metrics(&self, now: Nanos, standing: &dyn Standing) -> PeerMetrics {
-        let accepted = |s: &&super::Socket| matches!(s.kind, Kind::Accepted { from: Some(_), .. });
-        let mut links = self.status(now);
-        links.retain(|link| standing.known(NodeId(link.node)) != 0);
-        let members = self.peers.iter().filter(|(node, _)| standing.known(**node) != 0);
-        let members = members.map(|(node, peer)| {
-            let slots = Lane::ALL.into_iter().map(|lane| peer.slot(lane));
-            let failures = slots.map(|it| it.dropped + it.dropped_no_link + it.dials_failed).sum();
-            (*node, failures, peer.round_trips.clone())
-        });
-        PeerMetrics {
-            members: members.collect(),
-            counts: self.counts,
-            links,
-            inbound: self.sockets.values().filter(accepted).count() as u64,
-        }
-    }
-}
-
-impl PeerMetrics {
-    /// Adds the figures to a scrape.
-    pub fn write(&self, out: &mut Scrape) {
+    pub fn metrics(&self, now: Nanos, standing: &dyn Standing, out: &mut Scrape) {
+        let inbound = self.sockets.values().filter_map(Socket::dialer).count();
         let c = &self.counts;
         let figures = [
-            (Metric::PeerInbound, self.inbound),
+            (Metric::PeerInbound, inbound as u64),
             (Metric::PeerSent, c.sent),
             (Metric::PeerReceived, c.received),
             (Metric::PeerSentBytes, c.bytes_out),
@@ -111,10 +81,14 @@ impl PeerMetrics {
         for (metric, value) in figures {
             out.set(metric, value);
         }
-        for (node, failures, round_trips) in &self.members {
-            etcd::add_peer(out, *node, *failures, round_trips);
+
+        for (node, peer) in self.peers.iter().filter(|(node, _)| standing.known(**node) != 0) {
+            let slots = Lane::ALL.into_iter().map(|lane| peer.slot(lane));
+            let failures = slots.map(|it| it.dropped + it.dropped_no_link + it.dials_failed).sum();
+            etcd::add_peer(out, *node, failures, &peer.round_trips);
         }
-        for link in &self.links {
+
+        for link in self.status(now).iter().filter(|link| standing.known(NodeId(link.node)) != 0) {
             let labels = (link.node.into(), link.lane.into());
             out.of_both(Metric::LinkUp, labels, (link.state == "up").into());
             out.of_both(Metric::LinkQueued, labels, link.queued_bytes);
