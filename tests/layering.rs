@@ -13,6 +13,7 @@
 //! - a lint is silenced only where [`LINT_EXCEPTIONS`] lists it;
 //! - inside of `node`, an owner uses only those below it ([`NODE_OWNERS`]);
 //! - `Requests`, `Replica`, and `Cluster` have methods only in their own files ([`ONE_FILE`]);
+//! - inside of `ctl`, a folder uses only those below it ([`CTL_FOLDERS`]);
 //! - no comment is wider than 100 columns, also outside `src/`;
 //! - log lines have the shape that [`log_line`] describes, and their words are constant: what
 //!   differs is in the fields.
@@ -37,7 +38,7 @@ const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ("h2", &["server"], "it reads the clock, so it stays outside of what the simulator runs", true),
     (
         "tokio",
-        &["server::etcd"],
+        &["server::clients::etcd"],
         "only for the traits through which h2 reads and writes; there is no runtime",
         true,
     ),
@@ -53,7 +54,7 @@ const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ("std::thread", &["env::os", "client::lease::keeper"], "use env::Jobs", false),
     ("std::time::Instant", &["env::os"], "use env::Clock", false),
     ("std::time::SystemTime", &["env::os"], "use env::Clock", false),
-    ("std::time::UNIX_EPOCH", &["env::os", "server::http::page"], "use env::Clock", false),
+    ("std::time::UNIX_EPOCH", &["env::os", "server::observation::http::page"], "use env::Clock", false),
     ("rand", &["env"], "use env::Random", false),
     ("rand::make_rng", &["env::os"], "seed from the run, not from the OS", false),
     ("rand::rng", &["env::os"], "seed from the run, not from the OS", false),
@@ -69,10 +70,17 @@ const NODE_OWNERS: [&str; 5] = ["replica", "requests", "cluster", "node", "direc
 
 /// Types that hold many features, each with the only file that may implement it. A method in
 /// another file would reach the state of all those features.
-const ONE_FILE: [(&str, &str); 3] = [
+const ONE_FILE: [(&str, &str); 4] = [
+    ("Engine", "src/engine/engine.rs"),
     ("Requests", "src/node/requests/mod.rs"),
     ("Replica", "src/node/replica/mod.rs"),
     ("Cluster", "src/node/cluster/mod.rs"),
+];
+
+/// The folders of `ctl`, the lowest first. All of them may also use `compat::messages`.
+const CTL_FOLDERS: [&str; 11] = [
+    "text", "process", "cli", "cluster", "keys", "bulk", "table", "admin", "inspect", "shell",
+    "compat",
 ];
 
 /// As `max_width` in `rustfmt.toml`, which does not apply to comments.
@@ -220,9 +228,11 @@ impl<'a> Source<'a> {
                 module.push(name);
             }
             let in_test = at < test_until;
-            self.check_silenced_lint(at, in_test);
-            self.check_path_method(at, in_test);
-            self.check_log_line(at, in_test);
+            if !self.is_terminal_crate() {
+                self.check_silenced_lint(at, in_test);
+                self.check_path_method(at, in_test);
+                self.check_log_line(at, in_test);
+            }
             self.check_impl(at, in_test);
             if self.starts_a_path(at) {
                 self.walk_path(at, Vec::new(), in_test);
@@ -332,7 +342,42 @@ impl<'a> Source<'a> {
         close
     }
 
+    /// Outside tests, a path in `ctl` names its own folder or a lower one. The re-exports of
+    /// `lib.rs` count as above all folders, because they would hide the direction.
+    fn judge_ctl_folder(&mut self, at: usize, path: &[String]) {
+        let supers = path.iter().take_while(|word| *word == "super").count();
+        let from_root = match path {
+            [first, rest @ ..] if first == "crate" => rest,
+            _ if supers > 0 && supers + 1 == self.module.len() => &path[supers..],
+            _ => return,
+        };
+
+        let rank = |path: &[String]| match path {
+            [folder, file, ..] if folder == "compat" && file == "messages" => 0,
+            _ => match CTL_FOLDERS.iter().position(|folder| *folder == path[0]) {
+                Some(position) => position + 1,
+                None => usize::MAX,
+            },
+        };
+        if let (Some(own), Some(used)) = (self.module.get(1), from_root.first())
+            && rank(from_root) > rank(&self.module[1..])
+        {
+            self.violation(at, format!("{own} uses {used}, which is above it"));
+        }
+    }
+
+    fn is_terminal_crate(&self) -> bool {
+        TERMINAL_CRATES.iter().any(|name| Path::new(self.file).starts_with(name))
+    }
+
     fn judge(&mut self, at: usize, path: &[String], in_test: bool) {
+        if self.is_in("ctl") && !in_test {
+            self.judge_ctl_folder(at, path);
+        }
+        if self.is_terminal_crate() {
+            return;
+        }
+
         match path.first().map(String::as_str) {
             Some("crate") if !in_test => self.judge_owner(at, path),
             Some("crate" | "self" | "super") => {}
@@ -389,7 +434,8 @@ impl<'a> Source<'a> {
                 self.token(at - 1),
                 Some(Token::Close(_) | Token::Open(Delimiter::Brace) | Token::Mark(';'))
             );
-        if in_test || self.word(at) != Some("impl") || !begins_item || !self.is_in("node") {
+        let is_checked = self.is_in("node") || self.is_in("engine");
+        if in_test || self.word(at) != Some("impl") || !begins_item || !is_checked {
             return;
         }
         // The type is the last name outside angle brackets, before the body or its `where`.
@@ -518,7 +564,6 @@ fn only_env_touches_the_outside_world() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut files = Vec::new();
     rust_files(root, Path::new("src"), &mut files);
-    files.retain(|file| !TERMINAL_CRATES.iter().any(|name| file.starts_with(name)));
     assert!(files.len() > 30, "found only {} files", files.len());
     let texts: Vec<(String, String)> = files
         .iter()
@@ -627,6 +672,16 @@ fn comments_fit_the_columns() {
         wide.extend(wide_comments(&text).map(|line| format!("{}:{line}", file.display())));
     }
     assert!(wide.is_empty(), "wider than {COMMENT_COLUMNS} columns:\n{}", wide.join("\n"));
+}
+
+#[test]
+fn planted_uses_of_higher_ctl_folders_are_caught() {
+    assert_caught("src/ctl/cli/args.rs", "use crate::admin::members::NodeAt;", "above it");
+    assert_caught("src/ctl/cli/args.rs", "use crate::members::NodeAt;", "above it");
+    assert_caught("src/ctl/cli/args.rs", "use super::super::table;", "above it");
+    assert_caught("src/ctl/text/output.rs", "use crate::compat::survey;", "above it");
+    assert_caught("src/ctl/compat/messages.rs", "use crate::text::output;", "above it");
+    assert_fine("src/ctl/keys/data.rs", "use crate::{compat::messages, text}; use std::fs;");
 }
 
 #[test]

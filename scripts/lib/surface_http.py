@@ -37,7 +37,7 @@ def call_grpc(address: str, path: str) -> bytes:
 
 def list_routes(sources: Path) -> dict[str, set[str]]:
     """Reads the routing tables of a release."""
-    pages = (sources / "src/server/http/page.rs").read_text()
+    pages = next(sources.glob("src/server/**/http/page.rs")).read_text()
     etcd = (sources / "src/etcd/route.rs").read_text().split("#[cfg(test)]")[0]
     table = etcd.split("\nmethods! {")[1].split("}")[0]
     prefixes = re.findall(r'"(/v3\w*/)"', etcd)

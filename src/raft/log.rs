@@ -81,12 +81,16 @@ pub trait LogStore: LogView {
     /// The members of the cluster before any entry changed them. The log of a node that joins does
     /// not know them, and no entry has them. Ignored when an entry set `membership`. Becomes
     /// durable as after a [reset](LogStore::reset).
-    fn set_first_members(&mut self, membership: (LogIndex, Membership));
+    ///
+    /// The default stores nothing. It exists only for stores that were written for 0.1.0.
+    fn set_first_members(&mut self, _membership: (LogIndex, Membership)) {}
 
     /// How far the log is committed for certain: as far as it was [applied](LogStore::applied_to),
     /// and after a restart as far as the disk recorded that. `None`: the log has entries, and no
     /// record says how many of them are committed.
-    fn committed(&self) -> Option<LogIndex>;
+    fn committed(&self) -> Option<LogIndex> {
+        None
+    }
 
     /// The cluster that this log is of, from now on; stays through resets. Becomes durable with,
     /// and in front of, whatever is submitted next.

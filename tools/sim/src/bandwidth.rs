@@ -14,7 +14,7 @@
 //! when one of its ends dies, is lost.
 //!
 //! What it does not do: heartbeats do not overtake entries that wait to be sent, as they do in
-//! `server::peer_link`, and pieces of snapshots, which have a connection of their own, take no
+//! `server::peers::link`, and pieces of snapshots, which have a connection of their own, take no
 //! time.
 
 use super::hooks::SimNode;
@@ -31,7 +31,7 @@ use beachdb_raft::{Entry, LogView as _, Message};
 pub const LARGE_EVERY: u64 = 500;
 /// So large.
 const LARGE_BYTES: u64 = MAX_VALUE_BYTES as u64;
-/// The receiver learns about the parts of longer messages, as in `server::peer_link` …
+/// The receiver learns about the parts of longer messages, as in `server::peers::link` …
 const TOLD_ABOVE_BYTES: u64 = 64 << 10;
 /// … and this often.
 const TOLD_EVERY_NS: usize = 10_000_000;
