@@ -7,27 +7,22 @@
 //! gives the same state.
 
 use super::*;
-use crate::testing::driver::SimDriver;
+use crate::testing::internal::{Driver, Host};
 use beachdb_base::Nanos;
 use beachdb_base::NodeId;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::SEGMENTS_AT_OPEN;
-use beachdb_env::Env;
-use beachdb_env::Lane;
-use beachdb_env::sim::{
-    self, CrashKind, FailKind, FailOn, FailPoint, OpKind, SimHandles, SimRandom,
-};
+use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimRandom};
+use beachdb_env::{Clock, Disk, Lane};
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_proto::{AdminRequest, Effect as Outcome, Opcode, ScanRange, ScanRequest};
 use beachdb_raft::LogStore;
-use beachdb_raft_log::RaftLog;
 use std::collections::BTreeMap;
 
-type Driver = SimDriver<RaftLog, EngineMachine>;
 type State = BTreeMap<Vec<u8>, Vec<u8>>;
 type Operation = (Vec<u8>, Option<Vec<u8>>);
 
@@ -46,10 +41,8 @@ struct Write {
 /// A machine with a disk, a node on it while it is up, and the one client that knows what must be
 /// true.
 struct World {
-    env: Env,
-    sim: SimHandles,
+    host: Host,
     random: SimRandom,
-    driver: Option<Driver>,
     /// In the order they were proposed; those lost in a crash are removed.
     writes: Vec<Write>,
     /// Up to here (in `writes`) they must survive.
@@ -63,12 +56,9 @@ struct World {
 
 impl World {
     fn new(seed: u64) -> Self {
-        let (env, sim) = sim::env(seed);
         Self {
-            env,
-            sim,
+            host: Host::seeded(seed),
             random: SimRandom::new(seed ^ 0xbeac_4000),
-            driver: None,
             writes: Vec::new(),
             kept: 0,
             sequence: BTreeMap::new(),
@@ -88,9 +78,7 @@ impl World {
     }
 
     fn open(&mut self) -> Result<(), OpenError> {
-        let node = Node::open(self.config(), self.env.clone())?;
-        self.driver = Some(SimDriver::new(node, &self.sim));
-        Ok(())
+        self.host.start(self.config()).map(drop)
     }
 
     fn up(seed: u64) -> Self {
@@ -101,16 +89,16 @@ impl World {
     }
 
     fn driver(&mut self) -> &mut Driver {
-        self.driver.as_mut().expect("the node is up")
+        self.host.driver()
     }
 
     /// Whether the disk still works.
     fn is_alive(&self) -> bool {
-        !self.sim.disk.is_down()
+        !self.host.disk.is_down()
     }
 
     fn settle(&mut self) {
-        if self.driver.is_some() {
+        if self.host.node().is_some() {
             self.driver().settle();
             self.collect_acknowledgements();
             if self.is_alive() {
@@ -163,7 +151,7 @@ impl World {
 
     /// A reply that says Written counts; one that refuses takes the write back.
     fn collect_acknowledgements(&mut self) {
-        let driver = self.driver.as_mut().expect("the node is up");
+        let driver = self.host.driver();
         let mut refused = Vec::new();
         for at in 0..self.writes.len() {
             let write = &mut self.writes[at];
@@ -257,10 +245,7 @@ impl World {
 
     /// The node dies with its process or its machine, comes back, and is checked, twice.
     fn crash(&mut self, kind: CrashKind) {
-        self.sim.disk.crash(kind);
-        self.sim.jobs.abandon();
-        self.driver = None;
-        self.sim.disk.restart();
+        self.host.crash(kind);
         self.recover(kind);
     }
 
@@ -272,10 +257,7 @@ impl World {
             // What did not survive never will: nobody may see it later.
             self.writes.truncate(self.kept);
             if !again {
-                self.sim.disk.crash(kind);
-                self.sim.jobs.abandon();
-                self.driver = None;
-                self.sim.disk.restart();
+                self.host.crash(kind);
             }
         }
     }
@@ -308,7 +290,7 @@ fn script(world: &mut World) {
 fn a_crash_at_every_operation_of_a_script_loses_nothing_acknowledged() {
     let first_op = {
         let world = World::up(1);
-        world.sim.disk.op_count()
+        world.host.disk.op_count()
     };
     let ops = {
         let mut world = World::up(1);
@@ -321,13 +303,13 @@ fn a_crash_at_every_operation_of_a_script_loses_nothing_acknowledged() {
         );
         assert!(stats.log.segments >= 2, "the script must change segments: {:?}", stats.log);
         world.check();
-        world.sim.disk.op_count()
+        world.host.disk.op_count()
     };
     assert!(ops > first_op + 50);
     for op in first_op..ops {
         for kind in [CrashKind::Process, CrashKind::PowerLoss] {
             let mut world = World::up(1);
-            world.sim.disk.crash_at(op);
+            world.host.disk.crash_at(op);
             script(&mut world);
             assert!(!world.is_alive(), "operation {op} of {ops} was not reached");
             world.crash(kind);
@@ -340,11 +322,11 @@ fn a_crash_at_every_operation_of_a_script_loses_nothing_acknowledged() {
 
 #[test]
 fn a_crash_at_every_operation_of_opening_an_empty_directory_can_be_opened_again() {
-    let ops = World::up(1).sim.disk.op_count();
+    let ops = World::up(1).host.disk.op_count();
     for op in 0..ops {
         for kind in [CrashKind::Process, CrashKind::PowerLoss] {
             let mut world = World::new(1);
-            world.sim.disk.crash_at(op);
+            world.host.disk.crash_at(op);
             if world.open().is_ok() {
                 world.settle();
             }
@@ -365,23 +347,20 @@ fn a_crash_at_every_operation_of_a_recovery_can_be_recovered_from() {
         world.random_write(500);
         world.turn();
         world.driver().run_lane(Lane::Log);
-        world.sim.disk.crash(kind);
-        world.sim.jobs.abandon();
-        world.driver = None;
-        world.sim.disk.restart();
+        world.host.crash(kind);
         world
     };
     for kind in [CrashKind::Process, CrashKind::PowerLoss] {
         let (first_op, ops) = {
             let mut world = prepare(kind);
-            let first_op = world.sim.disk.op_count();
+            let first_op = world.host.disk.op_count();
             world.open().unwrap();
             world.settle();
-            (first_op, world.sim.disk.op_count())
+            (first_op, world.host.disk.op_count())
         };
         for op in first_op..ops {
             let mut world = prepare(kind);
-            world.sim.disk.crash_at(op);
+            world.host.disk.crash_at(op);
             if world.open().is_ok() {
                 world.settle();
             }
@@ -401,7 +380,7 @@ fn random_runs_with_crashes_and_full_disks_keep_every_acknowledged_write() {
         for _ in 0..120 {
             random_step(&mut world);
         }
-        world.sim.disk.set_capacity(None);
+        world.host.disk.set_capacity(None);
         world.driver().pass(3_000);
         world.settle();
         world.check();
@@ -420,7 +399,7 @@ fn random_step(world: &mut World) {
         0..50 => drop(world.random_write(3_000)),
         50..70 => world.turn(),
         70..82 => {
-            world.sim.jobs.run_one();
+            world.host.jobs.run_one();
         }
         82..88 => world.settle(),
         88..92 => world.driver().pass(50),
@@ -430,22 +409,22 @@ fn random_step(world: &mut World) {
         }
         95..97 => {
             // The disk fills up, or is given space again.
-            let more = world.sim.disk.used_bytes() + world.random.below(64 << 10);
+            let more = world.host.disk.used_bytes() + world.random.below(64 << 10);
             let full = world.random.chance(1, 2).then_some(more);
-            world.sim.disk.set_capacity(full);
+            world.host.disk.set_capacity(full);
         }
         other => {
-            world.sim.disk.set_capacity(None);
+            world.host.disk.set_capacity(None);
             let kind = if other % 2 == 0 { CrashKind::Process } else { CrashKind::PowerLoss };
             if world.random.chance(1, 2) {
                 // In the middle of an operation, a little later.
-                let op = world.sim.disk.op_count() + world.random.below(12);
-                world.sim.disk.crash_at(op);
+                let op = world.host.disk.op_count() + world.random.below(12);
+                world.host.disk.crash_at(op);
                 for _ in 0..8 {
                     if world.is_alive() {
                         world.random_write(3_000);
                         world.turn();
-                        world.sim.jobs.run_one();
+                        world.host.jobs.run_one();
                     }
                 }
             }
@@ -462,7 +441,7 @@ fn the_same_seed_gives_the_same_effects_through_crashes() {
             random_step(&mut world);
         }
         world.settle();
-        (world.driver().trace().to_vec(), world.sim.disk.op_count())
+        (world.driver().trace().to_vec(), world.host.disk.op_count())
     };
     assert_eq!(run(), run());
 }
@@ -473,7 +452,7 @@ fn a_failed_sync_is_fatal_and_nothing_of_its_group_is_acknowledged() {
     world.random_write(100);
     world.settle();
     assert_eq!(world.kept, 1);
-    world.sim.disk.fail_next_sync(".rlog");
+    world.host.disk.fail_next_sync(".rlog");
     world.random_write(100);
     let read = world.origin();
     world.driver().settle();
@@ -491,7 +470,7 @@ fn a_failed_sync_is_fatal_and_nothing_of_its_group_is_acknowledged() {
 #[test]
 fn a_failed_manifest_sync_is_fatal() {
     let mut world = World::up(6);
-    world.sim.disk.fail_next_sync(".manifest");
+    world.host.disk.fail_next_sync(".manifest");
     for _ in 0..200 {
         if world.driver().fatal.is_none() {
             world.random_write(4_000);
@@ -516,7 +495,7 @@ fn a_read_error_concerns_its_request_only_and_is_in_status_until_a_check_finds_n
     }
     assert!(world.driver().node.stats(Nanos(0)).engine["tables"].as_u64() >= Some(1));
     let on = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
-    world.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+    world.host.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
     let origin = world.origin();
     let scan = ScanRequest::new(ScanRange::Range { start: b"", end: b"" });
     world.driver().request(origin, Request::Scan(scan), DEADLINE_MS);
@@ -532,7 +511,7 @@ fn a_read_error_concerns_its_request_only_and_is_in_status_until_a_check_finds_n
     assert!(fault(&mut world).is_some_and(|what| what.contains(".sst")));
     world.random_write(100);
     world.settle();
-    world.sim.disk.clear_faults();
+    world.host.disk.clear_faults();
     world.check();
     assert_eq!(world.kept, world.writes.len());
     let verify = world.origin();
@@ -553,11 +532,11 @@ fn what_cannot_be_read_stops_no_entry_before_the_one_that_needs_it() {
         world.driver().node.cx.replica.machine_mut().freeze();
         world.settle();
     }
-    let files = world.env.disk.list(std::path::Path::new("data/engine")).unwrap();
+    let files = world.host.disk.list(std::path::Path::new("data/engine")).unwrap();
     let tables = files.into_iter().map(|file| file.name).filter(|name| name.ends_with(".sst"));
     let has_a = tables.min().expect("one for each key");
     let on = FailOn::Matching { op: Some(OpKind::Read), path: has_a, nth: 0 };
-    world.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+    world.host.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
     let mut batches = [WriteBatch::new(), WriteBatch::new(), WriteBatch::new()];
     batches[0].require(b"b", Expect::Exists).unwrap();
     batches[1].put(b"a", b"2").unwrap();
@@ -583,7 +562,7 @@ fn pitfall_44_a_full_disk_refuses_puts_serves_reads_and_recovers_by_itself() {
         world.random_write(2_000);
         world.settle();
     }
-    world.sim.disk.set_capacity(Some(world.sim.disk.used_bytes()));
+    world.host.disk.set_capacity(Some(world.host.disk.used_bytes()));
     let mut refused = None;
     for _ in 0..400 {
         let origin = world.origin();
@@ -611,7 +590,7 @@ fn pitfall_44_a_full_disk_refuses_puts_serves_reads_and_recovers_by_itself() {
         matches!(world.driver().take_reply(origin), Some(Response::Value { .. })),
         "reads go on"
     );
-    world.sim.disk.set_capacity(None);
+    world.host.disk.set_capacity(None);
     world.driver().pass(3_000);
     assert_eq!(world.driver().node.status(Nanos(0)).read_only, None, "by itself");
     world.random_write(100);
@@ -626,14 +605,14 @@ fn nothing_is_due_while_a_full_log_tries_again() {
     world.memtable_bytes = 16 << 20;
     world.open().unwrap();
     world.settle();
-    world.sim.disk.set_capacity(Some(world.sim.disk.used_bytes()));
+    world.host.disk.set_capacity(Some(world.host.disk.used_bytes()));
     while !world.driver().node.cx.replica.space().log_is_full() {
         world.write(vec![(b"fill".to_vec(), Some(vec![b'f'; 3_000]))]);
         world.settle();
     }
-    world.sim.clock.advance(Nanos::from_millis(150).0);
+    world.host.clock.advance(Nanos::from_millis(150).0);
     (0..3).for_each(|_| world.turn());
-    let now = world.env.clock.now();
+    let now = world.host.clock.now();
     let due = world.driver().node.next_wakeup();
     assert!(due > Some(now), "{due:?} at {now}");
 }
@@ -648,14 +627,11 @@ fn pitfall_44_a_full_node_restarts_serves_reads_and_deletes() {
         }
         world.check();
         let before = world.read_all();
-        let full = world.sim.disk.used_bytes();
-        world.sim.disk.crash(if seed % 2 == 0 { CrashKind::Process } else { CrashKind::PowerLoss });
-        world.sim.jobs.abandon();
-        world.driver = None;
-        world.sim.disk.restart();
-        world.sim.disk.set_capacity(Some(full.min(world.sim.disk.used_bytes())));
+        let full = world.host.disk.used_bytes();
+        world.host.crash(if seed % 2 == 0 { CrashKind::Process } else { CrashKind::PowerLoss });
+        world.host.disk.set_capacity(Some(full.min(world.host.disk.used_bytes())));
         if let Err(e) = world.open() {
-            panic!("seed {seed}: {e}\n{}", world.sim.disk.trace().join("\n"));
+            panic!("seed {seed}: {e}\n{}", world.host.disk.trace().join("\n"));
         }
         world.driver().pass(2_000);
         assert!(world.driver().node.is_ready(), "{:?}", world.driver().node.status(Nanos(0)));
@@ -677,7 +653,7 @@ fn a_large_log_forces_a_flush_and_its_segments_are_released() {
     let mut world = World::new(14);
     let config =
         NodeConfig { memtable_bytes: 8 << 20, log_bytes_before_flush: 64 << 10, ..world.config() };
-    world.driver = Some(SimDriver::new(Node::open(config, world.env.clone()).unwrap(), &world.sim));
+    world.host.start(config).unwrap();
     world.settle();
     for _ in 0..4 * beachdb_base::limits::LOG_TAIL_ENTRIES {
         world.write(Vec::new());
@@ -701,15 +677,11 @@ fn starts_do_not_pile_up_log_segments() {
     let mut world = World::new(21);
     for start in 0..100 {
         let config = NodeConfig { log_tail_entries: 10, ..world.config() };
-        let node = Node::open(config, world.env.clone()).unwrap();
-        world.driver = Some(SimDriver::new(node, &world.sim));
+        world.host.start(config).unwrap();
         world.settle();
         let log = world.driver().node.stats(Nanos(0)).log;
         assert!(log.segments <= 10 + SEGMENTS_AT_OPEN as u64, "start {start}: {log:?}");
-        world.sim.disk.crash(CrashKind::Process);
-        world.sim.jobs.abandon();
-        world.driver = None;
-        world.sim.disk.restart();
+        world.host.crash(CrashKind::Process);
     }
 }
 
@@ -726,19 +698,16 @@ fn pitfall_46_a_replay_larger_than_memory_waits_for_flushes_and_shows_its_progre
         }
     }
     world.settle();
-    world.sim.disk.crash(CrashKind::Process);
-    world.sim.jobs.abandon();
-    world.driver = None;
-    world.sim.disk.restart();
+    world.host.crash(CrashKind::Process);
     world.memtable_bytes = 256 << 10;
-    world.sim.jobs.hold(Lane::Flush, true);
+    world.host.jobs.hold(Lane::Flush, true);
     world.open().unwrap();
     world.driver().pass(100);
     let status = world.driver().node.status(Nanos(0));
     assert!(!status.ready && status.applied > 0 && status.applied < status.commit, "{status:?}");
     assert!(status.not_ready_reason.unwrap().contains("replaying the log"));
     assert!(status.memory.memtable_bytes < 7 << 20, "{:?}", status.memory);
-    world.sim.jobs.hold(Lane::Flush, false);
+    world.host.jobs.hold(Lane::Flush, false);
     world.settle();
     assert!(world.driver().node.is_ready());
     world.check();
@@ -787,11 +756,11 @@ fn a_paged_scan_sees_one_snapshot_through_writes_and_flushes() {
 fn below_the_reserve_only_deletes_are_taken() {
     let mut world = World::new(9);
     let config = NodeConfig { reserve_bytes: 1 << 20, ..world.config() };
-    world.driver = Some(SimDriver::new(Node::open(config, world.env.clone()).unwrap(), &world.sim));
+    world.host.start(config).unwrap();
     world.driver().pass(1);
     world.write(vec![(b"a".to_vec(), Some(b"1".to_vec()))]);
     world.settle();
-    world.sim.disk.set_capacity(Some(world.sim.disk.used_bytes() + (1 << 19)));
+    world.host.disk.set_capacity(Some(world.host.disk.used_bytes() + (1 << 19)));
     world.driver().pass(1_500);
     world.write(vec![(b"b".to_vec(), Some(b"1".to_vec()))]);
     assert_eq!(world.writes.len(), 1, "a put is refused");
@@ -802,7 +771,7 @@ fn below_the_reserve_only_deletes_are_taken() {
     world.driver().request(origin, Request::Write { opcode: Opcode::Delete, batch }, DEADLINE_MS);
     world.driver().settle();
     assert!(matches!(world.driver().take_reply(origin), Some(Response::Written { .. })));
-    world.sim.disk.set_capacity(None);
+    world.host.disk.set_capacity(None);
     world.driver().pass(1_500);
     world.write(vec![(b"b".to_vec(), Some(b"1".to_vec()))]);
     world.settle();
@@ -819,11 +788,11 @@ fn below_the_reserve_the_log_has_no_spare_segments_and_their_space_is_not_for_pu
     world.memtable_bytes = 1 << 20;
     let config = NodeConfig { reserve_bytes: RESERVE, ..world.config() };
     let segment = config.segment_bytes;
-    world.driver = Some(SimDriver::new(Node::open(config, world.env.clone()).unwrap(), &world.sim));
+    world.host.start(config).unwrap();
     world.settle();
     let spares = |world: &mut World| world.driver().node.log().stats().spare_segments;
     let leave = |world: &World, bytes: u64| {
-        world.sim.disk.set_capacity(Some(world.sim.disk.used_bytes() + bytes));
+        world.host.disk.set_capacity(Some(world.host.disk.used_bytes() + bytes));
     };
     assert_eq!(spares(&mut world), 1);
     leave(&world, RESERVE - 4_096);
@@ -850,13 +819,11 @@ fn below_the_reserve_the_log_has_no_spare_segments_and_their_space_is_not_for_pu
 fn a_start_takes_no_segment_ahead_of_time_that_makes_the_node_low_on_space() {
     const RESERVE: u64 = 64 << 10;
     let mut world = World::up(19);
-    world.driver = None;
-    world.sim.jobs.abandon();
+    world.host.stop();
     let config = NodeConfig { reserve_bytes: RESERVE, ..world.config() };
     let room = RESERVE + config.segment_bytes / 2;
-    let node = Node::open(config, world.env.clone()).unwrap();
-    world.sim.disk.set_capacity(Some(world.sim.disk.used_bytes() + room));
-    world.driver = Some(SimDriver::new(node, &world.sim));
+    world.host.start(config).unwrap();
+    world.host.disk.set_capacity(Some(world.host.disk.used_bytes() + room));
     world.driver().pass(1_500);
     assert!(!world.driver().node.is_read_only());
 }
@@ -871,8 +838,7 @@ fn a_drained_node_recovers_clean() {
     world.settle();
     assert!(world.driver().drained);
     assert_eq!(world.kept, 5, "what was admitted is finished");
-    world.driver = None;
-    world.sim.jobs.abandon();
+    world.host.stop();
     world.recover(CrashKind::Process);
     assert_eq!(world.kept, 5);
 }
@@ -881,18 +847,18 @@ fn a_drained_node_recovers_clean() {
 fn pitfall_31_a_directory_of_another_node_or_cluster_or_in_use_is_refused() {
     let mut world = World::up(12);
     assert!(matches!(world.open(), Err(OpenError::Locked { .. })));
-    world.driver = None;
+    world.host.stop();
     let other = NodeConfig { node_id: NodeId(2), ..world.config() };
     assert!(matches!(
-        Node::open(other, world.env.clone()),
+        world.host.start(other),
         Err(OpenError::Identity(IdentityError::Foreign { .. }))
     ));
     let other = NodeConfig { cluster_id: "lake".into(), ..world.config() };
     assert!(matches!(
-        Node::open(other, world.env.clone()),
+        world.host.start(other),
         Err(OpenError::Identity(IdentityError::Foreign { .. }))
     ));
-    world.env.disk.remove(std::path::Path::new("data/IDENTITY")).unwrap();
+    world.host.disk.remove(std::path::Path::new("data/IDENTITY")).unwrap();
     assert!(matches!(world.open(), Err(OpenError::Identity(IdentityError::Missing { .. }))));
 }
 
@@ -904,16 +870,15 @@ fn a_nodes_directory_is_refused_by_an_embedded_database_and_nothing_there_is_cha
     let mut world = World::up(14);
     world.random_write(500);
     world.settle();
-    world.driver = None;
-    world.sim.jobs.abandon();
-    let changes = world.sim.disk.op_count();
-    let options = DbOptions { env: Some(world.env.clone()), ..DbOptions::default() };
+    world.host.stop();
+    let changes = world.host.disk.op_count();
+    let options = DbOptions { env: Some(world.host.env()), ..DbOptions::default() };
     let written = Db::open("data", options.clone()).unwrap_err();
     let read = Db::open_read_only("data", options).unwrap_err();
     for error in [written, read] {
         assert!(matches!(error, DbError::NodeDirectory { .. }), "{error}");
     }
-    assert_eq!(world.sim.disk.op_count(), changes);
+    assert_eq!(world.host.disk.op_count(), changes);
     world.recover(CrashKind::Process);
     assert_eq!(world.kept, 1);
 }
@@ -922,20 +887,19 @@ fn a_nodes_directory_is_refused_by_an_embedded_database_and_nothing_there_is_cha
 fn engine_and_log_of_different_moments_are_refused() {
     let mut world = World::up(13);
     let early = files(&world, "data/raft");
-    let early = early.into_iter().map(|path| (world.sim.disk.read_file(&path).unwrap(), path));
+    let early = early.into_iter().map(|path| (world.host.disk.read_file(&path).unwrap(), path));
     let early: Vec<_> = early.collect();
     for _ in 0..80 {
         world.random_write(4_000);
         world.settle();
     }
     assert!(world.driver().node.stats(Nanos(0)).engine["flushes"].as_u64() >= Some(1));
-    world.driver = None;
-    world.sim.jobs.abandon();
+    world.host.stop();
     for path in files(&world, "data/raft") {
-        world.env.disk.remove(&path).unwrap();
+        world.host.disk.remove(&path).unwrap();
     }
     for (bytes, path) in early {
-        world.sim.disk.write_file(path, &bytes);
+        world.host.disk.write_file(path, &bytes);
     }
     match world.open() {
         Err(OpenError::Unfit { fault: UnfitError::LogBehind { .. }, .. }) => {}
@@ -946,7 +910,7 @@ fn engine_and_log_of_different_moments_are_refused() {
 
 fn files(world: &World, dir: &str) -> Vec<std::path::PathBuf> {
     let dir = std::path::Path::new(dir);
-    let list = world.env.disk.list(dir).unwrap();
+    let list = world.host.disk.list(dir).unwrap();
     list.into_iter().map(|file| dir.join(file.name)).collect()
 }
 
@@ -960,10 +924,9 @@ fn a_node_whose_log_is_gone_does_not_begin_anew() {
         world.random_write(500);
         world.settle();
         assert_eq!(world.kept, 1);
-        world.driver = None;
-        world.sim.jobs.abandon();
+        world.host.stop();
         for path in lost.iter().flat_map(|dir| files(&world, dir)) {
-            world.env.disk.remove(&path).unwrap();
+            world.host.disk.remove(&path).unwrap();
         }
         for _ in 0..2 {
             let error = world.open().unwrap_err();

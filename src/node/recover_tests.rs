@@ -1,7 +1,8 @@
 //! A new cluster of one, crashed at every step, and what is refused.
 
 use super::*;
-use crate::rejoin_tests::{Driver, NEW, OLD, files, identity, machine, open, used};
+use crate::rejoin_tests::{NEW, OLD, env_of, files, identity, open, used};
+use crate::restore_tests::{ask, has};
 use beachdb_base::ClusterUid;
 use beachdb_base::LogIndex;
 use beachdb_base::Membership;
@@ -35,7 +36,7 @@ fn replica(node: u64, incarnation: u64) -> ReplicaId {
 }
 
 fn prepare(disk: &SimDisk, incarnation: u64) -> Result<Recovery, RecoverError> {
-    Recovery::prepare(&machine(disk).0, dir(), fresh(incarnation), &NewCluster::default())
+    Recovery::prepare(&env_of(disk), dir(), fresh(incarnation), &NewCluster::default())
 }
 
 /// What a run of `beachd recover` draws.
@@ -50,7 +51,7 @@ fn recover(disk: &SimDisk, incarnation: u64) -> Result<RecoveryPlan, RecoverErro
 /// Writes to the log of a node that is not running what a leader would have sent it.
 fn append(disk: &SimDisk, payloads: Vec<bytes::Bytes>) -> LogIndex {
     let (mut log, recovery) =
-        RaftLog::open(&machine(disk).0, &dir().join("raft"), SEGMENT_BYTES).unwrap();
+        RaftLog::open(&env_of(disk), &dir().join("raft"), SEGMENT_BYTES).unwrap();
     let first = recovery.last.0.next();
     let term = recovery.hard_state.term;
     let entry = |(n, payload)| Entry { index: LogIndex(first.0 + n), term, payload };
@@ -80,34 +81,24 @@ fn minority() -> SimDisk {
     disk
 }
 
-fn get(driver: &mut Driver, key: &str) -> bool {
-    let origin = Origin { conn: 2, request_id: 1 };
-    let get = Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO };
-    driver.request(origin, get, 10_000);
-    driver.settle();
-    matches!(driver.take_reply(origin), Some(Response::Value { .. }))
-}
-
 /// The node opens, leads alone, and has everything.
 fn check_serves(disk: &SimDisk, incarnation: u64, tail: bool, context: &str) {
-    let (mut driver, sim) = open(disk).unwrap_or_else(|e| panic!("{context}: {e}"));
-    driver.pass(100);
+    let mut host = open(disk).unwrap_or_else(|e| panic!("{context}: {e}"));
+    host.driver().pass(100);
     let me = replica(3, incarnation);
-    assert_eq!(driver.node.replica(), me, "{context}");
-    assert!(driver.node.is_ready() && driver.fatal.is_none(), "{context}");
-    assert_eq!(driver.node.role(), Role::Leader, "{context}");
-    assert_eq!(driver.node.raft().membership(), &Membership::of_voters([me]), "{context}");
-    let applied = driver.node.applied();
-    let (_, members) = driver.node.cx.replica.rows().members_at(applied).unwrap();
+    assert_eq!(host.driver().node.replica(), me, "{context}");
+    assert!(host.driver().node.is_ready() && host.driver().fatal.is_none(), "{context}");
+    assert_eq!(host.driver().node.role(), Role::Leader, "{context}");
+    assert_eq!(host.driver().node.raft().membership(), &Membership::of_voters([me]), "{context}");
+    let applied = host.driver().node.applied();
+    let (_, members) = host.driver().node.cx.replica.rows().members_at(applied).unwrap();
     assert_eq!(members, &Membership::of_voters([me]), "{context}: the row of the members");
     for id in 1..=60 {
-        assert!(get(&mut driver, &format!("key{id:02}")), "{context}: key {id}");
+        assert!(has(&mut host, &format!("key{id:02}")), "{context}: key {id}");
     }
     for n in 0..5 {
-        assert_eq!(get(&mut driver, &format!("tail{n}")), tail, "{context}: tail {n}");
+        assert_eq!(has(&mut host, &format!("tail{n}")), tail, "{context}: tail {n}");
     }
-    drop(driver);
-    sim.jobs.abandon();
 }
 
 #[test]
@@ -115,10 +106,9 @@ fn a_node_becomes_a_cluster_of_itself_with_all_that_its_log_holds() {
     let disk = minority();
     let before = files(&disk, dir());
     {
-        let (mut driver, sim) = open(&disk.fork(1)).unwrap();
-        driver.pass(5_000);
-        assert!(!driver.node.is_ready(), "one of three is no quorum");
-        sim.jobs.abandon();
+        let mut host = open(&disk.fork(1)).unwrap();
+        host.driver().pass(5_000);
+        assert!(!host.driver().node.is_ready(), "one of three is no quorum");
     }
     let recovery = prepare(&disk, NEW).unwrap();
     let plan = recovery.plan().clone();
@@ -131,7 +121,7 @@ fn a_node_becomes_a_cluster_of_itself_with_all_that_its_log_holds() {
     disk.crash(CrashKind::PowerLoss);
     disk.restart();
     assert!(identity(&disk).contains("\nincarnation 000000000000beac\ncrc32c "));
-    let image = LogImage::read(&machine(&disk).0, &dir().join("raft")).unwrap();
+    let image = LogImage::read(&env_of(&disk), &dir().join("raft")).unwrap();
     let term = Term(plan.highest.0 + RECOVERED_TERM_STEP);
     assert_eq!(image.last(), (plan.last.0.next(), term), "one entry, in a term of its own");
     assert_eq!(image.recovery.hard_state, HardState { term, vote: None });
@@ -151,16 +141,16 @@ fn sequence_numbers_of_what_was_lost_are_not_given_out_again() {
     let disk = minority();
     recover(&disk, NEW).unwrap();
     for flushed in [false, true] {
-        let (mut driver, sim) = open(&disk).unwrap();
-        assert_eq!(driver.node.last_seq().0 > RECOVERED_SEQ_STEP, flushed, "what tables hold");
-        driver.pass(100);
-        let newest = driver.node.last_seq().0;
+        let mut host = open(&disk).unwrap();
+        assert_eq!(
+            host.driver().node.last_seq().0 > RECOVERED_SEQ_STEP,
+            flushed,
+            "what tables hold"
+        );
+        host.driver().pass(100);
+        let newest = host.driver().node.last_seq().0;
         let mut read = |snapshot| {
-            let origin = Origin { conn: 2, request_id: 1 };
-            let get = Request::Get { key: b"tail4", snapshot: SequenceNumber(snapshot) };
-            driver.request(origin, get, 10_000);
-            driver.settle();
-            driver.take_reply(origin).expect("an answer")
+            ask(&mut host, Request::Get { key: b"tail4", snapshot: SequenceNumber(snapshot) })
         };
         let Response::Value { seq, .. } = read(0) else { panic!("the last write of its log") };
         assert!(seq.0 < 200 && newest >= seq.0 + RECOVERED_SEQ_STEP, "{seq} {newest}");
@@ -172,10 +162,8 @@ fn sequence_numbers_of_what_was_lost_are_not_given_out_again() {
         let large = put(&"new".repeat(1_400));
         let batch = BatchRef::parse(&large).unwrap();
         let write = Request::Write { opcode: proto::Opcode::Write, batch };
-        driver.request(Origin { conn: 2, request_id: 2 }, write, 10_000);
-        driver.pass(100);
-        drop(driver);
-        sim.jobs.abandon();
+        host.driver().request(Origin { conn: 2, request_id: 2 }, write, 10_000);
+        host.driver().pass(100);
     }
 }
 
@@ -186,12 +174,10 @@ fn what_older_software_refuses_of_a_recovery_is_soon_in_a_table() {
     let disk = minority();
     recover(&disk, NEW).unwrap();
     for flushed in [false, true] {
-        let (mut driver, sim) = open(&disk).unwrap();
-        let features = driver.node.cx.replica.rows().features();
+        let mut host = open(&disk).unwrap();
+        let features = host.driver().node.cx.replica.rows().features();
         assert_eq!(features & crate::types::FEATURE_SEQ_STEP != 0, flushed, "what tables hold");
-        driver.pass(1_100);
-        drop(driver);
-        sim.jobs.abandon();
+        host.driver().pass(1_100);
     }
 }
 
@@ -216,9 +202,9 @@ fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_ru
             disk.restart();
             let looked = disk.fork(8);
             let opened = disk.fork(8);
-            let looked = LogImage::read(&machine(&looked).0, &dir().join("raft")).unwrap();
+            let looked = LogImage::read(&env_of(&looked), &dir().join("raft")).unwrap();
             let opened =
-                RaftLog::open(&machine(&opened).0, &dir().join("raft"), SEGMENT_BYTES).unwrap().1;
+                RaftLog::open(&env_of(&opened), &dir().join("raft"), SEGMENT_BYTES).unwrap().1;
             assert_eq!(looked.recovery.memberships, opened.memberships, "{context}");
             assert_eq!(looked.recovery.hard_state, opened.hard_state, "{context}");
             assert_eq!((looked.first_index(), looked.last()), (opened.first, opened.last));
@@ -309,9 +295,9 @@ fn what_cannot_become_a_cluster_is_left_as_it_is() {
         assert_eq!(files(disk, dir()), before, "{what}");
     };
     let base = minority();
-    let (driver, _sim) = open(&base).unwrap();
+    let host = open(&base).unwrap();
     refused(&base, "stop the beachd that runs on this directory first");
-    drop(driver);
+    drop(host);
     assert!(matches!(prepare(&base, OLD), Err(RecoverError::SameIncarnation { .. })));
 
     for part in ["raft", "engine"] {
@@ -371,7 +357,7 @@ fn a_copy_without_its_identity_becomes_a_cluster_when_somebody_says_whose_it_is(
             node_id: node,
             ..NewCluster::default()
         };
-        let prepare = |settings| Recovery::prepare(&machine(&disk).0, dir(), fresh(NEW), &settings);
+        let prepare = |settings| Recovery::prepare(&env_of(&disk), dir(), fresh(NEW), &settings);
         for (node, name, why) in [
             (None, Some("beach"), "--node-id N and"),
             (Some(NodeId(3)), None, "--node-id N and"),
@@ -397,7 +383,7 @@ fn a_new_name_is_the_new_clusters_and_an_interrupted_run_keeps_it() {
         client_address: None,
     };
     let run =
-        |settings| Recovery::prepare(&machine(&disk).0, dir(), fresh(NEW), &settings)?.carry_out();
+        |settings| Recovery::prepare(&env_of(&disk), dir(), fresh(NEW), &settings)?.carry_out();
     let error = run(settings("two words")).unwrap_err().to_string();
     assert!(error.starts_with("cluster-id: must be 1 to 255"), "{error}");
     disk.crash_at(disk.op_count() + 12);

@@ -1,21 +1,16 @@
 //! Giving up a copy, crashed at every step.
 
 use super::*;
-use crate::testing::driver::SimDriver;
+use crate::testing::internal::Host;
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{NodeId, ReplicaId, checksum};
-use beachdb_env::Disk;
-use beachdb_env::Env;
-use beachdb_env::sim::{self, CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk, SimHandles};
+use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk};
+use beachdb_env::{Disk, Env};
 use beachdb_proto as proto;
 use beachdb_proto::Request;
-use beachdb_raft_log::RaftLog;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-
-pub(super) type Driver = SimDriver<RaftLog, EngineMachine>;
 
 pub(super) const OLD: u64 = 7;
 pub(super) const NEW: u64 = 0xbeac;
@@ -26,40 +21,46 @@ fn config() -> NodeConfig {
     NodeConfig { memtable_bytes: 4 << 10, segment_bytes: 8 << 10, reserve_bytes: 0, ..new }
 }
 
-pub(super) fn machine(disk: &SimDisk) -> (Env, SimHandles) {
-    let (mut env, mut sim) = sim::env(1);
-    env.disk = Arc::new(disk.clone());
-    sim.disk = disk.clone();
-    (env, sim)
+pub(super) fn host_of(disk: &SimDisk) -> Host {
+    let mut host = Host::seeded(1);
+    host.disk = disk.clone();
+    host
 }
 
-pub(super) fn open(disk: &SimDisk) -> Result<(Driver, SimHandles), OpenError> {
-    let (env, sim) = machine(disk);
-    Node::open(config(), env).map(|node| (SimDriver::new(node, &sim), sim))
+/// The environment of an offline command.
+pub(super) fn env_of(disk: &SimDisk) -> Env {
+    host_of(disk).env()
+}
+
+pub(super) fn open(disk: &SimDisk) -> Result<Host, OpenError> {
+    let mut host = host_of(disk);
+    host.start(config())?;
+    Ok(host)
 }
 
 /// A disk with a node that has written, flushed, and closed.
 pub(super) fn used() -> SimDisk {
     let disk = SimDisk::new(1);
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
     for id in 1..=60 {
         let mut batch = WriteBatch::new();
         batch.put(format!("key{id:02}").as_bytes(), &[id as u8; 300]).unwrap();
         let batch = BatchRef::parse(batch.as_bytes()).unwrap();
         let origin = Origin { conn: 1, request_id: id };
-        driver.request(origin, Request::Write { opcode: proto::Opcode::Write, batch }, 10_000);
-        driver.settle();
+        host.driver().request(
+            origin,
+            Request::Write { opcode: proto::Opcode::Write, batch },
+            10_000,
+        );
+        host.driver().settle();
     }
-    assert!(driver.node.stats(Nanos(0)).engine["flushes"].as_u64() >= Some(1));
-    driver.event(Event::Drain);
-    driver.settle();
-    assert!(driver.drained);
-    drop(driver);
-    sim.jobs.abandon();
+    assert!(host.driver().node.stats(Nanos(0)).engine["flushes"].as_u64() >= Some(1));
+    host.driver().event(Event::Drain);
+    host.driver().settle();
+    assert!(host.driver().drained);
     // What a power loss can take is gone.
-    disk.crash(CrashKind::PowerLoss);
-    disk.restart();
+    host.crash(CrashKind::PowerLoss);
     disk
 }
 
@@ -87,17 +88,20 @@ pub(super) fn identity(disk: &SimDisk) -> String {
 
 /// The node of `disk` is new, waits to be added, and never leads.
 fn check_waits(disk: &SimDisk, context: &str) {
-    let (mut driver, sim) = open(disk).unwrap_or_else(|e| panic!("{context}: {e}"));
+    let mut host = open(disk).unwrap_or_else(|e| panic!("{context}: {e}"));
     let replica = ReplicaId { node: NodeId(3), incarnation: NEW };
-    assert_eq!(driver.node.identity().replica(), replica, "{context}");
+    assert_eq!(host.driver().node.identity().replica(), replica, "{context}");
     for _ in 0..100 {
-        sim.clock.advance(1_000_000_000);
-        driver.event(Event::Tick);
-        driver.turn();
-        sim.jobs.run_all();
+        host.clock.advance(1_000_000_000);
+        host.driver().event(Event::Tick);
+        host.driver().turn();
+        host.jobs.run_all();
     }
-    assert!(!driver.node.is_ready() && driver.fatal.is_none(), "{context}: it leads itself");
-    assert!(driver.sent.is_empty(), "{context}: it asks for votes");
+    assert!(
+        !host.driver().node.is_ready() && host.driver().fatal.is_none(),
+        "{context}: it leads itself"
+    );
+    assert!(host.driver().sent.is_empty(), "{context}: it asks for votes");
 }
 
 #[test]
@@ -233,7 +237,7 @@ fn an_identity_that_cannot_be_read_must_be_said() {
             let context = format!("missing {missing}, step {step}");
             if !finished {
                 match open(&disk.fork(9)) {
-                    Ok((driver, _)) => assert_eq!(driver.node.identity().incarnation, NEW),
+                    Ok(mut host) => assert_eq!(host.driver().node.identity().incarnation, NEW),
                     Err(OpenError::Identity(_)) => {}
                     Err(error) => panic!("{context}: {error}"),
                 }
@@ -259,11 +263,11 @@ fn what_is_not_this_nodes_is_left_alone() {
     assert!(error.to_string().contains("belongs to cluster-id beach"), "{error}");
     let error = rejoin(&disk, dir, OLD, &Stated::default()).unwrap_err();
     assert!(matches!(error, RejoinError::SameIncarnation { .. }), "{error}");
-    let (driver, _sim) = open(&disk).unwrap();
+    let host = open(&disk).unwrap();
     let before = files(&disk, dir);
     let error = rejoin(&disk, dir, NEW, &Stated::default()).unwrap_err();
     assert!(matches!(error, RejoinError::Locked { .. }), "{error}");
-    drop(driver);
+    drop(host);
     let empty = SimDisk::new(1);
     let no_directory = rejoin(&empty, dir, NEW, &Stated::default()).unwrap_err();
     empty.create_dir_all(dir).unwrap();

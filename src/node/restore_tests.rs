@@ -4,7 +4,8 @@
 mod from_files;
 
 use super::*;
-use crate::rejoin_tests::{Driver, OLD, files, machine, open, used};
+use crate::rejoin_tests::{OLD, env_of, files, host_of, open, used};
+use crate::testing::internal::Host;
 use beachdb_base::ClusterUid;
 use beachdb_base::Membership;
 use beachdb_base::Nanos;
@@ -15,7 +16,7 @@ use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::RECOVERED_SEQ_STEP;
 use beachdb_engine::checkpoint::Description;
 use beachdb_engine::{CompactionOptions, Db, DbOptions};
-use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk, SimHandles};
+use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk};
 use beachdb_env::{Disk, Lane, OpenMode};
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
@@ -27,28 +28,28 @@ use std::path::Path;
 const COPY: &str = "backups/monday";
 const NEW_DIR: &str = "new";
 
-fn ask(driver: &mut Driver, request: Request<'_>) -> Response {
+pub(super) fn ask(host: &mut Host, request: Request<'_>) -> Response {
     let origin = Origin { conn: 9, request_id: 1 };
-    driver.request(origin, request, 10_000);
-    driver.settle();
-    driver.take_reply(origin).expect("an answer")
+    host.driver().request(origin, request, 10_000);
+    host.driver().settle();
+    host.driver().take_reply(origin).expect("an answer")
 }
 
-fn checkpoint(driver: &mut Driver, dir: &str) -> Response {
-    ask(driver, Request::Admin(AdminRequest::Checkpoint { dir }))
+fn checkpoint(host: &mut Host, dir: &str) -> Response {
+    ask(host, Request::Admin(AdminRequest::Checkpoint { dir }))
 }
 
-fn put(driver: &mut Driver, key: &str) {
+fn put(host: &mut Host, key: &str) {
     let mut batch = beachdb_base::batch::WriteBatch::new();
     batch.put(key.as_bytes(), b"value").unwrap();
     let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-    let response = ask(driver, Request::Write { opcode: Opcode::Write, batch });
+    let response = ask(host, Request::Write { opcode: Opcode::Write, batch });
     assert!(matches!(response, Response::Written { .. }), "{response:?}");
 }
 
-fn has(driver: &mut Driver, key: &str) -> bool {
+pub(super) fn has(host: &mut Host, key: &str) -> bool {
     let get = Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO };
-    matches!(ask(driver, get), Response::Value { .. })
+    matches!(ask(host, get), Response::Value { .. })
 }
 
 fn error_text(response: Response) -> (ErrorCode, String) {
@@ -58,24 +59,17 @@ fn error_text(response: Response) -> (ErrorCode, String) {
     }
 }
 
-fn stop(driver: Driver, sim: &SimHandles) {
-    drop(driver);
-    sim.jobs.abandon();
-}
-
 /// A disk with a checkpoint of a node that has 60 keys and `last`, durable as far as it was
 /// promised.
 fn copied() -> SimDisk {
     let disk = used();
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    put(&mut driver, "last");
-    let response = checkpoint(&mut driver, &format!("/{COPY}"));
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    put(&mut host, "last");
+    let response = checkpoint(&mut host, &format!("/{COPY}"));
     let Response::Written { index, last_seq, .. } = response else { panic!("{response:?}") };
-    put(&mut driver, "after");
-    stop(driver, &sim);
-    disk.crash(CrashKind::PowerLoss);
-    disk.restart();
+    put(&mut host, "after");
+    host.crash(CrashKind::PowerLoss);
     let description = Description::read(&disk, &Path::new("/").join(COPY)).unwrap();
     assert_eq!((description.applied.0, description.last_seq), (index, last_seq));
     let origin = description.origin.unwrap();
@@ -98,32 +92,36 @@ fn plan(incarnation: u64) -> RestorePlan {
     }
 }
 
-fn restored(disk: &SimDisk) -> Result<(Driver, SimHandles), OpenError> {
-    let (env, sim) = machine(disk);
+fn restored(disk: &SimDisk) -> Result<Host, OpenError> {
+    let mut host = host_of(disk);
     let config =
         NodeConfig { segment_bytes: 1 << 20, ..NodeConfig::new(NEW_DIR, "lake", NodeId(5), 99) };
-    Node::open(config, env).map(|node| (Driver::new(node, &sim), sim))
+    host.start(config)?;
+    Ok(host)
 }
 
 fn check_restored(disk: &SimDisk, incarnation: u64, context: &str) {
-    let (mut driver, sim) = restored(disk).unwrap_or_else(|e| panic!("{context}: {e}"));
-    driver.pass(100);
+    let mut host = restored(disk).unwrap_or_else(|e| panic!("{context}: {e}"));
+    host.driver().pass(100);
     let me = ReplicaId { node: NodeId(5), incarnation };
-    assert_eq!((driver.node.replica(), driver.node.role()), (me, Role::Leader), "{context}");
-    assert_eq!(driver.node.cluster(), ClusterUid(incarnation ^ 0xff00), "{context}");
-    let members = driver.node.raft().membership().clone();
+    assert_eq!(
+        (host.driver().node.replica(), host.driver().node.role()),
+        (me, Role::Leader),
+        "{context}"
+    );
+    assert_eq!(host.driver().node.cluster(), ClusterUid(incarnation ^ 0xff00), "{context}");
+    let members = host.driver().node.raft().membership().clone();
     assert_eq!(members.members().count(), 1, "{context}");
     assert_eq!(members.replica(me).unwrap().peer_address, "h:2", "{context}");
     for id in 1..=60 {
-        assert!(has(&mut driver, &format!("key{id:02}")), "{context}: key {id}");
+        assert!(has(&mut host, &format!("key{id:02}")), "{context}: key {id}");
     }
-    assert!(has(&mut driver, "last") && !has(&mut driver, "after"), "{context}");
-    put(&mut driver, "anew");
-    assert!(driver.node.last_seq().0 > RECOVERED_SEQ_STEP, "{context}: a number of its own");
-    let applied = driver.node.applied();
-    let (_, row) = driver.node.cx.replica.rows().members_at(applied).unwrap();
+    assert!(has(&mut host, "last") && !has(&mut host, "after"), "{context}");
+    put(&mut host, "anew");
+    assert!(host.driver().node.last_seq().0 > RECOVERED_SEQ_STEP, "{context}: a number of its own");
+    let applied = host.driver().node.applied();
+    let (_, row) = host.driver().node.cx.replica.rows().members_at(applied).unwrap();
     assert_eq!(row, &members, "{context}: the row of the members");
-    stop(driver, &sim);
 }
 
 /// Guarantee: B3, B4
@@ -131,19 +129,18 @@ fn check_restored(disk: &SimDisk, incarnation: u64, context: &str) {
 fn a_checkpoint_becomes_a_cluster_of_one_with_what_was_applied_before_it() {
     let disk = copied();
     let before = files(&disk, &Path::new("/").join(COPY));
-    let done = restore(&machine(&disk).0, &plan(7)).unwrap();
+    let done = restore(&env_of(&disk), &plan(7)).unwrap();
     assert_eq!((done.linked, done.copied_bytes), (done.description.tables, 0));
     disk.crash(CrashKind::PowerLoss);
     disk.restart();
     check_restored(&disk, 7, "restored");
     check_restored(&disk, 7, "once more");
     assert_eq!(files(&disk, &Path::new("/").join(COPY)), before, "the checkpoint is only read");
-    let error = restore(&machine(&disk).0, &plan(8)).unwrap_err();
+    let error = restore(&env_of(&disk), &plan(8)).unwrap_err();
     assert!(matches!(error, RestoreError::NotEmpty { .. }), "{error}");
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    assert!(has(&mut driver, "after"), "the source goes on");
-    stop(driver, &sim);
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    assert!(has(&mut host, "after"), "the source goes on");
 }
 
 /// A restore syncs the tables that it links, because a link does not make a file's data durable.
@@ -160,7 +157,7 @@ fn a_checkpoint_that_was_copied_here_a_moment_ago_is_restored_durably() {
     }
     for seed in 0..4 {
         let disk = base.fork(seed);
-        restore(&machine(&disk).0, &RestorePlan { from: to.into(), ..plan(7) }).unwrap();
+        restore(&env_of(&disk), &RestorePlan { from: to.into(), ..plan(7) }).unwrap();
         disk.crash(CrashKind::PowerLoss);
         disk.restart();
         check_restored(&disk, 7, &format!("seed {seed}"));
@@ -174,7 +171,7 @@ fn a_checkpoint_that_cannot_be_synced_is_not_to_be_restored_again() {
     let disk = copied();
     let on = FailOn::Matching { op: Some(OpKind::Sync), path: ".sst".into(), nth: 0 };
     disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
-    let error = restore(&machine(&disk).0, &plan(7)).unwrap_err().to_string();
+    let error = restore(&env_of(&disk), &plan(7)).unwrap_err().to_string();
     assert!(error.contains(".sst") && error.contains("copy it here again"), "{error}");
 }
 
@@ -192,7 +189,7 @@ fn a_crash_at_any_step_of_a_restore_leaves_what_no_start_takes_and_the_next_run_
             let context = format!("step {step}, {kind:?} {seed}");
             let disk = base.fork(seed);
             disk.crash_at(disk.op_count() + step);
-            finished = restore(&machine(&disk).0, &plan(7)).is_ok();
+            finished = restore(&env_of(&disk), &plan(7)).is_ok();
             disk.crash(kind);
             disk.restart();
             let identity = disk.read_file("new/IDENTITY").unwrap_or_default();
@@ -207,7 +204,7 @@ fn a_crash_at_any_step_of_a_restore_leaves_what_no_start_takes_and_the_next_run_
                     assert_eq!(error.to_string(), wanted.to_string(), "{context}");
                     refused += 1;
                 }
-                restore(&machine(&disk).0, &plan(8)).unwrap_or_else(|e| panic!("{context}: {e}"));
+                restore(&env_of(&disk), &plan(8)).unwrap_or_else(|e| panic!("{context}: {e}"));
                 if (step + seed) % 16 == 0 {
                     check_restored(&disk, 8, &context);
                 }
@@ -231,14 +228,14 @@ fn a_failure_at_any_step_of_a_restore_is_told_and_the_next_run_finishes() {
             let disk = base.fork(step);
             let on = FailOn::Change(disk.op_count() + step);
             disk.fail(FailPoint { on, error, forever: step % 2 == 0 });
-            let first = restore(&machine(&disk).0, &plan(7));
+            let first = restore(&env_of(&disk), &plan(7));
             disk.clear_faults();
             let context = format!("{error:?} at step {step}");
             match &first {
                 Ok(_) => check_restored(&disk, 7, &context),
                 Err(e) => {
                     assert!(!matches!(e, RestoreError::Damaged { .. }), "{context}: {e}");
-                    match restore(&machine(&disk).0, &plan(8)) {
+                    match restore(&env_of(&disk), &plan(8)) {
                         Ok(_) if step % 16 == 0 => check_restored(&disk, 8, &context),
                         Ok(_) => {}
                         // The very last sync failed: all of it is there.
@@ -262,11 +259,11 @@ fn a_damaged_checkpoint_is_refused_by_file_and_offset_and_nothing_is_made() {
         let disk = base.fork(1);
         let path = Path::new("/").join(COPY).join(&name);
         disk.flip(&path, bytes as u64 / 2, 1);
-        let error = restore(&machine(&disk).0, &plan(7)).unwrap_err().to_string();
+        let error = restore(&env_of(&disk), &plan(7)).unwrap_err().to_string();
         let file = Path::new(&name).file_name().unwrap().to_str().unwrap();
         assert!(error.contains(file) && error.contains("offset"), "{name}: {error}");
         assert!(!disk.exists(Path::new(NEW_DIR)).unwrap(), "{name}");
-        let (kind, report) = verify_dir(&machine(&disk).0, &Path::new("/").join(COPY)).unwrap();
+        let (kind, report) = verify_dir(&env_of(&disk), &Path::new("/").join(COPY)).unwrap();
         assert_eq!(kind, DirKind::Checkpoint);
         assert!(report.damaged > 0 && report.faults.join("").contains(file), "{name}: {report:?}");
     }
@@ -281,7 +278,7 @@ fn a_checkpoint_that_was_written_to_is_not_restored_without_that() {
     for written in [false, true] {
         let disk = base.fork(1);
         let options = DbOptions {
-            env: Some(machine(&disk).0),
+            env: Some(env_of(&disk)),
             compaction: CompactionOptions { automatic: false, ..CompactionOptions::default() },
             reserve_bytes: Some(0),
             ..DbOptions::default()
@@ -291,7 +288,7 @@ fn a_checkpoint_that_was_written_to_is_not_restored_without_that() {
             db.put(b"mine", b"1").unwrap();
         }
         db.close().unwrap();
-        match restore(&machine(&disk).0, &plan(7)) {
+        match restore(&env_of(&disk), &plan(7)) {
             Ok(_) => assert!(!written, "it is left out"),
             Err(e) => assert!(written && matches!(e, RestoreError::Written { .. }), "{e}"),
         }
@@ -301,7 +298,7 @@ fn a_checkpoint_that_was_written_to_is_not_restored_without_that() {
 #[test]
 fn what_a_restore_refuses() {
     let disk = copied();
-    let env = machine(&disk).0;
+    let env = env_of(&disk);
     let refused = |change: &dyn Fn(&mut RestorePlan)| {
         let mut plan = plan(7);
         change(&mut plan);
@@ -318,62 +315,60 @@ fn what_a_restore_refuses() {
 #[test]
 fn one_checkpoint_at_a_time_and_never_over_anything() {
     let disk = used();
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    put(&mut driver, "more");
-    let (code, text) = error_text(checkpoint(&mut driver, "a/../b"));
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    put(&mut host, "more");
+    let (code, text) = error_text(checkpoint(&mut host, "a/../b"));
     assert!(code == ErrorCode::BadRequest && text.contains(".."), "{text}");
     let first = Origin { conn: 1, request_id: 1 };
-    driver.request(first, Request::Admin(AdminRequest::Checkpoint { dir: "one" }), 10_000);
+    host.driver().request(first, Request::Admin(AdminRequest::Checkpoint { dir: "one" }), 10_000);
     let second = Origin { conn: 1, request_id: 2 };
-    driver.request(second, Request::Admin(AdminRequest::Checkpoint { dir: "two" }), 10_000);
-    driver.settle();
-    let (code, text) = error_text(driver.take_reply(second).unwrap());
+    host.driver().request(second, Request::Admin(AdminRequest::Checkpoint { dir: "two" }), 10_000);
+    host.driver().settle();
+    let (code, text) = error_text(host.driver().take_reply(second).unwrap());
     assert!(code == ErrorCode::Busy && text.contains("data/one"), "{text}");
-    assert!(matches!(driver.take_reply(first), Some(Response::Written { .. })));
-    let (code, text) = error_text(checkpoint(&mut driver, "one"));
+    assert!(matches!(host.driver().take_reply(first), Some(Response::Written { .. })));
+    let (code, text) = error_text(checkpoint(&mut host, "one"));
     assert!(code == ErrorCode::BadRequest && text.contains("exists already"), "{text}");
-    let status = driver.node.status(Nanos(0)).checkpoint.unwrap();
+    let status = host.driver().node.status(Nanos(0)).checkpoint.unwrap();
     assert_eq!((status.state, status.dir.as_str()), ("failed", "data/one"));
-    stop(driver, &sim);
+    host.stop();
     // A checkpoint inside the data directory is in nobody's way.
-    stop(open(&disk).unwrap().0, &sim);
+    open(&disk).unwrap();
 }
 
 /// Guarantee: B1
 #[test]
 fn a_checkpoint_that_finds_no_space_is_refused_and_the_node_goes_on() {
     let disk = used();
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    put(&mut driver, "more");
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    put(&mut host, "more");
     let on = FailOn::Matching { op: Some(OpKind::Write), path: "one.tmp".into(), nth: 0 };
     disk.fail(FailPoint { on, error: FailKind::Enospc, forever: true });
-    let (code, text) = error_text(checkpoint(&mut driver, "/one"));
+    let (code, text) = error_text(checkpoint(&mut host, "/one"));
     assert_eq!(code, ErrorCode::BadRequest, "clients do not retry it: {text}");
     disk.clear_faults();
     assert!(!disk.exists(Path::new("/one.tmp")).unwrap(), "what it made is removed");
-    put(&mut driver, "and more");
-    assert!(matches!(checkpoint(&mut driver, "/one"), Response::Written { .. }));
-    stop(driver, &sim);
+    put(&mut host, "and more");
+    assert!(matches!(checkpoint(&mut host, "/one"), Response::Written { .. }));
 }
 
 #[test]
 fn a_late_checkpoint_is_made_all_the_same() {
     let disk = used();
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    sim.jobs.hold(Lane::Flush, true);
-    put(&mut driver, "more");
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    host.jobs.hold(Lane::Flush, true);
+    put(&mut host, "more");
     let origin = Origin { conn: 1, request_id: 1 };
-    driver.request(origin, Request::Admin(AdminRequest::Checkpoint { dir: "/one" }), 100);
-    driver.pass(200);
-    let (code, _) = error_text(driver.take_reply(origin).unwrap());
+    host.driver().request(origin, Request::Admin(AdminRequest::Checkpoint { dir: "/one" }), 100);
+    host.driver().pass(200);
+    let (code, _) = error_text(host.driver().take_reply(origin).unwrap());
     assert_eq!(code, ErrorCode::DeadlineExceeded);
-    sim.jobs.hold(Lane::Flush, false);
-    driver.pass(200);
+    host.jobs.hold(Lane::Flush, false);
+    host.driver().pass(200);
     Description::read(&disk, Path::new("/one")).unwrap();
-    stop(driver, &sim);
 }
 
 /// Checkpoints have their own lane, so a file system that hangs does not delay flushes or the
@@ -381,51 +376,49 @@ fn a_late_checkpoint_is_made_all_the_same() {
 #[test]
 fn a_checkpoint_that_hangs_keeps_no_other_work_waiting() {
     let disk = used();
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    sim.jobs.hold(Lane::Checkpoint, true);
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    host.jobs.hold(Lane::Checkpoint, true);
     let origin = Origin { conn: 1, request_id: 1 };
-    driver.request(origin, Request::Admin(AdminRequest::Checkpoint { dir: "/one" }), 10_000);
-    driver.settle();
-    assert_eq!(sim.jobs.queued(Lane::Checkpoint), 1, "nobody else waits in this lane");
-    put(&mut driver, "meanwhile");
-    assert_eq!(sim.jobs.queued(Lane::Maintenance), 0);
-    sim.jobs.hold(Lane::Checkpoint, false);
-    driver.settle();
-    assert!(matches!(driver.take_reply(origin), Some(Response::Written { .. })));
-    stop(driver, &sim);
+    host.driver().request(origin, Request::Admin(AdminRequest::Checkpoint { dir: "/one" }), 10_000);
+    host.driver().settle();
+    assert_eq!(host.jobs.queued(Lane::Checkpoint), 1, "nobody else waits in this lane");
+    put(&mut host, "meanwhile");
+    assert_eq!(host.jobs.queued(Lane::Maintenance), 0);
+    host.jobs.hold(Lane::Checkpoint, false);
+    host.driver().settle();
+    assert!(matches!(host.driver().take_reply(origin), Some(Response::Written { .. })));
 }
 
-fn verify(driver: &mut Driver, rate: u64) -> VerifyStatus {
-    let response = ask(driver, Request::Admin(AdminRequest::Verify { rate }));
+fn verify(host: &mut Host, rate: u64) -> VerifyStatus {
+    let response = ask(host, Request::Admin(AdminRequest::Verify { rate }));
     assert!(matches!(response, Response::Written { .. }), "{response:?}");
-    driver.node.status(Nanos(0)).verify.unwrap()
+    host.driver().node.status(Nanos(0)).verify.unwrap()
 }
 
 /// Guarantee: B5
 #[test]
 fn a_check_of_all_files_reads_everything_in_slices_at_its_rate() {
     let disk = used();
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    let status = verify(&mut driver, 0);
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    let status = verify(&mut host, 0);
     assert!(status.done && status.report.damaged == 0, "{status:?}");
     let report = &status.report;
     assert!(report.tables > 0 && report.manifests == 1 && report.segments > 0, "{report:?}");
     assert!(report.bytes >= report.total_bytes, "{report:?}");
     // A second's worth is all of it: it takes about a second, and puts go on.
     let all = report.bytes;
-    let status = verify(&mut driver, all);
+    let status = verify(&mut host, all);
     assert!(!status.done, "{status:?}");
-    put(&mut driver, "meanwhile");
-    let busy = ask(&mut driver, Request::Admin(AdminRequest::Verify { rate: 0 }));
+    put(&mut host, "meanwhile");
+    let busy = ask(&mut host, Request::Admin(AdminRequest::Verify { rate: 0 }));
     assert_eq!(error_text(busy).0, ErrorCode::Busy);
-    driver.pass(300);
-    assert!(!driver.node.status(Nanos(0)).verify.unwrap().done);
-    driver.pass(3_000);
-    let status = driver.node.status(Nanos(0)).verify.unwrap();
+    host.driver().pass(300);
+    assert!(!host.driver().node.status(Nanos(0)).verify.unwrap().done);
+    host.driver().pass(3_000);
+    let status = host.driver().node.status(Nanos(0)).verify.unwrap();
     assert!(status.done && status.report.damaged == 0, "{status:?}");
-    stop(driver, &sim);
 }
 
 /// Guarantee: B5
@@ -442,30 +435,30 @@ fn damage_in_any_file_is_found_online_and_offline_and_an_unreadable_one_too() {
         let path = Path::new("data").join(&name);
         let file = path.file_name().unwrap().to_str().unwrap();
         let before = files(&disk, Path::new("data"));
-        let (_, report) = verify_dir(&machine(&disk).0, Path::new("data")).unwrap();
+        let (_, report) = verify_dir(&env_of(&disk), Path::new("data")).unwrap();
         assert_eq!((report.damaged, &report.faults[..]), (0, &[][..]), "{name}");
         assert_eq!(files(&disk, Path::new("data")), before, "it changes nothing");
-        let (mut driver, sim) = open(&disk).unwrap();
-        driver.settle();
+        let mut host = open(&disk).unwrap();
+        host.driver().settle();
         if table {
             // A data block in the middle.
             disk.flip(&path, bytes as u64 / 3, 1);
-            let report = verify(&mut driver, 0).report;
+            let report = verify(&mut host, 0).report;
             assert_eq!(report.damaged, 1, "{name}: {report:?}");
             assert!(report.faults[0].contains(file), "{report:?}");
             assert!(report.faults[0].contains("offset"), "{report:?}");
             let on = FailOn::Matching { op: Some(OpKind::Read), path: file.into(), nth: 0 };
             disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
-            let report = verify(&mut driver, 0).report;
+            let report = verify(&mut host, 0).report;
             assert!(report.faults[0].contains("read"), "{report:?}");
             disk.clear_faults();
-            put(&mut driver, "the node goes on");
+            put(&mut host, "the node goes on");
         }
-        stop(driver, &sim);
+        host.stop();
         let disk = base.fork(1);
         // The first record of a log, or a block.
         disk.flip(&path, if table { bytes as u64 / 3 } else { 64 + 33 }, 1);
-        let (kind, report) = verify_dir(&machine(&disk).0, Path::new("data")).unwrap();
+        let (kind, report) = verify_dir(&env_of(&disk), Path::new("data")).unwrap();
         assert_eq!(kind, DirKind::Node);
         assert!(report.damaged > 0 && report.faults.join("").contains(file), "{name}: {report:?}");
         checked += 1;

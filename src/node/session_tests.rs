@@ -7,7 +7,7 @@ use crate::replica::rows::sessions::{
     SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
 };
 use crate::replica::rows::{Judged, Outcome};
-use crate::testing::driver::SimDriver;
+use crate::testing::internal::{Driver, Host};
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::LogIndex;
 use beachdb_base::Membership;
@@ -20,17 +20,14 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_SESSION_WINDOW;
 use beachdb_base::{InternalOp, Member, MemberRole, NodeId, ReplicaId, Term};
 use beachdb_engine::{Engine, EngineOptions};
-use beachdb_env::Env;
-use beachdb_env::sim::{self, CrashKind, SimHandles, SimRandom};
+use beachdb_env::sim::{self, CrashKind, SimRandom};
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_proto::{Effect as Fate, ErrorReply, Opcode, ScanRange, ScanRequest};
-use beachdb_raft_log::RaftLog;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-type Driver = SimDriver<RaftLog, EngineMachine>;
 type Rows = BTreeMap<Vec<u8>, Bytes>;
 
 const WINDOW: u64 = MAX_SESSION_WINDOW as u64;
@@ -476,23 +473,20 @@ fn pitfall_26_a_replica_that_got_everything_as_a_snapshot_recognizes_a_retry() {
 
 /// A real node on a simulated disk, and what a client of sessions says to it.
 struct World {
-    env: Env,
-    sim: SimHandles,
-    driver: Option<Driver>,
+    host: Host,
     max_sessions: usize,
     requests: u64,
 }
 
 impl World {
     fn up(seed: u64, max_sessions: usize) -> Self {
-        let (env, sim) = sim::env(seed);
-        let mut world = Self { env, sim, driver: None, max_sessions, requests: 0 };
+        let mut world = Self { host: Host::seeded(seed), max_sessions, requests: 0 };
         world.open();
         world
     }
 
     fn driver(&mut self) -> &mut Driver {
-        self.driver.as_mut().expect("the node is up")
+        self.host.driver()
     }
 
     fn open(&mut self) {
@@ -504,17 +498,12 @@ impl World {
             max_sessions: self.max_sessions,
             ..NodeConfig::new("data", "beach", NodeId(1), 7)
         };
-        let node = Node::open(config, self.env.clone()).unwrap();
-        self.driver = Some(SimDriver::new(node, &self.sim));
+        self.host.start(config).unwrap();
         self.driver().settle();
     }
 
     fn crash(&mut self, kind: CrashKind) {
-        self.sim.disk.crash(kind);
-        self.sim.jobs.abandon();
-        self.sim.disk.restart();
-        // The old node goes, and its lock, before the new one opens.
-        self.driver = None;
+        self.host.crash(kind);
         self.open();
     }
 

@@ -17,7 +17,7 @@ fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
     let number = newest(cluster).unwrap();
     let name = beachdb_engine::manifest::table_file_name(number);
     let path = std::path::Path::new("data/engine").join(name);
-    let file = cluster.env(node).disk.open(&path, OpenMode::Read).unwrap();
+    let file = cluster.host(node).env().disk.open(&path, OpenMode::Read).unwrap();
     Table::open(file, number).unwrap().format_version()
 }
 

@@ -74,7 +74,7 @@ impl Cluster {
     fn applied_since(&mut self, seq: u64) -> u64 {
         self.pass(1_000);
         self.same_state();
-        let nodes = self.others(0);
+        let nodes = self.running();
         for node in &nodes {
             assert_eq!(self.node(*node).status(self.now()).queue.requests, 0, "node {node}");
         }
@@ -85,7 +85,7 @@ impl Cluster {
     /// clients in the whole log.
     fn applied_writes(&mut self) -> Vec<LogIndex> {
         self.applied_since(0);
-        let node = self.node(self.others(0)[0]);
+        let node = self.node(self.running()[0]);
         let entries = node.log().read_job(LogIndex(1), node.applied(), usize::MAX)().unwrap();
         let of_clients =
             entries.iter().filter(|e| BatchRef::of_valid(&e.payload).internal().is_none());

@@ -1,39 +1,25 @@
-//! [`Cluster`]: nodes over simulated disks, on one clock, with a network that delivers at once,
+//! [`Cluster`]: a [`SimCluster`] with a client, disk faults, and a network that delivers at once,
 //! loses every n-th message, or cuts links.
 
-use crate::OpenError;
-use crate::PeerFacts;
-use crate::testing::driver::SimDriver;
+use crate::testing::internal::{Links, SimCluster, newest_leader};
 use crate::{
-    Admin, Bootstrap, EngineMachine, Event, NewCluster, Node, NodeConfig, Origin, RecoverError,
+    Admin, Bootstrap, Event, NewCluster, NodeConfig, OpenError, Origin, PeerFacts, RecoverError,
     Recovery, RecoveryPlan,
 };
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber};
-use beachdb_env::Lane;
-use beachdb_env::sim::{self, CrashKind, FailKind, FailOn, FailPoint, OpKind, SimHandles};
-use beachdb_env::{Env, Jobs};
+use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
+use beachdb_env::{Disk, Jobs, Lane};
 use beachdb_proto::{ErrorReply, HelloRequest, Opcode, Request, Response};
 use beachdb_raft::{LogView, Message, Role};
-use beachdb_raft_log::{COMMIT_RECORD_BYTES, LogImage, RaftLog, SLOT_COMMIT, STATE_FORMAT};
+use beachdb_raft_log::{COMMIT_RECORD_BYTES, LogImage, SLOT_COMMIT, STATE_FORMAT};
 use beachdb_wal::{self as wal, LogKind, RecordKind};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
 
-type Driver = SimDriver<RaftLog, EngineMachine>;
-
-/// Rounds of delivery after which a cluster that finds no rest is reported.
-const SETTLE_ROUNDS_MAX: usize = 100_000;
 const RAFT_DIR: &str = "data/raft";
 /// How time passes.
 const STEP_MS: u64 = 10;
-
-struct Slot {
-    env: Env,
-    sim: SimHandles,
-    config: NodeConfig,
-    driver: Option<Driver>,
-    down: bool,
-}
 
 /// The same for the same number, and no pattern in those of numbers that follow each other
 /// (splitmix64).
@@ -46,8 +32,7 @@ const fn scatter(n: u64) -> u64 {
 
 /// The nodes of a test, and the network between them.
 pub struct Cluster {
-    slots: BTreeMap<u64, Slot>,
-    now: Nanos,
+    nodes: SimCluster,
     cuts: BTreeSet<(u64, u64)>,
     lose_one_of: u64,
     /// The messages that the test takes in place of their receivers.
@@ -57,6 +42,20 @@ pub struct Cluster {
     next_request: u64,
     seed: u64,
     change: fn(&mut NodeConfig),
+}
+
+impl Deref for Cluster {
+    type Target = SimCluster;
+
+    fn deref(&self) -> &SimCluster {
+        &self.nodes
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut SimCluster {
+        &mut self.nodes
+    }
 }
 
 fn incarnation(node: u64, life: u64) -> u64 {
@@ -72,8 +71,7 @@ impl Cluster {
     /// The same with other timeouts for each seed.
     pub fn seeded(seed: u64, nodes: u64, change: fn(&mut NodeConfig)) -> Self {
         let mut cluster = Self {
-            slots: BTreeMap::new(),
-            now: Nanos::ZERO,
+            nodes: SimCluster::new(Links::Given),
             cuts: BTreeSet::new(),
             lose_one_of: 0,
             intercepts: |_| false,
@@ -117,7 +115,6 @@ impl Cluster {
     }
 
     fn begin(&mut self, node: u64, life: u64, bootstrap: Bootstrap) {
-        let (env, sim) = sim::env(1_000 * self.seed + node + 10 * life);
         let mut config = NodeConfig {
             bootstrap,
             segment_bytes: 1 << 20,
@@ -125,9 +122,7 @@ impl Cluster {
             ..NodeConfig::new("data", "beach", NodeId(node), incarnation(node, life))
         };
         (self.change)(&mut config);
-        sim.clock.advance_to(self.now);
-        let slot = Slot { env, sim, config, driver: None, down: true };
-        self.slots.insert(node, slot);
+        self.nodes.add(1_000 * self.seed + node + 10 * life, config);
         self.open(node);
     }
 
@@ -137,65 +132,19 @@ impl Cluster {
     }
 
     fn open(&mut self, node: u64) {
-        let now = self.now;
-        let slot = self.slots.get_mut(&node).expect("a node");
-        slot.sim.clock.advance_to(now);
-        slot.config.seed = now.0 + node + (self.seed << 40);
-        let opened = Node::open(slot.config.clone(), slot.env.clone());
-        let mut opened = opened.unwrap_or_else(|e| panic!("node {node} does not open: {e}"));
-        opened.limit_tombstones(1);
-        slot.driver = Some(SimDriver::new(opened, &slot.sim));
-        slot.down = false;
-        for other in self.others(node) {
-            for (at, of) in [(node, other), (other, node)] {
-                let features = self.node(of).config().features();
-                self.link(at, of, features);
-            }
-        }
+        self.config(node).seed = self.now().0 + node + (self.seed << 40);
+        self.start(node).unwrap_or_else(|e| panic!("node {node} does not open: {e}"));
+        self.driver(node).node.limit_tombstones(1);
     }
 
     /// A node learns who is at the other end of a link, and what its software can do.
     pub fn link(&mut self, node: u64, other: u64, features: u64) {
-        let there = self.node(other);
-        let facts = PeerFacts {
-            replica: there.replica(),
-            cluster: there.cluster(),
-            blank: false,
-            known: 0,
-            features,
-            peer_address: String::new(),
-            client_address: format!("node-{other}:7400"),
-        };
+        let facts = PeerFacts { features, ..self.facts(other, node) };
         self.driver(node).event(Event::PeerUp(facts));
-    }
-
-    pub fn now(&self) -> Nanos {
-        self.now
-    }
-
-    pub fn driver(&mut self, node: u64) -> &mut Driver {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        slot.driver.as_mut().expect("the node is up")
-    }
-
-    pub fn env(&self, node: u64) -> &Env {
-        &self.slots[&node].env
-    }
-
-    pub fn node(&self, node: u64) -> &Node<RaftLog, EngineMachine> {
-        &self.slots[&node].driver.as_ref().expect("the node is up").node
     }
 
     pub fn replica(&self, node: u64) -> ReplicaId {
         self.node(node).replica()
-    }
-
-    pub fn is_up(&self, node: u64) -> bool {
-        !self.slots[&node].down
-    }
-
-    pub fn others(&self, than: u64) -> Vec<u64> {
-        self.slots.keys().copied().filter(|n| *n != than && self.is_up(*n)).collect()
     }
 
     pub fn another(&self, than: u64) -> u64 {
@@ -204,51 +153,20 @@ impl Cluster {
 
     /// Everything that can happen without time passing.
     pub fn settle(&mut self) {
-        for _ in 0..SETTLE_ROUNDS_MAX {
-            let mut mail = Vec::new();
-            for slot in self.slots.values_mut().filter(|slot| !slot.down) {
-                let Some(driver) = &mut slot.driver else { continue };
-                driver.settle();
-                if slot.sim.disk.is_down() {
-                    slot.down = true;
-                } else if let Some(fatal) = &driver.fatal {
-                    panic!("node {}: {fatal}", slot.config.node_id);
-                }
-                mail.append(&mut driver.sent);
+        self.nodes.settle_with(&mut |message| {
+            self.messages += 1;
+            let lost =
+                self.lose_one_of > 0 && scatter(self.messages).is_multiple_of(self.lose_one_of);
+            if lost || self.cuts.contains(&(message.from.node.0, message.to.node.0)) {
+                return None;
             }
-            if mail.is_empty() {
-                return;
-            }
-            for message in mail {
-                let from = message.from.node.0;
-                let to = message.to.node.0;
-                self.messages += 1;
-                let lost =
-                    self.lose_one_of > 0 && scatter(self.messages).is_multiple_of(self.lose_one_of);
-                if lost || self.cuts.contains(&(from, to)) {
-                    continue;
-                }
-                if (self.intercepts)(&message) {
-                    self.intercepted.push(message);
-                } else {
-                    self.deliver(message);
-                }
-            }
-        }
-        panic!("no rest");
-    }
 
-    /// A message arrives, if its receiver runs.
-    pub fn deliver(&mut self, message: Message) {
-        let Some(slot) = self.slots.get_mut(&message.to.node.0).filter(|slot| !slot.down) else {
-            return;
-        };
-        if let Some(driver) = slot.driver.as_mut().filter(|driver| !driver.drained) {
-            // As if of the same cluster: what is tested here must hold by incarnations alone.
-            let cluster = driver.node.cluster();
-            let after = self.now;
-            driver.event(Event::Peer { message, cluster, after });
-        }
+            if (self.intercepts)(&message) {
+                self.intercepted.push(message);
+                return None;
+            }
+            Some(message)
+        });
     }
 
     /// These messages are kept back from now on. Returns those that were kept back until now.
@@ -262,7 +180,7 @@ impl Cluster {
     pub fn redirect(&mut self) {
         let hello =
             HelloRequest { min_version: 1, max_version: 1, name: "", cluster: "", redirect: true };
-        for node in self.others(0) {
+        for node in self.running() {
             let greeted = self.ask(node, Request::Hello(hello));
             assert!(matches!(greeted, Response::Hello(_)), "{greeted:?}");
         }
@@ -274,16 +192,13 @@ impl Cluster {
     }
 
     fn run_until_or(&mut self, ms: u64, done: impl Fn(&Self) -> bool) -> bool {
-        let end = self.now.plus(Nanos::from_millis(ms).0);
+        let end = self.now().plus(Nanos::from_millis(ms).0);
         self.settle();
         while !done(self) {
-            if self.now >= end {
+            if self.now() >= end {
                 return false;
             }
-            self.now = self.now.plus(Nanos::from_millis(STEP_MS).0);
-            for slot in self.slots.values() {
-                slot.sim.clock.advance_to(self.now);
-            }
+            self.advance(STEP_MS);
             self.settle();
         }
         true
@@ -296,14 +211,14 @@ impl Cluster {
 
     /// The nodes that lead in the highest term in which anybody leads.
     pub fn leaders(&self) -> Vec<u64> {
-        let up = self.slots.iter().filter(|(_, slot)| !slot.down);
-        let nodes = up.filter_map(|(n, slot)| Some((*n, &slot.driver.as_ref()?.node)));
-        let leaders: Vec<_> = nodes.filter(|(_, node)| node.role() == Role::Leader).collect();
-        let term = leaders.iter().map(|(_, node)| node.raft().term()).max();
-        leaders
-            .iter()
-            .filter(|(_, node)| Some(node.raft().term()) == term)
-            .map(|(n, _)| *n)
+        let nodes = self.running().into_iter().map(|node| self.node(node));
+        let Some(newest) = newest_leader(nodes.clone()) else { return Vec::new() };
+
+        nodes
+            .filter(|node| {
+                node.role() == Role::Leader && node.raft().term() == newest.raft().term()
+            })
+            .map(|node| node.replica().node.0)
             .collect()
     }
 
@@ -430,7 +345,7 @@ impl Cluster {
     pub fn admin(&mut self, node: u64, command: Admin) -> Result<LogIndex, ErrorReply> {
         for _ in 0..500 {
             let origin = Origin { conn: 2, request_id: self.next_request() };
-            let deadline = self.now.plus(Nanos::from_millis(10_000).0);
+            let deadline = self.now().plus(Nanos::from_millis(10_000).0);
             self.driver(node).event(Event::Admin { origin, command: command.clone(), deadline });
             self.settle();
             match self.answer(node, origin) {
@@ -451,7 +366,7 @@ impl Cluster {
     }
 
     pub fn cut_off(&mut self, node: u64) {
-        for other in self.slots.keys().copied().collect::<Vec<_>>() {
+        for other in self.numbers() {
             self.cut(node, other);
             self.cut(other, node);
         }
@@ -471,18 +386,11 @@ impl Cluster {
 
     /// A held lane is a disk that hangs.
     pub fn hold(&mut self, node: u64, lane: Lane, held: bool) {
-        self.slots[&node].sim.jobs.hold(lane, held);
-    }
-
-    /// The process gets no processor, or does again. What it is sent meanwhile is lost.
-    pub fn pause(&mut self, node: u64, paused: bool) {
-        self.slots.get_mut(&node).expect("a node").down = paused;
+        self.host(node).jobs.hold(lane, held);
     }
 
     pub fn crash(&mut self, node: u64, kind: CrashKind) {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        slot.sim.disk.crash(kind);
-        slot.down = true;
+        self.host_mut(node).crash(kind);
     }
 
     /// Lets the node's disk do this many more operations and then crash, while `run` goes on; how
@@ -494,26 +402,21 @@ impl Cluster {
         kind: CrashKind,
         run: impl FnOnce(&mut Self),
     ) -> (u64, bool) {
-        let disk = self.slots[&node].sim.disk.clone();
+        let disk = self.host(node).disk.clone();
         let before = disk.op_count();
         disk.crash_at(before + operations);
         run(self);
         let done = disk.op_count() - before;
         let crashed = disk.is_down();
-        disk.crash(kind);
-        self.slots.get_mut(&node).expect("a node").down = true;
+        self.crash(node, kind);
         (done, crashed)
     }
 
     /// Opens the node again, after a crash or in its place.
     pub fn restart(&mut self, node: u64) {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        if !slot.down {
-            slot.sim.disk.crash(CrashKind::Process);
+        if self.host(node).node().is_some() {
+            self.crash(node, CrashKind::Process);
         }
-        slot.sim.jobs.abandon();
-        slot.driver = None;
-        slot.sim.disk.restart();
         self.open(node);
     }
 
@@ -524,74 +427,66 @@ impl Cluster {
         node: u64,
         life: u64,
     ) -> Result<(RecoveryPlan, LogIndex), RecoverError> {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        assert!(slot.down, "node {node} is up");
-        slot.sim.jobs.abandon();
-        slot.driver = None;
-        slot.sim.disk.restart();
-        let last = LogImage::read(&slot.env, RAFT_DIR.as_ref()).expect("a whole log").last().0;
-        let dir = &slot.config.dir;
-        let settings = NewCluster::default();
+        assert!(!self.is_up(node), "node {node} is up");
+        let env = self.host(node).env();
+        let last = LogImage::read(&env, RAFT_DIR.as_ref()).expect("a whole log").last().0;
+
         let fresh = (incarnation(node, life), ClusterUid(life));
-        let recovery = Recovery::prepare(&slot.env, dir, fresh, &settings)?;
+        let recovery = Recovery::prepare(&env, "data".as_ref(), fresh, &NewCluster::default())?;
         let plan = recovery.carry_out()?;
-        slot.sim.disk.crash(CrashKind::PowerLoss);
+        self.crash(node, CrashKind::PowerLoss);
         Ok((plan, last))
     }
 
     /// The log of a node that is down no longer records how far it is committed, as after older
     /// software has written to it.
     pub fn forget_commit(&mut self, node: u64) {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        slot.sim.jobs.abandon();
-        slot.driver = None;
-        slot.sim.disk.restart();
         let options = wal::Options {
-            segment_bytes: slot.config.segment_bytes,
+            segment_bytes: self.config(node).segment_bytes,
             ..wal::Options::new(LogKind::RaftLog, RAFT_DIR)
         };
-        let opened = wal::open(&slot.env.disk, options, &mut |_| Ok(()));
+        let opened = wal::open(&self.host(node).env().disk, options, &mut |_| Ok(()));
         let (mut writer, _) = opened.expect("a whole log");
         let record = [0; COMMIT_RECORD_BYTES];
         writer.append(RecordKind::State, SLOT_COMMIT, STATE_FORMAT, &record);
         writer.sync_blocking().expect("space");
         writer.close_blocking().expect("space");
-        slot.sim.disk.crash(CrashKind::Process);
+        self.crash(node, CrashKind::Process);
     }
 
     /// Every file of the node's log rots, behind its header.
     pub fn rot_log(&mut self, node: u64) {
-        let slot = &self.slots[&node];
-        for file in slot.env.disk.list(RAFT_DIR.as_ref()).expect("the log's directory") {
+        let disk = &self.host(node).disk;
+        for file in disk.list(RAFT_DIR.as_ref()).expect("the log's directory") {
             let path = std::path::Path::new(RAFT_DIR).join(&file.name);
-            let len = slot.sim.disk.read_file(&path).expect("a file").len() as u64;
+            let len = disk.read_file(&path).expect("a file").len() as u64;
             for offset in (64..len).step_by(16) {
-                slot.sim.disk.flip(&path, offset, 1);
+                disk.flip(&path, offset, 1);
             }
         }
     }
 
     /// Nothing new fits on the node's disk, or everything does again.
     pub fn fill_disk(&mut self, node: u64, full: bool) {
-        let disk = &self.slots[&node].sim.disk;
+        let disk = &self.host(node).disk;
         disk.set_capacity(full.then(|| disk.used_bytes()));
     }
 
     /// The node's disk has room for this many more bytes.
     pub fn shrink_disk(&mut self, node: u64, free_bytes: u64) {
-        let disk = &self.slots[&node].sim.disk;
+        let disk = &self.host(node).disk;
         disk.set_capacity(Some(disk.used_bytes() + free_bytes));
     }
 
     /// Somebody renames the node's data directory.
     pub fn lose_data_dir(&mut self, node: u64) {
-        let disk = &self.slots[&node].env.disk;
+        let disk = &self.host(node).disk;
         disk.rename("data".as_ref(), "elsewhere".as_ref()).expect("a directory");
     }
 
     /// No table of the node can be read, or all can again.
     pub fn break_tables(&mut self, node: u64, broken: bool) {
-        let disk = &self.slots[&node].sim.disk;
+        let disk = &self.host(node).disk;
         disk.clear_faults();
         if broken {
             let on = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
@@ -601,45 +496,29 @@ impl Cluster {
 
     /// Opens a node that crashed after its log's files were removed; what it says.
     pub fn open_without_log(&mut self, node: u64) -> String {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        slot.sim.jobs.abandon();
-        slot.driver = None;
-        slot.sim.disk.restart();
-        for file in slot.env.disk.list(RAFT_DIR.as_ref()).expect("the log's directory") {
+        let disk = &self.host(node).disk;
+        for file in disk.list(RAFT_DIR.as_ref()).expect("the log's directory") {
             let path = std::path::Path::new(RAFT_DIR).join(&file.name);
-            slot.env.disk.remove(&path).expect("a file");
+            disk.remove(&path).expect("a file");
         }
         self.open_again(node)
     }
 
     /// Opens a node that did not open before; what it says.
     pub fn open_again(&mut self, node: u64) -> String {
-        let slot = &self.slots[&node];
-        match Node::open(slot.config.clone(), slot.env.clone()) {
-            Ok(_) => panic!("node {node} opens"),
-            Err(refused) => refused.to_string(),
-        }
+        self.start(node).expect_err("the start is refused").to_string()
     }
 
     /// Opens a node that crashed while its disk is full, to look at what happens: it does nothing
     /// more. Its disk has room again afterwards.
     pub fn open_on_a_full_disk(&mut self, node: u64) -> Result<(), OpenError> {
-        let slot = self.slots.get_mut(&node).expect("a node");
-        slot.sim.jobs.abandon();
-        slot.driver = None;
-        slot.sim.disk.restart();
         self.fill_disk(node, true);
-        let slot = &self.slots[&node];
-        let opened = Node::open(slot.config.clone(), slot.env.clone()).map(drop);
-        slot.sim.jobs.abandon();
-        slot.sim.disk.crash(CrashKind::Process);
+        let config = self.config(node).clone();
+        let opened = self.host_mut(node).start(config).map(drop);
+
+        self.crash(node, CrashKind::Process);
         self.fill_disk(node, false);
         opened
-    }
-
-    /// The node and its disk are gone.
-    pub fn wipe(&mut self, node: u64) {
-        self.slots.remove(&node);
     }
 
     pub fn drain(&mut self, node: u64) {
@@ -647,18 +526,17 @@ impl Cluster {
     }
 
     pub fn is_drained(&self, node: u64) -> bool {
-        self.slots[&node].driver.as_ref().is_some_and(|driver| driver.drained)
+        self.host(node).is_drained()
     }
 
     /// All nodes have applied the same entries and hold the same data.
     pub fn same_state(&mut self) {
-        let up =
-            |c: &Self| c.slots.iter().filter(|(_, s)| !s.down).map(|(n, _)| *n).collect::<Vec<_>>();
         self.run_until(5_000, |c| {
-            let applied: BTreeSet<LogIndex> = up(c).iter().map(|n| c.node(*n).applied()).collect();
+            let applied: BTreeSet<LogIndex> =
+                c.running().iter().map(|n| c.node(*n).applied()).collect();
             applied.len() == 1
         });
-        let seqs: BTreeSet<_> = up(self).iter().map(|n| self.node(*n).last_seq()).collect();
+        let seqs: BTreeSet<_> = self.running().iter().map(|n| self.node(*n).last_seq()).collect();
         assert_eq!(seqs.len(), 1, "sequence numbers {seqs:?}");
         let rows = |c: &Self, n: u64| {
             use crate::{Lookup, SliceRange, StateMachine};
@@ -678,24 +556,23 @@ impl Cluster {
                 Lookup::Disk(job) => job().unwrap(),
             }
         };
-        let nodes = up(self);
+        let nodes = self.running();
         let first = rows(self, nodes[0]);
         for node in &nodes[1..] {
             let other = rows(self, *node);
             assert!(first.entries == other.entries, "nodes {} and {node} differ", nodes[0]);
         }
-        for (_, slot) in self.slots.iter().filter(|(_, slot)| !slot.down) {
-            let node = &slot.driver.as_ref().expect("it is up").node;
+        for number in nodes {
+            let node = self.node(number);
             let applied = node.applied();
             let term = node.log().term(node.applied());
             assert!(term.is_some(), "entry {applied} is not in the log");
-            assert!(slot.sim.jobs.outstanding() < 100);
+            assert!(self.host(number).jobs.outstanding() < 100);
         }
     }
 
     /// What all nodes did, as text.
-    pub fn traces(&self) -> Vec<String> {
-        let drivers = self.slots.values().filter_map(|slot| slot.driver.as_ref());
-        drivers.flat_map(|driver| driver.trace().iter().cloned()).collect()
+    pub fn traces(&mut self) -> Vec<String> {
+        self.numbers().into_iter().flat_map(|node| self.driver(node).trace().to_vec()).collect()
     }
 }

@@ -92,8 +92,8 @@ fn sessions_begin_when_every_member_has_said_that_it_knows_them_and_then_for_eve
     let [other, down] = cluster.others(leader)[..] else { panic!() };
     // Known to lack it, also by a learner, also while it is down.
     cluster.link(leader, down, 0);
-    cluster.crash(down, CrashKind::PowerLoss);
     let replica = cluster.replica(down);
+    cluster.crash(down, CrashKind::PowerLoss);
     cluster.driver(leader).event(Event::PeerUnreachable(replica));
     let asked = cluster.send(leader, Request::Register);
     let lacks = error(cluster.reply(leader, asked));

@@ -490,7 +490,7 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
         for _ in 0..80 {
             let node = 1 + random.below(3);
             match random.below(8) {
-                0 if cluster.is_up(node) && cluster.others(0).len() > 1 => {
+                0 if cluster.is_up(node) && cluster.running().len() > 1 => {
                     cluster.crash(node, CrashKind::PowerLoss)
                 }
                 1 | 2 if !cluster.is_up(node) => cluster.restart(node),
@@ -520,7 +520,7 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
                 shut_out = revokes && done;
                 changes += u32::from(done);
             }
-            for node in cluster.others(0) {
+            for node in cluster.running() {
                 log_in(&mut cluster, node, conn + 1, "bob", &token("bob"));
                 let mut batch = WriteBatch::new();
                 batch.put(b"b/1", b"v").unwrap();
@@ -546,6 +546,9 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
             }
             cluster.settle();
             hopeless.retain(|(node, origin)| {
+                if !cluster.is_up(*node) {
+                    return true;
+                }
                 let answer = cluster.reply(*node, *origin);
                 let refused = answer.as_ref().is_none_or(|answer| code(answer).is_some());
                 assert!(refused, "seed {seed}, node {node}: {origin:?} {answer:?}");

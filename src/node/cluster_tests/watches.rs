@@ -22,7 +22,7 @@ struct Entries(BTreeMap<LogIndex, (Bytes, EntryOutcome)>);
 impl Entries {
     /// Takes what the nodes have applied since the last call. Called before one of them stops.
     fn collect(&mut self, cluster: &mut Cluster) {
-        for node in cluster.others(0) {
+        for node in cluster.running() {
             for observed in std::mem::take(&mut cluster.driver(node).observed) {
                 let Observed::Applied { index, payload, outcome, .. } = observed else { continue };
                 let entry = (payload, outcome);
@@ -151,7 +151,7 @@ impl Client {
                 Some(other) => panic!("{other:?}"),
             }
         }
-        let nodes = cluster.others(0);
+        let nodes = cluster.running();
         let node = nodes[source.below(nodes.len() as u64) as usize];
         let watch = Request::Watch {
             from: self.next,

@@ -7,8 +7,8 @@ use beachdb_env::Env;
 
 const FILE: &str = "/monday.backup";
 
-fn read(driver: &mut Driver, read: BackupRead) -> Result<bytes::Bytes, (ErrorCode, String)> {
-    match ask(driver, Request::Get { key: &read.key(), snapshot: SequenceNumber::ZERO }) {
+fn read(host: &mut Host, read: BackupRead) -> Result<bytes::Bytes, (ErrorCode, String)> {
+    match ask(host, Request::Get { key: &read.key(), snapshot: SequenceNumber::ZERO }) {
         Response::Value { value, .. } => Ok(value),
         other => Err(error_text(other)),
     }
@@ -18,22 +18,22 @@ fn read(driver: &mut Driver, read: BackupRead) -> Result<bytes::Bytes, (ErrorCod
 /// number. The node writes and compacts during the download.
 fn backed_up() -> (SimDisk, SequenceNumber) {
     let disk = used();
-    let (mut driver, sim) = open(&disk).unwrap();
-    driver.settle();
-    put(&mut driver, "last");
-    let head = RegionHead::decode(&read(&mut driver, BackupRead::Begin).unwrap()).unwrap();
-    assert_eq!(head.last_seq, driver.node.last_seq());
-    put(&mut driver, "after");
-    ask(&mut driver, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
-    driver.pass(3_000);
+    let mut host = open(&disk).unwrap();
+    host.driver().settle();
+    put(&mut host, "last");
+    let head = RegionHead::decode(&read(&mut host, BackupRead::Begin).unwrap()).unwrap();
+    assert_eq!(head.last_seq, host.driver().node.last_seq());
+    put(&mut host, "after");
+    ask(&mut host, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
+    host.driver().pass(3_000);
     let mut writer = BackupWriter::new(Vec::new()).unwrap();
     writer.begin_region(head.clone()).unwrap();
     while let Some(offset) = writer.next_piece() {
-        writer.add_piece(&read(&mut driver, BackupRead::Piece(offset)).unwrap()).unwrap();
+        writer.add_piece(&read(&mut host, BackupRead::Piece(offset)).unwrap()).unwrap();
     }
-    let (_, why) = read(&mut driver, BackupRead::Piece(0)).unwrap_err();
+    let (_, why) = read(&mut host, BackupRead::Piece(0)).unwrap_err();
     assert!(why.contains("interrupted"), "the last piece ends the pin: {why}");
-    stop(driver, &sim);
+    host.stop();
     let file = disk.open(Path::new(FILE), OpenMode::CreateNew).unwrap();
     file.write_at(0, &writer.finish().unwrap()).unwrap();
     file.sync_data().and_then(|()| disk.sync_dir(Path::new("/"))).unwrap();
@@ -63,9 +63,9 @@ fn from_database(env: &Env, plan: &RestorePlan) -> Result<(), String> {
 fn each_restore(test: impl Fn(&SimDisk, &dyn Fn(&SimDisk, u64) -> Result<(), String>)) {
     let (base, last) = backed_up();
     for at in [None, Some(last)] {
-        test(&base, &|disk, incarnation| from_backup(&machine(disk).0, &plan(incarnation), at));
+        test(&base, &|disk, incarnation| from_backup(&env_of(disk), &plan(incarnation), at));
     }
-    test(&base, &|disk, incarnation| from_database(&machine(disk).0, &plan(incarnation)));
+    test(&base, &|disk, incarnation| from_database(&env_of(disk), &plan(incarnation)));
 }
 
 /// Guarantee: B2, B11
