@@ -109,7 +109,7 @@ impl Core {
     /// How long the large entries of the longest log are on their way, one after the other, and one
     /// more that is written meanwhile.
     pub(super) fn log_takes(&self) -> u64 {
-        let logs = self.slots.iter().filter_map(|s| s.node.as_ref()).map(SimNode::log);
+        let logs = self.slots.iter().filter_map(|s| s.node()).map(SimNode::log);
         let entries = logs.map(|log| log.last().0.next().0 - log.first_index().0).max();
         let large = entries.unwrap_or(0) / LARGE_EVERY + 1;
         self.net.normal().time_of(large * LARGE_BYTES)
@@ -147,7 +147,7 @@ mod tests {
         let mut world = slow();
         let mut lead_at = |ms| {
             assert_eq!(world.run_until(Nanos::from_millis(ms)), Ok(()));
-            let leader = world.core.leader().and_then(|slot| world.core.slots[slot].node.as_ref());
+            let leader = world.core.leader_node();
             leader.map(|node| (node.replica(), node.raft().term()))
         };
         let before = lead_at(5_000);

@@ -12,13 +12,14 @@
 //! The restored cluster is not run here. `tests/black_box/checkpoint.rs` does that, with the real
 //! programs.
 
-use super::hooks::{SimNode, SlotState, SlotView, Verdict, Violation};
-use super::slot::Health;
+use super::hooks::{SlotState, SlotView, Verdict, Violation};
+use super::slot::{Health, repair};
 use super::strike::Undo;
 use super::world::{Core, OPERATOR_CONN, What, World};
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId};
 use beachdb_env::Random;
-use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimHandles, SimJobs, SimRandom};
+use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
+use beachdb_node::testing::internal::Host;
 use beachdb_node::{NodeConfig, Origin, RestorePlan, restore};
 use beachdb_proto::{AdminRequest, Request, Response};
 use beachdb_raft::LogView as _;
@@ -67,7 +68,7 @@ impl Core {
         let s = &self.slots[slot];
         let copy = Copy {
             slot,
-            disk: s.disk.fork(self.random.next_u64()),
+            disk: s.host.disk.fork(self.random.next_u64()),
             from: path(origin.request_id),
             index,
             rotten: s.health == Health::Rotten,
@@ -81,13 +82,10 @@ impl World {
     pub(super) fn check_copy(&mut self, copy: &Copy) -> Verdict {
         let Copy { slot, disk, from, index, rotten } = copy;
         let mut random = SimRandom::new(self.core.random.next_u64());
-        disk.clear_faults();
-        disk.set_capacity(None);
-        disk.crash(CrashKind::PowerLoss);
-        disk.restart();
-        let clock = SimClock::new();
-        let jobs = SimJobs::new(clock.clone(), random.next_u64());
-        let env = SimHandles { clock, disk: disk.clone(), jobs }.env();
+        let mut host = Host::new(SimClock::new(), disk.clone(), random.next_u64());
+        repair(disk);
+        host.crash(CrashKind::PowerLoss);
+
         let replica = ReplicaId { node: NodeId(1), incarnation: random.next_u64() | 1 };
         let plan = RestorePlan {
             range_end: None,
@@ -104,13 +102,12 @@ impl World {
             disk.crash_at(disk.op_count() + random.below(60));
         }
         let outcome = loop {
-            let outcome = restore(&env, &plan);
+            let outcome = restore(&host.env(), &plan);
             if !disk.is_down() {
                 break outcome;
             }
             *self.core.struck.entry(RESTORE_CRASHED).or_default() += 1;
-            disk.crash(CrashKind::PowerLoss);
-            disk.restart();
+            host.crash(CrashKind::PowerLoss);
         };
         let refused = |why: String| {
             let what = format!("the checkpoint of node {} at entry {index}: {why}", slot + 1);
@@ -125,11 +122,10 @@ impl World {
             Ok(_) => {}
         }
         // What it said is done is durable.
-        disk.crash(CrashKind::PowerLoss);
-        disk.restart();
+        host.crash(CrashKind::PowerLoss);
         let mut config = NodeConfig::new(TARGET, CLUSTER, replica.node, replica.incarnation);
         config.max_sessions = self.core.shape.max_sessions;
-        let node = match SimNode::open(config, env) {
+        let node = match host.start(config) {
             Ok(node) => node,
             Err(error) => return refused(error.to_string()),
         };
@@ -145,7 +141,7 @@ impl World {
             replica,
             life: 1,
             state: SlotState::Up,
-            node: Some(&node),
+            node: Some(node),
             disk,
             dir: &dir,
         };

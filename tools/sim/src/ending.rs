@@ -23,7 +23,7 @@
 
 use super::check::content::rows_from;
 use super::hooks::{SimNode, Verdict, Violation};
-use super::slot::{Goal, Health, Slot};
+use super::slot::{Goal, Health, Slot, repair};
 use super::world::{What, World};
 use beachdb_base::{LogIndex, Membership};
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
@@ -128,7 +128,7 @@ impl World {
     /// Step 2 of the ending. Only if another voter is up that could become the leader.
     fn damage_leader(&mut self, core: &[usize]) -> Verdict {
         let Some(leader) = self.core.leader() else { return Ok(()) };
-        let Some(node) = &self.core.slots[leader].node else { return Ok(()) };
+        let Some(node) = self.core.slots[leader].node() else { return Ok(()) };
         let members = node.raft().membership();
         let others: Vec<usize> = core.iter().copied().filter(|slot| *slot != leader).collect();
         if !others.iter().any(|slot| members.is_voter(self.core.slots[*slot].replica)) {
@@ -141,7 +141,7 @@ impl World {
         self.core.note(format_args!("=== the tables of n{} cannot be read", leader + 1));
         let s = &mut self.core.slots[leader];
         let on = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
-        s.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+        s.host.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
         s.excused = true;
         *self.core.struck.entry(UNREADABLE).or_default() += 1;
         let pause = UNREADABLE_TIMEOUTS * 2 * self.core.shape.election_timeout_ns;
@@ -162,7 +162,7 @@ impl World {
             *self.core.struck.entry(REPLACED).or_default() += 1;
         }
         // `excused` stays, as in the calm.
-        self.core.slots[leader].disk.clear_faults();
+        self.core.slots[leader].host.disk.clear_faults();
         Ok(())
     }
 
@@ -176,15 +176,15 @@ impl World {
             }
         }
         let led = |world: &Self| {
-            let leader = world.core.leader().and_then(|slot| world.core.slots[slot].node.as_ref());
+            let leader = world.core.leader_node();
             leader.is_some_and(SimNode::is_ready)
         };
         if self.wait_for(LIVENESS_TIMEOUTS, led)? {
-            let leader = self.core.leader().and_then(|slot| self.core.slots[slot].node.as_ref());
+            let leader = self.core.leader_node();
             let cluster = leader.map(SimNode::cluster);
             self.core.established = true;
             for slot in 0..self.core.slots.len() {
-                let theirs = self.core.slots[slot].node.as_ref().map(SimNode::cluster);
+                let theirs = self.core.slots[slot].node().map(SimNode::cluster);
                 if theirs.is_some_and(|theirs| !theirs.is_none()) && theirs != cluster {
                     self.core.note(format_args!("n{} is of another cluster", slot + 1));
                     self.rebuild(slot, 1, true)?;
@@ -193,7 +193,7 @@ impl World {
             return Ok(true);
         }
         for s in &self.core.slots {
-            let status = s.node.as_ref().map(|node| node.status(s.clock.local(self.core.now)));
+            let status = s.node().map(|node| node.status(s.clock.local(self.core.now)));
             if status.is_none_or(|s| s.not_ready_reason.is_none_or(|why| why.is_empty())) {
                 let what = format!(
                     "n{} is not ready, and its status has no reason: {}",
@@ -218,8 +218,7 @@ impl World {
         for slot in 0..core.slots.len() {
             let now = core.now;
             let s = &mut core.slots[slot];
-            s.disk.clear_faults();
-            s.disk.set_capacity(None);
+            repair(&s.host.disk);
             s.cramped = false;
             // `excused` stays: a node may report a failure of a slow disk after the faults have
             // stopped, and no new failure is of this kind.
@@ -241,7 +240,7 @@ impl World {
             .core
             .slots
             .iter()
-            .filter_map(|s| s.node.as_ref())
+            .filter_map(|s| s.node())
             .map(|n| n.raft().membership().clone())
             .filter(|members| self.core.links.is_none() || !members.is_empty())
             .collect();
@@ -264,7 +263,7 @@ impl World {
         memberships.iter().all(|m| {
             let forms = self.core.links.is_some();
             // One that has not begun yet waits for any one that has.
-            let has_begun = |s: &Slot| !forms || s.node.as_ref().is_some_and(|n| !n.is_blank());
+            let has_begun = |s: &Slot| !forms || s.node().is_some_and(|n| !n.is_blank());
             let there = chosen.iter().map(|n| &self.core.slots[*n]);
             let there = there.filter(|s| m.is_voter(s.replica) && has_begun(s)).count();
             m.is_empty() || 2 * there > m.voter_count()
@@ -329,7 +328,7 @@ impl World {
     /// here), and the longest log behind it; once more after a leader change.
     fn transfer_ns(&self) -> u64 {
         let shape = &self.core.shape;
-        let bytes = self.core.slots.iter().map(|s| s.disk.used_bytes()).max().unwrap_or(0);
+        let bytes = self.core.slots.iter().map(|s| s.host.disk.used_bytes()).max().unwrap_or(0);
         let chunks = bytes / shape.snapshot_chunk_bytes as u64;
         let one = 2 * self.core.net.normal().delay_max + 2 * shape.job_delay.1 + shape.turn_cost.1;
         2 * (chunks * one + self.core.log_takes())
@@ -342,7 +341,7 @@ impl World {
     /// stopped, and has acknowledged a write to a client, because the first entry that a new leader
     /// commits is its own.
     fn lives(&self, core: &[usize], known: LogIndex, target: &mut Option<LogIndex>) -> bool {
-        let leader = self.core.leader().and_then(|slot| self.core.slots[slot].node.as_ref());
+        let leader = self.core.leader_node();
         let Some(leader) = leader else { return false };
         if target.is_none() && leader.is_ready() {
             *target = Some(leader.applied()).filter(|at| *at > known);
@@ -353,19 +352,19 @@ impl World {
                 let s = &self.core.slots[*slot];
                 // A node that is not a member need not catch up.
                 !leader.raft().membership().is_voter(s.replica)
-                    || s.node.as_ref().is_some_and(|n| n.applied() >= target)
+                    || s.node().is_some_and(|n| n.applied() >= target)
             })
     }
 
     /// The highest commit index of any process that is up.
     fn highest_commit(&self) -> LogIndex {
-        let nodes = self.core.slots.iter().filter_map(|s| s.node.as_ref());
+        let nodes = self.core.slots.iter().filter_map(|s| s.node());
         nodes.map(|n| n.raft().commit()).max().unwrap_or_default()
     }
 
     /// Whether every node is a voter and has applied the same entries, and no entry is in flight.
     fn converged(&self) -> bool {
-        let Some(leader) = self.core.leader().and_then(|l| self.core.slots[l].node.as_ref()) else {
+        let Some(leader) = self.core.leader_node() else {
             return false;
         };
         let applied = leader.applied();
@@ -375,7 +374,7 @@ impl World {
             && self.core.slots.iter().all(|s| {
                 s.health == Health::Whole
                     && leader.raft().membership().is_voter(s.replica)
-                    && s.node.as_ref().is_some_and(|n| n.applied() == applied)
+                    && s.node().is_some_and(|n| n.applied() == applied)
             })
     }
 
@@ -399,7 +398,7 @@ impl World {
     /// Whether the leader has log from before its last flush, but for the tail that it always
     /// keeps. Until it has flushed anything it may have what the process before it left.
     fn keeps_log(&self) -> bool {
-        let leader = self.core.leader().and_then(|slot| self.core.slots[slot].node.as_ref());
+        let leader = self.core.leader_node();
         leader.is_none_or(|node| {
             let (engine, tail) = (node.machine().engine(), node.config().log_tail_entries);
             let flushed = engine.releasable().0.saturating_sub(tail);
@@ -409,7 +408,7 @@ impl World {
 
     /// The state of all nodes, as text in a violation.
     pub(super) fn describe(&self) -> String {
-        let one = |s: &super::slot::Slot| match &s.node {
+        let one = |s: &super::slot::Slot| match s.node() {
             None => format!("n{} down ({:?}, {:?})", s.number + 1, s.health, s.goal),
             Some(node) => format!(
                 "n{} {} of term {}, commit {}, applied {}, {} voters{} ({:?}, {:?})",
@@ -430,7 +429,7 @@ impl World {
     fn compare(&self) -> Verdict {
         let mut first: Option<(usize, Rows)> = None;
         for s in &self.core.slots {
-            let Some(node) = &s.node else { continue };
+            let Some(node) = s.node() else { continue };
             let rows = rows_of(node).map_err(|what| {
                 Violation::new("unreadable", format!("node {}: {what}", s.number + 1))
             })?;

@@ -38,7 +38,7 @@ pub fn may_stop(slot: &Slot, fatal: &FatalError) -> bool {
         return false;
     }
     let text = fatal.to_string();
-    slot.disk.is_down()
+    slot.host.disk.is_down()
         || (slot.excused && names(&text, &FAILED))
         || (slot.health == Health::Rotten && names(&text, &DAMAGED))
 }
@@ -55,7 +55,7 @@ pub fn may_refuse(slot: &Slot, error: &OpenError) -> bool {
 /// Whether a read may fail with this reason.
 #[must_use]
 pub fn may_fail_a_read(slot: &Slot, reason: &str) -> bool {
-    slot.disk.is_down()
+    slot.host.disk.is_down()
         || (slot.excused && names(reason, &FAILED))
         || (slot.health == Health::Rotten && names(reason, &DAMAGED))
 }

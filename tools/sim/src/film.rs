@@ -150,7 +150,7 @@ impl Film {
 
     /// A node has taken a step.
     pub(super) fn stepped(&mut self, now: Nanos, at: usize, slot: &Slot, effects: &[Action]) {
-        let Some(node) = &slot.node else { return };
+        let Some(node) = slot.node() else { return };
         let (life, records) = &mut self.nodes[at];
         if *life != slot.life {
             (*life, *records) = (slot.life, Records::default());
@@ -168,7 +168,7 @@ impl Film {
     pub(super) fn shoot(&mut self, now: Nanos, slots: &[Slot], net: &Net) {
         self.next_frame = self.reel.frame_after(now);
         let nodes = slots.iter().enumerate().map(|(at, slot)| {
-            let mut part = match &slot.node {
+            let mut part = match slot.node() {
                 None => frame::absent(at as u64 + 1, "down"),
                 Some(node) => self.nodes[at].1.part(now, slot.clock.local(now), node),
             };

@@ -3,8 +3,9 @@
 
 use super::slot::Item;
 use super::world::{CLOSE_DELAY_NS, Core, What};
-use beachdb_base::Nanos;
+use beachdb_base::{ClusterUid, Nanos};
 use beachdb_node::PeerFacts;
+use beachdb_node::testing::internal::handshake;
 
 impl Core {
     /// A process has started: it and the others that are up learn of each other, unless
@@ -19,16 +20,10 @@ impl Core {
                 continue;
             }
             for (at, of) in [(slot, other), (other, slot)] {
-                let Some(there) = &self.slots[of].node else { continue };
-                let facts = PeerFacts {
-                    replica: there.replica(),
-                    cluster: beachdb_base::ClusterUid::NONE,
-                    blank: false,
-                    known: 0,
-                    features: there.config().features(),
-                    peer_address: String::new(),
-                    client_address: String::new(),
-                };
+                let Some(there) = self.slots[of].node() else { continue };
+                let facts = handshake(there, self.slots[at].replica.node);
+                let facts =
+                    PeerFacts { cluster: ClusterUid::NONE, blank: false, known: 0, ..facts };
                 self.give(at, Item::Up(Box::new(facts)));
             }
         }

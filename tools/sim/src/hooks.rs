@@ -15,15 +15,13 @@ use beachdb_base::{ClusterUid, LogIndex, Member, Nanos, ReplicaId};
 use beachdb_env::Lane;
 use beachdb_env::sim::{CrashKind, SimDisk};
 use beachdb_etcd::NodeView;
-use beachdb_node::{Action, EngineMachine, Node, Origin};
+use beachdb_node::{Action, Origin};
 use beachdb_proto::{Request, Response};
-use beachdb_raft_log::RaftLog;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
 
-/// The node that is simulated: all of the real one.
-pub type SimNode = Node<RaftLog, EngineMachine>;
+pub use beachdb_node::testing::internal::SimNode;
 
 /// Something that must never happen, happened.
 #[derive(Clone, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]

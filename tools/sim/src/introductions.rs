@@ -49,7 +49,7 @@ impl Core {
         let from = &self.slots[introduction.slot];
         let to = self.slots.iter().find(|s| s.flags.peer_address == introduction.address);
         let to = to.ok_or("no machine has this address")?;
-        let (Some(leader), Some(node)) = (&from.node, &to.node) else {
+        let (Some(leader), Some(node)) = (from.node(), to.node()) else {
             return Err("the connection was refused");
         };
         if self.net.is_blocked(from.number, to.number)

@@ -34,7 +34,7 @@ impl LateCopies {
 impl Core {
     /// Delivers the copies of earlier terms to a node that leads.
     pub(super) fn deliver_late_copies(&mut self, slot: usize) {
-        let raft = self.slots[slot].node.as_ref().map(|node| node.raft());
+        let raft = self.slots[slot].node().map(|node| node.raft());
         let Some(raft) = raft.filter(|raft| raft.role() == Role::Leader) else { return };
         let (leader, term) = (raft.id().node, raft.term());
         let is_due =

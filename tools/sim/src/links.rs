@@ -33,6 +33,7 @@ use super::world::{Core, What, World};
 use beachdb_base::{ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::Random;
 use beachdb_env::sim::SimRandom;
+use beachdb_node::testing::internal::handshake;
 use beachdb_node::{Bootstrap, Event, FEATURES, NodeConfig, PeerFacts};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -248,7 +249,7 @@ impl Core {
 
     /// A turn begins.
     pub(super) fn links_turn(&mut self, slot: usize) {
-        if let (Some(links), Some(node)) = (self.links.as_mut(), self.slots[slot].node.as_ref()) {
+        if let (Some(links), Some(node)) = (self.links.as_mut(), self.slots[slot].node()) {
             links.standing[slot] = standing(node);
         }
     }
@@ -260,24 +261,14 @@ impl Core {
         to: usize,
         (cluster, blank): (ClusterUid, bool),
     ) -> Option<PeerFacts> {
-        let node = self.slots[slot].node.as_ref()?;
-        let known = node.raft().membership().member(NodeId(to as u64 + 1));
-        Some(PeerFacts {
-            replica: node.replica(),
-            cluster,
-            blank,
-            known: known.map_or(0, |member| member.replica.incarnation),
-            features: node.config().features(),
-            peer_address: node.config().peer_address.clone(),
-            client_address: client_address(slot),
-        })
+        Some(PeerFacts { cluster, blank, ..handshake(self.slots[slot].node()?, node_of(to)) })
     }
 
     /// Whether the node of `slot` wants a link to `to`, and knows its current address. The address
     /// comes from a HELLO, from the membership, or from `--initial-cluster`.
     fn finds(&self, slot: usize, to: usize) -> bool {
         let dialer = &self.slots[slot];
-        let (Some(links), Some(node)) = (&self.links, &dialer.node) else { return false };
+        let (Some(links), Some(node)) = (&self.links, dialer.node()) else { return false };
         let address = &self.slots[to].flags.peer_address;
         let reported = &links.links[to * links.nodes + slot].reported;
         if links.has_dialed(to, slot, dialer.life) && reported == address {
@@ -293,7 +284,7 @@ impl Core {
 
     fn hello(&self, slot: usize, to: usize, session: u64) -> Hello {
         let dialer = &self.slots[slot];
-        let node = dialer.node.as_ref().expect("only a running node dials");
+        let node = dialer.node().expect("only a running node dials");
         let address = self.slots[to].flags.peer_address.as_str();
         let is_member = node.raft().membership().replica(node.replica()).is_some()
             && !node.state().is_out_of_service();
@@ -348,7 +339,7 @@ impl Core {
     /// The cluster `by` calls the node of this slot as its member.
     pub(super) fn claim(&mut self, slot: usize, by: ClusterUid) {
         let s = &mut self.slots[slot];
-        if let Some(node) = &mut s.node {
+        if let Some(node) = s.host.node_mut() {
             node.claimed(s.clock.local(self.now), node_of(slot), by);
         }
     }
@@ -357,7 +348,7 @@ impl Core {
     fn welcome(&mut self, slot: usize, hello: &Hello) {
         let Hello { from, life, session, replica, cluster, blank, .. } = *hello;
         let here = self.slots[slot].life;
-        let Some(node) = self.slots[slot].node.as_ref() else { return };
+        let Some(node) = self.slots[slot].node() else { return };
         let now = node.cluster();
         let Some(links) = self.links.as_mut() else { return };
         let (_, was_blank) = links.standing[slot];
@@ -387,7 +378,7 @@ impl Core {
             if *missed > MISSED_PINGS {
                 self.link_event(0, LinkEvent::Down { slot, to, session });
             } else if !blocked && alive && links.is_accepted(slot, to, session, there) {
-                let Some(now) = self.slots[to].node.as_ref().map(standing) else { continue };
+                let Some(now) = self.slots[to].node().map(standing) else { continue };
                 let Some(facts) = self.facts(to, slot, now) else { continue };
                 if let Some(delay) = self.way(to, slot) {
                     self.link_event(delay, LinkEvent::Facts { at: slot, life, session, facts });
@@ -401,7 +392,7 @@ impl Core {
 
     /// A message of `slot`, on the connection to its receiver, if there is one.
     pub(super) fn send_linked(&mut self, slot: usize, to: usize, message: Message) {
-        let cluster = self.slots[slot].node.as_ref().map_or(ClusterUid::NONE, SimNode::cluster);
+        let cluster = self.slots[slot].node().map_or(ClusterUid::NONE, SimNode::cluster);
         let Some(links) = self.links.as_mut() else { return };
         if links.reached(slot, to) != Some(message.to) {
             return;
@@ -480,7 +471,7 @@ impl Core {
     /// Accepts the facts about a peer if the connection is still the same. Returns whether to pass
     /// them to the node.
     fn take_facts(&mut self, slot: usize, session: u64, facts: &PeerFacts) -> bool {
-        let here = self.slots[slot].node.as_ref().map(standing);
+        let here = self.slots[slot].node().map(standing);
         let to = facts.replica.node.0 as usize - 1;
         let (Some(links), Some(here)) = (self.links.as_mut(), here) else { return false };
         let link = links.link(slot, to);
@@ -503,7 +494,7 @@ impl Core {
     /// A node of another cluster of the same name has `number`'s address: `slot` dials it; and what
     /// it says reaches `slot`.
     pub(super) fn meet_stranger(&mut self, slot: usize, number: usize, ms: u64) {
-        let Some(node) = self.slots[slot].node.as_ref() else { return };
+        let Some(node) = self.slots[slot].node() else { return };
         let (me, here, term) = (node.replica(), standing(node), node.raft().term());
         let Some(links) = self.links.as_mut() else { return };
         let cluster = ClusterUid::drawn(links.random.next_u64());
@@ -559,16 +550,13 @@ impl World {
     /// Something happens to a connection.
     pub(super) fn link_happens(&mut self, event: LinkEvent) {
         let core = &mut self.core;
-        let lives = |core: &Core, slot: usize, life: u64| {
-            core.slots[slot].life == life && core.slots[slot].is_up()
-        };
         match event {
-            LinkEvent::Dial { slot, life } if lives(core, slot, life) => core.dial(slot, life),
-            LinkEvent::Ping { slot, life } if lives(core, slot, life) => core.ping(slot, life),
-            LinkEvent::Hello { to, life, hello } if lives(core, to, life) => {
+            LinkEvent::Dial { slot, life } if core.is(slot, life) => core.dial(slot, life),
+            LinkEvent::Ping { slot, life } if core.is(slot, life) => core.ping(slot, life),
+            LinkEvent::Hello { to, life, hello } if core.is(to, life) => {
                 core.give(to, Item::Hello(hello));
             }
-            LinkEvent::Facts { at, life, session, facts } if lives(core, at, life) => {
+            LinkEvent::Facts { at, life, session, facts } if core.is(at, life) => {
                 core.give(at, Item::Facts { session, facts });
             }
             LinkEvent::Message { to, session, cluster, message } => {
@@ -622,7 +610,7 @@ impl World {
         cluster: ClusterUid,
         members: Membership,
     ) -> Verdict {
-        let here = self.core.slots[slot].node.as_ref().map(standing);
+        let here = self.core.slots[slot].node().map(standing);
         if !here.is_some_and(|here| may_meet(here, (cluster, false))) {
             return Ok(());
         }

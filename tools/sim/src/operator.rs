@@ -7,9 +7,9 @@ use super::lifecycle::Task;
 use super::slot::{Goal, Health, Item};
 use super::world::{Core, OPERATOR_CONN, World};
 use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId};
+use beachdb_node::testing::internal::{SimNode, newest_leader};
 use beachdb_node::{Admin, Origin};
 use beachdb_proto::{Request, Response, frame};
-use beachdb_raft::Role;
 use std::collections::VecDeque;
 
 /// How long an answer to a request is waited for.
@@ -67,15 +67,14 @@ impl Core {
         }
     }
 
+    /// The node that leads in the highest term, if any does.
+    pub(super) fn leader_node(&self) -> Option<&SimNode> {
+        newest_leader(self.slots.iter().filter_map(|s| s.node()))
+    }
+
     /// The slot whose node leads in the highest term, if any does.
     pub(super) fn leader(&self) -> Option<usize> {
-        let leads = |slot: &usize| {
-            let s = &self.slots[*slot];
-            s.node.as_ref().is_some_and(|n| n.role() == Role::Leader)
-        };
-        (0..self.slots.len())
-            .filter(leads)
-            .max_by_key(|slot| self.slots[*slot].node.as_ref().map(|n| n.raft().term()))
+        self.leader_node().map(slot_of)
     }
 
     /// What the members need next, as this leader sees them; `None`: all is as it should be.
@@ -106,7 +105,7 @@ impl Core {
 
     /// Slots that the leader has durably taken back are whole again.
     fn confirm(&mut self, leader: usize) {
-        let Some(node) = self.slots[leader].node.as_ref() else { return };
+        let Some(node) = self.slots[leader].node() else { return };
         // Applied entries are committed, even if another node leads now.
         if node.raft().membership_index() > node.applied() {
             return;
@@ -137,10 +136,10 @@ impl World {
             return;
         }
         let Some(leader) = core.leader() else { return };
-        let commit = core.slots[leader].node.as_ref().map(|node| node.raft().commit());
+        let commit = core.slots[leader].node().map(|node| node.raft().commit());
         core.established |= commit > Some(LogIndex::ZERO);
         core.confirm(leader);
-        let Some(node) = core.slots[leader].node.as_ref() else { return };
+        let Some(node) = core.slots[leader].node() else { return };
         let change = core.next_change(node.raft().membership());
         let Some(command) = core.operator.queue.pop_front().or(change) else { return };
         let lost = core.random.chance(1, 8);
@@ -159,4 +158,9 @@ impl World {
 #[must_use]
 pub const fn node_of(slot: usize) -> NodeId {
     NodeId(slot as u64 + 1)
+}
+
+/// The slot in which a node runs.
+pub(super) fn slot_of(node: &SimNode) -> usize {
+    node.replica().node.0 as usize - 1
 }

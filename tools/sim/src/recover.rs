@@ -35,26 +35,10 @@ pub(super) fn recover_directory(
     env: &Env,
     random: &mut SimRandom,
 ) -> (Result<RecoveryPlan, RecoverError>, bool) {
-    s.disk.clear_faults();
-    s.disk.set_capacity(None);
-    s.disk.restart();
-    if random.chance(1, 2) {
-        s.disk.crash_at(s.disk.op_count() + random.below(40));
-    }
-
-    let mut crashed = false;
-    loop {
+    s.run_offline(random, 2, |random| {
         let fresh = (random.next_u64() | 1, ClusterUid::drawn(random.next_u64()));
-        let outcome = Recovery::prepare(env, &s.dir, fresh, &NewCluster::default())
-            .and_then(Recovery::carry_out);
-        if !s.disk.is_down() {
-            return (outcome, crashed);
-        }
-        crashed = true;
-        let power = random.chance(2, 3);
-        s.disk.crash(if power { CrashKind::PowerLoss } else { CrashKind::Process });
-        s.disk.restart();
-    }
+        Recovery::prepare(env, &s.dir, fresh, &NewCluster::default())?.carry_out()
+    })
 }
 
 impl World {
@@ -65,7 +49,7 @@ impl World {
             return Ok(());
         }
         let s = &core.slots[slot];
-        let has_begun = s.node.as_ref().is_some_and(|n| !n.raft().membership().is_empty());
+        let has_begun = s.node().is_some_and(|n| !n.raft().membership().is_empty());
         if !has_begun || s.health != Health::Whole {
             if looks < LOOKS {
                 let pause = core.random.below(PATIENCE_NS);
@@ -83,7 +67,7 @@ impl World {
         let kind = if random.chance(1, 2) { CrashKind::PowerLoss } else { CrashKind::Process };
         self.stop(slot, StopKind::Crash(kind), kind, 1 + random.below(500))?;
         let s = &mut self.core.slots[slot];
-        let (plan, crashed) = recover_directory(s, &s.env(), &mut random);
+        let (plan, crashed) = recover_directory(s, &s.host.env(), &mut random);
         let plan = match plan {
             Ok(plan) => plan,
             // What it had begun was not durable.
@@ -95,8 +79,7 @@ impl World {
         };
         if random.chance(1, 2) {
             // What it said is done is durable.
-            s.disk.crash(CrashKind::PowerLoss);
-            s.disk.restart();
+            s.host.crash(CrashKind::PowerLoss);
         }
         let before = s.replica;
         s.replica = plan.identity.replica();
@@ -117,7 +100,7 @@ impl World {
         }
         let leads = |world: &Self| {
             world.core.slots.iter().filter(|s| s.recovered.is_some()).all(|s| {
-                s.node.as_ref().is_some_and(|n| {
+                s.node().is_some_and(|n| {
                     n.is_ready()
                         && Some(n.cluster()) == s.recovered
                         && n.raft().membership().voter_count() == 1

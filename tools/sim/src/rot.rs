@@ -19,8 +19,8 @@
 //! real [`rejoin`](fn@beachdb_node::rejoin), which may crash on the way; the others get an empty
 //! disk.
 
-use super::hooks::{SimNode, StopKind, Verdict, Violation};
-use super::slot::{Health, Slot, new_disk};
+use super::hooks::{StopKind, Verdict, Violation};
+use super::slot::{Health, Slot, new_disk, repair};
 use super::strike::Undo;
 use super::world::{What, World};
 use beachdb_base::Nanos;
@@ -124,13 +124,13 @@ impl World {
             return;
         }
         let s = &mut core.slots[slot];
-        let targets = targets(&s.disk, &s.dir, kind);
+        let targets = targets(&s.host.disk, &s.dir, kind);
         if targets.is_empty() {
             return;
         }
         let Target { path, bytes, mark } = &targets[(at % targets.len() as u64) as usize];
         let offset = bytes.start + (at / 7) % (bytes.end - bytes.start);
-        s.disk.flip(path, offset, 1 << (at % 8));
+        s.host.disk.flip(path, offset, 1 << (at % 8));
         s.health = Health::Rotten;
         *core.struck.entry(mark).or_default() += 1;
         let incarnation = core.slots[slot].replica.incarnation;
@@ -151,12 +151,11 @@ impl World {
         }
         self.crash(slot, true, down_ms)?;
         let s = &mut self.core.slots[slot];
-        s.disk.clear_faults();
-        s.disk.set_capacity(None);
-        s.disk.restart();
-        throw_away(&s.disk, &s.dir.join("raft"));
+        repair(&s.host.disk);
+        s.host.disk.restart();
+        throw_away(&s.host.disk, &s.dir.join("raft"));
         let config = s.config(&self.core.shape, Bootstrap::Join);
-        let says = match SimNode::open(config, s.env()) {
+        let says = match s.host.start(config) {
             Err(OpenError::Unfit { fault: UnfitError::NoLog, .. }) => None,
             Err(error) => Some(error.to_string()),
             Ok(_) => Some("it starts anyway".to_owned()),
@@ -168,7 +167,7 @@ impl World {
             );
             return Err(Violation::new("no-start-without-the-log", what));
         }
-        s.disk.crash(CrashKind::Process);
+        s.host.disk.crash(CrashKind::Process);
         *self.core.struck.entry(LOG_MISSED).or_default() += 1;
         self.rebuild(slot, down_ms, true)
     }
@@ -188,7 +187,7 @@ impl World {
         }
         let s = &mut self.core.slots[slot];
         s.replica.incarnation += 1;
-        s.disk = new_disk(random.next_u64());
+        s.host.disk = new_disk(random.next_u64());
         s.returns();
         if !self.core.established {
             // No node knows a cluster yet, so the operator starts it with its previous list of
@@ -204,30 +203,16 @@ impl World {
     fn move_aside(&mut self, slot: usize, random: &mut SimRandom) -> Verdict {
         let core = &mut self.core;
         let s = &mut core.slots[slot];
-        s.disk.clear_faults();
-        s.disk.set_capacity(None);
-        s.disk.restart();
-        if random.chance(1, 3) {
-            s.disk.crash_at(s.disk.op_count() + random.below(40));
-        }
         let mut incarnation = s.replica.incarnation;
         let stated = Stated {
             cluster_id: Some(s.flags.cluster_name.to_owned()),
             node_id: Some(s.replica.node),
         };
-        let (rejoined, crashed) = loop {
+        let (rejoined, crashed) = s.run_offline(random, 3, |_| {
             incarnation += 1;
-            let rejoined = rejoin(&s.disk, &s.dir, incarnation, &stated);
-            if !s.disk.is_down() {
-                break (rejoined, incarnation > s.replica.incarnation + 1);
-            }
-            s.disk.crash(if random.chance(2, 3) {
-                CrashKind::PowerLoss
-            } else {
-                CrashKind::Process
-            });
-            s.disk.restart();
-        };
+            rejoin(&s.host.disk, &s.dir, incarnation, &stated)
+        });
+
         let rejoined = match rejoined {
             Ok(rejoined) => rejoined,
             Err(RejoinError::NoData { .. }) => {
@@ -243,13 +228,12 @@ impl World {
         };
         if random.chance(1, 2) {
             // What it said is done is durable.
-            s.disk.crash(CrashKind::PowerLoss);
-            s.disk.restart();
+            s.host.crash(CrashKind::PowerLoss);
         }
         s.replica.incarnation = rejoined.identity.incarnation;
         s.returns();
         if let Some(moved) = &rejoined.moved_to {
-            throw_away(&s.disk, moved);
+            throw_away(&s.host.disk, moved);
         }
         *core.struck.entry(REJOINED).or_default() += 1;
         *core.struck.entry(REJOIN_CRASHED).or_default() += u64::from(crashed);
@@ -310,7 +294,7 @@ mod tests {
             assert_eq!(world.run_until(Nanos(options.duration_ns())), Ok(()));
             let slot = &world.core.slots[0];
             for kind in 0..4 {
-                let targets = targets(&slot.disk, &slot.dir, kind);
+                let targets = targets(&slot.host.disk, &slot.dir, kind);
                 found[kind as usize] += targets.len();
                 let marks: &[&str] = match kind {
                     0 => &[ROTTEN[0], ROTTEN[3]],

@@ -6,8 +6,9 @@ use super::hooks::{SimNode, SlotState, SlotView, StopKind};
 use super::links::Hello;
 use super::shape::{Shape, between};
 use beachdb_base::{ClusterUid, Member, Membership, Nanos, NodeId, ReplicaId};
-use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimHandles, SimJobs, SimRandom};
-use beachdb_env::{Completion, Env, Jobs, Lane, Random};
+use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
+use beachdb_env::{Completion, Jobs, Lane, Random};
+use beachdb_node::testing::internal::Host;
 use beachdb_node::{Admin, Bootstrap, NodeConfig, Origin, PeerFacts};
 use beachdb_raft::Message;
 use std::collections::VecDeque;
@@ -151,20 +152,14 @@ pub struct Slot {
     pub state: SlotState,
     /// Why its last process ended.
     pub last_stop: Option<StopKind>,
-    /// The node, while it is up.
-    pub node: Option<SimNode>,
-    /// The disk.
-    pub disk: SimDisk,
+    /// The disk, the lanes, and the node while it is up.
+    pub host: Host,
     /// The data directory.
     pub dir: PathBuf,
     /// The command line of the node.
     pub flags: Flags,
-    /// The clock.
+    /// The rate and the origin of the host's clock.
     pub clock: LocalClock,
-    /// The same, as the node's environment sees it.
-    pub sim_clock: SimClock,
-    /// The lanes.
-    pub jobs: SimJobs,
     /// What the lanes are doing.
     pub lanes: [LaneState; Lane::ALL.len()],
     /// Every job takes this many times as long, until then.
@@ -206,20 +201,17 @@ impl Slot {
     #[must_use]
     pub fn new(number: usize, incarnation: u64, random: &mut SimRandom) -> Self {
         let mut random = random.fork();
-        let sim_clock = SimClock::new();
+        let disk = new_disk(random.next_u64());
         Self {
             number,
             replica: ReplicaId { node: NodeId(number as u64 + 1), incarnation },
             life: 0,
             state: SlotState::Down,
             last_stop: None,
-            node: None,
-            disk: new_disk(random.next_u64()),
+            host: Host::new(SimClock::new(), disk, random.next_u64()),
             dir: PathBuf::from("data"),
             flags: Flags::new(number),
             clock: LocalClock::new(Nanos::ZERO, Nanos::ZERO, 1_000_000),
-            jobs: SimJobs::new(sim_clock.clone(), random.next_u64()),
-            sim_clock,
             lanes: Default::default(),
             slow: (1, Nanos::ZERO),
             sync_ns: None,
@@ -248,45 +240,38 @@ impl Slot {
             replica: self.replica,
             life: self.life,
             state: self.state,
-            node: self.node.as_ref(),
-            disk: &self.disk,
+            node: self.node(),
+            disk: &self.host.disk,
             dir: &self.dir,
         }
     }
 
-    /// Whether there is a process (running or paused).
+    /// The node, while it is up.
     #[must_use]
-    pub const fn is_up(&self) -> bool {
-        self.node.is_some()
+    pub fn node(&self) -> Option<&SimNode> {
+        self.host.node()
     }
 
-    /// A new process's environment: its own lanes, a clock with an origin of its own, the disk as
-    /// it is.
-    pub fn boot(&mut self, now: Nanos, drift_ppm: u64) -> Env {
+    /// Whether there is a process (running or paused).
+    #[must_use]
+    pub fn is_up(&self) -> bool {
+        self.node().is_some()
+    }
+
+    /// Prepares a new process: it gets new lanes and a new clock, and the disk as it is.
+    pub fn boot(&mut self, now: Nanos, drift_ppm: u64) {
         self.life += 1;
         let rate = 1_000_000 - drift_ppm + self.random.below(2 * drift_ppm + 1);
         let origin = Nanos(self.random.below(3_600_000_000_000));
         self.clock = LocalClock::new(now, origin, rate);
-        self.sim_clock = SimClock::new();
-        self.sim_clock.advance_to(origin);
-        self.jobs = SimJobs::new(self.sim_clock.clone(), self.random.next_u64());
+        self.host = Host::new(SimClock::new(), self.host.disk.clone(), self.random.next_u64());
+        self.host.clock.advance_to(origin);
+
         self.lanes = Default::default();
         self.inbox.clear();
         self.turn_at = None;
         self.wake_at = None;
         self.busy_until = now;
-        self.env()
-    }
-
-    /// The environment of the process that runs, or ran last.
-    #[must_use]
-    pub fn env(&self) -> Env {
-        SimHandles {
-            clock: self.sim_clock.clone(),
-            disk: self.disk.clone(),
-            jobs: self.jobs.clone(),
-        }
-        .env()
     }
 
     /// The settings of the next process.
@@ -346,8 +331,7 @@ impl Slot {
 
     /// The process is gone, with everything that was in its memory.
     pub fn kill(&mut self) {
-        self.node = None;
-        self.jobs.abandon();
+        self.host.stop();
         self.inbox.clear();
         self.turn_at = None;
         self.wake_at = None;
@@ -355,14 +339,40 @@ impl Slot {
         self.crash_plan = None;
     }
 
+    /// Runs an offline command on the repaired disk. One run in `crash_one_in` plans a crash, after
+    /// which the command is repeated. Also returns whether it crashed.
+    pub fn run_offline<T>(
+        &self,
+        random: &mut SimRandom,
+        crash_one_in: u64,
+        mut command: impl FnMut(&mut SimRandom) -> T,
+    ) -> (T, bool) {
+        assert!(!self.is_up());
+        let disk = &self.host.disk;
+        repair(disk);
+        disk.restart();
+        if random.chance(1, crash_one_in) {
+            disk.crash_at(disk.op_count() + random.below(40));
+        }
+
+        let outcome = command(random);
+        if !disk.is_down() {
+            return (outcome, false);
+        }
+
+        disk.crash(if random.chance(2, 3) { CrashKind::PowerLoss } else { CrashKind::Process });
+        disk.restart();
+        (command(random), true)
+    }
+
     /// Runs the next job of a lane; its completion, if there was one.
     pub fn run_job(&mut self, now: Nanos, lane: Lane) -> Option<Completion> {
-        self.sim_clock.advance_to(self.clock.local(now));
-        if !self.jobs.run_lane(lane) {
+        self.host.clock.advance_to(self.clock.local(now));
+        if !self.host.jobs.run_lane(lane) {
             return None;
         }
         let mut done = Vec::with_capacity(1);
-        self.jobs.poll(&mut done);
+        self.host.jobs.poll(&mut done);
         debug_assert_eq!(done.len(), 1, "one job at a time");
         done.pop()
     }
@@ -374,6 +384,12 @@ pub fn new_disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.forget_operations();
     disk
+}
+
+/// Removes the planned faults and the size limit of a disk.
+pub fn repair(disk: &SimDisk) {
+    disk.clear_faults();
+    disk.set_capacity(None);
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl World {
         // A cluster of one that has no uid draws one when it starts, and would not hear its former
         // members again.
         let has_others = |slot: &usize| {
-            let node = self.core.slots[*slot].node.as_ref();
+            let node = self.core.slots[*slot].node();
             node.is_some_and(|node| node.raft().membership().voter_count() > 1)
         };
         if let Some(leader) = self.core.leader().filter(|slot| elects && has_others(slot)) {
@@ -79,7 +79,7 @@ impl World {
 
     /// Index and term of the newest entry that one of these nodes has applied.
     fn applied_by(&self, core: &[usize]) -> (LogIndex, Term) {
-        let nodes = core.iter().filter_map(|slot| self.core.slots[*slot].node.as_ref());
+        let nodes = core.iter().filter_map(|slot| self.core.slots[*slot].node());
         nodes.map(|node| node.machine().applied()).max().unwrap_or_default()
     }
 }

@@ -45,11 +45,11 @@ impl World {
     }
 
     fn small_disks(&mut self, small: &[usize]) -> Verdict {
-        let Some(node) = &self.core.slots[small[0]].node else { return Ok(()) };
+        let Some(node) = self.core.slots[small[0]].node() else { return Ok(()) };
         let reserve = node.config().reserve_bytes;
         self.core.note(format_args!("=== the disks of slots {small:?} are small"));
         for slot in small {
-            let disk = &self.core.slots[*slot].disk;
+            let disk = &self.core.slots[*slot].host.disk;
             disk.set_capacity(Some(disk.used_bytes() + FREE_RESERVES * reserve));
         }
         self.run_until(self.core.now.plus(MEASURING_NS))?;
@@ -65,14 +65,14 @@ impl World {
                 self.look_at_space(*slot, &mut full_since)?;
             }
         }
-        small.iter().for_each(|slot| self.core.slots[*slot].disk.set_capacity(None));
+        small.iter().for_each(|slot| self.core.slots[*slot].host.disk.set_capacity(None));
         Ok(())
     }
 
     /// Notes since when a node refuses writes, and judges how long that lasts.
     fn look_at_space(&mut self, slot: usize, full_since: &mut BTreeMap<usize, Nanos>) -> Verdict {
         let (now, s) = (self.core.now, &self.core.slots[slot]);
-        let Some(node) = s.node.as_ref().filter(|node| SimNode::is_read_only(node)) else {
+        let Some(node) = s.node().filter(|node| SimNode::is_read_only(node)) else {
             let was_full = full_since.remove(&slot).is_some();
             *self.core.struck.entry(MADE_ROOM).or_default() += u64::from(was_full);
             return Ok(());

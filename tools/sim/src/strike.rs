@@ -120,7 +120,7 @@ impl Core {
         if !self.shape.lease {
             let (s, ns) = (&mut self.slots[slot], Nanos::from_millis(ms).0);
             s.clock.jump(ns);
-            if s.node.as_ref().is_some_and(|node| node.raft().role() == Role::Leader) {
+            if s.node().is_some_and(|node| node.raft().role() == Role::Leader) {
                 self.fastest.jump(ns);
             }
             self.replan_wake(slot);
@@ -143,7 +143,7 @@ impl Core {
     fn crash_at_io(&mut self, slot: usize, changes: u64, plan: CrashPlan) {
         let s = &mut self.slots[slot];
         if s.is_up() {
-            s.disk.crash_at(s.disk.op_count() + changes);
+            s.host.disk.crash_at(s.host.disk.op_count() + changes);
             s.crash_plan = Some(plan);
         } else {
             s.crash_on_start = Some((changes, plan));
@@ -154,13 +154,13 @@ impl Core {
         let op = [OpKind::Read, OpKind::Write, OpKind::Sync][op as usize % 3];
         let on = FailOn::Matching { op: Some(op), path: String::new(), nth };
         let s = &mut self.slots[slot];
-        s.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+        s.host.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
         s.excused = true;
     }
 
     fn fill_disk(&mut self, slot: usize, spare_bytes: u64, ms: u64) {
         let s = &mut self.slots[slot];
-        s.disk.set_capacity(Some(s.disk.used_bytes() + spare_bytes));
+        s.host.disk.set_capacity(Some(s.host.disk.used_bytes() + spare_bytes));
         s.cramped = true;
         self.after(Nanos::from_millis(ms).0, What::Undo(Undo::Room { slot }));
     }
@@ -321,7 +321,7 @@ impl World {
             }
             Undo::Resume { slot, life } => core.resume(slot, life),
             Undo::Room { slot } => {
-                core.slots[slot].disk.set_capacity(None);
+                core.slots[slot].host.disk.set_capacity(None);
                 core.slots[slot].cramped = false;
             }
             Undo::Copied(copy) => return self.check_copy(&copy),

@@ -17,8 +17,8 @@
 
 use super::faults::TimedFault;
 use super::hooks::{
-    Appended, ClientPort, Clients, Harness, Observer, Setup, SimNode, SlotState, SlotView, Step,
-    StepKind, StopKind, Verdict, Violation, WorldView, first_incarnation,
+    Appended, ClientPort, Clients, Harness, Observer, Setup, SlotState, SlotView, Step, StepKind,
+    StopKind, Verdict, Violation, WorldView, first_incarnation,
 };
 use super::late_copies::LateCopies;
 use super::links::{LinkEvent, Links};
@@ -216,7 +216,7 @@ impl Core {
         for lane in Lane::ALL {
             loop {
                 let s = &mut self.slots[slot];
-                let queued = s.jobs.queued(lane);
+                let queued = s.host.jobs.queued(lane);
                 let state = s.lanes[lane as usize];
                 // Reads run side by side, the others one after the other.
                 let free = if lane.is_unordered() {
@@ -241,7 +241,7 @@ impl Core {
     /// Plans the wake-up that the node wants, if none as early is planned.
     fn plan_wake(&mut self, slot: usize) {
         let s = &mut self.slots[slot];
-        let Some(local) = s.node.as_ref().and_then(Node::next_wakeup) else { return };
+        let Some(local) = s.node().and_then(Node::next_wakeup) else { return };
         let at = s.clock.when(local).max(self.now);
         if s.wake_at.is_some_and(|planned| planned <= at) {
             return;
@@ -353,7 +353,7 @@ impl ClientPort for Core {
     fn view(&mut self, conn: u64) -> Option<NodeView> {
         let c = self.conns.get_mut(&conn)?;
         let s = &self.slots[c.slot];
-        let node = s.node.as_ref().filter(|_| c.life == 0 || c.life == s.life)?;
+        let node = s.node().filter(|_| c.life == 0 || c.life == s.life)?;
         c.life = s.life;
         Some(NodeView {
             cluster_id: node.cluster().0,
@@ -380,7 +380,7 @@ impl ClientPort for Core {
     }
 
     fn account(&self, conn: u64, key: AccountKey<'_>) -> Option<Account> {
-        self.slots[self.conns.get(&conn)?.slot].node.as_ref()?.account(conn, key)
+        self.slots[self.conns.get(&conn)?.slot].node()?.account(conn, key)
     }
 
     fn close(&mut self, conn: u64) {
@@ -501,8 +501,7 @@ impl World {
                 // An earlier one may have been planned since; then this one is not the one.
                 if s.life == life && s.is_up() && s.wake_at == Some(now) {
                     s.wake_at = None;
-                    let local = s.clock.local(now);
-                    if s.node.as_ref().and_then(Node::next_wakeup).is_some_and(|at| at <= local) {
+                    if s.host.is_due(s.clock.local(now)) {
                         self.core.plan_turn(slot);
                     } else {
                         self.core.plan_wake(slot);
@@ -635,8 +634,7 @@ impl World {
             }
         }
         let s = &self.core.slots[slot];
-        let local = s.clock.local(now);
-        if s.node.as_ref().and_then(Node::next_wakeup).is_some_and(|at| at <= local) {
+        if s.host.is_due(s.clock.local(now)) {
             self.step(slot, StepKind::Tick, Event::Tick)?;
         }
         if self.core.is(slot, life) {
@@ -687,7 +685,7 @@ impl World {
             }
             Item::Died(peer) => {
                 self.core.note(format_args!("n{} <- {peer} refuses connections", slot + 1));
-                if let Some(node) = &mut self.core.slots[slot].node {
+                if let Some(node) = self.core.slots[slot].host.node_mut() {
                     node.peer_died(local, peer);
                 }
                 Ok(())
@@ -720,12 +718,12 @@ impl World {
         };
         let origin = Origin { conn, request_id: header.request_id };
         if let Some(user) = self.core.callers.take(origin)
-            && let Some(node) = &mut self.core.slots[slot].node
+            && let Some(node) = self.core.slots[slot].host.node_mut()
         {
             node.act_as(conn, user);
         }
         if self.core.callers.with_previous.remove(&origin)
-            && let Some(node) = &mut self.core.slots[slot].node
+            && let Some(node) = self.core.slots[slot].host.node_mut()
         {
             node.include_previous(origin);
         }
@@ -759,20 +757,24 @@ impl World {
     /// One step of a node, judged; then its effects.
     pub(super) fn step(&mut self, slot: usize, kind: StepKind, event: Event<'_>) -> Verdict {
         let now = self.core.now;
-        let mut effects = std::mem::take(&mut self.effects);
         let s = &mut self.core.slots[slot];
+        if !s.is_up() {
+            return Ok(());
+        }
+
+        let mut effects = std::mem::take(&mut self.effects);
         let local = s.clock.local(now);
-        s.sim_clock.advance_to(local);
         let (replica, life) = (s.replica, s.life);
-        let Some(node) = s.node.as_mut() else { return Ok(()) };
         let append = appended(&event);
-        node.step(local, event, &mut effects);
+        s.host.step(local, event, &mut effects);
+
         self.core.tracer.effects(now, slot, &effects);
         if let Some(film) = &mut self.core.film {
             film.stepped(now, slot, &self.core.slots[slot], &effects);
         }
         let step = Step { at: now, local, slot, replica, life, kind, append, effects: &effects };
         self.observer.after_step(&self.core, &step)?;
+
         let mut stop = None;
         for effect in effects.drain(..) {
             match effect {
@@ -832,7 +834,7 @@ impl World {
         if why == StopKind::Drained {
             self.core.say_goodbye(slot);
         } else {
-            self.core.slots[slot].disk.clear_faults();
+            self.core.slots[slot].host.disk.clear_faults();
             self.core.slots[slot].excused = false;
         }
         self.stop(slot, why, CrashKind::Process, down_ms)
@@ -857,7 +859,7 @@ impl World {
         if self.core.tracer.is_text() {
             self.core.note(format_args!("n{} ran a job of {}", slot + 1, lane.name()));
         }
-        if self.core.slots[slot].disk.is_down() {
+        if self.core.slots[slot].host.disk.is_down() {
             return self.planned_crash(slot);
         }
         if let Some(done) = done {
@@ -896,7 +898,7 @@ impl World {
         }
         self.core.slots[slot].kill();
         self.core.slots[slot].last_stop = Some(why);
-        self.core.slots[slot].disk.crash(kind);
+        self.core.slots[slot].host.disk.crash(kind);
         self.core.break_connections(slot, false);
         self.core.peers_notice(slot);
         if kind == CrashKind::Process {
@@ -914,56 +916,58 @@ impl World {
         let bootstrap = self.core.bootstrap(slot);
         let drift = self.core.shape.clock_drift_ppm;
         let s = &mut self.core.slots[slot];
-        s.disk.restart();
+        s.host.disk.restart();
         if let Some((changes, plan)) = s.crash_on_start.take() {
-            s.disk.crash_at(s.disk.op_count() + changes);
+            s.host.disk.crash_at(s.host.disk.op_count() + changes);
             s.crash_plan = Some(plan);
         }
-        let env = s.boot(now, drift);
+
+        s.boot(now, drift);
         let mut config = s.config(&self.core.shape, bootstrap);
         if let Some(links) = self.core.links.as_mut() {
             links.configure(s, &mut config);
         }
-        match SimNode::open(config, env) {
-            Ok(mut node) => {
-                node.limit_tombstones(super::shape::MAX_TOMBSTONES);
-                s.flags.apply(&mut node);
-                let mut early = Vec::new();
-                s.jobs.poll(&mut early);
-                s.inbox.extend(early.into_iter().map(Item::Job));
-                s.node = Some(node);
-                s.state = SlotState::Up;
-                self.core.note(format_args!("n{} is up", slot + 1));
-                self.core.follow_fastest_clock();
-                self.core.plan_turn(slot);
-                self.core.links_started(slot);
-                self.core.meet(slot);
-                self.observer.node_started(&self.core, slot)
-            }
-            Err(error) => self.open_failed(slot, &error),
-        }
+        let node = match s.host.start(config) {
+            Ok(node) => node,
+            Err(error) => return self.open_failed(slot, &error),
+        };
+        node.limit_tombstones(super::shape::MAX_TOMBSTONES);
+        s.flags.apply(node);
+
+        // The first turn takes the jobs that finished during the start.
+        let mut early = Vec::new();
+        s.host.jobs.poll(&mut early);
+        s.inbox.extend(early.into_iter().map(Item::Job));
+        s.state = SlotState::Up;
+
+        self.core.note(format_args!("n{} is up", slot + 1));
+        self.core.follow_fastest_clock();
+        self.core.plan_turn(slot);
+        self.core.links_started(slot);
+        self.core.meet(slot);
+        self.observer.node_started(&self.core, slot)
     }
 
     fn open_failed(&mut self, slot: usize, error: &OpenError) -> Verdict {
         self.core.note(format_args!("n{} cannot start: {error}", slot + 1));
         let s = &mut self.core.slots[slot];
-        s.jobs.abandon();
+        s.host.stop();
         let life = s.life;
-        if s.disk.is_down() {
+        if s.host.disk.is_down() {
             // A crash during recovery.
             let plan = s.crash_plan.take();
             let kind = plan.map_or(CrashKind::PowerLoss, |p| p.kind);
-            s.disk.crash(kind);
+            s.host.disk.crash(kind);
             let down_ms = plan.map_or(50, |p| p.down_ms);
             self.core.after(Nanos::from_millis(down_ms).0, What::Start { slot, life });
             return Ok(());
         }
-        s.disk.crash(CrashKind::Process);
+        s.host.disk.crash(CrashKind::Process);
         if s.health == Health::Rotten && super::excuses::is_damage(error) {
             return self.rebuild(slot, 100, true);
         }
         if super::excuses::may_refuse(s, error) {
-            s.disk.clear_faults();
+            s.host.disk.clear_faults();
             s.excused = false;
             self.core.after(200_000_000, What::Start { slot, life });
             return Ok(());

@@ -7,7 +7,7 @@ use super::{Restore, broken, members};
 use crate::hooks::{SimNode, Verdict, Violation, WorldView};
 use crate::operator::node_of;
 use crate::recover::recover_directory;
-use crate::slot::CLUSTER;
+use crate::slot::{CLUSTER, repair};
 use beachdb_base::ClusterUid;
 use beachdb_env::sim::{CrashKind, SimDisk};
 use beachdb_env::{Env, Random};
@@ -54,7 +54,7 @@ pub struct Backup {
 fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
     Env {
         clock: site.wall_clock.of_command(site.world.core.now, behind_ms),
-        ..site.slot(slot).env()
+        ..site.slot(slot).host.env()
     }
 }
 
@@ -71,7 +71,7 @@ pub fn back_up(site: &mut Site) -> Verdict {
         let Some(Response::Written { index, .. }) = reply else { return Ok(None) };
 
         let seed = site.random.next_u64();
-        let disk = site.slot(slot).disk.fork(seed);
+        let disk = site.slot(slot).host.disk.fork(seed);
         let taken_at = site.world.core.fastest_clock();
         let source = Source { cluster: site.cluster, committed: index, last: index, taken_at };
         Ok(Some(Backup {
@@ -146,11 +146,9 @@ fn restore_node(site: &mut Site, slot: usize, backup: usize) -> Result<ClusterUi
     let source = backup.source;
     let s = &mut site.world.core.slots[slot];
     s.dir = data_dir.into();
-    s.disk = backup.disk.fork(site.random.next_u64());
-    s.disk.clear_faults();
-    s.disk.set_capacity(None);
-    s.disk.crash(CrashKind::PowerLoss);
-    s.disk.restart();
+    s.host.disk = backup.disk.fork(site.random.next_u64());
+    repair(&s.host.disk);
+    s.host.crash(CrashKind::PowerLoss);
 
     let plan = RestorePlan {
         from: backup.dir.clone().into(),

@@ -10,7 +10,7 @@ use super::{Task, Tools, broken};
 use crate::ending::LIVENESS_TIMEOUTS;
 use crate::flags::peer_address;
 use crate::hooks::{Marks, SimNode, StopKind, Verdict, Violation};
-use crate::operator::node_of;
+use crate::operator::{node_of, slot_of};
 use crate::shape::pick;
 use crate::slot::{CLUSTER, Item, Slot};
 use crate::world::{OPERATOR_CONN, World};
@@ -18,9 +18,9 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::Txn;
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::sim::SimRandom;
+use beachdb_node::testing::internal::newest_leader;
 use beachdb_node::{Bootstrap, NodeState};
 use beachdb_proto::{AdminRequest, Request, Response};
-use beachdb_raft::Role;
 
 /// The time between two checks of a condition.
 const POLL_MS: u64 = 20;
@@ -79,7 +79,7 @@ impl Site {
     }
 
     pub fn node(&self, slot: usize) -> Option<&SimNode> {
-        self.slot(slot).node.as_ref()
+        self.slot(slot).node()
     }
 
     pub fn state(&self, slot: usize) -> Option<NodeState> {
@@ -92,10 +92,9 @@ impl Site {
 
     /// The slot and the node of the cluster's newest leader.
     pub fn leader(&self) -> Option<(usize, &SimNode)> {
-        let nodes = self.world.core.slots.iter().filter_map(|s| Some((s.number, s.node.as_ref()?)));
-        nodes
-            .filter(|(_, node)| node.cluster() == self.cluster && node.role() == Role::Leader)
-            .max_by_key(|(_, node)| node.raft().term())
+        let nodes = self.world.core.slots.iter().filter_map(Slot::node);
+        let leader = newest_leader(nodes.filter(|node| node.cluster() == self.cluster))?;
+        Some((slot_of(leader), leader))
     }
 
     pub fn any_member(&mut self) -> usize {

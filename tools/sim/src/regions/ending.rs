@@ -36,7 +36,7 @@ impl Run {
         self.world.marks.add("regions at the end", self.world.judge.map().iter().count() as u64);
         for machine in &self.world.machines {
             machine.replicas.iter().try_for_each(|(region, replica)| {
-                self.world.judge.check_state(*region, &replica.node)
+                self.world.judge.check_state(*region, replica.node())
             })?;
         }
         let mut values = Vec::new();
@@ -74,10 +74,10 @@ impl Run {
             .collect();
         let lacks_majority = |region: &RegionId| {
             world.replicas_of(*region).all(|replica| {
-                let members = replica.node.raft().membership();
+                let members = replica.node().raft().membership();
                 let running = world
                     .replicas_of(*region)
-                    .filter(|other| members.is_voter(other.node.replica()))
+                    .filter(|other| members.is_voter(other.node().replica()))
                     .count();
                 2 * running <= members.voter_count()
             })
@@ -125,7 +125,7 @@ impl Run {
     /// The first answer at these addresses that is a result or `MOVED`.
     fn ask_any(&mut self, addresses: &[String], ask: &Ask) -> Verdict<Response> {
         for at in addresses.iter().filter_map(|address| place_of(address)) {
-            if self.world.replica(at).is_none_or(|replica| replica.node.is_blank()) {
+            if self.world.replica(at).is_none_or(|replica| replica.node().is_blank()) {
                 continue;
             }
             let origin = self.world.ask(CONN, at, ask.clone(), true);

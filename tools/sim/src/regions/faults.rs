@@ -37,7 +37,7 @@ fn any_kind(world: &mut World) -> CrashKind {
 
 /// The child of the split at which the apply of a replica stands.
 fn waits_at_split(world: &World, node: NodeId, parent: RegionId) -> Option<RegionId> {
-    let node = &world.replica((node, parent))?.node;
+    let node = world.replica((node, parent))?.node();
     let next = node.applied().next();
     let is_there = next <= node.raft().commit()
         && next >= node.log().first_index()
@@ -54,7 +54,7 @@ pub fn note_step_of_split(world: &mut World, node: NodeId, kind: CrashKind) {
     let machine = &world.machines[node.0 as usize - 1];
     let step = machine.replicas.iter().find_map(|(parent, replica)| {
         let (applied, durable) =
-            (replica.node.applied(), replica.node.machine().durable_applied().0);
+            (replica.node().applied(), replica.node().machine().durable_applied().0);
         let Some(child) = waits_at_split(world, node, *parent) else {
             return world
                 .judge
@@ -90,7 +90,7 @@ impl Faults {
     /// A split of `parent` was asked for.
     pub fn aim(&mut self, world: &mut World, parent: RegionId) {
         let nodes: Vec<NodeId> =
-            world.replicas_of(parent).map(|replica| replica.node.replica().node).collect();
+            world.replicas_of(parent).map(|replica| replica.node().replica().node).collect();
         let (Some(node), now_ms) = (world.pick(&nodes), world.now_ms) else { return };
         match world.random.below(10) {
             0..=3 => self.aimed.push((node, parent, Aimed::Crash)),

@@ -68,7 +68,7 @@ impl Film {
                 };
                 let records = self.replicas.entry((machine.id, region)).or_default();
                 let cut = machines.iter().filter(|to| is_isolated(machine) || is_isolated(to));
-                let mut part = records.part(now, now, &replica.node);
+                let mut part = records.part(now, now, replica.node());
                 part["links"] = cut.map(|to| json!({"to": to.id.0, "state": "down"})).collect();
                 part
             });

@@ -5,10 +5,9 @@ use crate::slot::{CLUSTER, new_disk};
 use beachdb_base::region::RegionMap;
 use beachdb_base::{ClusterUid, Member, MemberRole, Membership, NodeId, RegionId, ReplicaId};
 use beachdb_env::Random;
-use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimHandles, SimJobs, SimRandom};
-use beachdb_node::{
-    Bootstrap, Home, Neighbors, Node, NodeConfig, PeerFacts, RegionVersion, hosted, region_dir,
-};
+use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
+use beachdb_node::testing::internal::Host;
+use beachdb_node::{Bootstrap, Home, Neighbors, NodeConfig, RegionVersion, hosted, region_dir};
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -25,8 +24,7 @@ pub struct Sizes {
 
 /// A running replica.
 pub struct Replica {
-    pub node: SimNode,
-    pub jobs: SimJobs,
+    pub host: Host,
     pub dir: PathBuf,
     /// The connections that have sent REGIONS.
     pub routers: BTreeSet<u64>,
@@ -79,13 +77,8 @@ pub fn member(replica: ReplicaId, region: RegionId, role: MemberRole) -> Member 
 }
 
 impl Replica {
-    /// What it says of itself on a new connection.
-    pub fn facts(&self, region: RegionId) -> PeerFacts {
-        let Member { replica, peer_address, client_address, .. } =
-            member(self.node.replica(), region, MemberRole::Voter);
-        let (cluster, blank, features) =
-            (self.node.cluster(), self.node.is_blank(), self.node.config().features());
-        PeerFacts { replica, cluster, blank, known: 0, features, peer_address, client_address }
+    pub fn node(&self) -> &SimNode {
+        self.host.node().expect("a replica runs until it is dropped")
     }
 }
 
@@ -127,7 +120,7 @@ impl Machine {
     /// Ends the process.
     pub fn kill(&mut self, kind: CrashKind, until_ms: u64) {
         self.disk.crash(kind);
-        std::mem::take(&mut self.replicas).into_values().for_each(|replica| replica.jobs.abandon());
+        self.replicas.clear();
         self.disk.restart();
         self.down_until_ms = Some(until_ms);
     }
@@ -176,40 +169,28 @@ impl Machine {
         config.raft.heartbeat_ns = 20_000_000;
         config.raft.election_timeout_ns = ELECTION_TIMEOUT_MS * 1_000_000;
         config.observe = true;
-        let jobs = SimJobs::new(clock.clone(), self.random.next_u64());
-        let env =
-            SimHandles { clock: clock.clone(), disk: self.disk.clone(), jobs: jobs.clone() }.env();
-        let node = Node::open(config, env)?;
-        self.replicas.insert(
-            region,
-            Replica {
-                node,
-                jobs,
-                dir,
-                routers: BTreeSet::new(),
-                is_in_turn: true,
-                published: None,
-            },
-        );
+
+        let mut host = Host::new(clock.clone(), self.disk.clone(), self.random.next_u64());
+        host.start(config)?;
+        let replica =
+            Replica { host, dir, routers: BTreeSet::new(), is_in_turn: true, published: None };
+        self.replicas.insert(region, replica);
         self.share_regions();
         Ok(true)
     }
 
     /// Ends a replica that was removed, and deletes its files.
     pub fn drop_replica(&mut self, region: RegionId) -> Result<(), Box<dyn Error>> {
-        let Some(Replica { node, jobs, dir, .. }) = self.replicas.remove(&region) else {
-            return Ok(());
-        };
-        jobs.abandon();
-        drop(node);
+        let Some(mut replica) = self.replicas.remove(&region) else { return Ok(()) };
+        replica.host.stop();
         self.share_regions();
-        Ok(beachdb_node::clear_removed(&self.disk, &dir)?)
+        Ok(beachdb_node::clear_removed(&self.disk, &replica.dir)?)
     }
 
     /// Passes what is new about one region to the others.
     pub fn publish(&mut self, region: RegionId) {
         let Some(replica) = self.replicas.get_mut(&region) else { return };
-        let version = replica.node.region_version();
+        let version = replica.node().region_version();
         if std::mem::replace(&mut replica.published, version) != version {
             self.share_regions();
         }
@@ -217,12 +198,12 @@ impl Machine {
 
     fn share_regions(&mut self) {
         let published = self.replicas.values().filter(|replica| replica.published.is_some());
-        let records: Vec<_> = published.filter_map(|replica| replica.node.region()).collect();
+        let records: Vec<_> = published.filter_map(|replica| replica.node().region()).collect();
         let map: RegionMap = records.iter().collect();
         let neighbors =
             Neighbors { map, hosted: self.replicas.keys().copied().collect(), no_room: None };
-        self.replicas
-            .values_mut()
-            .for_each(|replica| replica.node.set_neighbors(neighbors.clone()));
+        for node in self.replicas.values_mut().filter_map(|replica| replica.host.node_mut()) {
+            node.set_neighbors(neighbors.clone());
+        }
     }
 }

@@ -130,8 +130,8 @@ impl Operator {
     fn anchor(world: &World, node: NodeId, regions: &[RegionId]) -> Option<Place> {
         let works = |at: &Place| {
             world.replica(*at).is_some_and(|replica| {
-                replica.node.is_ready()
-                    && replica.node.raft().membership().is_voter(replica.node.replica())
+                replica.node().is_ready()
+                    && replica.node().raft().membership().is_voter(replica.node().replica())
             })
         };
         regions.iter().map(|region| (node, *region)).find(works)
@@ -144,7 +144,7 @@ impl Operator {
         region: RegionId,
         regions: &[RegionId],
     ) -> Result<Option<(Place, Ask)>, ()> {
-        let leader = &world.leader(region).ok_or(())?.node;
+        let leader = world.leader(region).ok_or(())?;
         let (at, members, status) =
             ((leader.replica().node, region), leader.raft().membership(), leader.raft().status());
         if !leader.is_ready() || status.membership_index > leader.applied() {
@@ -155,7 +155,7 @@ impl Operator {
             .entry(region)
             .or_insert_with(|| members.members().map(|member| member.replica.node).collect());
         for node in goal.iter().copied() {
-            let running = world.replica((node, region)).map(|replica| replica.node.replica());
+            let running = world.replica((node, region)).map(|replica| replica.node().replica());
             let command = match (running, members.member(node)) {
                 (None, _) => {
                     return Ok(Some((
@@ -188,21 +188,21 @@ impl Operator {
     }
 
     fn drop_stray(world: &World, region: RegionId, members: &Membership) -> Option<(Place, Ask)> {
-        let strays = world.replicas_of(region).filter(|replica| replica.node.region().is_some());
+        let strays = world.replicas_of(region).filter(|replica| replica.node().region().is_some());
         let stray = strays
-            .map(|replica| replica.node.replica())
+            .map(|replica| replica.node().replica())
             .find(|id| members.member(id.node).is_none())?;
         Some(((stray.node, region), Ask::Drop(stray.incarnation)))
     }
 
     /// Has one region store the record of this one, if a replica there knows other addresses.
     fn announce(world: &World, at: Place, regions: &[RegionId]) -> Option<(Place, Ask)> {
-        let own = world.replica(at)?.node.region()?;
+        let own = world.replica(at)?.node().region()?;
         let is_outdated = |other: &&RegionId| {
             let mut maps = world
                 .replicas_of(**other)
-                .filter(|replica| replica.node.is_ready())
-                .map(|replica| replica.node.region_map());
+                .filter(|replica| replica.node().is_ready())
+                .map(|replica| replica.node().region_map());
             maps.any(|map| map.get(own.id).is_none_or(|known| known.addresses != own.addresses))
         };
         let receiver = regions.iter().filter(|other| **other != own.id).find(is_outdated)?;
@@ -221,5 +221,5 @@ impl Operator {
 }
 
 fn leader_place(world: &World, region: RegionId) -> Option<Place> {
-    world.leader(region).map(|leader| (leader.node.replica().node, region))
+    world.leader(region).map(|leader| (leader.replica().node, region))
 }

@@ -14,11 +14,12 @@ use beachdb_base::{
 };
 use beachdb_env::sim::{CrashKind, SimClock, SimRandom};
 use beachdb_env::{Jobs, Lane};
-use beachdb_node::{Action, Admin, Event, Origin};
+use beachdb_node::testing::internal::{SimNode, handshake, newest_leader};
+use beachdb_node::{Action, Admin, Event, Origin, PeerFacts};
 use beachdb_proto::{
     AdminRequest, HelloRequest, Opcode, RegionRequest, Request, Response, ScanRange, ScanRequest,
 };
-use beachdb_raft::{Message, Role};
+use beachdb_raft::Message;
 use std::collections::BTreeMap;
 use std::error::Error;
 
@@ -165,10 +166,8 @@ impl World {
     }
 
     /// The leader with the highest term.
-    pub fn leader(&self, region: RegionId) -> Option<&Replica> {
-        let leaders =
-            self.replicas_of(region).filter(|replica| replica.node.role() == Role::Leader);
-        leaders.max_by_key(|leader| leader.node.raft().term())
+    pub fn leader(&self, region: RegionId) -> Option<&SimNode> {
+        newest_leader(self.replicas_of(region).map(Replica::node))
     }
 
     pub fn pick<T: Clone>(&mut self, among: &[T]) -> Option<T> {
@@ -259,14 +258,14 @@ impl World {
             Err(error) => return self.process_fails(node, &*error),
         }
         let machine = &self.machines[node.0 as usize - 1];
-        self.judge.opened(region, &machine.replicas[&region].node, machine.disks)?;
-        let facts: Vec<_> = self.replicas_of(region).map(|replica| replica.facts(region)).collect();
-        let own = facts.iter().find(|facts| facts.replica.node == node).cloned();
-        for (own, other) in own
-            .iter()
-            .flat_map(|own| facts.iter().map(move |other| (own, other)))
-            .filter(|(own, other)| own != other)
-        {
+        let started = machine.replicas[&region].node();
+        self.judge.opened(region, started, machine.disks)?;
+
+        // It is linked to the other replicas of its region at once.
+        let facts = |of| PeerFacts { known: 0, ..handshake(of, node) };
+        let own = facts(started);
+        let all: Vec<_> = self.replicas_of(region).map(Replica::node).map(facts).collect();
+        for other in all.iter().filter(|other| **other != own) {
             self.event(at, Event::PeerUp(other.clone()))?;
             self.event((other.replica.node, region), Event::PeerUp(own.clone()))?;
         }
@@ -294,7 +293,7 @@ impl World {
         let gone: Vec<_> = machine
             .replicas
             .iter()
-            .map(|(region, replica)| (*region, replica.node.replica()))
+            .map(|(region, replica)| (*region, replica.node().replica()))
             .collect();
         machine.kill(kind, until_ms);
         if kind == CrashKind::Process {
@@ -307,7 +306,7 @@ impl World {
     fn report_death(&mut self, region: RegionId, gone: ReplicaId) {
         let now = Nanos::from_millis(self.now_ms);
         for replica in self.machines.iter_mut().filter_map(|m| m.replicas.get_mut(&region)) {
-            replica.node.peer_died(now, gone);
+            replica.host.driver().node.peer_died(now, gone);
         }
     }
 
@@ -320,7 +319,8 @@ impl World {
         let now = Nanos::from_millis(self.now_ms);
         let (origin, ask, is_router) = match parcel {
             Parcel::Message { message, cluster } => {
-                let Some(receiver) = self.replica(to).map(|replica| replica.node.cluster()) else {
+                let Some(receiver) = self.replica(to).map(|replica| replica.node().cluster())
+                else {
                     return Ok(());
                 };
                 if !receiver.is_none() && receiver != cluster {
@@ -370,7 +370,7 @@ impl World {
     fn run_jobs(&mut self, at: Place) -> Verdict {
         let Some(jobs) = self
             .replica(at)
-            .map(|replica| replica.jobs.clone())
+            .map(|replica| replica.host.jobs.clone())
             .filter(|jobs| jobs.outstanding() > 0)
         else {
             return Ok(());
@@ -395,10 +395,7 @@ impl World {
 
     fn end_turn(&mut self, at: Place) -> Verdict {
         let now = Nanos::from_millis(self.now_ms);
-        if self
-            .replica(at)
-            .is_some_and(|replica| replica.node.next_wakeup().is_some_and(|due| due <= now))
-        {
+        if self.replica(at).is_some_and(|replica| replica.host.is_due(now)) {
             self.event(at, Event::Tick)?;
         }
         if self.replica(at).is_some_and(|replica| replica.is_in_turn) {
@@ -420,13 +417,13 @@ impl World {
         };
         replica.is_in_turn = true;
         self.film.iter().for_each(|film| film.steps(region));
-        replica.node.step(Nanos::from_millis(now_ms), event, &mut actions);
+        replica.host.step(Nanos::from_millis(now_ms), event, &mut actions);
         if let Some(film) = &mut self.film {
-            film.stepped(Nanos::from_millis(now_ms), at, &replica.node, &actions);
+            film.stepped(Nanos::from_millis(now_ms), at, replica.node(), &actions);
         }
         self.events += 1;
-        let (id, cluster) = (replica.node.replica(), replica.node.cluster());
-        let listed_in = self.judge.stepped(now_ms, region, &replica.node, &actions)?;
+        let (id, cluster) = (replica.node().replica(), replica.node().cluster());
+        let listed_in = self.judge.stepped(now_ms, region, replica.node(), &actions)?;
         for action in actions {
             self.hash =
                 (self.hash.rotate_left(7) ^ digest(&action)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
