@@ -117,7 +117,7 @@ mod tests {
             NodeView { has_leader, election_timeout_ns: SECOND_NS, ..NodeView::default() }
         }
 
-        fn request(&mut self, _: u64, _: Request<'_>, _: Nanos, _: usize) {}
+        fn request(&mut self, _: u64, _: beachdb_proto::Request<'_>, _: Nanos, _: usize) {}
 
         fn end_wait(&mut self, _: u64) {}
 

@@ -238,9 +238,9 @@ fn pitfall_27_a_transfer_goes_on_through_lost_pieces_and_restarts() {
     cluster.lose_one_of(3);
     for _ in 0..2 {
         let installed =
-            |c: &Cluster| c.node(follower).cx.replica.receiver().counters().installed == 1;
+            |c: &Cluster| c.node(follower).router.cx.replica.receiver().counters().installed == 1;
         cluster.run_until(20_000, |c| {
-            let progress = c.node(follower).cx.replica.receiver().progress(c.now());
+            let progress = c.node(follower).router.cx.replica.receiver().progress(c.now());
             installed(c) || progress.is_some_and(|p| p.written > 0)
         });
         if installed(&cluster) {
@@ -249,7 +249,9 @@ fn pitfall_27_a_transfer_goes_on_through_lost_pieces_and_restarts() {
         cluster.crash(follower, CrashKind::Process);
         cluster.restart(follower);
     }
-    cluster.run_until(60_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
+    cluster.run_until(60_000, |c| {
+        c.node(follower).router.cx.replica.receiver().counters().installed == 1
+    });
     cluster.heal();
     cluster.pass(3_000);
     cluster.same_state();
@@ -275,14 +277,15 @@ fn a_follower_needs_no_second_snapshot_for_what_is_written_while_the_first_one_c
     // It writes nothing of it yet.
     cluster.hold(follower, beachdb_env::Lane::Maintenance, true);
     cluster.restart(follower);
-    cluster.run_until(5_000, |c| c.node(leader).cx.replica.sender().lowest_source().is_some());
-    let started = cluster.node(leader).cx.replica.sender().counters().started;
+    cluster
+        .run_until(5_000, |c| c.node(leader).router.cx.replica.sender().lowest_source().is_some());
+    let started = cluster.node(leader).router.cx.replica.sender().counters().started;
     for n in 0..200 {
         cluster.put(leader, &n.to_string(), &"y".repeat(1_000));
     }
     cluster.hold(follower, beachdb_env::Lane::Maintenance, false);
     cluster.run_until(20_000, |c| c.node(follower).applied() == c.node(leader).applied());
-    assert_eq!(cluster.node(leader).cx.replica.sender().counters().started, started);
+    assert_eq!(cluster.node(leader).router.cx.replica.sender().counters().started, started);
 }
 
 #[test]
@@ -607,7 +610,9 @@ fn old_entries_that_the_leader_cannot_read_back_are_replaced_by_a_snapshot() {
     let leader = cluster.elect();
     cluster.rot_log(leader);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
+    cluster.run_until(20_000, |c| {
+        c.node(follower).router.cx.replica.receiver().counters().installed == 1
+    });
     cluster.put(leader, "after", "1");
     cluster.pass(500);
     cluster.same_state();
@@ -626,7 +631,7 @@ fn pitfall_44_nodes_whose_disks_are_all_full_elect_a_leader_that_takes_deletes()
     for n in 0..200 {
         cluster.send_put(leader, &format!("key-{n}"), &"x".repeat(1_000));
     }
-    assert!((1..=3).any(|node| cluster.node(node).cx.replica.space().log_is_full()));
+    assert!((1..=3).any(|node| cluster.node(node).router.cx.replica.space().log_is_full()));
     cluster.pass(10_000);
     for _ in 0..20 {
         let leader = cluster.leaders().first().copied();
@@ -647,7 +652,9 @@ fn pitfall_44_nodes_whose_disks_are_all_full_elect_a_leader_that_takes_deletes()
 fn a_node_whose_log_was_removed_after_an_install_does_not_vote_again() {
     let (mut cluster, _, follower) = snapshot_wanted();
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
+    cluster.run_until(20_000, |c| {
+        c.node(follower).router.cx.replica.receiver().counters().installed == 1
+    });
     cluster.crash(follower, CrashKind::PowerLoss);
     let refused = cluster.open_without_log(follower);
     assert!(refused.contains("raft/ is empty") && refused.contains("rejoin"), "{refused}");
@@ -744,7 +751,7 @@ fn pitfall_25_a_crash_at_any_write_of_an_install_leaves_the_old_state_or_the_new
         let (done, crashed) = cluster.crash_after_operations(follower, operations, kind, |c| {
             c.run_until(20_000, |c| {
                 !c.is_up(follower)
-                    || c.node(follower).cx.replica.receiver().counters().installed == 1
+                    || c.node(follower).router.cx.replica.receiver().counters().installed == 1
             });
         });
         assert_eq!(crashed, crash.is_some());
@@ -775,7 +782,7 @@ fn a_log_is_not_given_up_for_a_snapshot_that_a_full_disk_cannot_keep() {
         let (_, crashed) = cluster.crash_after_operations(follower, at, CrashKind::Process, |c| {
             c.run_until(20_000, |c| {
                 !c.is_up(follower)
-                    || c.node(follower).cx.replica.receiver().counters().installed == 1
+                    || c.node(follower).router.cx.replica.receiver().counters().installed == 1
             });
         });
         if !crashed {

@@ -529,7 +529,7 @@ fn what_cannot_be_read_stops_no_entry_before_the_one_that_needs_it() {
     for key in [b"a", b"b"] {
         world.write(vec![(key.to_vec(), Some(b"1".to_vec()))]);
         world.settle();
-        world.driver().node.cx.replica.machine_mut().freeze();
+        world.driver().node.machine_mut().freeze();
         world.settle();
     }
     let files = world.host.disk.list(std::path::Path::new("data/engine")).unwrap();
@@ -606,7 +606,7 @@ fn nothing_is_due_while_a_full_log_tries_again() {
     world.open().unwrap();
     world.settle();
     world.host.disk.set_capacity(Some(world.host.disk.used_bytes()));
-    while !world.driver().node.cx.replica.space().log_is_full() {
+    while !world.driver().node.router.cx.replica.space().log_is_full() {
         world.write(vec![(b"fill".to_vec(), Some(vec![b'f'; 3_000]))]);
         world.settle();
     }

@@ -2,6 +2,7 @@
 //! the whole node with crashes, restarts, and retries.
 
 use super::*;
+use crate::compat::state_machine::Adapted;
 use crate::machine_tests::{Kind, Place};
 use crate::replica::rows::sessions::{
     SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
@@ -299,7 +300,9 @@ impl<S: StateMachine> Replica<S> {
         self.index += 1;
         let batch = BatchRef::parse(payload).unwrap();
         let at = (LogIndex(self.index), Term(1));
-        self.replicated.apply(&mut self.machine, at, batch, &Judged::Apply).unwrap()
+        self.replicated
+            .apply(Adapted::from_mut(&mut self.machine), at, batch, &Judged::Apply)
+            .unwrap()
     }
 
     /// The mirror is what the rows say, but for the memberships before the last.
@@ -432,7 +435,7 @@ fn recognizes_after_a_snapshot<M: Kind>() {
     let apply = |place: &mut Place<M>, replicated: &mut Replicated, payload: &[u8]| {
         let batch = BatchRef::parse(payload).unwrap();
         let at = (place.machine.applied().0.next(), Term(3));
-        replicated.apply(&mut place.machine, at, batch, &Judged::Apply).unwrap()
+        replicated.apply(Adapted::from_mut(&mut place.machine), at, batch, &Judged::Apply).unwrap()
     };
     let mut from = Place::<M>::new(1);
     let mut mine = Replicated::from_rows(4, &[]).unwrap();

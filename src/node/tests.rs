@@ -324,11 +324,11 @@ fn a_full_queue_answers_busy_with_a_hint_and_takes_requests_again() {
 #[test]
 fn writes_are_busy_while_flushes_lag_and_reads_go_on() {
     let mut world = World::ready();
-    world.driver.node.cx.replica.machine_mut().set_room(false);
+    world.driver.node.machine_mut().set_room(false);
     let put = world.put("a", "1");
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy);
     assert_eq!(world.value("a"), None);
-    world.driver.node.cx.replica.machine_mut().set_room(true);
+    world.driver.node.machine_mut().set_room(true);
     let put = world.put("a", "1");
     assert!(is_written(Some(world.answer(put))));
 }
@@ -489,7 +489,7 @@ fn a_paged_scan_sees_one_snapshot_while_writes_go_on() {
         assert_eq!((keys.len(), pages), (10, 4));
         assert!(keys.iter().all(|e| e.value == "before"));
         let held = world.driver.node.stats(Nanos(0)).reads.wire_snapshots;
-        assert_eq!((held, world.driver.node.cx.replica.machine().holds()), (1, 1));
+        assert_eq!((held, world.driver.node.machine().holds()), (1, 1));
     }
 }
 
@@ -522,7 +522,7 @@ fn a_wire_snapshot_is_released_after_its_ttl_and_its_next_page_is_too_old() {
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS - 1);
     assert_eq!(world.scan(next).entries[0].value, "1", "and this use renews it");
     world.driver.pass(beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS);
-    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
+    assert_eq!(world.driver.node.machine().holds(), 0);
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -540,7 +540,7 @@ fn a_wire_snapshot_that_is_always_in_use_is_released_after_its_life_and_its_next
     }
     assert_eq!(world.scan(next).entries[0].value, "1", "it has some milliseconds left");
     world.driver.pass(ttl - 1);
-    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
+    assert_eq!(world.driver.node.machine().holds(), 0);
     let origin = world.send(Request::Scan(next), 10_000);
     let reply = error(Some(world.answer(origin)));
     assert_eq!((reply.code, reply.effect), (ErrorCode::SnapshotTooOld, Outcome::None));
@@ -552,11 +552,11 @@ fn a_scan_without_a_next_page_holds_nothing() {
     let put = world.put("a", "1");
     world.answer(put);
     assert_eq!(world.scan(ScanRequest::new(ALL)).resume, None);
-    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
+    assert_eq!(world.driver.node.machine().holds(), 0);
     let expired = world.send(Request::Scan(ScanRequest::new(ALL)), 1);
     world.sim.clock.advance(Nanos::from_millis(2).0);
     assert!(matches!(world.answer(expired), Response::Error(_)));
-    assert_eq!(world.driver.node.cx.replica.machine().holds(), 0);
+    assert_eq!(world.driver.node.machine().holds(), 0);
 }
 
 /// A scan skips reserved keys for every range, limit, and page.
@@ -711,23 +711,25 @@ fn few_scans_run_at_once_and_the_others_wait_for_them() {
         world.driver.turn();
     }
     assert_eq!(
-        world.driver.node.requests.reads().parked(),
+        world.driver.node.router.requests.reads().parked(),
         MAX_RUNNING_SCANS,
         "each may hold megabytes"
     );
-    assert_eq!(world.driver.node.requests.reads().scans(), 500 - MAX_RUNNING_SCANS);
+    assert_eq!(world.driver.node.router.requests.reads().scans(), 500 - MAX_RUNNING_SCANS);
     assert_ne!(world.driver.node.next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     let get = world.get("k000001");
     world.driver.turn();
     assert!(
-        world.driver.run_lane(Lane::Read) && world.driver.node.requests.reads().parked() > 0,
+        world.driver.run_lane(Lane::Read) && world.driver.node.router.requests.reads().parked() > 0,
         "{get:?}"
     );
     world.driver.event(Event::ConnectionClosed { conn: CONN });
     scans.clear();
     world.driver.settle();
-    let waiting =
-        (world.driver.node.requests.reads().parked(), world.driver.node.requests.reads().scans());
+    let waiting = (
+        world.driver.node.router.requests.reads().parked(),
+        world.driver.node.router.requests.reads().scans(),
+    );
     assert_eq!(waiting, (0, 0), "those of a closed connection leave");
     scans.extend((0..500).map(|_| scan(&mut world)));
     world.driver.settle();
@@ -751,7 +753,11 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
     for _ in 0..140 {
         world.driver.turn();
     }
-    assert_eq!(world.driver.node.requests.reads().parked(), 128, "64 MiB, with 512 bytes a key");
+    assert_eq!(
+        world.driver.node.router.requests.reads().parked(),
+        128,
+        "64 MiB, with 512 bytes a key"
+    );
     assert_ne!(world.driver.node.next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     world.driver.settle();
     for origin in reads {
@@ -769,7 +775,7 @@ fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
     world.driver.settle();
     let gets: Vec<Origin> = (0..12).map(|_| world.get("k")).collect();
     world.driver.turn();
-    assert_eq!(world.driver.node.requests.reads().parked(), gets.len());
+    assert_eq!(world.driver.node.router.requests.reads().parked(), gets.len());
     while world.driver.run_lane(Lane::Read) {}
     world.driver.turn();
     let is_answered = |world: &mut World, origin: &&Origin| {
@@ -792,7 +798,7 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
     let gets: Vec<Origin> = (0..MAX_SUBMITTED_READS + 10).map(|_| world.get("k")).collect();
     world.driver.turn();
     assert_eq!(world.sim.jobs.queued(Lane::Read), MAX_SUBMITTED_READS);
-    assert_eq!(world.driver.node.requests.reads().parked(), gets.len());
+    assert_eq!(world.driver.node.router.requests.reads().parked(), gets.len());
     world.driver.settle();
     for origin in gets {
         assert!(matches!(world.reply(origin), Some(Response::NotFound { .. })));
@@ -814,7 +820,7 @@ fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
     world.driver.turn();
     assert!(world.driver.run_lane(Lane::Read), "one of them makes room for the next");
     world.driver.turn();
-    assert_eq!(world.driver.node.requests.reads().parked(), MAX_SUBMITTED_READS - 1);
+    assert_eq!(world.driver.node.router.requests.reads().parked(), MAX_SUBMITTED_READS - 1);
     world.driver.settle();
     assert_eq!(world.driver.node.status(Nanos(0)).queue.requests, 0);
 }
@@ -920,7 +926,7 @@ fn asked_for_a_snapshot(members: Membership) -> World {
     machine.apply(LogIndex(1), Term(1), Some(parsed), &[]);
     let mut world = World::over(1, machine.flushed(), &[batch], |_| {});
     let node = &mut world.driver.node;
-    let (core, sender, _) = node.cx.replica.parts_mut();
+    let (core, sender, _) = node.router.cx.replica.parts_mut();
     core.replicated = Replicated::default();
     core.replicated.bootstrap((LogIndex::ZERO, members));
     let other = ReplicaId { node: NodeId(2), incarnation: 2 };
@@ -934,7 +940,7 @@ fn asked_for_a_snapshot(members: Membership) -> World {
 fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_flush() {
     let old = [1, 2].map(|node| ReplicaId { node: NodeId(node), incarnation: 6 });
     let world = asked_for_a_snapshot(Membership::of_voters(old));
-    let sender = &world.driver.node.cx.replica.sender();
+    let sender = &world.driver.node.router.cx.replica.sender();
     assert!(sender.wants_flush() && sender.status(Nanos::ZERO).is_empty());
 }
 
@@ -945,14 +951,14 @@ fn a_snapshot_of_nobody_is_not_sent_but_waits_for_a_flush() {
     let mut world = asked_for_a_snapshot(Membership::new());
     let node = &mut world.driver.node;
     assert!(
-        node.cx.replica.sender().wants_flush()
-            && node.cx.replica.sender().status(Nanos::ZERO).is_empty()
+        node.router.cx.replica.sender().wants_flush()
+            && node.router.cx.replica.sender().status(Nanos::ZERO).is_empty()
     );
     // The flush was behind the entry that says who the members are.
     let members = Membership::of_voters([node.replica()]);
-    let (core, sender, _) = node.cx.replica.parts_mut();
+    let (core, sender, _) = node.router.cx.replica.parts_mut();
     core.replicated = Replicated::default();
     core.replicated.bootstrap((LogIndex(1), members));
     sender.start_transfers(core, &mut Step::new(Nanos(2), &mut Vec::new()));
-    assert_eq!(node.cx.replica.sender().status(Nanos::ZERO).len(), 1);
+    assert_eq!(node.router.cx.replica.sender().status(Nanos::ZERO).len(), 1);
 }

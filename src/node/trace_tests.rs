@@ -95,7 +95,7 @@ fn every_stage_and_every_event_is_recorded() {
     let (table, bytes, ns) = world.events().iter().find_map(flush).expect("a flush");
     let file = world.sim.disk.read_file(format!("data/engine/{}", table_file_name(table))).unwrap();
     assert_eq!((file.len() as u64, ns), (bytes, FLUSH_NS));
-    let stats = world.driver.node.cx.replica.machine().engine().stats();
+    let stats = world.driver.node.machine().engine().stats();
     assert_eq!(frozen(&world).len() as u64, stats.flushes + stats.frozen_memtables);
 
     // A read of the table is a job.
@@ -152,16 +152,12 @@ fn a_compaction_is_recorded_with_its_level_and_size() {
     let mut key = 0;
     while compaction(&world).is_none() {
         key += 1;
-        assert!(
-            key < 5_000,
-            "no compaction: {:?}",
-            world.driver.node.cx.replica.machine().engine().stats()
-        );
+        assert!(key < 5_000, "no compaction: {:?}", world.driver.node.machine().engine().stats());
         world.put_key(key % 40, 10_000);
         world.driver.settle();
     }
     let (level, bytes) = compaction(&world).unwrap();
-    let stats = world.driver.node.cx.replica.machine().engine().stats();
+    let stats = world.driver.node.machine().engine().stats();
     let mut compactions = stats.history.iter().filter(|work| work.reason.is_some());
     let is_told = compactions.any(|work| (work.output.into(), work.read_bytes) == (level, bytes));
     assert!(is_told && level > 0 && bytes > 0, "{level} {bytes}: {:?}", stats.history);

@@ -46,7 +46,7 @@ impl Cluster {
     }
 
     pub(super) fn has_lease(&self, node: u64, id: LeaseId) -> bool {
-        self.node(node).cx.replica.rows().leases().get(id).is_some()
+        self.node(node).router.cx.replica.rows().leases().get(id).is_some()
     }
 
     fn lease_keys(&mut self, node: u64, id: LeaseId) -> Result<Vec<String>, ErrorCode> {
@@ -245,7 +245,9 @@ fn lease_comes_with_a_snapshot_and_ends_there() {
     cluster.restart(follower);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
+    cluster.run_until(20_000, |c| {
+        c.node(follower).router.cx.replica.receiver().counters().installed == 1
+    });
     assert_eq!(cluster.lease_keys(follower, id).unwrap(), ["k"]);
     cluster.run_until(70_000, |c| !c.has_lease(follower, id));
     assert_eq!(cluster.get(follower, "k"), None);
@@ -288,7 +290,7 @@ impl Cluster {
     /// The keys that a node looks up to refuse one more key of a full lease.
     fn lookups_of_refusal(&mut self, node: u64, id: LeaseId) -> u64 {
         // Only lookups in tables are counted.
-        self.driver(node).node.cx.replica.machine_mut().freeze();
+        self.driver(node).node.machine_mut().freeze();
         self.settle();
         let lookups = |cluster: &Self| {
             let lookups = cluster.node(node).machine().engine().stats().lookups;
@@ -327,7 +329,7 @@ fn full_lease_is_judged_alike_after_restarts() {
     let mut next = FULL;
     // Checks that the lease has room for exactly this many keys, and fills it.
     let mut fill = |cluster: &mut Cluster, room: usize| {
-        cluster.driver(follower).node.cx.replica.machine_mut().freeze();
+        cluster.driver(follower).node.machine_mut().freeze();
         cluster.pass(300);
         cluster.restart(follower);
         let too_many = cluster.attach(leader, id, next..next + room + 1);
@@ -355,7 +357,7 @@ fn full_lease_is_judged_alike_after_restarts() {
     fill(&mut cluster, 1);
     cluster.same_state();
     let attachments =
-        |node| cluster.node(node).cx.replica.rows().leases().get(id).unwrap().attachments;
+        |node| cluster.node(node).router.cx.replica.rows().leases().get(id).unwrap().attachments;
     assert_eq!(attachments(follower), attachments(leader));
 }
 

@@ -120,7 +120,7 @@ fn a_survivor_may_have_been_in_the_middle_of_a_snapshot() {
         let (done, _) = cluster.crash_after_operations(follower, operations, kind, |c| {
             c.run_until(20_000, |c| {
                 !c.is_up(follower)
-                    || c.node(follower).cx.replica.receiver().counters().installed == 1
+                    || c.node(follower).router.cx.replica.receiver().counters().installed == 1
             });
         });
         for node in lost {

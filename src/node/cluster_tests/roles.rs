@@ -67,11 +67,11 @@ fn with_follower() -> (Cluster, u64, u64) {
 /// A node that restarts after a flush reads the roles and alarms from their rows.
 fn assert_rows_are_complete(cluster: &mut Cluster, node: u64) {
     let state = |cluster: &Cluster| {
-        let replicated: &Replicated = cluster.node(node).cx.replica.rows();
+        let replicated: &Replicated = cluster.node(node).router.cx.replica.rows();
         (replicated.users().clone(), replicated.alarms().clone())
     };
     let before = state(cluster);
-    cluster.driver(node).node.cx.replica.machine_mut().freeze();
+    cluster.driver(node).node.machine_mut().freeze();
     cluster.pass(300);
     cluster.crash(node, CrashKind::PowerLoss);
     cluster.cut_off(node);
@@ -183,7 +183,8 @@ fn role_of_the_admins_cannot_be_taken_from_the_last_one() {
 fn last_admin_stays_if_only_the_flag_of_a_node_requires_logins() {
     let (mut cluster, leader, _) = with_follower();
     apply(&mut cluster, leader, [AccessChange::Require(false)]);
-    cluster.driver(leader).node.cx.replica.parts_mut().0.config.logins = crate::Logins::Required;
+    cluster.driver(leader).node.router.cx.replica.parts_mut().0.config.logins =
+        crate::Logins::Required;
     for removal in [
         AccessChange::Delete("root".into()),
         role("root", RoleStep::Unassign("root".into())),
@@ -207,7 +208,7 @@ fn roles_of_a_user_are_limited() {
 fn lagging_leader_does_not_write_with_a_right_that_a_follower_has_revoked() {
     let (mut cluster, leader, follower) = with_follower();
     assert_eq!(access(&mut cluster, leader, "b/1"), [None, None]);
-    cluster.driver(leader).node.cx.replica.machine_mut().freeze();
+    cluster.driver(leader).node.machine_mut().freeze();
     cluster.pass(300);
     // The leader stops applying at this write, because it must read the key from a table.
     cluster.hold(leader, Lane::Replica, true);

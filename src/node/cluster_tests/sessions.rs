@@ -130,7 +130,7 @@ fn register_as(cluster: &mut Cluster, node: u64, conn: u64) -> u64 {
 }
 
 fn has_shares(cluster: &Cluster, node: u64) -> bool {
-    cluster.node(node).cx.replica.rows().features() & FEATURE_SESSION_SHARES != 0
+    cluster.node(node).router.cx.replica.rows().features() & FEATURE_SESSION_SHARES != 0
 }
 
 /// Guarantee: S6
@@ -143,7 +143,7 @@ fn sessions_of_other_users_are_not_displaced() {
     for n in 0..30 {
         if n == 15 {
             // It counts the sessions in its tables.
-            cluster.driver(follower).node.cx.replica.machine_mut().freeze();
+            cluster.driver(follower).node.machine_mut().freeze();
             cluster.settle();
             cluster.restart(follower);
         }
@@ -154,7 +154,7 @@ fn sessions_of_other_users_are_not_displaced() {
         assert_eq!(code(&written), None, "session {id}");
     }
     cluster.same_state();
-    assert_eq!(cluster.node(follower).cx.replica.rows().session_stats().outcomes, 4);
+    assert_eq!(cluster.node(follower).router.cx.replica.rows().session_stats().outcomes, 4);
 }
 
 /// Guarantee: N8

@@ -109,7 +109,7 @@ fn nodes_whose_logs_are_full_elect_one_of_them_when_the_leader_is_lost() {
     for n in 0..200 {
         cluster.send_put(old, &format!("key-{n}"), &"x".repeat(1_000));
     }
-    assert!(full.iter().all(|node| cluster.node(*node).cx.replica.space().log_is_full()));
+    assert!(full.iter().all(|node| cluster.node(*node).router.cx.replica.space().log_is_full()));
     cluster.crash(old, CrashKind::PowerLoss);
     let new = cluster.elect();
     assert_eq!(cluster.get(new, "a").as_deref(), Some("1"));
@@ -188,14 +188,14 @@ fn full_follower_leaves_room_to_compact() {
     let follower = cluster.another(leader);
     cluster.shrink_disk(follower, SMALL_DISK_BYTES);
     // While this snapshot is open, the follower cannot free anything.
-    let pinned = cluster.driver(follower).node.cx.replica.machine_mut().snapshot();
+    let pinned = cluster.driver(follower).node.machine_mut().snapshot();
     for n in 0..500 {
         put_patiently(&mut cluster, &format!("key-{}", n % 10), &"x".repeat(8_000));
     }
-    let space = &cluster.node(follower).cx.replica.space();
+    let space = &cluster.node(follower).router.cx.replica.space();
     assert!(space.is_low() && !space.log_is_full());
     assert!(space.free_bytes() > Some(64 << 10), "{:?}", space.free_bytes());
-    cluster.driver(follower).node.cx.replica.machine_mut().release_snapshot(pinned);
+    cluster.driver(follower).node.machine_mut().release_snapshot(pinned);
     let applied = cluster.node(leader).applied();
     cluster.run_until(30_000, |c| c.node(follower).applied() >= applied);
     cluster.run_until(20_000, |c| !is_read_only(c, follower));
@@ -263,7 +263,7 @@ fn with_a_slow_follower() -> (Cluster, u64, u64) {
     for n in 0..20 {
         cluster.put(leader, &format!("key-{n}"), "1");
     }
-    cluster.driver(leader).node.cx.replica.machine_mut().freeze();
+    cluster.driver(leader).node.machine_mut().freeze();
     cluster.settle();
     let log = cluster.node(leader).log().stats();
     assert!(log.first_index + 10 < log.last_index, "it is kept");
@@ -307,7 +307,7 @@ fn a_leader_short_of_space_gives_up_the_log_for_a_slow_follower_that_is_gone() {
 
 /// What the node holds is in tables, and it cannot read them.
 fn damage(cluster: &mut Cluster, node: u64) {
-    cluster.driver(node).node.cx.replica.machine_mut().freeze();
+    cluster.driver(node).node.machine_mut().freeze();
     cluster.settle();
     cluster.break_tables(node, true);
 }

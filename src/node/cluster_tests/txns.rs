@@ -126,7 +126,9 @@ fn versions_come_with_a_snapshot() {
     cluster.run_txns(&mut source, &mut model, 60);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| c.node(follower).cx.replica.receiver().counters().installed == 1);
+    cluster.run_until(20_000, |c| {
+        c.node(follower).router.cx.replica.receiver().counters().installed == 1
+    });
     cluster.pass(3_000);
     assert_eq!(cluster.txn_keys(follower), model.keys);
     cluster.admin(leader, crate::Admin::Transfer(Some(NodeId(follower)))).unwrap();
@@ -155,7 +157,7 @@ fn txns_wait_until_every_member_supports_them() {
 fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
     let (mut cluster, alone) = Cluster::with_leader(1, |config| config.cache_bytes = 0);
     cluster.put(alone, "txn-a", "1");
-    cluster.driver(alone).node.cx.replica.machine_mut().freeze();
+    cluster.driver(alone).node.machine_mut().freeze();
     cluster.settle();
     cluster.break_tables(alone, true);
     let batch = WriteBatch::txn(&Txn {
@@ -227,7 +229,10 @@ fn large_txn_is_plain_in_a_mixed_cluster() {
         let txn = Txn { then_ops: vec![delete_each("a", "b")], ..Txn::default() };
         assert_eq!(cluster.large_txn(leader, &txn).unwrap().ops, deleted(&[2]));
         let node = cluster.node(leader);
-        (node.machine().range_deletes(), node.cx.replica.rows().features() & FEATURE_LARGE_TXNS)
+        (
+            node.machine().range_deletes(),
+            node.router.cx.replica.rows().features() & FEATURE_LARGE_TXNS,
+        )
     };
     assert_eq!(delete_two(&mut cluster), (0, 0));
     cluster.link(leader, follower, LOG_FEATURES);

@@ -23,6 +23,14 @@ use std::sync::Arc;
 #[repr(transparent)]
 pub(crate) struct Adapted<S>(pub S);
 
+#[cfg(test)]
+impl<S> Adapted<S> {
+    pub fn from_mut(machine: &mut S) -> &mut Self {
+        // SAFETY: The wrapper is transparent.
+        unsafe { &mut *std::ptr::from_mut(machine).cast() }
+    }
+}
+
 impl<S: StateMachine> machine::Machine for Adapted<S> {}
 
 /// Declares [`StateMachine`] and both adapters from one list of methods.

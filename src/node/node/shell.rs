@@ -3,7 +3,7 @@
 //!
 //! # Invariant
 //! The router's two boxes hold an `L` and an `S`, at most inside transparent wrappers. They are
-//! never replaced, and never leave the node. All unsafe code of this crate relies on that.
+//! never replaced, and never leave the node. The unsafe code here relies on that.
 
 use super::router::Router;
 use crate::compat::requests::ReleasedCalls;

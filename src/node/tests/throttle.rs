@@ -33,7 +33,7 @@ impl World {
     }
 
     fn press(&mut self, value: f64) {
-        self.driver.node.cx.replica.machine_mut().set_pressure(pressure(value));
+        self.driver.node.machine_mut().set_pressure(pressure(value));
     }
 
     fn now(&self) -> Nanos {
@@ -61,7 +61,7 @@ fn writes_pass_at_the_rate_that_the_pressure_says_and_less_of_it_lets_more_pass(
     let mut last = u64::MAX;
     for tenths in [3, 5, 7, 9, 10] {
         let mut world = World::under(f64::from(tenths) / 10.0);
-        let expected = world.driver.node.cx.replica.machine().pressure().bytes_per_s().unwrap();
+        let expected = world.driver.node.machine().pressure().bytes_per_s().unwrap();
         let mut open = VecDeque::new();
         let mut written = 0;
         let mut longest_ms = 0;
@@ -168,7 +168,7 @@ fn a_change_of_users_waits_for_its_turn_where_a_write_is_refused() {
     let patient = world.send(request, 10_000);
     let (waited_ms, response) = world.wait(patient);
     assert!(is_written(Some(response)), "after {waited_ms} ms");
-    world.driver.node.cx.replica.machine_mut().set_room(false);
+    world.driver.node.machine_mut().set_room(false);
     let put = world.put(KEY, "v");
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy, "writes are stopped");
     let during_stall = world.send(request, 10_000);

@@ -133,7 +133,7 @@ fn watch_of_a_closed_connection_is_dropped() {
     assert_eq!(waiting(&world), 0);
     let put = world.put("tide", "low");
     assert!(is_written(Some(world.answer(put))));
-    assert_eq!(world.driver.node.cx.admission.watches(), (0, 0));
+    assert_eq!(world.driver.node.router.cx.admission.watches(), (0, 0));
 }
 
 /// Watches have limits of their own, so that they neither fill the memory nor the queue.
@@ -186,7 +186,15 @@ fn watch_of_old_changes_reads_the_tables_and_then_waits() {
         world.answer(put);
     }
     // As after an installed snapshot.
-    world.driver.node.cx.replica.apply_mut().recent_changes_mut().reset(SequenceNumber(last + 3));
+    world
+        .driver
+        .node
+        .router
+        .cx
+        .replica
+        .apply_mut()
+        .recent_changes_mut()
+        .reset(SequenceNumber(last + 3));
     let key = Key::of("tide");
     let old = world.send(key.from(last + 2, 5_000), 10_000);
     world.driver.turn();
@@ -369,7 +377,7 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
     world.driver.pass(2_000);
     assert_eq!(world.driver.node.status(Nanos(0)).history_floor, None);
     assert_eq!(world.driver.node.log().last().0, LogIndex(12), "two no-ops and ten puts");
-    assert_eq!(world.driver.node.cx.replica.rows().features(), 0);
+    assert_eq!(world.driver.node.router.cx.replica.rows().features(), 0);
     let trim = Request::Admin(AdminRequest::TrimHistory(SequenceNumber(3)));
     let trim = world.send(trim, 10_000);
     assert_eq!(error(Some(world.answer(trim))).code, ErrorCode::BadRequest);

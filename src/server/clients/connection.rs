@@ -105,8 +105,12 @@ pub trait Sink {
     fn is_stranger(&self) -> bool;
     /// The error of the last request, if it is already refused. The reply is sent at the end of the
     /// turn, like all others.
-    fn refusal(&self, _request_id: u64) -> Option<ErrorCode> {
-        None
+    fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
+        self.has_refused(request_id).then_some(ErrorCode::Busy)
+    }
+    /// Whether that error is `BUSY`. Only the default of [`Sink::refusal`] calls it.
+    fn has_refused(&self, _request_id: u64) -> bool {
+        false
     }
     /// No longer called, because a login token needs no AUTH.
     fn vouch_for_login(&mut self) {}

@@ -18,6 +18,7 @@ use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
 use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
 use beachdb_env::{Clock, Env, sim};
+use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::internal::{Command, Refusal};
 use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerMessage};

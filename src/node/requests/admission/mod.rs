@@ -768,6 +768,8 @@ mod tests {
         Nanos(ms * MS)
     }
 
+    const PONG: Reply = Reply::Done(proto::Response::Pong);
+
     fn code(Refusal { error, .. }: Refusal) -> (ErrorCode, u32) {
         (error.code, error.retry_after_ms)
     }
@@ -780,11 +782,11 @@ mod tests {
         admission.admit(Nanos(1), &arrival(2, 7)).unwrap();
         let refused = admission.admit(Nanos(1), &arrival(1, 7)).unwrap_err();
         assert_eq!(code(refused).0, ErrorCode::DuplicateRequestId);
-        admission.reply(Nanos(2), &first, Response::Pong, &mut out);
+        admission.reply(Nanos(2), &first, PONG, &mut out);
         let again = admission.admit(Nanos(2), &arrival(1, 7)).unwrap();
-        admission.reply(Nanos(3), &first, Response::Pong, &mut out);
+        admission.reply(Nanos(3), &first, PONG, &mut out);
         assert_eq!(out.len(), 1, "the first is answered once and never in the name of the second");
-        admission.reply(Nanos(3), &again, Response::Pong, &mut out);
+        admission.reply(Nanos(3), &again, PONG, &mut out);
         assert_eq!(out.len(), 2);
     }
 
@@ -794,7 +796,7 @@ mod tests {
         let mut out = Vec::new();
         let late = arrival(1, 7);
         let refused = admission.admit(Nanos(3_000), &late).unwrap_err();
-        admission.reply_unadmitted(Nanos(3_000), &late, refused, &mut out);
+        admission.reply_unadmitted(Nanos(3_000), &late, refused.into(), &mut out);
         let Output::Reply { path, .. } = &out[0] else { panic!("{out:?}") };
         assert_eq!((path.of(Stage::Parse), path.total(), path.request_bytes()), (3_000, 3_000, 10));
     }
@@ -845,8 +847,8 @@ mod tests {
         let mine = admission.admit(Nanos(1), &arrival(1, 1)).unwrap();
         let other = admission.admit(Nanos(1), &arrival(2, 1)).unwrap();
         admission.connection_closed(1);
-        admission.reply(Nanos(1), &mine, Response::Pong, &mut out);
-        admission.reply(Nanos(1), &other, Response::Pong, &mut out);
+        admission.reply(Nanos(1), &mine, PONG, &mut out);
+        admission.reply(Nanos(1), &other, PONG, &mut out);
         assert_eq!(out.len(), 1);
         assert_eq!(admission.counters.abandoned, 1);
     }
@@ -907,14 +909,14 @@ mod tests {
             (0..=queued).map(|id| admission.admit(at(0), &get(id, 0, 9_000)).unwrap()).collect();
         // One is slow, one is quick: a burst.
         for (ticket, ms) in [(&tickets[0], 2_000), (&tickets[1], 2_001)] {
-            admission.reply(at(ms), ticket, Response::Pong, &mut out);
+            admission.reply(at(ms), ticket, PONG, &mut out);
         }
         let quick = admission.admit(at(2_001), &get(7_000, 2_001, 9_000)).unwrap();
-        admission.reply(at(2_002), &quick, Response::Pong, &mut out);
+        admission.reply(at(2_002), &quick, PONG, &mut out);
         admission.turn(at(2_100));
         let burst = admission.admit(at(2_100), &get(7_001, 2_100, 9_000)).unwrap();
         // All are slow: overload.
-        admission.reply(at(2_900), &burst, Response::Pong, &mut out);
+        admission.reply(at(2_900), &burst, PONG, &mut out);
         admission.turn(at(2_900));
         let impatient = admission.admit(at(2_900), &get(7_002, 2_900, 1_500)).unwrap_err();
         assert_eq!(code(impatient).0, ErrorCode::Busy, "it might be too late");
@@ -923,7 +925,7 @@ mod tests {
         admission.admit(at(2_900), &operator).expect("an operator is let in");
         // Requests that expired count as waits, too.
         let late = tickets[2].expired(at(3_000), proto::Effect::NotApplied);
-        admission.reply(at(3_000), &tickets[2], late, &mut out);
+        admission.reply(at(3_000), &tickets[2], late.into(), &mut out);
         admission.turn(at(3_000));
         let refused = admission.admit(at(3_000), &get(7_004, 3_000, 9_000)).unwrap_err();
         assert_eq!(code(refused).0, ErrorCode::Busy, "longer than anybody should wait");
@@ -976,7 +978,7 @@ mod tests {
             admission.admit(at(0), &ask(Opcode::Put, id)).unwrap();
         }
         let page = admission.admit(at(0), &ask(Opcode::Scan, 5_000)).unwrap();
-        admission.reply(at(1_500), &page, Response::Pong, &mut Vec::new());
+        admission.reply(at(1_500), &page, PONG, &mut Vec::new());
         admission.finish(&page);
         admission.turn(at(1_500));
         admission.admit(at(1_500), &ask(Opcode::Scan, 5_001)).expect("no scan waits");
@@ -992,7 +994,7 @@ mod tests {
             let mut admission = Admission::new(100_000, 1 << 30);
             let slow = admission.admit(at(0), &get(0)).unwrap();
             admission.turn(at(window_begins));
-            admission.reply(at(8_000), &slow, Response::Pong, &mut Vec::new());
+            admission.reply(at(8_000), &slow, PONG, &mut Vec::new());
             admission.finish(&slow);
             admission.turn(at(8_000));
             for id in 0..=STANDING_QUEUE_REQUESTS as u64 {
@@ -1046,7 +1048,7 @@ mod tests {
         let mut admission = Admission::new(100_000, 1 << 30);
         let checkpoint = admission.admit(at(0), &ask(Opcode::Admin, 5_000)).unwrap();
         let late = checkpoint.expired(at(50_000), proto::Effect::Unknown);
-        admission.reply(at(50_000), &checkpoint, late, &mut Vec::new());
+        admission.reply(at(50_000), &checkpoint, late.into(), &mut Vec::new());
         admission.turn(at(50_000));
         for id in 0..=STANDING_QUEUE_WRITES as u64 {
             admission.admit(at(50_000), &ask(Opcode::Put, id)).expect("nobody waits for it");

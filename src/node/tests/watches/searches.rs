@@ -17,7 +17,7 @@ fn with_old_changes() -> (World, u64) {
     assert!(is_written(Some(world.answer(put))));
     let now = world.driver.node.last_seq();
     // As after an installed snapshot.
-    world.driver.node.cx.replica.apply_mut().recent_changes_mut().reset(now);
+    world.driver.node.router.cx.replica.apply_mut().recent_changes_mut().reset(now);
     (world, last)
 }
 
@@ -27,7 +27,7 @@ fn jobs(last: u64, max_bytes: u32) -> Request<'static> {
 }
 
 fn places(world: &World) -> usize {
-    world.driver.node.cx.admission.watches().0
+    world.driver.node.router.cx.admission.watches().0
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn watches_that_leave_free_their_places_and_hold_up_no_search() {
     world.driver.settle();
     assert_eq!(changes(world.reply(searched)).0, [""; 0]);
     assert_eq!(changes(world.reply(next)).0.len(), 1);
-    assert_eq!(world.driver.node.cx.admission.watches(), (0, 0));
+    assert_eq!(world.driver.node.router.cx.admission.watches(), (0, 0));
 }
 
 /// The client repeats its question until the search, which takes longer than the client waits, has

@@ -6,6 +6,14 @@ use crate::clients::caller::Caller;
 use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::clients::request_records::{RequestRecord, RequestRecords};
 use crate::settings::config;
+use beachdb_base::ReplicaId;
+use beachdb_base::access::{
+    AccessChange, AccessEntry, Rights, RoleChange, RoleStep, RosterChange, RosterStep, Secret, User,
+};
+use beachdb_base::region::KeyRange;
+use beachdb_node::internal::Output;
+use beachdb_proto::AdminRequest;
+use beachdb_proto::internal::{Command, Description, Operation, Reply, Subject};
 
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
@@ -77,6 +85,59 @@ fn single_node() -> SimDriver<RaftLog, EngineMachine> {
     driver.request(ORIGIN, Request::Register, 1_000);
     driver.settle();
     driver
+}
+
+#[test]
+fn descriptions_equal_the_documents() {
+    let mut driver = single_node();
+    let rights = Rights { read: true, write: false };
+    let grants = [(b"\xff/".to_vec(), rights)].into();
+    let user = User {
+        name: "ann".into(),
+        admin: false,
+        token: None,
+        certificate: Some("ann".into()),
+        grants,
+    };
+    let role =
+        |step| AccessEntry::Change(AccessChange::Role(RoleChange { role: "r".into(), step }));
+    let member = ReplicaId { node: NodeId(9), incarnation: 0 };
+    for change in [
+        AccessEntry::Change(AccessChange::Add(user)),
+        role(RoleStep::Add),
+        role(RoleStep::Permit(KeyRange { start: vec![1], end: vec![2] }, rights)),
+        role(RoleStep::Assign("ann".into())),
+        AccessEntry::Roster(RosterChange { member, step: RosterStep::PlanVoter("n9:1".into()) }),
+    ] {
+        driver.request(
+            ORIGIN,
+            Request::Admin(AdminRequest::Access(Secret(&change.encode()))),
+            1_000,
+        );
+        driver.settle();
+    }
+
+    let mut ask = |operation| {
+        let mut out = Vec::new();
+        let command = Command { operation, ..Command::of_request(2, Request::Ping, NOW, NOW, 0) };
+        driver.node.submit(NOW, ORIGIN.conn, command, &mut out);
+        let Some(Output::Reply { reply, .. }) = out.pop() else { panic!("no reply") };
+        reply
+    };
+    for subject in [Subject::Status, Subject::Stats, Subject::Members, Subject::Users] {
+        let parsed = Reply::of_response(&ask(Operation::Document(subject)).into_response());
+        let (Reply::Described(typed), Reply::Described(parsed)) =
+            (ask(Operation::Describe(subject)), parsed)
+        else {
+            panic!("{subject:?}")
+        };
+        assert_eq!(typed, parsed);
+        match *typed {
+            Description::Members(list) => assert!(list.roster[0].will_vote),
+            Description::Users(list) => assert_eq!(list.roles[&list.users[0].roles[0]].len(), 1),
+            _ => {}
+        }
+    }
 }
 
 fn follower(member: &node::MemberStatus) -> node::MemberStatus {
@@ -225,8 +286,8 @@ fn request_fields_are_written() {
     path.until(Stage::Sync, NOW);
     let seq = SequenceNumber(1);
     let reply = Response::Written { index: LogIndex(1), first_seq: seq, last_seq: seq };
-    let record = RequestRecord::new(ORIGIN.request_id, Opcode::Get, &reply, path);
-    records.asked(ORIGIN, &Request::Get { key: b"beach", snapshot: seq });
+    let record = RequestRecord::new(ORIGIN.request_id, Opcode::Get, &reply.into(), path);
+    records.asked(ORIGIN, &Request::Get { key: b"beach", snapshot: seq }.into());
     records.answered(ORIGIN.conn, &caller, &record);
     records.finished(ORIGIN.conn, &caller, &record);
 

@@ -95,7 +95,7 @@ fn data_dir_renamed_before_the_first_look_is_not_called_removed() {
     let mut world = World::opened();
     world.rename("data", "other");
     world.driver.pass(1_000);
-    let reason = world.driver.node.cx.replica.read_only_reason().expect("it is lost");
+    let reason = world.driver.node.router.cx.replica.read_only_reason().expect("it is lost");
     assert!(reason.contains("data was renamed to other"), "{reason}");
 }
 
@@ -106,7 +106,7 @@ fn lost_data_dir_explains_a_fatal_error() {
     world.rename("data/raft", "elsewhere");
     let fatal = no_such_file(&world);
     let now = world.sim.clock.now();
-    world.driver.node.cx.replica.fail(now, fatal, &mut out);
+    world.driver.node.router.cx.replica.fail(now, fatal, &mut out);
     assert!(out.is_empty(), "it looks first: {out:?}");
     world.driver.settle();
     assert!(world.put().is_some_and(|error| error.message.contains("raft was renamed")));
@@ -119,7 +119,7 @@ fn fatal_error_stops_a_node_that_has_its_data_dir() {
     let mut world = World::up();
     let fatal = no_such_file(&world);
     let now = world.sim.clock.now();
-    world.driver.node.cx.replica.fail(now, fatal, &mut Vec::new());
+    world.driver.node.router.cx.replica.fail(now, fatal, &mut Vec::new());
     world.driver.settle();
     assert!(world.driver.fatal.as_ref().is_some_and(|fatal| fatal.what == "the log"));
 }
@@ -129,7 +129,7 @@ fn fatal_error_stops_a_node_whose_disk_does_not_answer() {
     let mut world = World::up();
     let fatal = no_such_file(&world);
     let now = world.sim.clock.now();
-    world.driver.node.cx.replica.fail(now, fatal, &mut Vec::new());
+    world.driver.node.router.cx.replica.fail(now, fatal, &mut Vec::new());
     // No job runs.
     world.sim.clock.advance_to(now.plus(SUSPECT_NS));
     assert!(world.driver.node.next_wakeup().is_some_and(|at| at <= now.plus(SUSPECT_NS)));
@@ -192,12 +192,12 @@ fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
     world.driver.event(Event::EndOfTurn);
     assert!(world.driver.run_lane(Lane::Log), "they are durable");
     world.rename("data", "other");
-    let (core, _, space) = world.driver.node.cx.replica.parts_mut();
+    let (core, _, space) = world.driver.node.router.cx.replica.parts_mut();
     space.submit_check(core);
     while world.driver.run_lane(Lane::Maintenance) {}
     world.driver.settle();
     let node = &world.driver.node;
-    assert!(node.cx.replica.space().data_dir().lost().is_some());
+    assert!(node.router.cx.replica.space().data_dir().lost().is_some());
     assert!(
         node.applied() < node.raft().commit(),
         "{} of {}",
@@ -213,14 +213,14 @@ fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
 fn earlier_check_does_not_end_the_doubt() {
     let mut world = World::up();
     world.driver.pass(1_000);
-    let (core, _, space) = world.driver.node.cx.replica.parts_mut();
+    let (core, _, space) = world.driver.node.router.cx.replica.parts_mut();
     space.submit_check(core);
     while world.driver.run_lane(Lane::Maintenance) {}
     world.rename("data/raft", "elsewhere");
     let fatal = no_such_file(&world);
     let now = world.sim.clock.now();
-    world.driver.node.cx.replica.fail(now, fatal, &mut Vec::new());
+    world.driver.node.router.cx.replica.fail(now, fatal, &mut Vec::new());
     world.driver.settle();
     assert!(world.driver.fatal.is_none());
-    assert!(world.driver.node.cx.replica.space().data_dir().lost().is_some());
+    assert!(world.driver.node.router.cx.replica.space().data_dir().lost().is_some());
 }

@@ -5,7 +5,7 @@ use super::*;
 use beachdb_base::SequenceNumber;
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{CompareIs, CompareTarget};
-use beachdb_proto::{AdminRequest, HelloRequest, KeyList, MonitorRequest, ScanRequest};
+use beachdb_proto::{AdminRequest, HelloRequest, KeyList, MonitorRequest, Request, ScanRequest};
 
 const R: &[u8] = b"r/1";
 const W: &[u8] = b"w/1";
@@ -33,7 +33,7 @@ fn write(batch: &WriteBatch) -> Request<'_> {
 }
 
 fn is_allowed(user: &User, request: &Request<'_>) -> bool {
-    judge(Some(Account { user, roles: &Default::default() }), request).is_ok()
+    judge(Some(Account { user, roles: &Default::default() }), &(*request).into()).is_ok()
 }
 
 /// Guarantee: U1
@@ -135,7 +135,7 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
     let bob = bob();
     let reader = user(false, &[(b"", READ)]);
     for request in open {
-        assert_eq!(judge(None, &request), Ok(()), "{request:?}");
+        assert_eq!(judge(None, &request.into()), Ok(()), "{request:?}");
     }
     for (requests, may) in [
         (&login[..], [true, true, true]),
@@ -143,7 +143,11 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
         (&admin, [true, false, false]),
     ] {
         for request in requests {
-            assert_eq!(judge(None, request), Err(Denied::Unauthenticated), "{request:?}");
+            assert_eq!(
+                judge(None, &(*request).into()),
+                Err(Denied::Unauthenticated),
+                "{request:?}"
+            );
             assert_eq!(
                 [&root, &bob, &reader].map(|user| is_allowed(user, request)),
                 may,
