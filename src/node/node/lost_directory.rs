@@ -89,10 +89,11 @@ pub(super) fn route(node: &mut Router, event: Event<'_>) {
 }
 
 /// Whether a command needs more than memory and open files.
-pub(super) const fn needs_directory(command: &Command<'_>, confirms_reads_alone: bool) -> bool {
+pub(super) fn needs_directory(command: &Command<'_>, confirms_reads_alone: bool) -> bool {
     use Operation::{Admin, Backup, Change, Get, Lease, MultiGet, Register, Scan, Watch, Write};
     match command.operation {
         Write { .. } | Register | Admin(_) | Change(_) | Lease(_) | Watch(_) => true,
+        Operation::Txn(ref command) => command.txn.outline.has_changes(),
         Get { .. } | MultiGet(_) | Scan(_) | Backup(_) => {
             !command.is_stale && !confirms_reads_alone
         }

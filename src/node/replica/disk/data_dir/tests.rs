@@ -7,6 +7,7 @@ use crate::testing::driver::SimDriver;
 use crate::types::Event;
 use crate::{EngineMachine, NodeConfig, Origin};
 use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_base::{NodeId, SequenceNumber};
 use beachdb_env::Lane;
 use beachdb_env::sim::{self, SimHandles};
@@ -79,6 +80,9 @@ fn lost_data_dir_refuses_writes_within_a_second() {
     let error = world.put().expect("a refusal");
     assert_eq!((error.code, error.effect), (ErrorCode::Internal, proto::Effect::NotApplied));
     assert!(error.message.contains("data was renamed to other"), "{error}");
+    let txn = Txn { then_ops: vec![TxnOp::put("key", "new")], ..Txn::default() };
+    let txn = WriteBatch::txn(&txn).unwrap();
+    assert_eq!(world.ask(Request::Txn(BatchRef::of_valid(txn.as_bytes()))), Response::Error(error));
     assert!(!world.driver.node.is_ready());
     let get = Request::Get { key: b"key", snapshot: SequenceNumber::ZERO };
     assert!(matches!(world.ask(get), Response::Value { .. }));
