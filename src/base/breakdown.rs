@@ -39,6 +39,7 @@ impl Breakdown {
 
     /// The request was in `stage` from where its time is known up to `at`. A moment that is past
     /// already changes nothing.
+    #[inline]
     pub fn until(&mut self, stage: Stage, at: Nanos) {
         debug_assert!(stage != Stage::Total, "the total is the sum of the others");
         self.parts[stage as usize] += at.since(self.known);

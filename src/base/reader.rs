@@ -84,7 +84,7 @@ impl<'a> Reader<'a> {
 
 /// [`Reader::slice`] at offset `at`; also returns the offset after the slice. The operations of a
 /// batch use this form, because their iterator keeps only an offset.
-#[inline]
+#[inline(always)]
 pub(crate) fn decode_slice(
     bytes: &[u8],
     at: usize,

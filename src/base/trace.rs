@@ -119,6 +119,7 @@ impl StageStats {
     }
 
     /// Records the time between two moments.
+    #[inline]
     pub fn span(&mut self, stage: Stage, from: Nanos, to: Nanos) {
         self.record(stage, to.since(from));
     }

@@ -4,6 +4,7 @@ use crate::Status;
 use crate::internal::NodePort;
 use crate::token::Credentials;
 use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
+use beachdb_base::limits::MAX_ADDRESS_BYTES;
 use beachdb_base::txn::{Txn, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::internal::{Command, Operation, Subject, TxnCommand, WatchCommand};
@@ -30,7 +31,8 @@ pub(crate) enum Ask {
     Renew(Vec<[u8; 8]>),
     Lease(LeaseRequest<'static>),
     Auth(Credentials),
-    Change(Box<AccessEntry>),
+    /// With about the length of its encoding.
+    Change(Box<AccessEntry>, usize),
     Admin(AdminRequest<'static>),
     Describe(Subject),
     /// The slow hash of a password. The server computes it without the node.
@@ -52,6 +54,11 @@ impl Ask {
         Ok(Self::Txn { txn: Box::new(TxnCommand { txn, is_large, batch: None }), bytes, is_stale })
     }
 
+    /// A change of a member or a login token. It holds at most one name or address.
+    pub fn short_change(change: AccessEntry) -> Self {
+        Self::Change(Box::new(change), 2 * MAX_ADDRESS_BYTES)
+    }
+
     /// Whether its reply is written at once, and can have megabytes.
     pub const fn is_document(&self) -> bool {
         matches!(self, Self::Metrics | Self::Describe(_))
@@ -64,7 +71,7 @@ impl Ask {
 
     pub const fn needs_leader(&self) -> bool {
         !self.is_stale()
-            && matches!(self, Self::Txn { .. } | Self::Lease(_) | Self::Renew(_) | Self::Change(_))
+            && matches!(self, Self::Txn { .. } | Self::Lease(_) | Self::Renew(_) | Self::Change(..))
     }
 
     /// The size that it would have on the wire.
@@ -73,7 +80,7 @@ impl Ask {
             Self::Txn { bytes, .. } => *bytes,
             Self::Watch { range, .. } => range.0.len() + range.1.len(),
             Self::Renew(ids) => ids.as_flattened().len(),
-            Self::Change(change) => change.encode().len(),
+            Self::Change(_, bytes) => *bytes,
             Self::Auth(Credentials { password, .. }) | Self::Stretch { password, .. } => {
                 password.len()
             }
@@ -111,7 +118,7 @@ impl Ask {
             Self::Auth(Credentials { ref user, ref password }) => {
                 Operation::Auth(AuthRequest { user, token: Secret(password) })
             }
-            Self::Change(change) => Operation::Change(Box::new(Ok(*change))),
+            Self::Change(change, _) => Operation::Change(Box::new(Ok(*change))),
             Self::Admin(admin) => Operation::Admin(admin),
             Self::Describe(subject) => Operation::Describe(subject),
             Self::Stretch { .. } | Self::Metrics => unreachable!("the server answers it"),

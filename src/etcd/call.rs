@@ -22,7 +22,6 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::Response;
 use beachdb_proto::internal::{Description, Refusal, Reply, Subject};
 use bytes::Buf;
-use serde::de::DeserializeOwned;
 use slotmap::{Key, SlotMap};
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -632,7 +631,8 @@ impl Call {
     /// Changes users, roles, or alarms.
     pub async fn change_access(&self, change: AccessChange) -> Result<HeaderResponse, Status> {
         // The encoder does not check the limits.
-        match AccessChange::decode(&change.encode()) {
+        let encoded = change.encode();
+        match AccessChange::decode(&encoded) {
             Ok(decoded) if decoded == change => {}
             Ok(_) => return Err(Status::TOO_LARGE),
             Err(error) => return Err(Status::own(Code::InvalidArgument, error)),
@@ -642,7 +642,7 @@ impl Call {
             // would fail.
             crate::watch::history_floor(self, Rc::new((Vec::new(), vec![0]))).await?;
         }
-        self.ask(Ask::Change(AccessEntry::Change(change).into())).await?;
+        self.ask(Ask::Change(AccessEntry::Change(change).into(), encoded.len())).await?;
         Ok(HeaderResponse { header: self.last_header() })
     }
 

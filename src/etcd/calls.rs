@@ -16,8 +16,8 @@ use crate::login::Logins;
 use crate::observer::CallStart;
 use crate::route::Method;
 use crate::{
-    CallObserver, Code, Codec, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease,
-    login, members, probe, range, roles, snapshot, users, watch,
+    Code, Codec, Opening, Refusal, Rope, Status, alarm, cluster, election, kv, lease, login,
+    members, probe, range, roles, snapshot, users, watch,
 };
 use beachdb_base::access::SERVER_USER;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;

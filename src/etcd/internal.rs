@@ -19,7 +19,7 @@ pub trait NodePort: Accounts + Health {
 pub trait Accounts {
     /// Looks up a user.
     fn account(&self, key: AccountKey<'_>) -> Option<Account>;
-    /// The connection has a call of another user than before. This decides no rights.
+    /// The connection has a call of another user than before.
     fn note_user(&mut self, user: u64);
     /// The time in seconds since 1970.
     fn unix_s(&self) -> u64;

@@ -12,7 +12,7 @@ use crate::call::{Call, CallId, Shared, unexpected};
 use crate::internal::Accounts;
 use crate::messages::{AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, Empty};
 use crate::token::{Credentials, LoginInputs, SealedToken};
-use crate::{Backend, Code, Status};
+use crate::{Code, Status};
 use beachdb_base::access::AccessEntry;
 use beachdb_base::access::{
     Account, AccountKey, SERVER_USER, SlowSalt, TOKEN_IDLE_S, TOKEN_USE_STEP_S, TokenHash,
@@ -145,8 +145,7 @@ impl Logins {
                 && shared.logins.recorded.insert((hash, account.used_s))
             {
                 let change = token_use(account, hash, unix_s);
-                shared
-                    .send_detached(SERVER_USER, Ask::Change(AccessEntry::TokenUse(change).into()));
+                shared.send_detached(SERVER_USER, Ask::short_change(AccessEntry::TokenUse(change)));
             }
         }
     }
@@ -304,7 +303,7 @@ pub(crate) async fn authenticate(
     let token = inputs.token();
     let change =
         TokenUse { is_new: true, rehashed, ..token_use(account, TokenHash::of(&token), unix_s) };
-    match server.ask(Ask::Change(AccessEntry::TokenUse(change).into())).await {
+    match server.ask(Ask::short_change(AccessEntry::TokenUse(change))).await {
         Ok(_) => Ok(respond(call, token).await),
         // The password was changed in the meantime.
         Err(status) if status == Status::USER_NOT_FOUND => Err(Status::AUTH_FAILED),

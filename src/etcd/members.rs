@@ -186,7 +186,7 @@ fn peer_address<'a>(call: &Call, urls: &'a [String]) -> Result<Address<'a>, Stat
 }
 
 async fn change(call: &Call, member: ReplicaId, step: RosterStep) -> Result<(), Status> {
-    call.ask(Ask::Change(AccessEntry::Roster(RosterChange { member, step }).into())).await.map(drop)
+    call.ask(Ask::short_change(AccessEntry::Roster(RosterChange { member, step }))).await.map(drop)
 }
 
 /// Asks the leader for a change, and waits until `is_done`. If the leader does not make the change

@@ -162,7 +162,10 @@ pub struct Outcomes(BTreeMap<(Opcode, Option<ErrorCode>), u64>);
 impl Outcomes {
     /// Counts an answer.
     pub(crate) fn count(&mut self, opcode: Opcode, code: Option<ErrorCode>) {
-        *self.0.entry((opcode, code)).or_default() += 1;
+        match self.0.get_mut(&(opcode, code)) {
+            Some(count) => *count += 1,
+            None => _ = self.0.insert((opcode, code), 1),
+        }
     }
 
     /// Recounts a success as `BUSY`. Both counts happen in one turn of the loop, so that no scrape

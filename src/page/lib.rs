@@ -18,6 +18,7 @@
 //! Invariant: a frame contains no keys, values, user names, or addresses of clients, because the
 //! page has no login.
 
+mod compat;
 pub mod files;
 pub mod frame;
 pub mod lessons;

@@ -188,12 +188,5 @@ fn link_error(own: Option<&Answer>, member: &Member) -> String {
         Some("up") => "no answer to the request for its report",
         _ => link["last_error"].as_str().unwrap_or("no connection"),
     };
-    let at = &member.peer_address;
-    match error {
-        _ if error.starts_with("no answer") => format!("{at}: timed out: {error}"),
-        _ if error.contains("refused") && !error.starts_with("connect") => {
-            format!("{at}: connect: {error}")
-        }
-        _ => format!("{at}: {error}"),
-    }
+    crate::compat::as_client_error(&member.peer_address, error)
 }

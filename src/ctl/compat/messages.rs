@@ -11,7 +11,7 @@ pub fn is_already_member(error: &ClientError, node: NodeId) -> bool {
     matches!(error, ClientError::Refused { reply, .. } if reply.message == expected)
 }
 
-/// Whether a change was refused because its user does not exist.
+/// Whether a change was refused because its user does not exist. 0.1.0 words this differently.
 pub fn is_unknown_user(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::BadRequest) && error.to_string().contains("no user")
 }
@@ -32,4 +32,17 @@ pub fn is_tls_failure(cause: &str) -> bool {
 /// Whether the text of an error names one of the `codes`.
 pub(super) fn names_code(error: &str, codes: &[ErrorCode]) -> bool {
     codes.iter().any(|code| error.contains(code.name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use beachdb_base::access::AccessRefusal;
+
+    #[test]
+    fn messages_are_those_that_the_protocol_fixes() {
+        let member = ProposeError::AlreadyMember(NodeId(7)).to_string();
+        assert_eq!(member, "node 7 is a member already; remove it first");
+        assert_eq!(AccessRefusal::NoUser.to_string(), "there is no user with this name");
+    }
 }

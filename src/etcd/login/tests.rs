@@ -1,6 +1,7 @@
 //! Tokens, with a node whose clock and state the test sets.
 
 use super::*;
+use crate::Backend;
 use crate::{CallId, Calls, Head, NodeView, Output, route};
 use beachdb_base::Nanos;
 use beachdb_base::access::AccessEntry;

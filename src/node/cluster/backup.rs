@@ -24,7 +24,6 @@ use beachdb_engine::snapshot::SnapshotBody;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Response};
-use beachdb_raft::LogStore;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::io;

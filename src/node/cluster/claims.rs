@@ -20,7 +20,6 @@ use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId};
-use beachdb_raft::LogStore;
 
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;

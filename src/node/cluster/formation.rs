@@ -61,7 +61,6 @@ use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, ReplicaId,
 };
 use beachdb_raft as raft;
-use beachdb_raft::LogStore;
 use std::collections::BTreeMap;
 
 /// The state of a node that may have to form or join a cluster.

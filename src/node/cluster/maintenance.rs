@@ -43,7 +43,6 @@ use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_proto as proto;
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, Response};
-use beachdb_raft::LogStore;
 use serde::Serialize;
 use std::path::{Component, Path, PathBuf};
 

@@ -6,7 +6,6 @@ use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::{Bootstrap, LinkStatus, NodeState};
 use beachdb_base::{Member, MemberRole, NodeId};
-use beachdb_raft::LogStore;
 use std::fmt::Write;
 
 const LISTENING: &str =

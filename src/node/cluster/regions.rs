@@ -19,7 +19,6 @@ use beachdb_base::RegionId;
 use beachdb_base::hash::key_hash;
 use beachdb_env::{Completion, Job, Lane};
 use beachdb_proto::internal::Refusal;
-use beachdb_raft::LogStore;
 
 /// The output of a job: what the driver has to do next.
 type Hosted = Result<Option<Action>, HomeError>;

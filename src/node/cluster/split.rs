@@ -43,7 +43,7 @@ use beachdb_env::{Completion, IoResult, JobId, Lane};
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
 use beachdb_raft as raft;
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 
 /// A refusal shows at most this many bytes of a key, so that their escapes fit into an error
 /// message.

@@ -10,7 +10,6 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::Nanos;
 use beachdb_env::{Completion, Disk, Lane};
-use beachdb_raft::LogStore;
 use std::path::Path;
 
 /// The pause after a failed write.

@@ -36,14 +36,15 @@ impl<S: StateMachine> machine::Machine for Adapted<S> {}
 /// Declares [`StateMachine`] and both adapters from one list of methods.
 macro_rules! state_machine {
     ($($small:ident {$(
+        $(#[$doc:meta])*
         fn $name:ident(&$($this:ident)+ $(, $arg:ident: $type:ty)*) $(-> $result:ty)?
         $($default:block)?;
     )*})*) => {
         /// The state to which entries are applied, with its reads and flushes. All calls run on the
-        /// event loop and never block. `replica/machine/mod.rs` has the contract of each method.
+        /// event loop and never block. Work that needs the disk becomes a job.
         pub trait StateMachine {$($(
             declare! {
-                $small (fn $name(&$($this)+ $(, $arg: $type)*) $(-> $result)?) $($default)?
+                ($(#[$doc])* fn $name(&$($this)+ $(, $arg: $type)*) $(-> $result)?) $($default)?
             }
         )*)*}
 
@@ -63,46 +64,64 @@ macro_rules! state_machine {
 
 /// A method of the trait, with or without a default.
 macro_rules! declare {
-    ($small:ident $signature:tt) => { declare! { $small $signature ; } };
-    ($small:ident ($($signature:tt)*) $end:tt) => {
-        #[doc = concat!("A method of the group `", stringify!($small), "`.")]
-        $($signature)* $end
-    };
+    (($($signature:tt)*)) => { $($signature)*; };
+    (($($signature:tt)*) $default:block) => { $($signature)* $default };
 }
 
 state_machine! {
     Progress {
+        /// The last applied entry; (0, 0) before the first.
         fn applied(&self) -> (LogIndex, Term);
+        /// The last entry that a restart would find applied without the log.
         fn durable_applied(&self) -> (LogIndex, Term);
+        /// The log may be released up to here: [`StateMachine::durable_applied`], unless a power
+        /// loss might take that back.
         fn releasable(&self) -> LogIndex { self.durable_applied().0 };
+        /// The last sequence number given out.
         fn last_seq(&self) -> SequenceNumber;
+        /// Reads below this sequence number are refused: some of their versions may be gone.
         fn oldest_readable_seq(&self) -> SequenceNumber;
     }
 
     Capacity {
+        /// Whether more may be applied now.
         fn room(&self) -> WriteRoom;
+        /// How much writers should be slowed down, because of pending flushes and compactions.
         fn pressure(&self) -> Pressure;
+        /// Records for the statistics that writes were stalled for `ns` nanoseconds.
         fn note_stall(&self, reason: StallReason, ns: u64);
+        /// Why writes should wait for disk space; `None` when they need not.
         fn read_only_reason(&self) -> Option<&str>;
+        /// How much of [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES) the live
+        /// range deletes use.
         fn range_deletes(&self) -> usize;
+        /// Whether [`StateMachine::apply_plan`] accepts range deletes. If not, a transaction can
+        /// only delete a limited number of keys.
         fn shares_range_deletes(&self) -> bool { false };
     }
 
     Reader {
+        /// Reads a key as of `at` (`None` = now).
         fn get(&self, key: &[u8], at: Option<SequenceNumber>)
             -> Result<Lookup<Option<Versioned>>, ReadFault>;
+        /// Reads the newest version of a key, without its value.
         fn get_seq(&self, key: &[u8]) -> Result<SeqLookup, ReadFault> {
             Ok(match self.get(key, None)? {
                 Lookup::Ready(found) => SeqLookup::Ready(found.map(|(seq, _)| seq)),
                 Lookup::Disk(read) => SeqLookup::Disk(Box::new(read)),
             })
         };
+        /// The same as [`StateMachine::get`], with the version of the key. Without `with_value`,
+        /// the value may be left out.
         fn get_versioned(&self, key: &[u8], at: Option<SequenceNumber>, with_value: bool)
             -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
             self.get_value_start(key, at, if with_value { usize::MAX } else { 0 })
         };
+        /// The same, for callers that need only the first `most` bytes of the value: the rest may
+        /// be left out.
         fn get_value_start(&self, key: &[u8], at: Option<SequenceNumber>, most: usize)
             -> Result<Lookup<Option<VersionedValue>>, ReadFault>;
+        /// Like [`StateMachine::get_versioned`], for a value that a later change has replaced.
         fn get_superseded(&self, key: &[u8], at: SequenceNumber)
             -> Result<Lookup<Option<VersionedValue>>, ReadFault> {
             self.get_versioned(key, Some(at), true)
@@ -110,21 +129,39 @@ state_machine! {
     }
 
     Scanner {
+        /// Reads a bounded slice of a range.
         fn scan(&self, range: &SliceRange<'_>) -> Result<Lookup<Slice>, ReadFault>;
+        /// The same, with the version of each key.
         fn scan_versioned(&self, range: &SliceRange<'_>)
             -> Result<Lookup<VersionedSlice>, ReadFault>;
+        /// Counts the keys of a bounded slice, which may exceed the limits of `range`.
         fn count(&self, range: &SliceRange<'_>) -> Result<Lookup<CountSlice>, ReadFault> {
             let count = |slice: Slice| CountSlice { keys: slice.entries.len(), resume: slice.resume };
             Ok(self.scan(range)?.map(count))
         };
+        /// Reads every change of a range from a sequence number on. The answer never splits a
+        /// sequence number. It may end before [`ChangesOf::through`], and the next question then
+        /// begins after [`Changes::through`].
+        ///
+        /// The job may read whole sstables. The owner runs one such job at a time, so that other
+        /// reads keep a thread.
+        ///
+        /// Fails with [`ReadFault::SnapshotTooOld`] if this machine does not have all changes from
+        /// `of.from` on. It has those from `oldest` on. After a restart or an install, `oldest` can
+        /// be above the floor until the entry with a later floor is applied.
         fn changes(&self, of: &ChangesOf<'_>) -> Result<Lookup<Changes>, ReadFault>;
+        /// About how many bytes a read would touch, if a machine can tell without the disk.
         fn estimate_read(&self, _extent: ReadExtent<'_>, _at: SequenceNumber) -> usize {
             ReadExtent::ENTRY_BYTES
         };
     }
 
     Prefetcher {
+        /// Whether a lookup can need the disk.
         fn may_read_disk(&self) -> bool { true };
+        /// The job that looks up keys which are needed soon; `None` if there is nothing to read.
+        /// Its output goes to [`StateMachine::keep_read_ahead`]. It reports no errors, because the
+        /// later lookups do.
         fn read_ahead(&self, keys: Vec<AheadKey>) -> Option<Job> {
             let on_disk = keys.iter().filter_map(|ahead| match self.get_seq(&ahead.key) {
                 Ok(SeqLookup::Disk(read)) => Some(read),
@@ -138,28 +175,51 @@ state_machine! {
             });
             is_needed.then_some(job)
         };
+        /// Takes the output of such a job.
         fn keep_read_ahead(&mut self, _found: JobOutput) {};
     }
 
     Retention {
+        /// Holds the present state readable under the returned sequence number until it is released
+        /// as often as it was taken.
         fn snapshot(&mut self) -> SequenceNumber;
+        /// Holds the state at `seq`, which may be older than the present one. `false`: a part of it
+        /// may be gone.
         fn snapshot_at(&mut self, seq: SequenceNumber) -> bool;
+        /// Ends one hold.
         fn release_snapshot(&mut self, seq: SequenceNumber);
+        /// Keeps every version from `floor` on, and for each key the newest one before it. `None`,
+        /// as at open: only what is held.
+        ///
+        /// The first floor is above every sequence number that was given out before this call. So
+        /// it is at least the number of the entry that introduces it. Later floors are never lower.
+        /// After an open or an install the owner sets the floor again before it calls
+        /// [`StateMachine::maintain`].
         fn keep_history(&mut self, floor: Option<SequenceNumber>);
+        /// The job that estimates the lowest floor at which the history has at most `budget_bytes`;
+        /// `None` if it is known to be smaller.
         fn sample_history(&self, _budget_bytes: u64) -> Option<DiskRead<SequenceNumber>> {
             None
         };
     }
 
     Writer {
+        /// Applies the next entry: `index` is one more than [`StateMachine::applied`]'s. The call
+        /// never refuses, and never reads a clock. Every operation gets the next sequence number:
+        /// first those of `user`, then the changes of rows under the reserved prefix. A duplicate
+        /// or refused write has no `user`, and changes only the rows, if any. The result describes
+        /// only `user`.
         fn apply(
             &mut self, index: LogIndex, term: Term, user: Option<BatchRef<'_>>,
             internal: &[InternalOp]
         ) -> Applied;
+        /// Applies the next entry, which contains a transaction. Its changes and those of the rows
+        /// get one sequence number, if there are any. The result describes only `changes`.
         fn apply_txn(
             &mut self, index: LogIndex, term: Term, changes: &[(Vec<u8>, txn::Change)],
             internal: &[InternalOp]
         ) -> Applied;
+        /// Like [`StateMachine::apply_txn`], for all changes of a plan.
         fn apply_plan(
             &mut self, index: LogIndex, term: Term, plan: &txn::Plan, internal: &[InternalOp]
         ) -> Applied {
@@ -169,49 +229,95 @@ state_machine! {
             );
             self.apply_txn(index, term, &plan.changes, internal)
         };
+        /// Makes further changes under the next sequence number, as a part of applying the last
+        /// entry: nothing comes between the calls.
         fn continue_entry(&mut self, changes: &[(Vec<u8>, txn::Change)], internal: &[InternalOp])
             -> Applied;
+        /// Leaves out the sequence numbers up to `last`, as a part of applying the last entry:
+        /// nothing comes between the two calls.
         fn skip_seqs(&mut self, last: SequenceNumber);
+        /// From now on, only changes of keys take sequence numbers. A row carries the last one.
+        /// After an open or an install, the owner calls this again.
         fn number_keys_only(&mut self) {};
     }
 
     Transfer {
+        /// Pins the durable state, to be sent to another replica; `None` if there is none, or if
+        /// its description would be too large for any replica (the machine logs it). `membership`
+        /// is the one in force at [`StateMachine::durable_applied`], with the index of the entry
+        /// that set it.
         fn file_snapshot(&mut self, membership: (LogIndex, Membership))
             -> Option<Box<dyn SnapshotSource>>;
+        /// Bytes that such a snapshot has now.
         fn snapshot_bytes(&self) -> u64 { 0 };
+        /// Prepares to receive the snapshot that `meta` describes. Refuses it, with a reason for
+        /// people, if it is not newer than the applied state (pitfall 24), or if its description is
+        /// not valid.
         fn begin_install(&mut self, meta: &Arc<SnapshotMeta>)
             -> Result<Box<dyn SnapshotSink>, String>;
+        /// Installs a snapshot whose stream is complete and whose last write is done. The whole
+        /// snapshot is checked first, and a damaged one changes nothing. The result is
+        /// [`MachineOutcome::Installed`] or [`MachineOutcome::InstallFailed`].
         fn install(&mut self, sink: Box<dyn SnapshotSink>);
     }
 
     Files {
+        /// The work that makes a checkpoint of what is durable, in `dir`; `None`: this machine has
+        /// no files.
         fn checkpoint(&mut self, dir: PathBuf, origin: Origin) -> Option<CheckpointWork>;
+        /// Pins the durable sstables, from which a split creates its child; `None`: this machine
+        /// has no files.
         fn pin_tables(&self) -> Option<PinnedTables> { None };
+        /// Starts a background compaction of the applied data in a range of keys. An empty end is
+        /// past the last key. `false`: this machine has no files.
         fn compact(&mut self, start: &[u8], end: &[u8]) -> bool;
+        /// The work that checks every block of what is durable, and of the log in this directory;
+        /// `None`: this machine has no files.
         fn scrub(&mut self, log: PathBuf) -> Option<Scrub>;
+        /// The numbers of the live sstables. Each has a file.
         fn tables(&self) -> Vec<u64> { Vec::new() };
     }
 
     Background {
+        /// Freezes what is applied, so that flushes from here on bring
+        /// [`StateMachine::durable_applied`] at least to it.
         fn freeze(&mut self);
+        /// Called every turn and every tick: starts a flush when the memtable is large or
+        /// `log_is_large`, and retries what failed for lack of space.
         fn maintain(&mut self, now: Nanos, log_is_large: bool);
+        /// Takes a completion.
         fn job_done(&mut self, done: Completion) -> Result<MachineOutcome, MachineError>;
+        /// The next memtable that was frozen since the last call, oldest first; `None` if there is
+        /// no other.
         fn take_frozen(&mut self) -> Option<FrozenSize>;
+        /// The last compaction that was installed, once; `None` if it was already returned, or
+        /// there are none.
         fn take_compacted(&mut self) -> Option<Compacted> { None };
     }
 
     Tunable {
+        /// Changes the memory for what is read from the disk, in the background.
         fn set_cache_bytes(&mut self, bytes: u64);
+        /// Changes the size at which applied changes are flushed.
         fn set_memtable_bytes(&mut self, _bytes: usize) {};
+        /// Changes the number of files that may stay open for reads.
         fn set_max_open_tables(&mut self, _most: usize) {};
+        /// Chooses the format of new sstables. The owner calls it before
+        /// [`StateMachine::maintain`].
         fn write_dense_tables(&mut self, _is_dense: bool) {};
+        /// Reports after each measurement whether writes are refused for lack of disk space.
         fn set_short_of_space(&mut self, _is_short: bool) {};
     }
 
     Inspect {
+        /// The present rows under the reserved prefix, by ascending key, without the attachments of
+        /// leases. Blocks on the disk, so it is called only at open.
         fn internal_rows(&self) -> Result<Vec<(Vec<u8>, Bytes)>, ReadFault>;
+        /// Bytes of memory that hold data.
         fn memory_bytes(&self) -> u64;
+        /// For STATS: a JSON object.
         fn stats(&self) -> serde_json::Value;
+        /// The engine's numbers, for metrics; `None` if this machine has no engine.
         fn engine_stats(&self) -> Option<EngineStats> { None };
     }
 }

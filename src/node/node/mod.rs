@@ -25,7 +25,6 @@ use beachdb_base::trace::StageStats;
 use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
 };
-use beachdb_env::LockGuard;
 use beachdb_proto as proto;
 use beachdb_proto::internal::{Command, Refusal};
 use beachdb_raft::{LogStore, Raft, Role};
@@ -205,7 +204,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 
     /// Reports that this connection has a call of the user with this [id](Account::id). This ends
-    /// the limits for clients without a login. It decides no rights.
+    /// the limits for clients without a login. Its commands must then name their users.
     #[doc(hidden)]
     pub fn note_user(&mut self, conn: u64, user: u64) {
         self.router.cx.access.note_user(conn, UserId(user));

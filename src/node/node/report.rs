@@ -14,7 +14,7 @@ use beachdb_base::{Member, Nanos};
 use beachdb_engine::EngineStats;
 use beachdb_proto::Response;
 use beachdb_proto::internal::Subject;
-use beachdb_raft::{LogStore, RaftStatus};
+use beachdb_raft::RaftStatus;
 use std::collections::BTreeMap;
 
 /// The reply to STATUS. [`Status`] cannot get more fields, because programs may name all of them.

@@ -19,8 +19,8 @@ use beachdb_env::{Completion, Env, LockGuard};
 use beachdb_proto::internal::Command;
 use beachdb_raft as raft;
 use beachdb_raft::Entry;
+use beachdb_raft::Message;
 use beachdb_raft::message::Body;
-use beachdb_raft::{LogStore, Message};
 
 /// A replica, and the features that serve its clients and operators.
 pub(crate) struct Router {

@@ -35,7 +35,7 @@ use beachdb_base::{
 use beachdb_env::{Completion, Env};
 use beachdb_raft::message::Body;
 use beachdb_raft::{
-    Action as RaftAction, Entry, Event, HardState, LogOutcome, LogStore, Message, Raft, Role, Start,
+    Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, Raft, Role, Start,
 };
 use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;

@@ -27,7 +27,7 @@ use beachdb_proto::Effect;
 use beachdb_proto::LeaseRequest;
 use beachdb_proto::internal::{Command, Operation, Refusal};
 use beachdb_raft::message::Body;
-use beachdb_raft::{Entry, Event, LogStore, Message};
+use beachdb_raft::{Entry, Event, Message};
 use bytes::Bytes;
 use context::Context;
 use feature::{Feature, features};

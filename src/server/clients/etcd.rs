@@ -27,7 +27,7 @@ use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
 use beachdb_env::os::{OsRandom, wall_clock};
 use beachdb_etcd::internal::{Accounts, Health, NodePort};
-use beachdb_etcd::{Backend, CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
+use beachdb_etcd::{CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
 use beachdb_node::NodeState;
 use beachdb_proto::internal::{Command, Reply};
 use http1::Http1;

@@ -137,14 +137,12 @@ impl Output {
     /// Calls `finish` with each followed request whose reply was sent since the last call. Its time
     /// ends `at` this moment.
     pub fn each_replied(&mut self, at: Nanos, mut finish: impl FnMut(&RequestRecord)) {
-        while let Some((end, request)) = self.followed.front_mut() {
-            if *end > self.total_sent {
-                return;
-            }
+        let sent = self.followed.partition_point(|(end, _)| *end <= self.total_sent);
+        for (_, request) in self.followed.range_mut(..sent) {
             request.path.until(Stage::Flush, at);
             finish(request);
-            self.followed.pop_front();
         }
+        self.followed.drain(..sent);
     }
 
     /// Gives back memory that an idle connection does not need.

@@ -806,7 +806,7 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
         }
         let kept = std::mem::take(&mut small.borrow_mut().kept);
         for origin in kept {
-            it.reply(origin, Opcode::Get, &value, Breakdown::begun(now, 0));
+            it.reply(origin, Opcode::Get, value.clone().into(), Breakdown::begun(now, 0));
         }
         shedding::shed_output(&mut it.cx, &mut it.clients);
         assert_eq!((it.clients.len(), it.clients.output_bytes() / MAX_VALUE_BYTES), (stay, 5));

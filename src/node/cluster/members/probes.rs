@@ -12,7 +12,6 @@ use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
 use beachdb_base::{Member, MemberRole, Nanos, NodeId};
 use beachdb_proto::ErrorCode;
-use beachdb_raft::LogStore;
 use std::collections::BTreeMap;
 
 /// The pause after a probe has reached a member, because it interrupts that member's link.

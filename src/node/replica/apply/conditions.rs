@@ -41,7 +41,7 @@ use beachdb_base::conditions::{FailedCondition, first_failed};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_env::{Completion, JobOutput, Lane};
-use beachdb_raft::{Entry, LogStore, Persist};
+use beachdb_raft::{Entry, Persist};
 
 /// Most keys that are read at the same time for entries at which apply does not wait yet. The keys
 /// of the entry at which it waits are always read.

@@ -44,7 +44,6 @@ use crate::types::FEATURE_HISTORY;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{AUTO_HISTORY_NS, DEFAULT_HISTORY_NS, MAX_RANGE_DELETES};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_raft::LogStore;
 use std::collections::VecDeque;
 
 /// The floor rises at most this often within the time of the history.

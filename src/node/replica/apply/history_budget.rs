@@ -11,7 +11,6 @@ use crate::replica::jobs::JobOwner;
 use beachdb_base::limits::HISTORY_BUDGET_BYTES;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
-use beachdb_raft::LogStore;
 
 /// The shortest time between two measurements.
 const MEASURE_EVERY_NS: u64 = 30_000_000_000;

@@ -28,7 +28,7 @@ use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::{MAX_RENEWAL_ROUNDS, MAX_RENEWED_LEASES};
 use beachdb_base::{LeaseId, LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
-use beachdb_raft::{Entry, LogStore, Role};
+use beachdb_raft::{Entry, Role};
 use std::collections::{BTreeSet, VecDeque};
 
 const MS: u64 = 1_000_000;

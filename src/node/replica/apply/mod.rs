@@ -41,7 +41,7 @@ use beachdb_engine::{FrozenSize, WriteRoom};
 use beachdb_env::JobOutput;
 use beachdb_env::{Completion, Lane};
 use beachdb_raft::Persist;
-use beachdb_raft::{Entry, LogStore, Role};
+use beachdb_raft::{Entry, Role};
 use bytes::Bytes;
 use change_buffer::ChangeBuffer;
 use conditions::Conditions;

@@ -29,7 +29,6 @@ use beachdb_base::region::{KeysChange, Split};
 use beachdb_base::txn::Change;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_env::{Completion, Lane};
-use beachdb_raft::LogStore;
 
 /// For this many election timeouts, the child's first leader campaigns once per heartbeat. The
 /// other replicas start a moment later.

@@ -32,7 +32,7 @@ use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_engine::AheadKey;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
-use beachdb_raft::{Entry, LogStore};
+use beachdb_raft::Entry;
 use std::collections::VecDeque;
 
 /// Most keys of one job that reads ahead. The disk gets all of their reads at once.

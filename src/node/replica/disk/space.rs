@@ -48,7 +48,7 @@ use crate::{Action, FatalError};
 use beachdb_base::Nanos;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_env::{Completion, Disk, IoResult, JobId, JobOutput, Lane, Reserve};
-use beachdb_raft::{IoId, LogStore};
+use beachdb_raft::IoId;
 use std::path::Path;
 
 /// When a write refused for lack of space should be tried again.

@@ -17,7 +17,7 @@ use crate::replica::step::Step;
 use beachdb_base::{LogIndex, ReplicaId};
 use beachdb_env::{Completion, JobId, Lane};
 use beachdb_raft as raft;
-use beachdb_raft::{Entry, IoId, LogStore, Persist, Role};
+use beachdb_raft::{Entry, IoId, Persist, Role};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The end of the durable part of the present log.

@@ -10,7 +10,7 @@ use beachdb_base::recorder::{Peak, TraceEvent};
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_raft::message::Body;
-use beachdb_raft::{Action, DurableGroup, Entry, Event, IoId, LogStore, Message, Persist, Role};
+use beachdb_raft::{Action, DurableGroup, Entry, Event, IoId, Message, Persist, Role};
 use fetch::Durable;
 use outbox::{Outbox, PeerCounters};
 use peers::Peers;

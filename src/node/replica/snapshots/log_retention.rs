@@ -27,7 +27,7 @@ use crate::replica::disk::space::Space;
 use crate::replica::step::Step;
 use crate::{Action, Observed};
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
-use beachdb_raft::{LogStore, ProgressState};
+use beachdb_raft::ProgressState;
 use std::collections::BTreeMap;
 
 /// Election timeouts for which the log is kept for a follower that makes no progress after its

@@ -36,7 +36,6 @@ use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_raft as raft;
-use beachdb_raft::LogStore;
 use beachdb_raft::message::{SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply};
 use bytes::Bytes;
 use std::collections::VecDeque;

@@ -48,7 +48,7 @@ use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotOutcome, SnapshotReply};
-use beachdb_raft::{FollowerStatus, LogStore, ProgressState, Role};
+use beachdb_raft::{FollowerStatus, ProgressState, Role};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

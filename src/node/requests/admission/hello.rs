@@ -6,7 +6,6 @@ use beachdb_base::{ClusterUid, Nanos, RegionId};
 use beachdb_proto as proto;
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{ErrorCode, HelloReply, HelloRequest, Response};
-use beachdb_raft::LogStore;
 
 pub(crate) fn reply(
     replica: &Replica,

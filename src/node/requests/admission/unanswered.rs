@@ -4,7 +4,6 @@
 //! at one end of a queue first.
 
 use crate::Origin;
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A larger queue is freed when it becomes empty.
@@ -39,8 +38,7 @@ impl Unanswered {
 
     /// Removes a request. Returns `false` if it is not here.
     pub fn remove(&mut self, origin: Origin, number: u64) -> bool {
-        let Entry::Occupied(mut entry) = self.connections.entry(origin.conn) else { return false };
-        let queue = entry.get_mut();
+        let Some(queue) = self.connections.get_mut(&origin.conn) else { return false };
         match find(queue, origin.request_id) {
             Ok(at) if queue[at].1 != number => return false,
             Ok(0) => queue.pop_front(),
@@ -48,7 +46,8 @@ impl Unanswered {
             Err(_) => return false,
         };
         if queue.is_empty() {
-            let queue = entry.remove();
+            let queue = std::mem::take(queue);
+            self.connections.remove(&origin.conn);
             if queue.capacity() <= SPARE_REQUESTS && self.spare.len() < SPARE_REQUESTS {
                 self.spare.push(queue);
             }

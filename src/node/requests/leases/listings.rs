@@ -20,7 +20,6 @@ use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, LeaseReply, Response};
-use beachdb_raft::LogStore;
 
 /// The long reads of leases. One of them runs at a time.
 #[derive(Debug, Default)]

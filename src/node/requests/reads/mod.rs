@@ -42,7 +42,7 @@ use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, MultiGetReply, MultiGetRequest, Response, ScanRequest};
-use beachdb_raft::{LogStore, ReadId};
+use beachdb_raft::ReadId;
 use next_leader::NextLeader;
 use scans::{ScanPlan, Scans};
 use size::ReadSize;
@@ -280,6 +280,7 @@ impl Reads {
         asked.into_iter().chain(std::mem::take(&mut self.turn)).map(|(ticket, _)| ticket).collect()
     }
 
+    #[inline]
     pub fn admit(
         &mut self,
         cx: &mut Context,
@@ -310,6 +311,7 @@ impl Reads {
     }
 
     /// Serves a read now, unless the turn has no bytes left or other reads wait.
+    #[inline]
     fn serve_or_defer(
         &mut self,
         cx: &mut Context,

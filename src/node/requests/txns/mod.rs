@@ -47,13 +47,13 @@ use beachdb_base::limits::{
 };
 use beachdb_base::trace::Stage;
 use beachdb_base::txn::{Entry, ExecutedRead, OpResult, Txn, TxnSummary};
+use beachdb_base::txn::{TxnOp, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_engine::{CountSlice, VersionedValue};
+use beachdb_engine::CountSlice;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use beachdb_proto as proto;
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, Response};
-use beachdb_raft::LogStore;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -73,6 +73,19 @@ pub(crate) struct ClientTxn {
     txn: Txn,
     /// Whether the client has sent it as a [large](WriteBatch::large_txn) one.
     is_large: bool,
+}
+
+impl ClientTxn {
+    /// The key and `keys_only`, if the transaction only reads the present state of one key.
+    fn only_key(&self) -> Option<(&[u8], bool)> {
+        let [TxnOp::Read { start, end: None, keys_only, count: false, snapshot, .. }] =
+            &self.then_ops[..]
+        else {
+            return None;
+        };
+        (self.compares.is_empty() && *snapshot == SequenceNumber::ZERO)
+            .then_some((start, *keys_only))
+    }
 }
 
 impl std::ops::Deref for ClientTxn {
@@ -210,21 +223,48 @@ impl Txns {
         txn: Arc<ClientTxn>,
         stale: Option<StaleView>,
     ) {
-        let seq = cx.replica.machine_mut().snapshot();
-        let stage = ReplyStage::Judge(TxnFacts::default());
-        let after = seq;
-        let before = seq;
-        let pins = vec![seq];
-        let changed = false;
-        let is_small = false;
-        let reply = TxnReply { ticket, txn, changed, after, before, pins, stage, stale, is_small };
-        self.begin_reply(cx, reply);
+        // One key needs no plan. If it is in memory, it needs no pinned state either.
+        let seq = cx.replica.machine().last_seq();
+        let mut job = None;
+        if let Some((key, keys_only)) = txn.only_key()
+            && cx.admission.is_open(&ticket)
+            && self.queues[0].is_free(cx.replica.config())
+        {
+            match read_key(cx.replica.machine(), key, seq, keys_only) {
+                Ok(Lookup::Ready(VersionedSlice { entries, .. })) => {
+                    let ops = vec![OpResult::Read { entries, more: false, count: None }];
+                    let result = Response::Txn(TxnResult { seq, succeeded: true, ops });
+                    self.queues[0].reply(cx, &ticket, aged(cx.now, stale, result));
+                    return cx.admission.finish(&ticket);
+                }
+                Ok(Lookup::Disk(read)) => job = Some(read),
+                Err(fault) => return cx.end(&ticket, read_failed(false, &fault)),
+            }
+        }
+
+        let mut reply = TxnReply {
+            ticket,
+            txn,
+            changed: false,
+            after: seq,
+            before: seq,
+            pins: vec![cx.replica.machine_mut().snapshot()],
+            stage: ReplyStage::Judge(TxnFacts::default()),
+            stale,
+            is_small: false,
+        };
+        let Some(read) = job else { return self.begin_reply(cx, reply) };
+
+        let mut reading =
+            Reading::new(TxnSummary { succeeded: vec![true], deleted: vec![] }.into());
+        reading.next_read(&reply.txn);
+        reply.stage = ReplyStage::Read(reading);
+        self.run(cx, reply, Next::Read(Box::new(|| read().map(JobResult::Slice))));
     }
 
     /// Reads for a reply now, or lets it wait in the queue for its size.
     fn begin_reply(&mut self, cx: &mut Context, mut reply: TxnReply) {
-        let general = self.queue_of(&reply);
-        if !general.has_waiting() && general.may_run(cx.replica.config()) {
+        if self.queue_of(&reply).is_free(cx.replica.config()) {
             return self.run(cx, reply, Next::Continue);
         }
         let estimate = || ReadSize::of_txn(cx.replica.machine(), &reply.txn);
@@ -283,17 +323,11 @@ impl Txns {
             next => {
                 self.release_pins(cx, &mut reply);
                 if let Next::Done(response) = next {
-                    let first = cx.out.len();
-                    match response {
-                        Reply::Done(result) => {
-                            cx.reply(&reply.ticket, aged(cx.now, reply.stale, result))
-                        }
-                        refused => cx.reply(&reply.ticket, refused),
-                    }
-                    let bytes = cx.out[first..].iter().map(value_bytes).sum();
-                    let queue = self.queue_of(&reply);
-                    queue.turn_bytes += bytes;
-                    queue.waiting.charge(reply.ticket.requester(), bytes);
+                    let response = match response {
+                        Reply::Done(result) => aged(cx.now, reply.stale, result),
+                        refused => refused,
+                    };
+                    self.queue_of(&reply).reply(cx, &reply.ticket, response);
                 }
                 return cx.admission.finish(&reply.ticket);
             }
@@ -309,6 +343,20 @@ impl Txns {
 }
 
 impl ReplyQueue {
+    /// Whether a new reply may begin at once.
+    fn is_free(&self, config: &NodeConfig) -> bool {
+        !self.has_waiting() && self.may_run(config)
+    }
+
+    /// Sends a reply, and charges its bytes to this turn and to its requester.
+    fn reply(&mut self, cx: &mut Context, ticket: &Ticket, reply: Reply) {
+        let first = cx.out.len();
+        cx.reply(ticket, reply);
+        let bytes = cx.out[first..].iter().map(value_bytes).sum();
+        self.turn_bytes += bytes;
+        self.waiting.charge(ticket.requester(), bytes);
+    }
+
     fn has_waiting(&self) -> bool {
         !self.resumed.is_empty() || !self.waiting.is_empty()
     }
@@ -496,13 +544,7 @@ impl Reading {
 
         // A single key needs no scan.
         if keys.end.and_then(|end| end.strip_suffix(b"\0")) == Some(keys.start) {
-            let found = machine.get_versioned(keys.start, Some(at), !read.keys_only)?;
-            let key = keys.start.to_vec();
-            let slice = move |found: Option<VersionedValue>| {
-                let entry = found.map(|(version, value)| Entry::new(key.into(), version, value));
-                VersionedSlice { entries: entry.into_iter().collect(), ..VersionedSlice::default() }
-            };
-            return Ok(found.map(|found| JobResult::Slice(slice(found))));
+            return Ok(read_key(machine, keys.start, at, read.keys_only)?.map(JobResult::Slice));
         }
 
         if self.further > 0 {
@@ -544,6 +586,22 @@ impl Reading {
         self.pager.advance(slice.resume);
         true
     }
+}
+
+/// Reads one key as a slice. Its entry always fits in an empty reply.
+fn read_key(
+    machine: &dyn Scanner,
+    key: &[u8],
+    at: SequenceNumber,
+    keys_only: bool,
+) -> Result<Lookup<VersionedSlice>, ReadFault> {
+    let found = machine.get_versioned(key, Some(at), !keys_only)?;
+    let key = Bytes::copy_from_slice(key);
+    Ok(found.map(move |found| {
+        let Some((version, value)) = found else { return VersionedSlice::default() };
+        let entry = Entry::new(key, version, if keys_only { Bytes::new() } else { value });
+        VersionedSlice { entries: vec![entry], ..VersionedSlice::default() }
+    }))
 }
 
 /// The largest number of entries of a read.

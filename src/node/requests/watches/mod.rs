@@ -58,7 +58,7 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, Lane};
 use beachdb_proto::internal::{Refusal, Reply, WatchCommand};
 use beachdb_proto::{self as proto, ErrorCode, Response};
-use beachdb_raft::{LogStore, Role};
+use beachdb_raft::Role;
 use pacing::Pacing;
 use previous::{Added, Previous};
 use ranges::KeyRange;

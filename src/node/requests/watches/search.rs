@@ -11,7 +11,6 @@ use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_env::JobId;
 use beachdb_env::{JobOutput, Lane};
-use beachdb_raft::LogStore;
 
 /// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
 /// enough for several replies, because a search may have to read whole sstables.

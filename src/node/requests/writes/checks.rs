@@ -21,7 +21,6 @@ use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
-use beachdb_raft::LogStore;
 
 /// The writes that come before a new one, and are not applied yet.
 pub(super) struct Backlog<'a> {

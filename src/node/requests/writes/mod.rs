@@ -39,7 +39,7 @@ use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
 use beachdb_proto as proto;
 use beachdb_proto::{ErrorCode, Opcode};
-use beachdb_raft::{Entry, LogStore, ProposeError};
+use beachdb_raft::{Entry, ProposeError};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 

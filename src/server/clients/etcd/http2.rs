@@ -343,7 +343,7 @@ impl Stream {
         match (&mut self.body, self.codec) {
             (Some(body), Some(Codec::Json) | None) => body.send_data(Counted::default(), true)?,
             (Some(body), Some(Codec::Grpc)) => {
-                let mut trailers = HeaderMap::new();
+                let mut trailers = HeaderMap::with_capacity(1);
                 add_status(&mut trailers, status);
                 body.send_trailers(trailers)?;
             }

@@ -182,6 +182,11 @@ impl TxnFacts {
 
     /// Drops the answers for an entry that is decided.
     pub fn forget_answers(&mut self) {
+        // Most entries need no job, and empty trees are slow to drop.
+        let Self { versions, values, ranges, counts, attachments, stale_attachments: _ } = self;
+        if versions.len() + values.len() + ranges.len() + counts.len() + attachments.len() == 0 {
+            return;
+        }
         *self = Self {
             stale_attachments: std::mem::take(&mut self.stale_attachments),
             ..Self::default()

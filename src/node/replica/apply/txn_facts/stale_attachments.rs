@@ -114,7 +114,10 @@ impl StaleAttachments {
 
     /// The operations of a plain write were applied.
     pub fn batch_applied(&mut self, batch: &BatchRef<'_>) {
-        self.clean.clear();
+        // Even an empty tree is slow to clear.
+        if !self.clean.is_empty() {
+            self.clean.clear();
+        }
         for lease in &mut self.searched {
             batch.ops().for_each(|op| lease.detach(op));
         }

@@ -46,7 +46,7 @@ use beachdb_proto::peer::MAX_PROPOSED_BATCHES;
 use beachdb_proto::{ErrorCode, ErrorReply};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal as BatchRefusal};
-use beachdb_raft::{Entry, LogStore, Role};
+use beachdb_raft::{Entry, Role};
 use bytes::Bytes;
 use sent::Sent;
 use std::collections::{BTreeSet, VecDeque};
