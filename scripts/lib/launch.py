@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import random
 import re
 import signal
 import socket
@@ -17,6 +16,8 @@ from .script import cannot_run, need
 
 T = TypeVar("T")
 LOG_TAIL_LINES = 15
+REGION_PORT_STEP = 100
+RESERVATIONS: list[socket.socket] = []
 
 
 class Launcher:
@@ -77,11 +78,22 @@ class Launcher:
         return self.wait_for(name, probe_process, limit_s)
 
 
+def reserve_port(host: str, port: int = 0) -> int:
+    """Binds a socket that never listens. Until the script ends, only a server that names the port and sets SO_REUSEADDR gets it."""
+    reservation = socket.socket()
+    RESERVATIONS.append(reservation)
+    reservation.bind((host, port))
+    reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # After `bind`, which must fail for a reserved port.
+    return int(reservation.getsockname()[1])
+
+
 def free_ports(count: int, host: str = "127.0.0.1") -> list[int]:
-    """Different ports below the range for outgoing connections, which could otherwise take them before the servers do."""
+    """Reserves ports that the system chooses, each together with its port for a second region."""
     ports: list[int] = []
-    for port in random.SystemRandom().sample(range(20_000, 32_000), 1_000):
-        with contextlib.suppress(OSError), socket.create_server((host, port)):
+    for _ in range(1_000):
+        port = reserve_port(host)
+        with contextlib.suppress(OSError, OverflowError):
+            reserve_port(host, port + REGION_PORT_STEP)
             ports.append(port)
         if len(ports) == count:
             return ports
