@@ -1,6 +1,6 @@
 //! Runs the driver against servers with programmed faults. It must survive each fault and count it
 //! as the right kind.
-#![expect(clippy::disallowed_methods, reason = "fake servers run on threads and sleep")]
+#![expect(clippy::disallowed_methods, reason = "fake servers run on threads")]
 
 use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary, Until};
 use beach_loadgen::ideal::{self, IdealOptions, SyncMode};
@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
+use testkit::{let_time_pass, reserve_address, wait_until};
 
 /// The reaction of the fake server to its n-th request, counted over all connections.
 type Behaviour = dyn Fn(u64) -> Act + Send + Sync;
@@ -73,7 +74,7 @@ fn serve(mut stream: TcpStream, behaviour: &Behaviour, count: &AtomicU64) -> Opt
             let response = match act {
                 Act::Answer => written(),
                 Act::Pause(time) => {
-                    thread::sleep(time);
+                    let_time_pass(time);
                     written()
                 }
                 Act::Busy => {
@@ -221,12 +222,7 @@ fn each_connection_has_as_many_requests_in_flight_as_it_was_told() {
     let errors = recorder.errors();
     assert_eq!((errors.unknown, errors.total()), (15, 15), "{errors:?}");
     // The server may not have read all of them yet.
-    for _ in 0..10_000 {
-        if sent.load(Ordering::Relaxed) >= 15 {
-            break;
-        }
-        thread::sleep(Duration::from_millis(1));
-    }
+    wait_until("15 requests", || sent.load(Ordering::Relaxed) >= 15);
     assert_eq!(sent.load(Ordering::Relaxed), 15);
 }
 
@@ -323,8 +319,7 @@ fn a_run_goes_on_through_a_failover() {
 
 #[test]
 fn an_endpoint_that_is_down_is_passed_over() {
-    // No server listens on port 1.
-    let dead = SocketAddr::from(([127, 0, 0, 1], 1));
+    let dead = reserve_address();
     let alive = fake_server(|_| Act::Answer);
     let (recorder, _) = drive_all(vec![dead, alive], 2, Pace::Closed, Until::Written { keys: 20 });
     assert_eq!((recorder.successes(), recorder.errors().total()), (20, 0));
@@ -441,7 +436,7 @@ fn an_open_loop_sleeps_through_no_request() {
     let (recorder, summary) = thread::scope(|scope| {
         scope.spawn(|| {
             for _ in (0..6_000).take_while(|_| !is_over.load(Ordering::Relaxed)) {
-                thread::sleep(TICK);
+                let_time_pass(TICK);
                 ticks.fetch_add(1, Ordering::Relaxed);
             }
         });
@@ -477,7 +472,7 @@ impl Protocol for StandsStill {
         self.replies += u64::from(matches!(decoded, target::Decoded::Reply { .. }));
         if self.replies == 20 {
             self.replies += 1;
-            thread::sleep(Duration::from_secs(1));
+            let_time_pass(Duration::from_secs(1));
         }
         Ok(decoded)
     }

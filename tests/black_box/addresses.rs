@@ -3,7 +3,7 @@
 use beachdb::client::{AdminRequest, Client};
 use std::fs;
 use std::path::Path;
-use testkit::Daemon;
+use testkit::{Daemon, reserve_address};
 
 /// Runs `beachd` in `dir` with only these arguments and settings. Returns the exit code, stdout,
 /// and stderr.
@@ -136,7 +136,7 @@ fn a_client_takes_urls() {
     let daemon = Daemon::start(&dir.path().join("data"), &[]);
     let mut client = Client::connect(&format!("http://{}/", daemon.listen)).expect("it connects");
     client.put(b"k", b"v").expect("written");
-    let two = format!("http://{}, 127.0.0.1:1", daemon.listen);
+    let two = format!("http://{}, {}", daemon.listen, reserve_address());
     Client::connect(&two).expect("the first of two").ping().expect("it answers");
     // Not in plain text.
     let refused = Client::connect(&format!("https://{}", daemon.listen)).map(|_| ());

@@ -70,7 +70,7 @@ fn growth(with_one_stopped: bool) -> u64 {
     cluster.form();
     let leader = cluster.leader();
     let deaf = (1..=3).find(|node| *node != leader).expect("two others");
-    let daemon = |node: u64| cluster.node(node).daemon.as_ref().expect("it runs");
+    let daemon = |node: u64| cluster.daemon(node);
     let run: Vec<u64> = (1..=3).filter(|node| !with_one_stopped || *node != deaf).collect();
     let mut client = Client::connect(&cluster.node(leader).listen.to_string()).expect("it serves");
     if with_one_stopped {

@@ -4,20 +4,16 @@ mod cluster;
 mod failures;
 mod rewind;
 
+use crate::client;
 use beachdb::base::LeaseId;
-use beachdb::client::{Client, ClientOptions, ScanEntry, ScanOptions};
+use beachdb::client::{Client, ScanEntry, ScanOptions};
 use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
-use testkit::{Beachd, Daemon, PATIENCE, Ran, beachctl, beachd_program, program};
+use testkit::{Beachd, Daemon, Ran, beachctl, beachd_program, program};
 
 const HOUR: Duration = Duration::from_secs(3_600);
-
-pub fn client(at: &impl ToString) -> Client {
-    let options = ClientOptions { timeout: PATIENCE, ..ClientOptions::new([at.to_string()]) };
-    Client::with_options(options).unwrap()
-}
 
 fn ctl(at: &impl ToString, args: &[&str]) -> Ran {
     beachctl(&[&["--endpoints", &at.to_string(), "--timeout", "20s"], args].concat(), b"")
@@ -69,11 +65,6 @@ fn add_user(source: &Beachd, name: &str, rights: &[&str]) -> [String; 2] {
 
 fn ctl_as(at: &impl ToString, [user, token]: &[String; 2], args: &[&str]) -> Ran {
     ctl(at, &[&[user.as_str(), token], args].concat())
-}
-
-#[track_caller]
-fn fails(ran: &Ran, code: i32, part: &str) {
-    assert!(ran.code == Some(code) && ran.stderr.contains(part), "{ran:?}");
 }
 
 #[test]
@@ -130,17 +121,17 @@ fn users_need_admin_and_are_restored() {
     ctl_as(&source.listen, &root, &["auth", "enable"]).ok();
 
     let file = path_in(source.scratch(), "monday");
-    fails(&source.ctl(&["backup", &file]), 1, "UNAUTHENTICATED");
+    source.ctl(&["backup", &file]).fails(1, "UNAUTHENTICATED");
     for user in [&app, &reader] {
-        fails(&ctl_as(&source.listen, user, &["backup", &file]), 1, "only an admin");
-        fails(&ctl_as(&source.listen, user, &["backup", &file, "--stale"]), 1, "only an admin");
+        ctl_as(&source.listen, user, &["backup", &file]).fails(1, "only an admin");
+        ctl_as(&source.listen, user, &["backup", &file, "--stale"]).fails(1, "only an admin");
     }
     ctl_as(&source.listen, &root, &["backup", &file]).ok();
 
     let restored = restore(source.scratch(), &file, &[]);
     assert_eq!(ctl_as(&restored.listen, &app, &["get", "app/a"]).ok(), "1\n");
-    fails(&ctl_as(&restored.listen, &app, &["get", "other"]), 1, "PERMISSION_DENIED");
-    fails(&ctl(&restored.listen, &["get", "app/a"]), 1, "UNAUTHENTICATED");
+    ctl_as(&restored.listen, &app, &["get", "other"]).fails(1, "PERMISSION_DENIED");
+    ctl(&restored.listen, &["get", "app/a"]).fails(1, "UNAUTHENTICATED");
 }
 
 #[test]

@@ -7,8 +7,6 @@ use beachdb::proto::{ErrorCode, Request, Response};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::thread;
-use std::time::Duration;
 use testkit::{Ability, Daemon, copy_dir, files, is_root, program, refused, skip};
 
 const ARGS: &[&str] = &["--memtable-size", "1MiB"];
@@ -29,17 +27,7 @@ fn full_directory(under: &Path) -> PathBuf {
             (first..first + 100).map(|n| (key(n), vec![n as u8; 1_000])).collect();
         let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|(k, v)| (&k[..], &v[..])).collect();
         let batch = testkit::batch_of(&pairs);
-        let opcode = beachdb::proto::Opcode::Write;
-        loop {
-            let reply = client.ask(&Request::Write { opcode, batch: testkit::batch_ref(&batch) });
-            match reply.response {
-                Response::Written { .. } => break,
-                Response::Error(e) if e.code == ErrorCode::Busy => {
-                    thread::sleep(Duration::from_millis(20))
-                }
-                other => panic!("{other:?}"),
-            }
-        }
+        client.patiently(|client| client.write(&batch)).written();
     }
     // What a stop leaves unfinished are tables that no edit names, and nobody misses those.
     daemon.wait_for_rest(&data);

@@ -7,9 +7,8 @@ use beachdb::proto::frame::FLAG_NO_CRC;
 use beachdb::proto::peer::{self, PeerFrame};
 use beachdb::proto::{CONNECTION_OPCODE, Effect, ErrorCode, Opcode, REPLY_BIT, Request, Response};
 use std::io::Write;
-use std::thread;
 use std::time::{Duration, Instant};
-use testkit::{Daemon, frame_of, netcat, seal};
+use testkit::{Daemon, frame_of, let_time_pass, netcat, seal};
 
 /// A frame with a patched header and a checksum that fits again.
 fn patched(at: usize, bytes: &[u8]) -> Vec<u8> {
@@ -161,7 +160,7 @@ fn half_a_frame_then_silence_is_told_and_closed_and_half_a_frame_then_the_end_is
             break;
         }
         sent += 1;
-        thread::sleep(Duration::from_millis(50));
+        let_time_pass(Duration::from_millis(50));
     }
     assert_eq!(drip.reply().error(), ErrorCode::SlowFrame);
     assert_eq!(silent.reply().error(), ErrorCode::SlowFrame);

@@ -24,7 +24,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use testkit::{Ability, Beachd, Ran, beachctl, signal, skip};
+use testkit::{Ability, Beachd, Ran, beachctl, let_time_pass, reserve_address, signal, skip};
 
 fn json_lines(ran: Ran) -> Vec<Value> {
     ran.ok().lines().map(|l| serde_json::from_str(l).expect("a JSON line")).collect()
@@ -427,8 +427,8 @@ fn errors_of_the_server_and_of_the_network_say_what_happened_to_the_write() {
     assert!(big.code == Some(1) && big.stderr.contains("8192"), "{big:?}");
     let cluster = daemon.ctl(&["--cluster", "elsewhere", "get", "k"]);
     assert!(cluster.code == Some(1) && cluster.stderr.contains("WRONG_CLUSTER"), "{cluster:?}");
-    // Nobody listens on port 1.
-    let nobody = beachctl(&["--endpoints", "127.0.0.1:1", "--json", "put", "k", "v"], b"");
+    let down = reserve_address().to_string();
+    let nobody = beachctl(&["--endpoints", &down, "--json", "put", "k", "v"], b"");
     assert_eq!(nobody.code, Some(3));
     assert!(nobody.stderr.contains("check that beachd is running"), "{nobody:?}");
     let document: Value = serde_json::from_str(&nobody.stdout).unwrap();
@@ -437,7 +437,7 @@ fn errors_of_the_server_and_of_the_network_say_what_happened_to_the_write() {
         (&"NOT_SENT".into(), &"not_applied".into())
     );
     // The next endpoint is tried.
-    let both = format!("127.0.0.1:1,{}", daemon.listen);
+    let both = format!("{down},{}", daemon.listen);
     let next = beachctl(&["--endpoints", &both, "--timeout", "20s", "put", "k", "v"], b"");
     assert_eq!(next.code, Some(0), "{next:?}");
 }
@@ -470,7 +470,7 @@ fn ping_status_and_stats_name_the_node_and_what_does_not_answer() {
     for field in node["status"].as_object().unwrap().keys() {
         assert!(page.contains(&format!("`{field}`")), "status.md does not name STATUS {field}");
     }
-    let both = format!("{},127.0.0.1:1", daemon.listen);
+    let both = format!("{},{}", daemon.listen, reserve_address());
     let half = beachctl(&["--endpoints", &both, "--json", "status"], b"");
     assert_eq!(half.code, Some(1), "one does not answer");
     let document: Value = serde_json::from_str(&half.stdout).unwrap();
@@ -482,7 +482,7 @@ fn ping_status_and_stats_name_the_node_and_what_does_not_answer() {
 #[ignore = "long"]
 fn a_busy_node_has_the_time_for_its_status_that_the_user_gives_it() {
     let endpoint = serve(|_| {
-        std::thread::sleep(Duration::from_millis(1_500));
+        let_time_pass(Duration::from_millis(1_500));
         Some(Response::Status("{}".to_owned()))
     });
     beachctl(&["--endpoints", &endpoint, "--timeout", "20s", "status"], b"").ok();
@@ -656,7 +656,7 @@ fn a_monitor_that_is_stopped_and_continued_misses_nothing() {
     daemon.signal("STOP");
     for number in [libc::SIGCONT, libc::SIGSTOP, libc::SIGCONT] {
         signal(&child, number);
-        std::thread::sleep(Duration::from_millis(200));
+        let_time_pass(Duration::from_millis(200));
     }
     daemon.signal("CONT");
     put("later");
@@ -714,7 +714,7 @@ fn what_failed_has_failed_whoever_reads_its_output() {
     };
     let said = unread(&endpoint, &["--json", "load", "--tsv", &bad]);
     assert!(said.contains("--resume-from 1"), "{said}");
-    unread(&format!("{endpoint},127.0.0.1:1"), &["status"]);
+    unread(&format!("{endpoint},{}", reserve_address()), &["status"]);
 }
 
 #[test]
@@ -821,10 +821,13 @@ fn dumps_of_several_nodes_are_one_timeline_that_perfetto_reads() {
     check(&out, &["1"]).expect("python3 was there");
     assert!(asked.contains("leader in term "), "{asked}");
     // With a second node that is down, which is a common reason to export events.
-    let both = format!("{},127.0.0.1:1", daemon.listen);
+    let down = reserve_address();
+    let both = format!("{},{down}", daemon.listen);
     let ran = beachctl(&["--endpoints", &both, "trace", "export", "--perfetto"], b"");
     assert_eq!(ran.code, Some(1), "{ran:?}");
-    assert!(ran.stdout.contains("leader in term ") && ran.stderr.contains("lacks 127.0.0.1:1: "));
+    assert!(
+        ran.stdout.contains("leader in term ") && ran.stderr.contains(&format!("lacks {down}: "))
+    );
     let shown = daemon.ctl(&["trace", "dump"]).ok();
     assert!(shown.starts_with("# node 1, the last ") && shown.contains("role=leader"), "{shown}");
     let dumped = at("dumped");

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
-use testkit::cluster::{Cluster, free_address};
+use testkit::cluster::Cluster;
 use testkit::small_disk::SmallDisk;
-use testkit::{files, http_get, or_skip, wait_until};
+use testkit::{files, http_get, let_time_pass, or_skip, wait_until};
 
 /// Most bytes of a snapshot on their way (`limits::SNAPSHOT_WINDOW_CHUNKS` pieces of 1 MiB).
 const WINDOW: u64 = 4 << 20;
@@ -119,7 +119,7 @@ struct Breaker {
 
 impl Breaker {
     fn start(to: SocketAddr, after_bytes: usize, times: u32) -> Self {
-        let listener = TcpListener::bind(free_address()).expect("a port");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = listener.local_addr().expect("its address");
         let broken = Arc::new(AtomicU32::new(0));
         let count = Arc::clone(&broken);
@@ -182,9 +182,9 @@ fn a_broken_connection_goes_on_where_the_receiver_is() {
         snapshots(&cluster, LATE)["received"]["bytes"].as_u64() > Some(16 << 20)
     });
     // And it stands still for longer than a sender waits for a word.
-    let daemon = cluster.node(LATE).daemon.as_ref().expect("it runs");
+    let daemon = cluster.daemon(LATE);
     daemon.signal("STOP");
-    thread::sleep(Duration::from_millis(1_500));
+    let_time_pass(Duration::from_millis(1_500));
     daemon.signal("CONT");
     let (sent, received) = assert_complete(&cluster);
     let broken = u64::from(breaker.broken.load(Ordering::SeqCst));

@@ -1,22 +1,16 @@
 //! Checkpoints of a cluster under load, a new cluster made of one and grown, and checks of files,
 //! with the real binaries.
 
+use crate::client;
 use beachdb::base::NodeId;
-use beachdb::client::{AdminRequest, Client, ClientOptions, ScanOptions};
+use beachdb::client::{AdminRequest, Client, ScanOptions};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::process::Output;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 use testkit::cluster::Cluster;
 use testkit::small_disk::SmallDisk;
-use testkit::{Daemon, PATIENCE, or_skip, program, refused, wait_until};
-
-fn client(at: SocketAddr) -> Client {
-    let mut options = ClientOptions::new(&[at.to_string()]);
-    options.timeout = Duration::from_secs(30);
-    Client::with_options(options).expect("it is there")
-}
+use testkit::{Daemon, or_skip, program, refused, wait_for, wait_until};
 
 fn beachd(args: &[&str]) -> Output {
     program(env!("CARGO_BIN_EXE_beachd")).args(args).output().expect("it runs")
@@ -38,12 +32,10 @@ fn contents(at: SocketAddr) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 /// ADMIN until it is done: what must come first (a commit in the term, catching up) takes a moment.
-fn admin(at: SocketAddr, request: AdminRequest<'_>) {
-    let begin = Instant::now();
-    while let Err(e) = client(at).admin(&request) {
-        assert!(e.safe_to_retry() && begin.elapsed() < PATIENCE, "{e}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+pub fn admin(at: SocketAddr, request: AdminRequest<'_>) {
+    wait_for("the request", || {
+        client(at).admin(&request).inspect_err(|e| assert!(e.safe_to_retry(), "{e}"))
+    });
 }
 
 /// Guarantee: B4
@@ -127,14 +119,9 @@ fn a_checkpoint_taken_under_load_becomes_a_cluster_that_grows_and_knows_the_old_
     let again = ["restore", "--from", copy_text, "--cluster-id", "lake"];
     let (code, said) = refused(&new.node(1).data, &again);
     assert!(code == Some(1) && said.contains("without `restore`"), "{code:?}: {said}");
-    let begin = Instant::now();
-    let survivors = loop {
-        // The other two are a majority, and go on.
-        match client(new.node(2).listen).put(b"anew", b"2") {
-            Ok(_) => break contents(new.node(3).listen),
-            Err(e) => assert!(begin.elapsed() < PATIENCE, "{e}"),
-        }
-    };
+    // The other two are a majority, and go on.
+    wait_for("a write", || client(new.node(2).listen).put(b"anew", b"2"));
+    let survivors = contents(new.node(3).listen);
     let mut expected = found;
     expected.insert(b"anew".to_vec(), b"2".to_vec());
     assert!(survivors == expected, "{} keys, expected {}", survivors.len(), expected.len());
@@ -164,16 +151,11 @@ fn damage_is_told_by_file_and_offset_with_exit_code_1() {
     assert_eq!(online.status.code(), Some(1));
     assert!(text(&online.stderr).contains("beachctl verify"), "{}", text(&online.stderr));
     client.admin(&AdminRequest::Verify { rate: 0 }).expect("a check");
-    let begin = Instant::now();
-    let status = loop {
+    let status = wait_for("the end of the check", || {
         let status: serde_json::Value =
             serde_json::from_str(&client.status().expect("a status")).expect("JSON");
-        if status["verify"]["done"] == true {
-            break status["verify"].clone();
-        }
-        assert!(begin.elapsed() < PATIENCE, "{status}");
-        std::thread::sleep(Duration::from_millis(10));
-    };
+        if status["verify"]["done"] == true { Ok(status["verify"].clone()) } else { Err(status) }
+    });
     assert_eq!(status["damaged"], 0, "{status}");
     assert!(status["tables"].as_u64() > Some(0) && status["segments"].as_u64() > Some(0));
     // The copy has links to the same bytes: they are damaged for both.

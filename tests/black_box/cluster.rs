@@ -9,10 +9,8 @@ use beachdb::proto::{Effect, ErrorCode, Request, Response};
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
-use std::thread;
-use std::time::Duration;
-use testkit::cluster::{Cluster, Node, free_address};
-use testkit::{PATIENCE, http_get, netcat, wait_until};
+use testkit::cluster::{Cluster, Node};
+use testkit::{PATIENCE, http_get, netcat, reserve_address, wait_for, wait_until};
 
 /// Guarantee: N1
 #[test]
@@ -158,7 +156,7 @@ fn a_directory_that_belongs_to_a_cluster_does_not_read_the_list_again() {
     for node in 1..=3 {
         cluster.terminate(node);
     }
-    let other = format!("1={},9={}", cluster.node(1).peer, free_address());
+    let other = format!("1={},9={}", cluster.node(1).peer, reserve_address());
     cluster.spawn_with(1, &["--initial-cluster", &other]);
     cluster.spawn_with(2, &[]);
     cluster.spawn(3);
@@ -220,24 +218,22 @@ fn every_line_of_the_log_has_one_shape_and_none_shows_a_key_or_a_value() {
 /// ADMIN at whoever leads, until it is done: what must come first (a commit in the term, catching
 /// up) takes a moment.
 pub fn admin(cluster: &Cluster, request: AdminRequest<'_>) {
-    let begin = std::time::Instant::now();
     let mut may_be_done = false;
-    loop {
+    wait_for("the request", || {
         let leader = cluster.node(cluster.leader());
         match leader.connect().ask(&Request::Admin(request)).response {
-            Response::Written { .. } => return,
+            Response::Written { .. } => Ok(()),
             // It was elected meanwhile.
-            Response::Error(error) if error.message == "it leads already" => return,
+            Response::Error(error) if error.message == "it leads already" => Ok(()),
             // So it is: the one before was lost with its leader.
-            Response::Error(error) if may_be_done && error.code == ErrorCode::BadRequest => return,
-            Response::Error(error) => {
-                assert!(error.code.retryable() && begin.elapsed() < PATIENCE, "{error}");
+            Response::Error(error) if may_be_done && error.code == ErrorCode::BadRequest => Ok(()),
+            Response::Error(error) if error.code.retryable() => {
                 may_be_done |= error.effect == Effect::Unknown;
-                std::thread::sleep(std::time::Duration::from_millis(20));
+                Err(error)
             }
             other => panic!("{other:?}"),
         }
-    }
+    });
 }
 
 #[test]
@@ -284,7 +280,7 @@ fn an_address_where_the_wrong_one_is_or_nobody_is_not_added() {
     wait_until("it waits", || {
         cluster.node(waits).field("not_ready_reason").contains("member add 3")
     });
-    let nobody = free_address().to_string();
+    let nobody = reserve_address().to_string();
     for (node, address, why) in [
         (2, other.as_str(), "another cluster with the same name"),
         (4, blank.as_str(), "but node 4 was expected"),
@@ -356,7 +352,7 @@ fn a_member_that_moved_is_found_when_it_comes_back() {
     cluster.kill(moved);
     cluster.put(b"while", b"away");
     let node = &mut cluster.nodes[moved as usize - 1];
-    (node.listen, node.peer, node.http) = (free_address(), free_address(), free_address());
+    (node.listen, node.peer, node.http) = (reserve_address(), reserve_address(), reserve_address());
     cluster.spawn(moved);
     cluster.wait_ready(&[moved]);
     cluster.settle();
@@ -382,7 +378,8 @@ fn members_that_have_all_moved_find_each_other_by_the_list() {
         cluster.terminate(node);
     }
     for node in &mut cluster.nodes {
-        (node.listen, node.peer, node.http) = (free_address(), free_address(), free_address());
+        (node.listen, node.peer, node.http) =
+            (reserve_address(), reserve_address(), reserve_address());
     }
     cluster.form();
     assert_eq!(cluster.get(1, b"k").as_deref(), Some(&b"v"[..]));
@@ -521,11 +518,14 @@ fn strangers_on_the_peer_port_are_told_what_is_wrong() {
     assert_eq!(refusal(&with(|h| h.replica.node = NodeId(1))), ErrorCode::DuplicateNode);
     assert_eq!(refusal(&say(peer, &[PeerFrame::Ping])), ErrorCode::BadFrame);
     // A client that has closed its sending side receives its reply.
-    let daemon = cluster.node(1).daemon.as_ref().expect("it runs");
+    let daemon = cluster.daemon(1);
+    let accepted = || testkit::metric(daemon, "beachd_peer_accepted_total");
+    let before = accepted();
     let mut http = TcpStream::connect(peer).expect("the peer port accepts");
     http.set_read_timeout(Some(PATIENCE)).expect("a timeout");
     // What is there when a connection is accepted is read without its end.
-    thread::sleep(Duration::from_millis(100));
+    wait_until("the accept", || accepted() > before);
+    cluster.node(1).status().expect("a later turn of its loop");
     daemon.signal("STOP");
     http.write_all(b"GET / HTTP/1.1\r\n\r\n").expect("the kernel takes it");
     http.shutdown(Shutdown::Write).expect("that is all");

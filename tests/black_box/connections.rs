@@ -5,30 +5,16 @@ mod batches;
 mod tcp_options;
 
 use beachdb::proto::{ErrorCode, Request, Response};
-use std::process::Command;
-use std::thread;
-use std::time::{Duration, Instant};
-use testkit::{Ability, Daemon, Wire, has_program, skip};
+use std::time::Duration;
+use testkit::{Ability, Daemon, Wire, has_program, let_time_pass, skip};
 
-/// Open files this process may have.
-pub fn descriptors() -> u64 {
-    let output = Command::new("sh").args(["-c", "ulimit -Hn"]).output().expect("sh");
-    String::from_utf8_lossy(&output.stdout).trim().parse().unwrap_or(u64::MAX)
-}
-
-pub fn raise_own_limit() {
-    let pid = std::process::id().to_string();
-    let raised = Command::new("prlimit").args(["--pid", &pid, "--nofile=65536:65536"]).output();
-    let raised = raised.is_ok_and(|o| o.status.success());
-    if !raised {
-        // Up to the hard limit, then.
-        let hard = descriptors().to_string();
-        drop(
-            Command::new("prlimit")
-                .args(["--pid", &pid, &format!("--nofile={hard}:{hard}")])
-                .output(),
-        );
-    }
+/// Waits until it serves a new connection.
+fn wait_for_room(daemon: &Daemon) {
+    testkit::wait_until("room for a connection", || {
+        let mut again = daemon.connect();
+        again.send(&Request::Ping).is_ok()
+            && matches!(again.receive(), Ok(Some(r)) if r.response == Response::Pong)
+    });
 }
 
 /// Waits until it has noticed that everybody is gone, and has their places.
@@ -44,8 +30,7 @@ fn wait_for_nobody(daemon: &Daemon) {
 fn ten_thousand_idle_connections_cost_little_and_are_all_served() {
     let _alone = crate::alone();
     const WANTED: usize = 10_000;
-    raise_own_limit();
-    if descriptors() < WANTED as u64 + 2_000 {
+    if testkit::raise_open_file_limit() < WANTED as u64 + 2_000 {
         return skip(Ability::OpenFiles, "the hard limit of open files is below 12000");
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
@@ -65,12 +50,13 @@ fn ten_thousand_idle_connections_cost_little_and_are_all_served() {
     for client in &mut clients {
         assert_eq!(client.reply().response, Response::Pong);
     }
-    thread::sleep(Duration::from_millis(1_500));
+    // Then all of them are idle.
+    let_time_pass(Duration::from_millis(1_500));
     let each = daemon.rss_bytes().saturating_sub(before) / WANTED as u64;
     assert!(each < 2_048, "{each} bytes of memory for each idle connection");
     // Idling costs (almost) no processor either.
     let ticks = daemon.cpu_ticks();
-    thread::sleep(Duration::from_secs(1));
+    let_time_pass(Duration::from_secs(1));
     let spent = daemon.cpu_ticks() - ticks;
     assert!(spent < 20, "{spent} ticks of 10 ms in one idle second");
     daemon.assert_well();
@@ -96,18 +82,10 @@ fn the_connection_above_the_limit_is_told_and_a_freed_place_is_used() {
     let said = testkit::netcat(daemon.listen, b"PING\n");
     assert!(String::from_utf8_lossy(&said).contains("limit of 3 connections"));
     clients.pop();
-    let begin = Instant::now();
-    while begin.elapsed() < testkit::PATIENCE {
-        let mut again = daemon.connect();
-        if again.send(&Request::Ping).is_ok()
-            && matches!(again.receive(), Ok(Some(r)) if r.response == Response::Pong)
-        {
-            drop((again, clients));
-            wait_for_nobody(&daemon);
-            return daemon.assert_well();
-        }
-    }
-    panic!("the freed place was not given to anybody");
+    wait_for_room(&daemon);
+    drop(clients);
+    wait_for_nobody(&daemon);
+    daemon.assert_well();
 }
 
 /// Guarantee: M8
@@ -129,24 +107,14 @@ fn running_out_of_descriptors_does_not_spin_and_heals() {
     first.put(b"k", b"v").written();
     // More than there are descriptors; the kernel accepts them into the backlog.
     let crowd: Vec<Wire> = (0..100).map(|_| daemon.connect()).collect();
-    thread::sleep(Duration::from_millis(300));
+    testkit::wait_until("a failed accept", || daemon.log().contains("cannot accept connections"));
     let ticks = daemon.cpu_ticks();
-    thread::sleep(Duration::from_secs(1));
+    let_time_pass(Duration::from_secs(1));
     let spent = daemon.cpu_ticks() - ticks;
     assert!(spent < 30, "{spent} ticks of 10 ms in one second without descriptors");
     first.put(b"k", b"goes on").written();
     drop(crowd);
-    let begin = Instant::now();
-    loop {
-        let mut again = daemon.connect();
-        if again.send(&Request::Ping).is_ok()
-            && matches!(again.receive(), Ok(Some(r)) if r.response == Response::Pong)
-        {
-            break;
-        }
-        assert!(begin.elapsed() < testkit::PATIENCE, "it did not heal; its log:\n{}", daemon.log());
-        thread::sleep(Duration::from_millis(50));
-    }
+    wait_for_room(&daemon);
     drop(first);
     wait_for_nobody(&daemon);
     daemon.assert_well();

@@ -10,8 +10,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
-use testkit::{Daemon, Wire, batch_ref};
+use testkit::{Daemon, Wire, batch_ref, happens_within};
 
 const KEY: &[u8] = b"counter";
 const CLIENTS: u64 = 6;
@@ -93,10 +92,7 @@ fn a_counter_by_compare_and_set_loses_and_doubles_nothing_under_kill_9() {
                     scope.spawn(move || increment_until_killed(listen, who, acks))
                 })
                 .collect();
-            let begin = Instant::now();
-            while acks.load(Ordering::Relaxed) < 150 && begin.elapsed() < Duration::from_secs(20) {
-                thread::sleep(Duration::from_millis(1));
-            }
+            happens_within(testkit::PATIENCE, &mut || acks.load(Ordering::Relaxed) >= 150);
             daemon.kill();
             clients.into_iter().map(|client| client.join().expect("no panic")).collect()
         });

@@ -10,7 +10,10 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
-use testkit::{Ability, Daemon, Wire, command, http_get, netcat, program, refused, skip};
+use testkit::{
+    Ability, Daemon, Wire, command, happens_within, http_get, netcat, program, refused,
+    reserve_address, skip,
+};
 
 fn temp() -> tempfile::TempDir {
     tempfile::tempdir().expect("a temporary directory")
@@ -492,18 +495,15 @@ fn a_stdout_that_takes_nothing_keeps_nobody_waiting() {
     let (_unread, stdout) = std::io::pipe().expect("a pipe");
     let mut full = stdout.try_clone().expect("a second handle");
     thread::spawn(move || while full.write_all(b"full").is_ok() {});
-    let http = testkit::ports::free_address();
+    let http = reserve_address();
     let mut child = command(&[], &dir.path().join("data"), &["--http", &http.to_string()])
         .stdout(stdout)
         .stderr(Stdio::null())
         .spawn()
         .expect("beachd starts");
-    let (begin, mut is_ready) = (Instant::now(), false);
-    while !is_ready && begin.elapsed() < testkit::PATIENCE {
-        thread::sleep(Duration::from_millis(20));
-        let page = testkit::try_http_get(http, "/readyz");
-        is_ready = page.is_ok_and(|page| page.contains("200 OK"));
-    }
+    let is_ready = happens_within(testkit::PATIENCE, &mut || {
+        testkit::try_http_get(http, "/readyz").is_ok_and(|page| page.contains("200 OK"))
+    });
     child.kill().expect("ours to kill");
     child.wait().expect("our child");
     assert!(is_ready);

@@ -4,7 +4,7 @@
 use beachdb::proto::{Effect, ErrorCode, Response};
 use std::fs;
 use testkit::small_disk::SmallDisk;
-use testkit::{Ability, Daemon, or_skip, wait_until};
+use testkit::{Ability, Daemon, or_skip, wait_for, wait_until};
 
 /// Guarantee: F5
 #[test]
@@ -28,17 +28,13 @@ fn disk_without_inodes_is_named_as_that() {
     let many = (0..).map(|n| disk.outside("many").join(format!("{n}")));
     assert!(many.take(10_000).any(|file| fs::File::create(file).is_err()), "it has few inodes");
 
-    let mut refused = None;
     // The first refusals may still name the inodes that were free a moment before.
-    wait_until("a refusal without free inodes", || {
-        let Response::Error(error) = client.put_patiently(b"a", b"2").response else {
-            return false;
-        };
-        let is_full = error.message.starts_with("0 inodes are free");
-        refused = Some(error);
-        is_full
+    let error = wait_for("a refusal without free inodes", || {
+        match client.put_patiently(b"a", b"2").response {
+            Response::Error(error) if error.message.starts_with("0 inodes are free") => Ok(error),
+            other => Err(format!("{other:?}")),
+        }
     });
-    let error = refused.expect("it was refused");
     assert_eq!((error.code, error.effect), (ErrorCode::NoSpace, Effect::NotApplied), "{error}");
     client.patiently(|client| client.delete(b"a")).written();
     fs::remove_dir_all(disk.outside("many")).expect("ours");

@@ -3,19 +3,17 @@
 
 use beachdb::base::dump::{self, DumpReason};
 use beachdb::base::recorder::TraceEvent;
-use beachdb::client::{Client, ClientOptions};
+use beachdb::client::Client;
 use beachdb::proto::frame::FLAG_EXPLAIN;
 use beachdb::proto::{ErrorCode, Opcode, Request, Response, TraceRequest};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::time::Duration;
 use testkit::cluster::Cluster;
-use testkit::{Daemon, Wire, metric, wait_until};
+use testkit::{Daemon, Wire, let_time_pass, metric, wait_until};
 
 fn client(of: SocketAddr) -> Client {
-    let mut options = ClientOptions::new([of.to_string()]);
-    options.timeout = Duration::from_secs(20);
-    let mut client = Client::with_options(options).expect("the node answers");
+    let mut client = crate::client(of);
     client.explain(true);
     client
 }
@@ -79,10 +77,9 @@ fn a_cluster_names_the_node_that_completed_the_quorum() {
     client.put(b"k", b"v").expect("a write");
     explanation(&mut client);
 
-    let daemon = |id: u64| cluster.node(id).daemon.as_ref().expect("it runs");
+    let daemon = |id: u64| cluster.daemon(id);
     let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
     followers.iter().for_each(|id| daemon(*id).signal("STOP"));
-    wait_until("both stand still", || followers.iter().all(|id| daemon(*id).is_stopped()));
     let syncs = || metric(daemon(leader), "beachd_log_syncs_total");
     let before = syncs();
     let waiting = std::thread::spawn(move || {
@@ -91,7 +88,7 @@ fn a_cluster_names_the_node_that_completed_the_quorum() {
     });
     // Else a slow sync of the leader's own log might be what it waited for in the end.
     wait_until("the write waits for nobody but them", || syncs() > before);
-    std::thread::sleep(Duration::from_millis(300));
+    let_time_pass(Duration::from_millis(300));
     daemon(followers[1]).signal("CONT");
     let put = waiting.join().expect("it is answered");
     daemon(followers[0]).signal("CONT");
@@ -152,7 +149,7 @@ fn sigusr1_leaves_a_file_with_the_same_events_that_trace_answers() {
     assert!(asked.records.iter().any(|record| leads(record.event)), "{asked:?}");
 
     // A node that sleeps: the signal that wakes it up makes no stall of that.
-    std::thread::sleep(Duration::from_secs(2));
+    let_time_pass(Duration::from_secs(2));
     daemon.signal("USR1");
     let file = data.join("trace-1-1.btrace");
     let read = || std::fs::read(&file).ok().and_then(|bytes| dump::decode(&bytes).ok());

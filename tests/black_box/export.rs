@@ -1,6 +1,6 @@
 //! `beachctl export` and `import`.
 
-use crate::backup::client;
+use crate::client;
 use beachdb::base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use beachdb::client::ScanOptions;
 use serde_json::Value;

@@ -1,22 +1,16 @@
 //! The client library against a cluster of real processes: it finds the leader, also a new one, and
 //! a session writes once.
 
+use crate::client_of;
 use beachdb::base::SequenceNumber;
-use beachdb::client::{Client, ClientOptions, Effect};
+use beachdb::client::Effect;
 use beachdb::proto::{Request, Response};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use testkit::cluster::Cluster;
-use testkit::{PATIENCE, wait_until};
-
-fn client(endpoints: &[String]) -> Client {
-    let mut options = ClientOptions::new(endpoints);
-    // An election waits for several syncs, one after the other.
-    options.timeout = Duration::from_secs(20);
-    Client::with_options(options).expect("a node answers")
-}
+use testkit::{wait_for, wait_until};
 
 fn endpoints(cluster: &Cluster) -> Vec<String> {
     cluster.nodes.iter().map(|node| node.listen.to_string()).collect()
@@ -26,7 +20,7 @@ fn endpoints(cluster: &Cluster) -> Vec<String> {
 fn a_client_that_knows_one_follower_writes_through_the_leader() {
     let cluster = Cluster::start_patient(3);
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let mut client = client(&[cluster.node(follower).listen.to_string()]);
+    let mut client = client_of(&[cluster.node(follower).listen.to_string()]);
     client.put(b"k", b"v").expect("it goes to the leader");
     assert_eq!(client.endpoint(), cluster.node(leader).listen.to_string());
     let (found, staleness) = client.get_stale(b"k").expect("the leader answers");
@@ -39,7 +33,7 @@ fn a_client_that_only_reads_stays_with_its_follower() {
     let cluster = Cluster::start_patient(3);
     cluster.put(b"k", b"v");
     let at = cluster.node(cluster.follower()).listen.to_string();
-    let mut client = client(std::slice::from_ref(&at));
+    let mut client = client_of(std::slice::from_ref(&at));
     for _ in 0..20 {
         assert_eq!(&client.get(b"k").expect("a read").expect("it is there").value[..], b"v");
     }
@@ -61,7 +55,7 @@ fn sessions_lose_nothing_and_repeat_nothing_while_leaders_are_killed() {
         .map(|(i, count)| {
             let (all, stop, count) = (all.clone(), Arc::clone(&stop), Arc::clone(count));
             thread::spawn(move || {
-                let mut client = client(&all);
+                let mut client = client_of(&all);
                 let mut session = client.session().expect("a session");
                 let (key, mut last) = (format!("writer{i}"), 0);
                 while !stop.load(Ordering::Relaxed) {
@@ -104,7 +98,7 @@ fn sessions_lose_nothing_and_repeat_nothing_while_leaders_are_killed() {
 #[test]
 fn plain_writes_through_a_failover_are_done_or_unknown() {
     let mut cluster = Cluster::start_patient(3);
-    let mut client = client(&endpoints(&cluster));
+    let mut client = client_of(&endpoints(&cluster));
     client.set_timeout(Duration::from_secs(30));
     client.put(b"n", b"0").expect("a leader");
     let leader = cluster.leader();
@@ -157,14 +151,13 @@ fn a_paused_leader_does_not_hold_a_client_up_for_its_whole_time() {
     let first = cluster.node(leader).listen.to_string();
     let mut ordered = endpoints(&cluster);
     ordered.sort_by_key(|at| *at != first);
-    let mut client = client(&ordered);
+    let mut client = client_of(&ordered);
     let mut session = client.session().expect("a session");
     session.put(b"k", b"1").expect("a write");
-    let process = cluster.node(leader).daemon.as_ref().expect("it runs").pid();
-    signal(process, "STOP");
+    cluster.daemon(leader).signal("STOP");
     let second = session.put(b"k", b"2");
     let read = session.client().get(b"k");
-    signal(process, "CONT");
+    cluster.daemon(leader).signal("CONT");
     second.expect("another one leads");
     assert_eq!(&read.expect("a read").expect("it is there").value[..], b"2");
 }
@@ -180,18 +173,13 @@ fn read_at_a_follower_of_a_frozen_leader_is_not_sent_there() {
     let frozen = cluster.node(leader).listen.to_string();
     let request = Request::Get { key: b"k", snapshot: SequenceNumber::ZERO };
     let mut reader = cluster.node(follower).connect();
-    let process = cluster.node(leader).daemon.as_ref().expect("it runs").pid();
-    signal(process, "STOP");
-    let began = Instant::now();
-    let answer = loop {
-        match reader.ask(&request).response {
-            // An election takes longer on a slow machine than a follower waits for it.
-            Response::Error(e) if e.leader != frozen && began.elapsed() < PATIENCE => {}
-            other => break other,
-        }
-        thread::sleep(Duration::from_millis(100));
-    };
-    signal(process, "CONT");
+    cluster.daemon(leader).signal("STOP");
+    let answer = wait_for("an answer", || match reader.ask(&request).response {
+        // An election takes longer on a slow machine than a follower waits for it.
+        Response::Error(e) if e.leader != frozen => Err(e),
+        other => Ok(other),
+    });
+    cluster.daemon(leader).signal("CONT");
     assert!(matches!(&answer, Response::Value { value, .. } if value[..] == *b"v"), "{answer:?}");
 }
 
@@ -271,7 +259,7 @@ impl Writer {
     fn start(endpoints: &[String]) -> Self {
         let (stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let (stopped, count) = (Arc::clone(&stop), Arc::clone(&acknowledged));
-        let mut client = client(endpoints);
+        let mut client = client_of(endpoints);
         let thread = thread::spawn(move || {
             let mut writes = Writes::default();
             while !stopped.load(Ordering::Relaxed) {
@@ -297,9 +285,4 @@ impl Writer {
         self.stop.store(true, Ordering::Relaxed);
         self.thread.join().expect("the writer ends")
     }
-}
-
-fn signal(process: u32, name: &str) {
-    let sent = std::process::Command::new("kill").args(["-s", name, &process.to_string()]).status();
-    assert!(sent.expect("kill runs").success());
 }

@@ -3,10 +3,8 @@
 //! by itself. Clusters of full and slow disks are in `tests/cluster_history/disks.rs`.
 
 use beachdb::proto::{Effect, ErrorCode, Response};
-use std::thread;
-use std::time::{Duration, Instant};
 use testkit::small_disk::SmallDisk;
-use testkit::{Ability, Daemon, or_skip};
+use testkit::{Ability, Daemon, or_skip, wait_for};
 
 /// Guarantee: F1
 #[test]
@@ -24,14 +22,9 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
     let mut client = daemon.connect();
     let value = vec![7_u8; 64 << 10];
     let (mut written, mut last_error, mut caught) = (0_u32, None, false);
-    // However long it takes in all: since the last one was written.
-    let mut begin = Instant::now();
-    while last_error.is_none() && begin.elapsed() < testkit::PATIENCE {
-        match client.put(format!("key{written:06}").as_bytes(), &value).response {
-            Response::Written { .. } => (written, begin) = (written + 1, Instant::now()),
-            Response::Error(e) if e.code == ErrorCode::Busy => {
-                thread::sleep(Duration::from_millis(10))
-            }
+    while last_error.is_none() {
+        match client.put_patiently(format!("key{written:06}").as_bytes(), &value).response {
+            Response::Written { .. } => written += 1,
             // In the log's hands when the disk filled up between two looks at it: it waits for
             // space.
             Response::Error(e)
@@ -64,16 +57,11 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
     }
     // Space comes back, and so do writes, without anybody's help.
     disk.empty();
-    let begin = Instant::now();
-    loop {
-        match client.put(b"more", &value).response {
-            Response::Written { .. } => break,
-            Response::Error(e) if matches!(e.code, ErrorCode::NoSpace | ErrorCode::Busy) => {}
-            other => panic!("{other:?}"),
-        }
-        assert!(begin.elapsed() < testkit::PATIENCE, "it did not heal; its log:\n{}", daemon.log());
-        thread::sleep(Duration::from_millis(50));
-    }
+    wait_for("a write", || match client.put(b"more", &value).response {
+        Response::Written { .. } => Ok(()),
+        Response::Error(e) if matches!(e.code, ErrorCode::NoSpace | ErrorCode::Busy) => Err(e),
+        other => panic!("{other:?}"),
+    });
     daemon.assert_well();
     let (status, _) = daemon.terminate();
     assert_eq!(status.code(), Some(0));

@@ -9,8 +9,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
-use std::time::{Duration, Instant};
-use testkit::{Daemon, Wire, batch_of, batch_ref};
+use testkit::{Daemon, Wire, batch_of, batch_ref, wait_until};
 
 const WRITERS: u64 = 4;
 const PIPELINE: usize = 16;
@@ -116,16 +115,12 @@ fn kill_9_in_mid_load_keeps_everything_acknowledged() {
             })
             .collect();
         let enough = 200 + 300 * round as usize;
-        let begin = Instant::now();
-        while acks.load(Ordering::Relaxed) < enough && begin.elapsed() < Duration::from_secs(20) {
-            thread::sleep(Duration::from_millis(2));
-        }
+        wait_until("enough writes", || acks.load(Ordering::Relaxed) >= enough);
         daemon.kill();
         for writer in writers {
             writer.join().expect("no panic");
         }
         acknowledged += acks.load(Ordering::Relaxed);
-        assert!(acks.load(Ordering::Relaxed) > 0, "nothing was written in round {round}");
         // Recovered once, and killed again right away; recovered twice: the same to the last
         // sequence number.
         let daemon = Daemon::start(&data, &["--memtable-size", "1MiB"]);

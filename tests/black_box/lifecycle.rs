@@ -10,8 +10,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
-use testkit::ports::free_address;
-use testkit::{Daemon, Ran, beachctl, beachd_program, try_http_get, wait_until};
+use testkit::{Daemon, Ran, beachctl, beachd_program, reserve_address, try_http_get, wait_until};
 
 /// A machine with one member, which runs with etcd's flags.
 struct Host {
@@ -25,7 +24,7 @@ struct Host {
 
 impl Host {
     fn new(name: &'static str) -> Self {
-        let [client, peer, http] = [(); 3].map(|()| free_address());
+        let [client, peer, http] = [(); 3].map(|()| reserve_address());
         Self { daemon: None, name, client, peer, http, dir: tempfile::tempdir().unwrap() }
     }
 
@@ -97,7 +96,9 @@ impl Host {
     }
 
     fn ctl(&self, line: &str) -> Ran {
-        let line = format!("--endpoints {} {line}", self.client);
+        // The default of two seconds is too short for an election on a busy machine.
+        let patient = if line.contains("--timeout") { "" } else { "--timeout 10s" };
+        let line = format!("--endpoints {} {patient} {line}", self.client);
         beachctl(&line.split_whitespace().collect::<Vec<_>>(), b"")
     }
 

@@ -56,7 +56,23 @@ mod txn;
 mod unicode;
 mod users;
 
+use beachdb_client::{Client, ClientOptions};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A patient client of one node.
+fn client(at: impl ToString) -> Client {
+    let options =
+        ClientOptions { timeout: testkit::PATIENCE, ..ClientOptions::new([at.to_string()]) };
+    Client::with_options(options).expect("the node answers")
+}
+
+/// A client whose requests outlast an election, which waits for several syncs in a row.
+fn client_of(endpoints: &[String]) -> Client {
+    let options =
+        ClientOptions { timeout: Duration::from_secs(20), ..ClientOptions::new(endpoints) };
+    Client::with_options(options).expect("a node answers")
+}
 
 /// Waits until no other test runs that needs much of the machine, and keeps those away until the
 /// result is dropped.

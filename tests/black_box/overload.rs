@@ -7,8 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
-use testkit::{Ability, Daemon, batch_of, batch_ref, frame_of, netcat, skip};
+use testkit::{Ability, Daemon, batch_of, batch_ref, frame_of, happens_within, netcat, skip};
 
 /// Guarantee: M6
 #[test]
@@ -116,16 +115,11 @@ fn tshark_reads_a_real_capture_with_the_script() {
     drop(client);
     netcat(daemon.listen, b"GET beach\n");
     // What was captured is written now and then, and at the end.
-    let begin = Instant::now();
     let is_last = |part: &[u8]| part == b"GET beach\n";
-    while begin.elapsed() < testkit::PATIENCE / 3
-        && !std::fs::read(&file).is_ok_and(|bytes| bytes.windows(10).any(is_last))
-    {
-        thread::sleep(Duration::from_millis(50));
-    }
-    thread::sleep(Duration::from_millis(500));
-    let pid = capture.id().to_string();
-    assert!(Command::new("kill").args(["-s", "INT", &pid]).status().expect("kill").success());
+    happens_within(testkit::PATIENCE / 3, &mut || {
+        std::fs::read(&file).is_ok_and(|bytes| bytes.windows(10).any(is_last))
+    });
+    testkit::signal(&capture, libc::SIGINT);
     drop(says.by_ref().map_while(Result::ok).last());
     capture.wait().expect("our child");
 

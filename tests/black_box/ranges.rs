@@ -2,20 +2,14 @@
 //! and changes of the leader, and in a checkpoint. `tests/black_box/beachctl.rs` has them by
 //! command, `counter.rs` counts by compare-and-set.
 
+use crate::client_of;
 use beachdb::base::batch::WriteBatch;
 use beachdb::base::conditions::Expect;
-use beachdb::client::{AdminRequest, Client, ClientOptions, ScanOptions};
+use beachdb::client::{AdminRequest, Client, ScanOptions};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 use testkit::cluster::Cluster;
-use testkit::{Daemon, PATIENCE, netcat, program, wait_until};
-
-fn client(endpoints: &[String]) -> Client {
-    let mut options = ClientOptions::new(endpoints);
-    options.timeout = Duration::from_secs(20);
-    Client::with_options(options).expect("a node answers")
-}
+use testkit::{Daemon, netcat, program, wait_until};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
@@ -28,7 +22,7 @@ fn what_is_typed_into_netcat_deletes_a_range_and_compares_and_both_hold_over_kil
     let mut daemon = Daemon::start(dir.path(), &args);
     let say = |daemon: &Daemon, input: &str| text(&netcat(daemon.listen, input.as_bytes()));
     // Some megabytes, so that most of it is in tables.
-    let mut client = client(&[daemon.listen.to_string()]);
+    let mut client = client_of(&[daemon.listen.to_string()]);
     for first in (0..4_000).step_by(200) {
         let mut batch = WriteBatch::new();
         for i in first..first + 200 {
@@ -91,7 +85,7 @@ fn range_deletes_in_batches_with_conditions_are_whole_through_changes_of_the_lea
     let copy = cluster.dir.path().join("copy");
     thread::scope(|scope| {
         scope.spawn(|| {
-            let mut client = client(&all);
+            let mut client = client_of(&all);
             let mut session = client.session().expect("a session");
             let mut turn = Expect::Absent;
             for n in 1_u64.. {
@@ -110,7 +104,7 @@ fn range_deletes_in_batches_with_conditions_are_whole_through_changes_of_the_lea
             }
         });
         scope.spawn(|| {
-            let mut client = client(&all);
+            let mut client = client_of(&all);
             let mut last = 0;
             wait_until("the first write", || done.load(Ordering::Relaxed) > 0);
             while !stop.load(Ordering::Relaxed) {
@@ -133,15 +127,9 @@ fn range_deletes_in_batches_with_conditions_are_whole_through_changes_of_the_lea
             cluster.kill(leader);
             progress(300);
             if round == 0 {
-                let at = cluster.node(cluster.leader()).listen.to_string();
+                let at = cluster.node(cluster.leader()).listen;
                 let dir = copy.to_str().expect("UTF-8");
-                let begin = Instant::now();
-                while let Err(e) =
-                    client(std::slice::from_ref(&at)).admin(&AdminRequest::Checkpoint { dir })
-                {
-                    assert!(e.safe_to_retry() && begin.elapsed() < PATIENCE, "{e}");
-                    thread::sleep(Duration::from_millis(50));
-                }
+                crate::checkpoint::admin(at, AdminRequest::Checkpoint { dir });
             }
             cluster.spawn(leader);
             cluster.wait_ready(&[leader]);
@@ -151,7 +139,7 @@ fn range_deletes_in_batches_with_conditions_are_whole_through_changes_of_the_lea
     let last = done.load(Ordering::Relaxed);
     for node in 1..=3 {
         let at = cluster.node(node).listen.to_string();
-        let found = slot_and_turn(&mut client(&[at]));
+        let found = slot_and_turn(&mut client_of(&[at]));
         assert_eq!(found, (format!("slot/{}", last % 7), last), "node {node}");
     }
     // The checkpoint has one moment of it.
@@ -163,6 +151,6 @@ fn range_deletes_in_batches_with_conditions_are_whole_through_changes_of_the_lea
         .expect("it runs");
     assert!(made.status.success(), "{}", text(&made.stderr));
     let restored = Daemon::start(&data, &["--cluster-id", "lake"]);
-    let (slot, turn) = slot_and_turn(&mut client(&[restored.listen.to_string()]));
+    let (slot, turn) = slot_and_turn(&mut client_of(&[restored.listen.to_string()]));
     assert!(turn > 300 && turn < last && slot == format!("slot/{}", turn % 7), "{slot} {turn}");
 }

@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 use testkit::cluster::Cluster;
 use testkit::strace::Strace;
-use testkit::{metric, or_skip, wait_until};
+use testkit::{let_time_pass, metric, or_skip, wait_until};
 
 /// Much longer than an election timeout here. A process that is killed meanwhile ends only after
 /// it, because `strace` holds it.
@@ -19,7 +19,7 @@ fn slow_syncs(
     delay: Duration,
 ) -> Result<Vec<Strace>, testkit::Lack> {
     let what = format!("delay_enter={}", delay.as_micros());
-    let pid = |id: &u64| cluster.node(*id).daemon.as_ref().expect("it runs").pid();
+    let pid = |id: &u64| cluster.daemon(*id).pid();
     let inject = |id| Strace::inject(pid(id), "fsync,fdatasync", &what, &[]);
     nodes.iter().map(inject).collect()
 }
@@ -65,7 +65,7 @@ fn hung_disk_without_a_successor_serves_reads() {
         status["log"]["last_index"] != status["applied"]
     });
     // Two election timeouts: a leader that gives up does so after one.
-    thread::sleep(Duration::from_secs(4));
+    let_time_pass(Duration::from_secs(4));
     assert_eq!(cluster.node(leader).field("role"), "leader", "{}", cluster.node(leader).log());
     assert!(cluster.get(leader, b"k").is_some());
     cluster.kill(leader);
@@ -83,7 +83,7 @@ fn slow_follower_gets_its_data_once() {
     let Some(_slow) = or_skip(slow_syncs(&cluster, &[slow], Duration::from_millis(1_500))) else {
         return;
     };
-    let daemon = cluster.node(leader).daemon.as_ref().expect("it runs");
+    let daemon = cluster.daemon(leader);
     let sent = || metric(daemon, "beachd_peer_sent_bytes_total");
     let before = sent();
     let value = vec![7; 64 << 10];

@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 use testkit::cluster::Cluster;
 use testkit::preload::{CLOCKS, preload};
-use testkit::{PATIENCE, or_skip, wait_until};
+use testkit::{PATIENCE, let_time_pass, or_skip, wait_until};
 
 const KEY: &[u8] = b"count";
 
@@ -46,7 +46,7 @@ fn a_follower_that_was_stopped_does_not_take_what_waited_for_it_for_new() {
         cluster.put(KEY, b"0");
         cluster.settle();
         let (leader, follower) = (cluster.leader(), cluster.follower());
-        let daemon = cluster.node(follower).daemon.as_ref().expect("it runs");
+        let daemon = cluster.daemon(follower);
         let mut reader = cluster.node(follower).connect();
         assert!(stale(&reader.ask(&request).response).1.is_some(), "it was fresh once");
         let stop = Arc::new(AtomicBool::new(false));
@@ -69,9 +69,9 @@ fn a_follower_that_was_stopped_does_not_take_what_waited_for_it_for_new() {
                 }
             }
         });
-        thread::sleep(Duration::from_millis(300));
+        wait_until("some writes", || acked.lock().expect("no panic").len() > 10);
         daemon.signal("STOP");
-        thread::sleep(Duration::from_secs(2));
+        let_time_pass(Duration::from_secs(2));
         // In front of everybody else when it wakes up.
         reader.send(&request).expect("the kernel takes it");
         // Taken before the signal: it answers while the command that sends the signal still ends.

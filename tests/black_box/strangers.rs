@@ -16,7 +16,7 @@ use std::thread;
 use std::time::Duration;
 use testkit::cluster::Cluster;
 use testkit::preload::{STEADY_CLOCK, preload};
-use testkit::{PATIENCE, or_skip, wait_until};
+use testkit::{PATIENCE, let_time_pass, or_skip, wait_until};
 
 /// HELLO of node `node` to whoever is there.
 pub fn hello(node: u64, peer_address: &str) -> PeerHello {
@@ -146,7 +146,7 @@ fn half_a_frame(bytes: usize) -> Vec<u8> {
 #[ignore = "long"]
 fn halves_of_frames_from_strangers_are_bounded_together() {
     let Some(cluster) = steady_cluster(1) else { return };
-    let daemon = cluster.node(1).daemon.as_ref().expect("it runs");
+    let daemon = cluster.daemon(1);
     let before = daemon.rss_bytes();
     let mut strangers = Vec::new();
     for node in 100..116 {
@@ -289,7 +289,7 @@ fn a_node_that_answers_and_breaks_off_is_not_counted_on() {
         [2, 3].iter().all(|node| log.contains(&format!("a connection ended node={node}")))
             || [2, 3].iter().all(|node| log.contains(&format!("trying again node={node}")))
     });
-    thread::sleep(Duration::from_millis(500));
+    let_time_pass(Duration::from_millis(500));
     assert_eq!(cluster.node(1).field("members"), "[]", "it has formed a cluster with nobody");
     assert!(cluster.node(1).field("not_ready_reason").contains("not reached yet"));
 }

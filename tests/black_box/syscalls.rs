@@ -7,13 +7,12 @@ use beachdb::proto::{Effect, ErrorCode, Opcode, Request, Response};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use testkit::cgroup::MemoryCgroup;
 use testkit::cluster::Cluster;
 use testkit::preload::{CLOCKS, HANGING_SPACE, SHORT_WRITES, preload};
 use testkit::strace::{Strace, killed_at, probe};
-use testkit::{Daemon, PATIENCE, Reply, Wire, files, has_program, or_skip, wait_until};
+use testkit::{Daemon, Reply, Wire, files, has_program, or_skip, wait_for, wait_until};
 
 const ARGS: &[&str] = &["--memtable-size", "1MiB"];
 
@@ -264,18 +263,21 @@ fn writes_that_are_cut_short_are_completed_and_nothing_is_lost() {
 /// returns how many were.
 fn fill_large(daemon: &Daemon, first: u32, many: u32) -> u32 {
     let Ok(mut client) = Wire::connect(daemon.listen) else { return 0 };
-    let (begin, mut done) = (Instant::now(), 0);
-    while done < many {
+    for done in 0..many {
         let batch = testkit::batch_of(&[(&key(first + done), &[7; 60_000])]);
         let put = Request::Write { opcode: Opcode::Put, batch: testkit::batch_ref(&batch) };
-        match client.send(&put).and_then(|_| client.receive()) {
-            Ok(Some(Reply { response: Response::Written { .. }, .. })) => done += 1,
-            // It asks for patience.
-            Ok(Some(_)) if begin.elapsed() < PATIENCE => thread::sleep(Duration::from_millis(10)),
-            _ => break,
+        let is_written = wait_for("a write or the end", || {
+            match client.send(&put).and_then(|_| client.receive()) {
+                Ok(Some(Reply { response: Response::Written { .. }, .. })) => Ok(true),
+                Ok(Some(refusal)) => Err(format!("{:?}", refusal.response)),
+                _ => Ok(false),
+            }
+        });
+        if !is_written {
+            return done;
         }
     }
-    done
+    many
 }
 
 /// With enough memory it serves. With less it ends, in its start or later, and says what it could

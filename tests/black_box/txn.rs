@@ -1,22 +1,16 @@
 //! Transactions over the wire: as typed into netcat, as a file of `beachctl`, and through the
 //! client library.
 
+use crate::client;
 use beachdb::base::SequenceNumber;
 use beachdb::base::limits::DEFAULT_TXN_OPS;
 use beachdb::base::txn::{OpResult, Txn, TxnOp, TxnResult};
 use beachdb::client::{Client, ClientOptions};
 use beachdb::proto::ErrorCode;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use testkit::cluster::Cluster;
 use testkit::{Daemon, PATIENCE, netcat, wait_until};
-
-fn client(at: SocketAddr) -> Client {
-    let mut options = ClientOptions::new([at.to_string()]);
-    options.timeout = PATIENCE;
-    Client::with_options(options).expect("beachd listens")
-}
 
 fn text(daemon: &Daemon, lines: &str) -> String {
     String::from_utf8(netcat(daemon.listen, lines.as_bytes())).expect("text")

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use testkit::cluster::{Cluster, Place};
 use testkit::small_disk::SmallDisk;
 use testkit::strace::Strace;
-use testkit::{or_skip, wait_until};
+use testkit::{happens_within, or_skip, wait_until};
 
 /// Each node's disk: a few segments of the log, memtables, their tables, and the reserve.
 const DISK_MIB: u32 = 320;
@@ -104,11 +104,8 @@ fn a_leader_whose_disk_is_full_lets_one_with_space_lead() {
         assert!(begin.elapsed() < PAUSE_MAX);
         is_full(cluster, old, "reads and deletes still work");
         // It is not asked again, and it would not lead.
-        let watched = Instant::now();
-        while watched.elapsed() < Duration::from_secs(2) {
-            assert_ne!(cluster.node(old).field("role"), "leader");
-            thread::sleep(Duration::from_millis(20));
-        }
+        let mut leads = || cluster.node(old).field("role") == "leader";
+        assert!(!happens_within(Duration::from_secs(2), &mut leads));
         load.goes_on();
         disk(&disks, old).empty();
         is_back(cluster, old);
@@ -168,7 +165,7 @@ fn a_slow_disk_costs_the_leader_the_lead_and_not_the_cluster_its_writes() {
 
 fn slow_leader(cluster: &Cluster, load: &Load) -> Result<(), testkit::Lack> {
     let old = cluster.leader();
-    let pid = cluster.node(old).daemon.as_ref().expect("it runs").pid();
+    let pid = cluster.daemon(old).pid();
     let slow = slow_syncs(pid, 3 * ELECTION_TIMEOUT)?;
     let begin = Instant::now();
     wait_for_another(cluster, old);
@@ -178,10 +175,10 @@ fn slow_leader(cluster: &Cluster, load: &Load) -> Result<(), testkit::Lack> {
     // The other two go on without it, and it does not lead again at once.
     let paused = thread::scope(|scope| {
         let watch = scope.spawn(|| load.longest_pause(Duration::from_secs(3)));
-        while !watch.is_finished() {
+        wait_until("the end of the measurement", || {
             assert_ne!(cluster.node(old).field("role"), "leader");
-            thread::sleep(Duration::from_millis(20));
-        }
+            watch.is_finished()
+        });
         watch.join().expect("writes go on")
     });
     println!(

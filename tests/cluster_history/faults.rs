@@ -4,10 +4,9 @@ use crate::load::{Load, client};
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::Client;
 use std::fs;
-use std::thread;
 use std::time::{Duration, Instant};
 use testkit::cluster::{Cluster, Node};
-use testkit::{PATIENCE, Ran, wait_until};
+use testkit::{PATIENCE, Ran, let_time_pass, wait_for, wait_until};
 
 /// What one [`piece`] adds to the log.
 const PIECE: usize = 1 << 20;
@@ -18,11 +17,10 @@ const SMALL: usize = 32;
 /// Runs beachctl, again while it fails: an election or a change that is on its way passes.
 pub fn ctl_until_done(cluster: &Cluster, args: &[&str]) -> String {
     let mut last = String::new();
-    let begin = Instant::now();
-    loop {
+    wait_for(&format!("the success of beachctl {args:?}"), || {
         let Ran { code, stdout, stderr } = cluster.ctl(args);
         if code == Some(0) {
-            return stdout;
+            return Ok(stdout);
         }
         if stderr != last {
             println!("beachctl {args:?}: {stderr}");
@@ -32,12 +30,11 @@ pub fn ctl_until_done(cluster: &Cluster, args: &[&str]) -> String {
             .iter()
             .any(|w| stderr.contains(w));
         if stderr.contains("it leads already") || (is_done && !last.is_empty()) {
-            return stdout;
+            return Ok(stdout);
         }
-        last = stderr;
-        assert!(begin.elapsed() < PATIENCE, "beachctl {args:?} does not succeed: {last}");
-        thread::sleep(Duration::from_millis(50));
-    }
+        last.clone_from(&stderr);
+        Err(stderr)
+    })
 }
 
 /// Makes a node lead, unless it does.
@@ -61,12 +58,8 @@ pub fn fall_behind(cluster: &mut Cluster, victim: u64) {
         cluster.running().map(index).collect::<Option<Vec<_>>>()
     };
     // What it has that others have not was never committed, so this is all that it can go on from.
-    let mut lasts = None;
-    wait_until("the others' logs", || {
-        lasts = logs(cluster, "last_index");
-        lasts.is_some()
-    });
-    let last = lasts.into_iter().flatten().max().expect("others run");
+    let lasts = wait_for("the others' logs", || logs(cluster, "last_index").ok_or("no status"));
+    let last = lasts.into_iter().max().expect("others run");
     let mut writer = client(&cluster.endpoints());
     let mut pieces = 0_u64;
     // The tail that is kept is a number of entries.
@@ -124,7 +117,7 @@ pub fn wipe_and_replace(cluster: &mut Cluster, load: &Load, victim: u64) {
 pub fn remove_and_return(cluster: &mut Cluster, load: &Load, victim: u64, after: Duration) {
     ctl_until_removed(cluster, victim);
     load.goes_on();
-    thread::sleep(after);
+    let_time_pass(after);
     wipe(cluster, victim);
     // Nobody remembers where it was.
     let peer = cluster.node(victim).peer.to_string();

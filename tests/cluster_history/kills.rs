@@ -4,6 +4,7 @@ use crate::load::{ELECTION_TIMEOUT, KEYS, client, key, run};
 use beachdb_client::Client;
 use std::thread;
 use std::time::Duration;
+use testkit::let_time_pass;
 
 #[test]
 fn killed_nodes_lose_nothing_and_no_read_is_stale() {
@@ -43,15 +44,15 @@ fn a_leader_that_was_stopped_answers_no_stale_read_when_it_wakes_up() {
             for (key, reader) in &mut readers {
                 load.read(reader, key);
             }
-            let daemon = cluster.node(old).daemon.as_ref().expect("it runs");
+            let daemon = cluster.daemon(old);
             daemon.signal("STOP");
-            thread::sleep(2 * ELECTION_TIMEOUT);
+            let_time_pass(2 * ELECTION_TIMEOUT);
             load.goes_on();
             answered += thread::scope(|scope| {
                 let read = |(key, mut reader): (Vec<u8>, Client)| load.read(&mut reader, &key);
                 let asked: Vec<_> =
                     readers.into_iter().map(|reader| scope.spawn(move || read(reader))).collect();
-                thread::sleep(Duration::from_millis(50));
+                let_time_pass(Duration::from_millis(50));
                 daemon.signal("CONT");
                 asked.into_iter().filter_map(|reader| reader.join().ok()).filter(|ok| *ok).count()
             });

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use testkit::cluster::Cluster;
-use testkit::{Wire, batch_ref, wait_until};
+use testkit::{Wire, batch_ref, let_time_pass, wait_until};
 
 const TTL: Duration = Duration::from_secs(2);
 /// The lease clock counts whole milliseconds.
@@ -70,7 +70,7 @@ impl Holder {
         let Response::Txn(_) = self.ask(&Request::Txn(batch_ref(&batch)))? else { return None };
         self.held.insert(key.clone(), sent_at);
         for _ in 0..renewals {
-            thread::sleep(PAUSE);
+            let_time_pass(PAUSE);
             let sent_at = Instant::now();
             if self.lease(LeaseRequest::Renew(LeaseIds::new(&[id.0.to_be_bytes()]))).is_some() {
                 self.held.insert(key.clone(), sent_at);
@@ -85,7 +85,7 @@ impl Holder {
         let mut holder = Self { node, wire: None, held: Held::new(), renewals: 0 };
         for n in (first..).take_while(|_| !stop.load(Ordering::Relaxed)) {
             if holder.hold(n * 5 % 13).is_none() {
-                thread::sleep(PAUSE);
+                let_time_pass(PAUSE);
             }
         }
         (holder.held, holder.renewals)
@@ -233,7 +233,7 @@ fn leases_and_watches_keep_their_rules_under_kills() {
     run("leases under kills", 3, |cluster, load| {
         judged(cluster, load, |cluster| {
             for kills_leader in [true, false, true] {
-                thread::sleep(TTL);
+                let_time_pass(TTL);
                 let victim = if kills_leader { cluster.leader() } else { cluster.follower() };
                 cluster.kill(victim);
                 load.goes_on();
@@ -251,11 +251,11 @@ fn leases_and_watches_keep_their_rules_under_partitions() {
     run_apart("leases under partitions", 3, |cluster, load, network| {
         judged(cluster, load, |cluster| {
             for cuts_leader in [true, false, true] {
-                thread::sleep(TTL);
+                let_time_pass(TTL);
                 let victim = if cuts_leader { cluster.leader() } else { cluster.follower() };
                 others(victim).into_iter().for_each(|other| network.part(victim, other));
                 cluster.leader_of(&others(victim));
-                thread::sleep(TTL);
+                let_time_pass(TTL);
                 network.heal();
                 cluster.wait_ready(&[victim]);
             }

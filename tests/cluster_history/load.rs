@@ -21,7 +21,7 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use testkit::cluster::Cluster;
-use testkit::{try_http_get, wait_until};
+use testkit::{let_time_pass, try_http_get, wait_for, wait_until};
 
 /// Every second one writes in a session.
 pub const USERS: usize = 6;
@@ -206,13 +206,8 @@ pub fn staying_client(endpoints: &[String], timeout: Duration) -> Client {
 }
 
 fn connect(options: ClientOptions) -> Client {
-    let mut client = None;
-    // The machine may stand still for longer than that.
-    wait_until("a connection", || {
-        client = Client::with_options(options.clone()).ok();
-        client.is_some()
-    });
-    client.expect("it was waited for")
+    // The machine may stand still for longer than the timeout.
+    wait_for("a connection", || Client::with_options(options.clone()))
 }
 
 pub fn key(n: u64) -> Vec<u8> {
@@ -297,7 +292,7 @@ impl Load {
                     }
                 }
             }
-            thread::sleep(Duration::from_millis(random.below(self.habits.pause_ms + 1)));
+            let_time_pass(Duration::from_millis(random.below(self.habits.pause_ms + 1)));
         }
     }
 

@@ -12,7 +12,7 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 use testkit::cluster::Cluster;
-use testkit::wait_until;
+use testkit::{let_time_pass, wait_until};
 
 /// Longest time without an acknowledged write, whatever breaks that leaves a majority connected:
 /// several election timeouts, and in each of them votes that wait for slow syncs. What is looked
@@ -213,7 +213,7 @@ fn a_bridge_keeps_the_cluster_available_wherever_the_leader_is() {
         stays_available("the leader in the middle", load);
         // It dies, and no leader can be elected until the ends reach each other, or it is back.
         cluster.kill(middle);
-        thread::sleep(2 * ELECTION_TIMEOUT);
+        let_time_pass(2 * ELECTION_TIMEOUT);
         cluster.spawn(middle);
         stays_available("the middle died and came back", load);
         network.heal();

@@ -124,10 +124,8 @@ fn is_stall(seen: &str) -> bool {
 }
 
 /// What is said when something takes too long. A busy machine does that, too, so it proves nothing.
-const STALLS: [&str; 7] = [
-    "answers no read",
+const STALLS: [&str; 5] = [
     "does not happen",
-    "does not succeed",
     "no leader is elected",
     "is not given up",
     "is not ready (replaying the log",

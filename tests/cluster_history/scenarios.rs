@@ -23,11 +23,12 @@ use beachdb_proto::{AuthRequest, ErrorCode, Request, Response, ScanRange, ScanRe
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use testkit::cluster::{Cluster, Node, Place};
 use testkit::strace::Strace;
-use testkit::{PATIENCE, batch_of, beachctl, beachd_program, copy_dir, program, wait_until};
+use testkit::{
+    PATIENCE, batch_of, beachctl, beachd_program, copy_dir, happens_within, program, wait_until,
+};
 
 /// A test that gets the words which start each node with a planted bug.
 pub type Scenario = fn(&[String]);
@@ -208,15 +209,14 @@ fn a_checkpoint_is_restored(wrap: &[String]) {
 /// Nodes 1 and 2 are blank, and node 3 is not. They are two of three, but what they would begin has
 /// nothing of what was acknowledged.
 fn nobody_begins_anew(cluster: &Cluster) {
-    let begin = Instant::now();
-    while begin.elapsed() < WATCHED {
+    happens_within(WATCHED, &mut || {
         for node in [1, 2] {
             if cluster.node(node).field("ready") == "true" {
                 has_it(cluster, node);
             }
         }
-        thread::sleep(Duration::from_millis(20));
-    }
+        false
+    });
 }
 
 fn a_majority_loses_its_disks(wrap: &[String]) {

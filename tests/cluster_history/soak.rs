@@ -26,11 +26,10 @@ use std::fmt::Write as _;
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
-use std::thread;
 use std::time::{Duration, Instant};
 use testkit::cluster::{Cluster, Node};
 use testkit::preload::{CLOCKS, preload};
-use testkit::{is_root, wait_until};
+use testkit::{is_root, let_time_pass, wait_until};
 
 /// Steps of a round that must have taken effect, at least.
 pub const FAULTS: u64 = 12;
@@ -334,17 +333,17 @@ impl Mix<'_> {
         let leader = self.cluster.leader();
         let took = match &step.fault {
             Fault::Network(broken) => self.broken(broken, leader, |_| {
-                thread::sleep(step.hold);
+                let_time_pass(step.hold);
                 Ok(true)
             }),
             Fault::Both(broken, fault) => self.broken(broken, leader, |mix| {
-                thread::sleep(BEFORE);
+                let_time_pass(BEFORE);
                 mix.happens(fault, leader, step.hold)
             }),
             Fault::LeadsOnAlone(patient) if self.network.is_some() => {
                 move_leader(self.cluster, *patient);
                 self.broken(&Break::Apart(vec![Who::Leader]), *patient, |_| {
-                    thread::sleep(step.hold + LEADS_ON);
+                    let_time_pass(step.hold + LEADS_ON);
                     Ok(true)
                 })
             }
@@ -386,17 +385,15 @@ impl Mix<'_> {
             Fault::Killed(victims) => {
                 let victims: BTreeSet<u64> = victims.iter().map(is).collect();
                 victims.iter().for_each(|victim| self.kill(*victim));
-                thread::sleep(hold);
+                let_time_pass(hold);
                 victims.iter().for_each(|victim| self.cluster.spawn(*victim));
             }
             Fault::KilledInSync(victims) => {
                 let victims: BTreeSet<u64> = victims.iter().map(is).collect();
-                let pid = |victim: &u64| {
-                    self.cluster.node(*victim).daemon.as_ref().expect("it runs").pid()
-                };
+                let pid = |victim: &u64| self.cluster.daemon(*victim).pid();
                 let slow = victims.iter().map(|victim| slow_syncs(pid(victim), LONG_SYNC));
                 let slow = slow.collect::<Result<Vec<_>, _>>()?;
-                thread::sleep(hold.min(2 * LONG_SYNC));
+                let_time_pass(hold.min(2 * LONG_SYNC));
                 victims.iter().for_each(|victim| self.kill(*victim));
                 drop(slow);
                 victims.iter().for_each(|victim| self.cluster.spawn(*victim));
@@ -406,7 +403,7 @@ impl Mix<'_> {
                 let daemon = |victim: &u64| self.cluster.node(*victim).daemon.as_ref();
                 let daemons: Vec<_> = victims.iter().filter_map(daemon).collect();
                 daemons.iter().for_each(|daemon| daemon.signal("STOP"));
-                thread::sleep(hold);
+                let_time_pass(hold);
                 let stopped = daemons.iter().all(|daemon| daemon.is_stopped());
                 daemons.iter().for_each(|daemon| daemon.signal("CONT"));
                 return Ok(stopped);
@@ -418,20 +415,20 @@ impl Mix<'_> {
                 let ahead: i64 = ahead.map_or(0, |text| text.parse().expect("seconds"));
                 let daemon = node.daemon.as_ref().expect("it runs");
                 daemon.signal("STOP");
-                thread::sleep(hold);
+                let_time_pass(hold);
                 let set = self.set_clock(node, BOOT, ahead + seconds);
                 daemon.signal("CONT");
                 return set;
             }
             Fault::WallClockSet(who, seconds) => {
                 let set = self.set_clock(self.cluster.node(is(who)), WALL, *seconds);
-                thread::sleep(hold);
+                let_time_pass(hold);
                 return set;
             }
             Fault::SlowDisk(who, ms) => {
-                let daemon = self.cluster.node(is(who)).daemon.as_ref().expect("it runs");
+                let daemon = self.cluster.daemon(is(who));
                 let slow = slow_syncs(daemon.pid(), Duration::from_millis(*ms))?;
-                thread::sleep(hold);
+                let_time_pass(hold);
                 drop(slow);
             }
             Fault::RollingRestart => {
@@ -491,7 +488,7 @@ impl Mix<'_> {
             return Err("a time namespace needs root".into());
         }
         self.kill(victim);
-        thread::sleep(hold);
+        let_time_pass(hold);
         let wrap = &mut self.cluster.nodes[victim as usize - 1].wrap;
         if wrap.first().is_some_and(|word| word == "unshare") {
             drop(wrap.drain(..CLOCK_WORDS));

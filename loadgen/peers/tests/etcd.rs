@@ -18,8 +18,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use testkit::ports::free_address;
-use testkit::{Ability, skip, wait_until};
+use testkit::{Ability, let_time_pass, reserve_address, skip, wait_until};
 
 /// An etcd process, which is killed when this is dropped.
 struct Etcd {
@@ -44,7 +43,7 @@ fn start_etcd() -> Option<Etcd> {
 fn start_etcd_with(certificates: Option<&Path>) -> Option<Etcd> {
     let data = tempfile::tempdir().unwrap();
     // etcd cannot choose free ports by itself.
-    let [address, peer, metrics] = [(); 3].map(|()| free_address());
+    let [address, peer, metrics] = [(); 3].map(|()| reserve_address());
     let mut etcd = Command::new("etcd");
     etcd.arg("--data-dir").arg(data.path()).stdout(Stdio::null()).stderr(Stdio::null());
     if let Some(dir) = certificates {
@@ -210,7 +209,7 @@ fn an_open_loop_keeps_its_rate_and_counts_a_pause_of_the_server_in_full() {
     // The pause begins before the first request, and outlasts the last one's due time.
     signal("STOP");
     let pauser = std::thread::spawn(move || {
-        std::thread::sleep(Duration::from_millis(2_500));
+        let_time_pass(Duration::from_millis(2_500));
         signal("CONT");
     });
     let pace = Pace::Open { rate: 200.0, arrivals: Arrivals::Constant };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
-use testkit::program;
+use testkit::{let_time_pass, program, wait_until};
 
 /// A server that replies to every SET and GET with `+OK`.
 fn server() -> SocketAddr {
@@ -38,7 +38,7 @@ fn serve(mut stream: TcpStream, each: Duration, answered: &AtomicU64) -> Option<
     loop {
         stream.read(&mut buffer).ok().filter(|n| *n > 0)?;
         answered.fetch_add(1, Ordering::Relaxed);
-        thread::sleep(each);
+        let_time_pass(each);
         stream.write_all(b"+OK\r\n").ok()?;
     }
 }
@@ -180,10 +180,10 @@ fn a_run_that_is_interrupted_still_writes_its_report_and_says_so() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        while answered.load(Ordering::Relaxed) < 100 {
+        wait_until("100 requests", || {
             assert_eq!(child.try_wait().unwrap(), None, "it ended before it was interrupted");
-            thread::sleep(Duration::from_millis(1));
-        }
+            answered.load(Ordering::Relaxed) >= 100
+        });
         let send = format!("for name in {signals}; do kill -s $name {}; done", child.id());
         assert!(Command::new("sh").args(["-c", &send]).status().unwrap().success());
         let output = child.wait_with_output().unwrap();
@@ -214,12 +214,11 @@ fn a_run_that_is_interrupted_while_the_machine_is_probed_has_an_empty_report() {
         .unwrap();
     // The report file is created just before that, and just after the signal handlers are
     // installed.
-    while std::fs::read_dir(dir.path()).unwrap().next().is_none() {
+    wait_until("the report file", || {
         assert_eq!(child.try_wait().unwrap(), None, "it ended before it was interrupted");
-        thread::sleep(Duration::from_millis(1));
-    }
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-s", "INT", &pid]).status().unwrap().success());
+        std::fs::read_dir(dir.path()).unwrap().next().is_some()
+    });
+    testkit::signal(&child, libc::SIGINT);
     assert_eq!(child.wait().unwrap().code(), Some(1));
     let report: Value = serde_json::from_str(&std::fs::read_to_string(json).unwrap()).unwrap();
     assert_eq!((&report["ended_early"], &report["valid"]), (&"interrupted".into(), &false.into()));

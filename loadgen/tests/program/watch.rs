@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
-use testkit::program;
+use testkit::{let_time_pass, program};
 
 /// Replies to each put with a short delay, so that the load generator does not use a whole core.
 /// Each STATS reply contains one more flush.
@@ -52,7 +52,7 @@ fn serve(mut stream: TcpStream, looks: &AtomicU64) -> Option<()> {
             } else if header.opcode == Opcode::Stats.byte() {
                 Response::Stats(stats(looks.fetch_add(1, Ordering::Relaxed)).to_string())
             } else {
-                thread::sleep(Duration::from_millis(1));
+                let_time_pass(Duration::from_millis(1));
                 let one = SequenceNumber(1);
                 Response::Written { index: LogIndex(1), first_seq: one, last_seq: one }
             };

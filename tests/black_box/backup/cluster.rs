@@ -1,13 +1,13 @@
 //! Backups of several nodes or regions, and a restore to three nodes.
 
-use super::{client, ctl, entries, fails, fill, path_in, restore, verify};
+use super::{client, ctl, entries, fill, path_in, restore, verify};
 use serde_json::Value;
 use std::net::TcpListener;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 use testkit::cluster::{Cluster, Place};
-use testkit::{Beachd, beachctl, wait_until};
+use testkit::{Beachd, beachctl, let_time_pass, wait_until};
 
 /// The keys in a backup of one region.
 fn keys_in(file: &str) -> String {
@@ -22,9 +22,9 @@ fn follower_serves_with_or_without_majority() {
     let follower = cluster.follower();
     let at = cluster.node(follower).listen.to_string();
     // The follower lags behind an acknowledged write when the backup begins.
-    cluster.node(follower).daemon.as_ref().unwrap().signal("STOP");
+    cluster.daemon(follower).signal("STOP");
     cluster.put(b"acknowledged", b"1");
-    cluster.node(follower).daemon.as_ref().unwrap().signal("CONT");
+    cluster.daemon(follower).signal("CONT");
     let [current, stale] = ["current", "stale"].map(|name| path_in(cluster.dir.path(), name));
     let result: Value = ctl(&at, &["--json", "backup", &current]).ok().parse().unwrap();
     assert_eq!(result["regions"][0]["endpoint"], at);
@@ -33,9 +33,9 @@ fn follower_serves_with_or_without_majority() {
     cluster.put(b"later", b"1");
     cluster.settle();
     (1..=3).filter(|id| *id != follower).for_each(|id| cluster.kill(id));
-    fails(&beachctl(&["--endpoints", &at, "backup", &stale], b""), 3, "use --stale");
+    beachctl(&["--endpoints", &at, "backup", &stale], b"").fails(3, "use --stale");
     assert!(!Path::new(&stale).exists());
-    fails(&ctl(&at, &["backup", &stale, "--stale"]), 0, "stale read");
+    ctl(&at, &["backup", &stale, "--stale"]).fails(0, "stale read");
     assert_eq!(keys_in(&stale), "acknowledged\nlater\n");
 
     // A node that starts without a majority cannot know which of its entries are committed.
@@ -77,8 +77,9 @@ fn regions_share_one_file() {
     let taken = TcpListener::bind((listen.ip(), listen.port() + 100)).unwrap();
     new.spawn_with(1, &["restore", "--from", &file]);
     new.wait_ready(&[1]);
+    wait_until("the attempt of region 2", || new.node(1).log().contains("a port is in use"));
     let scan = thread::spawn(move || ctl(&listen, &["scan"]).ok());
-    thread::sleep(Duration::from_millis(300));
+    let_time_pass(Duration::from_millis(300));
     drop(taken);
     assert_eq!(scan.join().unwrap(), "apple\t1\npear\t3\nzebra\t2\n");
     new.ctl(&["put", "zebra", "4"]).ok();
@@ -101,7 +102,7 @@ fn restore_grows_to_three_voters() {
     wait_until("the replay", || new.node(1).field("not_ready_reason").contains(&third));
     let at = new.node(1).listen.to_string();
     let alone = |args: &[&str]| beachctl(&[&["--endpoints", &at], args].concat(), b"");
-    fails(&alone(&["put", "early", "1"]), 3, "waits for a majority of its initial voters");
+    alone(&["put", "early", "1"]).fails(3, "waits for a majority of its initial voters");
     assert_eq!(alone(&["member", "list"]).ok().matches(" planned ").count(), 2);
     assert_eq!(alone(&["doctor"]).code, Some(1));
 

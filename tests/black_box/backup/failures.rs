@@ -1,6 +1,6 @@
 //! Interrupted downloads and damaged files never look like a backup.
 
-use super::{client, fails, fill, path_in, verify};
+use super::{client, fill, path_in, verify};
 use std::io::Read;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn damaged_files_are_refused() {
         (&[], "neither a backup"),
     ] {
         std::fs::write(&file, bytes).unwrap();
-        fails(&verify(&file), 1, fault);
+        verify(&file).fails(1, fault);
         for how in [&["--no-start"][..], &[]] {
             let (code, stderr) = refused(&never, &[&["restore", "--from", &file], how].concat());
             assert!(code == Some(1) && stderr.contains(fault), "{code:?}: {stderr}");
@@ -58,10 +58,10 @@ fn existing_file_is_kept() {
     let source = Beachd::start();
     let dir = tempfile::tempdir().unwrap();
     let file = path_in(dir.path(), "monday");
-    fails(&source.ctl(&["backup", &format!("{file}/inner")]), 1, "cannot create");
-    fails(&source.ctl(&["backup", &file, "--region", "1"]), 2, "remove --region");
+    source.ctl(&["backup", &format!("{file}/inner")]).fails(1, "cannot create");
+    source.ctl(&["backup", &file, "--region", "1"]).fails(2, "remove --region");
     std::fs::write(&file, "older").unwrap();
-    fails(&source.ctl(&["backup", &file]), 1, "exists already");
+    source.ctl(&["backup", &file]).fails(1, "exists already");
     assert_eq!(std::fs::read(&file).unwrap(), b"older");
     assert_eq!(files(dir.path()), [PathBuf::from(file)]);
 }

@@ -6,8 +6,7 @@ use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::{Duration, Instant};
-use testkit::{Ability, skip};
+use testkit::{Ability, skip, wait_until};
 
 const UNICODE_DATA: &str = "/usr/share/unicode/UnicodeData.txt";
 
@@ -149,11 +148,7 @@ fn every_acknowledged_line_survives_a_kill_in_mid_load() {
         "-",
     ];
     let (child, the_rest) = daemon.ctl_spawn_fed(&load, &tsv);
-    let begun = Instant::now();
-    while acknowledged_through(&log) < 2000 {
-        assert!(begun.elapsed() < Duration::from_secs(60), "the load does not get on");
-        std::thread::sleep(Duration::from_millis(2));
-    }
+    wait_until("a part of the load", || acknowledged_through(&log) >= 2000);
     daemon.kill();
     drop(the_rest);
     let output = child.wait_with_output().unwrap();
@@ -203,11 +198,7 @@ fn a_load_exactly_once_goes_on_through_a_kill_and_applies_each_line_once() {
     let load = [&load[..], &["--batch-lines", "10", "--ack-log", log_arg]].concat();
     let (child, the_rest) = daemon.ctl_spawn_fed(&load, &text);
     for kills in 1..=2 {
-        let begun = Instant::now();
-        while acknowledged_through(&log) < 300 * kills {
-            assert!(begun.elapsed() < Duration::from_secs(60), "the load does not get on");
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        wait_until("a part of the load", || acknowledged_through(&log) >= 300 * kills);
         daemon.kill();
         daemon.restart();
     }

@@ -357,7 +357,7 @@ fn verify_checks_every_endpoint() {
 fn doctor_tells_a_stopped_node_from_a_killed_one() {
     let mut cluster = three_nodes();
     let node = listed_leader(&cluster) % 3 + 1;
-    cluster.node(node).daemon.as_ref().expect("it runs").signal("STOP");
+    cluster.daemon(node).signal("STOP");
     let remedy = |cluster: &Cluster| cluster.ctl(&["--json", "doctor"]).stdout;
     wait_until("the remedy for a stopped node", || remedy(&cluster).contains("kill -CONT"));
     cluster.kill(node);

@@ -1,12 +1,13 @@
 //! `beachctl table`, and the library's tables.
 
 use super::{Beachd, Ran, on_terminal, write};
+use crate::client;
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::table::{Part, Row, Table};
-use beachdb_client::{Client, ClientOptions};
 use std::io::Write;
 use std::process::Stdio;
 use std::time::Duration;
+use testkit::let_time_pass;
 
 /// Runs `beachctl table` with words that contain no spaces.
 fn table(daemon: &Beachd, words: &str) -> Ran {
@@ -17,16 +18,6 @@ fn with_readings() -> Beachd {
     let daemon = Beachd::start();
     table(&daemon, "create readings --key station:text,at:int").ok();
     daemon
-}
-
-fn client(daemon: &Beachd) -> Client {
-    let timeout = Duration::from_secs(60);
-    Client::with_options(ClientOptions { timeout, ..ClientOptions::new([&daemon.listen]) }).unwrap()
-}
-
-#[track_caller]
-fn fails(ran: Ran, code: i32, cause: &str) {
-    assert!(ran.code == Some(code) && ran.stderr.contains(cause), "{ran:?}");
 }
 
 #[test]
@@ -41,16 +32,16 @@ fn row_is_stored_changed_and_deleted() {
     assert_eq!(daemon.ctl(&["get", key]).ok(), row);
     assert_eq!(table(&daemon, "describe readings").ok(), "readings\tstation:text,at:int\n");
 
-    fails(table(&daemon, "put readings oslo 1719878400 {} --if-absent"), 1, "nothing was written");
-    fails(table(&daemon, "put readings oslo {}"), 2, "(station:text,at:int)");
-    fails(table(&daemon, "put readings oslo noon {}"), 2, "\"noon\" is not a whole number");
-    fails(table(&daemon, "put readings oslo 1 [1]"), 2, "must be a JSON object");
-    fails(table(&daemon, "set readings oslo 1 at=2"), 2, "is a part of the key");
-    fails(table(&daemon, "get nothing x"), 1, "table nothing does not exist");
+    table(&daemon, "put readings oslo 1719878400 {} --if-absent").fails(1, "nothing was written");
+    table(&daemon, "put readings oslo {}").fails(2, "(station:text,at:int)");
+    table(&daemon, "put readings oslo noon {}").fails(2, "\"noon\" is not a whole number");
+    table(&daemon, "put readings oslo 1 [1]").fails(2, "must be a JSON object");
+    table(&daemon, "set readings oslo 1 at=2").fails(2, "is a part of the key");
+    table(&daemon, "get nothing x").fails(1, "table nothing does not exist");
     assert_eq!(table(&daemon, "scan readings --count").ok(), "1\n");
 
     table(&daemon, "del readings oslo 1719878400").ok();
-    fails(table(&daemon, "get readings oslo 1719878400"), 1, "has no row oslo 1719878400");
+    table(&daemon, "get readings oslo 1719878400").fails(1, "has no row oslo 1719878400");
     // A script takes JSON as a shell does.
     let script = br#"table put readings a -1 '{"t": "x\n\"y\\"}'
 table get readings a -1"#;
@@ -114,7 +105,7 @@ fn load_writes_nothing_in_a_dry_run_or_from_an_invalid_file() {
         assert!(dry.contains(line), "{dry}");
     }
     let bad = format!("station;at;c\n{rows}oslo;late;1\n");
-    fails(daemon.ctl_with(&["table", "load", "readings"], bad.as_bytes()), 1, "stdin line 502: ");
+    daemon.ctl_with(&["table", "load", "readings"], bad.as_bytes()).fails(1, "stdin line 502: ");
     assert_eq!(table(&daemon, "scan readings --count").ok(), "0\n");
 
     let loaded = table(&daemon, &format!("load readings {file} --resume-from 403")).ok();
@@ -133,18 +124,18 @@ fn existing_keys_are_never_taken_or_dropped_by_accident() {
     {
         daemon.ctl(&["put", key, value]).ok();
     }
-    fails(table(&daemon, "create users --key name"), 1, "such as users/ada");
-    fails(table(&daemon, "create users --key name --adopt"), 1, "users/bob is not a row");
-    fails(table(&daemon, "drop users"), 1, "does not exist");
+    table(&daemon, "create users --key name").fails(1, "such as users/ada");
+    table(&daemon, "create users --key name --adopt").fails(1, "users/bob is not a row");
+    table(&daemon, "drop users").fails(1, "does not exist");
     daemon.ctl(&["del", "users/bob"]).ok();
     table(&daemon, "create users --key name --adopt").ok();
-    fails(table(&daemon, "create users --key id:int"), 1, "exists already");
+    table(&daemon, "create users --key id:int").fails(1, "exists already");
     table(&daemon, "set users ada age=36").ok();
 
     daemon.ctl(&["put", "users/abe", "text"]).ok();
     let scan = table(&daemon, "scan users");
     assert_eq!(scan.stdout, "name  age\nada   36\n");
-    fails(scan, 1, "users/abe is not a row");
+    scan.fails(1, "users/abe is not a row");
     table(&daemon, "drop users").ok();
     assert_eq!(daemon.ctl(&["keys"]).ok(), "users0\n");
 }
@@ -153,7 +144,7 @@ fn existing_keys_are_never_taken_or_dropped_by_accident() {
 fn list_finds_tables_among_other_keys() {
     let daemon = Beachd::start();
     let names = ["a", "a-b", "a0", "m", "z"];
-    let (mut client, mut batch) = (client(&daemon), WriteBatch::new());
+    let (mut client, mut batch) = (client(&daemon.listen), WriteBatch::new());
     for name in names {
         table(&daemon, &format!("create {name} --key k")).ok();
     }
@@ -172,14 +163,14 @@ fn list_finds_tables_among_other_keys() {
 fn concurrent_updates_lose_no_change() {
     const UPDATES: u64 = 40;
     let daemon = with_readings();
-    let readings = Table::open(&mut client(&daemon), "readings").unwrap();
+    let readings = Table::open(&mut client(&daemon.listen), "readings").unwrap();
     let key = [Part::from("oslo"), Part::from(1)];
     let add =
         |row: &mut Row, column| row.set(column, row.get::<u64>(column).unwrap().unwrap_or(0) + 1);
     // The other client writes between the read and the write, both of a new row and of an existing
     // one.
-    let (mut other, mut calls) = (client(&daemon), 0);
-    let interrupted = readings.update(&mut client(&daemon), &key, |row| {
+    let (mut other, mut calls) = (client(&daemon.listen), 0);
+    let interrupted = readings.update(&mut client(&daemon.listen), &key, |row| {
         calls += 1;
         if calls <= 2 {
             readings.update(&mut other, &key, |row| add(row, "b")).unwrap();
@@ -189,7 +180,7 @@ fn concurrent_updates_lose_no_change() {
     assert_eq!((interrupted.map(drop), calls), (Ok(()), 3));
     std::thread::scope(|threads| {
         for column in ["a", "b"] {
-            let (mut client, readings, key) = (client(&daemon), &readings, &key);
+            let (mut client, readings, key) = (client(&daemon.listen), &readings, &key);
             threads.spawn(move || {
                 for _ in 0..UPDATES {
                     readings.update(&mut client, key, |row| add(row, column)).unwrap();
@@ -220,7 +211,7 @@ fn prefix_grant_gives_access_to_one_table() {
     app("table set readings oslo 1 c=2").ok();
     assert_eq!(app("table scan readings --csv").ok(), "station,at,c\noslo,1,2\n");
     for denied in ["table scan readings2", "table drop readings2", "table list"] {
-        fails(app(denied), 1, "PERMISSION_DENIED");
+        app(denied).fails(1, "PERMISSION_DENIED");
     }
     app("table drop readings").ok();
     app("table create readings --key k").ok();
@@ -291,7 +282,7 @@ fn load_shows_progress_of_a_slow_pipe() {
     // This is more than a pipe holds, so the reading has begun before the pause.
     let rows = format!("station,at,note\noslo,1,{}\n", "x".repeat(200_000));
     child.stdin.as_mut().unwrap().write_all(rows.as_bytes()).unwrap();
-    std::thread::sleep(Duration::from_millis(1_100));
+    let_time_pass(Duration::from_millis(1_100));
     let said = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
     assert!(said.contains(&format!("load: {} bytes read", rows.len())), "{said}");
 }

@@ -7,8 +7,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, ChildStderr, ChildStdout};
-use std::time::{Duration, Instant};
-use testkit::{Beachd, Ran, beachctl, signal};
+use std::time::Duration;
+use testkit::{Beachd, Ran, beachctl, happens_within, signal, wait_until};
 
 /// A watch that ends this late after its output was closed is not ended by that.
 const SOON: Duration = Duration::from_secs(30);
@@ -100,14 +100,9 @@ fn watch_ends_when_its_output_is_closed_without_another_change() {
     let daemon = Beachd::start();
     let mut watch = Watch::start(&daemon, &["tide"]);
     drop(watch.stdout.take());
-    let begun = Instant::now();
-    while begun.elapsed() < SOON {
-        if let Some(status) = watch.child.try_wait().expect("it is ours") {
-            return assert_eq!(status.code(), Some(0));
-        }
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    panic!("it runs for nobody");
+    let mut status = || watch.child.try_wait().expect("it is ours");
+    assert!(happens_within(SOON, &mut || status().is_some()), "it runs for nobody");
+    assert_eq!(status().expect("it has ended").code(), Some(0));
 }
 
 #[test]
@@ -229,11 +224,11 @@ fn netcat_waits_for_the_next_change() {
     reply(1);
     netcat.write_all(b"WATCH tide\n").expect("it reads");
     // The watch may begin after some of them.
-    let begun = Instant::now();
     netcat.set_nonblocking(true).expect("a socket");
-    while netcat.peek(&mut [0]).is_err() && begun.elapsed() < SOON {
+    wait_until("a change", || {
         daemon.ctl(&["put", "tide", "high"]).ok();
-    }
+        netcat.peek(&mut [0]).is_ok()
+    });
     netcat.set_nonblocking(false).expect("a socket");
     let found = reply(2);
     let (change, end) = found.split_once('\n').expect("two lines");

@@ -6,8 +6,10 @@ use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
-use testkit::ports::free_address;
-use testkit::{Daemon, beachd_program, files, has_program, metric, try_http_get, wait_until};
+use testkit::{
+    Daemon, beachd_program, files, has_program, let_time_pass, metric, reserve_address,
+    try_http_get, wait_until,
+};
 
 /// `beachd` in `dir`, with the words of `line`.
 fn beachd(dir: &Path, line: &str) -> Command {
@@ -38,7 +40,7 @@ fn link_named_etcd_reads_flags_and_variables() {
     let (code, version) = run(testkit::program(&link).arg("--version"));
     assert!(code == Some(0) && version.starts_with("etcd Version: 3.5."), "{version}");
 
-    let [first, second, peer, other_peer, http, other_http] = [(); 6].map(|()| free_address());
+    let [first, second, peer, other_peer, http, other_http] = [(); 6].map(|()| reserve_address());
     let mut etcd = testkit::program(&link);
     etcd.current_dir(dir.path()).envs([
         ("BEACHD_SEGMENT_SIZE", "2MiB"),
@@ -70,8 +72,8 @@ fn unsupported_flag_creates_nothing() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let line = format!(
         "etcd --listen-client-urls http://{} --listen-peer-urls http://{} --force-new-cluster",
-        free_address(),
-        free_address()
+        reserve_address(),
+        reserve_address()
     );
     let (code, said) = run(&mut beachd(dir.path(), &line));
     assert!(code == Some(2) && said.contains("--force-new-cluster is not supported"), "{said}");
@@ -103,7 +105,7 @@ fn directory_of_etcd_is_never_touched() {
     fs::create_dir_all(wal.parent().expect("a directory")).expect("it is ours");
     fs::write(&wal, "log").expect("a file");
     fs::write(dir.path().join("etcd.db"), "").expect("a file");
-    let [client, peer] = [(); 2].map(|()| free_address());
+    let [client, peer] = [(); 2].map(|()| reserve_address());
     let ours = format!("--data-dir old --listen {client} --peer-listen {peer} --http off");
     let of_etcd = format!(
         "--data-dir old --listen-client-urls http://{client} --listen-peer-urls http://{peer}"
@@ -162,7 +164,7 @@ impl Authority {
         let ip = Ipv4Addr::new(127, 0, 0, host);
         let usage = "-addext extendedKeyUsage=serverAuth,clientAuth";
         self.issue(name, &format!("{usage} -addext subjectAltName=IP:{ip}"));
-        let [client, peer, metrics] = [(); 3].map(|()| (ip, free_address().port()).into());
+        let [client, peer, metrics] = [(); 3].map(|()| testkit::reserve_address_on(ip));
         Member { name, client, peer, metrics }
     }
 
@@ -280,8 +282,14 @@ fn etcdctl_replaces_and_moves_a_member() {
         let add = format!("member add {name} --peer-urls=https://{peer} --learner={is_learner}");
         let before = daemons[0].log().matches("it has data").count();
         let added = ca.etcdctl(at, &add);
-        // The removed member still runs, but it must not take the new member's place.
-        wait_until("its refusal", || daemons[0].log().matches("it has data").count() > before);
+        // The removed member must not take the new member's place. It exits after a second, and its
+        // supervisor restarts it.
+        wait_until("its refusal", || {
+            if !daemon.is_running() {
+                daemon = ca.start(replaced, &list, "existing");
+            }
+            daemons[0].log().matches("it has data").count() > before
+        });
         daemon.kill();
         fs::remove_dir_all(ca.dir().join(format!("{name}.etcd"))).expect("its directory");
         let planned = ca.listed(at, replaced).expect("it is planned");
@@ -310,7 +318,7 @@ fn etcdctl_replaces_and_moves_a_member() {
     assert!(daemons.remove(0).terminate().0.success());
     assert_eq!(ca.etcdctl(&moved, "put k moved"), "OK\n");
     // The stopped member counts as responding for one more election timeout.
-    std::thread::sleep(std::time::Duration::from_millis(3_000));
+    let_time_pass(std::time::Duration::from_millis(3_000));
     let (code, said) = ca.try_etcdctl(at, &format!("member remove {id}"));
     assert!(code == Some(1) && said.contains("unhealthy cluster"), "{said}");
     assert_eq!(ca.etcdctl(&moved, "put k stays"), "OK\n");

@@ -227,8 +227,7 @@ fn etcd_token_works_during_a_flood_of_wrong_logins() {
 #[ignore = "long"]
 fn etcd_idle_connections_have_a_memory_limit() {
     let _alone = crate::alone();
-    crate::connections::raise_own_limit();
-    if crate::connections::descriptors() < 4_000 {
+    if testkit::raise_open_file_limit() < 4_000 {
         return skip(Ability::OpenFiles, "the open-file limit is below 4000");
     }
     let dir = tempfile::tempdir().expect("a temporary directory");

@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use testkit::cluster::Cluster;
-use testkit::{PATIENCE, netcat, wait_until};
+use testkit::{PATIENCE, let_time_pass, netcat, wait_until};
 
 const RST_STREAM: u8 = 3;
 const GOAWAY: u8 = 7;
@@ -85,9 +85,10 @@ fn etcd_connection_survives_a_burst_of_resets() {
 fn new_single_node_serves_its_first_client() {
     let mut cluster = Cluster::prepared(1);
     cluster.spawn_with(1, &[]);
+    // The client dials this often, so that it arrives before the first election.
     let mut socket = (0..100_000)
         .find_map(|_| {
-            std::thread::sleep(Duration::from_micros(200));
+            let_time_pass(Duration::from_micros(200));
             TcpStream::connect(cluster.node(1).listen).ok()
         })
         .expect("beachd listens");

@@ -6,9 +6,9 @@ use beachdb_base::change::ChangeKind;
 use beachdb_base::txn::OpResult;
 use beachdb_client::{ErrorCode, Lease, LeaseState, WatchOptions};
 use beachdb_proto::Opcode;
-use std::time::{Duration, Instant};
-use testkit::Beachd;
+use std::time::Instant;
 use testkit::cluster::Cluster;
+use testkit::{Beachd, let_time_pass};
 
 #[test]
 #[ignore = "long"]
@@ -74,11 +74,11 @@ fn lease_is_renewed_across_a_killed_leader() {
     let killed = Instant::now();
     let mut watch = client.watch(WatchOptions::key(b"left").from(seq.next()));
     assert_eq!(watch.next().unwrap().unwrap().kind, ChangeKind::Delete);
-    std::thread::sleep((2 * SHORT).saturating_sub(killed.elapsed()));
+    let_time_pass((2 * SHORT).saturating_sub(killed.elapsed()));
     // Only a renewal by the new leader can explain this state.
     assert_eq!(lease.wait_known(LONG), LeaseState::Held);
     assert!(client.get(b"kept").unwrap().is_some());
-    let daemon = cluster.node(cluster.leader()).daemon.as_ref().unwrap();
+    let daemon = cluster.daemon(cluster.leader());
     assert_eq!(testkit::metric(daemon, "beachd_leases"), 1.0);
 }
 
@@ -92,14 +92,11 @@ fn lease_is_in_doubt_before_it_ends_if_the_network_hangs() {
     direct.put_with_lease(b"k", b"", lease.id()).unwrap();
     testkit::wait_until("a renewal", || proxy.count(Opcode::LeaseRenew) > 0);
     proxy.hang(true);
-    loop {
+    testkit::wait_until("the expiry", || {
         let (exists, state) = (direct.get(b"k").unwrap().is_some(), lease.state());
         assert!(exists || state == LeaseState::InDoubt, "{state:?}");
-        if !exists {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
+        !exists
+    });
     assert_eq!(lease.wait_lost(LONG), LeaseState::InDoubt);
     assert!(lease.renewal_error().is_some());
     proxy.hang(false);

@@ -5,7 +5,7 @@ use beachdb_client::Lease;
 use beachdb_proto::{LeaseIds, LeaseRequest, Request, Response};
 use std::time::{Duration, Instant};
 use testkit::cluster::Cluster;
-use testkit::{Wire, metric};
+use testkit::{Wire, let_time_pass, metric};
 
 const LEASES: u32 = 10_000;
 const TTL: Duration = Duration::from_secs(10);
@@ -27,7 +27,7 @@ fn measure_ten_thousand_leases() {
     let measure = |what: &str| {
         let sample = || (daemon.cpu_ticks() as f64, metric(daemon, "beachd_log_syncs_total"));
         let (begun, before) = (Instant::now(), sample());
-        std::thread::sleep(WINDOW);
+        let_time_pass(WINDOW);
         let (after, seconds) = (sample(), begun.elapsed().as_secs_f64());
         // A tick is a hundredth of a second.
         let (percent, syncs) = ((after.0 - before.0) / seconds, (after.1 - before.1) / seconds);
@@ -71,7 +71,7 @@ fn send_singly(mut wire: Wire, requests: &[Request<'_>], first: u32, begun: Inst
     let gap = TTL / 3 / LEASES;
     let turns = (first..).step_by(CLIENTS as usize).take_while(|turn| gap * *turn < WINDOW);
     for (sent, turn) in turns.enumerate() {
-        std::thread::sleep((gap * turn).saturating_sub(begun.elapsed()));
+        let_time_pass((gap * turn).saturating_sub(begun.elapsed()));
         wire.send(&requests[turn as usize % requests.len()]).unwrap();
         if sent >= IN_FLIGHT {
             let reply = wire.reply().response;

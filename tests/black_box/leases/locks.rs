@@ -9,8 +9,8 @@ use beachdb_proto::Opcode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::{Duration, Instant};
-use testkit::Beachd;
 use testkit::cluster::Cluster;
+use testkit::{Beachd, let_time_pass};
 
 /// Guarantee: L5
 #[test]
@@ -29,7 +29,7 @@ fn lock_is_exclusive_with_rising_fences_while_the_leader_is_killed() {
                     assert!(!is_taken.swap(true, SeqCst), "two holders");
                     fences.lock().unwrap().push(lock.fence());
                     assert!(lock.verify(&mut client).unwrap());
-                    std::thread::sleep(Duration::from_millis(10));
+                    let_time_pass(Duration::from_millis(10));
                     is_taken.store(false, SeqCst);
                     lock.unlock().unwrap();
                 }
@@ -63,7 +63,7 @@ fn lock_passes_in_the_order_of_arrival() {
     assert!(begun.elapsed() >= Duration::from_millis(300));
     drop(first);
     let second = second.acquire(&mut client).unwrap();
-    std::thread::sleep(Duration::from_millis(200));
+    let_time_pass(Duration::from_millis(200));
     assert!(!last.is_finished());
     let fence = second.fence();
     second.unlock().unwrap();

@@ -2,7 +2,7 @@
 
 use super::{Host, follow, list, lone};
 use std::fs;
-use testkit::{Beachd, wait_until};
+use testkit::{Beachd, reserve_address, wait_until};
 
 /// A cluster that has grown as kubeadm builds it.
 fn grown() -> [Host; 3] {
@@ -35,9 +35,11 @@ fn in_conflict() -> [Host; 3] {
     [a, b, c]
 }
 
-/// Waits until a leader has noticed that one member is gone.
-fn wait_for_loss(at: &Host) {
-    wait_until("the loss", || at.ctl("member list").stdout.contains("unreachable"));
+/// Waits until a leader has noticed that `lost` is gone. A slow member can be unreachable, too.
+fn wait_for_loss(at: &Host, lost: &Host) {
+    let is_lost =
+        |line: &str| line.contains(&lost.peer.to_string()) && line.contains("unreachable");
+    wait_until("the loss", || at.ctl("member list").stdout.lines().any(is_lost));
 }
 
 /// Guarantee: N4
@@ -49,7 +51,7 @@ fn wiped_first_member_waits_for_its_replacement() {
     a.start_alone();
     a.wait_for("joining");
 
-    wait_for_loss(&b);
+    wait_for_loss(&b, &a);
     follow(&a.reason(), "beachctl member replace", b.client);
     a.wait_for("serving");
     assert_eq!(a.ctl("get k").ok(), "real\n");
@@ -60,7 +62,7 @@ fn wiped_first_member_waits_for_its_replacement() {
 fn moved_first_member_is_claimed_under_its_old_id() {
     let [mut a, b, c] = grown();
     a.kill();
-    a.peer = testkit::ports::free_address();
+    a.peer = reserve_address();
     a.start_alone();
     for host in [&b, &c] {
         wait_until("the address", || {
@@ -71,7 +73,7 @@ fn moved_first_member_is_claimed_under_its_old_id() {
     a.start_alone();
     a.wait_for("joining");
 
-    wait_for_loss(&b);
+    wait_for_loss(&b, &a);
     let advice = a.reason();
     follow(&advice, "beachctl member remove", b.client);
     follow(&advice, "beachctl member replace", b.client);
@@ -93,7 +95,7 @@ fn conflict_ends_with_a_rejoin() {
     follow(&doctor.stdout, "beachd rejoin", b.client);
     a.start_alone();
     a.wait_for("joining");
-    wait_for_loss(&b);
+    wait_for_loss(&b, &a);
     follow(&doctor.stdout, "beachctl member replace", b.client);
     a.wait_for("serving");
     assert_eq!(a.ctl("get k").ok(), "real\n");
@@ -151,7 +153,7 @@ fn files_of_etcd_are_kept_apart() {
     fs::create_dir_all(member.join("wal")).unwrap();
     let (code, advice) = testkit::refused(&node.data(), &[]);
     assert!(code == Some(1) && advice.contains("has the data of BeachDB"), "{advice}");
-    follow(&advice, "mv ", testkit::ports::free_address());
+    follow(&advice, "mv ", reserve_address());
     node.restart();
     assert_eq!(node.ctl(&["get", "k"]).ok(), "real\n");
     assert!(member.is_file());
@@ -173,7 +175,7 @@ fn mistyped_member_update_stops_nobody() {
     let ([a, _b, mut c], other) = (super::three(), lone("other"));
     let id = c.status()["node"].to_string();
     c.kill();
-    wait_for_loss(&a);
+    wait_for_loss(&a, &c);
     a.ctl(&format!("member update {id}={}", other.peer)).ok();
     wait_until("a claim", || {
         other.daemon.as_ref().unwrap().log().contains("may serve clients too")

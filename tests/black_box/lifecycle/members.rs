@@ -4,8 +4,7 @@ use super::{Host, body_of, follow, list, post, rest_of, start_all, three};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
 use testkit::cluster::Cluster;
-use testkit::ports::free_address;
-use testkit::wait_until;
+use testkit::{reserve_address, wait_for, wait_until};
 
 /// Guarantee: N13
 #[test]
@@ -13,7 +12,9 @@ use testkit::wait_until;
 fn removed_member_answers_and_exits() {
     let mut hosts = three();
     for role in ["follower", "leader"] {
-        let host = hosts.iter_mut().find(|host| host.status()["role"] == role).unwrap();
+        let has_role = |host: &Host| host.status()["role"] == role;
+        let at = wait_for("an election", || hosts.iter().position(has_role).ok_or(role));
+        let host = &mut hosts[at];
         let removed = host.call("cluster/member/remove", &json!({"ID": host.status()["node"]}));
         assert!(removed["members"].is_array(), "{role}: {removed}");
         host.wait_for_exit();
@@ -61,9 +62,10 @@ fn removed_member_serves_only_its_status() {
     cluster.terminate(id);
     follow(status["not_ready_reason"].as_str().unwrap(), "beachd rejoin", at);
     cluster.spawn(id);
-    wait_until("the start", || cluster.node(id).status().is_some());
+    let advice = || cluster.node(id).field("not_ready_reason");
+    wait_until("the advice", || advice().contains("beachctl member add"));
     let leader = cluster.running().find(|node| node.id != id).unwrap().listen;
-    follow(&cluster.node(id).field("not_ready_reason"), "beachctl member add", leader);
+    follow(&advice(), "beachctl member add", leader);
     cluster.wait_ready(&[id]);
 }
 
@@ -74,7 +76,7 @@ fn all_addresses_change_under_etcds_flags() {
     let mut hosts = three();
     for host in &mut hosts {
         host.kill();
-        host.peer = free_address();
+        host.peer = reserve_address();
     }
     start_all(&mut hosts);
     for host in &hosts {
@@ -136,7 +138,7 @@ fn restart_without_initial_flags_keeps_the_url() {
     let command = a.beachd(&format!(
         "etcd --name renamed --listen-client-urls http://{client} --listen-peer-urls http://{} \
          --listen-metrics-urls http://{http}",
-        free_address()
+        reserve_address()
     ));
     a.daemon = Some(testkit::Daemon::spawn(command, &a.data(), client, http));
     a.wait_for("serving");

@@ -1,7 +1,7 @@
 //! The advice of `beachctl` and `beachd` about regions, followed to its end.
 
 use super::cluster::{rules, split, three_nodes};
-use super::harness::{Node, fails};
+use super::harness::Node;
 use super::one_node::node;
 use beachdb_base::RegionId;
 use serde_json::{Value, json};
@@ -80,13 +80,13 @@ fn refused_split_names_the_last_key() {
     let puts = format!("put b 1\nput p0007 1\nput p1234\\x1b 1\nput {long} 1\n");
     node.ctl_with(&["txn", "-"], puts.as_bytes()).ok();
     let check = |key| node.ctl(&["region", "split", key, "--dry-run"]);
-    fails(&check("m"), 1, &format!("a key that begins with {}, which", &long[..180]));
+    check("m").fails(1, &format!("a key that begins with {}, which", &long[..180]));
     node.ctl(&["del", &long]).ok();
-    fails(&check("m"), 1, r#"the key "p1234\x1b", which would move"#);
+    check("m").fails(1, r#"the key "p1234\x1b", which would move"#);
     check("p1235").ok();
     node.ctl(&["put", r"p1234\x1b", "plain"]).ok();
     node.ctl(&["compact"]).ok();
-    fails(&check("m"), 1, "the key p0007, which would move");
+    check("m").fails(1, "the key p0007, which would move");
     node.ctl(&["del", "p0007"]).ok();
     node.ctl(&["region", "split", "m"]).ok();
 }
@@ -97,7 +97,7 @@ fn etcdctl_after_a_split() {
     let (directory, node) = node(&[]);
     for flags in [&["--dry-run"][..], &[]] {
         let ran = node.ctl(&[&["region", "split", "c"], flags].concat());
-        fails(&ran, 0, "etcd's API refuses the keys from c on");
+        ran.fails(0, "etcd's API refuses the keys from c on");
     }
     let at = ["--dial-timeout=30s", "--command-timeout=30s", "--endpoints", &node.address(1)];
     let etcdctl = |args: &[&str]| run("etcdctl", &[&at, args].concat());

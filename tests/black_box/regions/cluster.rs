@@ -1,6 +1,6 @@
 //! Clusters with several regions, under load.
 
-use super::harness::{Counters, Node, fails, router};
+use super::harness::{Counters, Node, router};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::{beachctl, wait_until};
@@ -75,7 +75,7 @@ fn splits_under_load_survive_a_lost_node_and_a_wiped_disk() {
         assert!(before["term"].is_u64() && before["leader"].is_u64(), "{before}");
         assert_eq!(self::status(&nodes[0].address(region))["term"], before["term"]);
     }
-    fails(&nodes[0].ctl(&["region", "split", "c"]), 3, "node 3 does not answer");
+    nodes[0].ctl(&["region", "split", "c"]).fails(3, "node 3 does not answer");
 
     std::fs::remove_dir_all(&nodes[2].data).unwrap();
     nodes[2].start(&["--join"]);
@@ -106,11 +106,9 @@ fn users_are_changed_in_every_region_and_a_missing_replica_is_repaired() {
     wait_until("doctor misses the replica", || {
         rules(&nodes[0]).contains(&"replica_missing".to_owned())
     });
-    fails(
-        &nodes[0].ctl(&["region", "list"]),
-        1,
-        "the replica of region 2 on node 3 is down or missing",
-    );
+    nodes[0]
+        .ctl(&["region", "list"])
+        .fails(1, "the replica of region 2 on node 3 is down or missing");
     wait_until("it is rebuilt", || nodes[0].ctl(&["region", "repair"]).code == Some(0));
     nodes[0].regions();
 
@@ -124,7 +122,7 @@ fn users_are_changed_in_every_region_and_a_missing_replica_is_repaired() {
     let (root, app) = (login("root", &["--admin"]), login("app", &["--write", "x", "--read", "x"]));
     root(&["auth", "enable"]).ok();
     app(&["--exactly-once", "put", "x", "1"]).ok();
-    fails(&app(&["put", "y", "1"]), 1, "PERMISSION_DENIED");
+    app(&["put", "y", "1"]).fails(1, "PERMISSION_DENIED");
     wait_until("region 2 requires a login", || {
         beachctl(&["--endpoints", &nodes[1].address(2), "get", "x"], b"")
             .stderr
@@ -205,18 +203,15 @@ fn node_starts_after_its_first_region_has_moved_away_and_takes_it_back() {
     let ctl = |args: &[&str]| {
         beachctl(&[&["--endpoints", &second, "--timeout", "20s"], args].concat(), b"")
     };
-    fails(
-        &ctl(&["region", "move", "1", "--from", "1", "--to", "2"]),
-        1,
-        "--join --cluster-id beachdb",
-    );
+    ctl(&["region", "move", "1", "--from", "1", "--to", "2"])
+        .fails(1, "--join --cluster-id beachdb");
     ctl(&["region", "move", "1", "--from", "1", "--to", "2", "--peer", &two.peer.to_string()]).ok();
     assert_eq!(one.stop("TERM"), Some(0));
     one.start(&[]);
     assert_eq!(ctl(&["get", "a"]).ok(), "1\n");
     ctl(&["region", "add", "1", "--to", "1"]).ok();
     let back = ["region", "move", "1", "--from", "2", "--to", "1", "--finish"];
-    fails(&ctl(&back[..7]), 1, "would have one voter less");
+    ctl(&back[..7]).fails(1, "would have one voter less");
     ctl(&back).ok();
     two.kill();
     assert!(one.data.join("regions/1/IDENTITY").exists());

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use testkit::cluster::{self, Place};
-use testkit::{PATIENCE, Ran, beachctl, wait_until};
+use testkit::{PATIENCE, Ran, beachctl, let_time_pass, wait_until};
 
 /// A node that may have several regions.
 pub struct Node(cluster::Node);
@@ -92,12 +92,6 @@ impl Node {
     }
 }
 
-/// Asserts the exit code, and a part of stderr.
-#[track_caller]
-pub fn fails(ran: &Ran, code: i32, part: &str) {
-    assert!(ran.code == Some(code) && ran.stderr.contains(part), "{ran:?}");
-}
-
 pub fn router(endpoints: &[String]) -> Regions {
     Regions::with_options(ClientOptions { timeout: PATIENCE, ..ClientOptions::new(endpoints) })
         .unwrap()
@@ -127,7 +121,7 @@ impl Counters {
                     );
                     (count, expect) = (count + 1, Expect::Seq(written.unwrap().last_seq));
                     assert_eq!(regions.get(key).unwrap().unwrap().value, value);
-                    std::thread::sleep(Duration::from_millis(2));
+                    let_time_pass(Duration::from_millis(2));
                 }
                 count
             })

@@ -1,6 +1,6 @@
 //! One node with several regions.
 
-use super::harness::{Node, fails, router};
+use super::harness::{Node, router};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::{KeyRange, Region};
 use beachdb_base::{NodeId, RegionId, SequenceNumber};
@@ -131,7 +131,7 @@ fn tables_are_loaded_read_and_dropped_across_regions() {
     assert_eq!(node.ctl(&["--json", "table", "scan", "readings"]).ok().lines().count(), 3_000);
     let mut second = Client::connect(&node.address(2)).unwrap();
     assert_eq!(second.scan(ScanOptions::range(b"readings/oslo\0\0", b"readings0")).count(), 2_000);
-    fails(&node.ctl(&["del", "--prefix", "readings/"]), 1, "CROSS_REGION");
+    node.ctl(&["del", "--prefix", "readings/"]).fails(1, "CROSS_REGION");
     node.ctl(&["table", "drop", "readings"]).ok();
     assert_eq!(node.ctl(&["keys"]).ok().replace('\n', ""), ALPHABET);
 }
@@ -190,13 +190,10 @@ fn transactions_watches_and_leases_belong_to_one_region() {
     };
     // The first version of the key "pp".
     assert!(etcd(1, "cHA=").starts_with("HTTP/1.1 200"));
-    fails(&node.ctl(&["region", "split", "m"]), 1, "a transaction or the etcd API has written");
+    node.ctl(&["region", "split", "m"]).fails(1, "a transaction or the etcd API has written");
     node.ctl(&["compact"]).ok();
-    fails(
-        &node.ctl(&["region", "split", "m", "--dry-run"]),
-        1,
-        "a transaction or the etcd API has written",
-    );
+    node.ctl(&["region", "split", "m", "--dry-run"])
+        .fails(1, "a transaction or the etcd API has written");
     node.ctl(&["put", "pp", "plain"]).ok();
     let mut plain = Client::connect(&node.address(1)).unwrap();
     let lease = plain.grant_lease(Duration::from_secs(600)).unwrap().id;
@@ -223,14 +220,14 @@ fn transactions_watches_and_leases_belong_to_one_region() {
     assert_eq!(node.ctl(&["--region", "2", "--json", "lease", "list"]).ok(), "");
     node.ctl(&["put", "y", "leased", "--ttl", "10m"]).ok();
     assert_eq!(node.ctl(&["--region", "2", "--json", "lease", "list"]).ok().lines().count(), 1);
-    fails(&node.ctl(&["region", "split", "x"]), 1, "a transaction or the etcd API has written");
+    node.ctl(&["region", "split", "x"]).fails(1, "a transaction or the etcd API has written");
 }
 
 #[test]
 #[ignore = "long"]
 fn splits_are_refused_without_room_and_a_child_waits_for_its_port() {
     let (_directory, node) = node(&["--request-memory", "400MiB"]);
-    fails(&node.ctl(&["checkpoint", "regions/5"]), 1, "the node itself uses regions");
+    node.ctl(&["checkpoint", "regions/5"]).fails(1, "the node itself uses regions");
     let taken = TcpListener::bind(node.address(2)).unwrap();
     std::thread::scope(|scope| {
         let split = scope
@@ -239,8 +236,8 @@ fn splits_are_refused_without_room_and_a_child_waits_for_its_port() {
         drop(taken);
         split.join().unwrap().ok();
     });
-    fails(&node.ctl(&["region", "split", "m"]), 1, "region 2 begins at this key already");
-    fails(&node.ctl(&["region", "split", "t"]), 1, "3 regions need --request-memory 480MiB");
+    node.ctl(&["region", "split", "m"]).fails(1, "region 2 begins at this key already");
+    node.ctl(&["region", "split", "t"]).fails(1, "3 regions need --request-memory 480MiB");
 }
 
 #[test]
@@ -384,8 +381,8 @@ fn commands_for_one_region_say_so() {
         !sizes.contains(r#"_bytes":0"#),
         "the check flushes, so the sizes include new keys: {sizes}"
     );
-    fails(&node.ctl(&["member", "remove", "1"]), 2, "several regions");
-    fails(&node.ctl(&["lease", "show", "5"]), 1, "--region N asks another region");
+    node.ctl(&["member", "remove", "1"]).fails(2, "several regions");
+    node.ctl(&["lease", "show", "5"]).fails(1, "--region N asks another region");
     assert_eq!(node.ctl(&["compact"]).ok().lines().count(), 2);
     let shows_snapshot = |limit| node.ctl(&["keys", "--limit", limit]).stderr.contains("(snapshot");
     assert_eq!(["11", "12", "13"].map(shows_snapshot), [true, false, false]);
@@ -404,7 +401,7 @@ fn split_is_refused_if_the_cluster_uses_an_address_of_the_child() {
     node.peer = node.address(2).parse().unwrap();
     node.start(&[]);
     node.ctl(&["put", "a", "1"]).ok();
-    fails(&node.ctl(&["region", "split", "m"]), 1, "which the cluster uses already");
+    node.ctl(&["region", "split", "m"]).fails(1, "which the cluster uses already");
 }
 
 #[test]

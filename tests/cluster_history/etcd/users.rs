@@ -22,9 +22,8 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
-use std::thread;
 use std::time::Duration;
-use testkit::{PATIENCE, wait_until};
+use testkit::{PATIENCE, let_time_pass, wait_until};
 
 /// Changes that must be acknowledged between a fault and the next.
 const BETWEEN: usize = 40;
@@ -121,7 +120,7 @@ impl Users {
                 6 => user.delete(keys),
                 _ => user.compare_and_swap(n),
             }
-            thread::sleep(Duration::from_millis(random.below(12)));
+            let_time_pass(Duration::from_millis(random.below(12)));
         }
     }
 }

@@ -11,9 +11,8 @@ use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{Empty, WatchCreateRequest, WatchRequest, WatchResponse};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
-use std::thread;
 use std::time::{Duration, Instant};
-use testkit::PATIENCE;
+use testkit::{PATIENCE, let_time_pass};
 
 /// It leaves a node that sends nothing for this long.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -49,7 +48,7 @@ impl Watcher {
         for node in nodes.iter().cycle().skip(at) {
             let (next, events) = (self.next, self.events.len());
             if self.watch(*node, last).is_err() {
-                thread::sleep(Duration::from_millis(10));
+                let_time_pass(Duration::from_millis(10));
             }
             if self.events.len() > events {
                 self.resumed += u64::from(source.replace(node).is_some_and(|old| old != node));

@@ -22,11 +22,12 @@ use beachdb_base::{NodeId, SequenceNumber};
 use beachdb_client::AdminRequest;
 use beachdb_proto::{Opcode, Request, Response};
 use serde_json::Value;
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use testkit::cluster::Cluster;
 use testkit::strace::Strace;
-use testkit::{PATIENCE, Reply, Wire, batch_of, batch_ref, frame_of, wait_until};
+use testkit::{
+    PATIENCE, Reply, Wire, batch_of, batch_ref, frame_of, happens_within, let_time_pass, wait_until,
+};
 
 /// Nobody is elected because the machine is busy, and large entries are not sent again all the
 /// time.
@@ -74,6 +75,17 @@ fn led_by_first(nodes: u64, wrap: &[String], calm: &[u64]) -> Cluster {
     cluster
 }
 
+/// Three nodes with the same log, of which node 2 is calm. Node 1 is only paused, because a
+/// restarted leader accepts no write before it has a majority.
+fn all_down(wrap: &[String]) -> Cluster {
+    let mut cluster = led_by_first(3, wrap, &[2]);
+    cluster.kill(2);
+    cluster.kill(3);
+    wait_until("it steps down", || cluster.node(1).field("role") != "leader");
+    cluster.daemon(1).signal("STOP");
+    cluster
+}
+
 fn put(batch: &WriteBatch) -> Request<'_> {
     Request::Write { opcode: Opcode::Put, batch: batch_ref(batch) }
 }
@@ -91,12 +103,17 @@ fn end_of_log(cluster: &Cluster, node: u64) -> u64 {
     log_of(cluster, node)["last_index"].as_u64().expect("an index")
 }
 
-/// A leader takes this into its log, whoever else has it. The answer may come later.
-fn log_at(cluster: &Cluster, leader: u64, request: &Request<'_>) -> Wire {
-    let end = end_of_log(cluster, leader);
+fn send_to(cluster: &Cluster, leader: u64, request: &Request<'_>) -> Wire {
     let (mut wire, mut frame) = (cluster.node(leader).connect_redirected(), Vec::new());
     request.encode(&mut frame, 1, DEADLINE_MS).expect("it fits");
     wire.send_raw(&frame);
+    wire
+}
+
+/// A leader takes this into its log, whoever else has it. The answer may come later.
+fn log_at(cluster: &Cluster, leader: u64, request: &Request<'_>) -> Wire {
+    let end = end_of_log(cluster, leader);
+    let wire = send_to(cluster, leader, request);
     wait_until("it is in the log", || {
         let log = log_of(cluster, leader);
         log["last_index"].as_u64() > Some(end) && log["pending_bytes"] == 0
@@ -116,13 +133,19 @@ fn has_applied_it(cluster: &Cluster, node: u64) -> bool {
     client(&[at]).get_stale(KEY).is_ok_and(|(found, _)| found.is_some())
 }
 
+/// Whether all links of one node to another are up.
+fn is_linked(cluster: &Cluster, from: u64, to: u64) -> bool {
+    let page = testkit::try_http_get(cluster.node(from).http, "/metrics").unwrap_or_default();
+    let label = format!("node=\"{to}\"");
+    let is_link = |line: &&str| line.starts_with("beachd_peer_link_up") && line.contains(&label);
+    let links: Vec<&str> = page.lines().filter(is_link).collect();
+    !links.is_empty() && links.iter().all(|link| link.ends_with(" 1"))
+}
+
 /// Every member is sent what is written, whoever leads.
 fn gets_it(cluster: &Cluster, member: u64) {
-    let begin = Instant::now();
-    while !has_applied_it(cluster, member) {
-        assert!(begin.elapsed() < PATIENCE, "node {member} is a member, and is sent nothing");
-        thread::sleep(Duration::from_millis(20));
-    }
+    let is_sent = happens_within(PATIENCE, &mut || has_applied_it(cluster, member));
+    assert!(is_sent, "node {member} is a member, and is sent nothing");
 }
 
 /// Until the result is dropped, each write of a node's log takes so much longer. One that is under
@@ -132,17 +155,16 @@ fn slow_log(cluster: &Cluster, node: u64, by: Duration) -> Strace {
     delay(node, "pwrite64", by, &of_kind(&node.data, "rlog"))
 }
 
-fn signal(cluster: &Cluster, node: u64, name: &str) {
-    cluster.node(node).daemon.as_ref().expect("it runs").signal(name);
-}
-
 /// Two nodes that were down come back, and one is elected by the other, which is killed before it
 /// has more of the new term on its disk than its vote.
 fn elect(cluster: &mut Cluster, candidate: u64, voter: u64) {
     cluster.spawn(voter);
     wait_until("it starts", || cluster.node(voter).status().is_some());
     let slow = slow_log(cluster, voter, SLOW);
-    cluster.spawn(candidate);
+    match &cluster.node(candidate).daemon {
+        Some(paused) => paused.signal("CONT"),
+        None => cluster.spawn(candidate),
+    }
     wait_until("an election", || cluster.node(candidate).field("role") == "leader");
     cluster.kill(voter);
     drop(slow);
@@ -152,10 +174,7 @@ fn elect(cluster: &mut Cluster, candidate: u64, voter: u64) {
 /// different entries have one place and one term, and node 1 keeps its own: no node notices the
 /// difference.
 fn a_voter_dies_after_its_vote(wrap: &[String]) {
-    let mut cluster = led_by_first(3, wrap, &[2]);
-    for node in 1..=3 {
-        cluster.kill(node);
-    }
+    let mut cluster = all_down(wrap);
     elect(&mut cluster, 1, 2);
     log_at(&cluster, 1, &put(&batch_of(&[(KEY, b"another")])));
     cluster.kill(1);
@@ -171,10 +190,7 @@ fn a_voter_dies_after_its_vote(wrap: &[String]) {
 /// Node 3 is a candidate, and its requests wait for its disk. Meanwhile node 2 elects node 1 in the
 /// same term. If it then elects node 3 too, two different entries have the same index and term.
 fn two_candidates_ask_in_one_term(wrap: &[String]) {
-    let mut cluster = led_by_first(3, wrap, &[2]);
-    for node in 1..=3 {
-        cluster.kill(node);
-    }
+    let mut cluster = all_down(wrap);
     // The election of node 1 fits into one timeout of node 3.
     cluster.nodes[2].own = ["--election-timeout", "15s"].map(str::to_owned).to_vec();
     cluster.spawn(2);
@@ -182,15 +198,14 @@ fn two_candidates_ask_in_one_term(wrap: &[String]) {
     wait_until("it starts", || cluster.node(3).status().is_some());
     let hung = slow_log(&cluster, 3, HANGS);
     wait_until("a candidate", || cluster.node(3).field("role") == "candidate");
-    signal(&cluster, 3, "STOP");
+    cluster.daemon(3).signal("STOP");
     cluster.kill(2);
     elect(&mut cluster, 1, 2);
     log_at(&cluster, 1, &put(&batch_of(&[(KEY, b"another")])));
     cluster.kill(1);
     cluster.spawn(2);
-    signal(&cluster, 3, "CONT");
-    // Nodes 2 and 3 need time to connect.
-    thread::sleep(SLOW);
+    cluster.daemon(3).signal("CONT");
+    wait_until("the links", || is_linked(&cluster, 2, 3) && is_linked(&cluster, 3, 2));
     drop(hung);
     cluster.leader();
     cluster.put(KEY, VALUE);
@@ -227,12 +242,11 @@ fn a_leader_dies_whose_log_hangs(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[1]);
     let hung = slow_log(&cluster, 1, HANGS);
     cluster.kill(3);
-    log_at(&cluster, 1, &put(&batch_of(&[(KEY, VALUE)])));
-    let (begin, mut is_read) = (Instant::now(), false);
-    while !is_read && begin.elapsed() < WATCHED {
-        is_read = cluster.get(2, KEY).is_some();
-        thread::sleep(Duration::from_millis(20));
-    }
+    // The leader's log may hang in an earlier write, and then never begins this one.
+    let end = end_of_log(&cluster, 2);
+    let _writer = send_to(&cluster, 1, &put(&batch_of(&[(KEY, VALUE)])));
+    wait_until("node 2 has it", || end_of_log(&cluster, 2) > end);
+    let is_read = happens_within(WATCHED, &mut || cluster.get(2, KEY).is_some());
     cluster.kill(1);
     cluster.kill(2);
     drop(hung);
@@ -257,14 +271,14 @@ fn an_old_write_reaches_a_majority(wrap: &[String]) {
     for bytes in [MAX_APPEND_BYTES, MAX_VALUE_BYTES] {
         log_at(&cluster, 1, &put(&batch_of(&[(b"large", &vec![7; bytes])])));
     }
-    signal(&cluster, 1, "STOP");
+    cluster.daemon(1).signal("STOP");
     elect(&mut cluster, 3, 2);
     cluster.kill(3);
     cluster.spawn(2);
     wait_until("it starts", || cluster.node(2).status().is_some());
-    let pid = cluster.node(2).daemon.as_ref().expect("it runs").pid();
+    let pid = cluster.daemon(2).pid();
     let slow = slow_syncs(pid, SLOW).expect("strace");
-    signal(&cluster, 1, "CONT");
+    cluster.daemon(1).signal("CONT");
     writer.socket.set_read_timeout(Some(2 * PATIENCE)).expect("a timeout");
     let answer = writer.receive();
     cluster.kill(2);
@@ -340,7 +354,7 @@ fn an_old_answer_comes_late(wrap: &[String]) {
         let get = Request::Get { key: KEY, snapshot: SequenceNumber::ZERO };
         reader.send(&get).expect("it reads");
         // At its next heartbeat it asks the others, which do not hear it.
-        thread::sleep(Duration::from_millis(100));
+        let_time_pass(Duration::from_millis(100));
         let follower = 5 - leader;
         network.tell(&format!("join {follower} 1"));
         // Or the reply is that the read is not confirmed.

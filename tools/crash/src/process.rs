@@ -10,7 +10,8 @@ use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::mpsc::Sender;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+use testkit::happens_within;
 
 /// How much of a child's standard error a report shows.
 const STDERR_TAIL_BYTES: u64 = 2_000;
@@ -100,14 +101,8 @@ impl Process {
 
     /// Waits for a while whether it ends by itself.
     pub fn ends_within(&mut self, time: Duration) -> Option<ExitStatus> {
-        let deadline = Instant::now() + time;
-        loop {
-            let ended = self.ended();
-            if ended.is_some() || Instant::now() >= deadline {
-                return ended;
-            }
-            std::thread::sleep(Duration::from_millis(2));
-        }
+        happens_within(time, &mut || self.ended().is_some());
+        self.ended()
     }
 
     /// Waits until it ends by itself; kills it when that takes too long.

@@ -1,10 +1,10 @@
 //! [`MemoryCgroup`]: a memory cgroup for one daemon, which the kernel kills when it needs more.
 
-use crate::{Ability, Lack};
+use crate::{Ability, Lack, happens_within};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, io};
 
 /// Files of a cgroup: the most memory, what keeps it from swapping, and how many processes were
 /// killed.
@@ -76,9 +76,8 @@ impl Drop for MemoryCgroup {
     fn drop(&mut self) {
         // Who has ended may be in it for a moment more.
         let is_busy = |e: io::Error| e.kind() == io::ErrorKind::ResourceBusy;
-        let mut tries = 0..100;
-        while fs::remove_dir(&self.at).is_err_and(is_busy) && tries.next().is_some() {
-            thread::sleep(Duration::from_millis(10));
-        }
+        happens_within(Duration::from_secs(1), &mut || {
+            !fs::remove_dir(&self.at).is_err_and(is_busy)
+        });
     }
 }

@@ -1,56 +1,24 @@
 //! Several real `beachd` processes on loopback, which form a cluster: each with its own directory
-//! and ports picked beforehand (bound, noted, and let go), killed by their own handles.
+//! and reserved ports, killed by its own handle.
 //!
 //! Timing: heartbeats of 20 ms and elections of 500 ms, so that a failover takes a moment and not
 //! seconds; a test machine, or its disk, may stall for longer than that, so tests wait for what
 //! must happen in the end and never assert that nobody was elected anew. Those that cannot do
 //! without are patient ([`Cluster::be_patient`]).
 
-pub use super::ports::free_address;
-
-use super::{
-    Daemon, PATIENCE, Ran, Wire, beachctl, beachd_program, command_of, http_get, try_http_get,
-    wait_until,
+use crate::{
+    Daemon, PATIENCE, Ran, Wire, beachctl, beachd_program, command_of, happens_within, http_get,
+    reserve_address, try_http_get, wait_for, wait_until,
 };
 use beachdb_client::{Client, ScanEntry, ScanOptions};
 use beachdb_proto::{ErrorCode, HelloRequest, Request, Response};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::atomic::{AtomicU16, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// What the nodes of a test cluster are set to, if nothing else is asked for.
 const FAST: [&str; 4] = ["--heartbeat", "20ms", "--election-timeout", "500ms"];
-
-/// What a daemon says whose port is taken.
-const PORT_IN_USE: &str = "Address already in use";
-
-/// Gives up on what stands still, and not on what takes long: a slow disk may have tens of
-/// megabytes to write.
-struct Patience {
-    begin: Instant,
-    /// Since when nothing has changed.
-    since: Instant,
-    seen: Vec<String>,
-}
-
-impl Patience {
-    fn new() -> Self {
-        let now = Instant::now();
-        Self { begin: now, since: now, seen: Vec::new() }
-    }
-
-    /// Whether it lasts when nodes are so far.
-    fn lasts(&mut self, now: Vec<String>) -> bool {
-        if self.seen != now && self.begin.elapsed() < 10 * PATIENCE {
-            self.seen = now;
-            self.since = Instant::now();
-        }
-        self.since.elapsed() < PATIENCE
-    }
-}
 
 /// Where a node runs: its ports, and what enters its network namespace.
 pub struct Place {
@@ -72,25 +40,15 @@ impl Place {
 
     /// On a loopback address of its own, so that the ports of further regions are free, too.
     pub fn for_regions() -> Self {
-        static NEXT: AtomicU16 = AtomicU16::new(1);
-        let [.., high, low] = std::process::id().to_be_bytes();
-        let last = u8::try_from(NEXT.fetch_add(1, Ordering::Relaxed)).expect("at most 255 places");
-        let host = Ipv4Addr::new(127, high.max(1), low, last);
-        let pick = || TcpListener::bind((host, 0)).and_then(|l| l.local_addr()).expect("a port");
-        // The ports of two regions differ by a multiple of 100, so the last two digits must differ.
-        let mut ports = vec![pick()];
-        while ports.len() < 3 {
-            let next = pick();
-            if ports.iter().all(|port| port.port() % 100 != next.port() % 100) {
-                ports.push(next);
-            }
-        }
-        Self { listen: ports[0], peer: ports[1], http: ports[2], wrap: Vec::new() }
+        let host = crate::ports::reserve_host();
+        // The system assigns no ports this low, so a listener on 0.0.0.0:0 cannot take them.
+        let [listen, peer, http] = [23_471, 23_472, 23_473].map(|port| (host, port).into());
+        Self { listen, peer, http, wrap: Vec::new() }
     }
 
     /// On loopback, run by this program.
     pub fn wrapped(wrap: Vec<String>) -> Self {
-        let (listen, peer, http) = (free_address(), free_address(), free_address());
+        let (listen, peer, http) = (reserve_address(), reserve_address(), reserve_address());
         Self { listen, peer, http, wrap }
     }
 }
@@ -114,8 +72,6 @@ pub struct Node {
     pub own: Vec<String>,
     /// The program that it runs, when that is not the `beachd` to test.
     pub program: Option<PathBuf>,
-    /// What it was started with last.
-    args: Vec<String>,
     /// See [`Place`].
     pub wrap: Vec<String>,
 }
@@ -125,8 +81,7 @@ impl Node {
     pub fn new(dir: &std::path::Path, id: u64, place: Place) -> Self {
         let Place { listen, peer, http, wrap } = place;
         let data = dir.join(format!("n{id}"));
-        let (daemon, program, own, args) = (None, None, Vec::new(), Vec::new());
-        Self { id, data, listen, peer, http, daemon, program, own, args, wrap }
+        Self { id, data, listen, peer, http, daemon: None, program: None, own: Vec::new(), wrap }
     }
 
     /// Its command, with these settings besides.
@@ -272,6 +227,12 @@ impl Cluster {
         &self.nodes[id as usize - 1]
     }
 
+    /// The process of a node that runs.
+    #[track_caller]
+    pub fn daemon(&self, id: u64) -> &Daemon {
+        self.node(id).daemon.as_ref().expect("it runs")
+    }
+
     /// The client ports of all places.
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.listen.to_string()).collect()
@@ -303,47 +264,39 @@ impl Cluster {
         let settings = common.flatten().chain(&node.own).map(String::as_str);
         let all: Vec<&str> = settings.chain(args.iter().copied()).collect();
         node.spawn_command(node.command(&all));
-        node.args = args.iter().map(|arg| (*arg).to_owned()).collect();
     }
 
-    /// Waits until these nodes serve. One whose port another process has for the moment is started
-    /// again.
+    /// Waits until these nodes serve.
     pub fn wait_ready(&mut self, ids: &[u64]) {
-        let mut patience = Patience::new();
-        loop {
-            let lasts = patience.lasts(ids.iter().map(|id| self.node(*id).progress()).collect());
-            // All in turn: one that waits for the others to form the cluster is not ready before
-            // they run.
-            if ids.iter().filter(|id| !self.is_ready(**id, lasts)).count() == 0 {
-                return;
+        let mut waiting = None;
+        self.wait_while_progressing(ids, &mut || {
+            let mut nodes = ids.iter().map(|id| self.node(*id));
+            if let Some(ended) = nodes.clone().find(|node| self.daemon(node.id).has_ended()) {
+                panic!("node {} has ended; its log:\n{}", ended.id, ended.log());
             }
-            thread::sleep(Duration::from_millis(10));
+            waiting = nodes.find(|node| node.field("ready") != "true");
+            waiting.is_none()
+        });
+
+        if let Some(node) = waiting {
+            let reason = node.field("not_ready_reason");
+            panic!("node {} is not ready ({reason}); its log:\n{}", node.id, node.log());
         }
     }
 
-    /// Whether a node serves; panics when it does not and the patience does not last.
-    fn is_ready(&mut self, id: u64, lasts: bool) -> bool {
-        let node = &mut self.nodes[id as usize - 1];
-        if node.field("ready") == "true" {
-            return true;
+    /// Returns whether `done` became true. The wait is extended while these nodes make progress,
+    /// because a slow disk may have tens of megabytes to write.
+    fn wait_while_progressing(&self, ids: &[u64], done: &mut dyn FnMut() -> bool) -> bool {
+        let progress = || ids.iter().map(|id| self.node(*id).progress()).collect::<Vec<_>>();
+        for _ in 0..10 {
+            let before = progress();
+            if happens_within(PATIENCE, done) {
+                return true;
+            }
+            if progress() == before {
+                break;
+            }
         }
-        let runs = node.daemon.as_mut().is_some_and(Daemon::is_running);
-        if !runs {
-            // Also until its last words have been read.
-            thread::sleep(Duration::from_millis(200));
-        }
-        if !runs && lasts && node.log().contains(PORT_IN_USE) {
-            let args = node.args.clone();
-            let args: Vec<&str> = args.iter().map(String::as_str).collect();
-            self.spawn_with(id, &args);
-            return false;
-        }
-        assert!(
-            runs && lasts,
-            "node {id} is not ready ({}); its log:\n{}",
-            node.field("not_ready_reason"),
-            node.log()
-        );
         false
     }
 
@@ -395,14 +348,13 @@ impl Cluster {
     /// Writes through whoever leads; tries again while it was certainly not applied, or is a put of
     /// the same again anyway.
     pub fn put(&self, key: &[u8], value: &[u8]) {
-        let begin = Instant::now();
         // One that is stopped takes connections and requests too, and never answers.
         let awake = |node: &&Node| node.daemon.as_ref().is_some_and(|d| !d.is_stopped());
-        loop {
+        let is_written = happens_within(PATIENCE, &mut || {
             for node in self.running().filter(awake) {
                 let Ok(mut wire) = Wire::connect(node.listen) else { continue };
                 match wire.put(key, value).response {
-                    Response::Written { .. } => return,
+                    Response::Written { .. } => return true,
                     Response::Error(error) => assert!(
                         matches!(
                             error.code,
@@ -416,28 +368,22 @@ impl Cluster {
                     other => panic!("{other:?}"),
                 }
             }
-            assert!(begin.elapsed() < PATIENCE, "nobody takes a write");
-            thread::sleep(Duration::from_millis(10));
-        }
+            false
+        });
+        assert!(is_written, "nobody takes a write");
     }
 
     /// A linearizable read at this node; waits while it knows no leader.
     pub fn get(&self, id: u64, key: &[u8]) -> Option<Vec<u8>> {
-        let begin = Instant::now();
-        loop {
-            let request =
-                beachdb_proto::Request::Get { key, snapshot: beachdb_base::SequenceNumber::ZERO };
+        let request = Request::Get { key, snapshot: beachdb_base::SequenceNumber::ZERO };
+        wait_for(&format!("a read at node {id}"), || {
             match self.node(id).connect().ask(&request).response {
-                Response::Value { value, .. } => return Some(value.to_vec()),
-                Response::NotFound { .. } => return None,
-                Response::Error(error) => {
-                    assert!(error.code.retryable(), "{error}");
-                    assert!(begin.elapsed() < PATIENCE, "node {id} answers no read: {error}");
-                    thread::sleep(Duration::from_millis(10));
-                }
+                Response::Value { value, .. } => Ok(Some(value.to_vec())),
+                Response::NotFound { .. } => Ok(None),
+                Response::Error(error) if error.code.retryable() => Err(error),
                 other => panic!("{other:?}"),
             }
-        }
+        })
     }
 
     /// Everything that this node has; waits while it knows no leader.
@@ -478,16 +424,12 @@ impl Cluster {
 
     /// Waits until every running node has applied the same.
     pub fn settle(&self) {
-        let mut patience = Patience::new();
-        loop {
-            let applied: Vec<String> = self.running().map(|node| node.field("applied")).collect();
-            if applied.iter().all(|a| *a == applied[0] && !a.is_empty()) {
-                return;
-            }
-            // One that is sent a snapshot applies nothing meanwhile.
-            let lasts = patience.lasts(self.running().map(Node::progress).collect());
-            assert!(lasts, "that all have applied the same does not happen: {applied:?}");
-            thread::sleep(Duration::from_millis(20));
-        }
+        let ids: Vec<u64> = self.running().map(|node| node.id).collect();
+        let mut applied = Vec::new();
+        let is_settled = self.wait_while_progressing(&ids, &mut || {
+            applied = self.running().map(|node| node.field("applied")).collect();
+            applied.iter().all(|a| *a == applied[0] && !a.is_empty())
+        });
+        assert!(is_settled, "the catch-up of all nodes does not happen: {applied:?}");
     }
 }

@@ -1,6 +1,6 @@
 //! Runs the real `beachctl`, and [`Beachd`], a single node to run it against.
 
-use crate::{Daemon, beachctl_program, ports, program};
+use crate::{Daemon, beachctl_program, program, reserve_address};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
@@ -24,6 +24,12 @@ impl Ran {
     pub fn ok(self) -> String {
         assert_eq!(self.code, Some(0), "{self:?}");
         self.stdout
+    }
+
+    /// Asserts the exit code, and a part of the standard error.
+    #[track_caller]
+    pub fn fails(&self, code: i32, part: &str) {
+        assert!(self.code == Some(code) && self.stderr.contains(part), "{self:?}");
     }
 }
 
@@ -72,8 +78,7 @@ impl Beachd {
             daemon: None,
             directory: tempfile::tempdir().expect("a temporary directory"),
             settings: settings.iter().map(|s| (*s).to_owned()).collect(),
-            // Still its own when it comes back.
-            listen: ports::free_address().to_string(),
+            listen: reserve_address().to_string(),
         };
         daemon.restart();
         daemon

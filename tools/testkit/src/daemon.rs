@@ -1,6 +1,8 @@
 //! [`Daemon`]: one `beachd` process, from its command line to its end.
 
-use crate::{PATIENCE, Wire, beachd_program, files, log_line, program, unique, wait_until};
+use crate::{
+    PATIENCE, Wire, beachd_program, files, happens_within, log_line, program, unique, wait_until,
+};
 use beachdb_proto::{Request, Response};
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -76,7 +78,7 @@ pub fn refused(data: &Path, args: &[&str]) -> (Option<i32>, String) {
         let mut text = String::new();
         stderr.read_to_string(&mut text).map(|_| text)
     });
-    let status = wait(&mut child, PATIENCE);
+    let status = wait(&mut child);
     if status.is_none() {
         child.kill().expect("ours to kill");
     }
@@ -86,17 +88,9 @@ pub fn refused(data: &Path, args: &[&str]) -> (Option<i32>, String) {
     (status.and_then(|s| s.code()), text)
 }
 
-fn wait(child: &mut Child, at_most: Duration) -> Option<ExitStatus> {
-    let begin = Instant::now();
-    loop {
-        if let Some(status) = child.try_wait().expect("our child") {
-            return Some(status);
-        }
-        if begin.elapsed() > at_most {
-            return None;
-        }
-        thread::sleep(Duration::from_millis(5));
-    }
+fn wait(child: &mut Child) -> Option<ExitStatus> {
+    happens_within(PATIENCE, &mut || child.try_wait().expect("our child").is_some());
+    child.try_wait().expect("our child")
 }
 
 impl Daemon {
@@ -216,6 +210,11 @@ impl Daemon {
         self.stat()[0].eq_ignore_ascii_case("T")
     }
 
+    /// Whether a process that nobody has waited for has ended.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.stat()[0] == "Z"
+    }
+
     /// `/proc/PID/stat` from the third field on, the state.
     fn stat(&self) -> Vec<String> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.pid())).expect("it runs");
@@ -272,7 +271,7 @@ impl Daemon {
         assert!(sent.success());
         if name == "STOP" {
             // The process stops only when it next gets a processor.
-            wait_until("the stop", || self.is_stopped() || self.stat()[0] == "Z");
+            wait_until("the stop", || self.is_stopped() || self.has_ended());
         }
     }
 
@@ -280,7 +279,7 @@ impl Daemon {
     pub fn terminate(mut self) -> (ExitStatus, Duration) {
         let begin = Instant::now();
         self.signal("TERM");
-        let status = wait(&mut self.child, PATIENCE);
+        let status = wait(&mut self.child);
         let status =
             status.unwrap_or_else(|| panic!("beachd ignores SIGTERM; its log:\n{}", self.log()));
         assert!(!self.log().contains("panicked"), "{}", self.log());
@@ -289,7 +288,7 @@ impl Daemon {
 
     /// Waits for it to end by itself.
     pub fn wait(&mut self) -> Option<ExitStatus> {
-        wait(&mut self.child, PATIENCE)
+        wait(&mut self.child)
     }
 }
 

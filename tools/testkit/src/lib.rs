@@ -21,12 +21,13 @@ mod files;
 mod http;
 pub mod log_line;
 pub mod pages;
-pub mod ports;
+mod ports;
 pub mod preload;
 mod program;
 mod skip;
 pub mod small_disk;
 pub mod strace;
+mod wait;
 mod wire;
 
 pub use ctl::{Beachd, Ran, beachctl};
@@ -35,26 +36,11 @@ pub use daemon::{
 };
 pub use files::{copy_dir, files};
 pub use http::{http_get, metric, try_http_get};
+pub use ports::{raise_open_file_limit, reserve_address, reserve_address_on};
 pub use program::{beachctl_program, beachd_program, program, signal};
 pub use skip::{Ability, Lack, has_program, is_root, or_skip, skip};
+pub use wait::{PATIENCE, happens_within, let_time_pass, wait_for, wait_until};
 pub use wire::{Reply, Wire, batch_of, batch_ref, frame_of, netcat, read_some, seal};
-
-use std::thread;
-use std::time::{Duration, Instant};
-
-/// How long a test waits for anything. It is generous, because machines stall, and an election or a
-/// restart waits for several syncs in a row.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Waits until `done`; panics with `what` after a long time.
-#[track_caller]
-pub fn wait_until(what: &str, mut done: impl FnMut() -> bool) {
-    let begin = Instant::now();
-    while !done() {
-        assert!(begin.elapsed() < PATIENCE, "{what} does not happen");
-        thread::sleep(Duration::from_millis(20));
-    }
-}
 
 /// A number that this process has not used before.
 fn unique() -> u64 {

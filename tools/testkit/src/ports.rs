@@ -1,26 +1,86 @@
-//! Ports that are picked before a program listens on them: for nodes that must know each other's,
-//! or keep theirs when they come back.
+//! Ports that a test must know before a program listens on them, or across its restart. All other
+//! servers listen on port 0 and report their address.
+//!
+//! A reservation is a socket with `SO_REUSEADDR` that is bound and never listens. Linux assigns its
+//! port to no other listener or connection. A server that names the port and sets the same option
+//! can listen there. Without such a server, the port refuses connections.
 
-use std::net::{SocketAddr, TcpListener};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 
-/// The first port that [`free_address`] gives, and how many there are. They are below those that
-/// the system gives to connections, so that the port of a node that is down for a while is still
-/// its own when it comes back.
-const PORTS: (u16, u16) = (20_000, 12_000);
+/// Reserves a port of 127.0.0.1 until this process ends.
+pub fn reserve_address() -> SocketAddr {
+    reserve_address_on(Ipv4Addr::LOCALHOST)
+}
 
-/// A port nobody has now. Another process may take it before we do.
-pub fn free_address() -> SocketAddr {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let (first, many) = PORTS;
-    // Processes begin in different places.
-    let begin = std::process::id().wrapping_mul(64);
-    for _ in 0..many {
-        let n = begin.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % u32::from(many);
-        let at = SocketAddr::from(([127, 0, 0, 1], first + n as u16));
-        if TcpListener::bind(at).is_ok() {
-            return at;
-        }
+/// Reserves a port of `host` until this process ends.
+pub fn reserve_address_on(host: Ipv4Addr) -> SocketAddr {
+    // A test program can have more reservations than the usual soft limit allows.
+    raise_open_file_limit();
+
+    let mut address = libc::sockaddr_in {
+        sin_family: libc::AF_INET as libc::sa_family_t,
+        sin_port: 0,
+        sin_addr: libc::in_addr { s_addr: host.to_bits().to_be() },
+        sin_zero: [0; 8],
+    };
+    let mut len = size_of_val(&address) as libc::socklen_t;
+    let on = 1_i32;
+    // SAFETY: each pointer refers to a local variable of the given length.
+    unsafe {
+        let fd = check(libc::socket(libc::AF_INET, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0));
+        check(libc::bind(fd, (&raw const address).cast(), len));
+        check(libc::setsockopt(
+            fd,
+            libc::SOL_SOCKET,
+            libc::SO_REUSEADDR,
+            (&raw const on).cast(),
+            4,
+        ));
+        check(libc::getsockname(fd, (&raw mut address).cast(), &raw mut len));
     }
-    panic!("no port from {first} on is free");
+    (host, u16::from_be(address.sin_port)).into()
+}
+
+/// A loopback host that no other test has, even in another process. It contains the number of a
+/// reserved port.
+pub(crate) fn reserve_host() -> Ipv4Addr {
+    let [high, low] = reserve_address().port().to_be_bytes();
+    Ipv4Addr::new(127, high, low, 1)
+}
+
+/// Raises this process's open-file limit to the hard limit, and returns it.
+pub fn raise_open_file_limit() -> u64 {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: both pointers refer to a local variable.
+    unsafe {
+        check(libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit));
+        limit.rlim_cur = limit.rlim_max;
+        check(libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit));
+    }
+    limit.rlim_cur
+}
+
+#[track_caller]
+fn check(result: i32) -> i32 {
+    assert!(result >= 0, "{}", io::Error::last_os_error());
+    result
+}
+
+#[test]
+fn reserved_ports_go_only_to_servers_that_name_them() {
+    use std::net::{TcpListener, TcpStream};
+
+    let reserved = [(); 200].map(|()| reserve_address());
+    for address in reserved {
+        let refused = TcpStream::connect(address).unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        drop(TcpListener::bind(address).unwrap());
+    }
+
+    // Without the reservations, dozens of these listeners would get one of the ports.
+    for _ in 0..2_000 {
+        let other = TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(!reserved.contains(&other.local_addr().unwrap()));
+    }
 }

@@ -1,12 +1,10 @@
 //! [`Strace`]: system calls of a daemon that fail, take long, or are its last ones.
 
-use crate::{Ability, Lack, PATIENCE};
+use crate::{Ability, Lack, wait_until};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::thread;
-use std::time::{Duration, Instant};
 
 /// `strace` on a running process; it lets go of it when this is dropped.
 pub struct Strace {
@@ -32,21 +30,19 @@ impl Strace {
             .spawn()
             .map_err(|e| Ability::Package("strace").lacking(e))?;
         let mut strace = Self { child, log };
-        // It traces all threads soon, or ends.
-        let begin = Instant::now();
-        while begin.elapsed() < PATIENCE {
-            if strace.child.try_wait().expect("our child").is_some() {
-                let mut why = String::new();
-                let stderr = strace.child.stderr.take().expect("piped");
-                drop(BufReader::new(stderr).read_line(&mut why));
-                return Err(Ability::Ptrace.lacking(why.trim_end()));
-            }
-            if traces_all(pid) {
-                return Ok(strace);
-            }
-            thread::sleep(Duration::from_millis(5));
+
+        let mut has_ended = false;
+        wait_until("the start of strace", || {
+            has_ended = strace.child.try_wait().expect("our child").is_some();
+            has_ended || traces_all(pid)
+        });
+        if has_ended {
+            let mut why = String::new();
+            let stderr = strace.child.stderr.take().expect("piped");
+            drop(BufReader::new(stderr).read_line(&mut why));
+            return Err(Ability::Ptrace.lacking(why.trim_end()));
         }
-        panic!("strace does not attach")
+        Ok(strace)
     }
 
     /// Whether the process has entered one of the calls, which need not have returned.

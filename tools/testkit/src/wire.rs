@@ -1,6 +1,6 @@
 //! [`Wire`]: a client that sends exactly the bytes that a test asks for.
 
-use crate::PATIENCE;
+use crate::{PATIENCE, wait_for};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_proto::frame::{self, FrameHeader};
@@ -10,8 +10,6 @@ use beachdb_proto::{
 use bytes::Bytes;
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::thread;
-use std::time::{Duration, Instant};
 
 /// A client that says exactly what the test wants.
 pub struct Wire {
@@ -143,15 +141,10 @@ impl Wire {
 
     /// Asks again while it is answered `BUSY`: a slow disk may have to flush and compact first.
     pub fn patiently(&mut self, mut ask: impl FnMut(&mut Self) -> Reply) -> Reply {
-        let begin = Instant::now();
-        loop {
-            let reply = ask(self);
-            let busy = matches!(&reply.response, Response::Error(e) if e.code == ErrorCode::Busy);
-            if !busy || begin.elapsed() > PATIENCE {
-                return reply;
-            }
-            thread::sleep(Duration::from_millis(10));
-        }
+        wait_for("a reply other than BUSY", || match ask(self) {
+            Reply { response: Response::Error(e), .. } if e.code == ErrorCode::Busy => Err(e),
+            reply => Ok(reply),
+        })
     }
 
     /// DELETE.

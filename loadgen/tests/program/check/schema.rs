@@ -4,8 +4,7 @@ use super::server::{Lie, Store, server};
 use serde_json::{Map, Value, json};
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
-use testkit::program;
+use testkit::{program, wait_until};
 
 /// Implements the part of JSON Schema that the file uses.
 struct Schema(Value);
@@ -187,12 +186,11 @@ fn so_does_the_report_of_an_interrupted_run() {
     let store = Arc::default();
     let mut run = run(&store, &["--workload", "a", "--duration", "1h", "--no-probe", "--check"]);
     let mut child = run.spawn().unwrap();
-    while store.lock().unwrap().seq < 100 {
+    wait_until("100 requests", || {
         assert_eq!(child.try_wait().unwrap(), None, "it ended before it was interrupted");
-        std::thread::sleep(Duration::from_millis(1));
-    }
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-s", "INT", &pid]).status().unwrap().success());
+        store.lock().unwrap().seq >= 100
+    });
+    testkit::signal(&child, libc::SIGINT);
     let output = child.wait_with_output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(Schema::read().errors(&report), [""; 0]);
