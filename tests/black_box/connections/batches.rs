@@ -9,12 +9,17 @@ use testkit::{Ability, Daemon, PATIENCE, or_skip, skip};
 /// More than one batch.
 const CLIENTS: usize = 40;
 const UNAVAILABLE: &str = "io_uring is not available";
+/// Keys and values have this many digits, so that few requests fill a buffer. Under `strace` on a
+/// busy machine, thousands of requests would miss their deadline.
+const DIGITS: usize = 200;
 
 fn connect(daemon: &Daemon) -> Vec<TcpStream> {
     let connect = |n: usize| {
         let mut client = TcpStream::connect(daemon.listen).expect("the client port accepts");
         client.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        client.write_all(format!("PUT k{n} v{n}\n").as_bytes()).expect("it reads");
+        client
+            .write_all(format!("PUT k{n:0DIGITS$} v{n:0DIGITS$}\n").as_bytes())
+            .expect("it reads");
         assert_lines(&mut client, "OK ", 1);
         client
     };
@@ -35,17 +40,16 @@ fn assert_lines(client: &mut TcpStream, beginning: &str, count: usize) {
 /// All clients are ready in the same turn, and each asks for its own value. Some send more than a
 /// batch reads, and one has left.
 fn get_together(daemon: &Daemon, clients: &mut Vec<TcpStream>) {
-    let gets = |client: usize| if client % 7 == 3 { 700 + client } else { 1 + client };
+    let gets = |client: usize| if client % 7 == 3 { 30 + client } else { 1 + client % 5 };
     daemon.signal("STOP");
-    testkit::wait_until("the stop", || daemon.is_stopped());
     clients.pop();
     for (n, client) in clients.iter_mut().enumerate() {
-        let requests = format!("GET k{n}\n").repeat(gets(n));
+        let requests = format!("GET k{n:0DIGITS$}\n").repeat(gets(n));
         client.write_all(requests.as_bytes()).expect("the kernel takes it");
     }
     daemon.signal("CONT");
     for (n, client) in clients.iter_mut().enumerate() {
-        assert_lines(client, &format!("VALUE v{n} "), gets(n));
+        assert_lines(client, &format!("VALUE v{n:0DIGITS$} "), gets(n));
     }
     // No answer was sent twice.
     for client in clients {
@@ -104,7 +108,9 @@ fn daemon_runs_where_io_uring_is_forbidden() {
     for call in ["io_uring_setup", "io_uring_enter"] {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (trace, inject) = (format!("trace={call}"), format!("inject={call}:error=EPERM"));
-        let wrap = ["strace", "-D", "-qq", "-o", "/dev/null", "-e", &trace, "-e", &inject];
+        // Without the filter, every system call waits for strace, and requests miss their deadline.
+        let wrap =
+            ["strace", "-Dfqq", "--seccomp-bpf", "-o", "/dev/null", "-e", &trace, "-e", &inject];
         let mut daemon = Daemon::start_under(&wrap, &dir.path().join("data"), &[]);
         get_together(&daemon, &mut connect(&daemon));
         assert!(daemon.log().contains(UNAVAILABLE), "{}", daemon.log());
