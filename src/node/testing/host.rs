@@ -16,7 +16,7 @@ pub type SimNode = Node<RaftLog, EngineMachine>;
 /// The driver of a [`SimNode`].
 pub type Driver = SimDriver<RaftLog, EngineMachine>;
 
-/// Starts, steps, and stops one node. The hosts of a machine's regions share a clock and a disk.
+/// Starts, steps, and stops one node. The hosts of a machine's regions share a disk.
 pub struct Host {
     /// The clock that the node and its jobs read.
     pub clock: SimClock,

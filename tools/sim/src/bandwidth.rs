@@ -67,7 +67,7 @@ fn bytes_of(message: &Message) -> u64 {
 fn link_of(what: &What) -> Option<(usize, usize)> {
     let message = match what {
         What::Part { from, to } => return Some((*from, *to)),
-        What::Deliver(message) | What::Link(LinkEvent::Message { message, .. }) => message,
+        What::Deliver { message, .. } | What::Link(LinkEvent::Message { message, .. }) => message,
         _ => return None,
     };
     let slot = |replica: ReplicaId| replica.node.0 as usize - 1;
@@ -84,9 +84,10 @@ impl Core {
         message: &Message,
     ) -> [Option<Nanos>; 2] {
         let bytes = bytes_of(message);
-        let arrivals = self.net.route(self.now, from, to, bytes);
+        let arrivals =
+            self.net.route(self.now, self.layout.machine(from), self.layout.machine(to), bytes);
         if let Some(film) = &mut self.film {
-            film.sent(message, arrivals[0].is_none());
+            film.sent(from, message, arrivals[0].is_none());
         }
         if bytes > TOLD_ABOVE_BYTES {
             let takes = self.net.normal().time_of(bytes);

@@ -3,6 +3,7 @@
 
 use super::faults::Fault;
 use super::hooks::{SimNode, SlotState, Violation};
+use super::layout::Layout;
 use super::net::Net;
 use super::shape::{Begin, RunOptions};
 use super::slot::Slot;
@@ -48,7 +49,7 @@ impl Reel {
         self.recordings.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn write(&self, region: RegionId, change: impl FnOnce(&mut Recording)) {
+    fn write(&self, region: RegionId, change: impl FnOnce(&mut Recording)) {
         let RunOptions { seed, nodes, begin, .. } = self.options;
         change(self.lock().by_region.entry(region).or_insert_with(|| {
             Recording::new(match begin {
@@ -58,13 +59,8 @@ impl Reel {
         }));
     }
 
-    /// A node of this region is about to take a step.
-    pub(super) fn activate(&self, region: RegionId) {
-        self.lock().active = region;
-    }
-
     /// The time of the next frame, if no event comes first.
-    pub(super) fn frame_after(&self, now: Nanos) -> Nanos {
+    fn frame_after(&self, now: Nanos) -> Nanos {
         now.plus(self.options.duration_ns() / EVEN_FRAMES + 1)
     }
 
@@ -87,14 +83,14 @@ impl Reel {
 
 /// What a server would record about one node.
 #[derive(Debug, Default)]
-pub(super) struct Records {
+struct Records {
     roles: Roles,
     traffic: Traffic,
 }
 
 impl Records {
     /// The node has taken a step. Returns a sentence if its role has changed.
-    pub fn stepped(&mut self, now: Nanos, node: &SimNode, actions: &[Action]) -> Option<String> {
+    fn stepped(&mut self, now: Nanos, node: &SimNode, actions: &[Action]) -> Option<String> {
         for action in actions {
             if let Action::Reply { opcode, response, path, .. } = action {
                 self.traffic.answered(now, (*opcode, response), path, || node.last_seq());
@@ -105,7 +101,7 @@ impl Records {
     }
 
     /// The node's part of a frame. `local` is the time on its own clock.
-    pub fn part(&mut self, now: Nanos, local: Nanos, node: &SimNode) -> Value {
+    fn part(&mut self, now: Nanos, local: Nanos, node: &SimNode) -> Value {
         let mut part = frame::node(node, local);
         part["requests"] = self.traffic.frame(now, 1);
         part
@@ -116,24 +112,27 @@ impl Records {
 #[derive(Debug)]
 pub struct Film {
     reel: Reel,
+    layout: Layout,
     next_frame: Nanos,
     /// Of each slot: the life of its process, and the records of that process.
-    nodes: Vec<(u64, Records)>,
+    nodes: BTreeMap<usize, (u64, Records)>,
 }
 
 impl Film {
     pub(super) fn new(reel: &Reel) -> Self {
-        let nodes = (0..reel.options.nodes).map(|_| Default::default()).collect();
-        Self { reel: reel.clone(), next_frame: Nanos::ZERO, nodes }
+        let layout = reel.options.layout();
+        Self { reel: reel.clone(), layout, next_frame: Nanos::ZERO, nodes: BTreeMap::new() }
     }
 
-    pub(super) fn sent(&mut self, message: &Message, is_lost: bool) {
-        self.reel.write(RegionId::FIRST, |recording| recording.message(message, is_lost));
+    pub(super) fn sent(&mut self, from: usize, message: &Message, is_lost: bool) {
+        self.reel.write(self.layout.region(from), |recording| recording.message(message, is_lost));
     }
 
-    /// Notes an event. A frame follows it at once.
-    pub(super) fn event(&mut self, now: Nanos, text: String) {
-        self.reel.write(RegionId::FIRST, |recording| recording.event(now, text));
+    /// Notes an event in all regions. A frame follows it at once.
+    pub(super) fn event(&mut self, now: Nanos, text: &str) {
+        for recording in self.reel.lock().by_region.values_mut() {
+            recording.event(now, text.to_owned());
+        }
         self.next_frame = now;
     }
 
@@ -145,18 +144,24 @@ impl Film {
                 _ => value["slot"].as_u64(),
             });
         let place = slot.map_or_else(String::new, |slot| format!(" at node {}", slot + 1));
-        self.event(now, format!("Fault: {}{place}", fault.class()));
+        self.event(now, &format!("Fault: {}{place}", fault.class()));
+    }
+
+    /// A node is about to take a step.
+    pub(super) fn steps(&self, at: usize) {
+        self.reel.lock().active = self.layout.region(at);
     }
 
     /// A node has taken a step.
     pub(super) fn stepped(&mut self, now: Nanos, at: usize, slot: &Slot, effects: &[Action]) {
         let Some(node) = slot.node() else { return };
-        let (life, records) = &mut self.nodes[at];
+        let (life, records) = self.nodes.entry(at).or_default();
         if *life != slot.life {
             (*life, *records) = (slot.life, Records::default());
         }
         if let Some(text) = records.stepped(now, node, effects) {
-            self.event(now, text);
+            self.reel.write(self.layout.region(at), |recording| recording.event(now, text));
+            self.next_frame = now;
         }
     }
 
@@ -164,22 +169,34 @@ impl Film {
         self.next_frame <= now
     }
 
-    /// Takes a frame.
+    /// Takes a frame of each region.
     pub(super) fn shoot(&mut self, now: Nanos, slots: &[Slot], net: &Net) {
         self.next_frame = self.reel.frame_after(now);
-        let nodes = slots.iter().enumerate().map(|(at, slot)| {
-            let mut part = match slot.node() {
-                None => frame::absent(at as u64 + 1, "down"),
-                Some(node) => self.nodes[at].1.part(now, slot.clock.local(now), node),
-            };
-            if slot.state == SlotState::Paused {
-                part["state"] = "paused".into();
+        let machines = self.layout.machines;
+        for first in (0..slots.len()).step_by(machines) {
+            let nodes =
+                (first..first + machines).map(|at| self.part(now, at, slots, net)).collect();
+            self.reel
+                .write(self.layout.region(first), |recording| recording.frame(now, nodes, None));
+        }
+    }
+
+    fn part(&mut self, now: Nanos, at: usize, slots: &[Slot], net: &Net) -> Value {
+        let slot = &slots[at];
+        let process_runs = self.layout.column(at, slots.len()).any(|other| slots[other].is_up());
+        let mut part = match slot.node() {
+            Some(node) => {
+                self.nodes.entry(at).or_default().1.part(now, slot.clock.local(now), node)
             }
-            let cut = (0..slots.len()).filter(|to| net.is_blocked(at, *to));
-            part["links"] = cut.map(|to| json!({"to": to + 1, "state": "down"})).collect();
-            part
-        });
-        let nodes: Vec<Value> = nodes.collect();
-        self.reel.write(RegionId::FIRST, |recording| recording.frame(now, nodes, None));
+            None if process_runs => frame::absent(slot.replica.node.0, "no replica"),
+            None => frame::absent(slot.replica.node.0, "down"),
+        };
+        if slot.state == SlotState::Paused {
+            part["state"] = "paused".into();
+        }
+
+        let cut = (0..self.layout.machines).filter(|to| net.is_blocked(slot.number, *to));
+        part["links"] = cut.map(|to| json!({"to": to + 1, "state": "down"})).collect();
+        part
     }
 }

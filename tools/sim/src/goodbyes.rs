@@ -4,7 +4,6 @@
 use super::slot::Item;
 use super::world::{CLOSE_DELAY_NS, Core, What};
 use beachdb_base::{ClusterUid, Nanos};
-use beachdb_node::PeerFacts;
 use beachdb_node::testing::internal::handshake;
 
 impl Core {
@@ -15,15 +14,18 @@ impl Core {
             return;
         }
         self.cut(&self.links_of(slot));
-        for other in (0..self.slots.len()).filter(|other| *other != slot) {
+        for other in self.layout.peers(slot) {
             if !self.slots[other].is_up() {
                 continue;
             }
             for (at, of) in [(slot, other), (other, slot)] {
                 let Some(there) = self.slots[of].node() else { continue };
-                let facts = handshake(there, self.slots[at].replica.node);
-                let facts =
-                    PeerFacts { cluster: ClusterUid::NONE, blank: false, known: 0, ..facts };
+                let mut facts = handshake(there, self.slots[at].replica.node);
+                facts.known = 0;
+                if !self.has_regions {
+                    facts.cluster = ClusterUid::NONE;
+                    facts.blank = false;
+                }
                 self.give(at, Item::Up(Box::new(facts)));
             }
         }
@@ -70,8 +72,8 @@ impl Core {
         if self.links.is_some() {
             return self.links_notice(slot);
         }
-        for peer in 0..self.slots.len() {
-            if peer != slot && self.slots[peer].is_up() && self.random.chance(1, 2) {
+        for peer in self.layout.peers(slot) {
+            if self.slots[peer].is_up() && self.random.chance(1, 2) {
                 let delay = self.random.below(CLOSE_DELAY_NS);
                 let life = self.slots[peer].life;
                 self.after(delay, What::Unreachable { slot: peer, life, peer: slot });

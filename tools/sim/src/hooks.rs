@@ -170,6 +170,8 @@ pub trait Observer {
     fn node_started(&mut self, _world: &dyn WorldView, _slot: usize) -> Verdict {
         Ok(())
     }
+    /// The process of this slot is about to end. Its nodes and its disk are still unchanged.
+    fn process_stops(&mut self, _world: &dyn WorldView, _slot: usize, _kind: CrashKind) {}
     /// The process of this slot ended (its node is gone).
     fn node_stopped(&mut self, _world: &dyn WorldView, _slot: usize, _why: StopKind) -> Verdict {
         Ok(())

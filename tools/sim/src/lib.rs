@@ -18,7 +18,7 @@
 //! - [`small_disks`]: disks that the history fills
 //! - [`ending`]: the end of a run: is the cluster available, and are all nodes equal?
 //! - [`lifecycle`], [`flags`]: an operator who founds, changes, restores, and recovers clusters
-//! - [`regions`]: a world of its own, in which machines have several regions
+//! - [`regions`]: machines with several regions, and an operator who splits and moves them
 //! - [`mod@run`], [`trace`], [`api`]: one run, its report, its hash, and its text
 //! - [`film`]: a run as a page that replays it
 //! - [`child`], [`swarm`], [`shrink`], [`artifact`]: many runs in processes of their own, and what
@@ -50,6 +50,7 @@ mod goodbyes;
 pub mod hooks;
 mod introductions;
 pub mod late_copies;
+mod layout;
 pub mod lifecycle;
 pub mod links;
 pub mod logins;

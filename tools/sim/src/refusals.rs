@@ -22,8 +22,9 @@ pub(super) struct Refusal {
 impl Core {
     /// The process of `peer` has died, and its machine refuses connections.
     pub(super) fn refuse_connections(&mut self, peer: usize) {
-        for slot in (0..self.slots.len()).filter(|slot| *slot != peer) {
-            if !self.net.is_blocked(slot, peer) && !self.net.is_blocked(peer, slot) {
+        for slot in self.layout.peers(peer) {
+            let (here, there) = (self.layout.machine(slot), self.layout.machine(peer));
+            if !self.net.is_blocked(here, there) && !self.net.is_blocked(there, here) {
                 self.plan_refusal(slot, peer, None);
             }
         }

@@ -2,6 +2,7 @@
 //! Everything a run needs to know before it begins follows from [`RunOptions`] alone.
 
 use super::bandwidth;
+use super::layout::Layout;
 use super::net::Quality;
 use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_CHANGE_BUFFER_BYTES, DEFAULT_HISTORY_NS};
 use beachdb_engine::CompactionOptions;
@@ -76,6 +77,13 @@ impl RunOptions {
     #[must_use]
     pub const fn given(seed: u64, nodes: usize, minutes: f64) -> Self {
         Self { seed, nodes, minutes, begin: Begin::Given }
+    }
+
+    pub(crate) const fn layout(&self) -> Layout {
+        match self.begin {
+            Begin::Regions => super::regions::LAYOUT,
+            _ => Layout { machines: self.nodes },
+        }
     }
 
     /// Virtual time until faults stop.

@@ -9,7 +9,7 @@ use beachdb_base::{ClusterUid, Member, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
 use beachdb_env::{Completion, Jobs, Lane, Random};
 use beachdb_node::testing::internal::Host;
-use beachdb_node::{Admin, Bootstrap, NodeConfig, Origin, PeerFacts};
+use beachdb_node::{Admin, Bootstrap, NodeConfig, Origin, PeerFacts, RegionVersion};
 use beachdb_raft::Message;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -142,7 +142,7 @@ pub struct CrashPlan {
 
 /// A simulated machine, and the node that runs on it.
 pub struct Slot {
-    /// From 0.
+    /// The number of its machine, from 0.
     pub number: usize,
     /// The replica in this slot.
     pub replica: ReplicaId,
@@ -181,6 +181,10 @@ pub struct Slot {
     pub crash_on_start: Option<(u64, CrashPlan)>,
     /// Its disk has a limit at the moment.
     pub cramped: bool,
+    /// With regions, a full disk may stop the process until then.
+    pub full_until: Nanos,
+    /// The version of its region that the other nodes of the machine know.
+    pub published: Option<RegionVersion>,
     /// A failure of its disk was injected and has not shown itself: it may stop itself.
     pub excused: bool,
     /// It stays down until the end of the run starts it.
@@ -222,6 +226,8 @@ impl Slot {
             crash_plan: None,
             crash_on_start: None,
             cramped: false,
+            full_until: Nanos::ZERO,
+            published: None,
             excused: false,
             held_down: false,
             health: Health::Whole,

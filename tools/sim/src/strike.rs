@@ -53,7 +53,7 @@ const fn kind_of(power: bool) -> CrashKind {
 impl Core {
     /// The jobs of a lane wait. They are scheduled for the end of the wait, so it must not outlast
     /// the faults.
-    fn hang(&mut self, slot: usize, lane: usize, ms: u64) {
+    pub(super) fn hang(&mut self, slot: usize, lane: usize, ms: u64) {
         let until = self.now.plus(Nanos::from_millis(ms).0);
         self.slots[slot].lanes[lane].hung_until = until.min(self.calm_at);
     }
@@ -83,7 +83,7 @@ impl Core {
 
     /// All links for which `is_cut` is true.
     fn links(&self, is_cut: impl Fn(usize, usize) -> bool) -> Vec<(usize, usize)> {
-        let n = self.slots.len();
+        let n = self.layout.machines;
         let all = (0..n).flat_map(|from| (0..n).map(move |to| (from, to)));
         all.filter(|(from, to)| from != to && is_cut(*from, *to)).collect()
     }
@@ -158,7 +158,7 @@ impl Core {
         s.excused = true;
     }
 
-    fn fill_disk(&mut self, slot: usize, spare_bytes: u64, ms: u64) {
+    pub(super) fn fill_disk(&mut self, slot: usize, spare_bytes: u64, ms: u64) {
         let s = &mut self.slots[slot];
         s.host.disk.set_capacity(Some(s.host.disk.used_bytes() + spare_bytes));
         s.cramped = true;

@@ -64,12 +64,12 @@ impl Tracer {
     }
 
     /// The effects of a step.
-    pub fn effects(&mut self, at: Nanos, slot: usize, effects: &[Action]) {
+    pub fn effects(&mut self, at: Nanos, node: impl fmt::Display, effects: &[Action]) {
         for effect in effects {
             let digest = super::api::digest(effect);
             self.mix(digest);
             if self.text {
-                self.line(at, format_args!("  n{} -> {}", slot + 1, super::api::describe(effect)));
+                self.line(at, format_args!("  {node} -> {}", super::api::describe(effect)));
             }
         }
     }

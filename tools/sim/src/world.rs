@@ -21,6 +21,7 @@ use super::hooks::{
     StopKind, Verdict, Violation, WorldView, first_incarnation,
 };
 use super::late_copies::LateCopies;
+use super::layout::Layout;
 use super::links::{LinkEvent, Links};
 use super::logins::{Callers, LOGIN_CONN};
 use super::net::Net;
@@ -33,7 +34,7 @@ use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos};
 use beachdb_env::sim::{CrashKind, SimRandom};
 use beachdb_env::{Completion, Jobs, Lane};
 use beachdb_etcd::NodeView;
-use beachdb_node::{Action, Bootstrap, Event, FatalError, Node, OpenError, Origin};
+use beachdb_node::{Action, Bootstrap, Event, FatalError, Node, NodeConfig, OpenError, Origin};
 use beachdb_proto::{ErrorCode, Request, Response, frame};
 use beachdb_raft::Message;
 use beachdb_raft::message::Body;
@@ -54,7 +55,8 @@ pub(super) enum What {
     Wake { slot: usize, life: u64 },
     RunJob { slot: usize, life: u64, lane: Lane, report_at: Nanos },
     JobDone { slot: usize, life: u64, done: Completion },
-    Deliver(Box<Message>),
+    Deliver { to: usize, cluster: ClusterUid, message: Box<Message> },
+    Give { slot: usize, item: Box<Item> },
     Link(LinkEvent),
     Introduction(super::introductions::Introduction),
     Part { from: usize, to: usize },
@@ -116,6 +118,9 @@ pub struct Core {
     seq: u64,
     heap: BinaryHeap<Reverse<Scheduled>>,
     pub(super) slots: Vec<Slot>,
+    pub(super) layout: Layout,
+    /// A process runs a node for each region on its disk; see [`super::regions`].
+    pub(super) has_regions: bool,
     pub(super) net: Net,
     pub(super) late_copies: LateCopies,
     /// Where the cluster forms itself.
@@ -255,22 +260,40 @@ impl Core {
         self.slots[slot].life == life && self.slots[slot].is_up()
     }
 
+    /// The slots whose nodes run on the machine of `slot`.
+    pub(super) fn process(&self, slot: usize) -> Vec<usize> {
+        let column = self.layout.column(slot, self.slots.len());
+        column.filter(|other| self.slots[*other].is_up()).collect()
+    }
+
+    /// Drops the node of a slot, and breaks its connections.
+    pub(super) fn end_node(&mut self, slot: usize) {
+        self.slots[slot].kill();
+        self.break_connections(slot, false);
+        self.peers_notice(slot);
+    }
+
     /// Sends a message of `slot` on its way.
     fn send(&mut self, slot: usize, message: Message) {
-        let to = (message.to.node.0 as usize).wrapping_sub(1);
-        if to >= self.slots.len() || to == slot {
-            return;
-        }
+        let is_receiver = |peer: &usize| self.slots[*peer].replica.node == message.to.node;
+        let Some(to) = self.layout.peers(slot).find(is_receiver) else { return };
         if self.links.is_some() {
             return self.send_linked(slot, to, message);
         }
-        self.late_copies.sent(&message);
+
+        let mut cluster = ClusterUid::NONE;
+        if self.has_regions {
+            cluster = self.slots[slot].node().expect("the sender is up").cluster();
+        } else {
+            self.late_copies.sent(&message);
+        }
+
         let [first, second] = self.route(slot, to, &message);
         if let Some(at) = second {
-            self.at(at, What::Deliver(Box::new(message.clone())));
+            self.at(at, What::Deliver { to, cluster, message: Box::new(message.clone()) });
         }
         if let Some(at) = first {
-            self.at(at, What::Deliver(Box::new(message)));
+            self.at(at, What::Deliver { to, cluster, message: Box::new(message) });
         }
     }
 
@@ -295,7 +318,7 @@ impl Core {
     }
 
     /// The members for a new data directory of this slot.
-    fn bootstrap(&self, slot: usize) -> Bootstrap {
+    pub(super) fn bootstrap(&self, slot: usize) -> Bootstrap {
         if let Some(bootstrap) = &self.slots[slot].flags.bootstrap {
             bootstrap.clone()
         } else if self.slots[slot].joins {
@@ -410,10 +433,16 @@ impl World {
         let mut users = root.fork();
         let connections = root.fork();
         let mut shape = Shape::of(&mut shapes);
-        if options.begin == Begin::Operator {
-            super::lifecycle::adjust(&mut shape);
+        match options.begin {
+            Begin::Operator => super::lifecycle::adjust(&mut shape),
+            Begin::Regions => super::regions::adjust(&mut shape, &mut shapes),
+            Begin::Given | Begin::Forms | Begin::Recovers => {}
         }
-        let nodes = options.nodes;
+
+        let layout = options.layout();
+        let nodes = layout.machines;
+        let has_regions = options.begin == Begin::Regions;
+        let has_links = !has_regions && options.begin != Begin::Given;
         let plan = plan.unwrap_or_else(|| draw_plan(options, &shape, &mut faults));
         let slots: Vec<Slot> =
             (0..nodes).map(|n| Slot::new(n, first_incarnation(n), &mut machines)).collect();
@@ -429,7 +458,9 @@ impl World {
         let mut core = Core {
             net: Net::new(nodes, shape.quality, network),
             late_copies: LateCopies::default(),
-            links: (options.begin != Begin::Given).then(|| Links::new(nodes, connections)),
+            layout,
+            has_regions,
+            links: has_links.then(|| Links::new(nodes, connections)),
             first_members: Membership::of_voters(slots.iter().map(|s| s.replica)),
             shape,
             now: Nanos::ZERO,
@@ -464,7 +495,9 @@ impl World {
             let at = Nanos::from_millis(core.faults[n].at_ms);
             core.at(at, What::Fault(n));
         }
-        core.after(100_000_000, What::Operator);
+        if !has_regions {
+            core.after(100_000_000, What::Operator);
+        }
         Self { core, observer, clients, effects: Vec::new() }
     }
 
@@ -522,15 +555,17 @@ impl World {
                     self.core.plan_jobs(slot);
                 }
             }
-            What::Deliver(message) => {
-                let to = message.to.node.0 as usize - 1;
-                self.core.give(to, Item::Peer { message, cluster: ClusterUid::NONE });
+            What::Deliver { to, cluster, message } => {
+                self.core.give(to, Item::Peer { message, cluster })
             }
+            What::Give { slot, item } => self.core.give(slot, *item),
             What::Link(event) => self.link_happens(event),
             What::Introduction(introduction) => self.core.finish_introduction(&introduction),
             What::Part { from, to } => self.core.part_arrives(from, to),
             What::Unreachable { slot, life, peer } => {
-                if self.core.is(slot, life) {
+                // A peer that is back has sent its only handshake, which a split depends on.
+                let is_outdated = self.core.has_regions && self.core.slots[peer].is_up();
+                if self.core.is(slot, life) && !is_outdated {
                     let replica = self.core.slots[peer].replica;
                     self.core.give(slot, Item::Unreachable(replica));
                 }
@@ -643,6 +678,10 @@ impl World {
         if !self.core.is(slot, life) {
             return Ok(());
         }
+        if self.core.has_regions {
+            self.core.publish(slot);
+        }
+
         let cost = self.core.slots[slot].turn_cost(&self.core.shape);
         self.core.slots[slot].busy_until = now.plus(cost);
         self.core.plan_jobs(slot);
@@ -672,7 +711,7 @@ impl World {
             Item::Peer { message, cluster } => {
                 if self.core.tracer.is_text() {
                     let text = super::api::describe_message(&message);
-                    self.core.note(format_args!("n{} <- {text}", slot + 1));
+                    self.core.note(format_args!("{} <- {text}", self.core.layout.name(slot)));
                 }
                 self.step(
                     slot,
@@ -684,7 +723,10 @@ impl World {
                 self.step(slot, StepKind::PeerUnreachable, Event::PeerUnreachable(replica))
             }
             Item::Died(peer) => {
-                self.core.note(format_args!("n{} <- {peer} refuses connections", slot + 1));
+                self.core.note(format_args!(
+                    "{} <- {peer} refuses connections",
+                    self.core.layout.name(slot)
+                ));
                 if let Some(node) = self.core.slots[slot].host.node_mut() {
                     node.peer_died(local, peer);
                 }
@@ -695,12 +737,16 @@ impl World {
             }
             Item::Up(facts) => self.step(slot, StepKind::PeerUp, Event::PeerUp(*facts)),
             Item::Admin { origin, command, deadline_ms } => {
-                self.core.note(format_args!("n{} <- operator: {command:?}", slot + 1));
+                self.core
+                    .note(format_args!("{} <- operator: {command:?}", self.core.layout.name(slot)));
                 let deadline = local.plus(Nanos::from_millis(deadline_ms).0);
                 self.step(slot, StepKind::Admin, Event::Admin { origin, command, deadline })
             }
             Item::Introduced { token, result } => {
-                self.core.note(format_args!("n{} <- introduced: {result:?}", slot + 1));
+                self.core.note(format_args!(
+                    "{} <- introduced: {result:?}",
+                    self.core.layout.name(slot)
+                ));
                 self.step(slot, StepKind::Admin, Event::Introduced { token, result })
             }
             Item::Job(done) => self.step(slot, StepKind::Job(done.lane), Event::JobDone(done)),
@@ -731,8 +777,8 @@ impl World {
             Ok(request) => {
                 if self.core.tracer.is_text() {
                     self.core.note(format_args!(
-                        "n{} <- request {conn}.{} {:?}",
-                        slot + 1,
+                        "{} <- request {conn}.{} {:?}",
+                        self.core.layout.name(slot),
                         header.request_id,
                         request.opcode()
                     ));
@@ -766,16 +812,22 @@ impl World {
         let local = s.clock.local(now);
         let (replica, life) = (s.replica, s.life);
         let append = appended(&event);
+        if let Some(film) = &self.core.film {
+            film.steps(slot);
+        }
         s.host.step(local, event, &mut effects);
 
-        self.core.tracer.effects(now, slot, &effects);
+        self.core.tracer.effects(now, self.core.layout.name(slot), &effects);
         if let Some(film) = &mut self.core.film {
             film.stepped(now, slot, &self.core.slots[slot], &effects);
         }
         let step = Step { at: now, local, slot, replica, life, kind, append, effects: &effects };
         self.observer.after_step(&self.core, &step)?;
 
+        // Actions that can end the node wait until the messages and replies have left.
         let mut stop = None;
+        let mut new_regions = Vec::new();
+        let mut is_removed = false;
         for effect in effects.drain(..) {
             match effect {
                 Action::Reply { origin, response, .. } => {
@@ -791,17 +843,24 @@ impl World {
                     self.core.begin_introduction(slot, token, node, address);
                 }
                 Action::Observed(_) => {}
-                Action::StartRegion(_) | Action::Removed => {
-                    unreachable!("only `regions` splits and moves")
-                }
+                Action::StartRegion(region) => new_regions.push(region),
+                Action::Removed => is_removed = true,
                 Action::Fatal(fatal) => stop = Some(Some(fatal)),
                 Action::Drained => stop = Some(None),
             }
         }
         self.effects = effects;
+
         match stop {
-            None => Ok(()),
+            Some(Some(fatal)) if self.core.has_regions => self.process_fails(slot, &fatal),
             Some(fatal) => self.process_ends(slot, fatal.as_ref()),
+            None => {
+                self.start_regions(slot, new_regions)?;
+                if is_removed && self.core.is(slot, life) {
+                    self.drop_replica(slot)?;
+                }
+                Ok(())
+            }
         }
     }
 
@@ -827,7 +886,7 @@ impl World {
             let what = format!("node {} stopped itself: {reason}", slot + 1);
             return Err(Violation::new("unexpected-fatal", what));
         }
-        self.core.note(format_args!("n{} stops: {reason}", slot + 1));
+        self.core.note(format_args!("{} stops: {reason}", self.core.layout.name(slot)));
         let plan = s.crash_plan;
         let down_ms = plan.map_or(1 + self.core.random.below(500), |p| p.down_ms);
         let why = if fatal.is_none() { StopKind::Drained } else { StopKind::Fatal };
@@ -857,7 +916,11 @@ impl World {
         }
         let done = s.run_job(now, lane);
         if self.core.tracer.is_text() {
-            self.core.note(format_args!("n{} ran a job of {}", slot + 1, lane.name()));
+            self.core.note(format_args!(
+                "{} ran a job of {}",
+                self.core.layout.name(slot),
+                lane.name()
+            ));
         }
         if self.core.slots[slot].host.disk.is_down() {
             return self.planned_crash(slot);
@@ -869,14 +932,14 @@ impl World {
     }
 
     /// The planned crash of a disk struck: now it is decided what it was.
-    fn planned_crash(&mut self, slot: usize) -> Verdict {
-        let plan = self.core.slots[slot]
+    pub(super) fn planned_crash(&mut self, slot: usize) -> Verdict {
+        let plan = self.core.slots[self.core.layout.machine(slot)]
             .crash_plan
             .unwrap_or(CrashPlan { kind: CrashKind::PowerLoss, down_ms: 100 });
         self.stop(slot, StopKind::Crash(plan.kind), plan.kind, plan.down_ms)
     }
 
-    /// Ends the process of a slot, and plans its next start.
+    /// Ends the process of a slot with all its nodes, and plans its next start.
     pub(super) fn stop(
         &mut self,
         slot: usize,
@@ -884,7 +947,12 @@ impl World {
         kind: CrashKind,
         down_ms: u64,
     ) -> Verdict {
-        self.core.note(format_args!("n{} is down ({why:?}) for {down_ms} ms", slot + 1));
+        let machine = self.core.layout.machine(slot);
+        self.observer.process_stops(&self.core, slot, kind);
+        self.core.note(format_args!(
+            "{} is down ({why:?}) for {down_ms} ms",
+            self.core.layout.name(slot)
+        ));
         self.core.tracer.event(3, slot as u64, self.core.now);
         if let Some(film) = &mut self.core.film {
             let how = match why {
@@ -894,18 +962,21 @@ impl World {
                 StopKind::Drained => "stops in good order",
                 StopKind::Wiped => "loses its disk",
             };
-            film.event(self.core.now, format!("Node {} {how}", slot + 1));
+            film.event(self.core.now, &format!("Node {} {how}", machine + 1));
         }
-        self.core.slots[slot].kill();
-        self.core.slots[slot].last_stop = Some(why);
-        self.core.slots[slot].host.disk.crash(kind);
-        self.core.break_connections(slot, false);
-        self.core.peers_notice(slot);
-        if kind == CrashKind::Process {
-            self.core.refuse_connections(slot);
+
+        for stopped in self.core.process(slot) {
+            self.core.end_node(stopped);
+            if kind == CrashKind::Process {
+                self.core.refuse_connections(stopped);
+            }
         }
-        let life = self.core.slots[slot].life;
-        self.core.after(Nanos::from_millis(down_ms).0, What::Start { slot, life });
+
+        let s = &mut self.core.slots[machine];
+        s.last_stop = Some(why);
+        s.host.disk.crash(kind);
+        let start = What::Start { slot: machine, life: s.life };
+        self.core.after(Nanos::from_millis(down_ms).0, start);
         self.observer.node_stopped(&self.core, slot, why)
     }
 
@@ -921,18 +992,32 @@ impl World {
             s.host.disk.crash_at(s.host.disk.op_count() + changes);
             s.crash_plan = Some(plan);
         }
+        if self.core.has_regions {
+            return self.start_hosted(slot);
+        }
 
         s.boot(now, drift);
         let mut config = s.config(&self.core.shape, bootstrap);
         if let Some(links) = self.core.links.as_mut() {
             links.configure(s, &mut config);
         }
+        self.open(slot, config)
+    }
+
+    /// Opens the node of a slot that has booted, and links it to its peers.
+    pub(super) fn open(&mut self, slot: usize, config: NodeConfig) -> Verdict {
+        let s = &mut self.core.slots[slot];
         let node = match s.host.start(config) {
             Ok(node) => node,
+            Err(error) if self.core.has_regions => return self.process_fails(slot, &error),
             Err(error) => return self.open_failed(slot, &error),
         };
         node.limit_tombstones(super::shape::MAX_TOMBSTONES);
         s.flags.apply(node);
+        if self.core.has_regions {
+            // The node that has created the directory has chosen the incarnation.
+            s.replica = node.replica();
+        }
 
         // The first turn takes the jobs that finished during the start.
         let mut early = Vec::new();
@@ -940,7 +1025,7 @@ impl World {
         s.inbox.extend(early.into_iter().map(Item::Job));
         s.state = SlotState::Up;
 
-        self.core.note(format_args!("n{} is up", slot + 1));
+        self.core.note(format_args!("{} is up", self.core.layout.name(slot)));
         self.core.follow_fastest_clock();
         self.core.plan_turn(slot);
         self.core.links_started(slot);
@@ -949,7 +1034,7 @@ impl World {
     }
 
     fn open_failed(&mut self, slot: usize, error: &OpenError) -> Verdict {
-        self.core.note(format_args!("n{} cannot start: {error}", slot + 1));
+        self.core.note(format_args!("{} cannot start: {error}", self.core.layout.name(slot)));
         let s = &mut self.core.slots[slot];
         s.host.stop();
         let life = s.life;

@@ -6,8 +6,9 @@
 
 use super::judge::number_in;
 use super::machine::{client_address, place_of};
-use super::world::{Ask, DEADLINE_MS, Place, World};
-use super::{KEYS, Verdict, key};
+use super::site::{Ask, DEADLINE_MS, Place, Site};
+use super::{KEYS, Verdict, key, nodes};
+use crate::hooks::Violation;
 use beach_register::{Action, Answer, Operation, check};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::{Region, RegionMap};
@@ -84,9 +85,8 @@ impl History {
 }
 
 /// The map of a client that has never heard of a split.
-pub fn first_map(world: &World) -> RegionMap {
-    let addresses =
-        world.machines.iter().map(|machine| client_address(machine.id, RegionId::FIRST)).collect();
+pub fn first_map() -> RegionMap {
+    let addresses = nodes().map(|node| client_address(node, RegionId::FIRST)).collect();
     [Region { addresses, ..Region::whole() }].iter().collect()
 }
 
@@ -116,16 +116,16 @@ impl Clients {
         self.clients.iter().all(|client| client.work.is_none())
     }
 
-    pub fn step(&mut self, world: &mut World) -> Verdict {
+    pub fn step(&mut self, site: &mut Site) -> Verdict {
         for client in &mut self.clients {
-            client.receive(world, &mut self.history)?;
-            if client.waiting.is_some() || world.now_ms < client.next_ms {
+            client.receive(site, &mut self.history)?;
+            if client.waiting.is_some() || site.now_ms < client.next_ms {
                 continue;
             }
             if client.work.is_none() && !self.is_stopping {
-                client.begin(world, &mut self.history);
+                client.begin(site, &mut self.history);
             }
-            client.send(world, &mut self.history);
+            client.send(site, &mut self.history);
         }
         Ok(())
     }
@@ -137,7 +137,7 @@ impl Clients {
         operations.push(Operation { call, ret, action: Action::Read(found) });
         match check(operations) {
             Answer::Linearizable => Ok(()),
-            other => Err((
+            other => Err(Violation::new(
                 "each key is linearizable across regions",
                 format!("{}: {other:?}", key.escape_ascii()),
             )),
@@ -146,16 +146,16 @@ impl Clients {
 }
 
 impl Client {
-    fn begin(&mut self, world: &mut World, history: &mut History) {
+    fn begin(&mut self, site: &mut Site, history: &mut History) {
         // Now and then a router is replaced by one that knows nothing, and a client begins a new
         // session.
-        if self.conn.is_multiple_of(2) && (self.map.is_none() || world.random.chance(1, 100)) {
-            self.map = Some(first_map(world));
+        if self.conn.is_multiple_of(2) && (self.map.is_none() || site.random.chance(1, 100)) {
+            self.map = Some(first_map());
         }
-        if world.random.chance(1, 30) {
+        if site.random.chance(1, 30) {
             self.sessions.clear();
         }
-        let (kind, first) = (world.random.below(20), world.random.below(KEYS));
+        let (kind, first) = (site.random.below(20), site.random.below(KEYS));
         let keys = (first..KEYS).take(if kind == 0 { 2 } else { 1 }).map(key).collect();
         let (value, call) = ((kind < 11).then(|| history.tick()), history.tick());
         self.work = Some(Work {
@@ -169,7 +169,7 @@ impl Client {
         });
     }
 
-    fn send(&mut self, world: &mut World, history: &mut History) {
+    fn send(&mut self, site: &mut Site, history: &mut History) {
         let Some(work) = &mut self.work else { return };
         work.attempts += 1;
         if work.attempts > ATTEMPTS {
@@ -178,7 +178,7 @@ impl Client {
         if let Some(owner) = self.map.as_ref().and_then(|map| map.owner(&work.keys[0]))
             && (owner.id != self.at.1 || work.is_stale)
         {
-            self.at = world
+            self.at = site
                 .pick(&owner.addresses)
                 .and_then(|address| place_of(&address))
                 .unwrap_or(self.at);
@@ -194,7 +194,7 @@ impl Client {
         let ask = match (work.value, work.numbers) {
             // A lost reply is the moment at which a retry can learn of a child.
             _ if self.map.is_some()
-                && world.random.chance(if work.may_be_applied { 15 } else { 1 }, 30) =>
+                && site.random.chance(if work.may_be_applied { 15 } else { 1 }, 30) =>
             {
                 Ask::Regions
             }
@@ -208,29 +208,25 @@ impl Client {
                 Ask::Write(batch)
             }
         };
-        self.waiting = Some((world.ask(self.conn, self.at, ask, self.map.is_some()), self.at));
-        let is_refused_at_once = world.replica(self.at).is_none();
-        self.next_ms = world.now_ms
-            + if is_refused_at_once {
-                5
-            } else {
-                DEADLINE_MS / 4 + world.random.below(DEADLINE_MS)
-            };
+        self.waiting = Some((site.ask(self.conn, self.at, ask, self.map.is_some()), self.at));
+        let is_refused_at_once = site.replica(self.at).is_none();
+        self.next_ms = site.now_ms
+            + if is_refused_at_once { 5 } else { DEADLINE_MS / 4 + site.random.below(DEADLINE_MS) };
     }
 
-    fn receive(&mut self, world: &mut World, history: &mut History) -> Verdict {
+    fn receive(&mut self, site: &mut Site, history: &mut History) -> Verdict {
         let (Some((origin, asked)), Some(work)) = (self.waiting, &mut self.work) else {
             return Ok(());
         };
-        let Some(response) = world.take_reply(origin) else {
-            if self.next_ms <= world.now_ms {
+        let Some(response) = site.take_reply(origin) else {
+            if self.next_ms <= site.now_ms {
                 work.may_be_applied |= work.numbers.is_some();
                 self.waiting = None;
-                self.try_elsewhere(world);
+                self.try_elsewhere(site);
             }
             return Ok(());
         };
-        (self.waiting, self.next_ms) = (None, world.now_ms + world.random.below(8));
+        (self.waiting, self.next_ms) = (None, site.now_ms + site.random.below(8));
         let action = match response {
             Response::Written { .. } => Action::Write(work.value),
             Response::Value { value, .. } => Action::Read(Some(number_in(&value))),
@@ -246,7 +242,7 @@ impl Client {
                     .iter()
                     .try_for_each(|region| self.learn(region));
             }
-            Response::Error(error) => return self.refused(world, history, asked.1, &error),
+            Response::Error(error) => return self.refused(site, history, asked.1, &error),
             // The judge has checked the stale read.
             _ => {
                 self.work = None;
@@ -260,7 +256,7 @@ impl Client {
 
     fn refused(
         &mut self,
-        world: &mut World,
+        site: &mut Site,
         history: &mut History,
         region: RegionId,
         error: &ErrorReply,
@@ -268,7 +264,7 @@ impl Client {
         let Some(work) = &mut self.work else { return Ok(()) };
         match (error.code, &error.owner) {
             (ErrorCode::Moved, Some(owner)) if self.map.is_some() => {
-                world.note("a router follows MOVED");
+                site.note("a router follows MOVED");
                 return self.learn(owner);
             }
             (ErrorCode::UnknownSession, _) if !work.may_be_applied => {
@@ -281,7 +277,7 @@ impl Client {
                 match place_of(&error.leader) {
                     Some(leader) => self.at = leader,
                     None if code == ErrorCode::Busy => self.next_ms += 10,
-                    None => self.try_elsewhere(world),
+                    None => self.try_elsewhere(site),
                 }
             }
         }
@@ -293,7 +289,7 @@ impl Client {
         let before = map.get(news.id).map_or(0, |known| known.epoch);
         map.learn(news);
         match map.get(news.id).filter(|known| known.epoch < before) {
-            Some(known) => Err((
+            Some(known) => Err(Violation::new(
                 "a map never goes back",
                 format!("region {} from epoch {before} to {}", known.id, known.epoch),
             )),
@@ -302,10 +298,10 @@ impl Client {
     }
 
     /// Another node, at the port of the same region or of region 1.
-    fn try_elsewhere(&mut self, world: &mut World) {
-        let region = if world.random.chance(1, 4) { RegionId::FIRST } else { self.at.1 };
-        self.at = (NodeId(1 + world.random.below(world.machines.len() as u64)), region);
-        self.next_ms = world.now_ms + 10;
+    fn try_elsewhere(&mut self, site: &mut Site) {
+        let region = if site.random.chance(1, 4) { RegionId::FIRST } else { self.at.1 };
+        self.at = (site.any_node(), region);
+        self.next_ms = site.now_ms + 10;
     }
 
     fn give_up(&mut self, history: &mut History) {

@@ -4,8 +4,9 @@
 use super::clients::first_map;
 use super::judge::number_in;
 use super::machine::place_of;
-use super::world::{Ask, DEADLINE_MS};
-use super::{KEYS, Run, Verdict, key};
+use super::site::{Ask, DEADLINE_MS};
+use super::{KEYS, LAYOUT, Run, Verdict, key};
+use crate::hooks::{SimNode, Violation};
 use beachdb_base::RegionId;
 use beachdb_base::region::RegionMap;
 use beachdb_client::regions::MAX_MOVES;
@@ -22,27 +23,30 @@ impl Run {
     pub(super) fn finish(&mut self) -> Verdict {
         (self.faults.is_stopping, self.operator.is_stopping, self.clients.is_stopping) =
             (true, true, true);
-        self.world.loss = 0;
-        self.world.machines.iter().for_each(|machine| machine.disk.clear_faults());
-        let (until_ms, mut quiet_ms) = (self.world.now_ms + HEALING_MS, 0);
+        self.site.world.core.net.heal();
+        self.site.world.core.slots.iter().for_each(|s| s.host.disk.clear_faults());
+
+        let (until_ms, mut quiet_ms) = (self.site.now_ms + HEALING_MS, 0);
         while quiet_ms < QUIET_MS {
             self.step()?;
             quiet_ms =
                 if self.operator.is_content && self.clients.is_idle() { quiet_ms + 1 } else { 0 };
-            if self.world.now_ms == until_ms {
+            if self.site.now_ms == until_ms {
                 return self.excuse();
             }
         }
-        self.world.marks.add("regions at the end", self.world.judge.map().iter().count() as u64);
-        for machine in &self.world.machines {
-            machine.replicas.iter().try_for_each(|(region, replica)| {
-                self.world.judge.check_state(*region, replica.node())
-            })?;
+
+        self.site.marks.add("regions at the end", self.site.regions().len() as u64);
+        for (slot, s) in self.site.world.core.slots.iter().enumerate() {
+            if let Some(node) = s.node() {
+                self.site.judge().check_state(LAYOUT.region(slot), node)?;
+            }
         }
+
         let mut values = Vec::new();
         for key in (0..KEYS).map(key) {
             let found = match self.route(
-                &mut first_map(&self.world),
+                &mut first_map(),
                 &key,
                 &Ask::Get { key: key.clone(), is_stale: false },
             )? {
@@ -56,7 +60,10 @@ impl Run {
         if scanned == values {
             Ok(())
         } else {
-            Err(("a scan returns each key once", format!("{scanned:?}, not {values:?}")))
+            Err(Violation::new(
+                "a scan returns each key once",
+                format!("{scanned:?}, not {values:?}"),
+            ))
         }
     }
 
@@ -64,20 +71,15 @@ impl Run {
     /// skipped the split by a snapshot. The region then needs `beachd recover`, which this
     /// simulation does not run.
     fn excuse(&mut self) -> Verdict {
-        let world = &self.world;
-        let leaderless: Vec<RegionId> = world
-            .judge
-            .map()
-            .iter()
-            .map(|region| region.id)
-            .filter(|id| world.leader(*id).is_none())
-            .collect();
+        let site = &self.site;
+        let mut leaderless = site.regions();
+        leaderless.retain(|id| site.leader(*id).is_none());
         let lacks_majority = |region: &RegionId| {
-            world.replicas_of(*region).all(|replica| {
-                let members = replica.node().raft().membership();
-                let running = world
+            site.replicas_of(*region).all(|replica| {
+                let members = replica.raft().membership();
+                let running = site
                     .replicas_of(*region)
-                    .filter(|other| members.is_voter(other.node().replica()))
+                    .filter(|other| members.is_voter(other.replica()))
                     .count();
                 2 * running <= members.voter_count()
             })
@@ -85,18 +87,17 @@ impl Run {
         if leaderless.is_empty()
             || !leaderless.iter().all(|region| *region != RegionId::FIRST && lacks_majority(region))
         {
-            return Err((
+            return Err(Violation::new(
                 LIVENESS,
                 format!("the operator is not done; regions without a leader: {leaderless:?}"),
             ));
         }
-        self.world.note("the end is not checked: a majority lacks a child");
+        self.site.note("the end is not checked: a majority lacks a child");
         Ok(())
     }
 
     fn scan(&mut self) -> Verdict<Vec<(Vec<u8>, u64)>> {
-        let (mut map, mut next, mut entries) =
-            (first_map(&self.world), Some(Vec::new()), Vec::new());
+        let (mut map, mut next, mut entries) = (first_map(), Some(Vec::new()), Vec::new());
         while let Some(start) = next {
             let Response::Scan(page) = self.route(&mut map, &start, &Ask::Scan(start.clone()))?
             else {
@@ -119,25 +120,28 @@ impl Run {
                 response => return Ok(response),
             }
         }
-        Err(("an old map reaches a key within 4 redirects", key.escape_ascii().to_string()))
+        Err(Violation::new(
+            "an old map reaches a key within 4 redirects",
+            key.escape_ascii().to_string(),
+        ))
     }
 
     /// The first answer at these addresses that is a result or `MOVED`.
     fn ask_any(&mut self, addresses: &[String], ask: &Ask) -> Verdict<Response> {
         for at in addresses.iter().filter_map(|address| place_of(address)) {
-            if self.world.replica(at).is_none_or(|replica| replica.node().is_blank()) {
+            if self.site.replica(at).is_none_or(SimNode::is_blank) {
                 continue;
             }
-            let origin = self.world.ask(CONN, at, ask.clone(), true);
+            let origin = self.site.ask(CONN, at, ask.clone(), true);
             for _ in 0..2 * DEADLINE_MS {
                 self.step()?;
-                match self.world.take_reply(origin) {
+                match self.site.take_reply(origin) {
                     Some(Response::Error(error)) if error.code != ErrorCode::Moved => break,
                     Some(response) => return Ok(response),
                     None => {}
                 }
             }
         }
-        Err((LIVENESS, format!("no answer to {ask:?} at {addresses:?}")))
+        Err(Violation::new(LIVENESS, format!("no answer to {ask:?} at {addresses:?}")))
     }
 }

@@ -5,9 +5,8 @@
 //! child's model begins as a copy of its parent's before the split. Each value is a number that was
 //! written once.
 
-use super::machine::ELECTION_TIMEOUT_MS;
-use super::{KEYS, Verdict, key};
-use crate::hooks::SimNode;
+use super::{ELECTION_TIMEOUT_MS, KEYS, Verdict, key};
+use crate::hooks::{SimNode, Violation};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::hash::key_hash;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, RegionMap};
@@ -76,13 +75,13 @@ impl Model {
         let first_seq = match (outcome, checked) {
             (EntryOutcome::Written { first_seq, .. }, Ok(())) => first_seq,
             (EntryOutcome::Written { .. }, Err(why)) => {
-                return Err((
+                return Err(Violation::new(
                     "a region keeps to its range",
                     format!("entry {index} was applied: {why:?}"),
                 ));
             }
             (EntryOutcome::Refused(ErrorCode::Moved | ErrorCode::CrossRegion), Ok(())) => {
-                return Err((
+                return Err(Violation::new(
                     "a region keeps to its range",
                     format!("entry {index} was refused, but is in the range"),
                 ));
@@ -91,7 +90,7 @@ impl Model {
         };
         if let Some(first) = self.writes.insert((batch.client_id(), batch.client_sequence()), index)
         {
-            return Err((
+            return Err(Violation::new(
                 "a write of a session is applied once",
                 format!("entries {first} and {index}"),
             ));
@@ -108,8 +107,8 @@ impl Model {
     }
 }
 
-impl Judge {
-    pub fn new() -> Self {
+impl Default for Judge {
+    fn default() -> Self {
         let first = Model { ranges: vec![Default::default()], ..Model::default() };
         Self {
             models: BTreeMap::from([(RegionId::FIRST, first)]),
@@ -121,7 +120,9 @@ impl Judge {
             replicas: BTreeMap::new(),
         }
     }
+}
 
+impl Judge {
     /// The newest range of each region.
     pub const fn map(&self) -> &RegionMap {
         &self.map
@@ -139,12 +140,15 @@ impl Judge {
     pub fn opened(&mut self, region: RegionId, node: &SimNode, disk: u64) -> Verdict {
         let (id, term) = (node.replica(), node.raft().term());
         match *self.replicas.entry((region, id)).or_insert(Some((disk, Term::ZERO))) {
-            None => Err(("no removed replica returns", format!("{id} of region {region}"))),
-            Some((first, _)) if first != disk => Err((
+            None => Err(Violation::new(
+                "no removed replica returns",
+                format!("{id} of region {region}"),
+            )),
+            Some((first, _)) if first != disk => Err(Violation::new(
                 "no replica is created twice",
                 format!("{id} of region {region}, on a new disk"),
             )),
-            Some((_, voted)) if term < voted => Err((
+            Some((_, voted)) if term < voted => Err(Violation::new(
                 "no replica is created twice",
                 format!("{id} of region {region} has voted in term {voted}, and starts in {term}"),
             )),
@@ -186,7 +190,10 @@ impl Judge {
         }
         let term = node.raft().term();
         if node.role() == Role::Leader && *self.leaders.entry((region, term)).or_insert(id) != id {
-            return Err(("one leader in a term", format!("region {region}, term {term}")));
+            return Err(Violation::new(
+                "one leader in a term",
+                format!("region {region}, term {term}"),
+            ));
         }
         if is_new_state { self.check_state(region, node).map(|()| children) } else { Ok(children) }
     }
@@ -202,7 +209,7 @@ impl Judge {
         }
         match *self.votes.entry((region, voter, term)).or_insert(candidate) == candidate {
             true => Ok(()),
-            false => Err((
+            false => Err(Violation::new(
                 "no replica votes twice in a term",
                 format!("{voter} of region {region}, term {term}"),
             )),
@@ -222,7 +229,7 @@ impl Judge {
             self.born(index, birth)?;
         }
         let unborn = || {
-            (
+            Violation::new(
                 "a child begins with its KEYS entry",
                 format!("region {region} has applied entry {index} first"),
             )
@@ -232,7 +239,7 @@ impl Judge {
         match model.entries.insert(index, entry) {
             Some(known) if known == entry => return Ok(()),
             Some(known) => {
-                return Err((
+                return Err(Violation::new(
                     "replicas agree",
                     format!("entry {index} of region {region}: {known:?} and {entry:?}"),
                 ));
@@ -248,7 +255,7 @@ impl Judge {
                 self.born(index, &split.birth)?;
             }
             (_, EntryOutcome::Registered { client_id, .. }) if !self.sessions.insert(client_id) => {
-                return Err((
+                return Err(Violation::new(
                     "a session id is issued once",
                     format!("{client_id}, again by region {region}"),
                 ));
@@ -263,7 +270,7 @@ impl Judge {
     fn born(&mut self, index: LogIndex, Birth { parent, child, .. }: &Birth) -> Verdict {
         let born_at = *self.born_at.entry(child.id).or_insert(index);
         if born_at != index {
-            return Err((
+            return Err(Violation::new(
                 "a child starts with its parent's state",
                 format!("region {} begins at entries {born_at} and {index}", child.id),
             ));
@@ -287,7 +294,9 @@ impl Judge {
             .take(bounds.len() / 2))
         {
             true => Ok(()),
-            false => Err(("the ranges cover all keys once", format!("{:?}", self.map))),
+            false => {
+                Err(Violation::new("the ranges cover all keys once", format!("{:?}", self.map)))
+            }
         }
     }
 
@@ -304,7 +313,7 @@ impl Judge {
         if let Some(own) =
             node.region().filter(|own| applied > LogIndex::ZERO && own.range != *range)
         {
-            return Err((
+            return Err(Violation::new(
                 "a replica has the range of its log",
                 format!("{who} has {:?} at entry {applied}, not {range:?}", own.range),
             ));
@@ -323,7 +332,7 @@ impl Judge {
             );
             if found != expected {
                 let key = key.escape_ascii();
-                return Err((
+                return Err(Violation::new(
                     "a replica has the keys of its log",
                     format!("{who} at entry {applied}: {key} is {found:?}, not {expected:?}"),
                 ));
@@ -349,13 +358,13 @@ impl Judge {
             .get(&region)
             .filter(|model| model.range(is_before).is_some_and(|range| range.contains(key)));
         let Some(model) = model else {
-            return Err((
+            return Err(Violation::new(
                 "a region keeps to its range",
                 format!("region {region} has read {shown} at sequence number {applied}"),
             ));
         };
         if found != model.value(key, is_before) {
-            return Err((
+            return Err(Violation::new(
                 "a read sees the log",
                 format!(
                     "region {region} has read {found:?} for {shown} at sequence number {applied}"
@@ -368,12 +377,14 @@ impl Judge {
             .find(|(.., range)| !range.contains(key))
             .map(|(_, at_ms, _)| *at_ms);
         match age_ms.zip(moved_at_ms) {
-            Some((age_ms, moved_at_ms)) if now_ms > moved_at_ms + age_ms + AGE_SLACK_MS => Err((
-                "a stale read reports its age",
-                format!(
-                    "region {region} lost {shown} at {moved_at_ms} ms, but a read of it is said to be {age_ms} ms old"
-                ),
-            )),
+            Some((age_ms, moved_at_ms)) if now_ms > moved_at_ms + age_ms + AGE_SLACK_MS => {
+                Err(Violation::new(
+                    "a stale read reports its age",
+                    format!(
+                        "region {region} lost {shown} at {moved_at_ms} ms, but a read of it is said to be {age_ms} ms old"
+                    ),
+                ))
+            }
             _ => Ok(()),
         }
     }

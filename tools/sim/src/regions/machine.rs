@@ -1,60 +1,21 @@
-//! [`Machine`]: a disk and a process. The process does for its regions what `server::regions` does.
+//! A process with several regions. It does for them what `server::regions` does.
 
-use crate::hooks::SimNode;
-use crate::slot::{CLUSTER, new_disk};
+use super::{LAYOUT, Verdict};
+use crate::hooks::{StopKind, Violation};
+use crate::shape::between;
+use crate::slot::{CLUSTER, Slot};
+use crate::world::{Core, World};
 use beachdb_base::region::RegionMap;
-use beachdb_base::{ClusterUid, Member, MemberRole, Membership, NodeId, RegionId, ReplicaId};
+use beachdb_base::{ClusterUid, Member, MemberRole, NodeId, RegionId, ReplicaId};
 use beachdb_env::Random;
-use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
-use beachdb_node::testing::internal::Host;
-use beachdb_node::{Bootstrap, Home, Neighbors, NodeConfig, RegionVersion, hosted, region_dir};
-use std::collections::{BTreeMap, BTreeSet};
+use beachdb_env::sim::{CrashKind, SimDisk};
+use beachdb_node::{Bootstrap, Home, Neighbors, NodeConfig, clear_removed, hosted, region_dir};
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
 pub const ROOT: &str = "data";
-pub const ELECTION_TIMEOUT_MS: u64 = 100;
-
-/// The settings that all machines of a run share.
-#[derive(Clone, Copy, Debug)]
-pub struct Sizes {
-    pub memtable_bytes: usize,
-    pub log_tail_entries: u64,
-}
-
-/// A running replica.
-pub struct Replica {
-    pub host: Host,
-    pub dir: PathBuf,
-    /// The connections that have sent REGIONS.
-    pub routers: BTreeSet<u64>,
-    /// It has taken an event in this step, so its turn must be ended.
-    pub is_in_turn: bool,
-    published: Option<RegionVersion>,
-}
-
-/// A disk and a process, with one node for each of its regions.
-pub struct Machine {
-    pub id: NodeId,
-    pub disk: SimDisk,
-    /// Counts the disks that the machine has had.
-    pub disks: u64,
-    pub replicas: BTreeMap<RegionId, Replica>,
-    /// When the process starts; `None` while it runs.
-    pub down_until_ms: Option<u64>,
-    /// What dies if the disk's planned crash strikes.
-    pub planned_crash: CrashKind,
-    /// The disk has a limit until then.
-    pub full_until_ms: Option<u64>,
-    /// Flushes, and the job of a split, wait until then.
-    pub slow_until_ms: u64,
-    /// No message arrives or leaves before then.
-    pub isolated_until_ms: u64,
-    /// How a new data directory begins.
-    bootstrap: Bootstrap,
-    incarnation: u64,
-    random: SimRandom,
-}
+/// How long a process is down.
+pub const DOWN_MS: (u64, u64) = (5, 250);
 
 pub fn client_address(node: NodeId, region: RegionId) -> String {
     RegionId::FIRST.address_of(region, &format!("n{node}:7400")).unwrap_or_default()
@@ -76,134 +37,154 @@ pub fn member(replica: ReplicaId, region: RegionId, role: MemberRole) -> Member 
     }
 }
 
-impl Replica {
-    pub fn node(&self) -> &SimNode {
-        self.host.node().expect("a replica runs until it is dropped")
+/// The regions that a new process runs.
+fn regions_on(disk: &SimDisk) -> Result<Vec<RegionId>, Box<dyn Error>> {
+    let root = Path::new(ROOT);
+    let mut regions = hosted(disk, root)?;
+    match Home::read(disk, root) {
+        Ok(Home::Removed) => clear_removed(disk, root)?,
+        _ => regions.insert(0, RegionId::FIRST),
+    }
+    Ok(regions)
+}
+
+impl World {
+    /// A new process opens each replica on its disk.
+    pub(crate) fn start_hosted(&mut self, machine: usize) -> Verdict {
+        match regions_on(&self.core.slots[machine].host.disk) {
+            Ok(regions) => self.start_regions(machine, regions),
+            Err(error) => self.process_fails(machine, &*error),
+        }
+    }
+
+    /// Opens replicas until one of them ends the process, which leaves the disk down.
+    pub(crate) fn start_regions(&mut self, beside: usize, regions: Vec<RegionId>) -> Verdict {
+        for region in regions {
+            self.start_region(beside, region)?;
+            if self.core.slots[beside].host.disk.is_down() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// The process of the slot `beside` opens its replica of a region, if it has one that is down.
+    fn start_region(&mut self, beside: usize, region: RegionId) -> Verdict {
+        let core = &mut self.core;
+        assert!(core.has_regions, "only a run with regions splits and moves");
+        let slot = core.slot_for(core.slots[beside].replica.node, region);
+        if core.slots[slot].is_up() {
+            return Ok(());
+        }
+
+        let disk = core.slots[beside].host.disk.clone();
+        let mut dir = PathBuf::from(ROOT);
+        if region != RegionId::FIRST || matches!(Home::read(&disk, &dir), Ok(Home::Removed)) {
+            dir = region_dir(&dir, region);
+            match Home::read(&disk, &dir) {
+                Ok(Home::Replica(_)) => {}
+                Ok(_) => return Ok(()),
+                Err(error) => return self.process_fails(beside, &error),
+            }
+        }
+
+        let s = &mut core.slots[slot];
+        s.host.disk = disk;
+        s.dir = dir;
+        s.published = None;
+        s.boot(core.now, 0);
+        let config = core.region_config(slot);
+        self.open(slot, config)?;
+        self.core.share_regions(slot);
+        Ok(())
+    }
+
+    /// Ends a replica that was removed, and deletes its files.
+    pub(crate) fn drop_replica(&mut self, slot: usize) -> Verdict {
+        assert!(self.core.has_regions, "only a run with regions drops replicas");
+        self.core.end_node(slot);
+        self.core.share_regions(slot);
+
+        let s = &self.core.slots[slot];
+        clear_removed(&s.host.disk, &s.dir).or_else(|error| self.process_fails(slot, &error))
+    }
+
+    /// The process ends with an error, which only a crash or a full disk excuses.
+    pub(crate) fn process_fails(&mut self, slot: usize, error: &dyn Error) -> Verdict {
+        let machine = &self.core.slots[LAYOUT.machine(slot)];
+        if machine.host.disk.is_down() {
+            return self.planned_crash(slot);
+        }
+        if machine.full_until <= self.core.now {
+            let what = format!("node {}: {error}", machine.replica.node);
+            return Err(Violation::new("a node stops by itself", what));
+        }
+
+        let down_ms = between(&mut self.core.random, DOWN_MS);
+        self.stop(slot, StopKind::Fatal, CrashKind::Process, down_ms)
     }
 }
 
-impl Machine {
-    /// A machine with an empty disk. It begins as one of `first`, if it is among them, and
-    /// otherwise waits to be added.
-    pub fn new(replica: ReplicaId, first: &Membership, random: &mut SimRandom) -> Self {
-        let mut random = random.fork();
-        let bootstrap = match first.voter_count() {
-            _ if !first.is_voter(replica) => Bootstrap::Join,
-            // With given members the cluster has no uid, and an only voter would draw one at its
-            // next start.
-            1 => Bootstrap::Alone,
-            _ => Bootstrap::Members(first.clone()),
-        };
-        Self {
-            id: replica.node,
-            disk: new_disk(random.next_u64()),
-            disks: 1,
-            replicas: BTreeMap::new(),
-            down_until_ms: Some(0),
-            planned_crash: CrashKind::Process,
-            full_until_ms: None,
-            slow_until_ms: 0,
-            isolated_until_ms: 0,
-            bootstrap,
-            incarnation: replica.incarnation,
-            random,
+impl Core {
+    /// The slot of a replica. A region gets its slots when it first needs one.
+    pub(super) fn slot_for(&mut self, node: NodeId, region: RegionId) -> usize {
+        while LAYOUT.region(self.slots.len()) <= region {
+            let machine = LAYOUT.machine(self.slots.len());
+            self.slots.push(Slot::new(machine, 0, &mut self.random));
         }
+        LAYOUT.slot(node, region)
     }
 
-    /// Replaces the disk of a machine that is down.
-    pub fn wipe(&mut self) {
-        (self.disk, self.disks) = (new_disk(self.random.next_u64()), self.disks + 1);
-        (self.bootstrap, self.incarnation) = (Bootstrap::Join, self.random.next_u64());
-        self.full_until_ms = None;
-    }
+    fn region_config(&mut self, slot: usize) -> NodeConfig {
+        let region = LAYOUT.region(slot);
+        let dir = &self.slots[slot].dir;
+        let id = self.slots[LAYOUT.machine(slot)].replica;
+        let own = member(id, region, MemberRole::Voter);
 
-    /// Ends the process.
-    pub fn kill(&mut self, kind: CrashKind, until_ms: u64) {
-        self.disk.crash(kind);
-        self.replicas.clear();
-        self.disk.restart();
-        self.down_until_ms = Some(until_ms);
-    }
-
-    /// The regions that a new process runs.
-    pub fn regions_on_disk(&self) -> Result<Vec<RegionId>, Box<dyn Error>> {
-        let root = Path::new(ROOT);
-        let mut regions = hosted(&self.disk, root)?;
-        match Home::read(&self.disk, root) {
-            Ok(Home::Removed) => beachdb_node::clear_removed(&self.disk, root)?,
-            _ => regions.insert(0, RegionId::FIRST),
+        let mut config = NodeConfig::new(dir, region.name(CLUSTER), id.node, id.incarnation);
+        config.peer_address = own.peer_address;
+        config.client_address = own.client_address;
+        if dir == Path::new(ROOT) {
+            config.bootstrap = self.bootstrap(slot);
+        } else {
+            config.bootstrap = Bootstrap::Join;
+            config.root = Some(ROOT.into());
         }
-        Ok(regions)
-    }
 
-    /// Opens the replica of a region, if it has one and does not run yet. Returns whether it did.
-    pub fn open(
-        &mut self,
-        region: RegionId,
-        clock: &SimClock,
-        sizes: Sizes,
-    ) -> Result<bool, Box<dyn Error>> {
-        let root = PathBuf::from(ROOT);
-        let is_first = region == RegionId::FIRST
-            && !matches!(Home::read(&self.disk, &root), Ok(Home::Removed));
-        let dir = if is_first { root.clone() } else { region_dir(&root, region) };
-        if self.replicas.contains_key(&region)
-            || !(is_first || matches!(Home::read(&self.disk, &dir)?, Home::Replica(_)))
-        {
-            return Ok(false);
-        }
-        let mut config = NodeConfig::new(&dir, region.name(CLUSTER), self.id, self.incarnation);
-        let own = member(ReplicaId { node: self.id, incarnation: 0 }, region, MemberRole::Voter);
-        (config.peer_address, config.client_address) = (own.peer_address, own.client_address);
-        config.bootstrap = if is_first { self.bootstrap.clone() } else { Bootstrap::Join };
-        config.root = (!is_first).then_some(root);
         config.new_cluster = ClusterUid(1);
         config.seed = self.random.next_u64();
-        config.memtable_bytes = sizes.memtable_bytes;
-        config.log_tail_entries = sizes.log_tail_entries;
+        config.memtable_bytes = self.shape.memtable_bytes;
+        config.log_tail_entries = self.shape.log_tail_entries;
         config.max_held_log_bytes = 16 << 10;
         config.cache_bytes = 256 << 10;
         config.segment_bytes = 32 << 10;
         config.reserve_bytes = 64 << 10;
         config.max_sessions = 24;
-        config.raft.heartbeat_ns = 20_000_000;
-        config.raft.election_timeout_ns = ELECTION_TIMEOUT_MS * 1_000_000;
+        config.raft.heartbeat_ns = self.shape.heartbeat_ns;
+        config.raft.election_timeout_ns = self.shape.election_timeout_ns;
         config.observe = true;
-
-        let mut host = Host::new(clock.clone(), self.disk.clone(), self.random.next_u64());
-        host.start(config)?;
-        let replica =
-            Replica { host, dir, routers: BTreeSet::new(), is_in_turn: true, published: None };
-        self.replicas.insert(region, replica);
-        self.share_regions();
-        Ok(true)
+        config
     }
 
-    /// Ends a replica that was removed, and deletes its files.
-    pub fn drop_replica(&mut self, region: RegionId) -> Result<(), Box<dyn Error>> {
-        let Some(mut replica) = self.replicas.remove(&region) else { return Ok(()) };
-        replica.host.stop();
-        self.share_regions();
-        Ok(beachdb_node::clear_removed(&self.disk, &replica.dir)?)
-    }
-
-    /// Passes what is new about one region to the others.
-    pub fn publish(&mut self, region: RegionId) {
-        let Some(replica) = self.replicas.get_mut(&region) else { return };
-        let version = replica.node().region_version();
-        if std::mem::replace(&mut replica.published, version) != version {
-            self.share_regions();
+    /// Passes what is new about the region of a slot to the other nodes of its process.
+    pub(crate) fn publish(&mut self, slot: usize) {
+        let s = &mut self.slots[slot];
+        let version = s.node().expect("the node has ended a turn").region_version();
+        if std::mem::replace(&mut s.published, version) != version {
+            self.share_regions(slot);
         }
     }
 
-    fn share_regions(&mut self) {
-        let published = self.replicas.values().filter(|replica| replica.published.is_some());
-        let records: Vec<_> = published.filter_map(|replica| replica.node().region()).collect();
+    fn share_regions(&mut self, slot: usize) {
+        let process = self.process(slot);
+        let published = process.iter().map(|at| &self.slots[*at]).filter(|s| s.published.is_some());
+        let records: Vec<_> = published.filter_map(|s| s.node()?.region()).collect();
         let map: RegionMap = records.iter().collect();
-        let neighbors =
-            Neighbors { map, hosted: self.replicas.keys().copied().collect(), no_room: None };
-        for node in self.replicas.values_mut().filter_map(|replica| replica.host.node_mut()) {
-            node.set_neighbors(neighbors.clone());
+        let hosted = process.iter().map(|at| LAYOUT.region(*at)).collect();
+
+        let neighbors = Neighbors { map, hosted, no_room: None };
+        for at in process {
+            self.slots[at].host.driver().node.set_neighbors(neighbors.clone());
         }
     }
 }

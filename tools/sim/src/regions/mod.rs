@@ -1,15 +1,15 @@
 //! A simulated cluster that splits and moves regions: `beach-sim swarm --begin regions`.
 //!
-//! - `machine`: a disk and a process, with one real node for each of its regions. A crash stops all
-//!   of them
-//! - `world`: the machines and the network, in steps of a millisecond
+//! It runs in the same [`World`](super::world::World) as a cluster with one region.
+//!
+//! - `machine`: a process with one real node for each of its regions. A crash stops all of them
+//! - `site`: the world as the clients, the operator, and the faults use it
 //! - `clients`: routers with the real [`RegionMap`](beachdb_base::region::RegionMap), and clients
 //!   that know no regions
 //! - `operator`: splits, moves, and repairs, by the requests that `beachctl region` sends
 //! - `faults`: crashes, power losses, full disks, and partitions, most of them aimed at a split
-//! - `judge`: a model of each region, and the rules
+//! - `observer`, `judge`: a model of each region, and the rules
 //! - `ending`: after the faults: every key has a leader, and no acknowledged write is lost
-//! - `film`: the frames for the page that replays a run
 //!
 //! The nodes have no users, transactions, watches, or clock drift here. The simulation of one
 //! region covers these.
@@ -17,22 +17,25 @@
 mod clients;
 mod ending;
 mod faults;
-mod film;
 mod judge;
 mod machine;
+mod observer;
 mod operator;
-mod world;
+mod site;
 
-use super::film::Reel;
+use super::film::{Film, Reel};
 use super::hooks::Violation;
+use super::layout::Layout;
+use super::net::Quality;
 use super::run::RunReport;
-use super::shape::RunOptions;
-use beachdb_base::Nanos;
+use super::shape::{RunOptions, Shape, pick};
+use beachdb_base::NodeId;
 use beachdb_base::planted::Bug;
+use beachdb_env::sim::SimRandom;
 use clients::Clients;
 use faults::Faults;
 use operator::Operator;
-use world::World;
+use site::Site;
 
 /// The planted bugs that only this simulation can show.
 pub const BUGS: [Bug; 12] = [
@@ -52,9 +55,38 @@ pub const BUGS: [Bug; 12] = [
 
 /// The number of keys that clients use.
 const KEYS: u64 = 24;
+/// The members at the start, and one more machine to move replicas to.
+pub(crate) const LAYOUT: Layout = Layout { machines: 4 };
+const ELECTION_TIMEOUT_MS: u64 = 100;
+const MS: u64 = 1_000_000;
 
-/// A rule that was broken, and what was seen.
-type Verdict<T = ()> = Result<T, (&'static str, String)>;
+type Verdict<T = ()> = Result<T, Violation>;
+
+/// Everything is fast, so that a few seconds are enough for several splits and moves.
+pub(crate) fn adjust(shape: &mut Shape, random: &mut SimRandom) {
+    shape.election_timeout_ns = ELECTION_TIMEOUT_MS * MS;
+    shape.heartbeat_ns = 20 * MS;
+    shape.quality = Quality {
+        loss_ppm: pick(random, &[0, 5_000, 30_000]),
+        duplicate_ppm: 0,
+        slow_ppm: 0,
+        delay_min: MS / 2,
+        delay_max: 3 * MS,
+        delay_slow: 0,
+        reorder: true,
+        bandwidth: 0,
+    };
+    shape.client_delay = (MS / 2, 3 * MS);
+    shape.log_delay = (MS / 10, 2 * MS);
+    shape.job_delay = (MS, 4 * MS);
+    shape.turn_cost = (MS / 10, MS);
+    shape.memtable_bytes = pick(random, &[8 << 10, 32 << 10, 1 << 20]);
+    shape.log_tail_entries = pick(random, &[4, 64, 1 << 20]);
+}
+
+fn nodes() -> impl Iterator<Item = NodeId> {
+    (1..=LAYOUT.machines as u64).map(NodeId)
+}
 
 fn key(number: u64) -> Vec<u8> {
     format!("k{number:02}").into_bytes()
@@ -62,7 +94,7 @@ fn key(number: u64) -> Vec<u8> {
 
 /// Everything of one run.
 struct Run {
-    world: World,
+    site: Site,
     clients: Clients,
     operator: Operator,
     faults: Faults,
@@ -71,39 +103,30 @@ struct Run {
 impl Run {
     /// One millisecond.
     fn step(&mut self) -> Verdict {
-        self.faults.step(&mut self.world, &mut self.operator)?;
-        if let Some(parent) = self.operator.step(&mut self.world) {
-            self.faults.aim(&mut self.world, parent);
+        self.faults.step(&mut self.site, &mut self.operator)?;
+        if let Some(parent) = self.operator.step(&mut self.site) {
+            self.faults.aim(&mut self.site, parent);
         }
-        self.clients.step(&mut self.world)?;
-        self.world.step()
+        self.clients.step(&mut self.site)?;
+        self.site.step()
     }
 }
 
 /// Runs one seed. With `text`, the trace goes to stdout. With a `reel`, the run is recorded.
 #[must_use]
 pub fn run(options: &RunOptions, text: bool, reel: Option<&Reel>) -> RunReport {
-    let mut world = World::new(options, text);
-    world.film = reel.map(film::Film::new);
+    let mut site = Site::new(options, text);
+    site.world.core.film = reel.map(Film::new);
     let ms = options.duration_ns() / 1_000_000;
-    let (clients, operator, faults) =
-        (Clients::new(), Operator::new(&mut world, ms), Faults::new());
-    let mut run = Run { world, clients, operator, faults };
+    let (clients, operator, faults) = (Clients::new(), Operator::new(&mut site, ms), Faults::new());
+    let mut run = Run { site, clients, operator, faults };
     let verdict = (0..ms).try_for_each(|_| run.step()).and_then(|()| run.finish());
-    let Run { mut world, clients, .. } = run;
-    if let Some(film) = &mut world.film {
-        film.shoot(Nanos::from_millis(world.now_ms), &world.machines);
+
+    let Run { site, clients, .. } = run;
+    let mut violation = verdict.err();
+    if let Some(Violation { what, .. }) = &mut violation {
+        *what = format!("at {} ms: {what}", site.now_ms);
     }
-    RunReport {
-        options: options.clone(),
-        violation: verdict
-            .err()
-            .map(|(rule, what)| Violation::new(rule, format!("at {} ms: {what}", world.now_ms))),
-        hash: world.hash,
-        virtual_ns: world.now_ms * 1_000_000,
-        events: world.events,
-        acknowledged: clients.acknowledged(),
-        marks: world.marks,
-        plan: Vec::new(),
-    }
+    let report = site.world.report(options, violation, site.marks);
+    RunReport { acknowledged: clients.acknowledged(), ..report }
 }

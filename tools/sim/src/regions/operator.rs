@@ -4,8 +4,9 @@
 //! step of each region, and forgets the reply.
 
 use super::machine::member;
-use super::world::{Ask, DEADLINE_MS, Place, World};
+use super::site::{Ask, DEADLINE_MS, Place, Site};
 use super::{KEYS, key};
+use crate::hooks::SimNode;
 use beachdb_base::{MemberRole, Membership, NodeId, RegionId};
 use beachdb_node::{Admin, Origin};
 use beachdb_proto::Response;
@@ -32,9 +33,9 @@ pub struct Operator {
 }
 
 impl Operator {
-    pub fn new(world: &mut World, duration_ms: u64) -> Self {
-        let mut split_at_ms: Vec<u64> = (0..=world.random.below(MOST_SPLITS))
-            .map(|_| 300 + world.random.below(duration_ms * 2 / 3 + 1))
+    pub fn new(site: &mut Site, duration_ms: u64) -> Self {
+        let mut split_at_ms: Vec<u64> = (0..=site.random.below(MOST_SPLITS))
+            .map(|_| 300 + site.random.below(duration_ms * 2 / 3 + 1))
             .collect();
         split_at_ms.sort_unstable_by(|a, b| b.cmp(a));
         Self {
@@ -48,90 +49,85 @@ impl Operator {
     }
 
     /// Returns the region that it has just asked to split.
-    pub fn step(&mut self, world: &mut World) -> Option<RegionId> {
-        if world.now_ms.is_multiple_of(LOOK_MS) {
-            let regions: Vec<RegionId> = world.judge.map().iter().map(|region| region.id).collect();
+    pub fn step(&mut self, site: &mut Site) -> Option<RegionId> {
+        if site.now_ms.is_multiple_of(LOOK_MS) {
+            let regions: Vec<RegionId> = site.regions();
             let steps: Vec<_> =
-                regions.iter().map(|region| self.next_step(world, *region, &regions)).collect();
+                regions.iter().map(|region| self.next_step(site, *region, &regions)).collect();
             self.is_content = steps.iter().all(|step| matches!(step, Ok(None)));
             for (at, ask) in steps.into_iter().flatten().flatten() {
-                world.ask(CONN, at, ask, false);
+                site.ask(CONN, at, ask, false);
             }
-            self.plan(world, &regions);
+            self.plan(site, &regions);
         }
         let (origin, deadline_ms) = self.reserving.pop()?;
-        match world.take_reply(origin) {
+        match site.take_reply(origin) {
             Some(Response::Written { last_seq, .. }) if !self.is_stopping => {
-                return self.split(world, RegionId(last_seq.0));
+                return self.split(site, RegionId(last_seq.0));
             }
-            None if world.now_ms < deadline_ms => self.reserving.insert(0, (origin, deadline_ms)),
+            None if site.now_ms < deadline_ms => self.reserving.insert(0, (origin, deadline_ms)),
             _ => {}
         }
         None
     }
 
     /// Begins the splits that are due, and now and then a move.
-    fn plan(&mut self, world: &mut World, regions: &[RegionId]) {
+    fn plan(&mut self, site: &mut Site, regions: &[RegionId]) {
         let Some(leader) =
-            leader_place(world, RegionId::FIRST).filter(|_| !self.is_stopping && self.is_content)
+            leader_place(site, RegionId::FIRST).filter(|_| !self.is_stopping && self.is_content)
         else {
             return;
         };
-        if self.split_at_ms.pop_if(|at| *at <= world.now_ms).is_some() {
+        if self.split_at_ms.pop_if(|at| *at <= site.now_ms).is_some() {
             // Sometimes two splits at once.
-            for _ in 0..1 + u64::from(world.random.chance(1, 6)) {
-                self.reserving.push((
-                    world.ask(CONN, leader, Ask::Reserve, false),
-                    world.now_ms + DEADLINE_MS,
-                ));
+            for _ in 0..1 + u64::from(site.random.chance(1, 6)) {
+                self.reserving
+                    .push((site.ask(CONN, leader, Ask::Reserve, false), site.now_ms + DEADLINE_MS));
             }
-        } else if regions.len() > 1 && world.random.chance(1, 8) {
-            let nodes: Vec<NodeId> = world.machines.iter().map(|machine| machine.id).collect();
-            let (Some(region), Some(from), Some(to)) =
-                (world.pick(regions), world.pick(&nodes), world.pick(&nodes))
-            else {
-                return;
-            };
+        } else if regions.len() > 1 && site.random.chance(1, 8) {
+            let Some(region) = site.pick(regions) else { return };
+            let (from, to) = (site.any_node(), site.any_node());
             let can_host =
-                Self::anchor(world, to, regions).is_some() || world.replica((to, region)).is_some();
+                Self::anchor(site, to, regions).is_some() || site.replica((to, region)).is_some();
             // A node without any region could not be reached again.
             let keeps_one = self.goals.values().filter(|nodes| nodes.contains(&from)).count() > 1;
             let goal = self.goals.entry(region).or_default();
             if can_host && keeps_one && goal.contains(&from) && goal.insert(to) {
                 goal.remove(&from);
-                world.note("a move begins");
+                site.note("a move begins");
             }
         }
     }
 
-    fn split(&mut self, world: &mut World, child: RegionId) -> Option<RegionId> {
-        let key = key(1 + world.random.below(KEYS - 1));
-        let parent = world.judge.map().owner(&key)?.id;
-        let leader = leader_place(world, parent)?;
-        world.ask(CONN, leader, Ask::Split { key, child }, false);
-        let other = NodeId(1 + world.random.below(world.machines.len() as u64));
-        let rival = match world.random.below(10) {
+    fn split(&mut self, site: &mut Site, child: RegionId) -> Option<RegionId> {
+        let key = key(1 + site.random.below(KEYS - 1));
+        let parent = site.judge().map().owner(&key)?.id;
+        let leader = leader_place(site, parent)?;
+        site.ask(CONN, leader, Ask::Split { key, child }, false);
+        let other = site.any_node();
+        let has_peers = site.world.core.first_members.voter_count() > 1;
+        let rival = match site.random.below(10) {
             0 => Some(Ask::Admin(Admin::Transfer(None))),
             1 => Some(Ask::Checkpoint(format!("checkpoint-{child}"))),
-            2 if world.first_members.voter_count() > 1 && other != leader.0 && self.is_content => {
-                self.removes_until_ms = world.now_ms + DEADLINE_MS;
+            2 if has_peers && other != leader.0 && self.is_content => {
+                self.removes_until_ms = site.now_ms + DEADLINE_MS;
                 Some(Ask::Admin(Admin::Remove(other)))
             }
             _ => None,
         };
         if let Some(rival) = rival {
-            world.note("another command begins with a split");
-            world.ask(CONN, leader, rival, false);
+            site.note("another command begins with a split");
+            // It has its own connection, so it may overtake the split.
+            site.ask(CONN + 1, leader, rival, false);
         }
         Some(parent)
     }
 
     /// A working member on a node, which can be asked to host another region.
-    fn anchor(world: &World, node: NodeId, regions: &[RegionId]) -> Option<Place> {
+    fn anchor(site: &Site, node: NodeId, regions: &[RegionId]) -> Option<Place> {
         let works = |at: &Place| {
-            world.replica(*at).is_some_and(|replica| {
-                replica.node().is_ready()
-                    && replica.node().raft().membership().is_voter(replica.node().replica())
+            site.replica(*at).is_some_and(|replica| {
+                replica.is_ready() && replica.raft().membership().is_voter(replica.replica())
             })
         };
         regions.iter().map(|region| (node, *region)).find(works)
@@ -140,11 +136,11 @@ impl Operator {
     /// The next request that a region needs. An error: it has to wait.
     fn next_step(
         &mut self,
-        world: &World,
+        site: &Site,
         region: RegionId,
         regions: &[RegionId],
     ) -> Result<Option<(Place, Ask)>, ()> {
-        let leader = world.leader(region).ok_or(())?;
+        let leader = site.leader(region).ok_or(())?;
         let (at, members, status) =
             ((leader.replica().node, region), leader.raft().membership(), leader.raft().status());
         if !leader.is_ready() || status.membership_index > leader.applied() {
@@ -155,11 +151,11 @@ impl Operator {
             .entry(region)
             .or_insert_with(|| members.members().map(|member| member.replica.node).collect());
         for node in goal.iter().copied() {
-            let running = world.replica((node, region)).map(|replica| replica.node().replica());
+            let running = site.replica((node, region)).map(SimNode::replica);
             let command = match (running, members.member(node)) {
                 (None, _) => {
                     return Ok(Some((
-                        Self::anchor(world, node, regions).ok_or(())?,
+                        Self::anchor(site, node, regions).ok_or(())?,
                         Ask::Host(region),
                     )));
                 }
@@ -184,29 +180,27 @@ impl Operator {
             };
             return Ok(Some((at, Ask::Admin(command))));
         }
-        Ok(Self::drop_stray(world, region, members).or_else(|| Self::announce(world, at, regions)))
+        Ok(Self::drop_stray(site, region, members).or_else(|| Self::announce(site, at, regions)))
     }
 
-    fn drop_stray(world: &World, region: RegionId, members: &Membership) -> Option<(Place, Ask)> {
-        let strays = world.replicas_of(region).filter(|replica| replica.node().region().is_some());
-        let stray = strays
-            .map(|replica| replica.node().replica())
-            .find(|id| members.member(id.node).is_none())?;
+    fn drop_stray(site: &Site, region: RegionId, members: &Membership) -> Option<(Place, Ask)> {
+        let strays = site.replicas_of(region).filter(|replica| replica.region().is_some());
+        let stray = strays.map(SimNode::replica).find(|id| members.member(id.node).is_none())?;
         Some(((stray.node, region), Ask::Drop(stray.incarnation)))
     }
 
     /// Has one region store the record of this one, if a replica there knows other addresses.
-    fn announce(world: &World, at: Place, regions: &[RegionId]) -> Option<(Place, Ask)> {
-        let own = world.replica(at)?.node().region()?;
+    fn announce(site: &Site, at: Place, regions: &[RegionId]) -> Option<(Place, Ask)> {
+        let own = site.replica(at)?.region()?;
         let is_outdated = |other: &&RegionId| {
-            let mut maps = world
+            let mut maps = site
                 .replicas_of(**other)
-                .filter(|replica| replica.node().is_ready())
-                .map(|replica| replica.node().region_map());
+                .filter(|replica| replica.is_ready())
+                .map(SimNode::region_map);
             maps.any(|map| map.get(own.id).is_none_or(|known| known.addresses != own.addresses))
         };
         let receiver = regions.iter().filter(|other| **other != own.id).find(is_outdated)?;
-        Some((leader_place(world, *receiver)?, Ask::Locate(own.to_bytes())))
+        Some((leader_place(site, *receiver)?, Ask::Locate(own.to_bytes())))
     }
 
     /// Whether a node may lose its disk now: every region keeps a majority, and region 1 takes the
@@ -220,6 +214,6 @@ impl Operator {
     }
 }
 
-fn leader_place(world: &World, region: RegionId) -> Option<Place> {
-    world.leader(region).map(|leader| (leader.replica().node, region))
+fn leader_place(site: &Site, region: RegionId) -> Option<Place> {
+    site.leader(region).map(|leader| (leader.replica().node, region))
 }
