@@ -109,6 +109,7 @@ fn descriptions_equal_the_documents() {
         role(RoleStep::Assign("ann".into())),
         AccessEntry::Roster(RosterChange { member, step: RosterStep::PlanVoter("n9:1".into()) }),
     ] {
+        driver.take_reply(ORIGIN);
         driver.request(
             ORIGIN,
             Request::Admin(AdminRequest::Access(Secret(&change.encode()))),
