@@ -123,6 +123,8 @@ struct Transfer {
     rewound: Option<u64>,
     /// A reported offset that is below an earlier one. It is accepted if the receiver repeats it.
     doubt: Option<u64>,
+    /// `next` at the last question. A receiver that answers with this offset had every piece.
+    asked_at: Option<u64>,
     heard_at: Nanos,
     moved_at: Nanos,
     sent: Meter,
@@ -559,6 +561,7 @@ impl Transfer {
             sends_meta: true,
             rewound: None,
             doubt: None,
+            asked_at: None,
             heard_at: now,
             moved_at: now,
             sent: Meter::new(now),
@@ -601,6 +604,13 @@ impl Transfer {
             }
             return false;
         }
+
+        // The answer to a question can follow the acknowledgments that were late. It says nothing
+        // about the pieces that these have released. If they are lost, the next question shows it.
+        if offset == self.acked && self.asked_at == Some(offset) {
+            return false;
+        }
+
         // The receiver may have restarted, and `acked` may come from a delayed reply of its earlier
         // process. A single low offset may be delayed itself, but a receiver that waits there
         // repeats it.
@@ -626,6 +636,7 @@ impl Transfer {
     /// needed: a receiver that does not know the transfer answers 0.
     fn question(&mut self) -> SnapshotChunk {
         self.rewound = None;
+        self.asked_at = Some(self.next);
         SnapshotChunk {
             session: self.session,
             transfer: self.id,
@@ -681,6 +692,19 @@ mod tests {
         assert!(!t.receiver_wants(Nanos(5), 1_000), "this one may be late as well");
         assert!(t.receiver_wants(Nanos(6), 1_000), "but it says it again");
         assert_eq!((t.acked, t.next), (1_000, 1_000));
+    }
+
+    #[test]
+    fn late_answer_to_a_question_does_not_resend_the_next_window() {
+        let mut t = transfer();
+        t.next = 4_000;
+        t.question();
+        assert!(!t.receiver_wants(Nanos(1), 4_000), "the late acknowledgment");
+        t.next = 8_000;
+        assert!(!t.receiver_wants(Nanos(2), 4_000), "the answer");
+
+        t.question();
+        assert!(t.receiver_wants(Nanos(3), 4_000), "the window was lost after all");
     }
 
     #[test]
