@@ -295,7 +295,8 @@ fn help_lists_the_settings_that_a_reload_changes() {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the page is not in a simulated disk")]
 fn manual_has_the_table_of_settings() {
-    const BEGIN: &str = "<!-- settings: generated from src/server/settings/config/settings.rs -->\n";
+    const BEGIN: &str =
+        "<!-- settings: generated from src/server/settings/config/settings.rs -->\n";
     const END: &str = "<!-- end of settings -->\n";
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/configuration.md");
     let page = std::fs::read_to_string(path).unwrap();
