@@ -1,5 +1,7 @@
 //! Words for the commands that messages recommend.
 
+use std::path::Path;
+
 /// Quotes the text if a shell would change it.
 #[must_use]
 pub fn shell_word(text: &str) -> String {
@@ -7,4 +9,10 @@ pub fn shell_word(text: &str) -> String {
         return text.to_owned();
     }
     format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// The same for a path.
+#[must_use]
+pub fn shell_path(path: &Path) -> String {
+    shell_word(&path.to_string_lossy())
 }

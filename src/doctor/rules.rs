@@ -1061,8 +1061,9 @@ fn planned_members(survey: &Survey) -> Vec<Finding> {
             let level = if blocks_writes { Level::Now } else { Level::Soon };
             let what = format!("a member is planned at {planned_at}, but has not joined");
             let todo = format!(
-                "start it on an empty data directory. Do not remove it while it runs with its own data, because that leaves two clusters. If it is permanently \
-                 gone, remove it: beachctl member remove {node}"
+                "start it on an empty data directory. If it is serving, first choose which cluster to keep, because each lacks the other's writes. Do not \
+                 remove it while it runs with its own data, because that leaves two clusters. If it is permanently gone, remove it: beachctl member \
+                 remove {node}"
             );
             finding("planned_member", level, &[], what)
                 .seen("the leader's log has the result of its last probe of this address")

@@ -16,6 +16,7 @@
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
 
+use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, checksum};
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
 use std::fmt::Write as _;
@@ -125,7 +126,7 @@ pub enum IdentityError {
         "{}: byte {offset}: expected {expected}, found {found}. Restore this file from a backup of the directory. A member of a \
          cluster can also return as a new one: beachd rejoin --data-dir {} --cluster-id NAME --node-id N. If this is the only copy \
          left, beachd recover makes a new cluster from it",
-        path.display(), path.parent().unwrap_or(path).display()
+        path.display(), shell_path(path.parent().unwrap_or(path))
     )]
     Corrupt {
         /// The file.
@@ -166,7 +167,7 @@ pub enum IdentityError {
     /// `beachd rejoin` was interrupted.
     #[error(
         "{}: beachd rejoin was interrupted while it moved the old data to {to}; run it again: beachd rejoin --data-dir {}",
-        path.display(), path.parent().unwrap_or(path).display()
+        path.display(), shell_path(path.parent().unwrap_or(path))
     )]
     Unfinished {
         /// The file.
@@ -178,7 +179,7 @@ pub enum IdentityError {
     #[error(
         "{}: beachd recover was interrupted before the new cluster was complete; run it again: beachd recover --data-dir {} \
          --force-new-cluster",
-        path.display(), path.parent().unwrap_or(path).display()
+        path.display(), shell_path(path.parent().unwrap_or(path))
     )]
     Unrecovered {
         /// The file.
@@ -188,7 +189,7 @@ pub enum IdentityError {
     #[error(
         "{}: beachd restore was interrupted before all data was in this directory; run it again: beachd restore --data-dir {} \
          --from … --cluster-id …",
-        path.display(), path.parent().unwrap_or(path).display()
+        path.display(), shell_path(path.parent().unwrap_or(path))
     )]
     Unrestored {
         /// The file.

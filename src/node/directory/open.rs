@@ -32,6 +32,7 @@ use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries};
 use crate::{
     Bootstrap, EngineMachine, Identity, IdentityError, NodeConfig, Parts, Replicated, RowError,
 };
+use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Membership, Term};
 use beachdb_engine::{Engine, EngineError, EngineOptions};
 use beachdb_env::{Env, IoError};
@@ -166,7 +167,7 @@ fn way_out(dir: &Path) -> String {
         "If this node is the only member of its cluster, restore the whole directory from one backup, or use a checkpoint (beachd \
          restore). If there are other members, do not restore a backup. As long as a majority of the members is undamaged, this node \
          can give up its copy and return as a new member: beachd rejoin --data-dir {}",
-        dir.display()
+        shell_path(dir)
     )
 }
 

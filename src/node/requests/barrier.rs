@@ -15,7 +15,7 @@ use crate::requests::context::Context;
 use crate::requests::reads::ReadWork;
 use beachdb_base::access::AccessEntry;
 use beachdb_base::batch::{BatchRef, Op};
-use beachdb_base::shell::shell_word;
+use beachdb_base::shell::{shell_path, shell_word};
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::{Command, Operation, Refusal};
 use beachdb_proto::{AdminRequest, Effect, ErrorCode, ErrorReply, Opcode, RegionRequest};
@@ -85,7 +85,7 @@ pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Refusal {
 
 /// Why the node is at a barrier, and what to do next.
 pub(crate) fn reason(replica: &Replica) -> Option<String> {
-    let dir = shell_word(&replica.config().dir.to_string_lossy());
+    let dir = shell_path(&replica.config().dir);
     Some(match replica.lifecycle().barrier()? {
         NodeState::Conflict => {
             let claim = replica.lifecycle().claim().expect("a claim has caused the conflict");
@@ -106,7 +106,7 @@ pub(crate) fn reason(replica: &Replica) -> Option<String> {
 }
 
 pub(crate) fn removal_advice(replica: &Replica) -> String {
-    let dir = shell_word(&replica.config().dir.to_string_lossy());
+    let dir = shell_path(&replica.config().dir);
     format!(
         "this node is no longer a member of its cluster: it was removed, or replaced by a node \
          with another disk. Stop it. Before you add it again, run `beachd rejoin --data-dir {dir}`"
@@ -137,8 +137,9 @@ fn awaited_voters(replica: &Replica) -> String {
     }
     format!(
         "this restored cluster waits for a majority of its initial voters: {}. If several members \
-         have restored the data, keep it on the first one in --initial-cluster. Stop all of the \
-         others, and only then start them on empty directories",
+         have restored the data, check their status. Keep the data of each one that is serving, or \
+         else of the first one in --initial-cluster. Stop all of the others, and only then start \
+         them on empty directories",
         steps.join("; ")
     )
 }

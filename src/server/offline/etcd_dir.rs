@@ -3,7 +3,7 @@
 //! etcd has all of its data in the subdirectory `member`. Without one, it would serve an empty
 //! database. It exits if `member` is a plain file, so each start of `beachd` creates that file.
 
-use beachdb_base::shell::shell_word;
+use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::{Disk, OpenMode};
 use std::fmt;
@@ -22,8 +22,7 @@ impl fmt::Display for BelongsToEtcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let dir = self.dir.display();
         if self.has_own_data {
-            let [from, to] = [MEMBER, "member.etcd"]
-                .map(|name| shell_word(&self.dir.join(name).to_string_lossy()));
+            let [from, to] = [MEMBER, "member.etcd"].map(|name| shell_path(&self.dir.join(name)));
             return write!(
                 f,
                 "{dir} has the data of BeachDB, and also files of etcd: etcd was started on this directory. etcd has not changed BeachDB's \

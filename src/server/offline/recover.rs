@@ -7,6 +7,7 @@
 use crate::offline::next_steps::Host;
 use crate::offline::rejoin::is_confirmed;
 use beachdb_base::address::{Address, AddressError};
+use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, Member, NodeId};
 use beachdb_env::os::path_parser;
 use beachdb_env::{Disk, Env, Random};
@@ -200,7 +201,7 @@ Next:
       check the data
 {steps}",
         plan.cluster,
-        root.display()
+        shell_path(&root)
     )
 }
 

@@ -6,6 +6,7 @@
 
 use crate::offline::next_steps::Host;
 use beachdb_base::NodeId;
+use beachdb_base::shell::shell_path;
 use beachdb_env::os::path_parser;
 use beachdb_env::{Disk, Random};
 use beachdb_node::{self as node, RejoinError, Rejoined, Stated};
@@ -103,7 +104,7 @@ The node in {dir} gives up its copy of the data and returns to its cluster as a 
 
 /// `root` is the data directory of the node.
 fn report(root: &Path, done: &Rejoined, out: &mut dyn Write) -> io::Result<()> {
-    let dir = root.display();
+    let dir = shell_path(root);
     let identity = &done.identity;
     let node = identity.node_id;
     let incarnation = identity.incarnation;

@@ -13,6 +13,7 @@ use crate::settings::config::{Advertised, Config, Formation, Values};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::{MAX_SESSIONS, MAX_SPLIT_KEY_BYTES};
 use beachdb_base::new_history::NewHistory;
+use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, NodeId, RegionId, SequenceNumber};
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::os::{self, OsRandom, path_parser};
@@ -152,7 +153,7 @@ pub fn run(
         let done = node::restore_checkpoint(env, &plan, &options)?;
         warn_of_jump(env, &plan.data_dir, &options);
         crate::offline::etcd_dir::guard(&*env.disk, &plan.data_dir);
-        return Ok(report(&*env.disk, &plan, &done, out)?);
+        return Ok(report(&*env.disk, &plan, &options, &done, out)?);
     }
     let source = files::restore(env, &plan, &options, random, print_progress)?;
     warn_of_jump(env, &plan.data_dir, &options);
@@ -280,6 +281,7 @@ fn plan(
 fn report(
     disk: &dyn Disk,
     plan: &RestorePlan,
+    options: &RestoreOptions,
     done: &Restored,
     out: &mut dyn Write,
 ) -> io::Result<()> {
@@ -296,8 +298,8 @@ fn report(
     let Host { root, region, flags, warning } = Host::of(disk, &plan.data_dir, &own);
     let shortened = plan.range_end.is_some().then_some(RegionId::FIRST);
     let region = split_region(disk, &plan.from).or(region).or(shortened);
-    let root = root.display();
-    let steps = steps_after_start(region);
+    let root = shell_path(&root);
+    let steps = steps_after_start(region, options);
     writeln!(
         out,
         "Checked {from}: {} tables, {} bytes, no damage.
@@ -312,7 +314,11 @@ Next:
     )
 }
 
-fn steps_after_start(region: Option<RegionId>) -> String {
+fn steps_after_start(region: Option<RegionId>, options: &RestoreOptions) -> String {
+    if region.is_none() && !options.planned_voters.is_empty() {
+        return "      start the node, and start the other listed nodes on empty directories; it adds them"
+            .to_owned();
+    }
     let Some(region) = region else {
         return "      start the node; it becomes leader immediately
   beachctl member add N=HOST:PEERPORT
