@@ -11,7 +11,7 @@
 //!
 //! A node claims the members of its Raft membership. They have answered a handshake, so the address
 //! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
-//! that it invites, but the driver reports such a claim only to a blank node.
+//! that it invites. Such a claim stops only a blank node, and any other node logs the warning.
 
 use crate::NodeState;
 use crate::identity::Claim;

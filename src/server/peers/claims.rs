@@ -56,6 +56,10 @@ impl Peers {
             );
             return Err(ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message));
         }
+        if is_claim && standing.state() == NodeState::Serving {
+            // This node was never a member of that cluster, so the claim only causes a warning.
+            self.happened.push(Happened::Claimed { member: NodeId::ZERO, by });
+        }
         if self.has_derived_number && ![NodeId::ZERO, me].contains(&hello.wanted) {
             self.happened.push(Happened::Offered(hello.wanted));
         }

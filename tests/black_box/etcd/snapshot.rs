@@ -157,6 +157,31 @@ fn etcd_snapshot_keeps_its_revisions() {
     }
 }
 
+#[test]
+#[ignore = "long"]
+fn advice_for_a_directory_of_etcd_moves_its_data() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let _etcd = start_etcd(dir);
+    at_etcd(dir, &["put", "k", "of etcd"]).expect("a put");
+
+    // Each indented line has a command, and then a remark.
+    let (_, advice) = testkit::refused(&dir.join("etcd"), &[]);
+    let lines = advice.lines().filter_map(|line| line.strip_prefix("  ")?.split("   ").next());
+    let programs = testkit::beachd_program().parent().expect("a directory").display();
+    let mut shell = program("sh");
+    shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").expect("it is set")));
+    shell.env("ETCDCTL_API", "3").env("ETCDCTL_ENDPOINTS", CLIENT_URL).current_dir(dir);
+    let output = shell.args(["-ec", &Vec::from_iter(lines).join("\n")]).output().expect("it runs");
+    assert!(output.status.success(), "{output:?}");
+
+    let moved = Daemon::start(&dir.join("NEW"), &[]);
+    assert_eq!(etcdctl(moved.listen, &["get", "k"]).expect("a get"), "k\nof etcd\n");
+}
+
 /// Guarantee: B12
 #[test]
 #[ignore = "long"]

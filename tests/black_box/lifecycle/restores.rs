@@ -2,7 +2,8 @@
 
 use super::{Host, follow, list, lone, start_all, succeed};
 use serde_json::json;
-use testkit::wait_until;
+use testkit::preload::{self, preload};
+use testkit::{or_skip, wait_until};
 
 fn back_up(host: &Host, name: &str) -> String {
     let file = host.dir.path().join(name).display().to_string();
@@ -13,6 +14,16 @@ fn back_up(host: &Host, name: &str) -> String {
 /// Returns the warnings.
 fn restore(host: &Host, file: &str, flags: &str) -> String {
     succeed(&mut host.beachd(&format!("restore --no-start --from {file} {flags}")))
+}
+
+/// Returns the revision of the first write after the restore, and the warnings.
+fn restart(host: &mut Host, file: &str, flags: &str) -> (u64, String) {
+    host.wipe();
+    let warnings = restore(host, file, flags);
+    host.start_alone();
+    host.wait_for("serving");
+    host.ctl("put k new").ok();
+    (host.status()["last_seq"].as_u64().unwrap(), warnings)
 }
 
 /// Guarantee: B13
@@ -71,14 +82,6 @@ fn leases_stand_still_while_a_restore_waits() {
 #[test]
 #[ignore = "long"]
 fn each_restore_raises_the_revision() {
-    fn restart(host: &mut Host, file: &str, flags: &str) -> (u64, String) {
-        host.wipe();
-        let warnings = restore(host, file, flags);
-        host.start_alone();
-        host.wait_for("serving");
-        host.ctl("put k new").ok();
-        (host.status()["last_seq"].as_u64().unwrap(), warnings)
-    }
     let mut a = lone("a");
     let older = back_up(&a, "older");
     let (first, warnings) = restart(&mut a, &older, "");
@@ -109,10 +112,7 @@ fn session_ids_differ_after_each_restore() {
         for _ in 0..8 {
             assert!(ids.insert(wire.register()), "{ids:?}");
         }
-        a.wipe();
-        restore(&a, &file, "");
-        a.start_alone();
-        a.wait_for("serving");
+        restart(&mut a, &file, "");
     }
 }
 
@@ -129,6 +129,45 @@ fn member_that_lists_only_itself_joins_a_restore() {
     a.start_alone();
     a.wait_for("serving");
     assert_eq!(a.ctl("get k").ok(), "real\n");
+}
+
+#[test]
+#[ignore = "long"]
+fn node_that_was_too_early_for_a_restore_warns() {
+    let (a, mut b) = (lone("a"), Host::new("b"));
+    restore(&b, &back_up(&a, "backup"), "");
+    b.start(&list([&a, &b]), "existing");
+
+    let log = || a.daemon.as_ref().unwrap().log();
+    wait_until("the warning", || log().contains("another cluster with the same name"));
+    b.wait_for("restored");
+    a.ctl("put k new").ok();
+}
+
+/// Guarantee: B3
+#[test]
+#[ignore = "long"]
+fn advice_for_a_slow_clock_keeps_revisions_growing() {
+    let mut a = lone("a");
+    let older = back_up(&a, "older");
+    restart(&mut a, &older, "");
+    let newer = back_up(&a, "newer");
+
+    // The data is now a day ahead of the clock.
+    let dir = a.dir.path().to_owned();
+    let Some(library) = or_skip(preload(&dir, preload::CLOCKS)) else { return };
+    std::fs::write(dir.join("clock"), "-86400").unwrap();
+    a.wipe();
+    let mut slow = a.beachd(&format!("restore --no-start --from {newer}"));
+    let (name, path) = library.split_once('=').unwrap();
+    let warning = succeed(slow.env(name, path).env("WALL_CLOCK", dir.join("clock")));
+    a.start_alone();
+    a.wait_for("serving");
+    let ahead = a.status()["last_seq"].as_u64().unwrap();
+
+    let (_, advice) = warning.split_once("older data needs ").expect("the advice");
+    let (advised, _) = restart(&mut a, &older, advice.split([';', '\n']).next().unwrap());
+    assert!(ahead < advised, "{ahead} {advised}");
 }
 
 /// Guarantee: B13
