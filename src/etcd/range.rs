@@ -130,8 +130,11 @@ impl Read {
         };
         let keys_only = request.count_only || request.keys_only && request.sort_target != BY_VALUE;
         let snapshot = SequenceNumber(request.revision.max(0) as u64);
-        // A read of all entries needs no count.
-        Ok(keys.map(|keys| Self { keys, limit, keys_only, count: limit != usize::MAX, snapshot }))
+        let Some(keys) = keys else { return Ok(None) };
+
+        // A read of all entries needs no count. Kubernetes sets a limit even for a single key.
+        let count = limit != usize::MAX && keys.1.is_some();
+        Ok(Some(Self { keys, limit, keys_only, count, snapshot }))
     }
 
     /// The read for an empty range. It only makes the node check the revision, if there is one.
