@@ -27,7 +27,7 @@ use super::access::Secret;
 use super::conditions::{self, Expect};
 use super::lease::LeaseChange;
 use super::region::KeysChange;
-use super::txn::{self, Txn, TxnRef, Values};
+use super::txn::{self, Encoding, Txn, TxnRef, Values};
 use super::varint;
 use crate::SequenceNumber;
 use crate::limits::{
@@ -566,7 +566,7 @@ impl WriteBatch {
     /// # Errors
     /// The transaction exceeds a limit, or has an empty key or range.
     pub fn txn(txn: &Txn) -> Result<Self, BatchError> {
-        Self::of_txn(txn, Values::default(), false, true)
+        Self::of_txn(txn, false, Encoding { has_reads: true, ..Encoding::default() })
     }
 
     /// The request for a [large](WriteBatch::large_txn) transaction that borrows its values.
@@ -574,7 +574,8 @@ impl WriteBatch {
     /// # Errors
     /// As for [`WriteBatch::txn`].
     pub fn txn_request(txn: &TxnRef<'_>) -> Result<Self, BatchError> {
-        Self::of_txn(&txn.outline, Values(&txn.values), true, true)
+        let encoding = Encoding { values: Values(&txn.values), has_reads: true, places: None };
+        Self::of_txn(&txn.outline, true, encoding)
     }
 
     /// The log entry for a transaction, [without its reads](Txn::without_reads).
@@ -582,23 +583,33 @@ impl WriteBatch {
     /// # Errors
     /// As for [`WriteBatch::txn`].
     pub fn txn_entry(txn: &TxnRef<'_>, is_large: bool) -> Result<Self, BatchError> {
-        Self::of_txn(&txn.outline, Values(&txn.values), is_large, false)
+        Self::txn_entry_with_places(txn, is_large, &mut Vec::new())
     }
 
-    fn of_txn(
-        txn: &Txn,
-        mut values: Values<'_>,
+    /// The same. It adds the place of each put's value in the entry to `places`.
+    #[doc(hidden)]
+    pub fn txn_entry_with_places(
+        txn: &TxnRef<'_>,
         is_large: bool,
-        has_reads: bool,
+        places: &mut Vec<std::ops::Range<usize>>,
     ) -> Result<Self, BatchError> {
-        let len = txn.encoded_len(values, has_reads)?;
+        let values = Values(&txn.values);
+        Self::of_txn(
+            &txn.outline,
+            is_large,
+            Encoding { values, has_reads: false, places: Some(places) },
+        )
+    }
+
+    fn of_txn(txn: &Txn, is_large: bool, mut encoding: Encoding<'_>) -> Result<Self, BatchError> {
+        let len = txn.encoded_len(encoding.values, encoding.has_reads)?;
         let mut batch = Self::new();
         batch.bytes.push(kind::TXN);
         varint::put_u64(&mut batch.bytes, len as u64);
 
         let start = batch.bytes.len();
         batch.bytes.reserve_exact(len);
-        txn.encode_with(&mut values, has_reads, &mut batch.bytes);
+        txn.encode_with(&mut encoding, &mut batch.bytes);
         assert_eq!(batch.bytes.len() - start, len, "the transaction was measured wrongly");
         debug_assert_eq!(txn::check_bytes(&batch.bytes[start..]), Ok(()));
 
@@ -616,7 +627,7 @@ impl WriteBatch {
     /// # Errors
     /// As for [`WriteBatch::txn`].
     pub fn large_txn(txn: &Txn) -> Result<Self, BatchError> {
-        Self::of_txn(txn, Values::default(), true, true)
+        Self::of_txn(txn, true, Encoding { has_reads: true, ..Encoding::default() })
     }
 
     /// Removes all operations and conditions. The memory and the client session are kept.

@@ -32,7 +32,7 @@ mod refusal;
 mod result;
 
 pub use borrowed::TxnRef;
-pub(crate) use borrowed::Values;
+pub(crate) use borrowed::{Encoding, Values};
 pub use execution::{ExecutedOps, ExecutedRead, ReadPart};
 pub use plan::{Change, DeletedRange, Plan, State, TxnSummary};
 pub use refusal::TxnRefusal;
@@ -171,11 +171,11 @@ pub enum CompareIs {
 impl Txn {
     /// Appends the encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        self.encode_with(&mut Values::default(), true, out);
+        self.encode_with(&mut Encoding { has_reads: true, ..Encoding::default() }, out);
     }
 
-    /// Without `has_reads`, this appends the encoding of [`Txn::without_reads`].
-    pub(super) fn encode_with(&self, values: &mut Values<'_>, has_reads: bool, out: &mut Vec<u8>) {
+    pub(super) fn encode_with(&self, encoding: &mut Encoding<'_>, out: &mut Vec<u8>) {
+        let has_reads = encoding.has_reads;
         varint::put_u64(out, self.compares.len() as u64);
         for compare in &self.compares {
             compare.encode(out);
@@ -184,7 +184,7 @@ impl Txn {
             let ops = ops.iter().filter(|op| has_reads || op.is_logged());
             varint::put_u64(out, ops.clone().count() as u64);
             for op in ops {
-                op.encode(values, has_reads, out);
+                op.encode(encoding, out);
             }
         }
     }
@@ -464,7 +464,7 @@ impl TxnOp {
         !matches!(self, Self::Read { snapshot: SequenceNumber::ZERO, .. })
     }
 
-    fn encode(&self, values: &mut Values<'_>, has_reads: bool, out: &mut Vec<u8>) {
+    fn encode(&self, encoding: &mut Encoding<'_>, out: &mut Vec<u8>) {
         let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
         match self {
             Self::Update { key, value, lease } => {
@@ -478,7 +478,7 @@ impl TxnOp {
                 let is_leased = *lease != LeaseId::ZERO;
                 out.push(if is_leased { kind::PUT_LEASED } else { kind::PUT });
                 varint::put_slice(out, key);
-                varint::put_slice(out, values.next(value));
+                encoding.put_value(value, out);
                 if is_leased {
                     varint::put_u64(out, lease.0);
                 }
@@ -508,7 +508,7 @@ impl TxnOp {
             }
             Self::Txn(txn) => {
                 out.push(kind::TXN);
-                txn.encode_with(values, has_reads, out);
+                txn.encode_with(encoding, out);
             }
         }
     }

@@ -5,6 +5,8 @@
 
 use super::{Txn, TxnOp};
 use crate::batch::BatchError;
+use crate::varint;
+use std::ops::Range;
 
 /// A transaction whose puts have empty values, and these values.
 #[derive(Clone, Debug, Default)]
@@ -53,6 +55,27 @@ impl<'a> Values<'a> {
                 }
                 _ => {}
             }
+        }
+    }
+}
+
+/// The state of the encoder.
+#[derive(Default)]
+pub(crate) struct Encoding<'a> {
+    pub values: Values<'a>,
+    /// Otherwise, the result is the encoding of [`Txn::without_reads`].
+    pub has_reads: bool,
+    /// Receives the place of each put's value in the output.
+    pub places: Option<&'a mut Vec<Range<usize>>>,
+}
+
+impl Encoding<'_> {
+    /// Appends the value of the next put, whose own value is `own`.
+    pub fn put_value(&mut self, own: &[u8], out: &mut Vec<u8>) {
+        let value = self.values.next(own);
+        varint::put_slice(out, value);
+        if let Some(places) = &mut self.places {
+            places.push(out.len() - value.len()..out.len());
         }
     }
 }

@@ -1,73 +1,140 @@
-//! [`DecodedTxns`]: the transactions of unapplied entries, so that each entry is decoded once.
+//! [`DecodedTxns`]: the transactions of unapplied entries, so that a node decodes each one once.
 //!
-//! A leader decodes a forwarded transaction to check it, every replica reads its keys ahead, and
-//! the apply step may judge it several times while it waits for the disk.
+//! The node with the client has the transaction from the request. A leader decodes a forwarded one
+//! to check it. Every replica reads its keys ahead, and the apply step may judge it several times
+//! while it waits for the disk. They all share one [`DecodedTxn`].
 //!
 //! Invariant: a transaction is used only for an entry with the same bytes. So it does no harm if
 //! its proposal fails, or if another leader replaces its entry.
 
 use beachdb_base::LogIndex;
 use beachdb_base::batch::BatchRef;
-use beachdb_base::txn::{Txn, TxnRef};
+use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
 
 /// Above this memory, further entries are decoded again when they are needed.
 const MAX_BYTES: usize = 4 << 20;
 
+/// A transaction whose puts leave their values in its log entry.
+///
+/// On the node with the client, it also has the reads that the entry omits. These reads must not
+/// influence the apply step, because the other replicas lack them.
+#[derive(Debug)]
+pub(crate) struct DecodedTxn {
+    outline: Txn,
+    /// Whether the client has sent it as a [large](beachdb_base::batch::WriteBatch::large_txn) one.
+    pub is_large: bool,
+    /// The place of each put's value in the entry.
+    places: Vec<Range<usize>>,
+    /// The memory of the outline.
+    pub bytes: usize,
+}
+
+impl DecodedTxn {
+    pub fn new(mut outline: Txn, is_large: bool, places: Vec<Range<usize>>) -> Arc<Self> {
+        drop_put_values(&mut outline);
+        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, places })
+    }
+
+    /// For a transaction that borrows its values from `entry`.
+    pub fn within(entry: &BatchRef<'_>, txn: TxnRef<'_>) -> Arc<Self> {
+        let place = |value: &&[u8]| {
+            let at = value.as_ptr().addr() - entry.as_bytes().as_ptr().addr();
+            at..at + value.len()
+        };
+        Self::new(txn.outline, entry.is_large_txn(), txn.values.iter().map(place).collect())
+    }
+
+    /// The values of its puts, in the order of the encoding.
+    pub fn values<'a>(&self, entry: &'a [u8]) -> Vec<&'a [u8]> {
+        self.places.iter().map(|place| &entry[place.clone()]).collect()
+    }
+
+    fn matches(&self, entry: &BatchRef<'_>) -> bool {
+        let Some(TxnRef { outline, values }) = entry.txn_ref() else { return false };
+        outline.without_reads() == self.outline.clone().without_reads()
+            && values == self.values(entry.as_bytes())
+    }
+}
+
+impl std::ops::Deref for DecodedTxn {
+    type Target = Txn;
+
+    fn deref(&self) -> &Txn {
+        &self.outline
+    }
+}
+
+fn drop_put_values(txn: &mut Txn) {
+    for op in txn.then_ops.iter_mut().chain(&mut txn.else_ops) {
+        match op {
+            TxnOp::Put { value, .. } => *value = Vec::new(),
+            TxnOp::Txn(txn) => drop_put_values(txn),
+            _ => {}
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct DecodedTxns {
-    by_index: BTreeMap<LogIndex, Decoded>,
+    /// By ascending index.
+    kept: VecDeque<Kept>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct Decoded {
+struct Kept {
+    index: LogIndex,
     payload: Bytes,
-    outline: Txn,
-    /// The offset and the length of each value in `payload`.
-    values: Vec<(usize, usize)>,
-    bytes: usize,
+    txn: Arc<DecodedTxn>,
+}
+
+impl Kept {
+    fn bytes(&self) -> usize {
+        size_of::<(Self, DecodedTxn)>() + self.payload.len() + self.txn.bytes
+    }
 }
 
 impl DecodedTxns {
-    /// Keeps `txn`, which borrows from `payload`, for the entry at `index`.
-    pub fn keep(&mut self, index: LogIndex, payload: &Bytes, txn: TxnRef<'_>) {
-        let bytes = size_of::<Decoded>() + payload.len() + txn.outline.memory_bytes();
-        if self.bytes + bytes > MAX_BYTES {
+    /// Keeps the transaction of `payload`, which is expected at `index`.
+    pub fn keep(&mut self, index: LogIndex, payload: &Bytes, txn: &Arc<DecodedTxn>) {
+        let new = Kept { index, payload: payload.clone(), txn: Arc::clone(txn) };
+        if self.bytes + new.bytes() > MAX_BYTES {
             return;
         }
 
-        let place = |value: &[u8]| (value.as_ptr().addr() - payload.as_ptr().addr(), value.len());
-        let values = txn.values.into_iter().map(place).collect();
-        let decoded = Decoded { payload: payload.clone(), outline: txn.outline, values, bytes };
-        self.bytes += bytes;
-        if let Some(replaced) = self.by_index.insert(index, decoded) {
-            self.bytes -= replaced.bytes;
+        self.bytes += new.bytes();
+        match self.find(index) {
+            Ok(at) => self.bytes -= std::mem::replace(&mut self.kept[at], new).bytes(),
+            Err(at) => self.kept.insert(at, new),
         }
     }
 
     /// The transaction of the entry at `index`, if it has one.
-    pub fn take<'a>(&mut self, index: LogIndex, batch: &BatchRef<'a>) -> Option<TxnRef<'a>> {
-        let Some(decoded) = self.by_index.remove(&index) else { return batch.txn_ref() };
-        self.bytes -= decoded.bytes;
-
-        let payload = batch.as_bytes();
-        if !std::ptr::eq(&*decoded.payload, payload) && decoded.payload != payload {
-            return batch.txn_ref();
+    pub fn get(&self, index: LogIndex, entry: &BatchRef<'_>) -> Option<Arc<DecodedTxn>> {
+        if let Ok(at) = self.find(index) {
+            let Kept { payload, txn, .. } = &self.kept[at];
+            if std::ptr::eq(&**payload, entry.as_bytes()) || payload == entry.as_bytes() {
+                debug_assert!(txn.matches(entry), "all replicas must apply the same transaction");
+                return Some(Arc::clone(txn));
+            }
         }
-        let values = decoded.values.into_iter().map(|(at, len)| &payload[at..at + len]);
-        Some(TxnRef { outline: decoded.outline, values: values.collect() })
+        entry.txn_ref().map(|txn| DecodedTxn::within(entry, txn))
     }
 
-    /// Drops the transactions up to `applied`, which the apply step has not needed.
+    /// Drops the transactions up to `applied`.
     pub fn release(&mut self, applied: LogIndex) {
-        while let Some(first) = self.by_index.first_entry()
-            && *first.key() <= applied
-        {
-            self.bytes -= first.remove().bytes;
+        while let Some(first) = self.kept.pop_front_if(|first| first.index <= applied) {
+            self.bytes -= first.bytes();
         }
-        debug_assert_eq!(self.bytes == 0, self.by_index.is_empty());
+        debug_assert_eq!(self.bytes == 0, self.kept.is_empty());
+    }
+
+    fn find(&self, index: LogIndex) -> Result<usize, usize> {
+        self.kept.binary_search_by_key(&index, |kept| kept.index)
     }
 }
 
@@ -75,31 +142,27 @@ impl DecodedTxns {
 mod tests {
     use super::*;
     use beachdb_base::batch::WriteBatch;
-    use beachdb_base::txn::TxnOp;
 
     fn put(key: &str, value: &[u8]) -> Bytes {
         let txn = Txn { then_ops: vec![TxnOp::put(key, value)], ..Txn::default() };
         WriteBatch::txn(&txn).unwrap().into_bytes().into()
     }
 
-    fn decode(payload: &Bytes) -> TxnRef<'_> {
-        BatchRef::of_valid(payload).txn_ref().unwrap()
+    fn get(txns: &DecodedTxns, entry: &Bytes) -> Arc<DecodedTxn> {
+        txns.get(LogIndex(7), &BatchRef::of_valid(entry)).unwrap()
     }
 
     #[test]
     fn only_an_entry_with_the_same_bytes_gets_the_kept_transaction() {
-        let kept = put("a", b"1");
-        for (entry, is_same) in
-            [(kept.clone(), true), (put("a", b"1"), true), (put("b", b"2"), false)]
-        {
-            let mut txns = DecodedTxns::default();
-            let txn = decode(&kept);
-            // An empty outline shows that the entry was not decoded again.
-            txns.keep(LogIndex(7), &kept, TxnRef { outline: Txn::default(), ..txn });
+        let mut txns = DecodedTxns::default();
+        let payload = put("a", b"1");
+        let kept = get(&txns, &payload);
+        txns.keep(LogIndex(7), &payload, &kept);
 
-            let taken = txns.take(LogIndex(7), &BatchRef::of_valid(&entry)).unwrap();
-            assert_eq!(taken.outline.then_ops.is_empty(), is_same);
-            assert_eq!(taken.values, decode(&entry).values);
+        for (entry, value) in [(payload, b"1"), (put("a", b"1"), b"1"), (put("a", b"2"), b"2")] {
+            let found = get(&txns, &entry);
+            assert_eq!(Arc::ptr_eq(&found, &kept), value == b"1");
+            assert_eq!(found.values(&entry), [value]);
         }
     }
 
@@ -107,8 +170,9 @@ mod tests {
     fn memory_is_bounded_and_released() {
         let mut txns = DecodedTxns::default();
         let payload = put("a", &vec![0; MAX_BYTES / 8]);
-        (1..20).for_each(|index| txns.keep(LogIndex(index), &payload, decode(&payload)));
-        assert_eq!(txns.by_index.len(), 7);
+        let txn = get(&txns, &payload);
+        (1..20).for_each(|index| txns.keep(LogIndex(index), &payload, &txn));
+        assert_eq!(txns.kept.len(), 7);
 
         txns.release(LogIndex(7));
         assert_eq!(txns.bytes, 0);

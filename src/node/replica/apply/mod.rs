@@ -56,7 +56,7 @@ use user_changes::UserChanges;
 pub mod change_buffer;
 pub mod condition_keys;
 pub mod conditions;
-mod decoded;
+pub mod decoded;
 pub mod disk_wait;
 pub mod history;
 pub mod history_budget;

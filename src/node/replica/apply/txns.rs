@@ -104,7 +104,6 @@ impl Txns {
         match step {
             Step::Decided(result) => {
                 self.facts.forget_answers();
-
                 Ok(result)
             }
             Step::Read(read) => Err(read),
@@ -123,11 +122,11 @@ impl Txns {
         entry: &Entry,
         batch: &BatchRef<'_>,
     ) -> Result<TxnVerdict, ReadAnswers> {
-        let txn = self.decoded.take(entry.index, batch).expect("the caller has looked");
-        let before = state_before_entry(core);
-        let step = self.facts.plan(&txn.outline, &txn.values, batch.is_large_txn(), &before);
+        let txn = self.decoded.get(entry.index, batch).expect("the caller has looked");
+        let values = txn.values(&entry.payload);
+        let step = self.facts.plan(&txn, &values, batch.is_large_txn(), &state_before_entry(core));
         if matches!(step, Step::Read(_)) {
-            self.decoded.keep(entry.index, &entry.payload, txn);
+            self.decoded.keep(entry.index, &entry.payload, &txn);
         }
         self.decided(step)
     }
@@ -180,10 +179,10 @@ impl Txns {
                 break;
             }
             if let Ok(batch) = BatchRef::parse(&entry.payload)
-                && let Some(txn) = self.decoded.take(entry.index, &batch)
+                && let Some(txn) = self.decoded.get(entry.index, &batch)
             {
-                self.note_keys(entry.index, &txn.outline);
-                self.decoded.keep(entry.index, &entry.payload, txn);
+                self.note_keys(entry.index, &txn);
+                self.decoded.keep(entry.index, &entry.payload, &txn);
             }
         }
         self.read_next_keys(core);

@@ -699,7 +699,7 @@ impl Replicated {
             }
             let uses_leases = match judged {
                 Judged::Txn(Ok(decision)) => decision.uses_leases,
-                _ => batch.txn().is_some_and(|txn| txn.uses_leases()),
+                _ => batch.txn_ref().is_some_and(|txn| txn.outline.uses_leases()),
             };
             if uses_leases {
                 self.uses(FEATURE_LEASES);

@@ -37,9 +37,9 @@
 //!   limits of their own, and neither their number nor their time affects other requests.
 
 use crate::internal::Output;
+use crate::replica::apply::decoded::DecodedTxn;
 use crate::requests::admission::fair_queue::{Requester, UserId};
 use crate::requests::reads::size::ReadSize;
-use crate::requests::txns::ClientTxn;
 use crate::{Origin, Outcomes};
 use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
@@ -109,7 +109,7 @@ pub(crate) struct Ticket {
     /// The number of range deletes in a write.
     range_deletes: usize,
     /// A transaction with changes, without its values.
-    pub txn: Option<Arc<ClientTxn>>,
+    pub txn: Option<Arc<DecodedTxn>>,
 }
 
 impl Ticket {

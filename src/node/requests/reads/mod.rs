@@ -21,6 +21,7 @@
 use self::disk::{DiskReads, Parked};
 use crate::NodeConfig;
 use crate::internal::Output;
+use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::machine::{DiskRead, Lookup, ReadFault, Versioned};
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
@@ -33,7 +34,7 @@ use crate::requests::leadership;
 use crate::requests::leases::LeaseQuery;
 use crate::requests::leases::listings::Listings;
 use crate::requests::reads::wire_snapshots::WireSnapshots;
-use crate::requests::txns::{ClientTxn, Txns};
+use crate::requests::txns::Txns;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::memory::allocated_bytes;
@@ -76,7 +77,7 @@ pub(crate) enum ReadWork {
     },
     Scan(Box<ScanPlan>),
     /// A transaction without changes.
-    Txn(Arc<ClientTxn>),
+    Txn(Arc<DecodedTxn>),
     Leases(LeaseQuery),
 }
 
@@ -96,7 +97,7 @@ impl ReadWork {
             Self::MultiGet { keys, .. } => {
                 keys.iter().map(|key| size_of_val(key) + allocated_bytes(key)).sum()
             }
-            Self::Txn(txn) => txn.memory_bytes(),
+            Self::Txn(txn) => txn.bytes,
             // A scan of a prefix also holds the end of the prefix.
             Self::Scan(_) => 2 * request_bytes,
             Self::Get { .. } | Self::Leases(_) => request_bytes,

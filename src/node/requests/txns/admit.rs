@@ -1,6 +1,6 @@
 //! Admits a transaction as a read if it has no changes, and otherwise as a write.
 
-use super::ClientTxn;
+use crate::replica::apply::decoded::DecodedTxn;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::leases;
@@ -12,7 +12,6 @@ use beachdb_base::limits::MAX_TXN_READS;
 use beachdb_base::txn::TxnRef;
 use beachdb_proto::internal::{Refusal, TxnCommand};
 use beachdb_proto::{Effect, ErrorCode};
-use std::sync::Arc;
 
 pub(crate) fn admit(
     cx: &mut Context,
@@ -34,7 +33,7 @@ pub(crate) fn admit(
     }
 
     if !txn.outline.has_changes() {
-        let work = ReadWork::Txn(Arc::new(ClientTxn { txn: txn.outline, is_large }));
+        let work = ReadWork::Txn(DecodedTxn::new(txn.outline, is_large, Vec::new()));
         return reads.admit(cx, arrival, work, is_stale);
     }
     if is_stale {
@@ -51,25 +50,26 @@ pub(crate) fn admit(
 
     // The log entry has no reads. If the client's batch has none either, it is the entry.
     let mut encoded;
-    let entry = match batch {
-        Some(batch) if read_ops == 0 && !is_demoted => batch,
+    let (entry, txn) = match batch {
+        Some(batch) if read_ops == 0 && !is_demoted => (batch, DecodedTxn::within(&batch, txn)),
         _ => {
-            encoded = WriteBatch::txn_entry(&txn, is_large && !is_demoted).map_err(invalid)?;
+            let mut places = Vec::new();
+            encoded = WriteBatch::txn_entry_with_places(&txn, is_large && !is_demoted, &mut places)
+                .map_err(invalid)?;
             if let Some(batch) = batch.filter(|batch| batch.client_id() != 0) {
                 encoded.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
             }
-            BatchRef::of_valid(encoded.as_bytes())
+            (BatchRef::of_valid(encoded.as_bytes()), DecodedTxn::new(txn.outline, is_large, places))
         }
     };
 
-    let txn = txn.outline.without_values();
     writes.check(cx, arrival, &entry, Some(&txn))?;
     if txn.uses_leases() {
         leases::check_owners(cx, arrival, &txn.leases())?;
     }
-    let bytes = arrival.bytes + txn.memory_bytes();
-    let mut ticket = cx.admission.admit_decoded(cx.now, arrival, bytes, None)?;
-    ticket.txn = Some(Arc::new(ClientTxn { txn, is_large }));
+    let mut ticket =
+        cx.admission.admit_decoded(cx.now, arrival, arrival.bytes + txn.bytes, None)?;
+    ticket.txn = Some(txn);
     writes.add(ticket, entry);
     Ok(())
 }

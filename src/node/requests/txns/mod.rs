@@ -25,6 +25,7 @@
 
 use crate::NodeConfig;
 use crate::replica::Replica;
+use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::apply::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{
@@ -67,35 +68,6 @@ const SLICES_PER_TURN: usize = 4;
 /// Keys of a range that are read without a job, if the tables with them are cached.
 const CACHED_KEYS: usize = 256;
 
-/// An admitted transaction.
-#[derive(Debug)]
-pub(crate) struct ClientTxn {
-    txn: Txn,
-    /// Whether the client has sent it as a [large](WriteBatch::large_txn) one.
-    is_large: bool,
-}
-
-impl ClientTxn {
-    /// The key and `keys_only`, if the transaction only reads the present state of one key.
-    fn only_key(&self) -> Option<(&[u8], bool)> {
-        let [TxnOp::Read { start, end: None, keys_only, count: false, snapshot, .. }] =
-            &self.then_ops[..]
-        else {
-            return None;
-        };
-        (self.compares.is_empty() && *snapshot == SequenceNumber::ZERO)
-            .then_some((start, *keys_only))
-    }
-}
-
-impl std::ops::Deref for ClientTxn {
-    type Target = Txn;
-
-    fn deref(&self) -> &Txn {
-        &self.txn
-    }
-}
-
 /// A transaction that was applied in this event, or by an earlier entry of its session.
 pub(crate) struct AppliedTxn {
     pub ticket: Ticket,
@@ -132,7 +104,7 @@ struct ReplyQueue {
 /// A reply that is being built.
 struct TxnReply {
     ticket: Ticket,
-    txn: Arc<ClientTxn>,
+    txn: Arc<DecodedTxn>,
     /// Whether the transaction has changed something.
     changed: bool,
     /// The sequence number of the state after the transaction, and of that before it. Both are the
@@ -220,13 +192,13 @@ impl Txns {
         &mut self,
         cx: &mut Context,
         ticket: Ticket,
-        txn: Arc<ClientTxn>,
+        txn: Arc<DecodedTxn>,
         stale: Option<StaleView>,
     ) {
         // One key needs no plan. If it is in memory, it needs no pinned state either.
         let seq = cx.replica.machine().last_seq();
         let mut job = None;
-        if let Some((key, keys_only)) = txn.only_key()
+        if let Some((key, keys_only)) = only_key(&txn)
             && cx.admission.is_open(&ticket)
             && self.queues[0].is_free(cx.replica.config())
         {
@@ -586,6 +558,16 @@ impl Reading {
         self.pager.advance(slice.resume);
         true
     }
+}
+
+/// The key and `keys_only`, if the transaction only reads the present state of one key.
+fn only_key(txn: &Txn) -> Option<(&[u8], bool)> {
+    let [TxnOp::Read { start, end: None, keys_only, count: false, snapshot, .. }] =
+        &txn.then_ops[..]
+    else {
+        return None;
+    };
+    (txn.compares.is_empty() && *snapshot == SequenceNumber::ZERO).then_some((start, *keys_only))
 }
 
 /// Reads one key as a slice. Its entry always fits in an empty reply.

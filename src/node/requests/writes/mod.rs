@@ -56,6 +56,13 @@ pub(crate) struct Pending {
     pub batch: Bytes,
 }
 
+/// A write is expected at `index`. The apply step then need not decode its transaction.
+fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Ticket, batch: &Bytes) {
+    if let Some(txn) = &ticket.txn {
+        cx.replica.apply_mut().decoded_txns_mut().keep(index, batch, txn);
+    }
+}
+
 /// The writes that are admitted and not applied yet.
 #[derive(Default)]
 pub(crate) struct Writes {
@@ -226,8 +233,9 @@ impl Writes {
         }
         let mut payloads = Vec::with_capacity(count);
         let (writes, shared_bytes) = self.turn.take_first(count);
+        let first = cx.replica.log().last().0.next();
         for Pending { mut ticket, batch } in writes {
-            let place = LogIndex(cx.replica.log().last().0.0 + 1 + payloads.len() as u64);
+            let place = LogIndex(first.0 + payloads.len() as u64);
             if ticket.deadline <= cx.now {
                 cx.expired_in_queue(&ticket);
                 cx.admission.finish(&ticket);
@@ -244,6 +252,9 @@ impl Writes {
             }
         }
         unshare_if_sparse(&mut payloads, shared_bytes);
+        for ((index, ticket), batch) in (first.0..).zip(&self.offered).zip(&payloads) {
+            share_txn(cx, LogIndex(index), ticket, batch);
+        }
         cx.replica.tally_mut().proposals += payloads.len() as u64;
         (!payloads.is_empty()).then_some(payloads)
     }

@@ -421,6 +421,7 @@ impl Forwarding {
             let index = next;
             next = next.next();
             if index > cx.replica.machine().applied().0 {
+                super::share_txn(cx, index, &write.ticket, &write.batch);
                 self.placed.push_back((index, write));
             } else if let Some(answer) = sent.take_outcome(index) {
                 write.ticket.path.until(Stage::Commit, cx.now);

@@ -26,6 +26,7 @@ use super::throttle::Throttle;
 use super::unshare_if_sparse;
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
+use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::rows::Outcome;
 use crate::replica::step::Placement;
 use crate::requests::admission::fair_queue::UserId;
@@ -340,7 +341,8 @@ impl Proposals {
                     decision.changes_users |= changes_users(payload);
                     payloads.push(payload.clone());
                     if let Some(txn) = txn {
-                        cx.replica.apply_mut().decoded_txns_mut().keep(place, payload, txn);
+                        let txn = DecodedTxn::within(&batch, txn);
+                        cx.replica.apply_mut().decoded_txns_mut().keep(place, payload, &txn);
                     }
                 }
                 Err(refused) => reply.refusals.push(refusal(reply.decided, refused)),
