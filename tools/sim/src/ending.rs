@@ -26,7 +26,7 @@ use super::hooks::{SimNode, Verdict, Violation};
 use super::slot::{Goal, Health, Slot, repair};
 use super::world::{What, World};
 use beachdb_base::{LogIndex, Membership};
-use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
+use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
 use beachdb_node::{ReadFault, StateMachine};
 use beachdb_raft::LogView as _;
 
@@ -170,15 +170,8 @@ impl World {
     /// join. A node of another cluster than the one with a leader is rebuilt, as an operator would.
     /// Returns whether there is a leader. If not, every node must report why.
     fn settle_formation(&mut self) -> Result<bool, Violation> {
-        for slot in 0..self.core.slots.len() {
-            if !self.core.slots[slot].is_up() {
-                self.start(slot)?;
-            }
-        }
-        let led = |world: &Self| {
-            let leader = world.core.leader_node();
-            leader.is_some_and(SimNode::is_ready)
-        };
+        self.start_all()?;
+        let led = |world: &Self| world.core.leader_node().is_some_and(SimNode::is_ready);
         if self.wait_for(LIVENESS_TIMEOUTS, led)? {
             let leader = self.core.leader_node();
             let cluster = leader.map(SimNode::cluster);
@@ -205,6 +198,16 @@ impl World {
         }
         *self.core.struck.entry(GIVEN_UP).or_default() += 1;
         Ok(false)
+    }
+
+    /// Starts every node that is down.
+    pub(super) fn start_all(&mut self) -> Verdict {
+        for slot in 0..self.core.slots.len() {
+            if !self.core.slots[slot].is_up() {
+                self.start(slot)?;
+            }
+        }
+        Ok(())
     }
 
     /// No fault from here on.
@@ -280,10 +283,7 @@ impl World {
                 continue;
             }
             self.core.slots[slot].held_down = true;
-            if self.core.slots[slot].is_up() {
-                let kind = CrashKind::Process;
-                self.stop(slot, super::hooks::StopKind::Crash(kind), kind, 1)?;
-            }
+            self.crash(slot, false, 1)?;
         }
         Ok(())
     }

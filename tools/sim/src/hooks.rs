@@ -48,7 +48,12 @@ impl fmt::Display for Violation {
 impl std::error::Error for Violation {}
 
 /// What an observer says: fine, or a violation, which ends the run.
-pub type Verdict = Result<(), Violation>;
+pub type Verdict<T = ()> = Result<T, Violation>;
+
+/// The verdict that `rule` is broken.
+pub(crate) fn broken<T>(rule: &str, what: String) -> Verdict<T> {
+    Err(Violation::new(rule, what))
+}
 
 /// What a place for a node is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -139,6 +144,8 @@ pub struct Step<'a> {
     pub local: Nanos,
     /// Which node.
     pub slot: usize,
+    /// The node after the step.
+    pub node: &'a SimNode,
     /// Its replica id.
     pub replica: ReplicaId,
     /// Its life.
@@ -198,11 +205,7 @@ pub trait Observer {
     }
     /// Whether all leases have ended. The clients have stopped, and all nodes have been healthy
     /// since `calm_since`.
-    fn leases_have_ended(
-        &self,
-        _world: &dyn WorldView,
-        _calm_since: Nanos,
-    ) -> Result<bool, Violation> {
+    fn leases_have_ended(&self, _world: &dyn WorldView, _calm_since: Nanos) -> Verdict<bool> {
         Ok(true)
     }
     /// Every fault healed, the clients stopped, and all nodes converged. The last call of a run
@@ -271,10 +274,15 @@ pub trait Clients {
     /// Begin nothing new from now on (the end of the run). What is in flight may still be answered
     /// or given up.
     fn stop(&mut self);
-    /// Operations answered with success so far: acknowledged writes and served reads.
-    fn acknowledged(&self) -> u64;
+    /// Operations answered with success so far: acknowledged writes and served reads. Of the
+    /// clients that share a history, only one reports this and [`Clients::written`].
+    fn acknowledged(&self) -> u64 {
+        0
+    }
     /// The highest entry of the log whose write was acknowledged.
-    fn written(&self) -> LogIndex;
+    fn written(&self) -> LogIndex {
+        LogIndex::ZERO
+    }
 }
 
 /// Uses nothing and looks at nothing: for runs of which only one of the two matters.
@@ -291,12 +299,6 @@ impl Clients for Nobody {
     fn reply(&mut self, _origin: Origin, _response: &Response, _port: &mut dyn ClientPort) {}
     fn closed(&mut self, _conn: u64, _port: &mut dyn ClientPort) {}
     fn stop(&mut self) {}
-    fn acknowledged(&self) -> u64 {
-        0
-    }
-    fn written(&self) -> LogIndex {
-        LogIndex::ZERO
-    }
 }
 
 /// All of them, side by side. Each one ignores the connections of the others.

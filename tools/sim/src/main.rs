@@ -352,6 +352,15 @@ fn fail(error: &dyn std::fmt::Display) -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// Prints a document, and returns `code` unless that fails.
+fn print_json(document: &impl serde::Serialize, code: ExitCode) -> ExitCode {
+    match serde_json::to_string(document) {
+        Ok(text) => println!("{text}"),
+        Err(error) => return fail(&error),
+    }
+    code
+}
+
 /// Runs in this process, with the trace on stdout, or with a page, or both.
 fn run_here(
     options: &RunOptions,
@@ -373,7 +382,7 @@ fn run_here(
             fail(&error);
         }
     }));
-    let report = record(options, plan, harness, trace, &reel);
+    let report = record(options, plan, harness, trace, Some(&reel));
     let page = reel.html(report.violation.as_ref()).expect("the run has ended");
     match write_page(&path, &page) {
         Ok(()) => end_of_one(report.violation.map(|v| v.to_string()), report.hash),
@@ -417,11 +426,7 @@ fn replay(path: &Path, trace: bool, html: Option<PathBuf>, json: bool) -> ExitCo
     match Worker::new(Duration::from_secs(600)).run(&job) {
         Err(error) => fail(&error),
         Ok(report) if json => {
-            match serde_json::to_string(&report) {
-                Ok(text) => println!("{text}"),
-                Err(error) => return fail(&error),
-            }
-            ExitCode::from(u8::from(report.violation.is_some()))
+            print_json(&report, ExitCode::from(u8::from(report.violation.is_some())))
         }
         Ok(report) => end_of_one(report.violation.map(|v| v.to_string()), report.hash),
     }
@@ -435,13 +440,7 @@ fn finish(outcome: std::io::Result<Summary>, json: bool) -> ExitCode {
     };
     let code = if summary.is_good() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
     if json {
-        return match serde_json::to_string(&summary) {
-            Ok(text) => {
-                println!("{text}");
-                code
-            }
-            Err(error) => fail(&error),
-        };
+        return print_json(&summary, code);
     }
     let seeds = summary.passed + summary.failed;
     for (mark, times) in &summary.marks.0 {

@@ -81,10 +81,7 @@ impl Core {
     fn next_change(&self, members: &Membership) -> Option<Admin> {
         for s in &self.slots {
             let node = s.replica.node;
-            let wanted = match s.goal {
-                Goal::In => true,
-                Goal::Out(until) => until <= self.now,
-            };
+            let wanted = s.goal.is_in(self.now);
             let member = members.member(node);
             match member {
                 Some(m) if !wanted || m.replica != s.replica => return Some(Admin::Remove(node)),
@@ -111,12 +108,8 @@ impl Core {
             return;
         }
         let members = node.raft().membership().clone();
-        let now = self.now;
         for s in &mut self.slots {
-            let wanted = match s.goal {
-                Goal::In => true,
-                Goal::Out(until) => until <= now,
-            };
+            let wanted = s.goal.is_in(self.now);
             if s.health == Health::Returning && wanted && members.is_voter(s.replica) {
                 s.health = Health::Whole;
                 s.goal = Goal::In;

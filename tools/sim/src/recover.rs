@@ -93,11 +93,7 @@ impl World {
 
     /// The end of such a run: each recovered node leads its own cluster.
     pub(super) fn finish_recovered(&mut self, timeouts: u64) -> Verdict {
-        for slot in 0..self.core.slots.len() {
-            if !self.core.slots[slot].is_up() {
-                self.start(slot)?;
-            }
-        }
+        self.start_all()?;
         let leads = |world: &Self| {
             world.core.slots.iter().filter(|s| s.recovered.is_some()).all(|s| {
                 s.node().is_some_and(|n| {

@@ -38,32 +38,26 @@ pub fn run(
     harness: impl FnOnce(&Setup) -> Harness,
     text: bool,
 ) -> RunReport {
-    if options.begin == Begin::Regions {
-        return super::regions::run(options, text, None);
-    }
-    if options.begin == Begin::Operator {
-        return super::lifecycle::run(options, plan, text, None);
-    }
-    World::new(options, plan, harness, text).run(options)
+    record(options, plan, harness, text, None)
 }
 
-/// Like [`run`], but the run is recorded.
+/// Like [`run`], but with a `reel` the run is recorded.
 #[must_use]
 pub fn record(
     options: &RunOptions,
     plan: Option<Vec<TimedFault>>,
     harness: impl FnOnce(&Setup) -> Harness,
     text: bool,
-    reel: &Reel,
+    reel: Option<&Reel>,
 ) -> RunReport {
     if options.begin == Begin::Regions {
-        return super::regions::run(options, text, Some(reel));
+        return super::regions::run(options, text, reel);
     }
     if options.begin == Begin::Operator {
-        return super::lifecycle::run(options, plan, text, Some(reel));
+        return super::lifecycle::run(options, plan, text, reel);
     }
     let mut world = World::new(options, plan, harness, text);
-    world.core.film = Some(Film::new(reel));
+    world.core.film = reel.map(Film::new);
     world.run(options)
 }
 
@@ -163,7 +157,7 @@ mod tests {
         for begin in [Begin::Regions, Begin::Operator, Begin::Given] {
             let options = RunOptions { begin, ..given };
             let reel = Reel::new(&options);
-            let recorded = record(&options, None, steady::harness, false, &reel);
+            let recorded = record(&options, None, steady::harness, false, Some(&reel));
             assert_eq!(recorded, run(&options, None, steady::harness, false));
             let page = reel.html(Some(&Violation::new("a-rule", "a cause"))).unwrap();
             assert!(page.contains("leads term") && page.contains("the rule a-rule is broken"));

@@ -18,8 +18,6 @@ pub struct Shrunk {
     pub plan: Vec<TimedFault>,
     /// What it breaks.
     pub violation: Violation,
-    /// How many runs it took.
-    pub runs: u64,
 }
 
 /// Runs a job and says what it broke.
@@ -37,7 +35,7 @@ pub fn shrink(
     violation: Violation,
     goes_on: &mut dyn FnMut() -> bool,
 ) -> io::Result<Shrunk> {
-    let mut best = Shrunk { options: report.options.clone(), plan, violation, runs: 0 };
+    let mut best = Shrunk { options: report.options.clone(), plan, violation };
     let failed_at_ms = report.virtual_ns / 1_000_000;
     if failed_at_ms > 0 {
         let minutes = (failed_at_ms as f64 + 1.0) / 60e3;
@@ -79,7 +77,6 @@ fn attempt(
     options: RunOptions,
     plan: Vec<TimedFault>,
 ) -> io::Result<bool> {
-    best.runs += 1;
     let job = Job { options, plan: Some(plan) };
     let Some(violation) = runner(&job)? else { return Ok(false) };
     if violation.rule != best.violation.rule {

@@ -120,6 +120,17 @@ pub enum Goal {
     Out(Nanos),
 }
 
+impl Goal {
+    /// Whether the node should be a member at this time.
+    #[must_use]
+    pub fn is_in(self, now: Nanos) -> bool {
+        match self {
+            Self::In => true,
+            Self::Out(until) => until <= now,
+        }
+    }
+}
+
 /// How whole a slot's data is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Health {

@@ -15,7 +15,7 @@ const TIMEOUT_NS: u64 = 2_000_000_000;
 
 #[derive(Default)]
 struct User {
-    conn: Option<(u64, usize)>,
+    conn: Option<u64>,
     request: u64,
     /// When it acts again: its pause, or its patience, is over.
     next_at: Nanos,
@@ -45,15 +45,8 @@ pub fn harness(setup: &Setup) -> Harness {
 impl Steady {
     fn send(&mut self, n: usize, port: &mut dyn ClientPort) {
         let user = &mut self.users[n];
-        let conn = match user.conn {
-            Some((conn, _)) => conn,
-            None => {
-                let slot = self.random.below(port.nodes() as u64) as usize;
-                let conn = port.connect(slot);
-                user.conn = Some((conn, slot));
-                conn
-            }
-        };
+        let connect = || port.connect(self.random.below(port.nodes() as u64) as usize);
+        let conn = *user.conn.get_or_insert_with(connect);
         user.request += 1;
         user.waits = true;
         user.next_at = port.now().plus(TIMEOUT_NS);
@@ -73,7 +66,7 @@ impl Steady {
     }
 
     fn user_of(&mut self, conn: u64) -> Option<&mut User> {
-        self.users.iter_mut().find(|u| u.conn.is_some_and(|(c, _)| c == conn))
+        self.users.iter_mut().find(|u| u.conn == Some(conn))
     }
 }
 
@@ -88,7 +81,7 @@ impl Clients for Steady {
                 continue;
             }
             if self.users[n].waits
-                && let Some((conn, _)) = self.users[n].conn.take()
+                && let Some(conn) = self.users[n].conn.take()
             {
                 port.close(conn);
             }

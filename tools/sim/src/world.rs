@@ -190,6 +190,11 @@ impl Core {
         self.tracer.line(self.now, text);
     }
 
+    /// A line of the trace that begins with the name of a slot's node.
+    fn note_of(&self, slot: usize, text: std::fmt::Arguments<'_>) {
+        self.note(format_args!("{} {text}", self.layout.name(slot)));
+    }
+
     /// The rate of a node's clock has changed.
     pub(super) fn follow_fastest_clock(&mut self) {
         if let Some(rate_ppm) = self.slots.iter().map(|s| s.clock.rate_ppm()).max() {
@@ -711,7 +716,7 @@ impl World {
             Item::Peer { message, cluster } => {
                 if self.core.tracer.is_text() {
                     let text = super::api::describe_message(&message);
-                    self.core.note(format_args!("{} <- {text}", self.core.layout.name(slot)));
+                    self.core.note_of(slot, format_args!("<- {text}"));
                 }
                 self.step(
                     slot,
@@ -723,10 +728,7 @@ impl World {
                 self.step(slot, StepKind::PeerUnreachable, Event::PeerUnreachable(replica))
             }
             Item::Died(peer) => {
-                self.core.note(format_args!(
-                    "{} <- {peer} refuses connections",
-                    self.core.layout.name(slot)
-                ));
+                self.core.note_of(slot, format_args!("<- {peer} refuses connections"));
                 if let Some(node) = self.core.slots[slot].host.node_mut() {
                     node.peer_died(local, peer);
                 }
@@ -737,16 +739,12 @@ impl World {
             }
             Item::Up(facts) => self.step(slot, StepKind::PeerUp, Event::PeerUp(*facts)),
             Item::Admin { origin, command, deadline_ms } => {
-                self.core
-                    .note(format_args!("{} <- operator: {command:?}", self.core.layout.name(slot)));
+                self.core.note_of(slot, format_args!("<- operator: {command:?}"));
                 let deadline = local.plus(Nanos::from_millis(deadline_ms).0);
                 self.step(slot, StepKind::Admin, Event::Admin { origin, command, deadline })
             }
             Item::Introduced { token, result } => {
-                self.core.note(format_args!(
-                    "{} <- introduced: {result:?}",
-                    self.core.layout.name(slot)
-                ));
+                self.core.note_of(slot, format_args!("<- introduced: {result:?}"));
                 self.step(slot, StepKind::Admin, Event::Introduced { token, result })
             }
             Item::Job(done) => self.step(slot, StepKind::Job(done.lane), Event::JobDone(done)),
@@ -756,10 +754,9 @@ impl World {
 
     /// A frame is decoded as the server does.
     fn take_request(&mut self, slot: usize, conn: u64, bytes: &[u8], local: Nanos) -> Verdict {
-        let frame::Decoded::Frame { header, body, .. } = (match frame::decode(bytes, CRC) {
-            Ok(decoded) => decoded,
-            Err(error) => return Err(Violation::new("sim-frame", error.to_string())),
-        }) else {
+        let decoded =
+            frame::decode(bytes, CRC).map_err(|e| Violation::new("sim-frame", e.to_string()))?;
+        let frame::Decoded::Frame { header, body, .. } = decoded else {
             return Err(Violation::new("sim-frame", "an incomplete frame"));
         };
         let origin = Origin { conn, request_id: header.request_id };
@@ -775,14 +772,8 @@ impl World {
         }
         match Request::decode_frame(&header, body) {
             Ok(request) => {
-                if self.core.tracer.is_text() {
-                    self.core.note(format_args!(
-                        "{} <- request {conn}.{} {:?}",
-                        self.core.layout.name(slot),
-                        header.request_id,
-                        request.opcode()
-                    ));
-                }
+                let (id, opcode) = (header.request_id, request.opcode());
+                self.core.note_of(slot, format_args!("<- request {conn}.{id} {opcode:?}"));
                 let deadline = local.plus(Nanos::from_millis(u64::from(header.word)).0);
                 let event = Event::Request {
                     origin,
@@ -821,7 +812,9 @@ impl World {
         if let Some(film) = &mut self.core.film {
             film.stepped(now, slot, &self.core.slots[slot], &effects);
         }
-        let step = Step { at: now, local, slot, replica, life, kind, append, effects: &effects };
+        let node = self.core.slots[slot].node().expect("a step does not end its node");
+        let step =
+            Step { at: now, local, slot, node, replica, life, kind, append, effects: &effects };
         self.observer.after_step(&self.core, &step)?;
 
         // Actions that can end the node wait until the messages and replies have left.
@@ -886,7 +879,7 @@ impl World {
             let what = format!("node {} stopped itself: {reason}", slot + 1);
             return Err(Violation::new("unexpected-fatal", what));
         }
-        self.core.note(format_args!("{} stops: {reason}", self.core.layout.name(slot)));
+        self.core.note_of(slot, format_args!("stops: {reason}"));
         let plan = s.crash_plan;
         let down_ms = plan.map_or(1 + self.core.random.below(500), |p| p.down_ms);
         let why = if fatal.is_none() { StopKind::Drained } else { StopKind::Fatal };
@@ -915,13 +908,7 @@ impl World {
             s.lanes[lane as usize].busy -= 1;
         }
         let done = s.run_job(now, lane);
-        if self.core.tracer.is_text() {
-            self.core.note(format_args!(
-                "{} ran a job of {}",
-                self.core.layout.name(slot),
-                lane.name()
-            ));
-        }
+        self.core.note_of(slot, format_args!("ran a job of {}", lane.name()));
         if self.core.slots[slot].host.disk.is_down() {
             return self.planned_crash(slot);
         }
@@ -949,10 +936,7 @@ impl World {
     ) -> Verdict {
         let machine = self.core.layout.machine(slot);
         self.observer.process_stops(&self.core, slot, kind);
-        self.core.note(format_args!(
-            "{} is down ({why:?}) for {down_ms} ms",
-            self.core.layout.name(slot)
-        ));
+        self.core.note_of(slot, format_args!("is down ({why:?}) for {down_ms} ms"));
         self.core.tracer.event(3, slot as u64, self.core.now);
         if let Some(film) = &mut self.core.film {
             let how = match why {
@@ -1025,7 +1009,7 @@ impl World {
         s.inbox.extend(early.into_iter().map(Item::Job));
         s.state = SlotState::Up;
 
-        self.core.note(format_args!("{} is up", self.core.layout.name(slot)));
+        self.core.note_of(slot, format_args!("is up"));
         self.core.follow_fastest_clock();
         self.core.plan_turn(slot);
         self.core.links_started(slot);
@@ -1034,7 +1018,7 @@ impl World {
     }
 
     fn open_failed(&mut self, slot: usize, error: &OpenError) -> Verdict {
-        self.core.note(format_args!("{} cannot start: {error}", self.core.layout.name(slot)));
+        self.core.note_of(slot, format_args!("cannot start: {error}"));
         let s = &mut self.core.slots[slot];
         s.host.stop();
         let life = s.life;

@@ -15,27 +15,28 @@ const PATIENCE_MS: u64 = 300;
 /// The connection and the pending request of one simulated client. `T` is what the client keeps of
 /// a request.
 pub struct Caller<T> {
-    random: SimRandom,
+    /// A client without a stream of its own draws from this one.
+    pub random: SimRandom,
     conn: Option<u64>,
     last_request: u64,
     /// By request id, each with the time at which the client stops waiting.
     asked: BTreeMap<u64, (T, Nanos)>,
     /// When the client acts again, if no request waits then.
-    next_at: Nanos,
+    pub resumes_at: Nanos,
 }
 
 impl<T> Caller<T> {
     /// The client acts for the first time at `first_at`.
     #[must_use]
     pub const fn new(random: SimRandom, first_at: Nanos) -> Self {
-        Self { random, conn: None, last_request: 0, asked: BTreeMap::new(), next_at: first_at }
+        Self { random, conn: None, last_request: 0, asked: BTreeMap::new(), resumes_at: first_at }
     }
 
     /// When [`Caller::is_free`] is to be called next.
     #[must_use]
     pub fn next_at(&self, stopped: bool) -> Nanos {
         let patience = self.asked.values().map(|(_, until)| *until).min();
-        patience.unwrap_or(if stopped { Nanos::MAX } else { self.next_at })
+        patience.unwrap_or(if stopped { Nanos::MAX } else { self.resumes_at })
     }
 
     /// Whether it is time for a new request. Closes the connection if a reply is overdue.
@@ -43,26 +44,42 @@ impl<T> Caller<T> {
         if self.asked.values().any(|(_, until)| *until <= port.now()) {
             self.leave(port);
         }
-        self.asked.is_empty() && self.next_at <= port.now()
+        self.asked.is_empty() && self.resumes_at <= port.now()
     }
 
-    /// Sends a request, and returns its origin.
+    /// Sends a request with a random deadline, and returns its origin.
     pub fn send(&mut self, port: &mut dyn ClientPort, request: &Request<'_>, asked: T) -> Origin {
+        let origin = self.next_origin(port);
+        let deadline_ms = 100 + self.random.below(3_900);
+        port.send(origin.conn, origin.request_id, request, deadline_ms as u32);
+        self.await_reply(origin, port.now().plus(millis(deadline_ms)), asked);
+        origin
+    }
+
+    /// Numbers the next request. Connects to a random node, unless the client has a connection.
+    pub fn next_origin(&mut self, port: &mut dyn ClientPort) -> Origin {
         let slot = self.random.below(port.nodes() as u64) as usize;
         let conn = *self.conn.get_or_insert_with(|| port.connect(slot));
         self.last_request += 1;
-        let deadline_ms = 100 + self.random.below(3_900);
-        port.send(conn, self.last_request, request, deadline_ms as u32);
-        let until = port.now().plus(millis(deadline_ms + PATIENCE_MS));
-        self.asked.insert(self.last_request, (asked, until));
         Origin { conn, request_id: self.last_request }
+    }
+
+    /// Waits for the reply to a request that the node must answer by `due`.
+    pub fn await_reply(&mut self, origin: Origin, due: Nanos, asked: T) {
+        self.asked.insert(origin.request_id, (asked, due.plus(millis(PATIENCE_MS))));
     }
 
     /// The request that a reply belongs to, if it is one of this client. The client then pauses for
     /// up to `think_ms`.
     pub fn answered(&mut self, origin: Origin, now: Nanos, think_ms: u64) -> Option<T> {
         self.conn.filter(|conn| *conn == origin.conn)?;
-        self.next_at = now.plus(millis(self.random.below(think_ms)));
+        self.resumes_at = now.plus(millis(self.random.below(think_ms)));
+        self.take(origin)
+    }
+
+    /// Like [`Caller::answered`], for a client that chooses its own pause.
+    pub fn take(&mut self, origin: Origin) -> Option<T> {
+        self.conn.filter(|conn| *conn == origin.conn)?;
         self.asked.remove(&origin.request_id).map(|(asked, _)| asked)
     }
 
@@ -86,6 +103,6 @@ impl<T> Caller<T> {
             port.close(conn);
         }
         self.asked.clear();
-        self.next_at = port.now().plus(millis(20 + self.random.below(200)));
+        self.resumes_at = port.now().plus(millis(20 + self.random.below(200)));
     }
 }

@@ -11,7 +11,7 @@
 //! node that has yet to hear of the newest membership: its leader counts by that one.
 
 use super::model::Model;
-use crate::hooks::{SimNode, Step, Verdict, Violation};
+use crate::hooks::{Step, Verdict, Violation};
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use beachdb_node::Origin;
 use beachdb_raft::Message;
@@ -82,19 +82,18 @@ impl Confirmed {
         }
     }
 
-    /// A read is answered by `node`.
+    /// A read is answered in `step`.
     pub fn check(
         &mut self,
         step: &Step<'_>,
         origin: Origin,
-        node: &SimNode,
         leaders: &BTreeMap<Term, ReplicaId>,
         known: Known,
     ) -> Verdict {
         let Some((arrived, before)) = self.arrived.remove(&origin) else { return Ok(()) };
-        let (raft, lease) = (node.raft(), node.config().raft.lease_drift_ppm.is_some());
+        let (raft, lease) = (step.node.raft(), step.node.config().raft.lease_drift_ppm.is_some());
         let is_newest = raft.membership_index() == known.newest;
-        if before != known || !is_newest || known.newest > node.applied() {
+        if before != known || !is_newest || known.newest > step.node.applied() {
             return Ok(());
         }
         let voters: Vec<ReplicaId> = raft.membership().voters().collect();

@@ -28,7 +28,7 @@ use super::history::{Floor, History};
 use super::marks;
 use super::users::millis;
 use crate::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
-use beachdb_base::{LeaseId, LogIndex, Nanos, SequenceNumber};
+use beachdb_base::{LeaseId, Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{self, LeaseResponse, ResponseHeader};
 use beachdb_etcd::{CallId, Code, Output, Status};
@@ -273,13 +273,5 @@ impl Clients for EtcdClients {
 
     fn stop(&mut self) {
         self.stopped = true;
-    }
-
-    fn acknowledged(&self) -> u64 {
-        0
-    }
-
-    fn written(&self) -> LogIndex {
-        LogIndex::ZERO
     }
 }

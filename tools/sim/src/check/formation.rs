@@ -14,8 +14,8 @@
 //!   nor adopts its term
 
 use crate::hooks::{
-    Harness, Marks, Nobody, Observer, Setup, SimNode, Step, StepKind, StopKind, Verdict, Violation,
-    WorldView,
+    Harness, Marks, Nobody, Observer, Setup, SimNode, Step, StepKind, StopKind, Verdict, WorldView,
+    broken,
 };
 use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId, Term};
 use beachdb_node::Action;
@@ -61,10 +61,6 @@ pub struct Formation {
     marks: Marks,
 }
 
-fn broken(rule: &str, what: String) -> Verdict {
-    Err(Violation::new(rule, what))
-}
-
 fn has_begun(node: &SimNode) -> bool {
     !node.raft().membership().is_empty()
 }
@@ -106,14 +102,12 @@ impl Formation {
     }
 
     fn count_beginning(&mut self, step: &Step<'_>) {
-        self.marks.add(
-            match step.kind {
-                StepKind::PeerUp => FORMED,
-                StepKind::Begin(_) => TOLD,
-                _ => ADDED,
-            },
-            1,
-        );
+        let mark = match step.kind {
+            StepKind::PeerUp => FORMED,
+            StepKind::Begin(_) => TOLD,
+            _ => ADDED,
+        };
+        self.marks.add(mark, 1);
     }
 
     /// Checks that all nodes belong to the same cluster.
@@ -168,7 +162,6 @@ impl Formation {
     fn check_begin(
         &self,
         step: &Step<'_>,
-        node: &SimNode,
         to: ReplicaId,
         cluster: ClusterUid,
         members: &Membership,
@@ -177,7 +170,7 @@ impl Formation {
         let fits = !self.made.contains_key(&cluster)
             && members.is_voter(step.replica)
             && members.is_voter(to)
-            && cluster == node.cluster()
+            && cluster == step.node.cluster()
             && known.is_none_or(|known| known == members);
         if fits {
             return Ok(());
@@ -186,7 +179,7 @@ impl Formation {
         let what = format!(
             "{} of cluster {} asked {to} to begin cluster {cluster} with the nodes {nodes:?}: {members:?}",
             step.replica,
-            node.cluster()
+            step.node.cluster()
         );
         broken("begins-as-a-member", what)
     }
@@ -253,7 +246,7 @@ impl Observer for Formation {
     }
 
     fn after_step(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
+        let node = step.node;
         let cluster = node.cluster();
         let before = self.shown[step.slot];
         let now = Shown { cluster, begun: has_begun(node), term: node.raft().term() };
@@ -271,7 +264,7 @@ impl Observer for Formation {
         for effect in step.effects {
             match effect {
                 Action::Begin { to, cluster, members } => {
-                    self.check_begin(step, node, *to, *cluster, members)?;
+                    self.check_begin(step, *to, *cluster, members)?;
                 }
                 Action::Send(message) if gives_word(message) => {
                     let word = *self.word.entry(step.replica).or_insert(cluster);

@@ -12,7 +12,7 @@
 
 use super::marks::{self, Watch};
 use super::model::Model;
-use crate::hooks::{SimNode, Step, Verdict, Violation, WorldView};
+use crate::hooks::{Step, Verdict, Violation};
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_node::Action;
 use beachdb_proto::{ErrorCode, Response, Staleness};
@@ -44,15 +44,8 @@ impl Fresh {
     }
 
     /// A step was taken.
-    pub fn after_step(
-        &mut self,
-        world: &dyn WorldView,
-        step: &Step<'_>,
-        model: &Model,
-        marks: &mut Watch,
-    ) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
-        let (slot, applied) = (&mut self.slots[step.slot], node.applied());
+    pub fn after_step(&mut self, step: &Step<'_>, model: &Model, marks: &mut Watch) -> Verdict {
+        let (slot, applied) = (&mut self.slots[step.slot], step.node.applied());
         if slot.life != step.life {
             *slot = Slot { life: step.life, ..Slot::default() };
         }
@@ -72,7 +65,7 @@ impl Fresh {
                     }
                 }
                 Response::Error(error) if error.code == ErrorCode::AuthFailed => {
-                    check_token(step, node, LogIndex(origin.request_id), model)?;
+                    check_token(step, LogIndex(origin.request_id), model)?;
                 }
                 _ => {}
             }
@@ -98,7 +91,8 @@ impl Slot {
 }
 
 /// A node has refused the token of the user that the entry at `added` added.
-fn check_token(step: &Step<'_>, node: &SimNode, added: LogIndex, model: &Model) -> Verdict {
+fn check_token(step: &Step<'_>, added: LogIndex, model: &Model) -> Verdict {
+    let node = step.node;
     let term = model.term_at(added).map(|(term, _)| term);
     let is_in_log = term.is_some() && node.log().term(added) == term;
     if node.is_ready() && node.applied() < added && !is_in_log {

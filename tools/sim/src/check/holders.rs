@@ -16,7 +16,7 @@ use super::users::{millis, value};
 use crate::hooks::{ClientPort, Clients, Setup};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, Txn, TxnOp};
-use beachdb_base::{LeaseId, LogIndex, Nanos};
+use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::Origin;
 use beachdb_proto::{LeaseInfo, Response};
@@ -192,13 +192,5 @@ impl Clients for Holders {
 
     fn stop(&mut self) {
         self.stopped = true;
-    }
-
-    fn acknowledged(&self) -> u64 {
-        0
-    }
-
-    fn written(&self) -> LogIndex {
-        LogIndex::ZERO
     }
 }

@@ -27,21 +27,21 @@ impl HungDisk {
     }
 
     /// A step was taken.
-    pub fn after_step(&mut self, step: &Step<'_>, node: &SimNode) -> Verdict {
+    pub fn after_step(&mut self, step: &Step<'_>) -> Verdict {
         if step.kind != StepKind::Tick {
             return Ok(());
         }
         let since = &mut self.since[step.slot];
-        if !can_be_replaced(step.local, node) {
+        if !can_be_replaced(step.local, step.node) {
             *since = None;
             return Ok(());
         }
         let (replica, began) = *since.get_or_insert((step.replica, step.local));
-        let timeout_ns = node.config().raft.election_timeout_ns;
+        let timeout_ns = step.node.config().raft.election_timeout_ns;
         if replica != step.replica || step.local.since(began) <= timeout_ns / 2 {
             return Ok(());
         }
-        let stalled = node.raft().status().stalled_since;
+        let stalled = step.node.raft().status().stalled_since;
         let what = format!(
             "{replica} is still leader at {}, although its log sync hangs since {stalled:?}",
             step.local

@@ -53,8 +53,7 @@ use super::marks;
 use super::rest::Rest;
 use super::space::Space;
 use crate::hooks::{
-    Marks, Observer, Setup, SimNode, SlotView, Step, StepKind, StopKind, Verdict, Violation,
-    WorldView,
+    Marks, Observer, Setup, SimNode, SlotView, Step, StepKind, StopKind, Verdict, WorldView, broken,
 };
 use beachdb_base::hash::key_hash;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
@@ -76,6 +75,9 @@ const KEPT_ENTRIES: u64 = 5_000;
 
 /// Of how many terms a replica's acknowledgements are remembered.
 const KEPT_TERMS: usize = 64;
+
+/// The replicas that granted each candidate its request, by term.
+type Grants = BTreeMap<Term, BTreeMap<ReplicaId, BTreeSet<ReplicaId>>>;
 
 /// What a replica said in all its lives.
 #[derive(Debug, Default)]
@@ -107,9 +109,9 @@ pub struct Judge {
     history: Rc<RefCell<History>>,
     leaders: BTreeMap<Term, ReplicaId>,
     /// The voters that granted each candidate their vote, by term.
-    granted: BTreeMap<Term, BTreeMap<ReplicaId, BTreeSet<ReplicaId>>>,
+    granted: Grants,
     /// The voters that granted each candidate a pre-vote, by term.
-    pre_granted: BTreeMap<Term, BTreeMap<ReplicaId, BTreeSet<ReplicaId>>>,
+    pre_granted: Grants,
     /// The membership that an entry sets.
     memberships: BTreeMap<(LogIndex, Term), Membership>,
     words: BTreeMap<ReplicaId, Word>,
@@ -127,10 +129,6 @@ pub struct Judge {
     hung_disk: HungDisk,
     fresh: Fresh,
     election_timeout_ns: u64,
-}
-
-fn broken(rule: &str, what: String) -> Verdict {
-    Err(Violation::new(rule, what))
 }
 
 impl Judge {
@@ -159,14 +157,14 @@ impl Judge {
         }
     }
 
-    fn check_message(&mut self, world: &dyn WorldView, step: &Step<'_>, m: &Message) -> Verdict {
+    fn check_message(&mut self, step: &Step<'_>, m: &Message) -> Verdict {
         if m.from != step.replica {
             return broken(
                 "messages-name-their-sender",
                 format!("{} sent a message with another sender: {m:?}", step.replica),
             );
         }
-        self.check_vote(world, step, m)?;
+        self.check_vote(step, m)?;
         self.reads.message(step.at, m);
         let word = self.words.entry(m.from).or_default();
         match &m.body {
@@ -178,14 +176,14 @@ impl Judge {
             Body::AppendReply(reply) => {
                 word.term = word.term.max(m.term);
                 if let AppendOutcome::Accepted { matched } = reply.outcome {
-                    self.acknowledge(world, step, m.term, matched);
+                    self.acknowledge(step, m.term, matched);
                 }
                 Ok(())
             }
             Body::SnapshotReply(reply) => {
                 if let SnapshotOutcome::Installed { index } = reply.outcome {
                     word.term = word.term.max(m.term);
-                    self.acknowledge(world, step, m.term, index);
+                    self.acknowledge(step, m.term, index);
                 }
                 Ok(())
             }
@@ -194,11 +192,11 @@ impl Judge {
         }
     }
 
-    fn check_vote(&mut self, world: &dyn WorldView, step: &Step<'_>, m: &Message) -> Verdict {
+    fn check_vote(&mut self, step: &Step<'_>, m: &Message) -> Verdict {
         let candidate = match &m.body {
             Body::Vote { transfer, .. } => {
                 if !transfer {
-                    self.check_campaign(world, step, m)?;
+                    self.check_campaign(step, m)?;
                 }
                 m.from
             }
@@ -230,14 +228,9 @@ impl Judge {
     }
 
     /// A majority said that it would vote.
-    fn check_campaign(&self, world: &dyn WorldView, step: &Step<'_>, m: &Message) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
-        let granted = self.pre_granted.get(&m.term).and_then(|g| g.get(&m.from));
-        let voters: Vec<_> = node.raft().membership().voters().collect();
-        let yes = voters
-            .iter()
-            .filter(|v| **v == m.from || granted.is_some_and(|g| g.contains(v)))
-            .count();
+    fn check_campaign(&self, step: &Step<'_>, m: &Message) -> Verdict {
+        let voters: Vec<_> = step.node.raft().membership().voters().collect();
+        let yes = count_votes(&self.pre_granted, m.term, m.from, &voters);
         if yes * 2 <= voters.len() {
             let what = format!(
                 "{} started an election in term {} with only {yes} pre-votes of the voters {voters:?}",
@@ -283,7 +276,7 @@ impl Judge {
         Ok(())
     }
 
-    fn acknowledge(&mut self, world: &dyn WorldView, step: &Step<'_>, term: Term, to: LogIndex) {
+    fn acknowledge(&mut self, step: &Step<'_>, term: Term, to: LogIndex) {
         let word = self.words.entry(step.replica).or_default();
         if word.acked.0 < term {
             word.acked = (term, to);
@@ -294,26 +287,22 @@ impl Judge {
             word.said.pop_first();
         }
         word.acked.1 = word.acked.1.max(to);
-        self.promise(world, step, to);
+        self.promise(step, to);
     }
 
     /// After a crash of this replica, this entry is still there.
-    fn promise(&mut self, world: &dyn WorldView, step: &Step<'_>, index: LogIndex) {
-        let Some(node) = world.slot(step.slot).node else { return };
+    fn promise(&mut self, step: &Step<'_>, index: LogIndex) {
         let word = self.words.entry(step.replica).or_default();
-        let Some(term) = node.log().term(index) else { return };
+        let Some(term) = step.node.log().term(index) else { return };
         if word.promised.is_none_or(|(i, _)| i < index) {
             word.promised = Some((index, term));
         }
     }
 
     /// A promise lasts until the entry is overwritten by a newer leader's.
-    fn keep_promise(
-        &mut self,
-        log: &dyn LogView,
-        (term, commit): (Term, LogIndex),
-        replica: ReplicaId,
-    ) -> Verdict {
+    fn keep_promise(&mut self, step: &Step<'_>) -> Verdict {
+        let (replica, raft, log) = (step.replica, step.node.raft(), step.node.log());
+        let (term, commit) = (raft.term(), raft.commit());
         let Some(word) = self.words.get_mut(&replica) else { return Ok(()) };
         let Some((index, entry_term)) = word.promised else { return Ok(()) };
         if index < log.first_index() || log.term(index) == Some(entry_term) {
@@ -334,14 +323,8 @@ impl Judge {
     }
 
     /// The membership in force changed, or may have.
-    fn check_membership(
-        &mut self,
-        world: &dyn WorldView,
-        step: &Step<'_>,
-        before: Shown,
-    ) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
-        let (raft, log) = (node.raft(), node.log());
+    fn check_membership(&mut self, step: &Step<'_>, before: Shown) -> Verdict {
+        let (raft, log) = (step.node.raft(), step.node.log());
         let index = raft.membership_index();
         if index > log.last().0 {
             let what = format!(
@@ -385,17 +368,15 @@ impl Judge {
         Ok(())
     }
 
-    fn check_state(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
-        let view = world.slot(step.slot);
-        let Some(node) = view.node else { return Ok(()) };
-        let (raft, log) = (node.raft(), node.log());
+    fn check_state(&mut self, step: &Step<'_>) -> Verdict {
+        let raft = step.node.raft();
         let (term, commit) = (raft.term(), raft.commit());
         let leads = raft.role() == Role::Leader;
         let before = self.shown[step.slot];
         let membership = raft.membership_index();
         self.shown[step.slot] = Shown { term, commit, membership, leads };
-        self.keep_promise(log, (term, commit), step.replica)?;
-        self.check_membership(world, step, before)?;
+        self.keep_promise(step)?;
+        self.check_membership(step, before)?;
         if term < before.term || commit < before.commit {
             let what = format!(
                 "{} went from term {}, commit index {} back to term {term}, commit index {commit}",
@@ -406,23 +387,21 @@ impl Judge {
         let elected = leads && (!before.leads || before.term != term);
         if elected {
             self.check_leader(term, step.replica)?;
-            self.check_election(world, step)?;
+            self.check_election(step)?;
         }
         if commit > before.commit {
             check_followers_commit(step, before.commit, commit)?;
-            self.check_commit(world, step, before, elected)?;
+            self.check_commit(step, before)?;
         }
         Ok(())
     }
 
     /// A majority voted, and the new leader has what was committed.
-    fn check_election(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
+    fn check_election(&mut self, step: &Step<'_>) -> Verdict {
+        let node = step.node;
         let (term, me) = (node.raft().term(), step.replica);
-        let granted = self.granted.get(&term).and_then(|g| g.get(&me));
         let voters: Vec<_> = node.raft().membership().voters().collect();
-        let votes =
-            voters.iter().filter(|v| **v == me || granted.is_some_and(|g| g.contains(v))).count();
+        let votes = count_votes(&self.granted, term, me, &voters);
         if votes * 2 <= voters.len() {
             let what = format!(
                 "{me} is leader in term {term} with only {votes} votes of the voters {voters:?}"
@@ -453,18 +432,11 @@ impl Judge {
         Ok(())
     }
 
-    fn check_commit(
-        &mut self,
-        world: &dyn WorldView,
-        step: &Step<'_>,
-        before: Shown,
-        elected: bool,
-    ) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
-        let (raft, log) = (node.raft(), node.log());
+    fn check_commit(&mut self, step: &Step<'_>, before: Shown) -> Verdict {
+        let (raft, log) = (step.node.raft(), step.node.log());
         let (term, commit) = (raft.term(), raft.commit());
-        if raft.role() == Role::Leader && before.leads && before.term == term && !elected {
-            self.check_leaders_commit(world, step, commit)?;
+        if raft.role() == Role::Leader && before.leads && before.term == term {
+            self.check_leaders_commit(step, commit)?;
         }
         let first = before.commit.next().max(log.first_index());
         let mut history = self.history.borrow_mut();
@@ -489,13 +461,8 @@ impl Judge {
     }
 
     /// §5.4.2 and the quorum, counted from what the others said.
-    fn check_leaders_commit(
-        &mut self,
-        world: &dyn WorldView,
-        step: &Step<'_>,
-        commit: LogIndex,
-    ) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
+    fn check_leaders_commit(&mut self, step: &Step<'_>, commit: LogIndex) -> Verdict {
+        let node = step.node;
         let term = node.raft().term();
         let entry_term = node.log().term(commit);
         if entry_term != Some(term) {
@@ -516,7 +483,7 @@ impl Judge {
         }
         let durable = node.raft().status().durable;
         if (others + me) * 2 > voters.len() && durable >= commit {
-            self.promise(world, step, commit);
+            self.promise(step, commit);
             return Ok(());
         }
         let acks: Vec<_> = voters.iter().map(|v| (v, self.words.get(v).map(|w| w.acked))).collect();
@@ -536,14 +503,14 @@ impl Judge {
         match observed {
             Observed::Applied { index, term, payload, outcome } => {
                 let mut history = self.history.borrow_mut();
-                let raft = world.slot(step.slot).node.map(beachdb_node::Node::raft);
-                if raft.is_some_and(|raft| *index > raft.commit()) {
+                let raft = step.node.raft();
+                if *index > raft.commit() {
                     let what = format!("{} applied uncommitted entry {index}", step.replica);
                     return broken("applied-is-committed", what);
                 }
-                let in_term = raft.map_or(*term, |raft| raft.term());
                 let entry = (*index, *term);
-                let id = history.model.apply(step.replica, in_term, entry, payload, *outcome)?;
+                let id =
+                    history.model.apply(step.replica, raft.term(), entry, payload, *outcome)?;
                 if let Some(id) = id {
                     history.applied(id);
                 }
@@ -553,7 +520,7 @@ impl Judge {
                 let history = self.history.borrow();
                 match history.model.term_at(*index) {
                     Some((expected, _)) if expected == *term => {
-                        self.check_installed_membership(world, step, *index)
+                        self.check_installed_membership(step, *index)
                     }
                     expected => {
                         let what = format!(
@@ -565,8 +532,7 @@ impl Judge {
                 }
             }
             Observed::Released { index } => {
-                let applied = world.slot(step.slot).node.map(|n| n.applied());
-                if applied.is_some_and(|applied| *index > applied) {
+                if *index > step.node.applied() {
                     let what = format!(
                         "{} released its log up to entry {index}, which it has not applied",
                         step.replica
@@ -580,19 +546,13 @@ impl Judge {
     }
 
     /// A snapshot carries the membership in force at its index (pitfall 26).
-    fn check_installed_membership(
-        &self,
-        world: &dyn WorldView,
-        step: &Step<'_>,
-        index: LogIndex,
-    ) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
+    fn check_installed_membership(&self, step: &Step<'_>, index: LogIndex) -> Verdict {
         let history = self.history.borrow();
         let committed =
             |at: &LogIndex, term: &Term| history.model.term_at(*at).is_some_and(|t| t.0 == *term);
         let below = self.memberships.range(..=(index, Term(u64::MAX)));
         let newest = below.rev().find(|((at, term), _)| committed(at, term)).map(|(k, _)| k.0);
-        let has = node.raft().membership_index();
+        let has = step.node.raft().membership_index();
         if newest.is_some_and(|newest| has < newest) {
             let what = format!(
                 "{} installed a snapshot at entry {index} with the membership of entry {has}, but entry {newest:?} has changed it",
@@ -603,7 +563,7 @@ impl Judge {
         Ok(())
     }
 
-    fn check_bounds(world: &dyn WorldView, step: &Step<'_>) -> Verdict {
+    fn check_bounds(step: &Step<'_>) -> Verdict {
         let messages = step.effects.iter().filter(|e| matches!(e, Action::Send(_))).count();
         if messages > MAX_MESSAGES_PER_STEP {
             return broken(
@@ -611,7 +571,7 @@ impl Judge {
                 format!("{} sent {messages} messages in one step", step.replica),
             );
         }
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
+        let node = step.node;
         check_membership(node)?;
         if node.raft().role() != Role::Leader {
             return Ok(());
@@ -623,7 +583,7 @@ impl Judge {
                 format!("{} has {bytes} uncommitted bytes, but the limit is {max}", step.replica);
             return broken("bounded", what);
         }
-        check_lone_voter(step, node)
+        check_lone_voter(step)
     }
 
     /// A node keeps its promises after a restart.
@@ -666,7 +626,7 @@ impl Judge {
 
     fn effect(&mut self, world: &dyn WorldView, step: &Step<'_>, effect: &Action) -> Verdict {
         match effect {
-            Action::Send(message) => self.check_message(world, step, message),
+            Action::Send(message) => self.check_message(step, message),
             Action::Observed(observed) => self.check_observed(world, step, observed),
             Action::Reply {
                 origin,
@@ -677,15 +637,14 @@ impl Judge {
                     | Response::Scan(_),
                 ..
             } => {
-                let Some(node) = world.slot(step.slot).node else { return Ok(()) };
                 let known = Known::of(&self.memberships, &self.history.borrow().model);
-                self.reads.check(step, *origin, node, &self.leaders, known)
+                self.reads.check(step, *origin, &self.leaders, known)
             }
             Action::Reply { response: Response::Written { index, .. }, .. } => {
-                let applied = world.slot(step.slot).node.map(SimNode::applied);
-                if Some(*index) > applied {
+                let applied = step.node.applied();
+                if *index > applied {
                     let what = format!(
-                        "{} acknowledged entry {index}, but has only applied {applied:?}",
+                        "{} acknowledged entry {index}, but has only applied {applied}",
                         step.replica
                     );
                     return broken("acknowledged-is-applied", what);
@@ -746,20 +705,17 @@ impl Observer for Judge {
         for effect in step.effects {
             self.effect(world, step, effect)?;
         }
-        self.check_state(world, step)?;
-        Self::check_bounds(world, step)?;
-        self.marks.after_step(world, step);
-        self.space.after_step(world, step, &mut self.marks)?;
-        self.rest.after_step(world, step)?;
-        if let Some(node) = world.slot(step.slot).node {
-            self.hung_disk.after_step(step, node)?;
-            if node.is_read_only() {
-                self.history.borrow_mut().model.changes.node_is_full(node.last_seq());
-            }
+        self.check_state(step)?;
+        Self::check_bounds(step)?;
+        self.marks.after_step(step);
+        self.space.after_step(step, &mut self.marks)?;
+        self.rest.after_step(step)?;
+        let node = step.node;
+        self.hung_disk.after_step(step)?;
+        if node.is_read_only() {
+            self.history.borrow_mut().model.changes.node_is_full(node.last_seq());
         }
-        self.fresh.after_step(world, step, &self.history.borrow().model, &mut self.marks)?;
-        let view = world.slot(step.slot);
-        let Some(node) = view.node else { return Ok(()) };
+        self.fresh.after_step(step, &self.history.borrow().model, &mut self.marks)?;
         let advanced = |e: &Action| {
             matches!(e, Action::Observed(Observed::Applied { .. } | Observed::Installed { .. }))
         };
@@ -777,7 +733,7 @@ impl Observer for Judge {
             }
             let installed = |e: &Action| matches!(e, Action::Observed(Observed::Installed { .. }));
             if step.effects.iter().any(installed) || self.content.is_due() {
-                self.content.compare(&history.model, &view)?;
+                self.content.compare(&history.model, &world.slot(step.slot))?;
             }
         }
         Ok(())
@@ -789,11 +745,7 @@ impl Observer for Judge {
         self.content.compare(&history.model, view)
     }
 
-    fn leases_have_ended(
-        &self,
-        world: &dyn WorldView,
-        calm_since: Nanos,
-    ) -> Result<bool, Violation> {
+    fn leases_have_ended(&self, world: &dyn WorldView, calm_since: Nanos) -> Verdict<bool> {
         let lifetimes = &self.history.borrow().lifetimes;
         lifetimes.have_ended(world.now(), calm_since, self.election_timeout_ns)
     }
@@ -814,6 +766,12 @@ impl Observer for Judge {
     }
 }
 
+/// How many of `voters` support `candidate` in `term`. A candidate supports itself.
+fn count_votes(grants: &Grants, term: Term, candidate: ReplicaId, voters: &[ReplicaId]) -> usize {
+    let granted = grants.get(&term).and_then(|grants| grants.get(&candidate));
+    voters.iter().filter(|v| **v == candidate || granted.is_some_and(|g| g.contains(v))).count()
+}
+
 /// Figure 2, AppendEntries, receiver rule 5: what an append lets its receiver commit is what the
 /// leader has committed of what this very append has verified. (This holds even if the entries
 /// after it happen to be the leader's.)
@@ -831,8 +789,8 @@ fn check_followers_commit(step: &Step<'_>, before: LogIndex, commit: LogIndex) -
 
 /// A leader that is the only voter confirms reads itself, so none waits there (except for the first
 /// commit of its term).
-fn check_lone_voter(step: &Step<'_>, leader: &SimNode) -> Verdict {
-    let raft = leader.raft();
+fn check_lone_voter(step: &Step<'_>) -> Verdict {
+    let raft = step.node.raft();
     let is_alone = raft.membership().voters().eq([step.replica]);
     let waiting = raft.waiting_reads();
     if waiting == 0 || !is_alone || raft.confirmed_at(step.local).is_none() {

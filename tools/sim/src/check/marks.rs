@@ -1,7 +1,7 @@
 //! Marks: rare events that a swarm must have covered. Each is counted where it can be observed from
 //! outside. A swarm in which one of [`ALL`] never happens fails.
 
-use crate::hooks::{Marks, Setup, SimNode, SlotView, Step, StepKind, StopKind, WorldView};
+use crate::hooks::{Marks, Setup, SlotView, Step, StepKind, StopKind};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::Lane;
 use beachdb_node::{Action, EntryOutcome, Observed, StateMachine as _};
@@ -289,11 +289,11 @@ impl Watch {
     }
 
     /// A step was taken.
-    pub fn after_step(&mut self, world: &dyn WorldView, step: &Step<'_>) {
-        let node = world.slot(step.slot).node;
-        let leads = node.is_some_and(|node| node.role() == Role::Leader);
-        let compacts = node.is_some_and(|node| node.machine().engine().is_compacting());
-        let flushes = node.is_some_and(|node| node.machine().engine().is_working());
+    pub fn after_step(&mut self, step: &Step<'_>) {
+        let node = step.node;
+        let leads = node.role() == Role::Leader;
+        let compacts = node.machine().engine().is_compacting();
+        let flushes = node.machine().engine().is_working();
         for effect in step.effects {
             match effect {
                 Action::Send(message) => {
@@ -310,8 +310,7 @@ impl Watch {
                 _ => {}
             }
         }
-        let Some(node) = node else { return };
-        self.upkeep(step, node, compacts);
+        self.upkeep(step, compacts);
         let (raft, last) = (node.raft(), node.log().last());
         let leads = (raft.role() == Role::Leader).then(|| raft.term());
         let before = self.slots[step.slot];
@@ -335,8 +334,8 @@ impl Watch {
     }
 
     /// What the engine does by itself.
-    fn upkeep(&mut self, step: &Step<'_>, node: &SimNode, compacts: bool) {
-        let read_only = node.machine().read_only_reason().is_some();
+    fn upkeep(&mut self, step: &Step<'_>, compacts: bool) {
+        let read_only = step.node.machine().read_only_reason().is_some();
         let before = self.slots[step.slot].read_only;
         self.slots[step.slot].compacts = compacts;
         self.slots[step.slot].read_only = read_only;
@@ -349,8 +348,8 @@ impl Watch {
         if !matches!(step.kind, StepKind::Job(Lane::Manifest | Lane::Read | Lane::Replica)) {
             return;
         }
-        let stats = node.machine().engine().stats();
-        let lookups = node.condition_stats().lookups;
+        let stats = step.node.machine().engine().stats();
+        let lookups = step.node.condition_stats().lookups;
         let now = [stats.compactions, stats.tables_moved, stats.tombstones_dropped, lookups];
         let before = std::mem::replace(&mut self.slots[step.slot].counted, now);
         let marks = [COMPACTED, TABLES_MOVED, TOMBSTONES_SPENT, CONDITION_LOOKUP];

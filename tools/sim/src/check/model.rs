@@ -14,8 +14,8 @@ use super::leases::{LeaseEvent, Leases};
 use super::sessions::Sessions;
 use super::txns::{Before, Execution, KeyChanges, change_of};
 use super::versions::{Value, Versions};
-use crate::hooks::{Verdict, Violation};
-use beachdb_base::batch::{BatchRef, Op};
+use crate::hooks::{Verdict, Violation, broken};
+use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use beachdb_base::conditions::first_failed;
 use beachdb_base::hash::key_hash;
@@ -90,6 +90,12 @@ pub enum WriteId {
 }
 
 impl WriteId {
+    /// Of a batch that a client has built.
+    #[must_use]
+    pub fn of_built(batch: &WriteBatch) -> Self {
+        Self::of(BatchRef::parse(batch.as_bytes()).expect("built just now"))
+    }
+
     /// Of these bytes.
     #[must_use]
     pub fn of(batch: BatchRef<'_>) -> Self {
@@ -109,10 +115,6 @@ impl WriteId {
             client => Self::Session(client, batch.client_sequence()),
         }
     }
-}
-
-fn broken(rule: &str, what: String) -> Verdict {
-    Err(Violation::new(rule, what))
 }
 
 impl Model {

@@ -5,8 +5,8 @@ use super::caller::Caller;
 use super::history::{Floor, History};
 use super::model::WriteId;
 use crate::hooks::{ClientPort, Clients, Setup};
+use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::{LogIndex, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::Origin;
 use beachdb_proto::{Effect, Opcode, Request, Response};
@@ -87,13 +87,5 @@ impl Clients for Overwriter {
 
     fn stop(&mut self) {
         self.bytes_left = 0;
-    }
-
-    fn acknowledged(&self) -> u64 {
-        0
-    }
-
-    fn written(&self) -> LogIndex {
-        LogIndex::ZERO
     }
 }

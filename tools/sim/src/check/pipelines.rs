@@ -192,14 +192,6 @@ impl Clients for Pipelines {
     fn stop(&mut self) {
         self.stopped = true;
     }
-
-    fn acknowledged(&self) -> u64 {
-        0
-    }
-
-    fn written(&self) -> LogIndex {
-        LogIndex::ZERO
-    }
 }
 
 #[cfg(test)]

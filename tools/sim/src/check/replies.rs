@@ -9,7 +9,7 @@ use crate::hooks::{Verdict, Violation};
 use beach_register::Action;
 use beachdb_base::SequenceNumber;
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_proto::{ErrorCode, ErrorReply, MultiGetReply, ScanReply};
+use beachdb_proto::{ErrorCode, ErrorReply, MultiGetReply, Response, ScanReply};
 use bytes::Bytes;
 use std::ops::Range;
 
@@ -59,6 +59,17 @@ pub fn check_refusal(
 #[must_use]
 pub const fn is_refusal_of_apply(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::LeaseNotFound | ErrorCode::KeyNotFound | ErrorCode::SnapshotTooNew)
+}
+
+/// The state that the reply to a get describes, and the version of the key in it. `None`: it is
+/// another kind of reply.
+#[must_use]
+pub fn value_in(response: &Response) -> Option<(SequenceNumber, Option<(SequenceNumber, &Bytes)>)> {
+    match response {
+        Response::Value { seq, applied, value } => Some((*applied, Some((*seq, value)))),
+        Response::NotFound { applied } => Some((*applied, None)),
+        _ => None,
+    }
 }
 
 /// A key was read.

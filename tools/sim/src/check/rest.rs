@@ -5,7 +5,7 @@
 //! a scan, ends after a few turns. So a node must not request another turn immediately after many
 //! turns without input or work.
 
-use crate::hooks::{SimNode, Step, StepKind, Verdict, Violation, WorldView};
+use crate::hooks::{Step, StepKind, Verdict, Violation};
 
 /// The limit of such turns.
 const MAX_IDLE_TURNS: u32 = 50;
@@ -25,7 +25,7 @@ impl Rest {
     }
 
     /// A step was taken.
-    pub fn after_step(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
+    pub fn after_step(&mut self, step: &Step<'_>) -> Verdict {
         let idle = &mut self.idle[step.slot];
         if !step.effects.is_empty() || !matches!(step.kind, StepKind::Tick | StepKind::EndOfTurn) {
             *idle = 0;
@@ -34,8 +34,7 @@ impl Rest {
         if step.kind == StepKind::Tick {
             return Ok(());
         }
-        let due = world.slot(step.slot).node.and_then(SimNode::next_wakeup);
-        let Some(due) = due.filter(|at| *at <= step.local) else {
+        let Some(due) = step.node.next_wakeup().filter(|at| *at <= step.local) else {
             *idle = 0;
             return Ok(());
         };

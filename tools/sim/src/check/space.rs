@@ -7,7 +7,7 @@
 //! that they happen.
 
 use super::marks::{self, Watch};
-use crate::hooks::{Step, StepKind, Verdict, Violation, WorldView};
+use crate::hooks::{Step, StepKind, Verdict, Violation};
 use crate::logins::LOGIN_CONN;
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchRef, Op};
@@ -44,18 +44,12 @@ impl Space {
     }
 
     /// A step was taken.
-    pub fn after_step(
-        &mut self,
-        world: &dyn WorldView,
-        step: &Step<'_>,
-        marks: &mut Watch,
-    ) -> Verdict {
-        let Some(node) = world.slot(step.slot).node else { return Ok(()) };
+    pub fn after_step(&mut self, step: &Step<'_>, marks: &mut Watch) -> Verdict {
         let slot = &mut self.slots[step.slot];
         if slot.life != step.life {
             *slot = Slot { life: step.life, ..Slot::default() };
         }
-        let had_none = std::mem::replace(&mut slot.has_none, node.is_read_only());
+        let had_none = std::mem::replace(&mut slot.has_none, step.node.is_read_only());
         slot.has_again = !slot.has_none && (had_none || slot.has_again);
         // New users are taken as well, and are no deletes.
         if let StepKind::Request(origin) = step.kind

@@ -16,7 +16,7 @@
 use super::history::{Fate, Floor, GOODBYE, History};
 use super::model::WriteId;
 use super::replies::{
-    check_refusal, is_refusal_of_apply, multi_got, read, read_txn, scanned, wrote_txn,
+    check_refusal, is_refusal_of_apply, multi_got, read, read_txn, scanned, value_in, wrote_txn,
 };
 use super::txn_source::{TxnSource, possible_changes};
 use crate::hooks::{ClientPort, Clients, Setup, Violation};
@@ -620,7 +620,6 @@ impl Client {
                     next: 1,
                     open: std::collections::BTreeSet::new(),
                 });
-                Next::Done
             }
             (
                 What::Write { condition, changes, range, txn: None, .. },
@@ -635,19 +634,14 @@ impl Client {
                     };
                     self.seen.insert(key.clone(), expect);
                 }
-                let batch = BatchRef::parse(batch.as_bytes()).expect("built just now");
-                history.written(WriteId::of(batch), floor, *index, *first_seq, *last_seq);
+                history.written(WriteId::of_built(&batch), floor, *index, *first_seq, *last_seq);
                 history.end(id, Fate::Applied);
-                Next::Done
             }
             (What::Write { txn: Some(txn), .. }, Response::Txn(result)) => {
-                let batch = BatchRef::parse(batch.as_bytes()).expect("built just now");
-                wrote_txn(history, id, (WriteId::of(batch), floor), txn, result, call);
-                Next::Done
+                wrote_txn(history, id, (WriteId::of_built(&batch), floor), txn, result, call);
             }
             (What::ReadTxn(txn), Response::Txn(result)) => {
                 read_txn(history, (call, floor), txn, result);
-                Next::Done
             }
             (
                 What::Get { at: Some(at), .. },
@@ -658,18 +652,16 @@ impl Client {
                     self.number
                 );
                 history.judge(Err(Violation::new("answers-fit-their-questions", what)));
-                Next::Done
             }
-            (What::Get { key, at: Some(at) }, Response::Value { seq, value, .. }) => {
-                let verdict = history.model.check_get(key, *at, Some((*seq, value)));
-                history.judge(verdict);
-                history.marks.add(super::marks::OLD_READ, 1);
-                Next::Done
-            }
-            (What::Get { key, at: Some(at) }, Response::NotFound { .. }) => {
-                let verdict = history.model.check_get(key, *at, None);
-                history.judge(verdict);
-                Next::Done
+            (What::Get { key, at }, _) if let Some((applied, found)) = value_in(response) => {
+                history.judge(history.model.check_get(key, applied, found));
+                if at.is_some() {
+                    history.marks.add(super::marks::OLD_READ, found.is_some().into());
+                } else {
+                    let expect = found.map_or(Expect::Absent, |(seq, _)| Expect::Seq(seq));
+                    self.seen.insert(key.clone(), expect);
+                    read(history, key, (call, floor), applied, found.map(|(_, value)| value));
+                }
             }
             (What::MultiGet(keys), Response::Values(reply)) => {
                 multi_got(history, keys, (call, floor), reply);
@@ -678,48 +670,25 @@ impl Client {
                         found.as_ref().map_or(Expect::Absent, |(seq, _)| Expect::Seq(*seq));
                     self.seen.insert(key.clone(), expect);
                 }
-                Next::Done
             }
-            (What::Get { key, at: None }, Response::Value { seq, applied, value }) => {
-                self.seen.insert(key.clone(), Expect::Seq(*seq));
-                let verdict = history.model.check_get(key, *applied, Some((*seq, value)));
-                history.judge(verdict);
-                read(history, key, (call, floor), *applied, Some(value));
-                Next::Done
-            }
-            (What::Get { key, at: None }, Response::NotFound { applied }) => {
-                self.seen.insert(key.clone(), Expect::Absent);
-                let verdict = history.model.check_get(key, *applied, None);
-                history.judge(verdict);
-                read(history, key, (call, floor), *applied, None);
-                Next::Done
-            }
-            (What::StaleGet { key, .. }, Response::Stale { answer, .. }) => {
-                let verdict = match &**answer {
-                    Response::Value { seq, applied, value } => {
-                        history.model.check_get(key, *applied, Some((*seq, value)))
-                    }
-                    Response::NotFound { applied } => history.model.check_get(key, *applied, None),
-                    other => {
-                        let what =
-                            format!("client {} got an unexpected reply: {other:?}", self.number);
-                        Err(Violation::new("answers-fit-their-questions", what))
-                    }
-                };
-                history.judge(verdict);
-                Next::Done
+            (What::StaleGet { key, .. }, Response::Stale { answer, .. })
+                if let Some((applied, found)) = value_in(answer) =>
+            {
+                history.judge(history.model.check_get(key, applied, found));
             }
             (What::Scan { keys, next }, Response::Scan(page)) => {
                 let more = scanned(history, keys, next, (call, floor), page);
                 operation.retry_at = now;
-                if more { Next::Wait } else { Next::Done }
+                if more {
+                    return Next::Wait;
+                }
             }
             (_, response) => {
                 let what = format!("client {} got an unexpected reply: {response:?}", self.number);
                 history.judge(Err(Violation::new("answers-fit-their-questions", what)));
-                Next::Done
             }
         }
+        Next::Done
     }
 
     fn refused(
@@ -744,15 +713,14 @@ impl Client {
             history.marks.add(super::marks::TXN_INVALID, 1);
         }
         if matches!(operation.what, What::Write { .. }) && is_refusal_of_apply(error.code) {
-            let write = WriteId::of(BatchRef::parse(batch.as_bytes()).expect("built just now"));
+            let write = WriteId::of_built(&batch);
             history.txn_refused(write, floor, error.code);
             // As below, this holds for the attempts without an answer, too.
             history.end(id, Fate::Never);
             return Next::Done;
         }
         if let Some(at) = &error.condition {
-            let batch = BatchRef::parse(batch.as_bytes()).expect("built just now");
-            let id_of = WriteId::of(batch);
+            let id_of = WriteId::of_built(&batch);
             history.refused(id_of);
             let verdict = history.model.check_failed(id_of, **at);
             history.judge(verdict);
@@ -779,8 +747,7 @@ impl Client {
         };
         match error.effect {
             Effect::NotApplied | Effect::None => {
-                let batch = BatchRef::parse(batch.as_bytes()).expect("built just now");
-                history.refused(WriteId::of(batch));
+                history.refused(WriteId::of_built(&batch));
             }
             Effect::Unknown => operation.unknown = true,
             Effect::Applied => {

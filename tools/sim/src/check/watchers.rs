@@ -11,13 +11,14 @@
 //! Each answer is compared with [`ChangeLog`]. Because a watch continues after what was answered,
 //! it gets each change once over its whole life.
 
+use super::caller::Caller;
 use super::changes::{ChangeLog, KeyRange};
 use super::history::History;
 use super::users::{KEYS, key, millis};
 use super::{holders, marks};
 use crate::hooks::{ClientPort, Clients, Setup, Violation};
 use beachdb_base::change::ChangeKind;
-use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::Origin;
 use beachdb_proto::{AdminRequest, ErrorCode, ErrorReply, Request, Response};
@@ -29,8 +30,6 @@ use std::rc::Rc;
 const WATCHERS: usize = 3;
 /// Longest pause after an answer.
 const THINK_MS: u64 = 300;
-/// How long after the request's deadline a client waits for an answer.
-const PATIENCE_MS: u64 = 300;
 /// One of this many requests trims the history.
 const TRIMS_ONE_IN: u64 = 60;
 
@@ -42,27 +41,14 @@ pub struct Watchers {
 }
 
 struct Watcher {
-    random: SimRandom,
+    /// A request keeps the number to which it trims the history; `None`: it watches.
+    caller: Caller<Option<SequenceNumber>>,
     range: KeyRange,
     /// The first number whose changes it does not know; 0: it begins with the next change.
     next: SequenceNumber,
     /// It asks again at once, at the same node, and waits briefly. Only then do a change and the
     /// end of a wait often meet in one turn.
     is_eager: bool,
-    conn: Option<u64>,
-    last_request: u64,
-    asked: Option<Asked>,
-    /// When it sends the next request.
-    at: Nanos,
-}
-
-/// A request without an answer.
-struct Asked {
-    origin: Origin,
-    /// When its client stops waiting.
-    until: Nanos,
-    /// It trims the history; `None`: it watches.
-    trims: Option<SequenceNumber>,
 }
 
 impl Watchers {
@@ -71,14 +57,10 @@ impl Watchers {
     pub fn new(setup: &Setup, history: Rc<RefCell<History>>) -> Self {
         let mut random = SimRandom::new(setup.seed ^ 0x0a_7c_4e_55);
         let watchers = (0..if setup.history { WATCHERS } else { 0 }).map(|_| Watcher {
-            random: random.fork(),
+            caller: Caller::new(random.fork(), Nanos(millis(1 + random.below(5_000)))),
             range: KeyRange { start: Bytes::new(), end: Bytes::new() },
             next: SequenceNumber::ZERO,
             is_eager: false,
-            conn: None,
-            last_request: 0,
-            asked: None,
-            at: Nanos(millis(1 + random.below(5_000))),
         });
         Self { watchers: watchers.collect(), history, stopped: false }
     }
@@ -87,7 +69,7 @@ impl Watchers {
 impl Watcher {
     /// Begins another watch.
     fn begin(&mut self, changes: &ChangeLog) {
-        let random = &mut self.random;
+        let random = &mut self.caller.random;
         let (a, b) = (random.below(KEYS), random.below(KEYS));
         let (start, end) = match random.below(5) {
             0 => (Bytes::new(), Bytes::new()),
@@ -112,32 +94,29 @@ impl Watcher {
     }
 
     fn ask(&mut self, port: &mut dyn ClientPort, changes: &ChangeLog) {
-        let slot = self.random.below(port.nodes() as u64) as usize;
-        let conn = *self.conn.get_or_insert_with(|| port.connect(slot));
-        self.last_request += 1;
-        let deadline_ms = 100 + self.random.below(1_900) as u32;
+        let origin = self.caller.next_origin(port);
+        let deadline_ms = 100 + self.caller.random.below(1_900) as u32;
         let trims = match changes.floor() {
-            Some(floor) if !self.is_eager && self.random.chance(1, TRIMS_ONE_IN) => {
+            Some(floor) if !self.is_eager && self.caller.random.chance(1, TRIMS_ONE_IN) => {
                 self.choose_floor(changes, floor)
             }
             _ => None,
         };
         let waits = if self.is_eager { [2, 5, 10, 20] } else { [0, 5, 50, 3_000] };
-        let wait_ms = waits[self.random.below(4) as usize];
+        let wait_ms = waits[self.caller.random.below(4) as usize];
         let request = match trims {
             Some(seq) => Request::Admin(AdminRequest::TrimHistory(seq)),
             None => Request::Watch {
                 from: self.next,
                 wait_ms,
-                max_bytes: [0, 1, 300][self.random.below(3) as usize],
+                max_bytes: [0, 1, 300][self.caller.random.below(3) as usize],
                 start: &self.range.start,
                 end: &self.range.end,
             },
         };
-        port.send(conn, self.last_request, &request, deadline_ms);
-        let patience = u64::from(wait_ms) + u64::from(deadline_ms) + PATIENCE_MS;
-        let origin = Origin { conn, request_id: self.last_request };
-        self.asked = Some(Asked { origin, until: port.now().plus(millis(patience)), trims });
+        port.send(origin.conn, origin.request_id, &request, deadline_ms);
+        let due = port.now().plus(millis(u64::from(wait_ms + deadline_ms)));
+        self.caller.await_reply(origin, due, trims);
     }
 
     /// Mostly the number of a delete, because a tombstone at the floor must stay.
@@ -147,24 +126,20 @@ impl Watcher {
         floor: SequenceNumber,
     ) -> Option<SequenceNumber> {
         let recent = changes.since(floor.next());
-        let from = self.random.below(recent.len().max(1) as u64) as usize;
+        let from = self.caller.random.below(recent.len().max(1) as u64) as usize;
         let deletes = |kind: &ChangeKind| !matches!(kind, ChangeKind::Put { .. });
         let rest = recent.get(from..)?;
         rest.iter().find(|change| deletes(&change.kind)).or(rest.first()).map(|change| change.seq)
     }
 
-    /// The next request goes to any node, soon.
-    fn leave(&mut self, port: &mut dyn ClientPort) {
-        if let Some(conn) = self.conn.take() {
-            port.close(conn);
-        }
-        self.asked = None;
-        self.at = port.now().plus(millis(20 + self.random.below(200)));
-    }
-
-    fn answered(&mut self, asked: &Asked, response: &Response, history: &mut History) -> bool {
+    fn answered(
+        &mut self,
+        trims: Option<SequenceNumber>,
+        response: &Response,
+        history: &mut History,
+    ) -> bool {
         let changes = &history.model.changes;
-        let (verdict, mark) = match (response, asked.trims) {
+        let (verdict, mark) = match (response, trims) {
             (Response::Changes { floor, changes: found }, None) => {
                 let verdict = history.model.check_changes(&self.range, self.next, *floor, found);
                 // The node may lag.
@@ -187,7 +162,7 @@ impl Watcher {
                 };
                 (verdict, marks::HISTORY_TRIMMED)
             }
-            (Response::Error(error), trims) => {
+            (Response::Error(error), _) => {
                 return self.refused(error, trims.is_some(), history);
             }
             (response, _) => {
@@ -215,61 +190,41 @@ impl Watcher {
 
 impl Clients for Watchers {
     fn next_at(&self) -> Nanos {
-        let at = |watcher: &Watcher| match &watcher.asked {
-            Some(asked) => asked.until,
-            None if self.stopped => Nanos::MAX,
-            None => watcher.at,
-        };
-        self.watchers.iter().map(at).min().unwrap_or(Nanos::MAX)
+        let times = self.watchers.iter().map(|watcher| watcher.caller.next_at(self.stopped));
+        times.min().unwrap_or(Nanos::MAX)
     }
 
     fn act(&mut self, port: &mut dyn ClientPort) {
         let history = self.history.borrow();
-        let now = port.now();
         for watcher in &mut self.watchers {
-            match &watcher.asked {
-                Some(asked) if asked.until <= now => watcher.leave(port),
-                None if watcher.at <= now && !self.stopped => {
-                    watcher.ask(port, &history.model.changes);
-                }
-                _ => {}
+            if watcher.caller.is_free(port) && !self.stopped {
+                watcher.ask(port, &history.model.changes);
             }
         }
     }
 
     fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
-        let is_asked = |asked: &mut Asked| asked.origin == origin;
         for watcher in &mut self.watchers {
-            let Some(asked) = watcher.asked.take_if(is_asked) else { continue };
+            let Some(trims) = watcher.caller.take(origin) else { continue };
             let mut history = self.history.borrow_mut();
-            let pauses = !watcher.is_eager && watcher.random.chance(1, 2);
-            let pause = if pauses { watcher.random.below(THINK_MS) } else { 0 };
-            watcher.at = port.now().plus(millis(pause));
-            let stays = watcher.answered(&asked, response, &mut history);
-            if !stays || !watcher.is_eager && watcher.random.chance(1, 5) {
-                watcher.leave(port);
+            let pauses = !watcher.is_eager && watcher.caller.random.chance(1, 2);
+            let pause = if pauses { watcher.caller.random.below(THINK_MS) } else { 0 };
+            watcher.caller.resumes_at = port.now().plus(millis(pause));
+            let stays = watcher.answered(trims, response, &mut history);
+            if !stays || !watcher.is_eager && watcher.caller.random.chance(1, 5) {
+                watcher.caller.leave(port);
             }
-            if watcher.random.chance(1, if watcher.is_eager { 100 } else { 12 }) {
+            if watcher.caller.random.chance(1, if watcher.is_eager { 100 } else { 12 }) {
                 watcher.begin(&history.model.changes);
             }
         }
     }
 
     fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
-        for watcher in self.watchers.iter_mut().filter(|watcher| watcher.conn == Some(conn)) {
-            watcher.leave(port);
-        }
+        self.watchers.iter_mut().for_each(|watcher| watcher.caller.closed(conn, port));
     }
 
     fn stop(&mut self) {
         self.stopped = true;
-    }
-
-    fn acknowledged(&self) -> u64 {
-        0
-    }
-
-    fn written(&self) -> LogIndex {
-        LogIndex::ZERO
     }
 }

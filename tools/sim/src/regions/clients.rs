@@ -8,7 +8,7 @@ use super::judge::number_in;
 use super::machine::{client_address, place_of};
 use super::site::{Ask, DEADLINE_MS, Place, Site};
 use super::{KEYS, Verdict, key, nodes};
-use crate::hooks::Violation;
+use crate::hooks::broken;
 use beach_register::{Action, Answer, Operation, check};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::{Region, RegionMap};
@@ -137,10 +137,10 @@ impl Clients {
         operations.push(Operation { call, ret, action: Action::Read(found) });
         match check(operations) {
             Answer::Linearizable => Ok(()),
-            other => Err(Violation::new(
+            other => broken(
                 "each key is linearizable across regions",
                 format!("{}: {other:?}", key.escape_ascii()),
-            )),
+            ),
         }
     }
 }
@@ -289,10 +289,10 @@ impl Client {
         let before = map.get(news.id).map_or(0, |known| known.epoch);
         map.learn(news);
         match map.get(news.id).filter(|known| known.epoch < before) {
-            Some(known) => Err(Violation::new(
+            Some(known) => broken(
                 "a map never goes back",
                 format!("region {} from epoch {before} to {}", known.id, known.epoch),
-            )),
+            ),
             None => Ok(()),
         }
     }

@@ -6,7 +6,7 @@ use super::judge::number_in;
 use super::machine::place_of;
 use super::site::{Ask, DEADLINE_MS};
 use super::{KEYS, LAYOUT, Run, Verdict, key};
-use crate::hooks::{SimNode, Violation};
+use crate::hooks::{SimNode, broken};
 use beachdb_base::RegionId;
 use beachdb_base::region::RegionMap;
 use beachdb_client::regions::MAX_MOVES;
@@ -60,10 +60,7 @@ impl Run {
         if scanned == values {
             Ok(())
         } else {
-            Err(Violation::new(
-                "a scan returns each key once",
-                format!("{scanned:?}, not {values:?}"),
-            ))
+            broken("a scan returns each key once", format!("{scanned:?}, not {values:?}"))
         }
     }
 
@@ -87,10 +84,9 @@ impl Run {
         if leaderless.is_empty()
             || !leaderless.iter().all(|region| *region != RegionId::FIRST && lacks_majority(region))
         {
-            return Err(Violation::new(
-                LIVENESS,
-                format!("the operator is not done; regions without a leader: {leaderless:?}"),
-            ));
+            let what =
+                format!("the operator is not done; regions without a leader: {leaderless:?}");
+            return broken(LIVENESS, what);
         }
         self.site.note("the end is not checked: a majority lacks a child");
         Ok(())
@@ -120,10 +116,7 @@ impl Run {
                 response => return Ok(response),
             }
         }
-        Err(Violation::new(
-            "an old map reaches a key within 4 redirects",
-            key.escape_ascii().to_string(),
-        ))
+        broken("an old map reaches a key within 4 redirects", key.escape_ascii().to_string())
     }
 
     /// The first answer at these addresses that is a result or `MOVED`.
@@ -142,6 +135,6 @@ impl Run {
                 }
             }
         }
-        Err(Violation::new(LIVENESS, format!("no answer to {ask:?} at {addresses:?}")))
+        broken(LIVENESS, format!("no answer to {ask:?} at {addresses:?}"))
     }
 }

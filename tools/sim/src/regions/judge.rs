@@ -6,7 +6,7 @@
 //! written once.
 
 use super::{ELECTION_TIMEOUT_MS, KEYS, Verdict, key};
-use crate::hooks::{SimNode, Violation};
+use crate::hooks::{SimNode, broken};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::hash::key_hash;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, RegionMap};
@@ -75,25 +75,19 @@ impl Model {
         let first_seq = match (outcome, checked) {
             (EntryOutcome::Written { first_seq, .. }, Ok(())) => first_seq,
             (EntryOutcome::Written { .. }, Err(why)) => {
-                return Err(Violation::new(
-                    "a region keeps to its range",
-                    format!("entry {index} was applied: {why:?}"),
-                ));
+                let what = format!("entry {index} was applied: {why:?}");
+                return broken("a region keeps to its range", what);
             }
             (EntryOutcome::Refused(ErrorCode::Moved | ErrorCode::CrossRegion), Ok(())) => {
-                return Err(Violation::new(
-                    "a region keeps to its range",
-                    format!("entry {index} was refused, but is in the range"),
-                ));
+                let what = format!("entry {index} was refused, but is in the range");
+                return broken("a region keeps to its range", what);
             }
             _ => return Ok(()),
         };
         if let Some(first) = self.writes.insert((batch.client_id(), batch.client_sequence()), index)
         {
-            return Err(Violation::new(
-                "a write of a session is applied once",
-                format!("entries {first} and {index}"),
-            ));
+            let what = format!("entries {first} and {index}");
+            return broken("a write of a session is applied once", what);
         }
         for (seq, op) in (first_seq.0..).zip(batch.ops()) {
             if let Op::Put { key, value } = op {
@@ -140,18 +134,15 @@ impl Judge {
     pub fn opened(&mut self, region: RegionId, node: &SimNode, disk: u64) -> Verdict {
         let (id, term) = (node.replica(), node.raft().term());
         match *self.replicas.entry((region, id)).or_insert(Some((disk, Term::ZERO))) {
-            None => Err(Violation::new(
-                "no removed replica returns",
-                format!("{id} of region {region}"),
-            )),
-            Some((first, _)) if first != disk => Err(Violation::new(
+            None => broken("no removed replica returns", format!("{id} of region {region}")),
+            Some((first, _)) if first != disk => broken(
                 "no replica is created twice",
                 format!("{id} of region {region}, on a new disk"),
-            )),
-            Some((_, voted)) if term < voted => Err(Violation::new(
+            ),
+            Some((_, voted)) if term < voted => broken(
                 "no replica is created twice",
                 format!("{id} of region {region} has voted in term {voted}, and starts in {term}"),
-            )),
+            ),
             Some(_) => self.check_state(region, node),
         }
     }
@@ -190,10 +181,8 @@ impl Judge {
         }
         let term = node.raft().term();
         if node.role() == Role::Leader && *self.leaders.entry((region, term)).or_insert(id) != id {
-            return Err(Violation::new(
-                "one leader in a term",
-                format!("region {region}, term {term}"),
-            ));
+            let what = format!("region {region}, term {term}");
+            return broken("one leader in a term", what);
         }
         if is_new_state { self.check_state(region, node).map(|()| children) } else { Ok(children) }
     }
@@ -207,13 +196,11 @@ impl Judge {
         if let Some(Some((_, voted))) = self.replicas.get_mut(&(region, voter)) {
             *voted = term.max(*voted);
         }
-        match *self.votes.entry((region, voter, term)).or_insert(candidate) == candidate {
-            true => Ok(()),
-            false => Err(Violation::new(
-                "no replica votes twice in a term",
-                format!("{voter} of region {region}, term {term}"),
-            )),
+        if *self.votes.entry((region, voter, term)).or_insert(candidate) != candidate {
+            let what = format!("{voter} of region {region}, term {term}");
+            return broken("no replica votes twice in a term", what);
         }
+        Ok(())
     }
 
     fn applied(
@@ -228,21 +215,16 @@ impl Judge {
         if let Some(KeysChange::Begin(birth)) = &change {
             self.born(index, birth)?;
         }
-        let unborn = || {
-            Violation::new(
-                "a child begins with its KEYS entry",
-                format!("region {region} has applied entry {index} first"),
-            )
+        let Some(model) = self.models.get_mut(&region) else {
+            let what = format!("region {region} has applied entry {index} first");
+            return broken("a child begins with its KEYS entry", what);
         };
-        let model = self.models.get_mut(&region).ok_or_else(unborn)?;
         let entry = (term, key_hash(batch.as_bytes()), outcome);
         match model.entries.insert(index, entry) {
             Some(known) if known == entry => return Ok(()),
             Some(known) => {
-                return Err(Violation::new(
-                    "replicas agree",
-                    format!("entry {index} of region {region}: {known:?} and {entry:?}"),
-                ));
+                let what = format!("entry {index} of region {region}: {known:?} and {entry:?}");
+                return broken("replicas agree", what);
             }
             None => {}
         }
@@ -255,10 +237,8 @@ impl Judge {
                 self.born(index, &split.birth)?;
             }
             (_, EntryOutcome::Registered { client_id, .. }) if !self.sessions.insert(client_id) => {
-                return Err(Violation::new(
-                    "a session id is issued once",
-                    format!("{client_id}, again by region {region}"),
-                ));
+                let what = format!("{client_id}, again by region {region}");
+                return broken("a session id is issued once", what);
             }
             _ if batch.internal().is_none() => model.write(index, batch, outcome)?,
             _ => {}
@@ -270,34 +250,22 @@ impl Judge {
     fn born(&mut self, index: LogIndex, Birth { parent, child, .. }: &Birth) -> Verdict {
         let born_at = *self.born_at.entry(child.id).or_insert(index);
         if born_at != index {
-            return Err(Violation::new(
-                "a child starts with its parent's state",
-                format!("region {} begins at entries {born_at} and {index}", child.id),
-            ));
+            let what = format!("region {} begins at entries {born_at} and {index}", child.id);
+            return broken("a child starts with its parent's state", what);
         }
         if !self.models.contains_key(&child.id) {
             let model = self.models[&parent.id].before(index);
             self.models.insert(child.id, model);
             self.map.extend([parent, child]);
         }
-        let bounds = self
-            .map
-            .by_key()
-            .into_iter()
-            .flat_map(|region| [&region.range.start, &region.range.end]);
-        let bounds: Vec<&Vec<u8>> = bounds.collect();
-        match bounds.iter().skip(1).step_by(2).eq(bounds
-            .iter()
-            .cycle()
-            .skip(2)
-            .step_by(2)
-            .take(bounds.len() / 2))
-        {
-            true => Ok(()),
-            false => {
-                Err(Violation::new("the ranges cover all keys once", format!("{:?}", self.map)))
-            }
+
+        // The last range ends at the empty key, where the first one starts.
+        let regions = self.map.by_key();
+        let successors = regions.iter().cycle().skip(1);
+        if regions.iter().zip(successors).any(|(one, next)| one.range.end != next.range.start) {
+            return broken("the ranges cover all keys once", format!("{:?}", self.map));
         }
+        Ok(())
     }
 
     /// The range and the keys of a replica are those of the model at its last applied entry.
@@ -313,10 +281,8 @@ impl Judge {
         if let Some(own) =
             node.region().filter(|own| applied > LogIndex::ZERO && own.range != *range)
         {
-            return Err(Violation::new(
-                "a replica has the range of its log",
-                format!("{who} has {:?} at entry {applied}, not {range:?}", own.range),
-            ));
+            let what = format!("{who} has {:?} at entry {applied}, not {range:?}", own.range);
+            return broken("a replica has the range of its log", what);
         }
         for key in (0..KEYS).map(key) {
             let found = match node.machine().get(&key, None) {
@@ -332,10 +298,9 @@ impl Judge {
             );
             if found != expected {
                 let key = key.escape_ascii();
-                return Err(Violation::new(
-                    "a replica has the keys of its log",
-                    format!("{who} at entry {applied}: {key} is {found:?}, not {expected:?}"),
-                ));
+                let what =
+                    format!("{who} at entry {applied}: {key} is {found:?}, not {expected:?}");
+                return broken("a replica has the keys of its log", what);
             }
         }
         Ok(())
@@ -358,18 +323,14 @@ impl Judge {
             .get(&region)
             .filter(|model| model.range(is_before).is_some_and(|range| range.contains(key)));
         let Some(model) = model else {
-            return Err(Violation::new(
-                "a region keeps to its range",
-                format!("region {region} has read {shown} at sequence number {applied}"),
-            ));
+            let what = format!("region {region} has read {shown} at sequence number {applied}");
+            return broken("a region keeps to its range", what);
         };
         if found != model.value(key, is_before) {
-            return Err(Violation::new(
-                "a read sees the log",
-                format!(
-                    "region {region} has read {found:?} for {shown} at sequence number {applied}"
-                ),
-            ));
+            let what = format!(
+                "region {region} has read {found:?} for {shown} at sequence number {applied}"
+            );
+            return broken("a read sees the log", what);
         }
         let moved_at_ms = model
             .ranges
@@ -377,14 +338,12 @@ impl Judge {
             .find(|(.., range)| !range.contains(key))
             .map(|(_, at_ms, _)| *at_ms);
         match age_ms.zip(moved_at_ms) {
-            Some((age_ms, moved_at_ms)) if now_ms > moved_at_ms + age_ms + AGE_SLACK_MS => {
-                Err(Violation::new(
-                    "a stale read reports its age",
-                    format!(
-                        "region {region} lost {shown} at {moved_at_ms} ms, but a read of it is said to be {age_ms} ms old"
-                    ),
-                ))
-            }
+            Some((age_ms, moved_at_ms)) if now_ms > moved_at_ms + age_ms + AGE_SLACK_MS => broken(
+                "a stale read reports its age",
+                format!(
+                    "region {region} lost {shown} at {moved_at_ms} ms, but a read of it is said to be {age_ms} ms old"
+                ),
+            ),
             _ => Ok(()),
         }
     }

@@ -24,7 +24,7 @@ mod operator;
 mod site;
 
 use super::film::{Film, Reel};
-use super::hooks::Violation;
+use super::hooks::{Verdict, Violation};
 use super::layout::Layout;
 use super::net::Quality;
 use super::run::RunReport;
@@ -59,8 +59,6 @@ const KEYS: u64 = 24;
 pub(crate) const LAYOUT: Layout = Layout { machines: 4 };
 const ELECTION_TIMEOUT_MS: u64 = 100;
 const MS: u64 = 1_000_000;
-
-type Verdict<T = ()> = Result<T, Violation>;
 
 /// Everything is fast, so that a few seconds are enough for several splits and moves.
 pub(crate) fn adjust(shape: &mut Shape, random: &mut SimRandom) {

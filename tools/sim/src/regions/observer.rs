@@ -57,8 +57,7 @@ impl Observer for SharedObserver {
         this.children.drain(..).try_for_each(|child| check_child_runs(world, child))?;
 
         let region = LAYOUT.region(step.slot);
-        let node = world.slot(step.slot).node.expect("the node has taken a step");
-        let own = node.cluster();
+        let own = step.node.cluster();
         if let StepKind::Peer(cluster) = step.kind
             && !own.is_none()
             && own != cluster
@@ -68,7 +67,7 @@ impl Observer for SharedObserver {
         }
 
         let now_ms = step.at.0 / 1_000_000;
-        let children = this.judge.stepped(now_ms, region, node, step.effects)?;
+        let children = this.judge.stepped(now_ms, region, step.node, step.effects)?;
         this.children.extend(children.into_iter().map(|child| (step.replica.node, child)));
 
         for action in step.effects {

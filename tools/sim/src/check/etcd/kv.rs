@@ -4,7 +4,7 @@
 //! The revision in the header counts as the sequence number of the transaction. It must therefore
 //! name the call's own entry.
 
-use super::connection::{Connection, decode};
+use super::connection::{Connection, decode, encode};
 use super::txns::{request_of, result_of};
 use super::{check_passing, revision};
 use crate::check::history::{Fate, Floor, History};
@@ -14,7 +14,7 @@ use crate::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_
 use crate::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
 use crate::check::users::What;
 use crate::hooks::{Verdict, Violation};
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::sim::SimRandom;
@@ -66,10 +66,9 @@ impl KvCall {
             range.serializable = snapshots(&txn).is_empty() && random.chance(1, 3);
         }
         let began = (history.moment(), history.floor());
-        let write = txn.has_changes().then(|| {
-            let batch = WriteBatch::txn(&txn).expect("within the limits");
-            WriteId::of(BatchRef::parse(batch.as_bytes()).expect("built just now"))
-        });
+        let write = txn
+            .has_changes()
+            .then(|| WriteId::of_built(&WriteBatch::txn(&txn).expect("within the limits")));
         if let Some(write) = write {
             let changes = possible_changes(&txn).into_iter();
             history.begin(
@@ -89,26 +88,16 @@ impl KvCall {
     }
 
     pub fn send(&self, now: Nanos, timeout_ms: u64, connection: &mut Connection) -> CallId {
-        let mut open = |method| connection.open(now, method, Some(timeout_ms));
-        let call;
-        match self.single() {
-            Some(RequestOp { request_range: Some(range), .. }) => {
-                call = open("KV/Range");
-                connection.send(call, range, true);
-            }
-            Some(RequestOp { request_put: Some(put), .. }) => {
-                call = open("KV/Put");
-                connection.send(call, put, true);
-            }
+        let (method, request) = match self.single() {
+            Some(RequestOp { request_range: Some(range), .. }) => ("KV/Range", encode(range)),
+            Some(RequestOp { request_put: Some(put), .. }) => ("KV/Put", encode(put)),
             Some(RequestOp { request_delete_range: Some(delete), .. }) => {
-                call = open("KV/DeleteRange");
-                connection.send(call, delete, true);
+                ("KV/DeleteRange", encode(delete))
             }
-            _ => {
-                call = open("KV/Txn");
-                connection.send(call, &self.request, true);
-            }
-        }
+            _ => ("KV/Txn", encode(&self.request)),
+        };
+        let call = connection.open(now, method, Some(timeout_ms));
+        connection.send_encoded(call, &request, true);
         call
     }
 
@@ -215,6 +204,7 @@ fn check_dense(result: &TxnResult, history: &History) -> Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use beachdb_base::batch::BatchRef;
     use beachdb_base::txn::TxnOp;
     use beachdb_base::{LogIndex, NodeId, ReplicaId, Term};
     use beachdb_node::EntryOutcome;

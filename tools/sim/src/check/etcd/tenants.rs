@@ -17,8 +17,8 @@ use crate::check::history::History;
 use crate::check::marks;
 use crate::check::users::millis;
 use crate::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
+use beachdb_base::Nanos;
 use beachdb_base::txn::{Txn, TxnOp};
-use beachdb_base::{LogIndex, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{
     AuthenticateRequest, AuthenticateResponse, Empty, NameRequest, Permission, PutRequest,
@@ -256,13 +256,5 @@ impl Clients for Tenants {
 
     fn stop(&mut self) {
         self.next_at = Nanos::MAX;
-    }
-
-    fn acknowledged(&self) -> u64 {
-        0
-    }
-
-    fn written(&self) -> LogIndex {
-        LogIndex::ZERO
     }
 }
