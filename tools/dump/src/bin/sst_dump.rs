@@ -246,14 +246,7 @@ impl<'a> Dump<'a> {
                 if *intact { "" } else { "  DAMAGED" },
             )?;
             if entries && *intact {
-                let mut written = Ok(());
-                let shown = table.for_each_in_block(i, &mut |key, trailer, value| {
-                    if written.is_ok() {
-                        written = text_entry(out, key, trailer, value);
-                    }
-                });
-                written?;
-                debug_assert!(shown.is_ok(), "the block was intact a moment ago");
+                print_block(table, i, |key, trailer, value| text_entry(out, key, trailer, value))?;
             }
         }
         Ok(())
@@ -319,8 +312,7 @@ impl<'a> Dump<'a> {
         let Some(table) = &self.table else { return Ok(()) };
         let file = self.path.display().to_string();
         for i in (0..table.data_blocks()).filter(|i| self.intact[*i]) {
-            let mut written = Ok(());
-            let shown = table.for_each_in_block(i, &mut |key, trailer, value| {
+            print_block(table, i, |key, trailer, value| {
                 let (seq, kind) = seq_and_kind(trailer);
                 let (fields, value) = split_stored(trailer, value);
                 let mut entry = json!({
@@ -330,15 +322,27 @@ impl<'a> Dump<'a> {
                 for (name, number) in fields {
                     entry[name] = number.into();
                 }
-                if written.is_ok() {
-                    written = writeln!(out, "{entry}");
-                }
-            });
-            written?;
-            debug_assert!(shown.is_ok(), "the block was intact a moment ago");
+                writeln!(out, "{entry}")
+            })?;
         }
         Ok(())
     }
+}
+
+/// Prints the entries of an intact block, until the first error of the output.
+fn print_block(
+    table: &Table,
+    block: usize,
+    mut print: impl FnMut(&[u8], u64, &[u8]) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut written = Ok(());
+    let shown = table.for_each_in_block(block, &mut |key, trailer, value| {
+        if written.is_ok() {
+            written = print(key, trailer, value);
+        }
+    });
+    debug_assert!(shown.is_ok(), "the block was intact a moment ago");
+    written
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -516,38 +520,27 @@ impl Derived {
 }
 
 fn text_derived(d: &Derived, out: &mut dyn Write) -> io::Result<()> {
-    let lines = [
-        (
-            "average",
-            format!(
-                "{:.1} key bytes, {:.1} value bytes",
-                d.key_bytes_average, d.value_bytes_average
-            ),
-        ),
-        (
-            "versions",
-            format!("{:.2} per key, {:.1} % of them deletes", d.versions_per_key, d.delete_percent),
-        ),
-        (
-            "blocks",
-            format!(
-                "{:.1} entries per block; size {:.1} % of the uncompressed entries",
-                d.entries_per_block, d.data_percent
-            ),
-        ),
-        (
-            "overhead",
-            format!(
-                "{:.1} % of the file; filter {:.1} bits per key, index {:.1} bytes per block",
-                d.overhead_percent, d.filter_bits_per_key, d.index_bytes_per_block
-            ),
-        ),
-        ("memory", format!("{} bytes while the table is open", d.memory_bytes)),
-    ];
-    for (name, text) in lines {
-        writeln!(out, "  {name:<12} {text}")?;
-    }
-    Ok(())
+    writeln!(
+        out,
+        "  average      {:.1} key bytes, {:.1} value bytes",
+        d.key_bytes_average, d.value_bytes_average
+    )?;
+    writeln!(
+        out,
+        "  versions     {:.2} per key, {:.1} % of them deletes",
+        d.versions_per_key, d.delete_percent
+    )?;
+    writeln!(
+        out,
+        "  blocks       {:.1} entries per block; size {:.1} % of the uncompressed entries",
+        d.entries_per_block, d.data_percent
+    )?;
+    writeln!(
+        out,
+        "  overhead     {:.1} % of the file; filter {:.1} bits per key, index {:.1} bytes per block",
+        d.overhead_percent, d.filter_bits_per_key, d.index_bytes_per_block
+    )?;
+    writeln!(out, "  memory       {} bytes while the table is open", d.memory_bytes)
 }
 
 fn json_filter(table: &Table) -> Value {

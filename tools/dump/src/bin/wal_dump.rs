@@ -229,16 +229,13 @@ impl Dump<'_> {
     /// A segment that a newer one continues: everything below `limit` must be valid, the rest does
     /// not count.
     fn continued(&mut self, reader: &mut SegmentReader, limit: u64) -> io::Result<()> {
+        let path = reader.path().to_path_buf();
         let mut records = 0;
-        loop {
-            if reader.offset() >= limit {
-                break;
-            }
+        while reader.offset() < limit {
             match reader.expect_record() {
                 Ok(record) => {
                     records += 1;
-                    let shown = self.record_text(&record, None);
-                    self.show(reader.path(), shown)?;
+                    self.record(&path, &record, false)?;
                 }
                 Err(error) => {
                     self.fault(reader.path(), &error)?;
@@ -248,7 +245,7 @@ impl Dump<'_> {
                 }
             }
         }
-        let (end, path) = (reader.offset(), reader.path().to_path_buf());
+        let end = reader.offset();
         if self.args.json {
             return self.show(&path, json!({
                 "type": "end", "offset": end.min(limit), "records": records, "verdict": "continued", "limit": limit,
@@ -279,14 +276,13 @@ impl Dump<'_> {
             }
         };
         let damage = end.check(reader.path());
+        let path = reader.path().to_path_buf();
         let mut records = 0;
         while damage.is_err() || reader.offset() < end.end {
             match reader.next_record() {
                 Ok(Ok(record)) => {
                     records += 1;
-                    let mark = (end.watermark.durable_to == record.pos).then_some(end.watermark);
-                    let shown = self.record_text(&record, mark.map(|m| m.durable_to));
-                    self.show(reader.path(), shown)?;
+                    self.record(&path, &record, end.watermark.durable_to == record.pos)?;
                 }
                 Ok(Err(_)) if damage.is_ok() => break,
                 Ok(Err(fault)) => {
@@ -296,7 +292,7 @@ impl Dump<'_> {
                             self.fault(reader.path(), error)?;
                         }
                     } else if reader.offset() < limit {
-                        let (path, offset) = (reader.path().to_path_buf(), reader.offset());
+                        let offset = reader.offset();
                         let text =
                             format!("{}: also corrupt at offset {offset}: {fault}", path.display());
                         self.fault_text(&path, &text)?;
@@ -353,8 +349,7 @@ impl Dump<'_> {
         };
         let (offset, durable_to) = (end.end, end.watermark.durable_to.offset());
         if self.args.json {
-            let path = reader.path().to_path_buf();
-            return self.show(&path, json!({
+            return self.show(reader.path(), json!({
                 "type": "end", "offset": offset, "records": records, "verdict": verdict,
                 "durable_to": position(end.watermark.durable_to),
                 "fault": (verdict != "clean").then(|| json!({
@@ -390,29 +385,20 @@ impl Dump<'_> {
         writeln!(self.out, "  valid: {records} records")
     }
 
-    /// Shows a record's line, or its document with the file added.
+    /// Prints a JSON document with the file added.
     fn show(&mut self, path: &Path, mut shown: Value) -> io::Result<()> {
-        if let Value::String(text) = &shown {
-            return write!(self.out, "{text}");
-        }
         shown["file"] = path.display().to_string().into();
         writeln!(self.out, "{shown}")
     }
 
-    /// A record as text lines or as a JSON document. `mark`: everything before this record is known
-    /// to be durable.
-    fn record_text(&self, record: &Record<'_>, mark: Option<LogPos>) -> Value {
+    /// Prints a record as text lines or as a JSON document. `is_marked`: everything before this
+    /// record is known to be durable.
+    fn record(&mut self, path: &Path, record: &Record<'_>, is_marked: bool) -> io::Result<()> {
         if self.args.json {
-            self.record_json(record)
-        } else {
-            self.record_lines(record, mark).into()
+            return self.show(path, self.record_json(record));
         }
-    }
-
-    fn record_lines(&self, record: &Record<'_>, mark: Option<LogPos>) -> String {
-        let mut text = String::new();
-        if mark.is_some() {
-            text += "  ------------ known to be durable up to here\n";
+        if is_marked {
+            writeln!(self.out, "  ------------ known to be durable up to here")?;
         }
         let at = record.pos.offset();
         let (index, aux, bytes) = (record.index, record.aux, record.payload.len());
@@ -423,13 +409,13 @@ impl Dump<'_> {
             RecordKind::Truncate => format!("from index {index}"),
             RecordKind::State => format!("slot {index}, format {aux}, {bytes} bytes"),
         };
-        text += &format!("  @ {at:<10} {:<8} {what}\n", record.kind.name());
+        writeln!(self.out, "  @ {at:<10} {:<8} {what}", record.kind.name())?;
         if self.args.decode {
             for line in decoded(record) {
-                text += &format!("{:23}{line}\n", "");
+                writeln!(self.out, "{:23}{line}", "")?;
             }
         }
-        text
+        Ok(())
     }
 
     fn record_json(&self, record: &Record<'_>) -> Value {
@@ -503,7 +489,11 @@ fn decoded(record: &Record<'_>) -> Vec<String> {
             Ok(batch) => batch_lines(&batch),
             Err(error) => vec![format!("not a batch: {error}")],
         },
-        RecordKind::State => vec![state_line(record)],
+        RecordKind::State => {
+            let line =
+                state_line(record).unwrap_or_else(|| format!("\"{}\"", text(record.payload)));
+            vec![line]
+        }
         RecordKind::Group | RecordKind::Truncate => Vec::new(),
     }
 }
@@ -584,38 +574,30 @@ fn cut_values(txn: &mut Txn, shown: usize) {
     }
 }
 
-fn state_line(record: &Record<'_>) -> String {
-    let unknown = || format!("\"{}\"", text(record.payload));
-    match record.index {
-        SLOT_HARD_STATE => match decode_hard_state(record.aux, record.payload) {
-            Some(state) => {
-                let vote = state.vote.map_or("no node".to_owned(), |vote| format!("node {vote}"));
-                format!("hard state: term {}, voted for {vote}", state.term)
-            }
-            None => unknown(),
-        },
-        SLOT_BASELINE => match decode_baseline(record.aux, record.payload) {
-            Some((index, term)) => format!("baseline: released up to index {index}, term {term}"),
-            None => unknown(),
-        },
-        SLOT_MEMBERSHIP => match decode_membership(record.aux, record.payload) {
-            Some((index, membership)) => {
-                format!("membership at index {index}: {}", members_text(&membership))
-            }
-            None => unknown(),
-        },
-        SLOT_CLUSTER => match decode_cluster(record.aux, record.payload) {
-            Some(cluster) => format!("cluster uid: {cluster}"),
-            None => unknown(),
-        },
-        SLOT_COMMIT => match decode_commit(record.aux, record.payload) {
-            Some(CommitRecord { commit, last: (last, term) }) => {
-                format!("committed up to index {commit}; the log ends at index {last}, term {term}")
-            }
-            None => unknown(),
-        },
-        _ => unknown(),
-    }
+/// `None`: the slot or its format is not known.
+fn state_line(record: &Record<'_>) -> Option<String> {
+    let (format, payload) = (record.aux, record.payload);
+    Some(match record.index {
+        SLOT_HARD_STATE => {
+            let state = decode_hard_state(format, payload)?;
+            let vote = state.vote.map_or("no node".to_owned(), |vote| format!("node {vote}"));
+            format!("hard state: term {}, voted for {vote}", state.term)
+        }
+        SLOT_BASELINE => {
+            let (index, term) = decode_baseline(format, payload)?;
+            format!("baseline: released up to index {index}, term {term}")
+        }
+        SLOT_MEMBERSHIP => {
+            let (index, membership) = decode_membership(format, payload)?;
+            format!("membership at index {index}: {}", members_text(&membership))
+        }
+        SLOT_CLUSTER => format!("cluster uid: {}", decode_cluster(format, payload)?),
+        SLOT_COMMIT => {
+            let CommitRecord { commit, last: (last, term) } = decode_commit(format, payload)?;
+            format!("committed up to index {commit}; the log ends at index {last}, term {term}")
+        }
+        _ => return None,
+    })
 }
 
 fn decode_json(record: &Record<'_>, doc: &mut Value) {

@@ -3,6 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests read and write files directly")]
 
 mod daemon;
+mod golden;
 mod manifest_dump;
 mod sst_dump;
 mod together;

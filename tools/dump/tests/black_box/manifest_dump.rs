@@ -4,6 +4,7 @@
 //! `BEACH_BLESS=1 cargo test -p beach-dump manifest_dump` rewrites the golden outputs and
 //! the vector.
 
+use crate::golden::{assert_golden, files, here, out};
 use beachdb_base::{LogIndex, SequenceNumber, Term};
 use beachdb_engine::edit::{RangeDelete, State, TableMeta, VersionEdit};
 use beachdb_engine::manifest::{Change, Manifest};
@@ -15,10 +16,6 @@ use std::process::{Command, Output};
 use std::sync::Arc;
 
 const MANIFEST: &str = "0000000000000003.manifest";
-
-fn here(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
-}
 
 fn table(number: u64, seqs: (u64, u64), keys: (&[u8], &[u8])) -> TableMeta {
     TableMeta {
@@ -40,6 +37,26 @@ fn state_of(edit: &VersionEdit) -> State {
     let mut state = State::default();
     state.apply(edit).unwrap();
     state
+}
+
+fn append(
+    manifest: &mut Manifest,
+    state: &mut State,
+    edits: impl IntoIterator<Item = VersionEdit>,
+) {
+    for edit in edits {
+        state.apply(&edit).unwrap();
+        let change = Change { edit, state: state.clone().into(), rotate_number: 0 };
+        manifest.install(&change, u64::MAX).unwrap();
+    }
+}
+
+/// Writes a file of the right length for each table.
+fn write_tables(dir: &Path, state: &State) {
+    for table in state.tables.values() {
+        let path = dir.join(format!("{:016x}.sst", table.number));
+        std::fs::write(path, vec![0; table.bytes as usize]).unwrap();
+    }
 }
 
 /// The manifest of the vector: a full edit, then two flushes.
@@ -64,16 +81,8 @@ fn build(dir: &Path) {
             ..VersionEdit::default()
         },
     ];
-    for edit in flushes {
-        state.apply(&edit).unwrap();
-        manifest
-            .install(&Change { edit, state: state.clone().into(), rotate_number: 0 }, u64::MAX)
-            .unwrap();
-    }
-    for table in state.tables.values() {
-        let path = dir.join(format!("{:016x}.sst", table.number));
-        std::fs::write(path, vec![0; table.bytes as usize]).unwrap();
-    }
+    append(&mut manifest, &mut state, flushes);
+    write_tables(dir, &state);
 }
 
 fn run(dir: &Path, args: &[&str]) -> Output {
@@ -87,32 +96,17 @@ fn dump(args: &[&str], change: impl Fn(&Path)) -> Output {
     let dir = tempfile::tempdir().unwrap();
     build(dir.path());
     change(dir.path());
-    let before = snapshot(dir.path());
+    let before = files(dir.path());
     let output = run(dir.path(), args);
-    assert_eq!(snapshot(dir.path()), before, "evidence is not changed");
+    assert_eq!(files(dir.path()), before, "evidence is not changed");
     output
 }
 
-fn snapshot(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut files: Vec<_> = std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).collect();
-    files.sort();
-    files.into_iter().map(|path| (path.clone(), std::fs::read(path).unwrap())).collect()
-}
-
 fn golden(name: &str, output: &Output, status: i32) {
-    let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-    let (out, err) = (text(&output.stdout), text(&output.stderr));
-    let found = format!("{out}--- stderr\n{err}--- exit {}\n", output.status.code().unwrap());
-    let path = here("tests/golden/manifest_dump").join(name);
-    if std::env::var_os("BEACH_BLESS").is_some() {
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, &found).unwrap();
-    }
-    let expected = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(found, expected, "{}", path.display());
+    assert_golden("manifest_dump", name, output);
     assert_eq!(output.status.code(), Some(status), "{name}");
     if name.ends_with(".json") {
-        for line in out.lines() {
+        for line in out(output).lines() {
             serde_json::from_str::<Value>(line).unwrap();
         }
     }
@@ -168,19 +162,11 @@ fn compact(dir: &Path) {
             ..VersionEdit::default()
         },
     ];
-    for edit in edits {
-        state.apply(&edit).unwrap();
-        manifest
-            .install(&Change { edit, state: state.clone().into(), rotate_number: 0 }, u64::MAX)
-            .unwrap();
-    }
+    append(&mut manifest, &mut state, edits);
     for number in [4, 6] {
         std::fs::remove_file(dir.join(format!("{number:016x}.sst"))).unwrap();
     }
-    for table in state.tables.values() {
-        let path = dir.join(format!("{:016x}.sst", table.number));
-        std::fs::write(path, vec![0; table.bytes as usize]).unwrap();
-    }
+    write_tables(dir, &state);
 }
 
 #[test]
@@ -222,12 +208,7 @@ fn live(dir: &Path) {
         VersionEdit { added: Vec::new(), ..flush(251, 12, 0) },
         compaction(&[(5, 11)], Vec::new()),
     ];
-    for edit in edits {
-        state.apply(&edit).unwrap();
-        manifest
-            .install(&Change { edit, state: state.clone().into(), rotate_number: 0 }, u64::MAX)
-            .unwrap();
-    }
+    append(&mut manifest, &mut state, edits);
 }
 
 #[test]
@@ -287,10 +268,7 @@ fn install(dir: &Path) {
         added: tables.into(),
         ..VersionEdit::default()
     });
-    for table in state.tables.values() {
-        let path = dir.join(format!("{:016x}.sst", table.number));
-        std::fs::write(path, vec![0; table.bytes as usize]).unwrap();
-    }
+    write_tables(dir, &state);
     manifest.rotate(10, &state).unwrap();
     std::fs::remove_file(dir.join(MANIFEST)).unwrap();
     if !dir.join("then-flush").exists() {
@@ -302,8 +280,7 @@ fn install(dir: &Path) {
         next_file: Some(12),
         ..VersionEdit::default()
     };
-    state.apply(&edit).unwrap();
-    manifest.install(&Change { edit, state: state.into(), rotate_number: 0 }, u64::MAX).unwrap();
+    append(&mut manifest, &mut state, [edit]);
 }
 
 #[test]

@@ -2,20 +2,17 @@
 //!
 //! `BEACH_BLESS=1 cargo test -p beach-dump sst_dump` rewrites the golden outputs.
 
+use crate::golden::{assert_golden, err, here, out, transcript};
 use beachdb_base::internal_key::{ValueKind, pack_trailer};
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_env::sim::SimDisk;
 use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::{BuildOptions, TableBuilder};
 use serde_json::Value;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::{Command, Output};
 
 const NAME: &str = "0000000000000001.sst";
-
-fn here(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
-}
 
 fn vector() -> Vec<u8> {
     vector_in("sstable_table.json")
@@ -48,32 +45,8 @@ fn dump(content: &[u8], args: &[&str]) -> Output {
     output
 }
 
-fn out(output: &Output) -> &str {
-    std::str::from_utf8(&output.stdout).unwrap()
-}
-
-fn err(output: &Output) -> &str {
-    std::str::from_utf8(&output.stderr).unwrap()
-}
-
-fn golden(name: &str, found: &str) {
-    let path = here("tests/golden/sst_dump").join(name);
-    if std::env::var_os("BEACH_BLESS").is_some() {
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, found).unwrap();
-    }
-    let expected = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(found, expected, "{}", path.display());
-}
-
-/// Output, error output, and exit code in one golden file.
-fn transcript(output: &Output) -> String {
-    format!(
-        "{}--- stderr\n{}--- exit {}\n",
-        out(output),
-        err(output),
-        output.status.code().unwrap()
-    )
+fn golden(name: &str, output: &Output) {
+    assert_golden("sst_dump", name, output);
 }
 
 #[test]
@@ -88,7 +61,7 @@ fn a_valid_table_is_shown() {
     ] {
         let output = dump(&vector(), args);
         assert!(output.status.success());
-        golden(name, &transcript(&output));
+        golden(name, &output);
         if args.contains(&"--json") {
             for line in out(&output).lines() {
                 serde_json::from_str::<Value>(line).unwrap();
@@ -105,7 +78,7 @@ fn a_compressed_table_is_shown() {
     {
         let output = dump(&content, args);
         assert!(output.status.success());
-        golden(name, &transcript(&output));
+        golden(name, &output);
     }
     for at in (0..content.len()).step_by(11) {
         let mut bad = content.clone();
@@ -120,17 +93,17 @@ fn a_damaged_data_block_is_named_and_the_others_are_shown() {
     content[0x40] ^= 0x20;
     let output = dump(&content, &["--entries"]);
     assert_eq!(output.status.code(), Some(1));
-    golden("damaged_data.txt", &transcript(&output));
-    golden("damaged_data.json", &transcript(&dump(&content, &["--json", "--entries"])));
+    golden("damaged_data.txt", &output);
+    golden("damaged_data.json", &dump(&content, &["--json", "--entries"]));
 }
 
 #[test]
 fn without_a_footer_the_intact_blocks_are_listed() {
     let content = vector();
-    golden("truncated.txt", &transcript(&dump(&content[..0x100], &[])));
+    golden("truncated.txt", &dump(&content[..0x100], &[]));
     let mut content = content;
     content[0x2b1 + 4] ^= 1;
-    golden("damaged_footer.txt", &transcript(&dump(&content, &["--entries"])));
+    golden("damaged_footer.txt", &dump(&content, &["--entries"]));
 }
 
 #[test]
@@ -149,7 +122,7 @@ fn every_flipped_byte_is_named_with_file_and_offset() {
 #[test]
 fn files_that_are_not_tables_are_refused() {
     let output = dump(b"BEACHWAL and more than a header of it", &[]);
-    golden("not_a_table.txt", &transcript(&output));
+    golden("not_a_table.txt", &output);
     assert_eq!(dump(b"", &[]).status.code(), Some(1));
     let missing =
         Command::new(env!("CARGO_BIN_EXE_sst_dump")).arg("/nowhere/1.sst").output().unwrap();

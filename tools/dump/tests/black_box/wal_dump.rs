@@ -2,6 +2,7 @@
 //!
 //! `BEACH_BLESS=1 cargo test -p beach-dump wal_dump` rewrites the golden outputs.
 
+use crate::golden::{assert_golden, files, transcript};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::txn::{Txn, TxnOp};
@@ -21,24 +22,9 @@ use beachdb_wal::{LogKind, Options, RecordKind, Writer, open};
 use serde_json::Value;
 use std::fs::File;
 use std::io::{Read, Write};
-use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use tempfile::TempDir;
-
-fn here(path: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
-}
-
-fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
-    let mut files: Vec<_> = std::fs::read_dir(dir)
-        .unwrap()
-        .map(|entry| entry.unwrap().path())
-        .map(|path| (path.clone(), std::fs::read(&path).unwrap()))
-        .collect();
-    files.sort();
-    files
-}
 
 /// Runs the tool in the directory that holds `log/`, and checks that it changes nothing.
 fn dump(dir: &TempDir, args: &[&str]) -> Output {
@@ -52,24 +38,8 @@ fn dump(dir: &TempDir, args: &[&str]) -> Output {
     output
 }
 
-fn transcript(output: &Output) -> String {
-    format!(
-        "{}--- stderr\n{}--- exit {}\n",
-        std::str::from_utf8(&output.stdout).unwrap(),
-        std::str::from_utf8(&output.stderr).unwrap(),
-        output.status.code().unwrap()
-    )
-}
-
 fn golden(name: &str, output: &Output) {
-    let found = transcript(output);
-    let path = here("tests/golden/wal_dump").join(name);
-    if std::env::var_os("BEACH_BLESS").is_some() {
-        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-        std::fs::write(&path, &found).unwrap();
-    }
-    let expected = std::fs::read_to_string(&path).unwrap();
-    assert_eq!(found, expected, "{}", path.display());
+    assert_golden("wal_dump", name, output);
 }
 
 fn open_log(dir: &TempDir, kind: LogKind) -> Writer {
