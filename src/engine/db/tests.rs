@@ -14,6 +14,7 @@ mod scripted;
 mod unsynced;
 
 use super::*;
+use crate::tests::{fail_always, fail_once};
 use beachdb_env::sim::{self, CrashKind, SimHandles};
 use std::collections::BTreeMap;
 

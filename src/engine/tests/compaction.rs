@@ -524,9 +524,7 @@ fn flush_and_compaction_share_the_manifest_whoever_is_first() {
             rig.engine.start_compaction();
             for _ in 0..3 {
                 rig.sim.jobs.run_one();
-                let mut done = Vec::new();
-                rig.env.jobs.poll(&mut done);
-                for completion in done {
+                for completion in rig.completions() {
                     rig.engine.job_done(completion).unwrap();
                 }
                 rig.engine.start_compaction();
@@ -730,8 +728,7 @@ fn level_0_is_merged_when_nobody_writes_and_not_before() {
     let compaction = CompactionOptions::default();
     let mut rig = Rig::with(3, EngineOptions { compaction, ..options() });
     let tick = |rig: &mut Rig, ns| {
-        rig.sim.clock.advance(ns);
-        rig.engine.tick(rig.env.clock.now());
+        rig.pass_time(ns);
         rig.compact_all();
         rig.level_sstables()[0]
     };

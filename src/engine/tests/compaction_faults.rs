@@ -43,22 +43,20 @@ fn workload(rig: &mut Rig) -> Result<(), EngineError> {
 /// Like `settle`, and hands errors on. A second passes when something waits.
 fn drive(rig: &mut Rig) -> Result<(), EngineError> {
     for _ in 0..4 {
-        loop {
-            rig.sim.jobs.run_all();
-            let mut done = Vec::new();
-            rig.env.jobs.poll(&mut done);
-            if done.is_empty() {
-                break;
-            }
-            for completion in done {
-                rig.engine.job_done(completion)?;
-            }
-        }
+        rig.outcomes()?;
         let Some(at) = rig.engine.next_wakeup() else { return Ok(()) };
         rig.sim.clock.advance_to(at);
         rig.engine.tick(at);
     }
     Ok(())
+}
+
+/// Crashes, and brings the disk back. Returns how many rounds were flushed.
+fn crash(rig: &Rig, kind: CrashKind) -> u64 {
+    rig.sim.jobs.abandon();
+    rig.sim.disk.crash(kind);
+    rig.sim.disk.restart();
+    rig.engine.flushed_applied().0.0
 }
 
 /// What a new process finds is a state that some flush left: the first `n` rounds, for an `n` of at
@@ -109,10 +107,7 @@ fn a_crash_at_every_change_of_flush_and_compaction_leaves_the_inputs_or_the_outp
             rig.sim.disk.crash_at(at);
             let error = workload(&mut rig).err();
             assert!(rig.sim.disk.is_down(), "{context}: {error:?}");
-            let flushed = rig.engine.flushed_applied().0.0;
-            rig.sim.jobs.abandon();
-            rig.sim.disk.crash(kind);
-            rig.sim.disk.restart();
+            let flushed = crash(&rig, kind);
             check(&mut rig, flushed, &context);
         }
     }
@@ -132,10 +127,7 @@ fn an_open_on_a_full_disk_removes_nothing_that_a_power_loss_would_ask_for() {
         rig.sim.disk.crash_at(at);
         let error = workload(&mut rig).err();
         assert!(rig.sim.disk.is_down(), "change {at}: {error:?}");
-        let flushed = rig.engine.flushed_applied().0.0;
-        rig.sim.jobs.abandon();
-        rig.sim.disk.crash(CrashKind::Process);
-        rig.sim.disk.restart();
+        let flushed = crash(&rig, CrashKind::Process);
         rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes()));
         rig.reopen().unwrap_or_else(|e| panic!("change {at}, on a full disk: {e}"));
         read_only += u64::from(rig.engine.read_only_reason().is_some());
@@ -165,27 +157,35 @@ fn a_full_disk_and_a_failing_one_at_every_change_once_and_for_ever_cost_no_data(
                     assert_eq!(rig.engine.flushed_applied().0.0, ROUNDS, "{context}");
                     assert_eq!(rig.engine.read_only_reason(), None, "{context}");
                 }
-                let flushed = rig.engine.flushed_applied().0.0;
-                rig.sim.jobs.abandon();
-                rig.sim.disk.crash(CrashKind::PowerLoss);
-                rig.sim.disk.restart();
+                let flushed = crash(&rig, CrashKind::PowerLoss);
                 check(&mut rig, flushed, &context);
             }
         }
     }
 }
 
-/// With two sstables that are to be compacted and a memtable that is to be flushed: both jobs are
-/// submitted, and neither has run.
-fn compacting_and_flushing() -> Rig {
+/// Two sstables with the same two keys.
+fn with_two_sstables() -> Rig {
     let mut rig = tiny_rig(1);
     for value in ["1", "2"] {
         rig.write(&[("a", Some(value)), ("b", Some(value))]);
         rig.flush();
     }
+    rig
+}
+
+/// With two sstables that are to be compacted and a memtable that is to be flushed: both jobs are
+/// submitted, and neither has run.
+fn compacting_and_flushing() -> Rig {
+    let mut rig = with_two_sstables();
     rig.write(&[("c", Some("3"))]);
     assert!(rig.engine.start_compaction() && rig.engine.start_flush());
     rig
+}
+
+/// Passes the results of the jobs to the engine, and returns whether each one was an error.
+fn take_failures(rig: &mut Rig) -> Vec<bool> {
+    rig.completions().into_iter().map(|done| rig.engine.job_done(done).is_err()).collect()
 }
 
 /// A failed sync of the directory stops all flushes and compactions, because the system reports the
@@ -195,13 +195,9 @@ fn compacting_and_flushing() -> Rig {
 fn after_a_failed_sync_nothing_else_that_is_under_way_is_installed() {
     for (first, second) in [(Lane::Compact, Lane::Flush), (Lane::Flush, Lane::Compact)] {
         let mut rig = compacting_and_flushing();
-        let on = FailOn::Matching { op: Some(OpKind::SyncDir), path: "engine".into(), nth: 0 };
-        rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+        fail_once(&rig.sim.disk, OpKind::SyncDir, "engine", FailKind::Eio);
         assert!(rig.sim.jobs.run_lane(first) && rig.sim.jobs.run_lane(second));
-        let mut done = Vec::new();
-        rig.env.jobs.poll(&mut done);
-        let failed: Vec<_> = done.into_iter().map(|d| rig.engine.job_done(d).is_err()).collect();
-        assert_eq!(failed, [true, false], "{first:?} is told, {second:?} is not");
+        assert_eq!(take_failures(&mut rig), [true, false], "{first:?} is told, {second:?} is not");
         let before = Arc::clone(rig.durable());
         rig.engine.retry_now();
         assert!(!rig.engine.start_flush() && !rig.engine.start_compaction());
@@ -217,27 +213,21 @@ fn after_a_failed_sync_nothing_else_that_is_under_way_is_installed() {
 /// An edit that waits for the manifest is not written after a failed sync.
 #[test]
 fn after_a_failed_sync_an_edit_that_waits_for_the_manifest_is_not_written() {
-    let take = |rig: &mut Rig| {
-        let mut done = Vec::new();
-        rig.env.jobs.poll(&mut done);
-        done.into_iter().map(|d| rig.engine.job_done(d).is_err()).collect::<Vec<_>>()
-    };
     // Whether the engine hears of the failure before the manifest's job runs.
     for told in [false, true] {
         let mut rig = compacting_and_flushing();
         assert!(rig.sim.jobs.run_lane(Lane::Flush));
-        assert_eq!(take(&mut rig), [false]);
+        assert_eq!(take_failures(&mut rig), [false]);
         assert_eq!(rig.sim.jobs.queued(Lane::Manifest), 1);
-        let on = FailOn::Matching { op: Some(OpKind::SyncDir), path: "engine".into(), nth: 0 };
-        rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+        fail_once(&rig.sim.disk, OpKind::SyncDir, "engine", FailKind::Eio);
         assert!(rig.sim.jobs.run_lane(Lane::Compact));
         if told {
-            assert_eq!(take(&mut rig), [true]);
+            assert_eq!(take_failures(&mut rig), [true]);
         }
         let changes = rig.sim.disk.op_count();
         assert!(rig.sim.jobs.run_lane(Lane::Manifest));
         assert_eq!(rig.sim.disk.op_count(), changes, "told {told}");
-        take(&mut rig);
+        take_failures(&mut rig);
         assert_eq!(rig.engine.stats().flush_state, "failed");
         assert_eq!(rig.get("c").as_deref(), Some("3"), "reads go on");
         rig.reopen().unwrap();
@@ -255,10 +245,7 @@ fn a_failed_read_at_every_place_destroys_nothing() {
                 let on = FailOn::Matching { op: Some(op), path: ".sst".into(), nth };
                 rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever });
                 drop(workload(&mut rig));
-                let flushed = rig.engine.flushed_applied().0.0;
-                rig.sim.jobs.abandon();
-                rig.sim.disk.crash(CrashKind::PowerLoss);
-                rig.sim.disk.restart();
+                let flushed = crash(&rig, CrashKind::PowerLoss);
                 check(&mut rig, flushed, &context);
             }
         }
@@ -339,8 +326,7 @@ fn a_manifest_that_meets_a_full_disk_is_written_with_the_same_edit_before_any_ot
         rig.flush();
     }
     assert!(rig.engine.start_compaction());
-    let on = FailOn::Matching { op: Some(OpKind::Write), path: ".manifest".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Enospc, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Write, ".manifest", FailKind::Enospc);
     rig.settle();
     assert_eq!(rig.engine.stats().compaction_state, "waiting for space");
     assert!(rig.engine.read_only_reason().is_some());
@@ -350,8 +336,7 @@ fn a_manifest_that_meets_a_full_disk_is_written_with_the_same_edit_before_any_ot
     assert_eq!(rig.engine.stats().flush_state, "waiting for the manifest");
     assert!(!rig.engine.is_working(), "the owner does not wait for what waits for space");
     rig.sim.disk.clear_faults();
-    rig.sim.clock.advance(RETRY_NS);
-    rig.engine.tick(rig.env.clock.now());
+    rig.pass_time(RETRY_NS);
     rig.settle();
     assert!(rig.engine.is_flushed() && rig.engine.read_only_reason().is_none());
     let pairs = rig.scan(ScanOptions::default());
@@ -363,20 +348,14 @@ fn a_manifest_that_meets_a_full_disk_is_written_with_the_same_edit_before_any_ot
 #[test]
 fn a_compaction_that_cannot_create_or_read_back_its_output_is_tried_again() {
     for op in [OpKind::Create, OpKind::Open, OpKind::Read] {
-        let mut rig = tiny_rig(1);
-        for value in ["1", "2"] {
-            rig.write(&[("a", Some(value)), ("b", Some(value))]);
-            rig.flush();
-        }
+        let mut rig = with_two_sstables();
         let output = manifest::table_file_name(rig.engine.cx.versions.next_file());
-        let on = FailOn::Matching { op: Some(op), path: output, nth: 0 };
-        rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+        fail_once(&rig.sim.disk, op, &output, FailKind::Eio);
         assert!(rig.engine.start_compaction());
         rig.settle();
         assert_eq!(rig.engine.stats().compaction_state, "waiting for space", "{op:?}");
         assert_eq!(rig.sstable_files().len(), 2, "{op:?}: nothing is left of it");
-        rig.sim.clock.advance(RETRY_NS);
-        rig.engine.tick(rig.env.clock.now());
+        rig.pass_time(RETRY_NS);
         rig.compact_all();
         rig.settle();
         assert_eq!((rig.engine.stats().tables, rig.sstable_files().len()), (1, 1), "{op:?}");
@@ -399,8 +378,7 @@ fn compactions_that_find_no_room_use_up_no_file_numbers() {
         while rig.engine.start_compaction() {
             rig.settle();
         }
-        rig.sim.clock.advance(100 * RETRY_NS);
-        rig.engine.tick(rig.env.clock.now());
+        rig.pass_time(100 * RETRY_NS);
         assert!(rig.engine.start_compaction(), "it tries again");
     }
     assert_eq!(rig.engine.cx.versions.next_file(), before);
@@ -408,11 +386,7 @@ fn compactions_that_find_no_room_use_up_no_file_numbers() {
 
 /// Two keys, in one sstable.
 fn compacted() -> Rig {
-    let mut rig = tiny_rig(1);
-    for value in ["1", "2"] {
-        rig.write(&[("a", Some(value)), ("b", Some(value))]);
-        rig.flush();
-    }
+    let mut rig = with_two_sstables();
     rig.compact_all();
     rig
 }
@@ -429,8 +403,7 @@ fn assert_range_is_compacted(rig: &mut Rig, before: &[String]) {
 fn a_compaction_that_was_asked_for_leaves_out_nothing_that_could_not_be_written_at_first() {
     let mut rig = compacted();
     let before = rig.sstable_files();
-    let on = FailOn::Matching { op: Some(OpKind::Create), path: ".sst".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+    fail_once(&rig.sim.disk, OpKind::Create, ".sst", FailKind::Eio);
     rig.engine.compact(b"", None);
     assert!(rig.engine.start_compaction());
     rig.settle();
@@ -438,8 +411,7 @@ fn a_compaction_that_was_asked_for_leaves_out_nothing_that_could_not_be_written_
         (rig.engine.stats().compaction_state, rig.sstable_files()),
         ("waiting for space", before.clone())
     );
-    rig.sim.clock.advance(RETRY_NS);
-    rig.engine.tick(rig.env.clock.now());
+    rig.pass_time(RETRY_NS);
     assert_range_is_compacted(&mut rig, &before);
 }
 
@@ -465,6 +437,12 @@ fn a_compaction_that_was_asked_for_leaves_out_nothing_when_a_snapshot_is_not_ins
     assert_range_is_compacted(&mut rig, &before);
 }
 
+/// Gives all keys the same value, or deletes them, in one entry.
+fn write_each(rig: &mut Rig, keys: impl Iterator<Item = String>, value: Option<&str>) {
+    let keys: Vec<_> = keys.collect();
+    rig.write(&keys.iter().map(|key| (key.as_str(), value)).collect::<Vec<_>>());
+}
+
 pub(super) fn flush_all(rig: &mut Rig) {
     rig.engine.freeze();
     while rig.engine.start_flush() {
@@ -482,9 +460,7 @@ fn a_nearly_full_disk_is_compacted_in_small_steps_until_deleted_space_is_back() 
     );
     let value = "v".repeat(200);
     for first in (0..1_000).step_by(100) {
-        let keys: Vec<_> = (first..first + 100).map(|i| format!("key{i:05}")).collect();
-        let ops: Vec<_> = keys.iter().map(|k| (k.as_str(), Some(value.as_str()))).collect();
-        rig.write(&ops);
+        write_each(&mut rig, (first..first + 100).map(|i| format!("key{i:05}")), Some(&value));
         flush_all(&mut rig);
     }
     rig.compact_all();
@@ -494,9 +470,7 @@ fn a_nearly_full_disk_is_compacted_in_small_steps_until_deleted_space_is_back() 
     assert!(before > 200_000, "{before}");
     // Everybody else takes all but a quarter of what a compaction of everything needs.
     rig.sim.disk.set_capacity(Some(used + (100 << 10)));
-    let gone: Vec<_> = (0..1_000).filter(|i| i % 10 != 0).map(|i| format!("key{i:05}")).collect();
-    let ops: Vec<_> = gone.iter().map(|k| (k.as_str(), None)).collect();
-    rig.write(&ops);
+    write_each(&mut rig, (0..1_000).filter(|i| i % 10 != 0).map(|i| format!("key{i:05}")), None);
     flush_all(&mut rig);
     wait_out(&mut rig);
     let after = bytes(&rig);
@@ -520,9 +494,7 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
     );
     let value = "v".repeat(200);
     for odd in [0, 1] {
-        let keys: Vec<_> = (0..1_000).map(|i| format!("key{:05}", 2 * i + odd)).collect();
-        let ops: Vec<_> = keys.iter().map(|k| (k.as_str(), Some(value.as_str()))).collect();
-        rig.write(&ops);
+        write_each(&mut rig, (0..1_000).map(|i| format!("key{:05}", 2 * i + odd)), Some(&value));
         flush_all(&mut rig);
     }
     rig.compact_all();
@@ -530,9 +502,7 @@ fn a_table_that_is_larger_than_the_room_there_is_is_compacted_when_most_of_it_is
     let before = bytes(&rig);
     let largest = rig.live().tables().map(|t| t.meta.bytes).max();
     assert!(before > 400_000 && rig.live().len() > 2);
-    let gone: Vec<_> = (0..2_000).filter(|i| i % 10 != 0).map(|i| format!("key{i:05}")).collect();
-    let ops: Vec<_> = gone.iter().map(|k| (k.as_str(), None)).collect();
-    rig.write(&ops);
+    write_each(&mut rig, (0..2_000).filter(|i| i % 10 != 0).map(|i| format!("key{i:05}")), None);
     flush_all(&mut rig);
     let tombstones = bytes(&rig) - before;
     // Room for the tombstones to go down a level (a few files, of whole blocks), and not for an
@@ -572,9 +542,7 @@ fn a_disk_without_room_for_any_compaction_makes_it_wait_and_not_spin() {
     workload(&mut rig).unwrap();
     // Each sstable keeps live keys. An sstable without any would go without room.
     for first in 0..3 {
-        let keys: Vec<_> = (first..40).step_by(3).map(|i| format!("key{i:03}")).collect();
-        let ops: Vec<_> = keys.iter().map(|key| (key.as_str(), Some("w"))).collect();
-        rig.write(&ops);
+        write_each(&mut rig, (first..40).step_by(3).map(|i| format!("key{i:03}")), Some("w"));
         rig.engine.start_flush();
         rig.settle();
     }
@@ -591,8 +559,7 @@ fn a_disk_without_room_for_any_compaction_makes_it_wait_and_not_spin() {
     }
     assert_eq!(rig.engine.stats().compaction_state, "waiting for space", "after {started}");
     rig.sim.disk.set_capacity(None);
-    rig.sim.clock.advance(100 * RETRY_NS);
-    rig.engine.tick(rig.env.clock.now());
+    rig.pass_time(100 * RETRY_NS);
     rig.compact_all();
     assert_eq!(rig.engine.stats().compaction_state, "idle");
     assert_eq!(rig.get("key001").as_deref(), Some("w"));

@@ -2,7 +2,7 @@
 
 use super::*;
 use beachdb_base::limits::SCAN_SLICE_STEPS;
-use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
+use beachdb_env::sim::{FailKind, OpKind};
 use std::path::PathBuf;
 
 fn pairs(list: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -398,9 +398,7 @@ fn completions_of_others_come_back() {
     let mut rig = Rig::new(1);
     rig.env.jobs.submit(Lane::Log, Box::new(|| Box::new(41_u32)));
     rig.sim.jobs.run_all();
-    let mut done = Vec::new();
-    rig.env.jobs.poll(&mut done);
-    let outcome = rig.engine.job_done(done.pop().unwrap()).unwrap();
+    let outcome = rig.engine.job_done(rig.completions().pop().unwrap()).unwrap();
     let JobOutcome::NotMine(completion) = outcome else { panic!("it is not the engine's") };
     assert_eq!(*completion.output.downcast::<u32>().unwrap(), 41);
 }
@@ -412,11 +410,7 @@ fn an_installation_that_met_a_full_disk_is_repeated_without_building_the_table_a
     {
         let mut rig = Rig::new(1);
         rig.write(&[("a", Some("1"))]);
-        rig.sim.disk.fail(FailPoint {
-            on: FailOn::Matching { op: Some(op), path: path.into(), nth: 0 },
-            error: FailKind::Enospc,
-            forever: false,
-        });
+        fail_once(&rig.sim.disk, op, path, FailKind::Enospc);
         assert!(rig.flush().is_empty(), "{op:?} {path}");
         assert!(rig.engine.read_only_reason().is_some());
         assert_eq!(rig.get("a").as_deref(), Some("1"), "the memtable stays");
@@ -441,12 +435,10 @@ fn a_table_that_cannot_be_created_or_read_back_is_built_again() {
     for op in [OpKind::Create, OpKind::Open, OpKind::Read] {
         let mut rig = Rig::new(1);
         rig.write(&[("a", Some("1"))]);
-        let on = FailOn::Matching { op: Some(op), path: ".sst".into(), nth: 0 };
-        rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+        fail_once(&rig.sim.disk, op, ".sst", FailKind::Eio);
         assert!(rig.flush().is_empty(), "{op:?}");
         assert!(rig.engine.read_only_reason().unwrap().contains("no table can be built"));
-        rig.sim.clock.advance(RETRY_NS);
-        rig.engine.tick(rig.env.clock.now());
+        rig.pass_time(RETRY_NS);
         assert_eq!(rig.settle(), [LogIndex(1)], "{op:?}");
         assert_eq!((rig.engine.read_only_reason(), rig.sstable_files().len()), (None, 1), "{op:?}");
     }
@@ -456,11 +448,7 @@ fn a_table_that_cannot_be_created_or_read_back_is_built_again() {
 fn a_rotation_without_room_goes_on_in_the_old_manifest() {
     let mut rig = Rig::new(1);
     rig.engine.cx.options.manifest_rotate_bytes = 1;
-    rig.sim.disk.fail(FailPoint {
-        on: FailOn::Matching { op: Some(OpKind::Create), path: ".manifest.tmp".into(), nth: 0 },
-        error: FailKind::Enospc,
-        forever: true,
-    });
+    fail_always(&rig.sim.disk, OpKind::Create, ".manifest.tmp", FailKind::Enospc);
     for i in 0..3 {
         rig.write(&[(&format!("{i}"), Some("v"))]);
         rig.flush();

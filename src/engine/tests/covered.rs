@@ -4,7 +4,7 @@
 use super::compaction::tiny_rig;
 use super::*;
 use crate::compaction::policy::MAX_COVERED_TABLES;
-use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
+use beachdb_env::sim::{FailKind, OpKind};
 
 const KEYS: usize = 1_000;
 const VALUE: &str = "a value of some length";
@@ -32,8 +32,7 @@ fn write(rig: &mut Rig, keys: impl IntoIterator<Item = usize>, value: &str) {
 /// No sstable can be opened, read, or written from now on.
 fn break_sstables(rig: &Rig) {
     for op in [OpKind::Open, OpKind::Create, OpKind::Read, OpKind::Write, OpKind::Stat] {
-        let on = FailOn::Matching { op: Some(op), path: ".sst".into(), nth: 0 };
-        rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+        fail_always(&rig.sim.disk, op, ".sst", FailKind::Eio);
     }
 }
 

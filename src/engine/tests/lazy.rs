@@ -3,7 +3,7 @@
 use super::compaction::tiny_rig;
 use super::*;
 use beachdb_env::Disk;
-use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind, SimRandom};
+use beachdb_env::sim::{FailKind, OpKind, SimRandom};
 use beachdb_sstable::{Compression, Fetch, Probe};
 use std::collections::BTreeMap;
 
@@ -40,8 +40,7 @@ fn an_open_reads_no_table_and_a_get_opens_what_it_needs_in_a_job() {
     let options = options();
     let mut rig = Rig::with_sstables(1, 20, &options);
     // A read of any sstable fails from here on.
-    let read = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on: read, error: FailKind::Eio, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Read, ".sst", FailKind::Eio);
     rig.reopen_with(&options).unwrap();
     assert_eq!(rig.engine.stats().open_tables.opened, 0);
     assert!(matches!(rig.engine.get(b"zzz", None).unwrap(), Get::Missing), "in no range");
@@ -97,8 +96,7 @@ fn a_scan_reads_what_is_cached_and_a_job_goes_on_from_there() {
     // Its block has ten keys or so.
     rig.get("k000");
     let options = |cached| ScanOptions { cached, ..ScanOptions::default() };
-    let read = FailOn::Matching { op: Some(OpKind::Read), path: ".sst".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on: read, error: FailKind::Eio, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Read, ".sst", FailKind::Eio);
     let Scan::NeedsDisk(job) = rig.engine.scan(&options(1_000)).unwrap() else {
         panic!("most blocks are not cached")
     };

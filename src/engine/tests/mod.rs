@@ -29,8 +29,8 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
 use beachdb_base::txn::Change as TxnChange;
 use beachdb_base::{InternalOp, KeyVersion, Nanos};
-use beachdb_env::sim::{self, SimHandles};
-use beachdb_env::{Env, Lane};
+use beachdb_env::sim::{self, FailKind, FailOn, FailPoint, OpKind, SimHandles};
+use beachdb_env::{Completion, Env, Lane};
 use beachdb_sstable::TableCache;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -126,6 +126,19 @@ impl Rig {
         self.engine.apply(index, Term(1), Some(BatchRef::parse(batch.as_bytes()).unwrap()), &[])
     }
 
+    /// Takes the results of the jobs that have run.
+    fn completions(&self) -> Vec<Completion> {
+        let mut done = Vec::new();
+        self.env.jobs.poll(&mut done);
+        done
+    }
+
+    /// Advances the clock, and lets the engine see it.
+    fn pass_time(&mut self, ns: u64) {
+        self.sim.clock.advance(ns);
+        self.engine.tick(self.env.clock.now());
+    }
+
     /// Runs all jobs, also those that their completions start.
     fn settle(&mut self) -> Vec<LogIndex> {
         let mut flushed = Vec::new();
@@ -139,8 +152,7 @@ impl Rig {
     /// was no job.
     fn run_one_round(&mut self) -> Option<Vec<LogIndex>> {
         self.sim.jobs.run_all();
-        let mut done = Vec::new();
-        self.env.jobs.poll(&mut done);
+        let done = self.completions();
         let any = !done.is_empty();
         let mut flushed = Vec::new();
         for completion in done {
@@ -193,6 +205,18 @@ impl Rig {
         self.next_index = self.engine.applied().0.0 + 1;
         Ok(())
     }
+}
+
+/// The next `op` on a path that contains `path` fails.
+pub(crate) fn fail_once(disk: &sim::SimDisk, op: OpKind, path: &str, error: FailKind) {
+    let on = FailOn::Matching { op: Some(op), path: path.into(), nth: 0 };
+    disk.fail(FailPoint { on, error, forever: false });
+}
+
+/// Every `op` on a path that contains `path` fails.
+pub(crate) fn fail_always(disk: &sim::SimDisk, op: OpKind, path: &str, error: FailKind) {
+    let on = FailOn::Matching { op: Some(op), path: path.into(), nth: 0 };
+    disk.fail(FailPoint { on, error, forever: true });
 }
 
 /// The length of a manifest without the zeros at its end.

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::recovery::is_engine_file;
-use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
+use beachdb_env::sim::{FailKind, OpKind};
 
 /// With an sstable and a manifest.
 fn flushed() -> Rig {
@@ -18,8 +18,7 @@ fn current(rig: &Rig) -> Option<u64> {
 
 /// The first operation of this kind on a new manifest fails, and all after it.
 fn fail_new_manifest(sim: &SimHandles, op: OpKind, error: FailKind) {
-    let on = FailOn::Matching { op: Some(op), path: ".manifest.tmp".into(), nth: 0 };
-    sim.disk.fail(FailPoint { on, error, forever: true });
+    fail_always(&sim.disk, op, ".manifest.tmp", error);
 }
 
 #[test]
@@ -121,8 +120,7 @@ fn what_opens_on_a_full_disk_has_its_manifest_before_there_is_space_for_a_table(
     rig.reopen().unwrap();
     rig.write(&[("b", Some("2"))]);
     rig.sim.disk.clear_faults();
-    let on = FailOn::Matching { op: Some(OpKind::Create), path: ".sst".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Enospc, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Create, ".sst", FailKind::Enospc);
     rig.engine.tick(rig.env.clock.now());
     rig.settle();
     rig.engine.compact(b"", None);

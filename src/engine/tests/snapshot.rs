@@ -28,12 +28,11 @@ impl Rig {
     }
 
     /// Runs all jobs and what they start; returns what the owner hears.
-    fn outcomes(&mut self) -> Result<Vec<JobOutcome>, EngineError> {
+    pub(super) fn outcomes(&mut self) -> Result<Vec<JobOutcome>, EngineError> {
         let mut heard = Vec::new();
         loop {
             self.sim.jobs.run_all();
-            let mut done = Vec::new();
-            self.env.jobs.poll(&mut done);
+            let done = self.completions();
             if done.is_empty() {
                 return Ok(heard);
             }
@@ -72,6 +71,17 @@ impl Rig {
         }
         assert!(!self.engine.is_installing());
         Ok(answer.expect("an install is answered"))
+    }
+
+    /// Sends all of `snapshot` in pieces of `piece` bytes, and installs it.
+    fn receive(&mut self, snapshot: &FileSnapshot, piece: usize) -> InternalRows {
+        let files = send(self, snapshot, piece).unwrap();
+        self.install(files).unwrap().unwrap()
+    }
+
+    fn remove_unused_files(&mut self) {
+        self.engine.tick(Nanos::ZERO);
+        self.settle();
     }
 
     fn all(&self) -> Vec<(String, String)> {
@@ -133,6 +143,11 @@ fn leader() -> Rig {
     rig
 }
 
+/// What [`leader`] has flushed. The snapshot pins its sstables.
+fn leaders_snapshot() -> FileSnapshot {
+    leader().engine.file_snapshot().unwrap()
+}
+
 /// Entries 1 and 2 of another life: one flushed, one not.
 fn follower(seed: u64) -> Rig {
     let mut rig = Rig::new(seed);
@@ -153,8 +168,7 @@ fn row(value: &str) -> InternalRows {
 
 #[test]
 fn an_installed_snapshot_is_what_the_sender_had_flushed_and_nothing_else() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     assert_eq!(snapshot.applied(), (LogIndex(6), Term(1)), "no flush is forced");
     for piece in [1, 100, 1 << 20] {
         let mut to = follower(1);
@@ -204,8 +218,7 @@ fn a_snapshot_of_no_ops_alone_has_no_files() {
 
 #[test]
 fn pitfall_24_a_snapshot_at_or_below_what_is_applied_is_refused() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut to = follower(1);
     let files = send(&mut to, &snapshot, 1_000).unwrap();
     for _ in 3..=6 {
@@ -218,15 +231,13 @@ fn pitfall_24_a_snapshot_at_or_below_what_is_applied_is_refused() {
     assert!(reason.contains("applied already"), "{reason}");
     assert_eq!(to.get("old").as_deref(), Some("3"));
     assert_eq!(to.engine.applied().0, LogIndex(6));
-    to.engine.tick(Nanos::ZERO);
-    to.settle();
+    to.remove_unused_files();
     assert_eq!(to.sstables_on_disk(), 1, "{:?}", to.file_names());
 }
 
 #[test]
 fn a_description_that_is_not_the_announced_one_is_refused() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut to = follower(1);
     let (index, term) = snapshot.applied();
     let bytes = snapshot.bytes();
@@ -246,8 +257,7 @@ fn a_description_that_is_not_the_announced_one_is_refused() {
 
 #[test]
 fn pieces_out_of_order_and_past_the_end_are_refused() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut to = follower(1);
     let mut files = begin(&mut to, &snapshot).unwrap();
     let piece = |at, len| snapshot.read(at, len).run().unwrap().0;
@@ -267,14 +277,12 @@ fn pieces_out_of_order_and_past_the_end_are_refused() {
 
 #[test]
 fn an_abandoned_snapshot_leaves_no_files() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut to = follower(1);
     let files = send(&mut to, &snapshot, 1_000).unwrap();
     assert_eq!(to.sstables_on_disk(), 4);
     drop(files);
-    to.engine.tick(Nanos::ZERO);
-    to.settle();
+    to.remove_unused_files();
     assert_eq!(to.sstables_on_disk(), 1, "{:?}", to.file_names());
 
     let files = send(&mut to, &snapshot, 1_000).unwrap();
@@ -285,8 +293,7 @@ fn an_abandoned_snapshot_leaves_no_files() {
 
 #[test]
 fn a_flipped_byte_anywhere_is_refused_by_file_and_offset() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let good = snapshot.read(0, usize::MAX).run().unwrap().0;
     let mut to = follower(1);
     for at in (0..good.len()).step_by(7) {
@@ -303,19 +310,16 @@ fn a_flipped_byte_anywhere_is_refused_by_file_and_offset() {
         assert!(again.contains("of 3 tables were written without an error"), "byte {at}: {again}");
         assert_eq!(to.get("old").as_deref(), Some("2"), "byte {at}");
     }
-    to.engine.tick(Nanos::ZERO);
-    to.settle();
+    to.remove_unused_files();
     assert_eq!(to.sstables_on_disk(), 1);
     assert_eq!(to.engine.stats().installs_failed, good.len().div_ceil(7) as u64);
-    let files = send(&mut to, &snapshot, 1_000).unwrap();
-    to.install(files).unwrap().unwrap();
+    to.receive(&snapshot, 1_000);
     assert_eq!(to.all(), leaders_flushed());
 }
 
 #[test]
 fn tables_that_are_not_the_described_ones_are_refused() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let good = SnapshotBody::decode(snapshot.body()).unwrap();
     let stream = snapshot.read(0, usize::MAX).run().unwrap().0;
     let mut to = follower(1);
@@ -359,16 +363,14 @@ fn a_snapshot_that_cannot_describe_the_keys_of_its_tables_is_installed() {
     assert_eq!(versions, [1, 3, 3], "older followers take what they can");
     let snapshot = from.engine.file_snapshot().unwrap();
     let mut to = follower(2);
-    let files = send(&mut to, &snapshot, 1 << 20).unwrap();
-    to.install(files).unwrap().unwrap();
+    to.receive(&snapshot, 1 << 20);
     to.reopen().unwrap();
     assert!(to.all() == from.all(), "too long to be shown");
 }
 
 #[test]
 fn tables_of_a_level_that_overlap_are_refused_also_when_only_they_know_their_keys() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut body = SnapshotBody::decode(snapshot.body()).unwrap();
     for sstable in &mut body.tables {
         sstable.level = 1;
@@ -408,21 +410,18 @@ fn a_pinned_snapshot_stays_readable_while_everything_changes() {
         other.write(&[("only", Some(&i.to_string()))]);
     }
     other.flush();
-    let files = send(&mut from, &other.engine.file_snapshot().unwrap(), 1_000).unwrap();
-    from.install(files).unwrap().unwrap();
+    from.receive(&other.engine.file_snapshot().unwrap(), 1_000);
     assert_eq!(from.all(), [("only".to_owned(), "19".to_owned())]);
     assert_eq!(snapshot.read(0, usize::MAX).run().unwrap(), expected);
     assert_eq!(from.sstables_on_disk(), 5, "nothing pinned is unlinked: {:?}", from.file_names());
     let job = snapshot.read(3, 700);
     drop(snapshot);
-    from.engine.tick(Nanos::ZERO);
-    from.settle();
+    from.remove_unused_files();
     assert_eq!(from.sstables_on_disk(), 5, "the newer one and a read that has begun hold them");
     assert_eq!(from.engine.stats().obsolete_tables, 4);
     drop(newer);
     assert_eq!(job.run().unwrap().0, expected.0.slice(3..703));
-    from.engine.tick(Nanos::ZERO);
-    from.settle();
+    from.remove_unused_files();
     assert_eq!(from.sstables_on_disk(), 1, "{:?}", from.file_names());
     let stats = from.engine.stats();
     assert_eq!((stats.file_snapshots, stats.obsolete_tables, stats.installs), (0, 0, 1));
@@ -430,19 +429,16 @@ fn a_pinned_snapshot_stays_readable_while_everything_changes() {
 
 #[test]
 fn a_read_that_has_begun_goes_on_over_an_install() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut to = Rig::new(1);
     to.write(&[("old", Some("1"))]);
     to.flush();
     let Get::NeedsDisk(get) = to.engine.get(b"old", None).unwrap() else { panic!("on the disk") };
-    let files = send(&mut to, &snapshot, 1_000).unwrap();
-    to.install(files).unwrap().unwrap();
+    to.receive(&snapshot, 1_000);
     assert_eq!(to.get("old"), None);
     assert_eq!(to.sstables_on_disk(), 4, "its table stays");
     assert_eq!(get.run().unwrap().unwrap().1, "1");
-    to.engine.tick(Nanos::ZERO);
-    to.settle();
+    to.remove_unused_files();
     assert_eq!(to.sstables_on_disk(), 3);
 }
 
@@ -465,8 +461,7 @@ fn old_reads_go_on_where_the_snapshot_has_their_versions_and_are_refused_where_n
     (3..=5).for_each(|n| write(&mut to, n));
     let late = to.engine.snapshot();
     let snapshot = from.engine.file_snapshot().unwrap();
-    let files = send(&mut to, &snapshot, 100).unwrap();
-    to.install(files).unwrap().unwrap();
+    to.receive(&snapshot, 100);
     assert_eq!(to.engine.oldest_readable_seq(), pinned);
     assert_eq!(
         to.try_get("k", Some(late.0)).unwrap().as_deref(),
@@ -487,8 +482,7 @@ fn old_reads_go_on_where_the_snapshot_has_their_versions_and_are_refused_where_n
 #[test]
 fn a_flush_that_runs_ends_before_the_install_and_none_begins() {
     for held in [Lane::Flush, Lane::Manifest] {
-        let mut from = leader();
-        let snapshot = from.engine.file_snapshot().unwrap();
+        let snapshot = leaders_snapshot();
         let mut to = follower(1);
         let files = send(&mut to, &snapshot, 1_000).unwrap();
         to.sim.jobs.hold(held, true);
@@ -502,8 +496,7 @@ fn a_flush_that_runs_ends_before_the_install_and_none_begins() {
         to.installed().unwrap().unwrap();
         assert_eq!(to.all(), leaders_flushed());
         assert!(to.engine.is_flushed() && !to.engine.is_flushing());
-        to.engine.tick(Nanos::ZERO);
-        to.settle();
+        to.remove_unused_files();
         assert_eq!(to.sstables_on_disk(), 3, "{held:?}: {:?}", to.file_names());
         to.reopen().unwrap();
         assert_eq!(to.all(), leaders_flushed());
@@ -512,8 +505,7 @@ fn a_flush_that_runs_ends_before_the_install_and_none_begins() {
 
 #[test]
 fn no_flush_begins_while_an_install_is_in_flight() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut to = Rig::new(1);
     to.write(&[("old", Some("1"))]);
     let files = send(&mut to, &snapshot, 1_000).unwrap();
@@ -529,18 +521,12 @@ fn no_flush_begins_while_an_install_is_in_flight() {
 fn a_flush_that_waits_for_space_is_forgotten_by_an_install() {
     // The edit of the flush is half in the manifest when the snapshot comes.
     for path in [".sst", ".manifest"] {
-        let mut from = leader();
-        let snapshot = from.engine.file_snapshot().unwrap();
+        let snapshot = leaders_snapshot();
         let mut to = follower(1);
-        to.sim.disk.fail(FailPoint {
-            on: FailOn::Matching { op: Some(OpKind::Write), path: path.into(), nth: 0 },
-            error: FailKind::Enospc,
-            forever: false,
-        });
+        fail_once(&to.sim.disk, OpKind::Write, path, FailKind::Enospc);
         assert!(to.flush().is_empty());
         assert!(to.engine.read_only_reason().is_some());
-        let files = send(&mut to, &snapshot, 1_000).unwrap();
-        to.install(files).unwrap().unwrap();
+        to.receive(&snapshot, 1_000);
         assert_eq!(to.engine.read_only_reason(), None);
         let later = to.env.clock.now().plus(10 * RETRY_NS);
         to.engine.tick(later);
@@ -558,8 +544,7 @@ fn a_flush_that_waits_for_space_is_forgotten_by_an_install() {
 #[test]
 #[should_panic(expected = "entry 3 is applied while a snapshot is installed")]
 fn nothing_is_applied_while_an_install_is_in_flight() {
-    let mut from = leader();
-    let snapshot = from.engine.file_snapshot().unwrap();
+    let snapshot = leaders_snapshot();
     let mut to = follower(1);
     let files = send(&mut to, &snapshot, 1_000).unwrap();
     to.engine.install(files);
@@ -574,8 +559,7 @@ struct Scene {
 
 impl Scene {
     fn new() -> Self {
-        let mut from = leader();
-        let snapshot = from.engine.file_snapshot().unwrap();
+        let snapshot = leaders_snapshot();
         let to = follower(1);
         to.sim.jobs.abandon();
         Self { disk: to.sim.disk.fork(0), snapshot }
@@ -661,8 +645,7 @@ fn pitfall_25_a_crash_at_any_change_of_an_install_leaves_the_old_state_or_the_ne
             if !is_new {
                 scene.run(&mut again).unwrap().unwrap_or_else(|e| panic!("{context}: {e}"));
             }
-            again.engine.tick(Nanos::ZERO);
-            again.settle();
+            again.remove_unused_files();
             assert!(self::is_new(&again, &context));
         }
     }
@@ -691,13 +674,11 @@ fn an_install_without_space_at_any_change_fails_and_the_old_state_goes_on() {
                 assert!(reason.contains("os error 28"), "{context}: {reason}");
                 assert_eq!(to.get("old").as_deref(), Some("2"), "{context}");
                 assert_eq!(to.engine.applied().0, LogIndex(2), "{context}");
-                to.engine.tick(Nanos::ZERO);
-                to.settle();
+                to.remove_unused_files();
                 assert_eq!(to.sstables_on_disk(), 1, "{context}: {:?}", to.file_names());
                 // It flushes, and takes the snapshot when there is room.
                 to.flush();
-                let files = send(&mut to, &scene.snapshot, 500).unwrap();
-                to.install(files).unwrap().unwrap();
+                to.receive(&scene.snapshot, 500);
             }
         }
         to.reopen().unwrap();

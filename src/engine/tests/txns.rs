@@ -237,9 +237,7 @@ fn txn_range_deletes_are_durable_together() {
         rig.sim.disk.crash_at(rig.sim.disk.op_count() + at);
         assert!(rig.engine.start_flush());
         while rig.sim.jobs.run_all() > 0 {
-            let mut done = Vec::new();
-            rig.env.jobs.poll(&mut done);
-            done.into_iter().for_each(|done| drop(rig.engine.job_done(done)));
+            rig.completions().into_iter().for_each(|done| drop(rig.engine.job_done(done)));
         }
         rig.sim.disk.crash(CrashKind::PowerLoss);
         rig.sim.disk.restart();

@@ -189,8 +189,7 @@ fn two_that_work_for_one_name_do_not_mix() {
 fn tables_are_copied_where_they_cannot_be_linked() {
     let rig = Rig::new(1);
     let map = fill(rig.db(), 1);
-    let on = FailOn::Matching { op: Some(OpKind::Link), path: String::new(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Exdev, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Link, "", FailKind::Exdev);
     let made = rig.db().checkpoint("one").unwrap();
     assert_eq!((made.linked, made.copied_bytes), (0, made.description.bytes));
     assert!(is_durable(&rig.sim, &rig.env, "one", &map));
@@ -202,8 +201,7 @@ fn copies_need_room_for_all_tables() {
     let rig = Rig::new(1);
     let map = fill(rig.db(), 1);
     rig.db().flush().unwrap();
-    let on = FailOn::Matching { op: Some(OpKind::Link), path: String::new(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Exdev, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Link, "", FailKind::Exdev);
     let work = rig.db().inner.engine().checkpoint("one".into(), None);
     let (_, bytes) = work.progress();
     let written = rig.sim.disk.tried(OpKind::Write);

@@ -273,8 +273,7 @@ fn a_failed_sync_of_a_compaction_stops_flushes_too_and_loses_nothing() {
     }
     let expected = contents(rig.db()).unwrap();
     let flushed = rig.db().inner.engine().flushed_applied();
-    let on = FailOn::Matching { op: Some(OpKind::SyncDir), path: "engine".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+    fail_once(&rig.sim.disk, OpKind::SyncDir, "engine", FailKind::Eio);
     assert!(rig.sim.jobs.run_lane(Lane::Compact), "a compaction was due");
     for _ in 0..3 {
         rig.db().flush().unwrap_err();
@@ -421,11 +420,7 @@ fn it_opens_on_a_full_disk_for_reading_and_recovers() {
     }
     rig.db().flush().unwrap();
     rig.db.take().unwrap().close().unwrap();
-    rig.sim.disk.fail(FailPoint {
-        on: FailOn::Matching { op: Some(OpKind::Create), path: "engine".into(), nth: 0 },
-        error: FailKind::Enospc,
-        forever: true,
-    });
+    fail_always(&rig.sim.disk, OpKind::Create, "engine", FailKind::Enospc);
     rig.open().unwrap();
     assert_eq!(rig.db().iter().count(), 20);
     assert!(rig.db().put(b"x", b"v").is_err());
@@ -446,8 +441,7 @@ fn what_opens_on_a_full_disk_releases_no_log_before_it_has_a_manifest() {
     rig.db().put(b"a", b"1").unwrap();
     rig.db().flush().unwrap();
     rig.db.take().unwrap().close().unwrap();
-    let on = FailOn::Matching { op: Some(OpKind::Create), path: "engine".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Enospc, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Create, "engine", FailKind::Enospc);
     // The log makes spares, and looks behind each for what can be released.
     let with_spares = DbOptions { preallocate: true, ..options(&rig.env) };
     rig.db = Some(Db::open("db", with_spares).unwrap());
@@ -515,15 +509,20 @@ fn a_flipped_byte_in_any_file_is_never_a_wrong_answer() {
     }
 }
 
+/// The error of an open on a copy of the disk, after `change`.
+fn open_changed(rig: &Rig, change: &dyn Fn(&sim::SimDisk)) -> DbError {
+    let disk = rig.sim.disk.fork(1);
+    change(&disk);
+    let env = Env { disk: Arc::new(disk), ..rig.env.clone() };
+    Db::open("db", options(&env)).unwrap_err()
+}
+
 #[test]
 fn a_missing_a_replaced_and_a_shortened_table_are_fatal_and_named() {
     let rig = closed();
     let sstable = rig.files("db/engine", ".sst").pop().unwrap();
     let open = |change: &dyn Fn(&sim::SimDisk)| {
-        let disk = rig.sim.disk.fork(1);
-        change(&disk);
-        let env = Env { disk: Arc::new(disk), ..rig.env.clone() };
-        let error = Db::open("db", options(&env)).unwrap_err();
+        let error = open_changed(&rig, change);
         assert!(error.to_string().contains(&sstable), "{error}");
         error
     };
@@ -541,12 +540,7 @@ fn a_lost_current_and_newer_formats_are_named() {
     let rig = closed();
     let current = "db/engine/CURRENT";
     let manifest = rig.files("db/engine", ".manifest").pop().unwrap();
-    let open = |change: &dyn Fn(&sim::SimDisk)| {
-        let disk = rig.sim.disk.fork(1);
-        change(&disk);
-        let env = Env { disk: Arc::new(disk), ..rig.env.clone() };
-        Db::open("db", options(&env)).unwrap_err()
-    };
+    let open = |change: &dyn Fn(&sim::SimDisk)| open_changed(&rig, change);
     let lost = open(&|disk| beachdb_env::Disk::remove(disk, Path::new(current)).unwrap());
     assert!(matches!(lost, DbError::Engine(EngineError::CurrentMissing { .. })), "{lost}");
     let newer = open(&|disk| disk.write_file(current, b"beachdb current 2\nsomething else\n"));

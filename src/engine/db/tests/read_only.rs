@@ -1,7 +1,7 @@
 //! A database that is read beside its writer.
 
 use super::*;
-use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind};
+use beachdb_env::sim::{FailKind, OpKind};
 
 fn read(env: &Env) -> ReadOnlyDb {
     Db::open_read_only("db", options(env)).unwrap()
@@ -234,12 +234,10 @@ fn what_is_wrong_is_believed_when_it_is_the_same_again() {
     let rig = Rig::new(1);
     rig.db().put(b"a", b"1").unwrap();
     for path in ["CURRENT", ".manifest", ".wal"] {
-        let on = FailOn::Matching { op: Some(OpKind::Read), path: path.into(), nth: 0 };
-        rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+        fail_once(&rig.sim.disk, OpKind::Read, path, FailKind::Eio);
     }
     assert_eq!(all(&read(&rig.env)).len(), 1);
-    let on = FailOn::Matching { op: Some(OpKind::Read), path: ".wal".into(), nth: 0 };
-    rig.sim.disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+    fail_always(&rig.sim.disk, OpKind::Read, ".wal", FailKind::Eio);
     let reads = rig.sim.disk.tried(OpKind::Read);
     Db::open_read_only("db", options(&rig.env)).unwrap_err();
     assert!(rig.sim.disk.tried(OpKind::Read) < reads + 100, "it gives up soon");
