@@ -21,8 +21,7 @@ fn committed(log: &RaftLog) -> Option<u64> {
 
 #[test]
 fn commit_is_recorded_with_the_next_group() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     assert_eq!(committed(&log), Some(0), "an empty log");
     host.append(&mut log, 1..=5, 1);
     log.applied_to(LogIndex(5));
@@ -35,8 +34,7 @@ fn commit_is_recorded_with_the_next_group() {
 
 #[test]
 fn commit_of_the_last_group_is_recorded_without_a_sync() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=5, 1);
     log.applied_to(LogIndex(5));
     let before = syncs(&host);
@@ -53,8 +51,7 @@ fn commit_of_the_last_group_is_recorded_without_a_sync() {
 
 #[test]
 fn commit_is_recorded_by_a_clean_close() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=5, 1);
     log.applied_to(LogIndex(5));
     log.close();
@@ -68,8 +65,7 @@ fn commit_is_recorded_by_a_clean_close() {
 /// What software without the record does: it appends entries, and carries the record on as it is.
 #[test]
 fn commit_is_unknown_behind_entries_of_older_software() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=5, 1);
     log.applied_to(LogIndex(5));
     log.close();

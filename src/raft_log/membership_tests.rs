@@ -91,8 +91,7 @@ fn a_truncation_takes_the_memberships_of_its_entries() {
 /// A truncation removes a change of users that is among its entries.
 #[test]
 fn a_truncation_takes_the_change_of_users_among_its_entries() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=5, 1);
     let batch = WriteBatch::access(Secret(&AccessChange::Require(true).encode()));
     let require = Entry { payload: batch.as_bytes().to_vec().into(), ..entry(6, 1) };
@@ -279,8 +278,7 @@ fn the_hard_state_of_the_spec_is_what_is_written() {
         .flat_map(|row| row.split_whitespace().skip(1).take(8))
         .map(|byte| u8::from_str_radix(byte, 16).unwrap())
         .collect();
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     let voted_for = beachdb_base::ReplicaId { incarnation: 7, ..replica(3) };
     let hard_state = Some(HardState { term: Term(5), vote: Some(voted_for) });
     log.submit(Persist { hard_state, ..host.persist() });
@@ -306,8 +304,7 @@ fn a_membership_slot_that_is_none_is_refused() {
 /// what follows that entry.
 #[test]
 fn first_members_of_a_joining_log_come_with_a_snapshot() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     log.bootstrap(Membership::new());
     host.append(&mut log, 1..=8, 2);
     let at = (LogIndex(6), Term(2));

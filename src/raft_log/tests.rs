@@ -6,6 +6,7 @@ use beachdb_base::{NodeId, ReplicaId};
 use beachdb_env::sim::{
     CrashKind, FailKind, FailOn, FailPoint, OpKind, SimHandles, SimRandom, env,
 };
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub(super) const DIR: &str = "/data/raft";
@@ -21,6 +22,13 @@ impl Host {
     pub fn new(seed: u64) -> Self {
         let (env, sim) = env(seed);
         Self { env, sim, next_io: 0 }
+    }
+
+    /// A new machine with an empty log.
+    pub fn with_log(seed: u64) -> (Self, RaftLog) {
+        let host = Self::new(seed);
+        let (log, _) = host.open().unwrap();
+        (host, log)
     }
 
     /// A new process on the same machine.
@@ -68,11 +76,18 @@ impl Host {
         Ok(outcomes)
     }
 
-    pub fn append(&mut self, log: &mut RaftLog, range: std::ops::RangeInclusive<u64>, term: u64) {
+    pub fn append(&mut self, log: &mut RaftLog, range: RangeInclusive<u64>, term: u64) {
         let entries = range.map(|i| entry(i, term)).collect();
         let persist = Persist { entries, ..self.persist() };
         log.submit(persist);
         self.pump(log).unwrap();
+    }
+
+    /// Appends each entry in a group of its own.
+    pub fn append_each(&mut self, log: &mut RaftLog, range: RangeInclusive<u64>, term: u64) {
+        for index in range {
+            self.append(log, index..=index, term);
+        }
     }
 }
 
@@ -124,8 +139,7 @@ fn what_completed_survives_a_power_loss_with_its_hard_state() {
 
 #[test]
 fn ids_complete_in_order_and_an_empty_persist_completes_too() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     for index in 1..=3 {
         log.submit(Persist { entries: vec![entry(index, 1)], ..host.persist() });
     }
@@ -145,8 +159,7 @@ fn ids_complete_in_order_and_an_empty_persist_completes_too() {
 
 #[test]
 fn truncation_drops_a_suffix_and_new_entries_take_its_place() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=40, 1);
     for (from, term) in [(20, 2), (20, 3), (35, 4), (5, 5)] {
         let entries: Vec<_> = (from..=from + 18).map(|i| entry(i, term)).collect();
@@ -167,8 +180,7 @@ fn truncation_drops_a_suffix_and_new_entries_take_its_place() {
 
 #[test]
 fn a_truncation_alone_in_its_group_hides_the_old_entries_from_readers() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=10, 1);
     let persist = Persist { truncate_from: Some(LogIndex(6)), ..host.persist() };
     log.submit(persist);
@@ -193,13 +205,10 @@ fn a_truncation_alone_in_its_group_hides_the_old_entries_from_readers() {
 
 #[test]
 fn a_released_prefix_stays_released_and_state_survives_it() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     let hard_state = HardState { term: Term(2), vote: Some(replica(9)) };
     log.submit(Persist { hard_state: Some(hard_state), ..host.persist() });
-    for index in 1..=200 {
-        host.append(&mut log, index..=index, 2);
-    }
+    host.append_each(&mut log, 1..=200, 2);
     let before = log.stats();
     log.applied_to(LogIndex(150));
     log.release_to(LogIndex(150));
@@ -233,8 +242,7 @@ fn a_released_prefix_stays_released_and_state_survives_it() {
 
 #[test]
 fn reset_goes_on_behind_a_new_baseline_and_keeps_the_hard_state() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     let hard_state = HardState { term: Term(2), vote: None };
     log.submit(Persist { hard_state: Some(hard_state), ..host.persist() });
     host.append(&mut log, 1..=60, 2);
@@ -270,8 +278,7 @@ fn entries_leave_memory_when_applied_and_over_the_budget_and_are_read_back() {
 
 #[test]
 fn a_full_disk_is_reported_and_the_group_goes_through_later() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=5, 1);
     host.sim.disk.set_capacity(Some(host.sim.disk.used_bytes()));
     log.submit(Persist { entries: (6..=80).map(|i| entry(i, 1)).collect(), ..host.persist() });
@@ -285,8 +292,7 @@ fn a_full_disk_is_reported_and_the_group_goes_through_later() {
 
 #[test]
 fn a_failed_sync_is_final() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=5, 1);
     host.sim.disk.fail_next_sync("rlog");
     log.submit(Persist { entries: vec![entry(6, 1)], ..host.persist() });
@@ -298,8 +304,7 @@ fn a_failed_sync_is_final() {
 
 #[test]
 fn a_clean_close_comes_back_and_leaves_nothing_to_copy() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     log.submit(Persist { entries: vec![entry(1, 1)], ..host.persist() });
     log.close();
     let outcomes = host.pump(&mut log).unwrap();
@@ -319,8 +324,7 @@ fn a_clean_close_comes_back_and_leaves_nothing_to_copy() {
 
 #[test]
 fn a_missing_first_segment_is_a_gap_also_when_it_held_all_entries() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     host.append(&mut log, 1..=3, 1);
     log.close();
     host.pump(&mut log).unwrap();
@@ -343,11 +347,8 @@ fn a_missing_first_segment_is_a_gap_also_when_it_held_all_entries() {
 
 #[test]
 fn a_missing_first_segment_is_a_gap() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
-    for index in 1..=100 {
-        host.append(&mut log, index..=index, 1);
-    }
+    let (mut host, mut log) = Host::with_log(1);
+    host.append_each(&mut log, 1..=100, 1);
     drop(log);
     host.env.disk.remove(&Path::new(DIR).join(LogKind::RaftLog.file_name(1))).unwrap();
     let error = host.open().map(|_| ()).unwrap_err();
@@ -514,11 +515,8 @@ fn random_runs_crashed_anywhere_recover_to_a_persist_boundary_or_a_prefix_of_one
 
 #[test]
 fn segments_are_given_up_only_when_the_baseline_is_durable() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
-    for index in 1..=100 {
-        host.append(&mut log, index..=index, 1);
-    }
+    let (mut host, mut log) = Host::with_log(1);
+    host.append_each(&mut log, 1..=100, 1);
     log.applied_to(LogIndex(90));
     log.submit(Persist { entries: vec![entry(101, 1)], ..host.persist() });
     log.kick();
@@ -542,11 +540,8 @@ fn segments_are_given_up_only_when_the_baseline_is_durable() {
 
 #[test]
 fn reading_back_what_was_released_meanwhile_says_so() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
-    for index in 1..=100 {
-        host.append(&mut log, index..=index, 1);
-    }
+    let (mut host, mut log) = Host::with_log(1);
+    host.append_each(&mut log, 1..=100, 1);
     let job = log.read_job(LogIndex(1), LogIndex(3), 1 << 20);
     log.applied_to(LogIndex(90));
     log.release_to(LogIndex(90));
@@ -556,8 +551,7 @@ fn reading_back_what_was_released_meanwhile_says_so() {
 
 #[test]
 fn spares_are_made_off_the_log_lane_and_tried_again_after_a_full_disk() {
-    let mut host = Host::new(1);
-    let (mut log, _) = host.open().unwrap();
+    let (mut host, mut log) = Host::with_log(1);
     let on = FailOn::Matching { op: Some(OpKind::Create), path: "spare".into(), nth: 0 };
     host.sim.disk.fail(FailPoint { on, error: FailKind::Enospc, forever: false });
     host.append(&mut log, 1..=3, 1);

@@ -38,6 +38,13 @@ pub(super) fn open_log(disk: &SimDisk) -> Result<(Writer, RecoveryReport, Vec<u6
     open_with(disk, &small_options())
 }
 
+/// An empty log on a disk of its own.
+pub(super) fn new_log(seed: u64) -> (SimDisk, Writer) {
+    let disk = SimDisk::new(seed);
+    let (writer, ..) = open_log(&disk).unwrap();
+    (disk, writer)
+}
+
 fn put(writer: &mut Writer, index: u64) -> AppendId {
     let payload = vec![index as u8; 10 + index as usize % 90];
     writer.append(RecordKind::Data, index, 0, &payload)
@@ -60,6 +67,12 @@ fn write_unsynced(writer: &mut Writer) {
 fn maintain_once(writer: &mut Writer) {
     let job = writer.maintenance().unwrap();
     assert_eq!(job.lane(), beachdb_env::Lane::Maintenance);
+    writer.maintenance_done(job.run()).unwrap();
+}
+
+/// Releases all segments but the newest.
+pub(super) fn release_all(writer: &mut Writer) {
+    let job = writer.release_below(u64::MAX).unwrap();
     writer.maintenance_done(job.run()).unwrap();
 }
 
@@ -93,8 +106,7 @@ fn what_was_synced_is_there_after_a_power_loss() {
 
 #[test]
 fn one_group_is_in_flight_and_the_rest_collects() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (_, mut writer) = new_log(1);
     assert!(writer.next_group().is_none(), "nothing is pending");
     let first = put(&mut writer, 1);
     let job = writer.next_group().unwrap();
@@ -112,8 +124,7 @@ fn one_group_is_in_flight_and_the_rest_collects() {
 
 #[test]
 fn a_group_has_a_limit_and_a_record_larger_than_a_segment_gets_a_larger_segment() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     let big = vec![7; MAX_RECORD_BYTES];
     for index in 1..=3 {
         writer.append(RecordKind::Data, index, 0, &big);
@@ -135,8 +146,7 @@ fn a_group_has_a_limit_and_a_record_larger_than_a_segment_gets_a_larger_segment(
 /// A log releases the buffer of a large group after smaller groups.
 #[test]
 fn small_groups_give_up_the_memory_of_large_ones() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (_, mut writer) = new_log(1);
     let big = vec![7; 2 << 20];
     writer.append(RecordKind::Data, 1, 0, &big);
     writer.sync_blocking().unwrap();
@@ -148,8 +158,7 @@ fn small_groups_give_up_the_memory_of_large_ones() {
 
 #[test]
 fn marks_are_64_kib_apart_and_at_the_first_data_of_a_group_and_behind_a_truncation() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (_, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=1);
     // A record takes 32 KiB.
     let payload = vec![7; (32 << 10) - RECORD_HEADER_BYTES];
@@ -178,8 +187,7 @@ fn marks_are_64_kib_apart_and_at_the_first_data_of_a_group_and_behind_a_truncati
 
 #[test]
 fn truncation_is_a_record_and_its_suffix_stays_dropped() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=40);
     writer.append(RecordKind::Truncate, 11, 0, &[]);
     put_and_sync(&mut writer, 11..=12);
@@ -193,8 +201,7 @@ fn a_written_and_unsynced_group_survives_the_process_but_not_the_machine() {
     for (kind, survives) in [(CrashKind::Process, true), (CrashKind::PowerLoss, false)] {
         let mut lost = 0;
         for seed in 0..20 {
-            let disk = SimDisk::new(seed);
-            let (mut writer, ..) = open_log(&disk).unwrap();
+            let (disk, mut writer) = new_log(seed);
             put_and_sync(&mut writer, 1..=1);
             put(&mut writer, 2);
             write_unsynced(&mut writer);
@@ -215,8 +222,7 @@ fn a_written_and_unsynced_group_survives_the_process_but_not_the_machine() {
 #[test]
 fn rotation_syncs_the_segment_that_unsynced_groups_have_filled() {
     let filled = |seed| {
-        let disk = SimDisk::new(seed);
-        let (mut writer, ..) = open_log(&disk).unwrap();
+        let (disk, mut writer) = new_log(seed);
         for index in 1..=38 {
             writer.append(RecordKind::Data, index, 0, &[index as u8; 40]);
             write_unsynced(&mut writer);
@@ -250,8 +256,7 @@ fn rotation_syncs_the_segment_that_unsynced_groups_have_filled() {
 
 #[test]
 fn synced_group_begins_the_next_segment_when_unsynced_ones_have_made_one_longer() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     for index in 1..=20 {
         writer.append(RecordKind::Data, index, 0, &[index as u8; 40]);
         write_unsynced(&mut writer);
@@ -359,8 +364,7 @@ fn an_unsynced_segment_is_synced_once_before_it_is_full() {
 
 #[test]
 fn next_group_syncs_what_was_written_without_a_sync() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (_, mut writer) = new_log(1);
     let id = put(&mut writer, 1);
     write_unsynced(&mut writer);
     assert!(writer.next_group_unsynced().is_none());
@@ -373,8 +377,7 @@ fn next_group_syncs_what_was_written_without_a_sync() {
 /// Nothing is in the newest segment but the state, so another one takes its place.
 #[test]
 fn a_state_that_was_written_and_not_synced_survives_the_process() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     writer.append(RecordKind::State, 1, 0, b"vote");
     write_unsynced(&mut writer);
     drop(writer);
@@ -405,8 +408,7 @@ fn what_is_copied_at_open_is_written_together() {
 
 #[test]
 fn reading_a_log_shows_what_opening_it_would_and_changes_nothing() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     writer.append(RecordKind::State, 5, 9, b"five");
     put_and_sync(&mut writer, 1..=30);
     put(&mut writer, 31);
@@ -427,8 +429,7 @@ fn reading_a_log_shows_what_opening_it_would_and_changes_nothing() {
 
 #[test]
 fn a_clean_close_leaves_nothing_to_copy_and_restarts_do_not_pile_up_segments() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=3);
     writer.close_blocking().unwrap();
     for _ in 0..10 {
@@ -443,8 +444,7 @@ fn a_clean_close_leaves_nothing_to_copy_and_restarts_do_not_pile_up_segments() {
 
 #[test]
 fn states_are_carried_past_the_release_of_their_segment() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     writer.append(RecordKind::State, 0, 9, b"old");
     writer.append(RecordKind::State, 5, 0, b"five");
     writer.append(RecordKind::State, 0, 10, b"new");
@@ -491,8 +491,7 @@ fn stale_records_of_a_recycled_segment_are_never_replayed() {
 
 #[test]
 fn a_failed_sync_stops_the_log_for_good() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=1);
     put(&mut writer, 2);
     disk.fail_next_sync("/log");
@@ -510,8 +509,7 @@ fn a_failed_sync_stops_the_log_for_good() {
 
 #[test]
 fn a_full_disk_loses_nothing_and_writing_goes_on_when_there_is_space() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=3);
     disk.set_capacity(Some(disk.used_bytes()));
     let mut full = false;
@@ -687,8 +685,7 @@ fn a_failed_sync_while_the_reserve_is_given_back_is_final_and_loses_nothing() {
 
 #[test]
 fn only_a_full_disk_takes_the_reserve_and_one_that_cannot_be_removed_is_named() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     maintain_once(&mut writer);
     drop(writer);
     let fail = |op, path: &str| {
@@ -706,8 +703,7 @@ fn only_a_full_disk_takes_the_reserve_and_one_that_cannot_be_removed_is_named() 
 
 #[test]
 fn what_an_earlier_process_prepared_is_removed_and_its_reserve_is_kept() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     for _ in 0..2 {
         maintain_once(&mut writer);
     }
@@ -765,8 +761,7 @@ fn a_spare_never_takes_the_last_space() {
 /// Guarantee: C3
 #[test]
 fn the_log_is_cut_at_a_torn_record_even_if_valid_ones_follow_it() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=2);
     let at = writer.written_to();
     for index in 3..=6 {
@@ -790,8 +785,7 @@ fn the_log_is_cut_at_a_torn_record_even_if_valid_ones_follow_it() {
 /// Guarantee: C3
 #[test]
 fn damage_below_a_watermark_is_refused_by_name_and_changes_nothing() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=3);
     let at = writer.last_group().unwrap();
     put_and_sync(&mut writer, 4..=5);
@@ -811,8 +805,7 @@ fn damage_below_a_watermark_is_refused_by_name_and_changes_nothing() {
 #[test]
 fn foreign_newer_renamed_empty_and_missing_files_are_each_named() {
     let make = || {
-        let disk = SimDisk::new(1);
-        let (mut writer, ..) = open_log(&disk).unwrap();
+        let (disk, mut writer) = new_log(1);
         put_and_sync(&mut writer, 1..=60);
         drop(writer);
         disk
@@ -870,8 +863,7 @@ fn foreign_newer_renamed_empty_and_missing_files_are_each_named() {
 
 #[test]
 fn release_gives_up_whole_segments_oldest_first_and_spares_are_used() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     for _ in 0..2 {
         maintain_once(&mut writer);
     }
@@ -887,8 +879,7 @@ fn release_gives_up_whole_segments_oldest_first_and_spares_are_used() {
     writer.maintenance_done(job.run()).unwrap();
     assert!(!writer.is_releasing());
     assert!(writer.segments() < segments && writer.live_bytes() < bytes);
-    let job = writer.release_below(u64::MAX).unwrap();
-    writer.maintenance_done(job.run()).unwrap();
+    release_all(&mut writer);
     assert_eq!(writer.segments(), 1, "the newest one stays");
     put_and_sync(&mut writer, 61..=62);
     drop(writer);
@@ -897,11 +888,9 @@ fn release_gives_up_whole_segments_oldest_first_and_spares_are_used() {
 
 #[test]
 fn spares_are_given_up_when_nobody_writes() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=60);
-    let job = writer.release_below(u64::MAX).unwrap();
-    writer.maintenance_done(job.run()).unwrap();
+    release_all(&mut writer);
     let files = || disk.list("/log".as_ref()).unwrap().len();
     assert_eq!((writer.spare_segments(), files()), (small_options().max_spares, 3));
     let job = writer.shed_spares().unwrap();
@@ -924,8 +913,7 @@ fn spares_are_given_up_when_nobody_writes() {
 
 #[test]
 fn there_are_no_spares_while_they_are_not_allowed() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     for _ in 0..2 {
         maintain_once(&mut writer);
     }
@@ -934,8 +922,7 @@ fn there_are_no_spares_while_they_are_not_allowed() {
     writer.maintenance_done(job.run()).unwrap();
     assert!(writer.spare_segments() == 0 && disk.used_bytes() < before);
     put_and_sync(&mut writer, 1..=60);
-    let job = writer.release_below(u64::MAX).unwrap();
-    writer.maintenance_done(job.run()).unwrap();
+    release_all(&mut writer);
     assert!(writer.spare_segments() == 0 && writer.maintenance().is_none());
     let bytes = small_options().segment_bytes;
     assert!(writer.allow_spares(Some(bytes - 1)).is_none() && writer.maintenance().is_none());
@@ -946,8 +933,7 @@ fn there_are_no_spares_while_they_are_not_allowed() {
 
 #[test]
 fn a_spare_that_was_given_up_is_made_again_when_the_segment_is_half_full() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (_, mut writer) = new_log(1);
     let job = writer.maintenance().expect("the reserve");
     writer.maintenance_done(job.run()).unwrap();
     assert!(writer.shed_spares().is_none() && writer.maintenance().is_none());
@@ -962,8 +948,7 @@ fn a_spare_that_was_given_up_is_made_again_when_the_segment_is_half_full() {
 fn a_segment_has_room_for_the_group_that_closes_it() {
     let room = 1024 - SEGMENT_HEADER_BYTES - 3 * RECORD_HEADER_BYTES;
     for (payload, segments) in [(room, 1), (room + 8, 2)] {
-        let disk = SimDisk::new(1);
-        let (mut writer, ..) = open_log(&disk).unwrap();
+        let (disk, mut writer) = new_log(1);
         writer.append(RecordKind::Data, 1, 0, &vec![1; payload]);
         writer.close_blocking().unwrap();
         assert_eq!(writer.segments(), segments);
@@ -981,8 +966,7 @@ fn a_segment_has_room_for_the_group_that_closes_it() {
 
 #[test]
 fn a_segment_behind_one_that_is_synced_waits_for_no_sync_of_that() {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=1);
     disk.fail_next_sync("0000000000000001.wal");
     writer.append(RecordKind::Data, 2, 0, &[2; 2000]);
@@ -1004,8 +988,7 @@ fn a_segment_that_cannot_be_removed_is_released_again_later() {
     assert!(!error.is_retryable() && writer.check().is_ok(), "{error}");
     assert_eq!(writer.segments(), segments - 1);
     assert!(open_log(&disk.fork(1)).is_ok(), "there is no gap");
-    let job = writer.release_below(u64::MAX).unwrap();
-    writer.maintenance_done(job.run()).unwrap();
+    release_all(&mut writer);
     assert_eq!(writer.segments(), 1);
 }
 
@@ -1018,8 +1001,7 @@ fn a_segment_that_somebody_removed_holds_up_no_release() {
         let (mut writer, ..) = open_with(&disk, &options).unwrap();
         put_and_sync(&mut writer, 1..=60);
         disk.remove(&segment(1)).unwrap();
-        let job = writer.release_below(u64::MAX).unwrap();
-        writer.maintenance_done(job.run()).unwrap();
+        release_all(&mut writer);
         assert_eq!(writer.segments(), 1);
         let spares = names(&disk).iter().filter(|name| name.ends_with(".spare")).count();
         assert_eq!(writer.spare_segments(), spares);
@@ -1146,8 +1128,7 @@ proptest! {
         mutations in proptest::collection::vec((any::<u16>(), any::<u8>()), 0..6),
         valid in any::<bool>(),
     ) {
-        let disk = SimDisk::new(1);
-        let (mut writer, ..) = open_log(&disk).unwrap();
+        let (disk, mut writer) = new_log(1);
         put_and_sync(&mut writer, 1..=6);
         let mut bytes = disk.read_file(segment(1)).unwrap();
         if !valid {

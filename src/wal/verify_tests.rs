@@ -1,13 +1,12 @@
 //! Reading a log that is in use.
 
-use super::tests::{open_log, put_and_sync, segment, shared};
+use super::tests::{new_log, put_and_sync, release_all, segment, shared};
 use super::*;
 use beachdb_env::sim::{FailKind, FailOn, FailPoint, OpKind, SimDisk};
 
 /// A log with so many records, each in a group of its own.
 fn log_of(records: u64) -> (SimDisk, Writer) {
-    let disk = SimDisk::new(1);
-    let (mut writer, ..) = open_log(&disk).unwrap();
+    let (disk, mut writer) = new_log(1);
     put_and_sync(&mut writer, 1..=records);
     (disk, writer)
 }
@@ -97,8 +96,7 @@ fn a_segment_that_is_gone_when_the_check_begins_is_no_damage() {
 fn segments_that_are_released_meanwhile_are_no_damage() {
     let (disk, mut writer) = log_of(60);
     let mut check = check_of(&disk);
-    let job = writer.release_below(u64::MAX).unwrap();
-    writer.maintenance_done(job.run()).unwrap();
+    release_all(&mut writer);
     assert!(run(&mut check, 1 << 20).is_empty());
     assert_eq!(check.segments, 1);
 }

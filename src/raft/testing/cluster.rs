@@ -13,7 +13,7 @@ use super::doubles::{learner, replica};
 use super::machine::{Machine, Receiving, Transfer};
 use super::show;
 use crate::message::{Message, SnapshotChunk, SnapshotOutcome, SnapshotReply};
-use crate::{Action, Config, Event, HardState, IoId, LogView, Raft, ReadId, Role, Start};
+use crate::{Action, Change, Config, Event, HardState, IoId, LogView, Raft, ReadId, Role, Start};
 use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -688,6 +688,14 @@ impl Cluster {
         panic!("the cluster does not come to rest");
     }
 
+    /// In each round, `node` reaches its next deadline, and everything settles.
+    pub fn run_rounds(&mut self, node: NodeId, rounds: usize) {
+        for _ in 0..rounds {
+            self.tick(node);
+            self.settle();
+        }
+    }
+
     /// `node` campaigns and everything settles.
     pub fn elect(&mut self, node: NodeId) {
         self.campaign(node);
@@ -698,6 +706,12 @@ impl Cluster {
     /// Proposes one payload.
     pub fn propose(&mut self, node: NodeId, payload: &str) {
         self.step(node, Event::Propose(vec![Bytes::copy_from_slice(payload.as_bytes())]));
+    }
+
+    /// Starts the new replica `node`, and lets `leader` propose it as a learner.
+    pub fn add_learner(&mut self, leader: NodeId, node: NodeId) {
+        self.join(node);
+        self.step(leader, Event::ProposeChange(Change::AddLearner(self.learner(node))));
     }
 
     /// What a learner looks like when it is added.

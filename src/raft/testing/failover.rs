@@ -140,8 +140,7 @@ fn leader_cancels_the_report() {
         } else {
             cluster.step(TWO, Event::Tick);
             assert_eq!(cluster.node(TWO).raft().leader(), None);
-            cluster.tick(ONE);
-            cluster.settle();
+            cluster.run_rounds(ONE, 1);
         }
         let two = cluster.node(TWO);
         assert_eq!(two.raft().leader(), Some(replica(1)));

@@ -130,8 +130,7 @@ pub(super) fn three_with(set: impl FnOnce(&mut Config)) -> Cluster {
     set(&mut config);
     let mut cluster = Cluster::with(3, config);
     cluster.elect(ONE);
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     cluster
 }
 
@@ -315,8 +314,7 @@ fn section_5_3_what_a_majority_has_is_committed_and_followers_learn_it_with_the_
     cluster.propose(ONE, "x");
     cluster.settle();
     assert_eq!(commit(&cluster, ONE), 2);
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     assert_eq!(commit(&cluster, TWO), 2);
 }
 
@@ -367,8 +365,7 @@ fn section_5_3_a_leader_never_changes_its_own_log() {
     cluster.elect(ONE);
     let before = terms(&cluster, ONE);
     cluster.start(TWO);
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     assert_eq!(terms(&cluster, ONE)[..before.len()], before);
 }
 
@@ -383,10 +380,7 @@ fn section_5_3_a_leader_goes_on_trying_until_a_follower_has_everything() {
         cluster.drop_kind(TWO, kind);
         cluster.settle();
     }
-    for _ in 0..30 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 30);
     assert_eq!(terms(&cluster, TWO), terms(&cluster, ONE));
     assert_eq!(commit(&cluster, TWO), commit(&cluster, ONE));
 }
@@ -431,10 +425,7 @@ fn section_5_4_2_an_entry_of_an_older_term_is_not_committed_by_counting() {
     cluster.settle_but(|m| matches!(&m.body, Body::Append(a) if !a.entries.is_empty()));
     assert_eq!(role(&cluster, ONE), (Role::Leader, 3));
     assert_eq!(commit(&cluster, ONE), 0, "a majority has 1 and 2, of older terms");
-    for _ in 0..3 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 3);
     assert_eq!(commit(&cluster, ONE), 3, "with the no-op of its own term all are committed");
 }
 
@@ -487,12 +478,9 @@ fn section_5_6_a_vote_for_oneself_and_the_new_term_are_durable_before_anybody_is
 #[test]
 fn section_6_a_new_replica_gets_the_log_before_it_counts() {
     let mut cluster = three_with_a_leader();
-    cluster.join(FOUR);
-    let learner = cluster.learner(FOUR);
-    cluster.step(ONE, Event::ProposeChange(Change::AddLearner(learner)));
+    cluster.add_learner(ONE, FOUR);
     cluster.settle();
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     assert_eq!(terms(&cluster, FOUR), terms(&cluster, ONE));
     assert!(!cluster.node(ONE).raft().membership().is_voter(replica(4)));
     cluster.crash(TWO, 0);
@@ -506,9 +494,7 @@ fn section_6_a_new_replica_gets_the_log_before_it_counts() {
 #[test]
 fn section_6_a_membership_is_in_force_from_its_append_on() {
     let mut cluster = three_with_a_leader();
-    cluster.join(FOUR);
-    let learner = cluster.learner(FOUR);
-    cluster.step(ONE, Event::ProposeChange(Change::AddLearner(learner)));
+    cluster.add_learner(ONE, FOUR);
     let raft = cluster.node(ONE).raft();
     assert_eq!(raft.membership_index(), LogIndex(2));
     assert_eq!(raft.membership().member(FOUR).map(|m| m.role), Some(MemberRole::Learner));
@@ -525,8 +511,7 @@ fn section_6_a_truncated_membership_is_out_of_force_again() {
     silence(&mut cluster, 1);
     cluster.elect(TWO);
     cluster.blocked.clear();
-    cluster.tick(TWO);
-    cluster.settle();
+    cluster.run_rounds(TWO, 1);
     assert_eq!(cluster.node(ONE).raft().membership().voter_count(), 3);
     assert_eq!(cluster.node(ONE).raft().membership_index(), LogIndex::ZERO);
 }
@@ -536,14 +521,11 @@ fn section_6_a_removed_replica_does_not_depose_the_leader() {
     let mut cluster = three_with_a_leader();
     cluster.step(ONE, Event::ProposeChange(Change::Remove(replica(3))));
     cluster.settle();
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     for _ in 0..5 {
         // It hears nobody any more; whatever it tries, the others have a leader.
-        cluster.tick(THREE);
-        cluster.settle();
-        cluster.tick(ONE);
-        cluster.settle();
+        cluster.run_rounds(THREE, 1);
+        cluster.run_rounds(ONE, 1);
     }
     assert_eq!(role(&cluster, ONE), (Role::Leader, 1));
 }
@@ -560,10 +542,7 @@ fn section_7_a_follower_that_needs_what_is_gone_gets_a_snapshot_with_its_members
     }
     assert!(cluster.compact(ONE, LogIndex(4)));
     cluster.start(THREE);
-    for _ in 0..4 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 4);
     let three = cluster.node(THREE);
     assert!(three.log.first_index() >= LogIndex(5), "it began at a snapshot");
     assert_eq!(three.log.last(), cluster.node(ONE).log.last());
@@ -628,7 +607,6 @@ fn section_8_a_deposed_leader_answers_no_read() {
     cluster.settle();
     assert!(!cluster.node(ONE).ready.iter().any(|(r, _)| *r == read));
     cluster.blocked.clear();
-    cluster.tick(TWO);
-    cluster.settle();
+    cluster.run_rounds(TWO, 1);
     assert!(!cluster.node(ONE).ready.iter().any(|(r, _)| *r == read), "refused or forgotten");
 }

@@ -62,16 +62,12 @@ fn pitfall_01_figure_8_an_old_entry_on_a_majority_may_still_be_overwritten() {
     cluster.settle();
     silence(&mut cluster, 2);
     while cluster.node(FIVE).raft().role() != Role::Leader {
-        cluster.tick(FIVE);
-        cluster.settle();
+        cluster.run_rounds(FIVE, 1);
     }
     assert_eq!(terms(&cluster, THREE)[..2], [1, 3]);
     cluster.start(ONE);
     cluster.start(TWO);
-    for _ in 0..3 {
-        cluster.tick(FIVE);
-        cluster.settle();
-    }
+    cluster.run_rounds(FIVE, 3);
     assert_eq!(terms(&cluster, ONE), terms(&cluster, FIVE));
 }
 
@@ -124,16 +120,10 @@ fn pitfall_05_a_follower_that_hears_its_leader_gives_nobody_a_vote() {
 fn pitfall_05_a_partitioned_replica_does_not_raise_its_term() {
     let mut cluster = three_with_a_leader();
     cluster.partition(&[&[THREE], &[ONE, TWO]]);
-    for _ in 0..10 {
-        cluster.tick(THREE);
-        cluster.settle();
-    }
+    cluster.run_rounds(THREE, 10);
     assert_eq!(role(&cluster, THREE), (Role::PreCandidate, 1));
     cluster.blocked.clear();
-    for _ in 0..3 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 3);
     assert_eq!(role(&cluster, ONE), (Role::Leader, 1));
     assert_eq!(role(&cluster, THREE), (Role::Follower, 1));
 }
@@ -142,10 +132,7 @@ fn pitfall_05_a_partitioned_replica_does_not_raise_its_term() {
 fn pitfall_05_a_leader_that_hears_no_majority_steps_down() {
     let mut cluster = three_with_a_leader();
     cluster.partition(&[&[ONE], &[TWO, THREE]]);
-    for _ in 0..30 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 30);
     assert_ne!(role(&cluster, ONE).0, Role::Leader);
     assert_eq!(cluster.node(ONE).raft().term(), Term(1), "and asks before it raises its term");
 }
@@ -226,10 +213,7 @@ fn pitfall_09_a_heartbeat_to_a_follower_that_lags_does_not_commit_its_own_tail()
     cluster.tick(ONE);
     cluster.deliver_kind("heartbeat");
     assert_eq!(commit(&cluster, THREE), 0);
-    for _ in 0..4 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 4);
     assert_eq!(terms(&cluster, THREE), terms(&cluster, ONE));
 }
 
@@ -323,8 +307,7 @@ fn pitfall_13_a_long_divergence_costs_a_round_trip_per_term() {
         rejections += usize::from(rejected && message.from == replica(3));
         cluster.hand_over(message);
     }
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     assert_eq!(terms(&cluster, THREE), terms(&cluster, ONE));
     assert!((1..=3).contains(&rejections), "{rejections} for three terms and 300 entries");
 }
@@ -427,10 +410,7 @@ fn snapshot_to_three(terms_of_three: &[u64]) -> Cluster {
 #[test]
 fn pitfall_23_a_snapshot_discards_a_log_that_conflicts_with_it() {
     let mut cluster = snapshot_to_three(&[1, 1, 1, 1, 1, 1]);
-    for _ in 0..4 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 4);
     let three = cluster.node(THREE);
     assert_eq!(three.log.last(), cluster.node(ONE).log.last());
     assert_eq!(three.machine, cluster.node(ONE).machine);
@@ -463,8 +443,7 @@ fn pitfall_24_an_older_snapshot_changes_nothing() {
     let mut cluster = three_with_a_leader();
     (0..4).for_each(|n| cluster.propose(ONE, &format!("x{n}")));
     cluster.settle();
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     let before = (commit(&cluster, TWO), cluster.node(TWO).machine.clone());
     let meta = super::machine::Machine {
         applied: (LogIndex(2), Term(1)),
@@ -552,17 +531,12 @@ fn pitfall_28_a_leader_with_an_empty_log_sends_a_snapshot_to_a_non_member() {
     let mut cluster = three_with_a_leader();
     (0..4).for_each(|n| cluster.propose(ONE, &format!("x{n}")));
     cluster.settle();
-    cluster.join(FOUR);
-    let learner = cluster.learner(FOUR);
-    cluster.step(ONE, Event::ProposeChange(Change::AddLearner(learner)));
+    cluster.add_learner(ONE, FOUR);
     cluster.settle_but(|m| m.to == replica(4));
     let applied = cluster.node(ONE).machine.applied.0;
     assert!(cluster.compact(ONE, applied));
     assert!(cluster.node(ONE).log.view.entries.is_empty());
-    for _ in 0..30 {
-        cluster.tick(ONE);
-        cluster.settle();
-    }
+    cluster.run_rounds(ONE, 30);
     assert_eq!(cluster.node(FOUR).machine, cluster.node(ONE).machine);
     assert_eq!(cluster.node(FOUR).raft().membership(), cluster.node(ONE).raft().membership());
 }
@@ -598,13 +572,9 @@ fn pitfall_29_nobody_is_removed_while_no_majority_of_the_others_answers() {
     let why = refused(&mut cluster, TWO, Change::Remove(replica(3)));
     assert_eq!(why, silent, "a new leader has heard of nobody yet");
     cluster.start(ONE);
-    cluster.tick(TWO);
-    cluster.settle();
+    cluster.run_rounds(TWO, 1);
     cluster.crash(ONE, 0);
-    for _ in 0..12 {
-        cluster.tick(TWO);
-        cluster.settle();
-    }
+    cluster.run_rounds(TWO, 12);
     for node in [2, 3] {
         assert_eq!(refused(&mut cluster, TWO, Change::Remove(replica(node))), silent);
     }
@@ -655,9 +625,7 @@ fn pitfall_30_a_removed_replica_never_campaigns() {
 #[test]
 fn pitfall_30_a_learner_that_is_asked_votes() {
     let mut cluster = three_with_a_leader();
-    cluster.join(FOUR);
-    let learner = cluster.learner(FOUR);
-    cluster.step(ONE, Event::ProposeChange(Change::AddLearner(learner)));
+    cluster.add_learner(ONE, FOUR);
     cluster.settle();
     silence(&mut cluster, 3);
     // Node 2 may know that node 4 was promoted when node 4 itself does not yet.
@@ -677,10 +645,7 @@ fn pitfall_32_a_new_leader_answers_no_read_before_it_committed_in_its_term() {
     let read = cluster.read(TWO);
     cluster.settle_but(is_append);
     assert_eq!(cluster.node(TWO).ready, []);
-    for _ in 0..3 {
-        cluster.tick(TWO);
-        cluster.settle();
-    }
+    cluster.run_rounds(TWO, 3);
     assert_eq!(cluster.node(TWO).ready, [(read, LogIndex(2))]);
 }
 
@@ -706,8 +671,7 @@ fn pitfall_33_a_late_answer_to_an_older_round_confirms_no_newer_read() {
 fn pitfall_34_leases_are_off_by_default_and_every_read_asks() {
     assert_eq!(Config::new(replica(1), 1).settings.lease_drift_ppm, None);
     let mut cluster = three_with_a_leader();
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     cluster.read(ONE);
     assert_eq!(cluster.node(ONE).ready, []);
 }
@@ -719,8 +683,7 @@ fn with_a_lease() -> Cluster {
     [ONE, TWO, THREE].into_iter().for_each(|n| cluster.step(n, Event::Tick));
     silence(&mut cluster, 1);
     cluster.elect(ONE);
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     cluster
 }
 

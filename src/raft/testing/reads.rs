@@ -38,8 +38,7 @@ fn an_answer_from_before_a_restart_answers_no_read_after_it() {
     cluster.crash(TWO, 0);
     cluster.node_mut(TWO).clock = Nanos::from_millis(1);
     cluster.start(TWO);
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     cluster.read(TWO);
     late.into_iter().for_each(|m| cluster.hand_over(m));
     assert_eq!(cluster.node(TWO).ready, []);

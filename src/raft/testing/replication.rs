@@ -150,8 +150,7 @@ fn a_broken_connection_loses_what_was_in_flight() {
     cluster.step(ONE, Event::PeerUnreachable(replica(3)));
     let three = &progress(cluster.node(ONE))[1];
     assert_eq!(three, "1: 3 voter probe match=1 next=2 in-flight=0");
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     assert_eq!(terms(&cluster, THREE), [1, 1], "the next heartbeat begins again");
 }
 
@@ -165,8 +164,7 @@ fn a_follower_that_has_lost_what_it_acknowledged_gets_it_again() {
     cluster.crash(THREE, 0);
     cluster.set_log(THREE, &[], HardState { term: Term(1), vote: None });
     cluster.step(ONE, Event::PeerUnreachable(replica(3)));
-    cluster.tick(ONE);
-    cluster.settle();
+    cluster.run_rounds(ONE, 1);
     assert_eq!(terms(&cluster, THREE), [1, 1]);
 }
 
