@@ -21,7 +21,7 @@ use crate::requests::feature::Feature;
 use beachdb_base::backup::{BackupRead, PIECE_BYTES, RegionHead};
 use beachdb_base::{LogIndex, Nanos, RegionId, SequenceNumber};
 use beachdb_engine::snapshot::SnapshotBody;
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_env::{Completion, JobId, Lane};
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Response};
 use bytes::Bytes;
@@ -84,8 +84,7 @@ impl Backups {
                 };
                 let ticket = cx.admission.admit(cx.now, arrival)?;
                 let read = source.read(offset, left.min(PIECE_BYTES as u64) as usize);
-                let job = Box::new(move || Box::new(read()) as JobOutput);
-                let job = cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Checkpoint, job);
+                let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Checkpoint, read);
                 let source = match self.0.remove(&conn) {
                     Some(Backup::Idle(source, _)) if left > PIECE_BYTES as u64 => Some(source),
                     _ => None,

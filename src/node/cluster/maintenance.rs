@@ -39,7 +39,7 @@ use beachdb_engine::checkpoint::{
     Checkpoint, CheckpointError, CheckpointStep, CheckpointWork, Origin,
 };
 use beachdb_engine::{Scrub, ScrubReport};
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_env::{Completion, JobId, Lane};
 use beachdb_proto as proto;
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{ErrorCode, Response};
@@ -237,8 +237,8 @@ impl Maintenance {
 
     fn submit_checkpoint(&mut self, cx: &mut Context, work: Box<CheckpointWork>) {
         let (done, bytes) = work.progress();
-        let job = Box::new(move || -> JobOutput { Box::new(work.step()) });
-        let job = cx.replica.jobs().submit(JobOwner::of::<Maintenance>(), Lane::Checkpoint, job);
+        let step = move || work.step();
+        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Checkpoint, step);
         let Some(checkpointing) = &mut self.checkpoint else { return };
         checkpointing.stage = Stage::Copying(job);
         let ms = cx.now.since(checkpointing.began) / 1_000_000;
@@ -338,11 +338,11 @@ impl Maintenance {
         }
         let Some(verifying) = self.verify.take() else { return };
         let Verifying { began, rate, next: Next::Pause(_, mut scrub) } = verifying else { return };
-        let job = Box::new(move || -> JobOutput {
+        let step = move || {
             let rest_ns = scrub.step_at(rate);
-            Box::new(Scrubbed { scrub, rest_ns })
-        });
-        let job = cx.replica.jobs().submit(JobOwner::of::<Maintenance>(), Lane::Maintenance, job);
+            Scrubbed { scrub, rest_ns }
+        };
+        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, step);
         self.verify = Some(Verifying { began, rate, next: Next::Step(job) });
     }
 }

@@ -17,7 +17,7 @@ use crate::requests::feature::Feature;
 use crate::{Action, FatalError, Identity};
 use beachdb_base::RegionId;
 use beachdb_base::hash::key_hash;
-use beachdb_env::{Completion, Job, Lane};
+use beachdb_env::{Completion, Lane};
 use beachdb_proto::internal::Refusal;
 
 /// The output of a job: what the driver has to do next.
@@ -42,8 +42,36 @@ impl Hosting {
         if cx.replica.apply().split().is_waiting() {
             return Err(busy(cx, "this node is creating a region by a split"));
         }
-        let job = host(cx, region)?;
-        self.submit(cx, arrival, job)
+        let node_id = cx.replica.identity().node_id;
+        // Any other replica may not know the users, so it could not recognize an admin.
+        let Some(own) = cx
+            .replica
+            .regions()
+            .own()
+            .filter(|_| cx.replica.is_member() && cx.replica.has_caught_up())
+        else {
+            return Err(refusal(format!(
+                "this replica of node {node_id} is not a member, or has not caught up; use the port of another region on this node"
+            )));
+        };
+        let neighbors = cx.replica.neighbors();
+        if let Some(why) = &neighbors.no_room
+            && !neighbors.hosted.contains(&region)
+        {
+            return Err(refusal(format!("node {node_id} has no room for another region: {why}")));
+        }
+        // The seed differs at every start, and the time differs for every request.
+        let seed = [cx.replica.config().seed, cx.now.0, region.0].map(u64::to_be_bytes);
+        let incarnation = key_hash(seed.as_flattened()).max(1);
+        let cluster_id = region.name(own.id.first_name(&cx.replica.identity().cluster_id));
+        let identity = Identity { cluster_id, node_id, incarnation, joining: true };
+        identity.check_settings().map_err(|error| refusal(error.to_string()))?;
+        let disk = cx.replica.env().disk.clone();
+        let root = cx.replica.config().root().to_path_buf();
+        self.submit(cx, arrival, move || {
+            let is_further = region_dirs::host(&*disk, &root, region, identity)?;
+            Ok(is_further.then_some(Action::StartRegion(region)))
+        })
     }
 
     /// Marks this replica as removed.
@@ -53,16 +81,52 @@ impl Hosting {
         arrival: &Arrival,
         incarnation: u64,
     ) -> Result<(), Refusal> {
-        let job = drop_replica(cx, incarnation)?;
-        self.submit(cx, arrival, job)
+        let identity = cx.replica.identity().clone();
+        let node = identity.node_id;
+        if incarnation != identity.incarnation {
+            return Err(refusal(format!(
+                "this is the replica {}, not incarnation {incarnation:016x}",
+                identity.replica()
+            )));
+        }
+        if cx.replica.config().root.is_none() && cx.replica.rows().regions().id().is_none() {
+            return Err(refusal(format!("node {node} has no regions; stop the process instead")));
+        }
+        // The replica does not know the users yet, so it cannot recognize an admin.
+        if !cx.replica.regions().knows_own() {
+            return Err(refusal(format!(
+                "this replica of node {node} is new, and has no data to delete"
+            )));
+        }
+        // A removed member may not have learned of its removal, but it no longer hears a leader.
+        if cx.replica.lifecycle().removal().is_none()
+            && cx.replica.is_member()
+            && cx.replica.raft().leader().is_some()
+        {
+            return Err(busy(
+                cx,
+                &format!("node {node} is still a member of this region, as far as it knows"),
+            ));
+        }
+        let disk = cx.replica.env().disk.clone();
+        let dir = cx.replica.config().dir.clone();
+        self.submit(cx, arrival, move || {
+            region_dirs::mark_removed(&*disk, &dir, identity)?;
+            Ok(Some(Action::Removed))
+        })
     }
 
-    fn submit(&mut self, cx: &mut Context, arrival: &Arrival, job: Job) -> Result<(), Refusal> {
+    fn submit(
+        &mut self,
+        cx: &mut Context,
+        arrival: &Arrival,
+        job: impl FnOnce() -> Hosted + Send + 'static,
+    ) -> Result<(), Refusal> {
         if self.waiting.is_some() {
             return Err(busy(cx, "this node is creating or removing another replica"));
         }
         self.waiting = Some(cx.admission.admit(cx.now, arrival)?);
-        cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Maintenance, job);
+        cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, job);
         Ok(())
     }
 }
@@ -85,77 +149,4 @@ impl Feature for Hosting {
         };
         cx.end(&ticket, answer);
     }
-}
-
-fn host(cx: &Context, region: RegionId) -> Result<Job, Refusal> {
-    let node_id = cx.replica.identity().node_id;
-    // Any other replica may not know the users, so it could not recognize an admin.
-    let Some(own) =
-        cx.replica.regions().own().filter(|_| cx.replica.is_member() && cx.replica.has_caught_up())
-    else {
-        return Err(refusal(format!(
-            "this replica of node {node_id} is not a member, or has not caught up; use the port of another region on this node"
-        )));
-    };
-    if let Some(why) = cx
-        .replica
-        .neighbors()
-        .no_room
-        .as_ref()
-        .filter(|_| !cx.replica.neighbors().hosted.contains(&region))
-    {
-        return Err(refusal(format!("node {node_id} has no room for another region: {why}")));
-    }
-    // The seed differs at every start, and the time differs for every request.
-    let incarnation = key_hash(
-        [cx.replica.config().seed, cx.now.0, region.0].map(u64::to_be_bytes).as_flattened(),
-    )
-    .max(1);
-    let cluster_id = region.name(own.id.first_name(&cx.replica.identity().cluster_id));
-    let identity = Identity { cluster_id, node_id, incarnation, joining: true };
-    identity.check_settings().map_err(|error| refusal(error.to_string()))?;
-    let disk = cx.replica.env().disk.clone();
-    let root = cx.replica.config().root().to_path_buf();
-    Ok(Box::new(move || {
-        let is_further = region_dirs::host(&*disk, &root, region, identity);
-        let hosted: Hosted = is_further.map(|is| is.then_some(Action::StartRegion(region)));
-        Box::new(hosted)
-    }))
-}
-
-fn drop_replica(cx: &mut Context, incarnation: u64) -> Result<Job, Refusal> {
-    let identity = cx.replica.identity().clone();
-    let node = identity.node_id;
-    if incarnation != identity.incarnation {
-        return Err(refusal(format!(
-            "this is the replica {}, not incarnation {incarnation:016x}",
-            identity.replica()
-        )));
-    }
-    if cx.replica.config().root.is_none() && cx.replica.rows().regions().id().is_none() {
-        return Err(refusal(format!("node {node} has no regions; stop the process instead")));
-    }
-    // The replica does not know the users yet, so it cannot recognize an admin.
-    if !cx.replica.regions().knows_own() {
-        return Err(refusal(format!(
-            "this replica of node {node} is new, and has no data to delete"
-        )));
-    }
-    // A removed member may not have learned of its removal, but it no longer hears a leader.
-    if cx.replica.lifecycle().removal().is_none()
-        && cx.replica.is_member()
-        && cx.replica.raft().leader().is_some()
-    {
-        return Err(busy(
-            cx,
-            &format!("node {node} is still a member of this region, as far as it knows"),
-        ));
-    }
-    let disk = cx.replica.env().disk.clone();
-    let dir = cx.replica.config().dir.clone();
-    Ok(Box::new(move || {
-        let hosted: Hosted =
-            region_dirs::mark_removed(&*disk, &dir, identity).map(|()| Some(Action::Removed));
-        Box::new(hosted)
-    }))
 }

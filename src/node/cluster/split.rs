@@ -173,12 +173,9 @@ impl Splits {
         let own = cx.replica.rows().regions().own().id;
         let root = cx.replica.config().root().to_path_buf();
         let dir = cx.replica.config().dir.clone();
-        let probe = Box::new(move || Box::new(probe_links(&*disk, &root, &dir, own)) as _);
-        let stage = Stage::Probing(cx.replica.jobs().submit(
-            JobOwner::of::<Splits>(),
-            Lane::Maintenance,
-            probe,
-        ));
+        let probe = move || probe_links(&*disk, &root, &dir, own);
+        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, probe);
+        let stage = Stage::Probing(job);
         let key = key.to_vec();
         let slice_keys = MAX_SCAN_ENTRIES;
         self.request = Some(SplitRequest { ticket, key, child, leads, slice_keys, stage });
@@ -236,9 +233,7 @@ impl Splits {
                 };
                 let slice = match cx.replica.machine().scan_versioned(&range) {
                     Ok(Lookup::Disk(read)) => {
-                        let job = Box::new(move || Box::new(read()) as _);
-                        let job =
-                            cx.replica.jobs().submit(JobOwner::of::<Splits>(), Lane::Read, job);
+                        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Read, read);
                         split.stage = Stage::Reading(job, end.clone());
                         return Ok(None);
                     }

@@ -31,8 +31,8 @@ impl StateRecord {
         let file = cx.replica.lifecycle().record(cx.replica.identity().clone());
         let disk = cx.replica.env().disk.clone();
         let dir = cx.replica.config().dir.clone();
-        let job = Box::new(move || Box::new(write(&*disk, &dir, &file)) as _);
-        cx.replica.jobs().submit(JobOwner::of::<Self>(), Lane::Maintenance, job);
+        let job = move || write(&*disk, &dir, &file);
+        cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, job);
     }
 }
 

@@ -39,6 +39,16 @@ impl OwnedJobs {
         id
     }
 
+    /// Submits `work` as a job of `owner`, which downcasts the job's output to `T`.
+    pub fn spawn<T: Send + 'static>(
+        &mut self,
+        owner: JobOwner,
+        lane: Lane,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> JobId {
+        self.submit(owner, lane, Box::new(move || Box::new(work())))
+    }
+
     /// The owner of a job that is done.
     pub fn done(&mut self, id: JobId) -> Option<JobOwner> {
         self.owners.remove(&id)

@@ -40,7 +40,7 @@ use beachdb_base::batch::{BatchRef, FLAG_CONDITIONS};
 use beachdb_base::conditions::{FailedCondition, first_failed};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, SequenceNumber};
-use beachdb_env::{Completion, JobOutput, Lane};
+use beachdb_env::{Completion, Lane};
 use beachdb_raft::{Entry, Persist};
 
 /// Most keys that are read at the same time for entries at which apply does not wait yet. The keys
@@ -277,8 +277,7 @@ impl Conditions {
             let found = reads.into_iter().map(|(key, read)| (key, read.and_then(SeqRead::run)));
             KeyVersions { round, keys: found.collect() }
         };
-        let job = Box::new(move || Box::new(work()) as JobOutput);
-        core.jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job);
+        core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, work);
     }
 
     pub const fn stats(&self) -> ConditionStats {

@@ -10,7 +10,7 @@ use crate::replica::disk::space::Space;
 use crate::replica::jobs::JobOwner;
 use beachdb_base::limits::HISTORY_BUDGET_BYTES;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_env::{Completion, JobId, Lane};
 
 /// The shortest time between two measurements.
 const MEASURE_EVERY_NS: u64 = 30_000_000_000;
@@ -41,10 +41,9 @@ impl Budget {
             // All regions may be on this disk.
             let parts = DISK_SHARE * (core.replicated.regions().others().iter().count() as u64 + 1);
             let share = space.total_bytes().map_or(u64::MAX, |bytes| bytes / parts);
-            self.job = core.machine.sample_history(share.min(BUDGET_BYTES)).map(|read| {
-                let job = Box::new(move || Box::new(read()) as JobOutput);
-                core.jobs.submit(JobOwner::of::<History>(), Lane::Checkpoint, job)
-            });
+            let sample = core.machine.sample_history(share.min(BUDGET_BYTES));
+            let owner = JobOwner::of::<History>();
+            self.job = sample.map(|read| core.jobs.spawn(owner, Lane::Checkpoint, read));
             if self.job.is_none() {
                 self.floor = SequenceNumber::ZERO;
             }

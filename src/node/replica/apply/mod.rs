@@ -38,7 +38,6 @@ use beachdb_base::trace::{Stage, StageStats};
 use beachdb_base::txn::{Change, DeletedRange};
 use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_engine::{FrozenSize, WriteRoom};
-use beachdb_env::JobOutput;
 use beachdb_env::{Completion, Lane};
 use beachdb_raft::Persist;
 use beachdb_raft::{Entry, Role};
@@ -231,8 +230,7 @@ impl Applier {
         if entries.is_none() {
             // Entries that have left memory are durable. Later ones may not be.
             let read = core.log.read_job(first, self.commit.min(durable), APPLY_SLICE_BYTES);
-            let job = Box::new(move || Box::new(read()) as JobOutput);
-            let job = core.jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job);
+            let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, read);
             self.wait.begin(Need::Job(job), Vec::new());
         }
         entries

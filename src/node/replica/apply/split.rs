@@ -213,8 +213,8 @@ impl Splitting {
         };
         let env = core.env.clone();
         let root = core.config.root().to_path_buf();
-        let job = Box::new(move || Box::new(region_dirs::create_child(&env, &root, &child)) as _);
-        core.jobs.submit(JobOwner::of::<Self>(), Lane::Flush, job);
+        let create = move || region_dirs::create_child(&env, &root, &child);
+        core.jobs.spawn(JobOwner::of::<Self>(), Lane::Flush, create);
     }
 
     /// Lets the first leader of a new child campaign early. Called before Raft's tick.

@@ -47,7 +47,7 @@ use crate::replica::log_store::Log;
 use crate::{Action, FatalError};
 use beachdb_base::Nanos;
 use beachdb_base::recorder::TraceEvent;
-use beachdb_env::{Completion, Disk, IoResult, JobId, JobOutput, Lane, Reserve};
+use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
 use beachdb_raft::IoId;
 use std::path::Path;
 
@@ -305,11 +305,11 @@ impl Space {
             let live = LiveFiles::of(core);
             self.data_dir.check_job(&dir, live)
         });
-        let job = Box::new(move || -> JobOutput {
+        let job = move || {
             let data_dir = look.map(|look| look.run(&*disk));
-            Box::new(Check { free: Free::measure(&*disk, &dir), data_dir })
-        });
-        self.check = Some(core.jobs.submit(JobOwner::of::<Self>(), Lane::Maintenance, job));
+            Check { free: Free::measure(&*disk, &dir), data_dir }
+        };
+        self.check = Some(core.jobs.spawn(JobOwner::of::<Self>(), Lane::Maintenance, job));
     }
 
     /// Whether writes that need space are refused. Reads and deletes continue.

@@ -101,11 +101,7 @@ impl Fetches {
             return;
         }
         let read = core.log.read_job(lo, end, max_bytes);
-        let job = core.jobs.submit(
-            JobOwner::of::<Self>(),
-            Lane::Replica,
-            Box::new(move || Box::new(read())),
-        );
+        let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, read);
         self.0.insert(job, Fetch { to, session, lo });
     }
 

@@ -34,7 +34,7 @@ use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::MAX_SNAPSHOT_BODY_BYTES;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_env::{Completion, JobId, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotMeta, SnapshotOutcome, SnapshotReply};
 use bytes::Bytes;
@@ -338,8 +338,7 @@ impl Receiver {
         if let Some(data) = incoming.queue.pop_front() {
             let len = data.len() as u64;
             let write = incoming.sink.write(incoming.written, data);
-            let job = Box::new(move || -> JobOutput { Box::new(write()) });
-            let job = core.jobs.submit(JobOwner::of::<Self>(), Lane::Maintenance, job);
+            let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Maintenance, write);
             incoming.writing = Some((job, len));
         } else if incoming.is_complete() {
             self.install_received(core, step, split);

@@ -45,7 +45,7 @@ use beachdb_base::checksum::crc32c;
 use beachdb_base::limits::SNAPSHOT_WINDOW_CHUNKS;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
-use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_env::{Completion, JobId, Lane};
 use beachdb_raft as raft;
 use beachdb_raft::message::{SnapshotChunk, SnapshotOutcome, SnapshotReply};
 use beachdb_raft::{FollowerStatus, ProgressState, Role};
@@ -346,8 +346,7 @@ impl Sender {
             }
             let len = piece.min(transfer.bytes() - transfer.next);
             let read = transfer.source.read(transfer.next, len as usize);
-            let job = Box::new(move || -> JobOutput { Box::new(read()) });
-            let job = core.jobs.submit(JobOwner::of::<Self>(), Lane::Replica, job);
+            let job = core.jobs.spawn(JobOwner::of::<Self>(), Lane::Replica, read);
             transfer.reading = Some(job);
             self.turns += 1;
             transfer.turn = self.turns;
@@ -482,8 +481,7 @@ impl Sender {
     fn check_sstables(&mut self, core: &mut Core, transfer: &Transfer) {
         let len = (transfer.next - transfer.acked) as usize + core.config.snapshot_chunk_bytes;
         let check = transfer.source.check(transfer.acked, len);
-        let job = Box::new(move || -> JobOutput { Box::new(check()) });
-        self.checks.insert(core.jobs.submit(JobOwner::of::<Self>(), Lane::Read, job));
+        self.checks.insert(core.jobs.spawn(JobOwner::of::<Self>(), Lane::Read, check));
     }
 
     /// Called every tick: continues transfers that the pace delayed, asks silent receivers for

@@ -17,7 +17,7 @@ use crate::requests::feature::Feature;
 use crate::requests::reads::fault_code;
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos};
-use beachdb_env::{Completion, JobOutput, Lane};
+use beachdb_env::{Completion, Lane};
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, LeaseReply, Response};
 
@@ -40,11 +40,7 @@ struct Listing {
 }
 
 fn submit(cx: &mut Context, read: impl FnOnce() -> Result<Answers, ReadFault> + Send + 'static) {
-    cx.replica.jobs().submit(
-        JobOwner::of::<Listings>(),
-        Lane::Read,
-        Box::new(move || Box::new(read()) as JobOutput),
-    );
+    cx.replica.jobs().spawn(JobOwner::of::<Listings>(), Lane::Read, read);
 }
 
 impl Listings {

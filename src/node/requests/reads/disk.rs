@@ -150,18 +150,16 @@ impl DiskReads {
     pub fn submit(&mut self, replica: &mut Replica, parked: Parked, job: ReadJob) {
         let found_bytes = Arc::clone(&self.found_bytes);
         let limit = self.taken_bytes + replica.config().request_memory.untaken_bytes as u64;
-        let job = move || -> JobOutput {
+        let job = move || {
             if found_bytes.load(Ordering::Relaxed) >= limit {
-                return Box::new(ReadOutput::Unread(job));
+                return ReadOutput::Unread(job);
             }
             let (found, bytes) = job();
             found_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-            Box::new(ReadOutput::Read(found, bytes))
+            ReadOutput::Read(found, bytes)
         };
-        self.submitted.insert(
-            replica.jobs().submit(JobOwner::of::<Reads>(), Lane::Read, Box::new(job)),
-            parked,
-        );
+        let id = replica.jobs().spawn(JobOwner::of::<Reads>(), Lane::Read, job);
+        self.submitted.insert(id, parked);
     }
 
     /// Takes a completion. Returns the read with its result, or `None` if it is queued again.

@@ -10,7 +10,7 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::limits::SCAN_SLICE_STEPS;
 use beachdb_env::JobId;
-use beachdb_env::{JobOutput, Lane};
+use beachdb_env::Lane;
 
 /// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
 /// enough for several replies, because a search may have to read whole sstables.
@@ -63,8 +63,7 @@ pub(super) fn begin(cx: &mut Context, range: &KeyRange, from: SequenceNumber, si
         }),
         Probe::IsLarge => return Begun::TooLarge,
     };
-    let job = Box::new(move || Box::new(job()) as JobOutput);
-    Begun::Job(cx.replica.jobs().submit(JobOwner::of::<Watches>(), Lane::Read, job))
+    Begun::Job(cx.replica.jobs().spawn(JobOwner::of::<Watches>(), Lane::Read, job))
 }
 
 fn probe(machine: &dyn Scanner, range: &KeyRange) -> Probe {
