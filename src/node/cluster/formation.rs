@@ -48,7 +48,7 @@
 //! another uid. A member that has begun with the first uid is refused, and has to be replaced.
 //! There are never two majorities.
 
-use super::readiness::Readiness;
+use super::readiness;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::checksum;
@@ -68,7 +68,6 @@ use std::collections::BTreeMap;
 pub(crate) struct Formation {
     /// The last reason not to form the cluster that was logged.
     logged_reason: String,
-    readiness: Readiness,
     listening: Listening,
 }
 
@@ -93,14 +92,6 @@ fn names_and_addresses(members: &Membership) -> String {
 }
 
 impl Formation {
-    pub const fn readiness(&self) -> &Readiness {
-        &self.readiness
-    }
-
-    pub const fn readiness_mut(&mut self) -> &mut Readiness {
-        &mut self.readiness
-    }
-
     pub const fn listen_for(&mut self, ns: u64) {
         self.listening = Listening::For(ns);
     }
@@ -225,7 +216,7 @@ impl Formation {
     }
 
     fn log_why_not_formed(&mut self, cx: &mut Context) {
-        let reason = self.readiness.waits_to_belong(cx).unwrap_or_default();
+        let reason = readiness::waits_to_belong(cx).unwrap_or_default();
         if self.logged_reason != reason {
             log::warn!("cluster: not formed by this node reason={reason:?}");
             self.logged_reason = reason;

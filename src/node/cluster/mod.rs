@@ -197,10 +197,6 @@ impl Cluster {
         self.record.end_turn(cx);
     }
 
-    pub const fn formation(&self) -> &Formation {
-        &self.formation
-    }
-
     pub const fn maintenance(&self) -> &Maintenance {
         &self.maintenance
     }

@@ -25,6 +25,7 @@
 
 use super::target::initial_voter;
 use crate::StateMachine;
+use crate::cluster::{formation, readiness};
 use crate::identity;
 use crate::identity::{IdentityFile, Origin};
 use crate::node::Node;
@@ -444,11 +445,10 @@ impl Node<RaftLog, EngineMachine> {
             node.router.cx.replica.forget_cluster();
         }
         if !is_restored {
-            crate::cluster::formation::compare_list(&node.router.cx.replica);
+            formation::compare_list(&node.router.cx.replica);
         }
         if node.state() != crate::NodeState::Blank
-            && let Some(waits) =
-                node.router.cluster.formation().readiness().waits_to_belong(&node.router.cx)
+            && let Some(waits) = readiness::waits_to_belong(&node.router.cx)
         {
             log::warn!("cluster: this node is not a member of a cluster yet reason={waits:?}");
         }

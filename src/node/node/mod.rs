@@ -466,7 +466,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Sets the links to other nodes and the wall clock that STATUS shows. Only the driver knows
     /// them.
     pub fn set_links(&mut self, links: Vec<LinkStatus>, wall_ms: u64) {
-        self.router.cluster.formation_mut().readiness_mut().set_links(links);
+        self.router.cx.links = links;
         self.router.wall_ms = Some(wall_ms);
     }
 

@@ -1,6 +1,7 @@
 //! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
 
 use super::router::Router;
+use crate::cluster::readiness;
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
 use crate::requests::admission::hello;
@@ -65,12 +66,12 @@ pub(super) fn status(node: &Router, now: Nanos) -> Status {
         term: node.cx.replica.raft().term().0,
         leader: node.cx.replica.raft().leader().map(|id| id.node.0),
         ready: node.cx.replica.is_ready(),
-        not_ready_reason: node.cluster.formation().readiness().not_ready_reason(&node.cx),
+        not_ready_reason: readiness::not_ready_reason(&node.cx),
         members: member_status(&node.cx.replica, &raft),
         transfer_target: raft.transfer.map(|to| to.node.0),
         snapshots: snapshots(&node.cx.replica, now),
         peers: node.cx.replica.io().counters(),
-        links: node.cluster.formation().readiness().links().to_vec(),
+        links: node.cx.links.clone(),
         commit: node.cx.replica.raft().commit().0,
         applied: node.cx.replica.machine().applied().0.0,
         age_ms: node.cx.freshness.age_ms(now),

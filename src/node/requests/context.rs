@@ -1,6 +1,5 @@
 //! [`Context`]: the state with which every feature works, and the refusals that features share.
 
-use crate::FatalError;
 use crate::internal::Output;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
@@ -11,6 +10,7 @@ use crate::requests::admission::regions::Routers;
 use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
 use crate::requests::freshness::Freshness;
 use crate::requests::leadership::Leadership;
+use crate::{FatalError, LinkStatus};
 use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::{Nanos, ReplicaId};
 use beachdb_proto as proto;
@@ -32,6 +32,8 @@ pub(crate) struct Context {
     pub routers: Routers,
     pub leadership: Leadership,
     pub freshness: Freshness,
+    /// The links to other nodes, as the driver last reported them.
+    pub links: Vec<LinkStatus>,
     /// During an event, the driver's list of actions. It is empty between events.
     pub out: Vec<Output>,
     /// The first error that stops the node at the end of this event.
@@ -52,6 +54,7 @@ impl Context {
             routers: Routers::default(),
             leadership: Leadership::default(),
             freshness: Freshness::default(),
+            links: Vec::new(),
             out: Vec::new(),
             fatal: None,
         }
