@@ -277,15 +277,14 @@ fn a_follower_needs_no_second_snapshot_for_what_is_written_while_the_first_one_c
     // It writes nothing of it yet.
     cluster.hold(follower, beachdb_env::Lane::Maintenance, true);
     cluster.restart(follower);
-    cluster
-        .run_until(5_000, |c| c.node(leader).router.cx.replica.sender().lowest_source().is_some());
-    let started = cluster.node(leader).router.cx.replica.sender().counters().started;
+    cluster.run_until(5_000, |c| c.node(leader).router.cx.replica.sender.lowest_source().is_some());
+    let started = cluster.node(leader).router.cx.replica.sender.counters().started;
     for n in 0..200 {
         cluster.put(leader, &n.to_string(), &"y".repeat(1_000));
     }
     cluster.hold(follower, beachdb_env::Lane::Maintenance, false);
     cluster.run_until(20_000, |c| c.node(follower).applied() == c.node(leader).applied());
-    assert_eq!(cluster.node(leader).router.cx.replica.sender().counters().started, started);
+    assert_eq!(cluster.node(leader).router.cx.replica.sender.counters().started, started);
 }
 
 #[test]
@@ -631,7 +630,7 @@ fn pitfall_44_nodes_whose_disks_are_all_full_elect_a_leader_that_takes_deletes()
     for n in 0..200 {
         cluster.send_put(leader, &format!("key-{n}"), &"x".repeat(1_000));
     }
-    assert!((1..=3).any(|node| cluster.node(node).router.cx.replica.space().log_is_full()));
+    assert!((1..=3).any(|node| cluster.node(node).router.cx.replica.space.log_is_full()));
     cluster.pass(10_000);
     for _ in 0..20 {
         let leader = cluster.leaders().first().copied();

@@ -606,7 +606,7 @@ fn nothing_is_due_while_a_full_log_tries_again() {
     world.open().unwrap();
     world.settle();
     world.host.disk.set_capacity(Some(world.host.disk.used_bytes()));
-    while !world.driver().node.router.cx.replica.space().log_is_full() {
+    while !world.driver().node.router.cx.replica.space.log_is_full() {
         world.write(vec![(b"fill".to_vec(), Some(vec![b'f'; 3_000]))]);
         world.settle();
     }

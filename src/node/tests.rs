@@ -711,24 +711,24 @@ fn few_scans_run_at_once_and_the_others_wait_for_them() {
         world.driver.turn();
     }
     assert_eq!(
-        world.driver.node.router.requests.reads().parked(),
+        world.driver.node.router.requests.reads.parked(),
         MAX_RUNNING_SCANS,
         "each may hold megabytes"
     );
-    assert_eq!(world.driver.node.router.requests.reads().scans(), 500 - MAX_RUNNING_SCANS);
+    assert_eq!(world.driver.node.router.requests.reads.scans(), 500 - MAX_RUNNING_SCANS);
     assert_ne!(world.driver.node.next_wakeup(), Some(Nanos(0)), "there is nothing to do but wait");
     let get = world.get("k000001");
     world.driver.turn();
     assert!(
-        world.driver.run_lane(Lane::Read) && world.driver.node.router.requests.reads().parked() > 0,
+        world.driver.run_lane(Lane::Read) && world.driver.node.router.requests.reads.parked() > 0,
         "{get:?}"
     );
     world.driver.event(Event::ConnectionClosed { conn: CONN });
     scans.clear();
     world.driver.settle();
     let waiting = (
-        world.driver.node.router.requests.reads().parked(),
-        world.driver.node.router.requests.reads().scans(),
+        world.driver.node.router.requests.reads.parked(),
+        world.driver.node.router.requests.reads.scans(),
     );
     assert_eq!(waiting, (0, 0), "those of a closed connection leave");
     scans.extend((0..500).map(|_| scan(&mut world)));
@@ -754,7 +754,7 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
         world.driver.turn();
     }
     assert_eq!(
-        world.driver.node.router.requests.reads().parked(),
+        world.driver.node.router.requests.reads.parked(),
         128,
         "64 MiB, with 512 bytes a key"
     );
@@ -775,7 +775,7 @@ fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
     world.driver.settle();
     let gets: Vec<Origin> = (0..12).map(|_| world.get("k")).collect();
     world.driver.turn();
-    assert_eq!(world.driver.node.router.requests.reads().parked(), gets.len());
+    assert_eq!(world.driver.node.router.requests.reads.parked(), gets.len());
     while world.driver.run_lane(Lane::Read) {}
     world.driver.turn();
     let is_answered = |world: &mut World, origin: &&Origin| {
@@ -798,7 +798,7 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
     let gets: Vec<Origin> = (0..MAX_SUBMITTED_READS + 10).map(|_| world.get("k")).collect();
     world.driver.turn();
     assert_eq!(world.sim.jobs.queued(Lane::Read), MAX_SUBMITTED_READS);
-    assert_eq!(world.driver.node.router.requests.reads().parked(), gets.len());
+    assert_eq!(world.driver.node.router.requests.reads.parked(), gets.len());
     world.driver.settle();
     for origin in gets {
         assert!(matches!(world.reply(origin), Some(Response::NotFound { .. })));
@@ -820,7 +820,7 @@ fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
     world.driver.turn();
     assert!(world.driver.run_lane(Lane::Read), "one of them makes room for the next");
     world.driver.turn();
-    assert_eq!(world.driver.node.router.requests.reads().parked(), MAX_SUBMITTED_READS - 1);
+    assert_eq!(world.driver.node.router.requests.reads.parked(), MAX_SUBMITTED_READS - 1);
     world.driver.settle();
     assert_eq!(world.driver.node.status(Nanos(0)).queue.requests, 0);
 }
@@ -940,7 +940,7 @@ fn asked_for_a_snapshot(members: Membership) -> World {
 fn a_snapshot_with_the_members_of_another_cluster_is_not_sent_but_waits_for_a_flush() {
     let old = [1, 2].map(|node| ReplicaId { node: NodeId(node), incarnation: 6 });
     let world = asked_for_a_snapshot(Membership::of_voters(old));
-    let sender = &world.driver.node.router.cx.replica.sender();
+    let sender = &world.driver.node.router.cx.replica.sender;
     assert!(sender.wants_flush() && sender.status(Nanos::ZERO).is_empty());
 }
 
@@ -951,8 +951,8 @@ fn a_snapshot_of_nobody_is_not_sent_but_waits_for_a_flush() {
     let mut world = asked_for_a_snapshot(Membership::new());
     let node = &mut world.driver.node;
     assert!(
-        node.router.cx.replica.sender().wants_flush()
-            && node.router.cx.replica.sender().status(Nanos::ZERO).is_empty()
+        node.router.cx.replica.sender.wants_flush()
+            && node.router.cx.replica.sender.status(Nanos::ZERO).is_empty()
     );
     // The flush was behind the entry that says who the members are.
     let members = Membership::of_voters([node.replica()]);
@@ -960,5 +960,5 @@ fn a_snapshot_of_nobody_is_not_sent_but_waits_for_a_flush() {
     core.replicated = Replicated::default();
     core.replicated.bootstrap((LogIndex(1), members));
     sender.start_transfers(core, &mut Step::new(Nanos(2), &mut Vec::new()));
-    assert_eq!(node.router.cx.replica.sender().status(Nanos::ZERO).len(), 1);
+    assert_eq!(node.router.cx.replica.sender.status(Nanos::ZERO).len(), 1);
 }

@@ -44,12 +44,12 @@ impl LeadershipOffers {
     /// A leader that serves badly offers leadership to the next voter that keeps up with the log.
     /// Called every tick.
     pub fn offer_lead(&mut self, cx: &mut Context, requests: &mut Requests) {
-        if self.leads_since != cx.replica.io().leads_since() {
-            let leads_since = cx.replica.io().leads_since();
-            let next_at = cx.replica.io().leads_since().plus(OFFER_EVERY_NS);
+        if self.leads_since != cx.replica.io.leads_since() {
+            let leads_since = cx.replica.io.leads_since();
+            let next_at = cx.replica.io.leads_since().plus(OFFER_EVERY_NS);
             *self = Self { last: None, next_at, leads_since };
         }
-        let wants_successor = cx.replica.serves_badly() || cx.replica.sender().has_damage();
+        let wants_successor = cx.replica.serves_badly() || cx.replica.sender.has_damage();
         if cx.replica.raft().role() != Role::Leader
             || cx.replica.phase() != Phase::Running
             || cx.now < self.next_at
@@ -67,7 +67,7 @@ impl LeadershipOffers {
         let next = voters.iter().find(|node| **node > after).or(voters.first());
         let (Some(to), None) = (next.copied(), status.transfer) else { return };
         self.last = Some(to);
-        cx.replica.sender_mut().forget_damage();
+        cx.replica.sender.forget_damage();
         log::warn!(
             "leadership: offered to another node, because this one serves clients or followers badly to={to}"
         );

@@ -49,15 +49,15 @@ pub mod wire;
 features! {
     /// The features that serve operators and other nodes. They may use [`Requests`] to propose.
     struct Cluster {
-        formation: Formation,
-        offers: LeadershipOffers,
-        members: Members,
-        transfers: Transfers,
-        claims: Claims,
+        pub formation: Formation,
+        pub offers: LeadershipOffers,
+        pub members: Members,
+        pub transfers: Transfers,
+        pub claims: Claims,
         removals: Removals,
         record: StateRecord,
-        maintenance: Maintenance,
-        backups: Backups,
+        pub maintenance: Maintenance,
+        pub backups: Backups,
         splits: Splits,
         hosting: Hosting,
     }
@@ -195,37 +195,5 @@ impl Cluster {
         self.members.end_turn(cx, requests);
         self.backups.end_turn(cx);
         self.record.end_turn(cx);
-    }
-
-    pub const fn maintenance(&self) -> &Maintenance {
-        &self.maintenance
-    }
-
-    pub const fn formation_mut(&mut self) -> &mut Formation {
-        &mut self.formation
-    }
-
-    pub const fn offers_mut(&mut self) -> &mut LeadershipOffers {
-        &mut self.offers
-    }
-
-    pub const fn members_mut(&mut self) -> &mut Members {
-        &mut self.members
-    }
-
-    pub const fn transfers_mut(&mut self) -> &mut Transfers {
-        &mut self.transfers
-    }
-
-    pub const fn claims_mut(&mut self) -> &mut Claims {
-        &mut self.claims
-    }
-
-    pub const fn backups_mut(&mut self) -> &mut Backups {
-        &mut self.backups
-    }
-
-    pub const fn maintenance_mut(&mut self) -> &mut Maintenance {
-        &mut self.maintenance
     }
 }

@@ -169,7 +169,7 @@ pub(crate) fn not_ready_reason(cx: &Context) -> Option<String> {
         Phase::Stopped => return Some("stopped".to_owned()),
         Phase::Running => {}
     }
-    if let Some(lost) = cx.replica.space().data_dir().lost() {
+    if let Some(lost) = cx.replica.space.data_dir.lost() {
         return Some(lost.to_owned());
     }
     if let Some(reason) = barrier::reason(&cx.replica) {
@@ -178,7 +178,7 @@ pub(crate) fn not_ready_reason(cx: &Context) -> Option<String> {
     if cx.replica.raft().leader().is_none() {
         return Some(waits_to_belong(cx).unwrap_or_else(|| why_no_leader(cx)));
     }
-    if let Some(reason) = cx.replica.apply().stuck() {
+    if let Some(reason) = cx.replica.apply.stuck() {
         return Some(reason.to_owned());
     }
     if has_too_many_range_deletes(cx.replica.machine()) {

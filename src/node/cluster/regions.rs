@@ -39,7 +39,7 @@ impl Hosting {
         region: RegionId,
     ) -> Result<(), Refusal> {
         // An empty replica would take the place of the child that this node is about to create.
-        if cx.replica.apply().split().is_waiting() {
+        if cx.replica.apply.split.is_waiting() {
             return Err(busy(cx, "this node is creating a region by a split"));
         }
         let node_id = cx.replica.identity().node_id;
@@ -54,7 +54,7 @@ impl Hosting {
                 "this replica of node {node_id} is not a member, or has not caught up; use the port of another region on this node"
             )));
         };
-        let neighbors = cx.replica.neighbors();
+        let neighbors = &cx.replica.neighbors;
         if let Some(why) = &neighbors.no_room
             && !neighbors.hosted.contains(&region)
         {

@@ -168,7 +168,7 @@ impl Splits {
         }
         let ticket = cx.admission.admit(cx.now, arrival)?;
         let leads = leads.then(|| (cx.replica.raft().term(), cx.replica.machine_mut().snapshot()));
-        cx.replica.apply_mut().split_mut().watch(Some(key.to_vec()));
+        cx.replica.apply.split.watch(Some(key.to_vec()));
         let disk = cx.replica.env().disk.clone();
         let own = cx.replica.rows().regions().own().id;
         let root = cx.replica.config().root().to_path_buf();
@@ -287,7 +287,7 @@ impl Splits {
 
     fn take_split(&mut self, cx: &mut Context) -> Option<Ticket> {
         let SplitRequest { ticket, leads, .. } = self.request.take()?;
-        cx.replica.apply_mut().split_mut().watch(None);
+        cx.replica.apply.split.watch(None);
         if let Some((_, snapshot)) = leads {
             cx.replica.machine_mut().release_snapshot(snapshot);
         }
@@ -351,7 +351,7 @@ fn check_members(
         "the members are changing".to_owned()
     } else if status.transfer.is_some() || requests.writes().are_held(cx) {
         "the leader is changing".to_owned()
-    } else if !cx.replica.sender().status(Nanos::ZERO).is_empty() {
+    } else if !cx.replica.sender.status(Nanos::ZERO).is_empty() {
         "the leader is sending a snapshot".to_owned()
     } else if maintenance.is_checkpointing() {
         "the leader is making a checkpoint".to_owned()
@@ -370,7 +370,7 @@ fn check_node(cx: &Context, key: &[u8]) -> Result<(), Refusal> {
             "the key is not inside region {id}; see beachctl region list"
         )));
     }
-    match cx.replica.read_only_reason().or_else(|| cx.replica.neighbors().no_room.clone()) {
+    match cx.replica.read_only_reason().or_else(|| cx.replica.neighbors.no_room.clone()) {
         Some(why) => Err(refusal(format!("node {node} has no room for another region: {why}"))),
         None => Ok(()),
     }
@@ -379,7 +379,7 @@ fn check_node(cx: &Context, key: &[u8]) -> Result<(), Refusal> {
 /// Refuses if a transaction after the search has written a key from `key` on, or if an entry that
 /// is not applied yet may do so.
 fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Refusal> {
-    if let Some(written) = cx.replica.apply().split().last_written() {
+    if let Some(written) = cx.replica.apply.split.last_written() {
         return Err(written_by_txn(written));
     }
     let kept = KeyRange::new(b"", key);
@@ -403,7 +403,7 @@ fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Refusal> {
 fn describe(cx: &Context, key: &[u8], (id, leader): (RegionId, NodeId)) -> Result<Split, Refusal> {
     let before = cx.replica.regions().own().ok_or_else(|| cx.no_leader(Opcode::Admin))?;
     let first_leader = if leader == NodeId::ZERO { cx.replica.identity().node_id } else { leader };
-    if cx.replica.regions().map().get(id).is_some() || cx.replica.neighbors().hosted.contains(&id) {
+    if cx.replica.regions().map().get(id).is_some() || cx.replica.neighbors.hosted.contains(&id) {
         return Err(refusal(format!("region {id} exists already; see beachctl region list")));
     }
     if cx.replica.raft().membership().member(first_leader).is_none() {

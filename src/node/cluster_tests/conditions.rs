@@ -48,7 +48,7 @@ fn read_ahead_for_entries_that_are_truncated_changes_no_verdict() {
     cluster.pass(500);
     for node in 1..=3 {
         assert_eq!(
-            cluster.node(node).router.cx.replica.apply().conditions().keys().len(),
+            cluster.node(node).router.cx.replica.apply.conditions().keys().len(),
             0,
             "node {node}"
         );

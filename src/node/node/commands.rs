@@ -17,7 +17,7 @@ pub(super) fn route(
     command: Command<'_>,
 ) -> Result<(), Refusal> {
     let cx = &mut node.cx;
-    if cx.replica.space().data_dir().is_in_doubt()
+    if cx.replica.space.data_dir.is_in_doubt()
         && lost_directory::needs_directory(&command, cx.replica.confirms_reads_alone())
     {
         return Err(cx.refuse_in_doubt(arrival.opcode));
@@ -75,7 +75,7 @@ fn answer_or_admit(
         {
             return Err(cx.refuse_stopping(arrival.opcode));
         }
-        Operation::Backup(read) => return cluster.backups_mut().admit(cx, arrival, read),
+        Operation::Backup(read) => return cluster.backups.admit(cx, arrival, read),
         Operation::Change(change) => return cluster::admit_change(cx, requests, arrival, *change),
         Operation::Admin(admin) => return cluster.admin_request(cx, requests, arrival, admin),
         _ => return requests.admit(cx, arrival, command),

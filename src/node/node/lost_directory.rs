@@ -14,7 +14,7 @@ use beachdb_raft::{self as raft};
 /// The timers that still run while the directory is in doubt.
 pub(super) fn wakeups(node: &Router) -> [Option<Nanos>; 4] {
     let cx = &node.cx;
-    let data_dir = cx.replica.space().data_dir();
+    let data_dir = &cx.replica.space.data_dir;
     [
         data_dir.suspect_until(),
         data_dir.hands_over().then(|| cx.replica.raft().next_deadline()),
@@ -29,7 +29,7 @@ pub(super) fn end_event(node: &mut Router, first: usize) {
     requests.drain_in_doubt(cx);
 
     // Other nodes must not rely on this one. So only a leader that hands over sends messages.
-    let leads = cx.replica.space().data_dir().hands_over() && cx.replica.leads();
+    let leads = cx.replica.space.data_dir.hands_over() && cx.replica.leads();
     let is_promise = |output: &mut Output| match output {
         Output::Other(Action::Send(message)) => !(leads && message.body.is_from_leader()),
         _ => false,
@@ -37,7 +37,7 @@ pub(super) fn end_event(node: &mut Router, first: usize) {
     cx.out.extract_if(first.., is_promise).for_each(drop);
 
     let phase = cx.replica.phase();
-    if let Some(fatal) = cx.replica.space_mut().data_dir_mut().take_fatal(cx.now, phase) {
+    if let Some(fatal) = cx.replica.space.data_dir.take_fatal(cx.now, phase) {
         cx.replica.set_phase(Phase::Stopped);
         cx.out.push(Action::Fatal(fatal).into());
     }
@@ -46,7 +46,7 @@ pub(super) fn end_event(node: &mut Router, first: usize) {
 /// Handles one event in place of the usual steps.
 pub(super) fn route(node: &mut Router, event: Event<'_>) {
     let Router { cx, requests, .. } = node;
-    let hands_over = cx.replica.space().data_dir().hands_over();
+    let hands_over = cx.replica.space.data_dir.hands_over();
     match event {
         Event::Request { .. } => unreachable!("a request is submitted as a command"),
         Event::Admin { origin, deadline, .. } => {
@@ -55,7 +55,7 @@ pub(super) fn route(node: &mut Router, event: Event<'_>) {
         }
         Event::Certificate { conn, names } => cx.access.certificate(conn, names),
         Event::ConnectionClosed { conn } => node.connection_closed(conn),
-        Event::EndWait(origin) => _ = requests.watches_mut().end_wait(cx.now, origin),
+        Event::EndWait(origin) => _ = requests.watches.end_wait(cx.now, origin),
         // The other jobs rely on the directory, so their completions are dropped.
         Event::JobDone(done) => {
             if let Some(owner) = cx.replica.jobs().done(done.id) {
@@ -75,7 +75,7 @@ pub(super) fn route(node: &mut Router, event: Event<'_>) {
             cx.replica.tally_mut().syncing(cx.now, None);
             cx.admission.turn(cx.now);
             requests.serve(cx);
-            requests.reads_mut().submit_queued(cx);
+            requests.reads.submit_queued(cx);
         }
         Event::Drain => cx.replica.set_phase(Phase::Draining),
         Event::Peer { .. }

@@ -61,7 +61,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// [`Bootstrap::Initial`](crate::Bootstrap::Initial). The members of an existing cluster must
     /// dial it within this time. Call it before the first step.
     pub const fn listen_for_claims(&mut self, ns: u64) {
-        self.router.cluster.formation_mut().listen_for(ns);
+        self.router.cluster.formation.listen_for(ns);
     }
 
     /// Whether a call to `node` at `address` is a claim: this cluster has that member there. The
@@ -75,7 +75,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// `member`. A claim counts even if the driver refuses the connection.
     pub fn claimed(&mut self, now: Nanos, member: NodeId, by: ClusterUid) {
         self.router.cx.now = now;
-        self.router.cluster.claims_mut().claimed(&mut self.router.cx, member, by);
+        self.router.cluster.claims.claimed(&mut self.router.cx, member, by);
     }
 
     /// Gives the data directory of a blank node another number, and stops the node. The driver then
@@ -330,18 +330,18 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// 1 to 260 bytes of printable ASCII without spaces.
     pub fn set_name(&mut self, name: String) {
         assert!(RosterChange::is_valid_name(&name), "{name:?} is not a valid name");
-        self.router.cluster.members_mut().announcements_mut().set_name(name);
+        self.router.cluster.members.announcements_mut().set_name(name);
     }
 
     /// Keeps the node from publishing its peer address, because the driver has only guessed it.
     #[doc(hidden)]
     pub const fn keep_published_address(&mut self) {
-        self.router.cluster.members_mut().announcements_mut().keep_address();
+        self.router.cluster.members.announcements_mut().keep_address();
     }
 
     /// Takes what the driver knows about the regions of its process.
     pub fn set_neighbors(&mut self, neighbors: Neighbors) {
-        *self.router.cx.replica.neighbors_mut() = neighbors;
+        self.router.cx.replica.neighbors = neighbors;
     }
 
     /// The node's present numbers.
@@ -430,7 +430,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Counters of the batches with conditions.
     #[must_use]
     pub const fn condition_stats(&self) -> ConditionStats {
-        self.router.cx.replica.apply().conditions().stats()
+        self.router.cx.replica.apply.conditions().stats()
     }
 
     /// The last trace events.

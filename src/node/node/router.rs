@@ -72,7 +72,7 @@ impl Router {
     /// Handles any other event.
     pub fn handle(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Output>) {
         self.step(now, out, |router| {
-            if !router.cx.replica.space().data_dir().is_in_doubt() {
+            if !router.cx.replica.space.data_dir.is_in_doubt() {
                 return router.route(event);
             }
             lost_directory::route(router, event);
@@ -94,10 +94,10 @@ impl Router {
         self.cx.now = now;
         std::mem::swap(&mut self.cx.out, out);
 
-        let is_in_doubt = self.cx.replica.space().data_dir().is_in_doubt();
+        let is_in_doubt = self.cx.replica.space.data_dir.is_in_doubt();
         if !is_in_doubt {
             self.opened_at.get_or_insert(now);
-            self.cx.replica.apply_mut().end_measuring(now, &mut self.cx.admission.stages);
+            self.cx.replica.apply.end_measuring(now, &mut self.cx.admission.stages);
         }
         let result = work(self);
         if is_in_doubt {
@@ -115,20 +115,20 @@ impl Router {
             Event::Certificate { conn, names } => cx.access.certificate(conn, names),
             Event::ConnectionClosed { conn } => self.connection_closed(conn),
             Event::EndWait(origin) => {
-                if !requests.watches_mut().end_wait(cx.now, origin) {
-                    requests.reads_mut().end_wait(origin);
+                if !requests.watches.end_wait(cx.now, origin) {
+                    requests.reads.end_wait(origin);
                 }
             }
             Event::JobDone(done) => return self.job_done(done),
             Event::Peer { message, cluster, after } => self.peer(message, cluster, after),
             Event::PeerUp(facts) => cluster.peer_up(cx, requests, facts),
             Event::Begin { from, cluster: uid, members } => {
-                cluster.formation_mut().asked_to_begin(cx, requests, from, uid, members)
+                cluster.formation.asked_to_begin(cx, requests, from, uid, members)
             }
             Event::PeerUnreachable(peer) => {
                 cx.replica.peer_down(cx.now, peer);
                 requests.tell_raft(cx, raft::Event::PeerUnreachable(peer));
-                cluster.formation_mut().try_to_form(cx, requests);
+                cluster.formation.try_to_form(cx, requests);
             }
             Event::PartArrived(peer) => requests.tell_raft(cx, raft::Event::PartArrived(peer)),
             Event::BulkLinkLost(peer) => {
@@ -142,7 +142,7 @@ impl Router {
                 }
             }
             Event::Introduced { token, result } => {
-                cluster.members_mut().introduced(cx, requests, token, result)
+                cluster.members.introduced(cx, requests, token, result)
             }
             Event::Tick => return self.run_timers(),
             Event::EndOfTurn => return self.end_of_turn(),
@@ -155,7 +155,7 @@ impl Router {
     /// the position of the event's first action.
     fn end_event(&mut self, result: Result<(), FatalError>, first: usize) {
         let Self { cx, requests, cluster, .. } = self;
-        cluster.transfers_mut().check_handover(cx, requests);
+        cluster.transfers.check_handover(cx, requests);
         if cx.replica.lifecycle().barrier().is_some() {
             requests.refuse_waiting(cx);
         }
@@ -172,7 +172,7 @@ impl Router {
         let Self { cx, requests, cluster, .. } = self;
         let times = match cx.replica.phase() {
             Phase::Stopped => return None,
-            _ if cx.replica.space().data_dir().is_in_doubt() => lost_directory::wakeups(self),
+            _ if cx.replica.space.data_dir.is_in_doubt() => lost_directory::wakeups(self),
             phase => [
                 cx.replica.next_wakeup(),
                 requests.next_wakeup(cx),
@@ -195,7 +195,7 @@ impl Router {
 
         // 2. A leader that serves badly offers leadership before it proposes anything more. Raft
         //    refuses the replica's own entries during a transfer, and they are due again later.
-        cluster.offers_mut().offer_lead(cx, requests);
+        cluster.offers.offer_lead(cx, requests);
         let consequences = cx.replica.tick_parts(cx.now, &mut cx.out);
         requests.follow(cx, consequences);
 
@@ -205,7 +205,7 @@ impl Router {
 
         // 4. Apply repeats a failed read, so that the features see the newest state.
         if self.cx.replica.phase() != Phase::Closing
-            && let Some(entries) = self.cx.replica.apply_mut().retry(self.cx.now)
+            && let Some(entries) = self.cx.replica.apply.retry(self.cx.now)
         {
             self.apply(&entries)?;
         }
@@ -235,7 +235,7 @@ impl Router {
         // 3. The reads of the turn share one read index. Those that need the disk are submitted
         //    last, in the order of their fair queue.
         self.requests.serve(&mut self.cx);
-        self.requests.reads_mut().submit_queued(&mut self.cx);
+        self.requests.reads.submit_queued(&mut self.cx);
         Ok(())
     }
 
@@ -270,7 +270,7 @@ impl Router {
             )? {
                 Stored::Flushed(consequences) => {
                     requests.follow(cx, consequences);
-                    cluster.maintenance_mut().advance(cx);
+                    cluster.maintenance.advance(cx);
                 }
                 Stored::Installed { at, membership } => requests.installed(cx, at, membership),
                 Stored::Other(consequences) => requests.follow(cx, consequences),
@@ -373,6 +373,6 @@ impl Router {
         // leadership.
         requests.propose_last_turn(cx);
         cx.replica.set_phase(Phase::Draining);
-        cluster.members_mut().cancel_introduction(cx);
+        cluster.members.cancel_introduction(cx);
     }
 }

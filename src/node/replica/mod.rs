@@ -101,16 +101,16 @@ pub(crate) enum Stored {
 /// Raft, the log, the state machine, and the parts that keep them alike on every node.
 pub(crate) struct Replica {
     core: Core,
-    io: RaftIo,
+    pub io: RaftIo,
     peers: Peers,
     fetches: Fetches,
-    apply: Applier,
+    pub apply: Applier,
     shares: SharesProposal,
-    sender: Sender,
+    pub sender: Sender,
     receiver: Receiver,
     retention: LogRetention,
-    space: Space,
-    neighbors: Neighbors,
+    pub space: Space,
+    pub neighbors: Neighbors,
 }
 
 /// Events.
@@ -203,7 +203,7 @@ impl Replica {
         match action {
             RaftAction::Persist(persist) => {
                 apply.logged(core, &persist);
-                apply.lease_clock_mut().logged(step.now, &persist.entries);
+                apply.lease_clock.logged(step.now, &persist.entries);
                 let hard_state = persist.hard_state.map(|_| persist.io);
                 io.persist(&mut *core.log, persist);
                 if let Some(id) = hard_state {
@@ -232,10 +232,10 @@ impl Replica {
                 let change = io.role_changed(core, step.now, (role, term, leader));
                 if change.leads {
                     self.receiver.abandon();
-                    apply.user_changes_mut().leads(core.log.last().0);
+                    apply.user_changes.leads(core.log.last().0);
                 } else {
                     sender.clear();
-                    apply.lease_clock_mut().step_down(core, step.now);
+                    apply.lease_clock.step_down(core, step.now);
                 }
                 step.consequences.role_changes.push(change);
             }
@@ -248,7 +248,7 @@ impl Replica {
                 sender.acked(core, step, retention, from, reply)
             }
             RaftAction::SnapshotChunk { from, chunk } => {
-                self.receiver.chunk(core, step, &self.space, apply.split(), from, chunk);
+                self.receiver.chunk(core, step, &self.space, &apply.split, from, chunk);
             }
             RaftAction::LogLost { follower, acknowledged } => log::error!(
                 "raft: a node lost log entries that it had acknowledged, and receives them again; \
@@ -295,7 +295,7 @@ impl Replica {
             self.can_apply().then_some(Nanos::ZERO),
             is_open.then(|| core.raft.next_deadline()),
             apply.next_wakeup().filter(|_| is_open),
-            apply.lease_clock().due_at(core, || space.is_read_only(core)),
+            apply.lease_clock.due_at(core, || space.is_read_only(core)),
             sender.next_deadline(timeout),
             receiver.next_deadline(timeout),
             retention.next_expiry(),
@@ -306,7 +306,7 @@ impl Replica {
 
     /// Raft's timers, and the check of the disk.
     pub fn tick_raft(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
-        self.apply.split_mut().hasten_first_election(&mut self.core, now);
+        self.apply.split.hasten_first_election(&mut self.core, now);
         let consequences = self.step_raft(now, Event::Tick, out);
         self.kick_log(now);
         self.space.tick(&mut self.core, now);
@@ -336,12 +336,12 @@ impl Replica {
     pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
         let lacks_space = || self.space.is_read_only(&self.core);
-        if let Some(entry) = self.apply.lease_clock_mut().take_due(&self.core, now, lacks_space)
+        if let Some(entry) = self.apply.lease_clock.take_due(&self.core, now, lacks_space)
             && self.propose_own(&mut step, entry)
         {
-            self.apply.lease_clock_mut().proposed(now, self.core.log.last().0);
+            self.apply.lease_clock.proposed(now, self.core.log.last().0);
         }
-        if self.apply.history().is_awaited(&self.core) {
+        if self.apply.history.is_awaited(&self.core) {
             self.propose_due_floor(&mut step);
         }
         self.kick_log(now);
@@ -352,7 +352,7 @@ impl Replica {
     }
 
     fn propose_due_floor(&mut self, step: &mut Step<'_>) {
-        let history = self.apply.history_mut();
+        let history = &mut self.apply.history;
         if let Some(entry) = history.due_floor(&mut self.core, &self.space, &self.peers, step.now) {
             self.propose_own(step, entry);
         }
@@ -476,14 +476,14 @@ impl Replica {
         let Self { core, space, sender, .. } = self;
         if owner.is::<Space>() {
             if space.job_done(core, now, done) {
-                space.data_dir_mut().end_suspicion(now);
+                space.data_dir.end_suspicion(now);
             }
         } else if owner.is::<Fetches>() {
             self.fetches.job_done(core, &mut step, sender, done);
         } else if owner.is::<Sender>() {
             sender.job_done(core, &mut step, done);
-        } else if owner.is::<Receiver>() && !space.data_dir().is_in_doubt() {
-            self.receiver.job_done(core, &mut step, self.apply.split(), done);
+        } else if owner.is::<Receiver>() && !space.data_dir.is_in_doubt() {
+            self.receiver.job_done(core, &mut step, &self.apply.split, done);
         } else {
             return Err(done);
         }
@@ -603,7 +603,7 @@ impl Replica {
     /// Takes renewals for the leader's next entry. A node that cannot write them drops them.
     pub fn take_renewals(&mut self, renewals: &Renewals) {
         if self.core.raft.role() == Role::Leader && !self.is_read_only() {
-            self.apply.lease_clock_mut().take_renewals(renewals);
+            self.apply.lease_clock.take_renewals(renewals);
         }
     }
 
@@ -614,7 +614,7 @@ impl Replica {
 
     pub fn peer_up(&mut self, now: Nanos, facts: PeerFacts) {
         let node = facts.replica.node.0;
-        self.apply.lease_clock_mut().hasten_checkpoint();
+        self.apply.lease_clock.hasten_checkpoint();
         if self.peers.up(self.core.raft.membership(), facts) {
             self.core.trace.record(now, TraceEvent::PeerUp { node });
         }
@@ -743,7 +743,7 @@ impl Replica {
     /// also happens to puts while the log must leave the last disk space to the engine.
     fn has_no_room_for(&self, entries: &[Entry]) -> bool {
         let is_stopped = self.apply.is_paused(&self.core, self.receiver.is_installing())
-            || self.apply.split().is_waiting()
+            || self.apply.split.is_waiting()
             || self.apply.stuck().is_some();
         let is_behind = is_stopped
             && self.core.log.stats().memory_bytes > self.core.config.request_memory.unapplied_bytes;
@@ -774,7 +774,7 @@ impl Replica {
 
     /// Whether the node is about to stop, or may have to.
     pub fn is_stopping(&self) -> bool {
-        self.core.phase != Phase::Running || self.space.data_dir().is_in_doubt()
+        self.core.phase != Phase::Running || self.space.data_dir.is_in_doubt()
     }
 
     /// Whether the node serves reads, and writes itself or through a known leader.
@@ -841,7 +841,7 @@ impl Replica {
 
     /// When this node may propose its next entry about leases; `None` if it cannot now.
     pub fn next_lease_entry(&self) -> Option<Nanos> {
-        self.apply.lease_clock().next_entry(&self.core)
+        self.apply.lease_clock.next_entry(&self.core)
     }
 
     pub fn requires_login(&self) -> bool {
@@ -856,12 +856,12 @@ impl Replica {
     /// it started, or became the leader.
     pub fn knows_users(&self) -> bool {
         self.core.config.logins == Logins::Off
-            || self.core.machine.applied().0 >= self.apply.user_changes().known_from()
+            || self.core.machine.applied().0 >= self.apply.user_changes.known_from()
     }
 
     /// No entry of the log after this one changes users.
     pub fn last_user_change(&self) -> LogIndex {
-        self.apply.user_changes().last(self.core.log.last().0)
+        self.apply.user_changes.last(self.core.log.last().0)
     }
 
     /// The membership at the last flush, and the entry that set it.
@@ -1018,51 +1018,11 @@ impl Replica {
         &mut self.core.tally
     }
 
-    pub const fn io(&self) -> &RaftIo {
-        &self.io
-    }
-
-    pub const fn io_mut(&mut self) -> &mut RaftIo {
-        &mut self.io
-    }
-
     pub const fn peers(&self) -> &Peers {
         &self.peers
     }
 
-    pub const fn apply(&self) -> &Applier {
-        &self.apply
-    }
-
-    pub const fn apply_mut(&mut self) -> &mut Applier {
-        &mut self.apply
-    }
-
-    pub const fn sender(&self) -> &Sender {
-        &self.sender
-    }
-
-    pub const fn sender_mut(&mut self) -> &mut Sender {
-        &mut self.sender
-    }
-
     pub const fn receiver(&self) -> &Receiver {
         &self.receiver
-    }
-
-    pub const fn space(&self) -> &Space {
-        &self.space
-    }
-
-    pub const fn space_mut(&mut self) -> &mut Space {
-        &mut self.space
-    }
-
-    pub const fn neighbors(&self) -> &Neighbors {
-        &self.neighbors
-    }
-
-    pub const fn neighbors_mut(&mut self) -> &mut Neighbors {
-        &mut self.neighbors
     }
 }

@@ -50,8 +50,7 @@ impl RegionView<'_> {
     /// Whether this is the first region of a process that has further ones.
     pub fn is_beside_others(&self) -> bool {
         let own = self.0.rows().regions().own().id;
-        self.0.config().root.is_none()
-            && self.0.neighbors().hosted.iter().any(|other| *other != own)
+        self.0.config().root.is_none() && self.0.neighbors.hosted.iter().any(|other| *other != own)
     }
 
     /// `None` if the cluster has never used regions, or if this replica does not know its region
@@ -87,7 +86,7 @@ impl RegionView<'_> {
     pub fn map(&self) -> RegionMap {
         let Some(own) = self.own() else { return RegionMap::default() };
         let mut map = self.0.rows().regions().others().clone();
-        map.extend(self.0.neighbors().map.iter().chain([&own]));
+        map.extend(self.0.neighbors.map.iter().chain([&own]));
         map
     }
 }

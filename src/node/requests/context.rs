@@ -152,7 +152,7 @@ impl Context {
     /// The answer to a request that needs the data directory, while that is in doubt.
     pub fn refuse_in_doubt(&self, opcode: Opcode) -> Refusal {
         let effect = proto::Effect::refused(opcode);
-        let why = self.replica.space().data_dir().doubt();
+        let why = self.replica.space.data_dir.doubt();
         let message = format!("this node has lost its data directory: {why}");
         if !opcode.is_write() {
             return Refusal::new(ErrorCode::ReadError, effect, message);

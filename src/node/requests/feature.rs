@@ -5,7 +5,7 @@
 //! node's own housekeeping). The node then calls it.
 //!
 //! A timer needs both `next_wakeup` and `tick`. There is no call for a change of role: a leader's
-//! feature reads `cx.replica.leads()`, and `cx.replica.io().leads_since()` identifies the
+//! feature reads `cx.replica.leads()`, and `cx.replica.io.leads_since()` identifies the
 //! leadership.
 //!
 //! While the data directory is in doubt, the node only serves reads. `Cluster` then gets no ticks,
@@ -53,11 +53,11 @@ pub(crate) trait Feature {
 /// Declares a struct of features, with a method for each one of [`Feature`] that calls all fields
 /// in their order. So a feature cannot be missing from one of the calls.
 macro_rules! features {
-    ($(#[$doc:meta])* struct $name:ident { $($(#[$about:meta])* $field:ident: $type:ty,)+ }) => {
+    ($(#[$doc:meta])* struct $name:ident { $($(#[$about:meta])* $vis:vis $field:ident: $type:ty,)+ }) => {
         $(#[$doc])*
         #[derive(Default)]
         pub(crate) struct $name {
-            $($(#[$about])* $field: $type,)+
+            $($(#[$about])* $vis $field: $type,)+
         }
 
         impl $name {

@@ -55,11 +55,11 @@ features! {
     /// The features that serve clients. The node calls them in this order.
     struct Requests {
         writes: Writes,
-        reads: Reads,
+        pub reads: Reads,
         txns: Txns,
         renewals: Rounds,
         listings: Listings,
-        watches: Watches,
+        pub watches: Watches,
     }
 }
 
@@ -302,7 +302,7 @@ impl Requests {
             cx.replica.log_mut().close();
             cx.replica.log_mut().kick();
         }
-        if cx.replica.phase() == Phase::Closing && cx.replica.space().log_is_full() {
+        if cx.replica.phase() == Phase::Closing && cx.replica.space.log_is_full() {
             // Without its final watermark, the log opens as after a crash.
             cx.replica.set_phase(Phase::Stopped);
             cx.out.push(Action::Drained.into());
@@ -311,10 +311,10 @@ impl Requests {
 
     /// The counterpart of [`Requests::drain`] while the data directory is in doubt.
     pub fn drain_in_doubt(&mut self, cx: &mut Context) {
-        if cx.replica.space().data_dir().hands_over() {
+        if cx.replica.space.data_dir.hands_over() {
             cx.leadership.update(&cx.replica, cx.now);
             if !self.hands_over(cx) {
-                cx.replica.space_mut().data_dir_mut().end_handover();
+                cx.replica.space.data_dir.end_handover();
             }
         }
         self.writes.answer_in_doubt(cx);
@@ -354,21 +354,5 @@ impl Requests {
 
     pub const fn writes_mut(&mut self) -> &mut Writes {
         &mut self.writes
-    }
-
-    pub const fn reads(&self) -> &Reads {
-        &self.reads
-    }
-
-    pub const fn reads_mut(&mut self) -> &mut Reads {
-        &mut self.reads
-    }
-
-    pub const fn watches(&self) -> &Watches {
-        &self.watches
-    }
-
-    pub const fn watches_mut(&mut self) -> &mut Watches {
-        &mut self.watches
     }
 }

@@ -183,7 +183,7 @@ fn read_ahead_is_bounded() {
         written(world.reply(origin).unwrap());
     }
     assert_eq!(world.lookups().1, 3_000, "each key is read once");
-    assert_eq!(world.driver.node.router.cx.replica.apply().conditions().keys().len(), 0);
+    assert_eq!(world.driver.node.router.cx.replica.apply.conditions().keys().len(), 0);
 }
 
 /// Conditions are read in their own lane, so a client's slow reads do not delay writes.

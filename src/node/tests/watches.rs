@@ -186,15 +186,7 @@ fn watch_of_old_changes_reads_the_tables_and_then_waits() {
         world.answer(put);
     }
     // As after an installed snapshot.
-    world
-        .driver
-        .node
-        .router
-        .cx
-        .replica
-        .apply_mut()
-        .recent_changes_mut()
-        .reset(SequenceNumber(last + 3));
+    world.driver.node.router.cx.replica.apply.recent_changes.reset(SequenceNumber(last + 3));
     let key = Key::of("tide");
     let old = world.send(key.from(last + 2, 5_000), 10_000);
     world.driver.turn();

@@ -94,12 +94,12 @@ pub(crate) struct Applier {
     wait: DiskWait,
     conditions: Conditions,
     txns: Txns,
-    split: Splitting,
-    history: History,
-    lease_clock: LeaseClock,
+    pub split: Splitting,
+    pub history: History,
+    pub lease_clock: LeaseClock,
     /// While there is a history, it is complete up to the last applied entry.
-    recent_changes: ChangeBuffer,
-    user_changes: UserChanges,
+    pub recent_changes: ChangeBuffer,
+    pub user_changes: UserChanges,
 }
 
 /// How far the replay of the log is, for STATUS.
@@ -649,46 +649,6 @@ impl Applier {
 
     pub const fn conditions(&self) -> &Conditions {
         &self.conditions
-    }
-
-    pub const fn split(&self) -> &Splitting {
-        &self.split
-    }
-
-    pub const fn split_mut(&mut self) -> &mut Splitting {
-        &mut self.split
-    }
-
-    pub const fn history(&self) -> &History {
-        &self.history
-    }
-
-    pub const fn history_mut(&mut self) -> &mut History {
-        &mut self.history
-    }
-
-    pub const fn lease_clock(&self) -> &LeaseClock {
-        &self.lease_clock
-    }
-
-    pub const fn lease_clock_mut(&mut self) -> &mut LeaseClock {
-        &mut self.lease_clock
-    }
-
-    pub const fn recent_changes(&self) -> &ChangeBuffer {
-        &self.recent_changes
-    }
-
-    pub const fn recent_changes_mut(&mut self) -> &mut ChangeBuffer {
-        &mut self.recent_changes
-    }
-
-    pub const fn user_changes(&self) -> &UserChanges {
-        &self.user_changes
-    }
-
-    pub const fn user_changes_mut(&mut self) -> &mut UserChanges {
-        &mut self.user_changes
     }
 }
 

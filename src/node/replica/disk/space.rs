@@ -89,7 +89,7 @@ pub(crate) struct Space {
     /// Whether there is a data directory: a simulated node may have none.
     has_data_dir: bool,
     /// The job that measures the space also checks the directory.
-    data_dir: DataDir,
+    pub data_dir: DataDir,
 }
 
 /// What a file system has left.
@@ -391,13 +391,5 @@ impl Space {
         }
         core.phase = Phase::Stopped;
         out.push(Action::Fatal(fatal).into());
-    }
-
-    pub const fn data_dir(&self) -> &DataDir {
-        &self.data_dir
-    }
-
-    pub const fn data_dir_mut(&mut self) -> &mut DataDir {
-        &mut self.data_dir
     }
 }

@@ -47,7 +47,7 @@ pub(crate) fn reply(cx: &mut Context, conn: u64) -> Response {
     cx.routers.insert(conn);
     let region = cx.replica.regions().own().map(|own| own.id);
     let hosted: BTreeSet<RegionId> =
-        cx.replica.neighbors().hosted.iter().copied().chain(region).collect();
+        cx.replica.neighbors.hosted.iter().copied().chain(region).collect();
     let node = cx.replica.identity().node_id;
     let hosted = hosted.into_iter().collect();
     Response::Regions(

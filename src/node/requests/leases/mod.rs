@@ -105,6 +105,6 @@ const fn shortest_ttl_ms(config: &NodeConfig) -> u64 {
 }
 
 fn lease_info(cx: &Context, id: LeaseId, lease: &Lease) -> LeaseInfo {
-    let clock_ms = cx.replica.apply().lease_clock().now_ms(cx.now);
+    let clock_ms = cx.replica.apply.lease_clock.now_ms(cx.now);
     LeaseInfo { id, ttl_ms: lease.ttl_ms, remaining_ms: lease.remaining_ms(clock_ms) }
 }

@@ -267,7 +267,7 @@ impl Reads {
     /// The data directory is in doubt. After the handover, this node hears no leader any more, so
     /// it refuses the reads that need one.
     pub fn answer_in_doubt(&mut self, cx: &mut Context) {
-        if !cx.replica.space().data_dir().has_left_cluster() || cx.replica.confirms_reads_alone() {
+        if !cx.replica.space.data_dir.has_left_cluster() || cx.replica.confirms_reads_alone() {
             return;
         }
         for ticket in self.take_unconfirmed() {
@@ -786,5 +786,5 @@ fn read_failed(cx: &mut Context, ticket: &Ticket, fault: &ReadFault) -> Refusal 
 /// A lone node whose directory is in doubt applies nothing more. Its state has every acknowledged
 /// write, so reads do not wait for the other committed entries.
 fn reads_what_is_applied(cx: &Context) -> bool {
-    cx.replica.space().data_dir().is_in_doubt() && cx.replica.confirms_reads_alone()
+    cx.replica.space.data_dir.is_in_doubt() && cx.replica.confirms_reads_alone()
 }

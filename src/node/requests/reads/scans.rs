@@ -192,7 +192,7 @@ impl Scans {
     /// Releases the states whose scans have not continued in time. If disk space is short, it
     /// releases all that no scan reads now.
     pub fn release_expired(&mut self, cx: &mut Context) {
-        let needs_space = cx.replica.space_mut().take_scan_release();
+        let needs_space = cx.replica.space.take_scan_release();
         for seq in self.wire.expire(if needs_space { Nanos::MAX } else { cx.now }) {
             cx.replica.machine_mut().release_snapshot(seq);
         }

@@ -246,7 +246,7 @@ impl Watches {
 
     /// Serves the ready watches, up to the turn's share of steps and bytes.
     pub fn serve(&mut self, cx: &mut Context) {
-        self.ready.extend(self.waiting.take_changed(cx.now, cx.replica.apply().recent_changes()));
+        self.ready.extend(self.waiting.take_changed(cx.now, &cx.replica.apply.recent_changes));
         if cx.replica.is_stopping() || cx.replica.lifecycle().barrier().is_some() {
             self.ready.extend(self.waiting.take_rest(cx.now));
             self.ready.extend(self.searches.take_rest());
@@ -322,8 +322,8 @@ impl Watches {
         }
         let first = cx.replica.first_change();
         let last = cx.replica.machine().last_seq();
-        let is_recent = watch.next >= cx.replica.apply().recent_changes().from();
-        cx.replica.apply_mut().recent_changes_mut().watched_from(watch.next);
+        let is_recent = watch.next >= cx.replica.apply.recent_changes.from();
+        cx.replica.apply.recent_changes.watched_from(watch.next);
         if watch.next < first && !(watch.has_begun && is_recent) {
             let refused = too_old(ticket, watch.next, first);
             return cx.end(ticket, refused);
@@ -346,7 +346,7 @@ impl Watches {
             return self.waiting.add(watch);
         }
         if is_recent {
-            let found = cx.replica.apply().recent_changes().read(&watch.question(last), steps);
+            let found = cx.replica.apply.recent_changes.read(&watch.question(last), steps);
             // A delay would add nothing to a reply that is full.
             let has_room = found.through >= last
                 && found.changes.iter().map(Change::size).sum::<usize>() < watch.max_bytes;
@@ -395,7 +395,7 @@ impl Watches {
         if !watch.needs_previous {
             return end_watch(cx, &watch, found);
         }
-        let only_txns_from = cx.replica.apply().recent_changes().only_txns_from();
+        let only_txns_from = cx.replica.apply.recent_changes.only_txns_from();
         let has_waited = watch.has_waited_for_previous;
         match self.previous.add_to(cx.replica.machine(), only_txns_from, has_waited, found, steps) {
             Added::Reply(found) => end_watch(cx, &watch, found),
@@ -425,7 +425,7 @@ impl Watches {
 
     /// Answers the waiting watches of clients that may no longer read their range.
     fn reauthorize_waiting(&mut self, cx: &mut Context) {
-        let changed_at = cx.replica.apply().user_changes().applied_at();
+        let changed_at = cx.replica.apply.user_changes.applied_at();
         if self.authorized_at == changed_at && self.authorized_to.is_none() {
             return;
         }

@@ -59,7 +59,7 @@ pub(crate) struct Pending {
 /// A write is expected at `index`. The apply step then need not decode its transaction.
 fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Ticket, batch: &Bytes) {
     if let Some(txn) = &ticket.txn {
-        cx.replica.apply_mut().decoded_txns_mut().keep(index, batch, txn);
+        cx.replica.apply.decoded_txns_mut().keep(index, batch, txn);
     }
 }
 
@@ -178,7 +178,7 @@ impl Writes {
             return None;
         }
         if self.are_held(cx) {
-            if !cx.leadership.is_moving() && cx.replica.space().log_is_full() {
+            if !cx.leadership.is_moving() && cx.replica.space.log_is_full() {
                 // The entries in the log must be applied first. The log's next attempt is soon
                 // enough.
                 cx.replica.log_mut().use_reserve();
@@ -356,14 +356,14 @@ impl Writes {
         for ticket in self.take_unproposed() {
             cx.end(&ticket, cx.refuse_in_doubt(ticket.opcode));
         }
-        if !cx.replica.space().data_dir().has_left_cluster() {
+        if !cx.replica.space.data_dir.has_left_cluster() {
             return;
         }
         for ticket in self.take_undecided() {
             let message = format!(
                 "this node has lost its data directory, and the write may or may not have been \
                  applied: {}",
-                cx.replica.space().data_dir().doubt()
+                cx.replica.space.data_dir.doubt()
             );
             let unknown = proto::Effect::lost(ticket.opcode);
             cx.end(&ticket, Refusal::new(ErrorCode::Internal, unknown, message));
@@ -451,7 +451,7 @@ impl Feature for Writes {
             }
             let waits_for = match index {
                 Some(index) if index <= cx.replica.raft().commit() => Stage::Apply,
-                Some(index) if index <= cx.replica.io().durable().to() => Stage::Replicate,
+                Some(index) if index <= cx.replica.io.durable().to() => Stage::Replicate,
                 Some(_) => Stage::Sync,
                 None => Stage::Commit,
             };
@@ -473,7 +473,7 @@ impl Feature for Writes {
             self.forwarding.applied(cx, entry, &mut self.applied_txns);
         }
         if let Some((_, mut ticket)) = self.proposed.pop_front_if(|(at, _)| *at == entry.index) {
-            cx.replica.io_mut().attribute(entry.index, &mut ticket.path, &mut cx.admission.stages);
+            cx.replica.io.attribute(entry.index, &mut ticket.path, &mut cx.admission.stages);
             ticket.path.until(Stage::Apply, cx.now);
             if entry.term == self.term {
                 answer_write(cx, entry, ticket, &mut self.applied_txns);
@@ -526,7 +526,7 @@ fn expired_after_propose(cx: &mut Context, ticket: &Ticket) {
 
 /// The log may have become full since the write was admitted, or a client may have raised an alarm.
 fn check_space_again(cx: &mut Context, batch: &[u8]) -> Result<(), Refusal> {
-    if !cx.replica.space().log_is_full() && !cx.replica.rows().alarms().is_raised() {
+    if !cx.replica.space.log_is_full() && !cx.replica.rows().alarms().is_raised() {
         return Ok(());
     }
     checks::check_space(cx, &BatchRef::parse(batch).expect("it was validated at admission"))

@@ -17,7 +17,7 @@ fn with_old_changes() -> (World, u64) {
     assert!(is_written(Some(world.answer(put))));
     let now = world.driver.node.last_seq();
     // As after an installed snapshot.
-    world.driver.node.router.cx.replica.apply_mut().recent_changes_mut().reset(now);
+    world.driver.node.router.cx.replica.apply.recent_changes.reset(now);
     (world, last)
 }
 

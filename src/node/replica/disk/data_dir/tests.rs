@@ -201,7 +201,7 @@ fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
     while world.driver.run_lane(Lane::Maintenance) {}
     world.driver.settle();
     let node = &world.driver.node;
-    assert!(node.router.cx.replica.space().data_dir().lost().is_some());
+    assert!(node.router.cx.replica.space.data_dir.lost().is_some());
     assert!(
         node.applied() < node.raft().commit(),
         "{} of {}",
@@ -226,5 +226,5 @@ fn earlier_check_does_not_end_the_doubt() {
     world.driver.node.router.cx.replica.fail(now, fatal, &mut Vec::new());
     world.driver.settle();
     assert!(world.driver.fatal.is_none());
-    assert!(world.driver.node.router.cx.replica.space().data_dir().lost().is_some());
+    assert!(world.driver.node.router.cx.replica.space.data_dir.lost().is_some());
 }

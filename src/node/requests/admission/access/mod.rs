@@ -435,7 +435,7 @@ pub(crate) fn check_write_again(
         // This node may have applied their grants in the meantime.
         leases::check_owners(cx, &ticket.arrival(), &txn.leases())?;
     }
-    if ticket.admitted_at > cx.replica.apply().user_changes().applied_at() {
+    if ticket.admitted_at > cx.replica.apply.user_changes.applied_at() {
         return Ok(());
     }
     let batch = BatchRef::parse(batch).expect("it was validated at admission");
@@ -467,7 +467,7 @@ fn check_again<'a>(
     ticket: &Ticket,
     judge: impl FnOnce(Account<'_>) -> Result<(), Denied<'a>>,
 ) -> Result<(), Refusal> {
-    if ticket.admitted_at > cx.replica.apply().user_changes().applied_at()
+    if ticket.admitted_at > cx.replica.apply.user_changes.applied_at()
         || !cx.replica.requires_login()
     {
         return Ok(());
@@ -497,7 +497,7 @@ pub(crate) fn check_session(
             // No earlier entry can have begun the session, so apply refuses the write, as in a
             // cluster without users. Its index may change until it is proposed, so it must be
             // checked again then.
-            cx.replica.apply_mut().user_changes_mut().applied(cx.now);
+            cx.replica.apply.user_changes.applied(cx.now);
             return Ok(());
         }
         let message = format!("the owner of session {id} is not known on this node yet; retry");

@@ -480,7 +480,7 @@ pub(crate) fn send(
     let requires_login = cx.replica.requires_login();
     let body = Body::Propose(Proposal { run, number, applied, requires_login, batches });
     let message = Message { from: cx.replica.id(), to, term, body };
-    cx.replica.io_mut().send_now(message, &mut cx.out);
+    cx.replica.io.send_now(message, &mut cx.out);
 }
 
 const fn ask_at(config: &NodeConfig, now: Nanos) -> Nanos {

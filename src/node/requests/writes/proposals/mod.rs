@@ -235,7 +235,7 @@ impl Proposals {
             self.remember(cx.now, to, reply.clone(), kept_ns);
         }
         let message = Message { from: cx.replica.id(), to, term, body: Body::ProposeReply(reply) };
-        cx.replica.io_mut().send_now(message, &mut cx.out);
+        cx.replica.io.send_now(message, &mut cx.out);
     }
 
     /// Passes the batches of a proposal without a number to the modules that make such entries.
@@ -342,7 +342,7 @@ impl Proposals {
                     payloads.push(payload.clone());
                     if let Some(txn) = txn {
                         let txn = DecodedTxn::within(&batch, txn);
-                        cx.replica.apply_mut().decoded_txns_mut().keep(place, payload, &txn);
+                        cx.replica.apply.decoded_txns_mut().keep(place, payload, &txn);
                     }
                 }
                 Err(refused) => reply.refusals.push(refusal(reply.decided, refused)),
