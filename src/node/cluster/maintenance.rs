@@ -27,6 +27,7 @@
 //! What it does not do: repair. A member whose copy is damaged gives it up (`beachd rejoin`).
 
 use super::commands;
+use super::split::refusal;
 use crate::identity;
 use crate::replica::Phase;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
@@ -41,7 +42,7 @@ use beachdb_engine::checkpoint::{
 use beachdb_engine::{Scrub, ScrubReport};
 use beachdb_env::{Completion, JobId, Lane};
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Refusal, Reply};
+use beachdb_proto::internal::Refusal;
 use beachdb_proto::{ErrorCode, Response};
 use serde::Serialize;
 use std::path::{Component, Path, PathBuf};
@@ -141,24 +142,14 @@ impl Maintenance {
     }
 
     /// ADMIN checkpoint arrived.
-    pub fn checkpoint(&mut self, cx: &mut Context, arrival: &Arrival, dir: &str) {
-        match self.begin_checkpoint(cx, arrival, dir) {
-            Ok(()) => self.advance(cx),
-            Err(refused) => {
-                cx.reply_unadmitted(arrival, refused);
-            }
-        }
-    }
-
-    fn begin_checkpoint(
+    pub fn checkpoint(
         &mut self,
         cx: &mut Context,
         arrival: &Arrival,
         dir: &str,
     ) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
-        let bad = |why| Refusal::new(ErrorCode::BadRequest, not_applied, why);
-        let dir = target(dir, cx.replica.config().root()).map_err(bad)?;
+        let dir = target(dir, cx.replica.config().root()).map_err(refusal)?;
         if let Some(other) = &self.checkpoint {
             let message = format!("another checkpoint is in progress: {}", other.dir.display());
             return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
@@ -167,9 +158,8 @@ impl Maintenance {
         // nothing yet.
         let members = cx.replica.rows().members_at(cx.replica.machine().applied().0);
         if members.is_none_or(|(_, members)| members.is_empty()) {
-            return Err(bad(
-                "this node is not a member of a cluster yet: there is nothing to copy".into(),
-            ));
+            let why = "this node is not a member of a cluster yet: there is nothing to copy";
+            return Err(refusal(why));
         }
         let ticket = cx.admission.admit(cx.now, arrival)?;
         cx.replica.machine_mut().freeze();
@@ -187,6 +177,7 @@ impl Maintenance {
         });
         let stage = Stage::Flushing(through);
         self.checkpoint = Some(Checkpointing { ticket, dir, began: cx.now, stage });
+        self.advance(cx);
         Ok(())
     }
 
@@ -215,17 +206,13 @@ impl Maintenance {
 
     fn start_copying(&mut self, cx: &mut Context) {
         let dir = self.checkpoint.as_ref().map(|c| c.dir.clone()).unwrap_or_default();
-        let origin = cx
-            .replica
-            .durable_membership()
-            .filter(|(_, members)| !members.is_empty())
-            .cloned()
-            .map(|members| Origin {
-                cluster_id: cx.replica.identity().cluster_id.clone(),
-                cluster: cx.replica.cluster_uid(),
-                replica: cx.replica.identity().replica(),
-                members,
-            });
+        let members = cx.replica.durable_membership().filter(|(_, members)| !members.is_empty());
+        let origin = members.map(|members| Origin {
+            cluster_id: cx.replica.identity().cluster_id.clone(),
+            cluster: cx.replica.cluster_uid(),
+            replica: cx.replica.id(),
+            members: members.clone(),
+        });
         match origin.and_then(|origin| cx.replica.machine_mut().checkpoint(dir, origin)) {
             Some(work) => self.submit_checkpoint(cx, Box::new(work)),
             None => {
@@ -288,38 +275,31 @@ impl Maintenance {
 
     /// ADMIN compact arrived.
     pub fn compact(&mut self, cx: &mut Context, arrival: &Arrival, (start, end): (&[u8], &[u8])) {
-        let not_applied = proto::Effect::NotApplied;
-        let response = if cx.replica.phase() != Phase::Running {
-            let message = "the server is shutting down";
-            Refusal::new(ErrorCode::ShuttingDown, not_applied, message).into()
-        } else if !cx.replica.machine_mut().compact(start, end) {
-            let message = "this node has no files to compact";
-            Refusal::new(ErrorCode::BadRequest, not_applied, message).into()
-        } else {
+        let response = if cx.replica.machine_mut().compact(start, end) {
             log::info!("compaction: requested by an operator");
             commands::done(cx)
+        } else {
+            refusal("this node has no files to compact").into()
         };
         cx.reply_unadmitted(arrival, response);
         cx.replica.machine_mut().maintain(cx.now, false);
     }
 
     /// ADMIN verify arrived.
-    pub fn verify(&mut self, cx: &mut Context, arrival: &Arrival, rate: u64) {
-        let response = self.begin_verify(cx, rate);
-        cx.reply_unadmitted(arrival, response);
-    }
-
-    fn begin_verify(&mut self, cx: &mut Context, rate: u64) -> Reply {
+    pub fn verify(
+        &mut self,
+        cx: &mut Context,
+        arrival: &Arrival,
+        rate: u64,
+    ) -> Result<(), Refusal> {
         let not_applied = proto::Effect::NotApplied;
         if self.verify.is_some() {
-            let message =
-                "a check of all files is already running; STATUS reports its progress".to_owned();
-            return cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message).into();
+            let message = "a check of all files is already running; STATUS reports its progress";
+            return Err(cx.admission.busy(not_applied, BusyReason::Turn, RETRY_MS, message));
         }
         let log_dir = cx.replica.config().dir.join("raft");
         let Some(scrub) = cx.replica.machine_mut().scrub(log_dir) else {
-            let message = "this node has no files to check";
-            return Refusal::new(ErrorCode::BadRequest, not_applied, message).into();
+            return Err(refusal("this node has no files to check"));
         };
         let rate = (rate > 0).then_some(rate);
         log::info!("verify: begins bytes={}", scrub.report().total_bytes);
@@ -328,7 +308,8 @@ impl Maintenance {
         let next = Next::Pause(cx.now, Box::new(scrub));
         self.verify = Some(Verifying { began: cx.now, rate, next });
         self.continue_verify(cx);
-        commands::done(cx)
+        cx.reply_unadmitted(arrival, commands::done(cx));
+        Ok(())
     }
 
     fn continue_verify(&mut self, cx: &mut Context) {

@@ -100,8 +100,8 @@ impl Cluster {
             AdminRequest::TrimHistory(floor) => {
                 trim_history(cx, requests.writes_mut(), arrival, floor)?
             }
-            AdminRequest::Checkpoint { dir } => maintenance.checkpoint(cx, arrival, dir),
-            AdminRequest::Verify { rate } => maintenance.verify(cx, arrival, rate),
+            AdminRequest::Checkpoint { dir } => maintenance.checkpoint(cx, arrival, dir)?,
+            AdminRequest::Verify { rate } => maintenance.verify(cx, arrival, rate)?,
             AdminRequest::Compact { start, end } => maintenance.compact(cx, arrival, (start, end)),
             AdminRequest::Region(request) => self.region_request(cx, requests, arrival, request)?,
             AdminRequest::Access(_) | AdminRequest::Disconnect(_) => {

@@ -5,9 +5,8 @@
 //! usual, has the old replica *drop* itself, and has the other regions *locate* the new addresses.
 //! Each step can be repeated.
 
-use super::commands;
-use crate::cluster::commands::busy;
-use crate::cluster::split::refusal;
+use super::commands::{self, busy};
+use super::split::refusal;
 use crate::internal::Output;
 use crate::replica::disk::region_dirs::{self, HomeError};
 use crate::replica::jobs::JobOwner;

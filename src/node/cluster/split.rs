@@ -18,6 +18,7 @@
 //! passes this check. Naming the key is safe, because only admins can split and they may read all
 //! keys.
 
+use super::commands::busy;
 use super::commands::check_admin_again;
 use super::maintenance::Maintenance;
 use crate::identity::is_cluster_id;
@@ -25,9 +26,8 @@ use crate::replica::Phase;
 use crate::replica::disk::region_dirs::probe_links;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
-use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::Requests;
-use crate::requests::admission::{Arrival, BusyReason, Ticket};
+use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::types::FEATURE_REGIONS;
@@ -129,8 +129,7 @@ fn written_by_txn(key: &[u8]) -> Refusal {
 }
 
 fn not_now(cx: &mut Context, why: &str) -> Refusal {
-    let message = format!("the region cannot be split now: {why}");
-    cx.admission.busy(Effect::NotApplied, BusyReason::Turn, NO_LEADER_RETRY_MS, message)
+    busy(cx, &format!("the region cannot be split now: {why}"))
 }
 
 /// The check or split that an operator waits for, if there is one.
