@@ -24,7 +24,7 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_raft as raft;
-use beachdb_raft::{ProgressState, Role};
+use beachdb_raft::ProgressState;
 
 /// The time between offers. During an offer, which lasts at most an election timeout, the leader
 /// accepts no writes.
@@ -50,7 +50,7 @@ impl LeadershipOffers {
             *self = Self { last: None, next_at, leads_since };
         }
         let wants_successor = cx.replica.serves_badly() || cx.replica.sender.has_damage();
-        if cx.replica.raft().role() != Role::Leader
+        if !cx.replica.leads()
             || cx.replica.phase() != Phase::Running
             || cx.now < self.next_at
             || !wants_successor

@@ -43,7 +43,6 @@ use beachdb_env::{Completion, IoResult, JobId, Lane};
 use beachdb_proto::internal::{Refusal, Reply};
 use beachdb_proto::{Effect, ErrorCode, Opcode, Response, text};
 use beachdb_raft as raft;
-use beachdb_raft::Role;
 
 /// A refusal shows at most this many bytes of a key, so that their escapes fit into an error
 /// message.
@@ -149,7 +148,7 @@ impl Splits {
         key: &[u8],
         child: Option<(RegionId, NodeId)>,
     ) -> Result<(), Refusal> {
-        let leads = cx.replica.raft().role() == Role::Leader;
+        let leads = cx.replica.leads();
         if child.is_some() && !leads {
             return Err(cx.no_leader(arrival.opcode));
         }
@@ -208,9 +207,7 @@ impl Splits {
         maintenance: &Maintenance,
     ) -> Result<Option<KeysChange>, Refusal> {
         let Some(split) = &mut self.request else { return Ok(None) };
-        let still_leads = |(term, _)| {
-            cx.replica.raft().role() == Role::Leader && cx.replica.raft().term() == term
-        };
+        let still_leads = |(term, _)| cx.replica.leads() && cx.replica.raft().term() == term;
         if cx.replica.phase() != Phase::Running {
             return Err(cx.refuse_stopping(Opcode::Admin));
         } else if split.ticket.deadline <= cx.now || !cx.admission.is_open(&split.ticket) {

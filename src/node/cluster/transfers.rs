@@ -18,7 +18,7 @@ use crate::requests::writes::propose_refused;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode};
-use beachdb_raft::{self as raft, Role};
+use beachdb_raft::{self as raft};
 
 /// A transfer of leadership that is in progress.
 #[derive(Debug)]
@@ -69,8 +69,7 @@ impl Transfers {
     /// Asks the next voter, if any node may lead and the last one did not take over.
     fn ask_next_successor(&mut self, cx: &mut Context, requests: &mut Requests) {
         let Some(Handover { ticket, to: None, asked }) = &self.handover else { return };
-        let is_over = cx.replica.raft().role() == Role::Leader
-            && cx.replica.raft().status().transfer.is_none();
+        let is_over = cx.replica.leads() && cx.replica.raft().status().transfer.is_none();
         // A leader that is about to stop asks them all anyway.
         if !is_over || cx.replica.phase() != Phase::Running || ticket.deadline <= cx.now {
             return;
@@ -87,7 +86,7 @@ impl Transfers {
     pub fn check_handover(&mut self, cx: &mut Context, requests: &mut Requests) {
         self.ask_next_successor(cx, requests);
         let Some(Handover { ticket, to, .. }) = &self.handover else { return };
-        let leads = cx.replica.raft().role() == Role::Leader;
+        let leads = cx.replica.leads();
         let other = cx.replica.raft().leader().filter(|_| !leads);
         let response = if let Some((other, to)) = other.zip(*to).filter(|(o, to)| o.node != *to) {
             // The request to the chosen successor may still arrive.

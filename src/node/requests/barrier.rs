@@ -11,14 +11,14 @@ use crate::identity::Claim;
 use crate::replica::Replica;
 use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::admission::BusyReason;
-use crate::requests::context::Context;
+use crate::requests::context::{Context, retry_elsewhere};
 use crate::requests::reads::ReadWork;
 use beachdb_base::access::AccessEntry;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::shell::{shell_path, shell_word};
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::{Command, Operation, Refusal};
-use beachdb_proto::{AdminRequest, Effect, ErrorCode, ErrorReply, Opcode, RegionRequest};
+use beachdb_proto::{AdminRequest, Effect, Opcode, RegionRequest};
 
 /// Refuses a request at any barrier.
 pub(crate) fn check(cx: &mut Context, opcode: Opcode) -> Result<(), Refusal> {
@@ -76,11 +76,7 @@ pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Refusal {
     if cx.replica.state() == NodeState::Restored {
         return cx.admission.busy(effect, BusyReason::Turn, NO_LEADER_RETRY_MS, message);
     }
-    Refusal::from(ErrorReply {
-        retry_after_ms: NO_LEADER_RETRY_MS,
-        leader: cx.replica.leader_address().to_owned(),
-        ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
-    })
+    retry_elsewhere(effect, cx.replica.leader_address(), message)
 }
 
 /// Why the node is at a barrier, and what to do next.

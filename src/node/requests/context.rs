@@ -3,6 +3,7 @@
 use crate::internal::Output;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
+use crate::replica::disk::space;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
 use crate::requests::admission::access::{Caller, ConnectionAuth};
 use crate::requests::admission::fair_queue::UserId;
@@ -129,11 +130,7 @@ impl Context {
                 format!("the leader is node {node}{at}{address}")
             }
         };
-        Refusal::from(ErrorReply {
-            retry_after_ms: NO_LEADER_RETRY_MS,
-            leader: address.to_owned(),
-            ..ErrorReply::new(ErrorCode::NotLeader, proto::Effect::refused(opcode), message)
-        })
+        retry_elsewhere(proto::Effect::refused(opcode), address, message)
     }
 
     /// The reply of a node that is about to stop. A write gets the leader's address, if another
@@ -194,6 +191,19 @@ impl Context {
         }
     }
 
+    /// Like [`Self::expired_in_queue`], for a request that then leaves the queue.
+    pub fn end_expired(&mut self, ticket: &Ticket) {
+        self.expired_in_queue(ticket);
+        self.admission.finish(ticket);
+    }
+
+    /// Counts and refuses a request that needs disk space.
+    pub fn refuse_no_space(&mut self, effect: proto::Effect, reason: String) -> Refusal {
+        self.admission.counters.no_space += 1;
+        let error = ErrorReply::new(ErrorCode::NoSpace, effect, reason);
+        ErrorReply { retry_after_ms: space::RETRY_AFTER_MS, ..error }.into()
+    }
+
     /// Answers a request that expired before anything was done for it.
     pub fn expired_in_queue(&mut self, ticket: &Ticket) {
         if self.admission.is_open(ticket) {
@@ -215,10 +225,7 @@ impl Context {
                     "node {} is the leader, but does not answer this node; ask another node",
                     asked.node
                 );
-                Refusal::from(ErrorReply {
-                    retry_after_ms: NO_LEADER_RETRY_MS,
-                    ..ErrorReply::new(ErrorCode::NotLeader, proto::Effect::refused(opcode), message)
-                })
+                retry_elsewhere(proto::Effect::refused(opcode), "", message)
             }
         }
     }
@@ -237,11 +244,18 @@ impl Context {
             ReplayLack::Leader => {
                 let message = "this node has not heard from a leader since it started, so it does not know which log entries are \
                     committed. A stale read could miss all writes. Start a majority of the nodes, or use another node";
-                Refusal::from(ErrorReply {
-                    retry_after_ms: NO_LEADER_RETRY_MS,
-                    ..ErrorReply::new(ErrorCode::NotLeader, effect, message)
-                })
+                retry_elsewhere(effect, "", message)
             }
         }
     }
+}
+
+/// Asks the client to retry soon: at `leader`, or at any other node if `leader` is empty.
+pub(super) fn retry_elsewhere(
+    effect: proto::Effect,
+    leader: &str,
+    message: impl Into<String>,
+) -> Refusal {
+    let error = ErrorReply::new(ErrorCode::NotLeader, effect, message);
+    ErrorReply { retry_after_ms: NO_LEADER_RETRY_MS, leader: leader.to_owned(), ..error }.into()
 }

@@ -31,7 +31,6 @@
 use crate::replica::Replica;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_proto::response::Staleness;
-use beachdb_raft::Role;
 
 /// A leader's commit index, and when this node received it at the earliest.
 #[derive(Clone, Copy, Debug)]
@@ -122,7 +121,7 @@ impl Freshness {
     /// Advances the time at which the state was complete, as far as the applied index allows.
     pub fn update(&mut self, replica: &Replica, now: Nanos) {
         let applied = replica.machine().applied().0;
-        if replica.raft().role() == Role::Leader {
+        if replica.leads() {
             let confirmed = replica.raft().confirmed_at(now);
             if let Some(at) = confirmed.filter(|_| applied >= replica.raft().commit()) {
                 self.fresh(at);
@@ -144,7 +143,7 @@ impl Freshness {
         self.update(replica, now);
         let timeout = replica.config().raft.election_timeout_ns;
         let is_fresh = self.at.is_some_and(|at| now.since(at) < timeout);
-        replica.raft().role() != Role::Leader && !is_fresh
+        !replica.leads() && !is_fresh
     }
 }
 

@@ -153,9 +153,7 @@ pub(crate) enum Path {
 
 /// Whether reads wait until the leader is known: no node could confirm an index now.
 pub(crate) fn reads_wait(cx: &Context) -> bool {
-    cx.leadership.is_moving()
-        && cx.replica.raft().role() != Role::Leader
-        && cx.replica.raft().leader().is_none()
+    cx.leadership.is_moving() && !cx.replica.leads() && cx.replica.raft().leader().is_none()
 }
 
 /// Whether a request that arrives now waits until it is known who leads.

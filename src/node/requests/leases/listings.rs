@@ -51,13 +51,11 @@ impl Listings {
                 Ok(lease) => cx.end(&ticket, Response::Leases(lease)),
                 Err(refusal) => cx.end(&ticket, refusal),
             },
-            _ => self.add(cx, ticket, query),
+            _ => {
+                self.waiting.push(ticket.requester(), (ticket, query));
+                self.begin_listing(cx);
+            }
         }
-    }
-
-    fn add(&mut self, cx: &mut Context, ticket: Ticket, query: LeaseQuery) {
-        self.waiting.push(ticket.requester(), (ticket, query));
-        self.begin_listing(cx);
     }
 
     /// Begins the next read. Its first step is a job that reads nothing, so that one turn does not

@@ -30,8 +30,7 @@ use beachdb_base::lease::{LeaseChange, Renewals};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos, Term};
 use beachdb_proto::internal::Refusal;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, LeaseInfo, LeaseReply, Response};
-use beachdb_raft::Role;
+use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseReply, Response};
 use std::collections::VecDeque;
 
 /// Most leases in a round. An entry has room for the rounds of several nodes.
@@ -117,15 +116,11 @@ impl Rounds {
         ids: Vec<LeaseId>,
     ) -> Result<(), Refusal> {
         check_owners(cx, arrival, &ids)?;
-        if cx.replica.raft().role() == Role::Leader
+        if cx.replica.leads()
             && let Some(reason) = cx.replica.read_only_reason()
         {
             // Renewals would use up the space that is reserved for deletes.
-            cx.admission.counters.no_space += 1;
-            return Err(Refusal::from(ErrorReply {
-                retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
-                ..ErrorReply::new(ErrorCode::NoSpace, Effect::None, reason)
-            }));
+            return Err(cx.refuse_no_space(Effect::None, reason));
         }
         cx.check_feature("leases", FEATURE_LEASES).map_err(|mut refused| {
             refused.error.effect = Effect::None;
@@ -151,7 +146,7 @@ impl Rounds {
                 Some(*at)
             }
             // A leader collects while its last entry is in flight.
-            None if cx.replica.raft().role() == Role::Leader => cx.replica.next_lease_entry(),
+            None if cx.replica.leads() => cx.replica.next_lease_entry(),
             _ => Some(Nanos::ZERO),
         }
     }
@@ -184,7 +179,7 @@ impl Rounds {
             cx.now.plus(cx.replica.config().raft.election_timeout_ns / 2),
             cx.replica.raft().term(),
         );
-        if cx.replica.raft().role() != Role::Leader {
+        if !cx.replica.leads() {
             return self.send_round(cx);
         }
         cx.replica.take_renewals(&round.renewals);

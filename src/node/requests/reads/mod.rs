@@ -400,8 +400,7 @@ impl Reads {
     ) {
         ticket.path.until(Stage::Queue, cx.now);
         if ticket.deadline <= cx.now {
-            cx.expired_in_queue(ticket);
-            return cx.admission.finish(ticket);
+            return cx.end_expired(ticket);
         }
         let checked = access::check_read_again(cx, ticket, &work)
             .and_then(|()| barrier::check_read(cx, ticket.opcode, &work, stale.is_some()));
@@ -444,8 +443,7 @@ impl Reads {
         for (mut ticket, work) in reads.drain(..) {
             round.account(cx.now, &mut ticket.path);
             if ticket.deadline <= cx.now {
-                cx.expired_in_queue(&ticket);
-                cx.admission.finish(&ticket);
+                cx.end_expired(&ticket);
             } else if is_refused {
                 let refused = cx.refuse_unanswered(ticket.opcode, round.leader);
                 cx.end(&ticket, refused);

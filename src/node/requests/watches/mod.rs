@@ -58,7 +58,6 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, Lane};
 use beachdb_proto::internal::{Refusal, Reply, WatchCommand};
 use beachdb_proto::{self as proto, ErrorCode, Response};
-use beachdb_raft::Role;
 use pacing::Pacing;
 use previous::{Added, Previous};
 use ranges::KeyRange;
@@ -177,7 +176,7 @@ impl Watches {
     }
 
     fn ask_for_history(&mut self, cx: &mut Context) {
-        let is_due = cx.replica.raft().role() != Role::Leader && self.ask_at <= cx.now;
+        let is_due = !cx.replica.leads() && self.ask_at <= cx.now;
         if is_due && forwarding::request_entry(cx, WriteBatch::floor(SequenceNumber::ZERO)) {
             self.ask_at = cx.now.plus(cx.replica.config().raft.heartbeat_ns);
         }
@@ -299,8 +298,7 @@ impl Watches {
             return cx.admission.finish(ticket);
         }
         if ticket.deadline <= cx.now {
-            cx.expired_in_queue(ticket);
-            return cx.admission.finish(ticket);
+            return cx.end_expired(ticket);
         }
         if let Err(denied) =
             check_again(cx, &watch).and_then(|()| barrier::check(cx, ticket.opcode))
@@ -526,8 +524,7 @@ impl Feature for Watches {
             self.searches.next_deadline().into_iter().chain(self.previous.next_deadline());
         let earliest = early.chain(reading).min().unwrap_or(Nanos::MAX);
         for watch in late {
-            cx.expired_in_queue(&watch.ticket);
-            cx.admission.finish(&watch.ticket);
+            cx.end_expired(&watch.ticket);
         }
         earliest
     }
@@ -571,7 +568,7 @@ impl Feature for Watches {
 
 /// Only the leader can begin the history, but other nodes can ask it to.
 fn may_begin_history(cx: &Context) -> bool {
-    cx.replica.raft().role() == Role::Leader || leadership::may_reach_leader(cx)
+    cx.replica.leads() || leadership::may_reach_leader(cx)
 }
 
 fn check_again(cx: &Context, watch: &Watch) -> Result<(), Refusal> {

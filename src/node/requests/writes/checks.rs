@@ -20,7 +20,7 @@ use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{MAX_LEASES, MAX_RANGE_DELETES, reserve_for_others};
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::Refusal;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use beachdb_proto::{Effect, ErrorCode};
 
 /// The writes that come before a new one, and are not applied yet.
 pub(super) struct Backlog<'a> {
@@ -145,11 +145,7 @@ pub(super) fn check_space(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), 
     let reason = cx.replica.read_only_reason().filter(|_| !batch.needs_no_space());
     let reason = reason.or_else(|| cx.replica.rows().alarms().reason(batch));
     let Some(message) = reason else { return Ok(()) };
-    cx.admission.counters.no_space += 1;
-    Err(Refusal::from(ErrorReply {
-        retry_after_ms: crate::replica::disk::space::RETRY_AFTER_MS,
-        ..ErrorReply::new(ErrorCode::NoSpace, Effect::NotApplied, message)
-    }))
+    Err(cx.refuse_no_space(Effect::NotApplied, message))
 }
 
 /// Every member must support range deletes. The limit on live ones is checked here, because the

@@ -220,8 +220,7 @@ impl Writes {
 
     fn expire_turn(&mut self, cx: &mut Context) {
         for ticket in self.turn.take_late(cx.now) {
-            cx.expired_in_queue(&ticket);
-            cx.admission.finish(&ticket);
+            cx.end_expired(&ticket);
         }
     }
 
@@ -237,8 +236,7 @@ impl Writes {
         for Pending { mut ticket, batch } in writes {
             let place = LogIndex(first.0 + payloads.len() as u64);
             if ticket.deadline <= cx.now {
-                cx.expired_in_queue(&ticket);
-                cx.admission.finish(&ticket);
+                cx.end_expired(&ticket);
             } else if let Err(refused) = check_space_again(cx, &batch)
                 .and_then(|()| barrier::check_write(cx, &batch))
                 .and_then(|()| access::check_write_again(cx, &ticket, &batch, place))

@@ -41,7 +41,6 @@ use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteRoom};
 use beachdb_proto as proto;
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Refusal;
-use beachdb_raft::Role;
 use std::collections::BTreeMap;
 
 /// Held writes wait this much longer, so that they form a group. A sync for each one would cost
@@ -112,7 +111,7 @@ impl Throttle {
         term: Term,
         pressure: u8,
     ) {
-        if cx.replica.raft().role() != Role::Leader || term != cx.replica.raft().term() {
+        if !cx.replica.leads() || term != cx.replica.raft().term() {
             return;
         }
         let reports = &mut self.reports;
@@ -149,7 +148,7 @@ impl Throttle {
     /// How many of the turn's first writes may be proposed now.
     pub fn let_in(&mut self, cx: &mut Context, sizes: impl Iterator<Item = usize>) -> usize {
         let pressure = self.pressure(&cx.replica);
-        let rate = pressure.bytes_per_s().filter(|_| cx.replica.raft().role() == Role::Leader);
+        let rate = pressure.bytes_per_s().filter(|_| cx.replica.leads());
         let pace = &mut self.pace;
         pace.set(cx.now, rate);
         let mut open = 0;

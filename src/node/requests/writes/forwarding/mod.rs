@@ -44,9 +44,9 @@ use beachdb_proto::Opcode;
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::peer::MAX_PROPOSED_BATCHES;
 use beachdb_proto::{ErrorCode, ErrorReply};
+use beachdb_raft::Entry;
 use beachdb_raft::Message;
 use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal as BatchRefusal};
-use beachdb_raft::{Entry, Role};
 use bytes::Bytes;
 use sent::Sent;
 use std::collections::{BTreeSet, VecDeque};
@@ -223,7 +223,7 @@ impl Forwarding {
             self.term_is_over(cx);
         }
         self.ask_for_reply(cx);
-        if cx.replica.raft().role() == Role::Leader {
+        if cx.replica.leads() {
             if !self.waiting.is_empty() && !holds_writes {
                 turn.put_first(self.waiting.drain(..));
             }
@@ -291,7 +291,7 @@ impl Forwarding {
         let ask_at = self.sent.as_ref().map(|sent| sent.ask_at);
         let waiting_at = if self.waiting.is_empty() || holds_writes {
             None
-        } else if cx.replica.raft().role() == Role::Leader {
+        } else if cx.replica.leads() {
             Some(Nanos::ZERO)
         } else {
             let send_at = self.next_proposal(cx).map_or(Nanos::MAX, |(_, at)| at);
@@ -307,8 +307,7 @@ impl Forwarding {
         let is_late = |write: &Pending| write.ticket.deadline <= now;
         for write in std::mem::take(&mut self.waiting) {
             if is_late(&write) {
-                cx.expired_in_queue(&write.ticket);
-                cx.admission.finish(&write.ticket);
+                cx.end_expired(&write.ticket);
             } else {
                 self.waiting.push_back(write);
             }
@@ -347,8 +346,7 @@ impl Forwarding {
         {
             let ticket = &mut write.ticket;
             if ticket.deadline <= cx.now {
-                cx.expired_in_queue(ticket);
-                cx.admission.finish(ticket);
+                cx.end_expired(ticket);
             } else if let Err(refused) = access::check_write_again(
                 cx,
                 ticket,

@@ -42,8 +42,8 @@ use beachdb_proto as proto;
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::peer::MAX_REFUSALS;
 use beachdb_proto::{ErrorCode, Opcode};
+use beachdb_raft::Message;
 use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal as BatchRefusal};
-use beachdb_raft::{Message, Role};
 use bytes::Bytes;
 use grants::RecentGrants;
 use std::collections::{BTreeMap, VecDeque};
@@ -160,8 +160,7 @@ impl Proposals {
     /// Whether this node leads, and has not applied a forwarded change of users yet. Its origin may
     /// already have replied to the client.
     pub fn awaits_user_change(&self, replica: &Replica) -> bool {
-        replica.raft().role() == Role::Leader
-            && replica.machine().applied().0 < self.last_user_change
+        replica.leads() && replica.machine().applied().0 < self.last_user_change
     }
 
     fn remember(&mut self, now: Nanos, from: ReplicaId, reply: ProposalReply, kept_ns: u64) {
@@ -243,7 +242,7 @@ impl Proposals {
         let is_judged = proposal.applied >= cx.replica.last_user_change()
             && (proposal.requires_login || !cx.replica.requires_login());
         let is_member = cx.replica.raft().membership().replica(from).is_some();
-        if cx.replica.raft().role() != Role::Leader || !is_member || !is_judged {
+        if !cx.replica.leads() || !is_member || !is_judged {
             return;
         }
         for batch in proposal.batches.iter().filter_map(|payload| BatchRef::parse(payload).ok()) {
