@@ -446,36 +446,17 @@ impl IdentityFile {
             _ => return Err(lines.corrupt(0, format!("version {VERSION}"), stated)),
         };
         let cluster_id = lines.field("cluster-id")?.to_owned();
-        let at = lines.offset;
-        let node_id = lines.field("node-id")?;
-        let node_id = match node_id.parse::<u64>() {
-            Ok(id) => NodeId(id),
-            Err(_) => return Err(lines.corrupt(at, "a number".into(), node_id)),
-        };
-        let at = lines.offset;
-        let incarnation = lines.field("incarnation")?;
-        let incarnation = lines.incarnation(at, incarnation)?;
+        let node_id = NodeId(lines.parsed("node-id", DECIMAL)?);
+        let incarnation = lines.parsed("incarnation", HEXADECIMAL)?;
         let joining = lines.optional_yes("joining")?;
-        let moving = lines.optional_field("moving")?.map(str::to_owned);
-        let at = lines.offset;
-        let recovering = match lines.optional_field("recovering")? {
-            None => None,
-            Some(before) => Some(lines.incarnation(at, before)?),
-        };
+        let moving = lines.optional("moving", TEXT)?;
+        let recovering = lines.optional("recovering", HEXADECIMAL)?;
         let restoring = lines.optional_yes("restoring")?;
         let beginning = lines.optional_yes("beginning")?;
         let splitting = lines.optional_yes("splitting")?;
         let removed = lines.optional_yes("removed")?;
-        let at = lines.offset;
-        let origin = lines.optional_field("origin")?.map(|text| {
-            Origin::decode(text).ok_or_else(|| lines.corrupt(at, "an origin".into(), text))
-        });
-        let origin = origin.transpose()?;
-        let at = lines.offset;
-        let left = lines.optional_field("left")?.map(|text| {
-            text.parse().map(LogIndex).map_err(|_| lines.corrupt(at, "a number".into(), text))
-        });
-        let left = left.transpose()?;
+        let origin = lines.optional("origin", ORIGIN)?;
+        let left = lines.optional("left", DECIMAL)?.map(LogIndex);
         let at = lines.offset;
         let expected = format!("{:08x}", checksum::crc32c(&text[..at]));
         let found = lines.field("crc32c")?;
@@ -534,6 +515,15 @@ impl IdentityFile {
     }
 }
 
+/// What an error expects of a field's value, and the parser of the value.
+type Format<T> = (&'static str, fn(&str) -> Option<T>);
+
+const DECIMAL: Format<u64> = ("a number", |text| text.parse().ok());
+const HEXADECIMAL: Format<u64> = ("a hexadecimal number", |hex| u64::from_str_radix(hex, 16).ok());
+const TEXT: Format<String> = ("any text", |text| Some(text.to_owned()));
+const ORIGIN: Format<Origin> = ("an origin", Origin::decode);
+const YES: Format<()> = ("yes", |text| (text == "yes").then_some(()));
+
 /// Reads `name value` lines, and tracks the offset.
 struct Lines<'a> {
     path: &'a Path,
@@ -559,28 +549,26 @@ impl<'a> Lines<'a> {
         Ok(value)
     }
 
+    /// A field whose value has this format.
+    fn parsed<T>(&mut self, name: &str, format: Format<T>) -> Result<T, IdentityError> {
+        let (expected, parse) = format;
+        let at = self.offset;
+        let value = self.field(name)?;
+        parse(value).ok_or_else(|| self.corrupt(at, expected.into(), value))
+    }
+
     /// A field that may be left out.
-    fn optional_field(&mut self, name: &str) -> Result<Option<&'a str>, IdentityError> {
+    fn optional<T>(&mut self, name: &str, format: Format<T>) -> Result<Option<T>, IdentityError> {
         let here = self.text[self.offset..].strip_prefix(name.as_bytes());
-        match here.is_some_and(|rest| rest.starts_with(b" ")) {
-            true => self.field(name).map(Some),
-            false => Ok(None),
+        if !here.is_some_and(|rest| rest.starts_with(b" ")) {
+            return Ok(None);
         }
+        self.parsed(name, format).map(Some)
     }
 
     /// Whether the field is there, which then says `yes`.
     fn optional_yes(&mut self, name: &str) -> Result<bool, IdentityError> {
-        let at = self.offset;
-        match self.optional_field(name)? {
-            None => Ok(false),
-            Some("yes") => Ok(true),
-            Some(other) => Err(self.corrupt(at, "yes".into(), other)),
-        }
-    }
-
-    fn incarnation(&self, at: usize, value: &str) -> Result<u64, IdentityError> {
-        u64::from_str_radix(value, 16)
-            .map_err(|_| self.corrupt(at, "a hexadecimal number".into(), value))
+        Ok(self.optional(name, YES)?.is_some())
     }
 
     fn corrupt(&self, offset: usize, expected: String, found: &str) -> IdentityError {
