@@ -358,13 +358,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// busy-waiting slows down members that share cores.
     #[must_use]
     pub fn few_wait_for_log(&self) -> Option<u64> {
-        let alone = self.router.cx.replica.raft().membership().members().nth(1).is_none();
-        self.router
-            .cx
-            .replica
-            .log()
-            .in_flight()
-            .filter(|_| alone && self.router.cx.admission.queue().requests <= FEW_REQUESTS)
+        let Context { replica, admission, .. } = &self.router.cx;
+        let has_others = replica.raft().membership().members().nth(1).is_some();
+        if has_others || admission.queue().requests > FEW_REQUESTS {
+            return None;
+        }
+        replica.log().in_flight()
     }
 
     /// The role.

@@ -71,7 +71,7 @@ impl std::ops::Deref for TxnChanges {
 }
 
 /// The most recent changes, in order, up to a limit in bytes.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct ChangeBuffer {
     max_bytes: usize,
     /// At most `max_bytes`.
@@ -95,24 +95,7 @@ pub(crate) struct ChangeBuffer {
 impl ChangeBuffer {
     /// An empty one for at most `max_bytes` of changes.
     pub fn new(max_bytes: usize) -> Self {
-        let from = SequenceNumber::ZERO;
-        let through = SequenceNumber::ZERO;
-        let entries = VecDeque::new();
-        let part = WriteBatch::new();
-        let limit_bytes = max_bytes.min(FIRST_LIMIT_BYTES);
-        Self {
-            max_bytes,
-            limit_bytes,
-            is_watched: false,
-            entries,
-            bytes: 0,
-            from,
-            through,
-            part,
-            part_from: from,
-            last_of_batch: from,
-            block: BytesMut::new(),
-        }
+        Self { max_bytes, limit_bytes: max_bytes.min(FIRST_LIMIT_BYTES), ..Self::default() }
     }
 
     /// A watch needs the changes from `next` on. If they are gone, the buffer keeps as many as it

@@ -174,11 +174,11 @@ impl RaftIo {
     }
 
     pub const fn counters(&self) -> PeerCounters {
-        self.outbox.counters()
+        self.outbox.counters
     }
 
     pub const fn counters_mut(&mut self) -> &mut PeerCounters {
-        self.outbox.counters_mut()
+        &mut self.outbox.counters
     }
 }
 

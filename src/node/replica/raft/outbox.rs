@@ -66,7 +66,8 @@ pub(crate) struct Outbox {
     gated: VecDeque<Gated>,
     /// Everything up to here is durable.
     durable: IoId,
-    counters: PeerCounters,
+    /// The replica adds the messages that arrive.
+    pub counters: PeerCounters,
 }
 
 impl Outbox {
@@ -122,15 +123,6 @@ impl Outbox {
     #[cfg(test)]
     pub fn waiting(&self) -> usize {
         self.gated.len()
-    }
-
-    pub const fn counters(&self) -> PeerCounters {
-        self.counters
-    }
-
-    /// For the messages that arrive.
-    pub const fn counters_mut(&mut self) -> &mut PeerCounters {
-        &mut self.counters
     }
 }
 

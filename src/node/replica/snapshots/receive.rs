@@ -394,37 +394,22 @@ impl Receiver {
         if meta.index <= core.machine.applied().0 {
             // The log has brought these entries in the meantime.
             self.counters.abandoned += 1;
-            self.report_installed(step, &meta, id, session);
-            return;
+            let outcome = SnapshotOutcome::Installed { index: meta.index };
+            return step.tell_raft(raft::Event::SnapshotInstalled {
+                index: meta.index,
+                term: meta.term,
+                membership: meta.membership.clone(),
+                reply: Some((id.0, SnapshotReply { session, transfer: id.1, outcome })),
+            });
         }
         if split.refuses_snapshots() {
             self.counters.abandoned += 1;
-            return self.reply_to_chunk(
-                step,
-                id,
-                session,
-                ChunkReply::Refused(SPLITTING.to_owned()),
-            );
+            let refused = ChunkReply::Refused(SPLITTING.to_owned());
+            return self.reply_to_chunk(step, id, session, refused);
         }
         log::info!("snapshot: complete, installing entry={} from={}", meta.index, id.0);
         self.installing = Some(Installing { id, session, bytes: meta.bytes });
         core.machine.install(sink);
-    }
-
-    fn report_installed(
-        &mut self,
-        step: &mut Step<'_>,
-        meta: &SnapshotMeta,
-        (to, transfer): TransferId,
-        session: u64,
-    ) {
-        let outcome = SnapshotOutcome::Installed { index: meta.index };
-        step.tell_raft(raft::Event::SnapshotInstalled {
-            index: meta.index,
-            term: meta.term,
-            membership: meta.membership.clone(),
-            reply: Some((to, SnapshotReply { session, transfer, outcome })),
-        });
     }
 
     /// The machine refused the snapshot after all.
