@@ -2,6 +2,10 @@
 //! not at all: what only shows when they work together. Long runs with every fault are the
 //! simulator's (`tools`).
 
+use crate::test_requests::{
+    delete_batch, error, get_request, looked_up, put_batch, txn_request, value_of, write_as,
+    write_request,
+};
 use beachdb_base::LogIndex;
 use beachdb_base::Nanos;
 use beachdb_base::ReplicaId;
@@ -39,13 +43,6 @@ use beachdb_base::{Member, MemberRole, NodeId, Term};
 use beachdb_env::sim::CrashKind;
 use beachdb_proto::{AdminRequest, Effect as Outcome, ErrorReply, Opcode, Staleness};
 use harness::Cluster;
-
-fn error(response: Option<Response>) -> ErrorReply {
-    match response {
-        Some(Response::Error(error)) => error,
-        other => panic!("{other:?}"),
-    }
-}
 
 fn learner(replica: ReplicaId) -> Member {
     let peer_address = String::new();
@@ -454,13 +451,7 @@ fn stale_get(cluster: &mut Cluster, node: u64, key: &str) -> (Option<String>, St
     let origin = cluster.send(node, Request::StaleGet { key, snapshot: SequenceNumber::ZERO });
     cluster.settle();
     match cluster.reply(node, origin) {
-        Some(Response::Stale { staleness, answer }) => match *answer {
-            Response::Value { value, .. } => {
-                (Some(String::from_utf8(value.to_vec()).unwrap()), staleness)
-            }
-            Response::NotFound { .. } => (None, staleness),
-            other => panic!("{other:?}"),
-        },
+        Some(Response::Stale { staleness, answer }) => (value_of(*answer), staleness),
         other => panic!("{other:?}"),
     }
 }

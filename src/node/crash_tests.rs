@@ -7,11 +7,12 @@
 //! gives the same state.
 
 use super::*;
+use crate::test_requests::{delete_batch, put_batch, write_as, write_request};
 use crate::testing::internal::{Driver, Host};
 use beachdb_base::Nanos;
 use beachdb_base::NodeId;
 use beachdb_base::SequenceNumber;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::SEGMENTS_AT_OPEN;
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimRandom};
@@ -131,8 +132,7 @@ impl World {
                 None => batch.delete(key).unwrap(),
             }
         }
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        self.driver().request(origin, Request::Write { opcode: Opcode::Write, batch }, DEADLINE_MS);
+        self.driver().request(origin, write_request(&batch), DEADLINE_MS);
         self.writes.push(Write { number, operations, origin, acknowledged: false });
         self.collect_acknowledgements();
         origin
@@ -543,8 +543,7 @@ fn what_cannot_be_read_stops_no_entry_before_the_one_that_needs_it() {
     batches[2].require(b"a", Expect::Exists).unwrap();
     let origins = batches.map(|batch| {
         let origin = world.origin();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        let request = Request::Write { opcode: Opcode::Write, batch };
+        let request = write_request(&batch);
         world.driver().request(origin, request, DEADLINE_MS);
         origin
     });
@@ -566,10 +565,8 @@ fn pitfall_44_a_full_disk_refuses_puts_serves_reads_and_recovers_by_itself() {
     let mut refused = None;
     for _ in 0..400 {
         let origin = world.origin();
-        let mut batch = WriteBatch::new();
-        batch.put(b"fill", &[b'f'; 3_000]).unwrap();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        let request = Request::Write { opcode: Opcode::Write, batch };
+        let batch = put_batch("fill", [b'f'; 3_000]);
+        let request = write_request(&batch);
         world.driver().request(origin, request, 1_000);
         world.driver().pass(10);
         if let Some(Response::Error(e)) = world.driver().take_reply(origin) {
@@ -637,10 +634,8 @@ fn pitfall_44_a_full_node_restarts_serves_reads_and_deletes() {
         assert!(world.driver().node.is_ready(), "{:?}", world.driver().node.status(Nanos(0)));
         assert_eq!(world.read_all(), before);
         let origin = world.origin();
-        let mut batch = WriteBatch::new();
-        batch.delete(MARKER).unwrap();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        let request = Request::Write { opcode: Opcode::Delete, batch };
+        let batch = delete_batch(MARKER);
+        let request = write_as(Opcode::Delete, &batch);
         world.driver().request(origin, request, DEADLINE_MS);
         world.driver().pass(2_000);
         let reply = world.driver().take_reply(origin);
@@ -765,10 +760,8 @@ fn below_the_reserve_only_deletes_are_taken() {
     world.write(vec![(b"b".to_vec(), Some(b"1".to_vec()))]);
     assert_eq!(world.writes.len(), 1, "a put is refused");
     let origin = world.origin();
-    let mut batch = WriteBatch::new();
-    batch.delete(b"a").unwrap();
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-    world.driver().request(origin, Request::Write { opcode: Opcode::Delete, batch }, DEADLINE_MS);
+    let batch = delete_batch("a");
+    world.driver().request(origin, write_as(Opcode::Delete, &batch), DEADLINE_MS);
     world.driver().settle();
     assert!(matches!(world.driver().take_reply(origin), Some(Response::Written { .. })));
     world.host.disk.set_capacity(None);

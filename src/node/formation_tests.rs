@@ -1,12 +1,12 @@
 //! Clusters that form: nodes over simulated disks, with links that each test makes itself.
 
 use crate::directory::recover::{NewCluster, Recovery};
+use crate::test_requests::write_request;
 use crate::testing::internal::{Links, SimCluster};
 use crate::{Bootstrap, Event, LinkStatus, NodeConfig, Origin, PeerFacts, StateMachine};
-use beachdb_base::batch::BatchRef;
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::sim::CrashKind;
-use beachdb_proto::{ErrorCode, Opcode, Request, Response};
+use beachdb_proto::{ErrorCode, Request, Response};
 use beachdb_raft::message::{Append, Body};
 use beachdb_raft::{LogStore, LogView, Message, Role};
 use beachdb_raft_log::RaftLog;
@@ -325,10 +325,9 @@ fn no_batch_with_conditions_is_proposed_before_every_member_knows_them_and_then_
     let mut batch = beachdb_base::batch::WriteBatch::new();
     batch.require(b"k", beachdb_base::conditions::Expect::Absent).unwrap();
     let check = |world: &mut World, id| {
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
         let origin = Origin { conn: 1, request_id: id };
         let driver = world.driver(leader);
-        driver.request(origin, Request::Write { opcode: Opcode::Write, batch }, 10_000);
+        driver.request(origin, write_request(&batch), 10_000);
         world.settle();
         world.driver(leader).take_reply(origin)
     };

@@ -101,6 +101,8 @@ mod restore_tests;
 #[cfg(test)]
 mod session_tests;
 #[cfg(test)]
+mod test_requests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod trace_tests;

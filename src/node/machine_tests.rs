@@ -1,13 +1,13 @@
 //! What every [`StateMachine`] does, run over the engine and over its twin in a map.
 
 use crate::EngineMachine;
-use crate::Lookup;
 use crate::MachineOutcome;
 use crate::ReadFault;
 use crate::SliceRange;
 use crate::SnapshotSink;
 use crate::SnapshotSource;
 use crate::StateMachine;
+use crate::test_requests::{looked_up, put_batch};
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch};
 use beachdb_base::{
@@ -63,8 +63,7 @@ impl<M: Kind> Place<M> {
     }
 
     fn put(&mut self, key: &str, value: &str, row: Option<&str>) {
-        let mut batch = WriteBatch::new();
-        batch.put(key.as_bytes(), value.as_bytes()).unwrap();
+        let batch = put_batch(key, value);
         let user = BatchRef::parse(batch.as_bytes()).unwrap();
         let internal = row.map(|row| InternalOp::put(b"row", row.as_bytes().to_vec()));
         let index = self.machine.applied().0.next();
@@ -116,10 +115,7 @@ impl<M: Kind> Place<M> {
     }
 
     fn get(&self, key: &[u8], at: Option<SequenceNumber>) -> Result<Option<Bytes>, ReadFault> {
-        let found = match self.machine.get(key, at)? {
-            Lookup::Ready(found) => found,
-            Lookup::Disk(job) => job()?,
-        };
+        let found = looked_up(self.machine.get(key, at)?)?;
         Ok(found.map(|(_, value)| value))
     }
 
@@ -137,10 +133,7 @@ impl<M: Kind> Place<M> {
             at,
             cached: 2,
         };
-        let slice = match self.machine.scan(&range).unwrap() {
-            Lookup::Ready(slice) => slice,
-            Lookup::Disk(job) => job().unwrap(),
-        };
+        let slice = looked_up(self.machine.scan(&range).unwrap()).unwrap();
         assert_eq!(slice.resume, None);
         slice.entries.into_iter().map(|e| (e.key, e.value)).collect()
     }

@@ -3,13 +3,13 @@
 use super::*;
 use crate::rejoin_tests::{NEW, OLD, env_of, files, identity, open, used};
 use crate::restore_tests::{ask, has};
+use crate::test_requests::put_batch;
 use beachdb_base::ClusterUid;
 use beachdb_base::LogIndex;
 use beachdb_base::Membership;
 use beachdb_base::ReplicaId;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::BatchRef;
-use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{RECOVERED_SEQ_STEP, RECOVERED_TERM_STEP};
 use beachdb_base::{NodeId, Term};
 use beachdb_env::Disk;
@@ -63,8 +63,7 @@ fn append(disk: &SimDisk, payloads: Vec<bytes::Bytes>) -> LogIndex {
 }
 
 fn put(key: &str) -> bytes::Bytes {
-    let mut batch = WriteBatch::new();
-    batch.put(key.as_bytes(), b"tail").unwrap();
+    let batch = put_batch(key, "tail");
     batch.as_bytes().to_vec().into()
 }
 

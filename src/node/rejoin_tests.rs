@@ -1,14 +1,12 @@
 //! Giving up a copy, crashed at every step.
 
 use super::*;
+use crate::test_requests::{put_batch, write_request};
 use crate::testing::internal::Host;
 use beachdb_base::Nanos;
-use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::{NodeId, ReplicaId, checksum};
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk};
 use beachdb_env::{Disk, Env};
-use beachdb_proto as proto;
-use beachdb_proto::Request;
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -44,15 +42,9 @@ pub(super) fn used() -> SimDisk {
     let mut host = open(&disk).unwrap();
     host.driver().settle();
     for id in 1..=60 {
-        let mut batch = WriteBatch::new();
-        batch.put(format!("key{id:02}").as_bytes(), &[id as u8; 300]).unwrap();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+        let batch = put_batch(format!("key{id:02}"), [id as u8; 300]);
         let origin = Origin { conn: 1, request_id: id };
-        host.driver().request(
-            origin,
-            Request::Write { opcode: proto::Opcode::Write, batch },
-            10_000,
-        );
+        host.driver().request(origin, write_request(&batch), 10_000);
         host.driver().settle();
     }
     assert!(host.driver().node.stats(Nanos(0)).engine["flushes"].as_u64() >= Some(1));

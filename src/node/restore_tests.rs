@@ -5,6 +5,7 @@ mod from_files;
 
 use super::*;
 use crate::rejoin_tests::{OLD, env_of, files, host_of, open, used};
+use crate::test_requests::{error, get_request, put_batch, write_request};
 use crate::testing::internal::Host;
 use beachdb_base::ClusterUid;
 use beachdb_base::Membership;
@@ -12,16 +13,15 @@ use beachdb_base::Nanos;
 use beachdb_base::NodeId;
 use beachdb_base::ReplicaId;
 use beachdb_base::SequenceNumber;
-use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::RECOVERED_SEQ_STEP;
 use beachdb_engine::checkpoint::Description;
 use beachdb_engine::{CompactionOptions, Db, DbOptions};
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk};
 use beachdb_env::{Disk, Lane, OpenMode};
+use beachdb_proto::AdminRequest;
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
-use beachdb_proto::{AdminRequest, Opcode};
 use beachdb_raft::Role;
 use std::path::Path;
 
@@ -40,23 +40,19 @@ fn checkpoint(host: &mut Host, dir: &str) -> Response {
 }
 
 fn put(host: &mut Host, key: &str) {
-    let mut batch = beachdb_base::batch::WriteBatch::new();
-    batch.put(key.as_bytes(), b"value").unwrap();
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-    let response = ask(host, Request::Write { opcode: Opcode::Write, batch });
+    let batch = put_batch(key, "value");
+    let response = ask(host, write_request(&batch));
     assert!(matches!(response, Response::Written { .. }), "{response:?}");
 }
 
 pub(super) fn has(host: &mut Host, key: &str) -> bool {
-    let get = Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO };
+    let get = get_request(key);
     matches!(ask(host, get), Response::Value { .. })
 }
 
 fn error_text(response: Response) -> (ErrorCode, String) {
-    match response {
-        Response::Error(error) => (error.code, error.to_string()),
-        other => panic!("{other:?}"),
-    }
+    let refused = error(Some(response));
+    (refused.code, refused.to_string())
 }
 
 /// A disk with a checkpoint of a node that has 60 keys and `last`, durable as far as it was

@@ -8,6 +8,7 @@ use crate::replica::rows::sessions::{
     SessionOutcome, SessionRefusal, SessionWrite, Sessions, Verdict,
 };
 use crate::replica::rows::{Judged, Outcome};
+use crate::test_requests::{error, get_request, put_batch, write_request};
 use crate::testing::internal::{Driver, Host};
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::LogIndex;
@@ -25,7 +26,7 @@ use beachdb_env::sim::{self, CrashKind, SimRandom};
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
-use beachdb_proto::{Effect as Fate, ErrorReply, Opcode, ScanRange, ScanRequest};
+use beachdb_proto::{Effect as Fate, ErrorReply, ScanRange, ScanRequest};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -319,14 +320,8 @@ fn engine_machine() -> EngineMachine {
     EngineMachine::new(Engine::open(&env, EngineOptions::new("db/engine")).unwrap())
 }
 
-fn put(key: &str, value: &str) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(key.as_bytes(), value.as_bytes()).unwrap();
-    batch
-}
-
 fn session_put(id: u64, sequence: u64, acked_below: u64, key: &str, value: &str) -> WriteBatch {
-    let mut batch = put(key, value);
+    let mut batch = put_batch(key, value);
     batch.set_client(id, sequence, acked_below);
     batch
 }
@@ -380,7 +375,7 @@ fn engine_and_map_come_to_the_same_outcomes_rows_and_sequence_numbers() {
             let payload: Bytes = match random.below(12) {
                 10 | 11 => access_change(&mut random).into_bytes().into(),
                 0 => WriteBatch::register().into_bytes().into(),
-                1 => put(&key, "unsessioned").into_bytes().into(),
+                1 => put_batch(&key, "unsessioned").into_bytes().into(),
                 2 => members(&[1, 2 + random.below(3)]).to_entry(),
                 _ => {
                     let sequence = 1 + random.below(40);
@@ -413,9 +408,9 @@ fn the_membership_in_force_at_an_entry_is_remembered_until_it_is_released() {
         replica.replicated.members_at(LogIndex(index)).unwrap().clone()
     };
     assert_eq!(at(&replica, 0), bootstrap);
-    replica.apply(put("a", "1").as_bytes());
+    replica.apply(put_batch("a", "1").as_bytes());
     replica.apply(&members(&[1, 2]).to_entry());
-    replica.apply(put("a", "2").as_bytes());
+    replica.apply(put_batch("a", "2").as_bytes());
     replica.apply(&members(&[1, 2, 3]).to_entry());
     assert_eq!(at(&replica, 1), bootstrap);
     assert_eq!(at(&replica, 3), (LogIndex(2), members(&[1, 2])));
@@ -534,27 +529,20 @@ impl World {
     }
 
     fn write(&mut self, batch: &WriteBatch) -> Response {
-        self.ask(request(batch))
+        self.ask(write_request(batch))
     }
 
     fn refusal(&mut self, batch: &WriteBatch) -> ErrorReply {
-        match self.write(batch) {
-            Response::Error(error) => error,
-            other => panic!("{other:?}"),
-        }
+        error(Some(self.write(batch)))
     }
 
     fn value(&mut self, key: &str) -> Option<(u64, Bytes)> {
-        match self.ask(Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO }) {
+        match self.ask(get_request(key)) {
             Response::Value { seq, value, .. } => Some((seq.0, value)),
             Response::NotFound { .. } => None,
             other => panic!("{other:?}"),
         }
     }
-}
-
-fn request(batch: &WriteBatch) -> Request<'_> {
-    Request::Write { opcode: Opcode::Write, batch: BatchRef::parse(batch.as_bytes()).unwrap() }
 }
 
 /// Guarantee: S1
@@ -564,7 +552,7 @@ fn pitfall_36_a_retry_of_a_write_is_answered_like_the_first_try_and_not_applied_
     let id = world.register();
     let first = world.write(&session_put(id, 1, 1, "k", "one"));
     let Response::Written { last_seq, .. } = first else { panic!("{first:?}") };
-    world.write(&put("k", "of another client"));
+    world.write(&put_batch("k", "of another client"));
     assert_eq!(world.write(&session_put(id, 1, 1, "k", "one")), first);
     assert_eq!(world.value("k").unwrap().1, "of another client", "the retry changed nothing");
     for kind in [CrashKind::Process, CrashKind::PowerLoss] {
@@ -586,7 +574,7 @@ fn pitfall_36_two_tries_in_the_log_at_once_are_applied_once() {
     let id = world.register();
     let batch = session_put(id, 1, 1, "k", "v");
     let before = world.driver().node.last_seq();
-    let tries: Vec<Origin> = (0..3).map(|_| world.send(request(&batch))).collect();
+    let tries: Vec<Origin> = (0..3).map(|_| world.send(write_request(&batch))).collect();
     world.driver().settle();
     let replies: Vec<Response> =
         tries.into_iter().map(|origin| world.driver().take_reply(origin).unwrap()).collect();
@@ -664,7 +652,7 @@ fn random_retries_through_crashes_apply_every_write_once() {
                 // The key tells how often it was written: its sequence number changes every time.
                 let key = format!("c{client}w{sequence}");
                 let batch = session_put(id, sequence, oldest_open, &key, "once");
-                tries.push((sequence, world.send(request(&batch))));
+                tries.push((sequence, world.send(write_request(&batch))));
                 next[client] = next[client].max(sequence + 1);
             }
             match random.below(10) {

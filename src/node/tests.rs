@@ -1,6 +1,9 @@
 //! The node over a log and a state machine in memory: what does not need a disk.
 
 use crate::replica::step::Step;
+use crate::test_requests::{
+    delete_batch, error, get_request, put_batch, txn_request, value_of, write_request,
+};
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::ClusterUid;
 use beachdb_base::LogIndex;
@@ -127,11 +130,11 @@ impl World {
 
     fn put_within(&mut self, key: &str, value: &str, deadline_ms: u64) -> Origin {
         let batch = put_batch(key, value);
-        self.send(write(&batch), deadline_ms)
+        self.send(write_request(&batch), deadline_ms)
     }
 
     fn get(&mut self, key: &str) -> Origin {
-        self.send(Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO }, 10_000)
+        self.send(get_request(key), 10_000)
     }
 
     fn reply(&mut self, origin: Origin) -> Option<Response> {
@@ -154,28 +157,7 @@ impl World {
 
     fn value(&mut self, key: &str) -> Option<String> {
         let origin = self.get(key);
-        match self.answer(origin) {
-            Response::Value { value, .. } => Some(String::from_utf8(value.to_vec()).unwrap()),
-            Response::NotFound { .. } => None,
-            other => panic!("{other:?}"),
-        }
-    }
-}
-
-fn put_batch(key: &str, value: &str) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(key.as_bytes(), value.as_bytes()).unwrap();
-    batch
-}
-
-fn write(batch: &WriteBatch) -> Request<'_> {
-    Request::Write { opcode: Opcode::Write, batch: BatchRef::parse(batch.as_bytes()).unwrap() }
-}
-
-fn error(response: Option<Response>) -> ErrorReply {
-    match response {
-        Some(Response::Error(error)) => error,
-        other => panic!("{other:?}"),
+        value_of(self.answer(origin))
     }
 }
 
@@ -191,7 +173,7 @@ fn a_put_is_answered_after_its_sync_with_its_sequence_numbers() {
     let mut world = World::ready();
     let mut batch = put_batch("a", "1");
     batch.delete(b"b").unwrap();
-    let first = world.send(write(&batch), 10_000);
+    let first = world.send(write_request(&batch), 10_000);
     let second = world.put("c", "3");
     world.driver.turn();
     assert_eq!(world.reply(first), None, "not before the sync");
@@ -270,7 +252,7 @@ fn a_deadline_that_passed_before_propose_is_not_applied() {
     let late = world.put_within("a", "1", 0);
     assert_eq!(error(world.reply(late)).code, ErrorCode::DeadlineExceeded, "at admission");
     let queued = world.put_within("a", "2", 5);
-    let read = world.send(Request::Get { key: b"a", snapshot: SequenceNumber::ZERO }, 5);
+    let read = world.send(get_request("a"), 5);
     let alive = world.put("b", "1");
     world.sim.clock.advance(Nanos::from_millis(6).0);
     world.driver.settle();
@@ -415,7 +397,7 @@ fn pitfall_52_a_request_id_in_flight_is_refused() {
     let first = world.get("a");
     // The driver must not see two replies under one name, so take the refusal at once.
     let batch = put_batch("a", "1");
-    world.driver.request(first, write(&batch), 10_000);
+    world.driver.request(first, write_request(&batch), 10_000);
     let refused = error(world.reply(first));
     assert_eq!(
         (refused.code, refused.effect),
@@ -447,7 +429,7 @@ fn reads_that_need_the_disk_are_parked_and_answered_by_their_job() {
     let put = world.put("a", "1");
     world.answer(put);
     let read = world.get("a");
-    let slow = world.send(Request::Get { key: b"a", snapshot: SequenceNumber::ZERO }, 5);
+    let slow = world.send(get_request("a"), 5);
     world.driver.turn();
     assert_eq!(world.reply(read), None);
     assert_eq!(world.driver.node.stats(Nanos(0)).reads.on_disk, 2);
@@ -770,7 +752,7 @@ fn what_reads_of_several_keys_hold_while_they_wait_for_the_disk_is_bounded() {
 #[test]
 fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
     use beachdb_base::limits::MAX_UNTAKEN_READ_BYTES;
-    let batch = put_batch("k", &"v".repeat(2 << 20));
+    let batch = put_batch("k", "v".repeat(2 << 20));
     let mut world = World::over(1, MapMachine::with_reads_on_disk(), &[batch], |_| {});
     world.driver.settle();
     let gets: Vec<Origin> = (0..12).map(|_| world.get("k")).collect();
@@ -811,7 +793,7 @@ fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
     use crate::requests::reads::disk::MAX_SUBMITTED_READS;
     let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
     world.driver.settle();
-    let get = Request::Get { key: b"k", snapshot: SequenceNumber::ZERO };
+    let get = get_request("k");
     for _ in 0..MAX_SUBMITTED_READS + 10 {
         world.send(get, 5);
     }

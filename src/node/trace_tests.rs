@@ -3,10 +3,10 @@
 //! stages of every request sum to its whole time.
 
 use super::*;
+use crate::test_requests::{put_batch, write_as};
 use crate::testing::driver::SimDriver;
 use beachdb_base::NodeId;
 use beachdb_base::SequenceNumber;
-use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::trace::Stage;
 use beachdb_engine::manifest::table_file_name;
@@ -48,11 +48,9 @@ impl World {
 
     fn put_key(&mut self, key: u64, deadline_ms: u64) {
         self.next += 1;
-        let mut batch = WriteBatch::new();
-        batch.put(&key.to_be_bytes(), &[7; 1024]).unwrap();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+        let batch = put_batch(key.to_be_bytes(), [7; 1024]);
         let origin = Origin { conn: 1, request_id: self.next };
-        self.driver.request(origin, Request::Write { opcode: Opcode::Put, batch }, deadline_ms);
+        self.driver.request(origin, write_as(Opcode::Put, &batch), deadline_ms);
     }
 
     fn events(&self) -> Vec<TraceEvent> {

@@ -2,9 +2,6 @@
 //! to the whole.
 
 use super::*;
-use beachdb_base::SequenceNumber;
-use beachdb_base::batch::BatchRef;
-use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_env::Lane;
@@ -84,11 +81,9 @@ fn expired_path(cluster: &mut Cluster, node: u64, request: Request<'_>) -> Break
 #[test]
 fn what_is_given_up_says_what_it_waited_for_until_then() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
-    let mut batch = WriteBatch::new();
-    batch.put(b"a", b"1").unwrap();
-    let put =
-        Request::Write { opcode: Opcode::Write, batch: BatchRef::parse(batch.as_bytes()).unwrap() };
-    let get = Request::Get { key: b"a", snapshot: SequenceNumber::ZERO };
+    let batch = put_batch("a", "1");
+    let put = write_request(&batch);
+    let get = get_request("a");
     cluster.cut_off(leader);
     for (request, held, stage) in
         [(get, false, Stage::Replicate), (put, false, Stage::Replicate), (put, true, Stage::Sync)]
@@ -104,11 +99,9 @@ fn what_is_given_up_says_what_it_waited_for_until_then() {
 fn a_write_whose_entry_a_snapshot_replaced_waited_for_the_decision_until_then() {
     let (mut cluster, old) = Cluster::with_leader(3, tiny);
     cluster.cut_off(old);
-    let mut batch = WriteBatch::new();
-    batch.put(b"lost", b"1").unwrap();
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+    let batch = put_batch("lost", "1");
     let put = Origin { conn: 9, request_id: 1 };
-    cluster.driver(old).request(put, Request::Write { opcode: Opcode::Write, batch }, 60_000);
+    cluster.driver(old).request(put, write_request(&batch), 60_000);
     cluster.settle();
     let new = cluster.elect_without(old);
     let stands_at = cluster.node(old).applied();

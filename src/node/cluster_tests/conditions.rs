@@ -1,9 +1,9 @@
 //! Conditions in a cluster: all replicas judge alike, whatever they have read ahead.
 
 use super::*;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
-use beachdb_proto::{Request, Response};
+use beachdb_proto::Response;
 
 /// Sets `key` to `value` if `expect` holds for it.
 fn send_conditional(
@@ -15,8 +15,7 @@ fn send_conditional(
     let mut batch = WriteBatch::new();
     batch.require(key.as_bytes(), expect).unwrap();
     batch.put(key.as_bytes(), value.as_bytes()).unwrap();
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-    cluster.send(node, Request::Write { opcode: Opcode::Write, batch })
+    cluster.send(node, write_request(&batch))
 }
 
 /// A leader that was cut off has read keys ahead for entries that another leader's entries replace.

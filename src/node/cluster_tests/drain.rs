@@ -2,11 +2,8 @@
 
 use super::*;
 use beachdb_base::Nanos;
-use beachdb_base::batch::BatchRef;
-use beachdb_base::batch::WriteBatch;
 use beachdb_env::Lane;
 use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_raft::Message;
 use beachdb_raft::message::Body;
@@ -123,11 +120,9 @@ fn a_waiting_write_is_answered_at_its_deadline() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
     hold_others(&mut cluster, leader, true);
     wire(&mut cluster, leader, AdminRequest::Transfer(None));
-    let mut batch = WriteBatch::new();
-    batch.put(b"a", b"1").unwrap();
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+    let batch = put_batch("a", "1");
     let origin = Origin { conn: 9, request_id: 1 };
-    let put = Request::Write { opcode: Opcode::Write, batch };
+    let put = write_request(&batch);
     cluster.driver(leader).request(origin, put, 100);
     cluster.pass(150);
     let late = error(cluster.reply(leader, origin));

@@ -41,12 +41,6 @@ fn three(change: fn(&mut NodeConfig)) -> (Cluster, u64, u64) {
     (cluster, leader, follower)
 }
 
-fn put(key: &str, value: &str) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(key.as_bytes(), value.as_bytes()).unwrap();
-    batch
-}
-
 /// The sequence number of a write that was applied.
 fn written(response: Response) -> u64 {
     match response {
@@ -64,8 +58,7 @@ impl Cluster {
     /// A write in a turn that stays open.
     fn begin_write(&mut self, node: u64, conn: u64, batch: &WriteBatch) -> Origin {
         let origin = Origin { conn, request_id: self.next_request() };
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        self.driver(node).request(origin, Request::Write { opcode: Opcode::Write, batch }, 15_000);
+        self.driver(node).request(origin, write_request(batch), 15_000);
         origin
     }
 
@@ -190,7 +183,7 @@ fn transaction_with_a_late_reply_reads_its_own_state() {
     let batch = WriteBatch::txn(&txn).unwrap();
     cluster.put(leader, "a", "before");
     cluster.intercept(replies);
-    let origin = cluster.send(follower, Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap()));
+    let origin = cluster.send(follower, txn_request(&batch));
     cluster.put(leader, "a", "after");
     cluster.intercept(nothing);
     let Response::Txn(result) = cluster.answer(follower, origin) else { panic!("no result") };
@@ -297,7 +290,7 @@ fn snapshot_hides_the_outcome_with_and_without_the_reply() {
         let (mut cluster, leader, follower) = three(tiny);
         cluster.intercept(replies);
         cluster.cut(leader, follower);
-        let origin = cluster.begin_write(follower, 1, &put("a", "1"));
+        let origin = cluster.begin_write(follower, 1, &put_batch("a", "1"));
         cluster.driver(follower).turn();
         let proposal = cluster.driver(follower).sent.pop().unwrap();
         cluster.deliver(proposal);
@@ -394,7 +387,7 @@ fn leader_refuses_one_batch_of_a_proposal_and_appends_the_others() {
     let own = cluster.send_put(leader, "own", &"x".repeat(1_000));
     let values = ["1".to_owned(), "x".repeat(1_000), "3".to_owned()];
     let [first, large, last] =
-        values.map(|value| cluster.begin_write(follower, 1, &put("a", &value)));
+        values.map(|value| cluster.begin_write(follower, 1, &put_batch("a", &value)));
     cluster.settle();
     let refused = error(cluster.reply(follower, large));
     assert!(refused.safe_to_retry() && refused.message.starts_with("commit: "), "{refused}");
@@ -460,7 +453,7 @@ fn lagging_follower_does_not_write_with_a_revoked_right() {
     let (mut cluster, leader) = guarded(|_| {});
     let follower = cluster.another(leader);
     assert_eq!(log_in(&mut cluster, follower, BOB, "bob", &token("bob")), Response::LoggedIn);
-    let origin = cluster.begin_write(follower, BOB, &put("b/1", "1"));
+    let origin = cluster.begin_write(follower, BOB, &put_batch("b/1", "1"));
     written(cluster.answer(follower, origin));
     cluster.hold(follower, Lane::Log, true);
     let user = "bob".into();
@@ -468,7 +461,7 @@ fn lagging_follower_does_not_write_with_a_revoked_right() {
     let revoke = AccessChange::Grant { user, prefix, rights: Rights::default() };
     assert_eq!(code(&change(&mut cluster, leader, ROOT, &revoke)), None);
     let before = cluster.seq(leader);
-    let origin = cluster.begin_write(follower, BOB, &put("b/1", "2"));
+    let origin = cluster.begin_write(follower, BOB, &put_batch("b/1", "2"));
     cluster.pass(300);
     cluster.hold(follower, Lane::Log, false);
     let denied = (ErrorCode::PermissionDenied, Outcome::NotApplied);
@@ -489,7 +482,7 @@ fn lagging_follower_does_not_write_in_the_session_of_another_user() {
     };
     assert!(cluster.node(follower).applied().0 < of_root.client_id);
     let before = cluster.seq(leader);
-    let mut batch = put("b/1", "1");
+    let mut batch = put_batch("b/1", "1");
     batch.set_client(of_root.client_id, 1, 1);
     let origin = cluster.begin_write(follower, BOB, &batch);
     cluster.pass(100);
@@ -602,7 +595,7 @@ fn pipelined_writes_are_applied_once_and_in_order_while_messages_are_lost() {
         let mut origins = Vec::new();
         for n in 0..240 {
             let node = 1 + n % 3;
-            origins.push((node, cluster.begin_write(node, 1, &put(&format!("k{n}"), ""))));
+            origins.push((node, cluster.begin_write(node, 1, &put_batch(format!("k{n}"), ""))));
             cluster.pass(10);
             if n % 60 == 30 {
                 // The transfer may fail, or begin an election.

@@ -1,16 +1,19 @@
 //! [`Cluster`]: a [`SimCluster`] with a client, disk faults, and a network that delivers at once,
 //! loses every n-th message, or cuts links.
 
+use crate::test_requests::{
+    delete_batch, get_request, looked_up, put_batch, value_of, write_request,
+};
 use crate::testing::internal::{Links, SimCluster, newest_leader};
 use crate::{
     Admin, Bootstrap, Event, NewCluster, NodeConfig, OpenError, Origin, PeerFacts, RecoverError,
     Recovery, RecoveryPlan,
 };
-use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind};
 use beachdb_env::{Disk, Jobs, Lane};
-use beachdb_proto::{ErrorReply, HelloRequest, Opcode, Request, Response};
+use beachdb_proto::{ErrorReply, HelloRequest, Request, Response};
 use beachdb_raft::{LogView, Message, Role};
 use beachdb_raft_log::{COMMIT_RECORD_BYTES, LogImage, SLOT_COMMIT, STATE_FORMAT};
 use beachdb_wal::{self as wal, LogKind, RecordKind};
@@ -250,24 +253,19 @@ impl Cluster {
     }
 
     pub fn send_put(&mut self, node: u64, key: &str, value: &str) -> Origin {
-        let mut batch = WriteBatch::new();
-        batch.put(key.as_bytes(), value.as_bytes()).unwrap();
-        self.send_batch(node, &batch)
+        self.send_batch(node, &put_batch(key, value))
     }
 
     pub fn send_batch(&mut self, node: u64, batch: &WriteBatch) -> Origin {
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        self.send(node, Request::Write { opcode: Opcode::Write, batch })
+        self.send(node, write_request(batch))
     }
 
     pub fn send_delete(&mut self, node: u64, key: &str) -> Origin {
-        let mut batch = WriteBatch::new();
-        batch.delete(key.as_bytes()).unwrap();
-        self.send_batch(node, &batch)
+        self.send_batch(node, &delete_batch(key))
     }
 
     pub fn send_get(&mut self, node: u64, key: &str) -> Origin {
-        self.send(node, Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO })
+        self.send(node, get_request(key))
     }
 
     pub fn reply(&mut self, node: u64, origin: Origin) -> Option<Response> {
@@ -306,11 +304,7 @@ impl Cluster {
 
     pub fn get(&mut self, node: u64, key: &str) -> Option<String> {
         let origin = self.send_get(node, key);
-        match self.answer(node, origin) {
-            Response::Value { value, .. } => Some(String::from_utf8(value.to_vec()).unwrap()),
-            Response::NotFound { .. } => None,
-            other => panic!("{other:?}"),
-        }
+        value_of(self.answer(node, origin))
     }
 
     /// A session's id.
@@ -330,8 +324,7 @@ impl Cluster {
         key: &str,
         value: &str,
     ) -> Result<LogIndex, ErrorReply> {
-        let mut batch = WriteBatch::new();
-        batch.put(key.as_bytes(), value.as_bytes()).unwrap();
+        let mut batch = put_batch(key, value);
         batch.set_client(session, sequence, 1);
         let origin = self.send_batch(node, &batch);
         match self.answer(node, origin) {
@@ -539,7 +532,7 @@ impl Cluster {
         let seqs: BTreeSet<_> = self.running().iter().map(|n| self.node(*n).last_seq()).collect();
         assert_eq!(seqs.len(), 1, "sequence numbers {seqs:?}");
         let rows = |c: &Self, n: u64| {
-            use crate::{Lookup, SliceRange, StateMachine};
+            use crate::{SliceRange, StateMachine};
             let node = c.node(n);
             let range = SliceRange {
                 start: b"",
@@ -551,10 +544,7 @@ impl Cluster {
                 at: node.last_seq(),
                 cached: 0,
             };
-            match node.machine().scan(&range).unwrap() {
-                Lookup::Ready(slice) => slice,
-                Lookup::Disk(job) => job().unwrap(),
-            }
+            looked_up(node.machine().scan(&range).unwrap()).unwrap()
         };
         let nodes = self.running();
         let first = rows(self, nodes[0]);

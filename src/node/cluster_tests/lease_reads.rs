@@ -1,9 +1,7 @@
 //! Reads by lease: the leader asks no other node.
 
 use super::*;
-use beachdb_base::SequenceNumber;
 use beachdb_base::limits::LEASE_DRIFT_PPM;
-use beachdb_proto::Request;
 use beachdb_proto::Response;
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft::Role;
@@ -20,7 +18,7 @@ fn with_leases() -> (Cluster, u64) {
 /// What a node answers in the very turn in which a read arrives. `None`: it asks others first.
 fn answer_at_once(cluster: &mut Cluster, node: u64) -> Option<Response> {
     let origin = Origin { conn: 1, request_id: cluster.next_request() };
-    let get = Request::Get { key: b"a", snapshot: SequenceNumber::ZERO };
+    let get = get_request("a");
     cluster.driver(node).request(origin, get, 10_000);
     cluster.driver(node).event(Event::EndOfTurn);
     cluster.reply(node, origin)

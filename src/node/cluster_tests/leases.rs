@@ -4,7 +4,7 @@ use super::*;
 use crate::{FEATURE_LEASES, LOG_FEATURES};
 use beachdb_base::LeaseId;
 use beachdb_base::access::AccessChange;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::change::ChangeKind;
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_LEASE_KEY_BYTES};
@@ -451,7 +451,7 @@ fn lease_belongs_to_its_user() {
         [(bob, "k1", Some(ErrorCode::PermissionDenied)), (ann, "k2", None), (root, "secret", None)]
     {
         let batch = WriteBatch::txn(&then(vec![leased(key, id)])).unwrap();
-        let request = Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap());
+        let request = txn_request(&batch);
         assert_eq!(code(&ask(&mut cluster, leader, conn, request)), expected, "{key}");
     }
     let mut lease = |conn, request| ask(&mut cluster, leader, conn, Request::Lease(request));
@@ -465,7 +465,7 @@ fn txn_refusal_is_kept_for_a_retry() {
     let (mut cluster, leader) = Cluster::with_leader(3, tiny);
     let mut batch = WriteBatch::txn(&then(vec![leased("k", LeaseId(77))])).unwrap();
     batch.set_client(cluster.register(leader), 1, 1);
-    let request = Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap());
+    let request = txn_request(&batch);
     assert_eq!(error(Some(cluster.ask(leader, request))).code, ErrorCode::LeaseNotFound);
     let grant = LeaseRequest::Grant { id: LeaseId(77), ttl_ms: 600_000 };
     leases(cluster.ask(leader, Request::Lease(grant))).unwrap();

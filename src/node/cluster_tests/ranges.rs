@@ -3,7 +3,6 @@
 
 use super::*;
 use beachdb_base::Nanos;
-use beachdb_base::batch::BatchRef;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
     MAX_APPLIED_RANGE_DELETES, MAX_BATCH_RANGE_DELETES, MAX_STORED_RANGE_DELETES,
@@ -15,9 +14,8 @@ use beachdb_raft::LogView;
 
 /// A write that is taken as soon as the leader has room.
 fn write(cluster: &mut Cluster, leader: u64, batch: &WriteBatch) {
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
     loop {
-        match cluster.ask(leader, Request::Write { opcode: Opcode::Write, batch }) {
+        match cluster.ask(leader, write_request(batch)) {
             Response::Written { .. } => return,
             Response::Error(e) if e.code == ErrorCode::Busy => cluster.pass(10),
             other => panic!("{other:?}"),

@@ -31,11 +31,7 @@ fn try_stale_get(
 ) -> Result<Option<String>, ErrorReply> {
     let key = key.as_bytes();
     match cluster.ask(node, Request::StaleGet { key, snapshot: SequenceNumber::ZERO }) {
-        Response::Stale { answer, .. } => match *answer {
-            Response::Value { value, .. } => Ok(Some(String::from_utf8(value.to_vec()).unwrap())),
-            Response::NotFound { .. } => Ok(None),
-            other => panic!("{other:?}"),
-        },
+        Response::Stale { answer, .. } => Ok(value_of(*answer)),
         Response::Error(refused) => Err(refused),
         other => panic!("{other:?}"),
     }

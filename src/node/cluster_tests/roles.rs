@@ -3,9 +3,8 @@
 use super::users::{BOB, ROOT, add, ask, change, code, guarded, log_in, token};
 use super::*;
 use crate::replica::rows::Replicated;
-use beachdb_base::SequenceNumber;
 use beachdb_base::access::{AccessChange, AccessRefusal, Rights, RoleChange, RoleStep, Secret};
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_USER_ROLES;
 use beachdb_base::region::KeyRange;
@@ -38,20 +37,11 @@ fn assert_refused(cluster: &mut Cluster, node: u64, refused: &AccessChange, why:
     );
 }
 
-fn put(key: &str) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(key.as_bytes(), b"v").unwrap();
-    batch
-}
-
-fn write(batch: &WriteBatch) -> Request<'_> {
-    Request::Write { opcode: Opcode::Write, batch: BatchRef::of_valid(batch.as_bytes()) }
-}
-
 /// The errors of a get and of a put of bob.
 fn access(cluster: &mut Cluster, node: u64, key: &str) -> [Option<ErrorCode>; 2] {
-    let get = Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO };
-    [get, write(&put(key))].map(|request| code(&ask(cluster, node, BOB, request)))
+    let get = get_request(key);
+    [get, write_request(&put_batch(key, "v"))]
+        .map(|request| code(&ask(cluster, node, BOB, request)))
 }
 
 /// A cluster in which root and bob have also logged in at a follower.
@@ -216,7 +206,7 @@ fn lagging_leader_does_not_write_with_a_right_that_a_follower_has_revoked() {
     conditional.require(b"b/1", Expect::Absent).unwrap();
     conditional.put(b"b/1", b"v").unwrap();
     assert_eq!(
-        code(&ask(&mut cluster, follower, ROOT, write(&conditional))),
+        code(&ask(&mut cluster, follower, ROOT, write_request(&conditional))),
         Some(ErrorCode::ConditionFailed)
     );
     let revoke = AccessChange::Grant {
@@ -227,7 +217,7 @@ fn lagging_leader_does_not_write_with_a_right_that_a_follower_has_revoked() {
     apply(&mut cluster, follower, [revoke]);
     assert!(cluster.node(leader).applied() < cluster.node(follower).applied());
     let origin = Origin { conn: BOB, request_id: cluster.next_request() };
-    cluster.driver(leader).request(origin, write(&put("b/2")), 10_000);
+    cluster.driver(leader).request(origin, write_request(&put_batch("b/2", "v")), 10_000);
     cluster.pass(300);
     let remove = Request::Admin(AdminRequest::Remove(NodeId(follower)));
     assert_eq!(code(&ask(&mut cluster, leader, ROOT, remove)), Some(ErrorCode::Busy));
@@ -266,9 +256,8 @@ fn alarm_stops_puts_on_every_node_until_the_last_one_is_cleared() {
     assert_eq!(code(&change(&mut cluster, follower, BOB, &alarm(0, true))), DENIED);
     apply(&mut cluster, follower, [alarm(0, true), alarm(2, true), alarm(2, true)]);
     assert_eq!([leader, follower].map(|node| access(&mut cluster, node, "b/1")), [full; 2]);
-    let mut delete = WriteBatch::new();
-    delete.delete(b"b/1").unwrap();
-    assert_eq!(code(&ask(&mut cluster, follower, BOB, write(&delete))), None);
+    let delete = delete_batch("b/1");
+    assert_eq!(code(&ask(&mut cluster, follower, BOB, write_request(&delete))), None);
     let third = cluster.others(leader).into_iter().find(|node| *node != follower).unwrap();
     assert_rows_are_complete(&mut cluster, third);
     apply(&mut cluster, follower, [alarm(0, false), alarm(0, false)]);

@@ -3,26 +3,19 @@
 use super::users::{BOB, ROOT, ask, code, guarded};
 use super::*;
 use crate::{FEATURE_SESSION_SHARES, FEATURES};
-use beachdb_base::SequenceNumber;
-use beachdb_base::batch::BatchRef;
 use beachdb_base::batch::WriteBatch;
 use beachdb_proto::ErrorCode;
 use beachdb_proto::Request;
 use beachdb_proto::Response;
 
 fn session_put(id: u64, sequence: u64, value: &str) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(b"k", value.as_bytes()).unwrap();
+    let mut batch = put_batch("k", value);
     batch.set_client(id, sequence, 1);
     batch
 }
 
-fn write(batch: &WriteBatch) -> Request<'_> {
-    Request::Write { opcode: Opcode::Write, batch: BatchRef::parse(batch.as_bytes()).unwrap() }
-}
-
 fn get(cluster: &mut Cluster, node: u64) -> (u64, Vec<u8>) {
-    match cluster.ask(node, Request::Get { key: b"k", snapshot: SequenceNumber::ZERO }) {
+    match cluster.ask(node, get_request("k")) {
         Response::Value { seq, value, .. } => (seq.0, value.to_vec()),
         other => panic!("{other:?}"),
     }
@@ -44,12 +37,12 @@ fn pitfall_36_a_new_leader_answers_the_retry_of_a_write_that_the_old_one_applied
         let (mut cluster, old, id) = with_session(seed);
         let batch = session_put(id, 1, "once");
         // Everybody applied it, and the answer does not reach the client.
-        let first = cluster.ask(old, write(&batch));
+        let first = cluster.ask(old, write_request(&batch));
         let Response::Written { last_seq, .. } = first else { panic!("{first:?}") };
         cluster.pass(200);
         cluster.cut_off(old);
         let new = cluster.elect_without(old);
-        assert_eq!(cluster.ask(new, write(&batch)), first);
+        assert_eq!(cluster.ask(new, write_request(&batch)), first);
         assert_eq!(get(&mut cluster, new), (last_seq.0, b"once".to_vec()));
     }
 }
@@ -64,11 +57,11 @@ fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_
         let other = session_put(id, 2, "changed since");
         // The first try reaches nobody but its leader.
         cluster.cut_off(old);
-        let lost = cluster.send(old, write(&mine));
+        let lost = cluster.send(old, write_request(&mine));
         let new = cluster.elect_without(old);
-        let answer = cluster.ask(new, write(&mine));
+        let answer = cluster.ask(new, write_request(&mine));
         assert!(matches!(answer, Response::Written { .. }), "{answer:?}");
-        let changed = cluster.ask(new, write(&other));
+        let changed = cluster.ask(new, write_request(&other));
         assert!(matches!(changed, Response::Written { .. }), "{changed:?}");
         cluster.heal();
         cluster.pass(2_000);
@@ -77,7 +70,7 @@ fn pitfall_36_a_try_that_is_still_in_the_log_of_a_deposed_leader_is_not_applied_
         let lost = error(cluster.reply(old, lost));
         assert_eq!((lost.code, lost.effect), (ErrorCode::NotLeader, Outcome::NotApplied));
         let leader = cluster.elect();
-        assert_eq!(cluster.ask(leader, write(&mine)), answer);
+        assert_eq!(cluster.ask(leader, write_request(&mine)), answer);
         assert_eq!(get(&mut cluster, leader).1, b"changed since");
         cluster.same_state();
     }
@@ -150,7 +143,7 @@ fn sessions_of_other_users_are_not_displaced() {
         register_as(&mut cluster, leader, BOB);
     }
     for id in idle {
-        let written = ask(&mut cluster, leader, ROOT, write(&session_put(id, 1, "v")));
+        let written = ask(&mut cluster, leader, ROOT, write_request(&session_put(id, 1, "v")));
         assert_eq!(code(&written), None, "session {id}");
     }
     cluster.same_state();
@@ -167,7 +160,7 @@ fn session_shares_wait_for_their_feature() {
     for _ in 0..4 {
         register_as(&mut cluster, leader, BOB);
     }
-    let evicted = ask(&mut cluster, leader, ROOT, write(&session_put(idle, 1, "v")));
+    let evicted = ask(&mut cluster, leader, ROOT, write_request(&session_put(idle, 1, "v")));
     assert_eq!(code(&evicted), Some(ErrorCode::UnknownSession), "as in the older version");
     register_as(&mut cluster, leader, ROOT);
     cluster.pass(2_000);

@@ -3,7 +3,6 @@
 use super::*;
 use beachdb_base::Nanos;
 use beachdb_base::access::{AccessChange, Secret};
-use beachdb_base::batch::BatchRef;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{Txn, TxnOp};
@@ -317,8 +316,7 @@ fn send_conditional(cluster: &mut Cluster, leader: u64) {
     let mut batch = WriteBatch::new();
     batch.require(b"a", Expect::Exists).unwrap();
     batch.put(b"a", b"2").unwrap();
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-    cluster.send(leader, Request::Write { opcode: Opcode::Write, batch });
+    cluster.send(leader, write_request(&batch));
 }
 
 /// A leader that cannot read the key of a condition transfers leadership to a voter that can.

@@ -4,8 +4,8 @@
 use super::*;
 use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
 use crate::types::FEATURE_LARGE_TXNS;
-use crate::{FEATURE_TXNS, LOG_FEATURES, Lookup, SliceRange, StateMachine};
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use crate::{FEATURE_TXNS, LOG_FEATURES, SliceRange, StateMachine};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
 
 impl Cluster {
@@ -18,7 +18,7 @@ impl Cluster {
     }
 
     fn ask_txn(&mut self, node: u64, batch: &WriteBatch) -> Result<TxnResult, ErrorReply> {
-        match self.ask(node, Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap())) {
+        match self.ask(node, txn_request(batch)) {
             Response::Txn(result) => Ok(result),
             Response::Error(error) => Err(error),
             other => panic!("{other:?}"),
@@ -38,10 +38,7 @@ impl Cluster {
             at: node.last_seq(),
             cached: 0,
         };
-        let slice = match node.machine().scan_versioned(&range).unwrap() {
-            Lookup::Ready(slice) => slice,
-            Lookup::Disk(job) => job().unwrap(),
-        };
+        let slice = looked_up(node.machine().scan_versioned(&range).unwrap()).unwrap();
         let entry = |entry: beachdb_base::txn::Entry| {
             (entry.key.to_vec(), (entry.key_version(), entry.value.to_vec()))
         };
@@ -69,9 +66,7 @@ impl Cluster {
                     _ => batch.put(&key, &value).unwrap(),
                 }
                 let is_put = batch.as_bytes()[24] == beachdb_base::batch::kind::PUT;
-                let request = BatchRef::parse(batch.as_bytes()).unwrap();
-                let response =
-                    self.ask(leader, Request::Write { opcode: Opcode::Write, batch: request });
+                let response = self.ask(leader, write_request(&batch));
                 if let Response::Written { last_seq, .. } = response {
                     model.write(&key, is_put.then_some(&value[..]), last_seq);
                 }
@@ -165,7 +160,7 @@ fn txn_that_cannot_be_judged_stops_apply_until_the_disk_works() {
         ..Txn::default()
     });
     let batch = batch.unwrap();
-    let txn = cluster.send(alone, Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap()));
+    let txn = cluster.send(alone, txn_request(&batch));
     cluster.run_until(1_000, |c| !c.node(alone).is_ready());
     let reason = cluster.node(alone).status(Nanos(0)).not_ready_reason.unwrap();
     assert!(reason.contains("cannot read the keys for entry"), "{reason}");

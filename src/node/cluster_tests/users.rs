@@ -7,8 +7,6 @@ use beachdb_base::Nanos;
 use beachdb_base::ReplicaId;
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::{AccessChange, Rights, Secret, Token, User, Verifier};
-use beachdb_base::batch::BatchRef;
-use beachdb_base::batch::WriteBatch;
 use beachdb_env::Lane;
 use beachdb_env::sim::SimRandom;
 use beachdb_proto as proto;
@@ -63,7 +61,7 @@ pub fn change(cluster: &mut Cluster, node: u64, conn: u64, change: &AccessChange
 }
 
 fn get(cluster: &mut Cluster, node: u64, conn: u64, key: &str) -> Option<ErrorCode> {
-    let request = Request::Get { key: key.as_bytes(), snapshot: SequenceNumber::ZERO };
+    let request = get_request(key);
     code(&ask(cluster, node, conn, request))
 }
 
@@ -151,14 +149,12 @@ fn a_session_that_nobody_has_yet_is_refused_for_good_and_one_that_is_being_given
  {
     let (mut cluster, leader) = guarded(|_| {});
     let write = |session: u64| {
-        let mut batch = WriteBatch::new();
-        batch.put(b"b/1", b"v").unwrap();
+        let mut batch = put_batch("b/1", "v");
         batch.set_client(session, 1, 1);
         batch
     };
     let never = write(1 << 40);
-    let batch = BatchRef::parse(never.as_bytes()).unwrap();
-    let refused = ask(&mut cluster, leader, BOB, Request::Write { opcode: Opcode::Put, batch });
+    let refused = ask(&mut cluster, leader, BOB, write_as(Opcode::Put, &never));
     let Response::Error(refused) = refused else { panic!("{refused:?}") };
     assert_eq!(
         (refused.code, refused.effect),
@@ -168,15 +164,14 @@ fn a_session_that_nobody_has_yet_is_refused_for_good_and_one_that_is_being_given
     let node = cluster.node(leader);
     let next = node.log().last().0.next().0;
     let guess = write(next);
-    let batch = BatchRef::parse(guess.as_bytes()).unwrap();
     let [roots, bobs] = [ROOT, BOB].map(|conn| Origin { conn, request_id: cluster.next_request() });
     cluster.driver(leader).request(roots, Request::Register, 10_000);
-    cluster.driver(leader).request(bobs, Request::Write { opcode: Opcode::Put, batch }, 10_000);
+    cluster.driver(leader).request(bobs, write_as(Opcode::Put, &guess), 10_000);
     cluster.pass(300);
     let Some(Response::Registered(session)) = cluster.reply(leader, roots) else { panic!() };
     assert_eq!(session.client_id, next, "he has guessed right");
     assert_eq!(code(&cluster.reply(leader, bobs).unwrap()), Some(ErrorCode::Busy));
-    let denied = ask(&mut cluster, leader, BOB, Request::Write { opcode: Opcode::Put, batch });
+    let denied = ask(&mut cluster, leader, BOB, write_as(Opcode::Put, &guess));
     assert_eq!(code(&denied), Some(ErrorCode::PermissionDenied));
 }
 
@@ -253,10 +248,8 @@ fn leads_without_its_users() -> (Cluster, u64) {
 #[test]
 fn a_new_leader_proposes_nothing_before_it_knows_what_was_acknowledged_before_it() {
     let (mut cluster, alone) = leads_without_its_users();
-    let mut batch = WriteBatch::new();
-    batch.put(b"k", b"v").unwrap();
-    let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-    let put = Request::Write { opcode: Opcode::Put, batch };
+    let batch = put_batch("k", "v");
+    let put = write_as(Opcode::Put, &batch);
     let encoded = add("mallory", true, "").encode();
     let user = Request::Admin(AdminRequest::Access(Secret(&encoded)));
     let mut found = Vec::new();
@@ -411,12 +404,10 @@ fn nobody_writes_in_the_session_of_another_user() {
     let Response::Registered(session) = ask(&mut cluster, leader, BOB, Request::Register) else {
         panic!("bob may write");
     };
-    let mut batch = WriteBatch::new();
-    batch.put(b"b/1", b"v").unwrap();
+    let mut batch = put_batch("b/1", "v");
     let mut write = |cluster: &mut Cluster, conn, session, sequence| {
         batch.set_client(session, sequence, 1);
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        code(&ask(cluster, leader, conn, Request::Write { opcode: Opcode::Put, batch }))
+        code(&ask(cluster, leader, conn, write_as(Opcode::Put, &batch)))
     };
     let id = session.client_id;
     assert_eq!(write(&mut cluster, ROOT, id, 1), Some(ErrorCode::PermissionDenied));
@@ -427,8 +418,7 @@ fn nobody_writes_in_the_session_of_another_user() {
     let mut write = |cluster: &mut Cluster, conn, user, sequence| {
         log_in(cluster, new, conn, user, &token(user));
         batch.set_client(id, sequence, 1);
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        code(&ask(cluster, new, conn, Request::Write { opcode: Opcode::Put, batch }))
+        code(&ask(cluster, new, conn, write_as(Opcode::Put, &batch)))
     };
     assert_eq!(write(&mut cluster, ROOT, "root", 2), Some(ErrorCode::PermissionDenied));
     assert_eq!(write(&mut cluster, BOB, "bob", 2), None);
@@ -522,13 +512,11 @@ fn whatever_breaks_no_stranger_gets_in_and_nobody_who_was_shut_out() {
             }
             for node in cluster.running() {
                 log_in(&mut cluster, node, conn + 1, "bob", &token("bob"));
-                let mut batch = WriteBatch::new();
-                batch.put(b"b/1", b"v").unwrap();
-                let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+                let batch = put_batch("b/1", "v");
                 let encoded = add("mallory", true, "").encode();
                 for (request, request_id) in [
-                    (Request::Get { key: b"b/1", snapshot: SequenceNumber::ZERO }, 1),
-                    (Request::Write { opcode: Opcode::Put, batch }, 2),
+                    (get_request("b/1"), 1),
+                    (write_as(Opcode::Put, &batch), 2),
                     (Request::Register, 3),
                     (Request::Admin(AdminRequest::Access(Secret(&encoded))), 4),
                     (Request::StaleGet { key: b"b/1", snapshot: SequenceNumber::ZERO }, 5),

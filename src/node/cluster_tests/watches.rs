@@ -473,9 +473,8 @@ fn history_ends_early_where_it_would_hold_up_range_deletes() {
         let mut batch = WriteBatch::new();
         let key = format!("k{:02}", n % 50);
         batch.delete_range(key.as_bytes(), &[key.as_bytes(), b"9"].concat()).unwrap();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
         for tries in 0.. {
-            match cluster.ask(alone, Request::Write { opcode: Opcode::Write, batch }) {
+            match cluster.ask(alone, write_request(&batch)) {
                 Response::Written { .. } => break,
                 Response::Error(e) if e.code == ErrorCode::Busy => cluster.pass(100),
                 other => panic!("{other:?}"),
@@ -498,7 +497,7 @@ fn history_waits_until_every_member_supports_it() {
     // A transaction would begin the history, too.
     let put = TxnOp::put(b"k".to_vec(), b"v".to_vec());
     let txn = WriteBatch::txn(&Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
-    let txn = Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap());
+    let txn = txn_request(&txn);
     assert_eq!(error(Some(cluster.ask(leader, txn))).code, ErrorCode::BadRequest);
     cluster.pass(2_000);
     assert_eq!(cluster.node(leader).status(Nanos(0)).history_floor, None);

@@ -53,15 +53,15 @@ fn a_write_is_applied_when_its_conditions_hold_at_its_place_in_the_log() {
         let mut world = World::with(1, machine, |_| {});
         world.driver.settle();
         let create = conditional(&[("k", Expect::Absent)], &[("k", "1")]);
-        let origin = world.send(write(&create), 10_000);
+        let origin = world.send(write_request(&create), 10_000);
         let (first, _) = written(world.answer(origin));
-        let origin = world.send(write(&create), 10_000);
+        let origin = world.send(write_request(&create), 10_000);
         assert_eq!(failure(world.answer(origin)), (0, Some(first)));
         // Three in one group: the second stands on what the first does, the third on what the
         // second does not.
         let next = conditional(&[("k", seq(first))], &[("k", "2")]);
         let check = conditional(&[("k", Expect::Exists), ("none", Expect::Absent)], &[]);
-        let origins = [&next, &next, &check].map(|batch| world.send(write(batch), 10_000));
+        let origins = [&next, &next, &check].map(|batch| world.send(write_request(batch), 10_000));
         world.driver.settle();
         let [one, two, three] = origins.map(|origin| world.reply(origin).unwrap());
         let (second, last) = written(one);
@@ -78,15 +78,16 @@ fn a_run_of_conditional_writes_costs_one_job_and_each_sees_the_ones_before_it() 
     let mut world = World::with(2, MapMachine::with_reads_on_disk(), |_| {});
     world.driver.settle();
     let create = conditional(&[("a", Expect::Absent)], &[("a", "1")]);
-    let first = world.send(write(&create), 10_000);
+    let first = world.send(write_request(&create), 10_000);
     let plain = world.put("b", "x");
     let delete = {
         let mut batch = conditional(&[("b", Expect::Exists)], &[]);
         batch.delete(b"b").unwrap();
-        world.send(write(&batch), 10_000)
+        world.send(write_request(&batch), 10_000)
     };
-    let gone = world.send(write(&conditional(&[("b", Expect::Absent)], &[("c", "y")])), 10_000);
-    let again = world.send(write(&create), 10_000);
+    let gone =
+        world.send(write_request(&conditional(&[("b", Expect::Absent)], &[("c", "y")])), 10_000);
+    let again = world.send(write_request(&create), 10_000);
     assert_eq!(world.lookups(), (0, 0));
     world.driver.settle();
     let a = written(world.reply(first).unwrap()).0;
@@ -102,7 +103,8 @@ fn nothing_behind_is_applied_while_the_disk_is_asked_and_reads_wait_for_it() {
     let mut world = World::with(3, MapMachine::with_reads_on_disk(), |_| {});
     world.driver.settle();
     let before = world.driver.node.applied();
-    let cas = world.send(write(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
+    let cas =
+        world.send(write_request(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
     let behind = world.put("k", "2");
     world.driver.turn();
     while world.driver.run_lane(Lane::Log) {
@@ -122,7 +124,8 @@ fn nothing_behind_is_applied_while_the_disk_is_asked_and_reads_wait_for_it() {
 fn read_ahead_starts_when_the_entry_is_appended() {
     let mut world = World::with(7, MapMachine::with_reads_on_disk(), |_| {});
     world.driver.settle();
-    let cas = world.send(write(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
+    let cas =
+        world.send(write_request(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
     world.driver.turn();
     assert!(world.driver.run_lane(Lane::Replica), "before the sync");
     world.driver.turn();
@@ -145,10 +148,10 @@ fn read_ahead_does_not_hide_entries_in_between() {
         written(world.answer(old));
         let mut batch = put_batch("new", "1");
         batch.delete_range(b"o", b"p").unwrap();
-        let between = world.send(write(&batch), 10_000);
+        let between = world.send(write_request(&batch), 10_000);
         world.driver.turn();
         let holds = [("new", Expect::Exists), ("old", Expect::Absent)];
-        let cas = world.send(write(&conditional(&holds, &[("k", "1")])), 10_000);
+        let cas = world.send(write_request(&conditional(&holds, &[("k", "1")])), 10_000);
         world.driver.turn();
         let lanes = match read_first {
             true => [Lane::Replica, Lane::Log, Lane::Log],
@@ -173,7 +176,10 @@ fn read_ahead_is_bounded() {
     let origins: Vec<Origin> = (0..3_000)
         .map(|n| {
             let key = format!("k{n}");
-            world.send(write(&conditional(&[(&key, Expect::Absent)], &[(&key, "1")])), 10_000)
+            world.send(
+                write_request(&conditional(&[(&key, Expect::Absent)], &[(&key, "1")])),
+                10_000,
+            )
         })
         .collect();
     world.driver.turn();
@@ -193,7 +199,8 @@ fn conditions_do_not_wait_behind_the_reads_of_clients() {
     world.driver.settle();
     world.sim.jobs.hold(Lane::Read, true);
     let read = world.get("a");
-    let cas = world.send(write(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
+    let cas =
+        world.send(write_request(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
     written(world.answer(cas));
     assert_eq!(world.reply(read), None, "it waits for the disk");
 }
@@ -207,20 +214,20 @@ fn a_retry_is_told_that_its_condition_failed_even_when_it_would_hold_by_now() {
     let Response::Registered(session) = world.answer(origin) else { panic!() };
     let mut cas = conditional(&[("k", Expect::Exists)], &[("k", "mine")]);
     cas.set_client(session.client_id, 1, 1);
-    let origin = world.send(write(&cas), 10_000);
+    let origin = world.send(write_request(&cas), 10_000);
     let first = world.answer(origin);
     let origin = world.put("k", "theirs");
     world.answer(origin);
-    let origin = world.send(write(&cas), 10_000);
+    let origin = world.send(write_request(&cas), 10_000);
     assert_eq!(world.answer(origin), first, "the same answer, with its index");
     assert_eq!(failure(first), (0, None));
     assert_eq!(world.value("k").as_deref(), Some("theirs"));
     // And the other way round: what was applied once is told so, though its condition fails by now.
     let mut cas = conditional(&[("l", Expect::Absent)], &[("l", "mine")]);
     cas.set_client(session.client_id, 2, 2);
-    let origin = world.send(write(&cas), 10_000);
+    let origin = world.send(write_request(&cas), 10_000);
     let first = world.answer(origin);
-    let origin = world.send(write(&cas), 10_000);
+    let origin = world.send(write_request(&cas), 10_000);
     assert_eq!(world.answer(origin), first);
     written(first);
 }
@@ -250,7 +257,7 @@ fn the_answer_names_the_entry_and_the_state_it_was_judged_by() {
     let mut world = World::ready();
     let origin = world.put("k", "1");
     let Response::Written { last_seq, .. } = world.answer(origin) else { panic!() };
-    let origin = world.send(write(&conditional(&[("k", Expect::Absent)], &[])), 10_000);
+    let origin = world.send(write_request(&conditional(&[("k", Expect::Absent)], &[])), 10_000);
     let Response::Error(ErrorReply { condition, message, .. }) = world.answer(origin) else {
         panic!()
     };

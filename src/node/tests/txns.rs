@@ -14,10 +14,6 @@ fn encoded(txn: &Txn) -> WriteBatch {
     WriteBatch::txn(txn).unwrap()
 }
 
-fn request(batch: &WriteBatch) -> Request<'_> {
-    Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap())
-}
-
 fn put(key: &str, value: &str) -> TxnOp {
     TxnOp::put(key, value)
 }
@@ -48,7 +44,7 @@ fn result(response: Response) -> TxnResult {
 impl World {
     fn txn(&mut self, txn: &Txn) -> TxnResult {
         let batch = encoded(txn);
-        let origin = self.send(request(&batch), 10_000);
+        let origin = self.send(txn_request(&batch), 10_000);
         result(self.answer(origin))
     }
 }
@@ -75,7 +71,8 @@ fn txn_results_equal_the_model() {
             }
             let encode = if source.below(2) == 0 { WriteBatch::txn } else { WriteBatch::large_txn };
             let batches: Vec<_> = txns.iter().map(|txn| encode(txn).unwrap()).collect();
-            let origins: Vec<_> = batches.iter().map(|b| world.send(request(b), 10_000)).collect();
+            let origins: Vec<_> =
+                batches.iter().map(|b| world.send(txn_request(b), 10_000)).collect();
             world.driver.settle();
             for (txn, origin) in txns.iter().zip(origins) {
                 let found = result(world.reply(origin).unwrap());
@@ -84,9 +81,8 @@ fn txn_results_equal_the_model() {
             }
             let key = source.key();
             let value = source.value();
-            let mut plain = WriteBatch::new();
-            plain.put(&key, &value).unwrap();
-            let origin = world.send(write(&plain), 10_000);
+            let plain = put_batch(&key, &value);
+            let origin = world.send(write_request(&plain), 10_000);
             let Response::Written { last_seq, .. } = world.answer(origin) else { panic!() };
             model.write(&key, Some(&value), last_seq);
         }
@@ -125,7 +121,7 @@ fn txn_replies_of_one_turn_are_bounded() {
     let origin = world.put("k", &"v".repeat(VALUE_BYTES));
     world.answer(origin);
     let read = encoded(&Txn { then_ops: vec![get("k")], ..Txn::default() });
-    let origins: Vec<_> = (0..20).map(|_| world.send(request(&read), 10_000)).collect();
+    let origins: Vec<_> = (0..20).map(|_| world.send(txn_request(&read), 10_000)).collect();
     world.driver.turn();
     let (answered, waiting): (Vec<_>, Vec<_>) = origins
         .into_iter()
@@ -156,7 +152,7 @@ fn txn_retry_has_the_same_result_and_is_applied_once() {
     let mut batch = encoded(&txn);
     batch.set_client(session.client_id, 1, 1);
     let send = |world: &mut World, batch: &WriteBatch| {
-        let origin = world.send(request(batch), 10_000);
+        let origin = world.send(txn_request(batch), 10_000);
         world.answer(origin)
     };
     let first = result(send(&mut world, &batch));
@@ -196,7 +192,7 @@ fn txn_limits_are_checked_before_the_log_and_ranges_at_apply() {
     let mut world = World::ready();
     let ask = |world: &mut World, txn: &Txn| {
         let batch = encoded(txn);
-        let origin = world.send(request(&batch), 60_000);
+        let origin = world.send(txn_request(&batch), 60_000);
         match world.answer(origin) {
             Response::Error(error) => {
                 assert_eq!(error.effect, Outcome::NotApplied);
@@ -215,7 +211,7 @@ fn txn_limits_are_checked_before_the_log_and_ranges_at_apply() {
 
     let mut many = WriteBatch::new();
     (0..MAX_TXN_RANGE_KEYS).for_each(|n| many.put(&n.to_be_bytes(), b"").unwrap());
-    let origin = world.send(write(&many), 60_000);
+    let origin = world.send(write_request(&many), 60_000);
     assert!(matches!(world.answer(origin), Response::Written { .. }));
     let delete_all = TxnOp::DeleteEach { start: Vec::new(), end: Vec::new() };
     let all = Txn { then_ops: vec![delete_all, get("k")], ..Txn::default() };
@@ -224,9 +220,8 @@ fn txn_limits_are_checked_before_the_log_and_ranges_at_apply() {
     let (code, message) = ask(&mut world, &all);
     assert_eq!(code, ErrorCode::BatchTooLarge);
     assert!(message.contains("more than 100000 keys"), "{message}");
-    let mut one = WriteBatch::new();
-    one.delete(b"one more").unwrap();
-    let origin = world.send(write(&one), 10_000);
+    let one = delete_batch("one more");
+    let origin = world.send(write_request(&one), 10_000);
     world.answer(origin);
     let deleted = world.txn(&all);
     let count = MAX_TXN_RANGE_KEYS as u64;
@@ -246,7 +241,7 @@ fn nothing_behind_a_txn_is_applied_while_it_reads() {
         then_ops: vec![put("k", "1")],
         else_ops: vec![],
     });
-    let txn = world.send(request(&batch), 10_000);
+    let txn = world.send(txn_request(&batch), 10_000);
     let behind = world.put("k", "2");
     world.driver.turn();
     while world.driver.run_lane(Lane::Log) {
@@ -331,7 +326,7 @@ fn txn_range_limit_counts_compared_values() {
     assert!(world.txn(&compare(CompareTarget::Version(1))).succeeded, "it reads no values");
 
     let batch = encoded(&compare(CompareTarget::Value(value.clone().into())));
-    let origin = world.send(request(&batch), 10_000);
+    let origin = world.send(txn_request(&batch), 10_000);
     world.driver.turn();
     while world.driver.run_lane(Lane::Log) {
         world.driver.turn();
@@ -363,7 +358,7 @@ fn txn_read_ahead_is_one_job() {
         ..Txn::default()
     };
     let batches = [encoded(&puts(0..100)), encoded(&puts(100..200))];
-    let origins = batches.each_ref().map(|batch| world.send(request(batch), 10_000));
+    let origins = batches.each_ref().map(|batch| world.send(txn_request(batch), 10_000));
     world.driver.turn();
     assert_eq!(queued(&world), 1);
     while world.driver.run_lane(Lane::Log) {
@@ -383,7 +378,7 @@ fn large_txn_is_not_judged_after_each_job() {
     world.driver.settle();
     let then_ops = (0..2_000).map(|n| put(&n.to_string(), "")).collect();
     let batch = encoded(&Txn { then_ops, ..Txn::default() });
-    let origin = world.send(request(&batch), 10_000);
+    let origin = world.send(txn_request(&batch), 10_000);
     world.driver.turn();
     while world.driver.run_lane(Lane::Log) {
         world.driver.turn();
@@ -403,7 +398,7 @@ fn txns_of_one_group_are_judged_in_the_order_of_the_log() {
         then_ops: vec![put("k", "1")],
         else_ops: vec![put("l", "2")],
     });
-    let origins = [&create, &create].map(|batch| world.send(request(batch), 10_000));
+    let origins = [&create, &create].map(|batch| world.send(txn_request(batch), 10_000));
     world.driver.settle();
     let succeeded = origins.map(|origin| result(world.reply(origin).unwrap()).succeeded);
     assert_eq!(succeeded, [true, false]);
@@ -430,9 +425,11 @@ fn queue_counts_the_memory_of_decoded_requests() {
     let write = encoded(&Txn { compares, then_ops: vec![put("k", "v")], ..Txn::default() });
     let multi_get = Request::MultiGet(keys.as_request(SequenceNumber::ZERO));
     let compare_bytes = 128 * size_of::<Compare>();
-    for (request, least) in
-        [(multi_get, 1_000 * 16), (request(&read), compare_bytes), (request(&write), compare_bytes)]
-    {
+    for (request, least) in [
+        (multi_get, 1_000 * 16),
+        (txn_request(&read), compare_bytes),
+        (txn_request(&write), compare_bytes),
+    ] {
         let mut world = World::ready();
         world.send(request, 10_000);
         let bytes = world.driver.node.status(beachdb_base::Nanos::ZERO).queue.bytes;
@@ -446,7 +443,7 @@ fn large_txn_leaves_out_entries_without_room() {
     world.driver.settle();
     world.txn(&Txn { then_ops: vec![put("k", &"v".repeat(7 << 20))], ..Txn::default() });
     let txn = Txn { then_ops: vec![get("k"), get("k"), put("k", "")], ..Txn::default() };
-    let origin = world.send(request(&WriteBatch::large_txn(&txn).unwrap()), 10_000);
+    let origin = world.send(txn_request(&WriteBatch::large_txn(&txn).unwrap()), 10_000);
     let ops = result(world.answer(origin)).ops;
     assert!(matches!(&ops[0], OpResult::Read { entries, more: false, .. } if entries.len() == 1));
     assert_eq!(ops[1], OpResult::Read { entries: Vec::new(), more: true, count: None });

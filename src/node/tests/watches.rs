@@ -82,7 +82,7 @@ fn watch_waits_for_the_next_change_of_its_key() {
     let txn =
         Txn { then_ops: vec![put_op("tide", "high"), put_op("surf", "up")], ..Txn::default() };
     let txn = WriteBatch::txn(&txn).unwrap();
-    let txn = world.send(Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap()), 10_000);
+    let txn = world.send(txn_request(&txn), 10_000);
     world.answer(txn);
     let late = world.send(tide.from(last + 1, 5_000), 10_000);
     let both =
@@ -337,7 +337,7 @@ fn large_write_under_many_watches_costs_little() {
     assert_eq!(waiting(&world), WATCHES + 2);
     let mut batch = WriteBatch::new();
     (0..100_000).for_each(|n| batch.put(format!("job/{n:05}").as_bytes(), b"").unwrap());
-    let put = world.send(write(&batch), 10_000);
+    let put = world.send(write_request(&batch), 10_000);
     let before = cpu_ms();
     assert!(is_written(Some(world.answer(put))));
     let ms = cpu_ms() - before;
@@ -375,7 +375,7 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
     assert_eq!(error(Some(world.answer(trim))).code, ErrorCode::BadRequest);
     let txn = Txn { then_ops: vec![put_op("tide", "high")], ..Txn::default() };
     let txn = WriteBatch::txn(&txn).unwrap();
-    let txn = world.send(Request::Txn(BatchRef::parse(txn.as_bytes()).unwrap()), 10_000);
+    let txn = world.send(txn_request(&txn), 10_000);
     world.answer(txn);
     world.driver.pass(2_000);
     assert!(world.driver.node.status(Nanos(0)).history_floor.is_some());

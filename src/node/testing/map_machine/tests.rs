@@ -2,7 +2,8 @@
 
 use super::MapMachine;
 use crate::machine_tests::{Kind, Place};
-use crate::{EngineMachine, Lookup, ReadFault, StateMachine};
+use crate::test_requests::looked_up;
+use crate::{EngineMachine, ReadFault, StateMachine};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, ChangesOf};
 use beachdb_base::{
@@ -26,10 +27,7 @@ fn changes<M: Kind>(
             through: SequenceNumber::MAX,
             max_bytes,
         };
-        let found = match place.machine.changes(&of)? {
-            Lookup::Ready(found) => found,
-            Lookup::Disk(job) => job()?,
-        };
+        let found = looked_up(place.machine.changes(&of)?)?;
         assert!(found.through >= from && found.through <= last);
         all.extend(found.changes);
         from = found.through.next();
@@ -50,10 +48,7 @@ fn write<M: Kind>(place: &mut Place<M>, round: u8) {
     let user = BatchRef::parse(batch.as_bytes()).unwrap();
     let row = [InternalOp::put(b"row", vec![round])];
     machine.apply(next(machine.applied()), Term(1), Some(user), &row);
-    let before = match machine.get_versioned(b"x", None, false).unwrap() {
-        Lookup::Ready(before) => before,
-        Lookup::Disk(job) => job().unwrap(),
-    };
+    let before = looked_up(machine.get_versioned(b"x", None, false).unwrap()).unwrap();
     let put = txn::Change::Put {
         value: vec![round; 3],
         before: before.map(|(version, _)| version),

@@ -72,7 +72,7 @@ fn watches_of_different_keys_are_not_delayed() {
     let mut watches: Vec<Origin> = watches.collect();
     let mut batch = WriteBatch::new();
     keys.iter().for_each(|key| batch.put(key.as_bytes(), b"v").unwrap());
-    let written = world.send(write(&batch), 10_000);
+    let written = world.send(write_request(&batch), 10_000);
     assert!(is_written(Some(world.answer(written))));
     assert_eq!(answered(&mut world, &mut watches), vec![1; WATCHES]);
 }

@@ -63,7 +63,7 @@ fn reply_ends_before_a_range_delete() {
     put(&mut world, "a", "1");
     let mut batch = WriteBatch::new();
     batch.delete_range(b"a", b"b").unwrap();
-    let delete = world.send(write(&batch), 10_000);
+    let delete = world.send(write_request(&batch), 10_000);
     world.answer(delete);
     let asked = watch(&mut world, 2, last + 1, 10_000);
     assert_eq!(changes(world.reply(asked)), (vec![format!("{} put a=1 v1", last + 1)], last + 1));

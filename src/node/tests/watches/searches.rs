@@ -13,7 +13,7 @@ fn with_old_changes() -> (World, u64) {
     let mut batch = WriteBatch::new();
     (0..2_000).for_each(|n| batch.put(format!("job/{n:04}").as_bytes(), b"").unwrap());
     batch.put(b"tide", b"low").unwrap();
-    let put = world.send(write(&batch), 10_000);
+    let put = world.send(write_request(&batch), 10_000);
     assert!(is_written(Some(world.answer(put))));
     let now = world.driver.node.last_seq();
     // As after an installed snapshot.

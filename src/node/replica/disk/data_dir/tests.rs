@@ -3,12 +3,13 @@
 use super::*;
 use crate::node::Node;
 use crate::replica::apply::APPLY_SLICE_BYTES;
+use crate::test_requests::{get_request, put_batch, write_as};
 use crate::testing::driver::SimDriver;
 use crate::types::Event;
 use crate::{EngineMachine, NodeConfig, Origin};
+use beachdb_base::NodeId;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::{Txn, TxnOp};
-use beachdb_base::{NodeId, SequenceNumber};
 use beachdb_env::Lane;
 use beachdb_env::sim::{self, SimHandles};
 use beachdb_env::{Clock, OpenMode};
@@ -54,10 +55,8 @@ impl World {
 
     /// Writes; the refusal, if there is one.
     fn put(&mut self) -> Option<ErrorReply> {
-        let mut batch = WriteBatch::new();
-        batch.put(b"key", b"value").unwrap();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        match self.ask(Request::Write { opcode: Opcode::Put, batch }) {
+        let batch = put_batch("key", "value");
+        match self.ask(write_as(Opcode::Put, &batch)) {
             Response::Written { .. } => None,
             Response::Error(error) => Some(error),
             other => panic!("{other:?}"),
@@ -84,7 +83,7 @@ fn lost_data_dir_refuses_writes_within_a_second() {
     let txn = WriteBatch::txn(&txn).unwrap();
     assert_eq!(world.ask(Request::Txn(BatchRef::of_valid(txn.as_bytes()))), Response::Error(error));
     assert!(!world.driver.node.is_ready());
-    let get = Request::Get { key: b"key", snapshot: SequenceNumber::ZERO };
+    let get = get_request("key");
     assert!(matches!(world.ask(get), Response::Value { .. }));
     // Its files are in their place again, but it has missed too much.
     world.rename("other", "data");
@@ -187,10 +186,8 @@ fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
     // Each step applies one of them.
     let value = vec![0; APPLY_SLICE_BYTES];
     for request_id in 100..103 {
-        let mut batch = WriteBatch::new();
-        batch.put(b"large", &value).unwrap();
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        let write = Request::Write { opcode: Opcode::Put, batch };
+        let batch = put_batch("large", &value);
+        let write = write_as(Opcode::Put, &batch);
         world.driver.request(Origin { conn: 1, request_id }, write, 10_000);
     }
     world.driver.event(Event::EndOfTurn);
@@ -208,7 +205,7 @@ fn lost_data_dir_serves_reads_while_entries_are_not_applied() {
         node.applied(),
         node.raft().commit()
     );
-    let get = Request::Get { key: b"key", snapshot: SequenceNumber::ZERO };
+    let get = get_request("key");
     assert!(matches!(world.ask(get), Response::Value { .. }));
 }
 

@@ -2,6 +2,7 @@
 //! and both on a third.
 
 use super::*;
+use crate::test_requests::{txn_request, write_request};
 use beachdb_base::SequenceNumber;
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{CompareIs, CompareTarget};
@@ -26,10 +27,6 @@ fn batch(fill: impl FnOnce(&mut WriteBatch)) -> WriteBatch {
     let mut batch = WriteBatch::new();
     fill(&mut batch);
     batch
-}
-
-fn write(batch: &WriteBatch) -> Request<'_> {
-    Request::Write { opcode: Opcode::Write, batch: BatchRef::parse(batch.as_bytes()).unwrap() }
 }
 
 fn is_allowed(user: &User, request: &Request<'_>) -> bool {
@@ -66,14 +63,14 @@ fn keys_are_read_and_written_only_under_the_prefixes_that_were_granted() {
             b.put(key, b"v").unwrap();
         });
         for batch in [&put, &delete, &range, &second] {
-            assert_eq!(is_allowed(&bob, &write(batch)), writes, "{batch:?}");
+            assert_eq!(is_allowed(&bob, &write_request(batch)), writes, "{batch:?}");
         }
         // Whether a condition holds tells something of the key.
         let condition = batch(|b| {
             b.put(RW, b"v").unwrap();
             b.require(key, Expect::Absent).unwrap();
         });
-        assert_eq!(is_allowed(&bob, &write(&condition)), read, "{condition:?}");
+        assert_eq!(is_allowed(&bob, &write_request(&condition)), read, "{condition:?}");
     }
 }
 
@@ -164,7 +161,7 @@ fn txn_needs_the_permissions_of_every_branch() {
     let all = |key: &[u8]| [key, b"0"].concat();
     let is_allowed = |txn: Txn| {
         let batch = WriteBatch::txn(&txn).unwrap();
-        let request = Request::Txn(BatchRef::parse(batch.as_bytes()).unwrap());
+        let request = txn_request(&batch);
         is_allowed(&bob, &request)
     };
     for (key, read, writes) in
