@@ -234,8 +234,7 @@ fn pitfall_27_a_transfer_goes_on_through_lost_pieces_and_restarts() {
     // A third of the messages is lost, and it restarts on the way.
     cluster.lose_one_of(3);
     for _ in 0..2 {
-        let installed =
-            |c: &Cluster| c.node(follower).router.cx.replica.receiver().counters().installed == 1;
+        let installed = |c: &Cluster| c.installed(follower) == 1;
         cluster.run_until(20_000, |c| {
             let progress = c.node(follower).router.cx.replica.receiver().progress(c.now());
             installed(c) || progress.is_some_and(|p| p.written > 0)
@@ -246,9 +245,7 @@ fn pitfall_27_a_transfer_goes_on_through_lost_pieces_and_restarts() {
         cluster.crash(follower, CrashKind::Process);
         cluster.restart(follower);
     }
-    cluster.run_until(60_000, |c| {
-        c.node(follower).router.cx.replica.receiver().counters().installed == 1
-    });
+    cluster.run_until(60_000, |c| c.installed(follower) == 1);
     cluster.heal();
     cluster.pass(3_000);
     cluster.same_state();
@@ -600,9 +597,7 @@ fn old_entries_that_the_leader_cannot_read_back_are_replaced_by_a_snapshot() {
     let leader = cluster.elect();
     cluster.rot_log(leader);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| {
-        c.node(follower).router.cx.replica.receiver().counters().installed == 1
-    });
+    cluster.run_until(20_000, |c| c.installed(follower) == 1);
     cluster.put(leader, "after", "1");
     cluster.pass(500);
     cluster.same_state();
@@ -642,9 +637,7 @@ fn pitfall_44_nodes_whose_disks_are_all_full_elect_a_leader_that_takes_deletes()
 fn a_node_whose_log_was_removed_after_an_install_does_not_vote_again() {
     let (mut cluster, _, follower) = snapshot_wanted();
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| {
-        c.node(follower).router.cx.replica.receiver().counters().installed == 1
-    });
+    cluster.run_until(20_000, |c| c.installed(follower) == 1);
     cluster.crash(follower, CrashKind::PowerLoss);
     let refused = cluster.open_without_log(follower);
     assert!(refused.contains("raft/ is empty") && refused.contains("rejoin"), "{refused}");
@@ -739,10 +732,7 @@ fn pitfall_25_a_crash_at_any_write_of_an_install_leaves_the_old_state_or_the_new
         cluster.restart(follower);
         let (operations, kind) = crash.unwrap_or((u64::MAX / 2, CrashKind::Process));
         let (done, crashed) = cluster.crash_after_operations(follower, operations, kind, |c| {
-            c.run_until(20_000, |c| {
-                !c.is_up(follower)
-                    || c.node(follower).router.cx.replica.receiver().counters().installed == 1
-            });
+            c.run_until(20_000, |c| !c.is_up(follower) || c.installed(follower) == 1);
         });
         assert_eq!(crashed, crash.is_some());
         cluster.restart(follower);
@@ -770,10 +760,7 @@ fn a_log_is_not_given_up_for_a_snapshot_that_a_full_disk_cannot_keep() {
         let (mut cluster, leader, follower) = snapshot_wanted();
         cluster.restart(follower);
         let (_, crashed) = cluster.crash_after_operations(follower, at, CrashKind::Process, |c| {
-            c.run_until(20_000, |c| {
-                !c.is_up(follower)
-                    || c.node(follower).router.cx.replica.receiver().counters().installed == 1
-            });
+            c.run_until(20_000, |c| !c.is_up(follower) || c.installed(follower) == 1);
         });
         if !crashed {
             break;

@@ -46,6 +46,14 @@ impl World {
         world
     }
 
+    /// Three new nodes that have been linked for `ms` milliseconds.
+    fn three_after(ms: u64) -> Self {
+        let mut world = Self::form(&[1, 2, 3]);
+        world.link_all();
+        world.pass(ms);
+        world
+    }
+
     /// The machine dies; what was not synced is lost. It comes back with these settings.
     fn power_loss(&mut self, node: u64, bootstrap: Bootstrap) {
         self.host_mut(node).crash(CrashKind::PowerLoss);
@@ -185,9 +193,7 @@ fn a_recovered_node_tells_nobody_to_begin_the_old_cluster() {
 
 #[test]
 fn what_a_cluster_began_with_survives_a_power_loss_and_the_list_is_not_read_again() {
-    let mut world = World::form(&[1, 2, 3]);
-    world.link_all();
-    world.pass(3_000);
+    let mut world = World::three_after(3_000);
     let other = Bootstrap::Initial(list(&[1, 2, 3, 4]));
     for node in 1..=3 {
         world.power_loss(node, other.clone());
@@ -243,9 +249,7 @@ fn a_uid_that_is_all_that_is_left_of_a_beginning_keeps_no_cluster_from_forming()
 
 #[test]
 fn a_former_whose_disk_was_wiped_forms_nothing_and_says_what_to_do() {
-    let mut world = World::form(&[1, 2, 3]);
-    world.link_all();
-    world.pass(3_000);
+    let mut world = World::three_after(3_000);
     world.start_empty(1, 7, Bootstrap::Initial(list(&[1, 2, 3])));
     world.link_all();
     world.pass(5_000);
@@ -287,9 +291,7 @@ fn a_node_takes_no_beginning_that_is_not_its_own() {
 /// Guarantee: N8
 #[test]
 fn no_session_begins_while_a_member_does_not_know_them() {
-    let mut world = World::form(&[1, 2, 3]);
-    world.link_all();
-    world.pass(3_000);
+    let mut world = World::three_after(3_000);
     let leader = world.leaders()[0];
     let origin = |request_id| Origin { conn: 1, request_id };
     let old = if leader == 2 { 3 } else { 2 };
@@ -316,9 +318,7 @@ fn no_session_begins_while_a_member_does_not_know_them() {
 
 #[test]
 fn no_batch_with_conditions_is_proposed_before_every_member_knows_them_and_then_for_ever() {
-    let mut world = World::form(&[1, 2, 3]);
-    world.link_all();
-    world.pass(3_000);
+    let mut world = World::three_after(3_000);
     let leader = world.leaders()[0];
     let old = if leader == 2 { 3 } else { 2 };
     let mut facts = world.facts(old, leader);
@@ -352,9 +352,7 @@ fn no_batch_with_conditions_is_proposed_before_every_member_knows_them_and_then_
 
 #[test]
 fn a_node_without_a_majority_says_whom_it_misses() {
-    let mut world = World::form(&[1, 2, 3]);
-    world.link_all();
-    world.pass(3_000);
+    let mut world = World::three_after(3_000);
     world.power_loss(2, Bootstrap::Alone);
     let reason = world.reason(2);
     assert!(reason.contains("2 of the 3 voters are needed"), "{reason}");
@@ -401,9 +399,7 @@ fn a_node_that_cannot_answer_its_leader_says_why() {
 /// membership.
 #[test]
 fn a_node_that_was_removed_while_it_was_down_says_so() {
-    let mut world = World::form(&[1, 2, 3]);
-    world.link_all();
-    world.pass(3_000);
+    let mut world = World::three_after(3_000);
     world.power_loss(2, Bootstrap::Alone);
     for (other, told) in [(1, false), (3, true)] {
         let facts = PeerFacts { known: 0, ..world.facts(other, 2) };
@@ -481,9 +477,7 @@ fn a_node_belongs_to_the_first_cluster_that_counts_it_before_it_acknowledges_any
 
 #[test]
 fn a_recovered_cluster_has_another_uid() {
-    let mut world = World::form(&[1, 2, 3]);
-    world.link_all();
-    world.pass(3_000);
+    let mut world = World::three_after(3_000);
     let old = world.node(1).cluster();
     world.recover(1, 7);
     assert_eq!(world.node(1).cluster(), ClusterUid(7));

@@ -1,7 +1,7 @@
 //! A new cluster of one, crashed at every step, and what is refused.
 
 use super::*;
-use crate::rejoin_tests::{NEW, OLD, env_of, files, identity, open, used};
+use crate::rejoin_tests::{CRASHES, NEW, OLD, env_of, files, identity, open, used};
 use crate::restore_tests::{ask, has};
 use crate::test_requests::put_batch;
 use beachdb_base::ClusterUid;
@@ -190,9 +190,7 @@ fn a_crash_at_any_step_of_a_recovery_leaves_the_old_node_or_one_that_a_second_ru
     let mut logged = 0;
     for step in 0.. {
         let mut finished = false;
-        for (seed, kind) in
-            [(1, CrashKind::Process), (2, CrashKind::PowerLoss), (3, CrashKind::PowerLoss)]
-        {
+        for (seed, kind) in CRASHES {
             let context = format!("step {step}, {kind:?} {seed}");
             let disk = base.fork(seed);
             disk.crash_at(disk.op_count() + step);

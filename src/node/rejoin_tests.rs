@@ -13,6 +13,9 @@ use std::path::Path;
 pub(super) const OLD: u64 = 7;
 pub(super) const NEW: u64 = 0xbeac;
 const ASIDE: &str = "data/damaged-0000000000000007";
+/// The crashes that a test tries at each step of a command, each with the seed of its disk.
+pub(super) const CRASHES: [(u64, CrashKind); 3] =
+    [(1, CrashKind::Process), (2, CrashKind::PowerLoss), (3, CrashKind::PowerLoss)];
 
 fn config() -> NodeConfig {
     let new = NodeConfig::new("data", "beach", NodeId(3), OLD);
@@ -36,11 +39,17 @@ pub(super) fn open(disk: &SimDisk) -> Result<Host, OpenError> {
     Ok(host)
 }
 
+/// Opens the node, and runs it until it is idle.
+pub(super) fn running(disk: &SimDisk) -> Host {
+    let mut host = open(disk).unwrap();
+    host.driver().settle();
+    host
+}
+
 /// A disk with a node that has written, flushed, and closed.
 pub(super) fn used() -> SimDisk {
     let disk = SimDisk::new(1);
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     for id in 1..=60 {
         let batch = put_batch(format!("key{id:02}"), [id as u8; 300]);
         let origin = Origin { conn: 1, request_id: id };
@@ -161,9 +170,7 @@ fn a_crash_at_any_step_leaves_the_old_node_or_one_that_a_second_run_finishes() {
     let mut refused = 0;
     for step in 0.. {
         let mut finished = false;
-        for (seed, kind) in
-            [(1, CrashKind::Process), (2, CrashKind::PowerLoss), (3, CrashKind::PowerLoss)]
-        {
+        for (seed, kind) in CRASHES {
             let context = format!("step {step}, {kind:?} {seed}");
             let disk = base.fork(seed);
             disk.crash_at(disk.op_count() + step);

@@ -4,7 +4,7 @@
 mod from_files;
 
 use super::*;
-use crate::rejoin_tests::{OLD, env_of, files, host_of, open, used};
+use crate::rejoin_tests::{CRASHES, OLD, env_of, files, host_of, open, running, used};
 use crate::test_requests::{error, get_request, put_batch, write_request};
 use crate::testing::internal::Host;
 use beachdb_base::ClusterUid;
@@ -59,8 +59,7 @@ fn error_text(response: Response) -> (ErrorCode, String) {
 /// promised.
 fn copied() -> SimDisk {
     let disk = used();
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     put(&mut host, "last");
     let response = checkpoint(&mut host, &format!("/{COPY}"));
     let Response::Written { index, last_seq, .. } = response else { panic!("{response:?}") };
@@ -134,8 +133,7 @@ fn a_checkpoint_becomes_a_cluster_of_one_with_what_was_applied_before_it() {
     assert_eq!(files(&disk, &Path::new("/").join(COPY)), before, "the checkpoint is only read");
     let error = restore(&env_of(&disk), &plan(8)).unwrap_err();
     assert!(matches!(error, RestoreError::NotEmpty { .. }), "{error}");
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     assert!(has(&mut host, "after"), "the source goes on");
 }
 
@@ -179,9 +177,7 @@ fn a_crash_at_any_step_of_a_restore_leaves_what_no_start_takes_and_the_next_run_
     let mut refused = 0;
     for step in 0.. {
         let mut finished = false;
-        for (seed, kind) in
-            [(1, CrashKind::Process), (2, CrashKind::PowerLoss), (3, CrashKind::PowerLoss)]
-        {
+        for (seed, kind) in CRASHES {
             let context = format!("step {step}, {kind:?} {seed}");
             let disk = base.fork(seed);
             disk.crash_at(disk.op_count() + step);
@@ -311,8 +307,7 @@ fn what_a_restore_refuses() {
 #[test]
 fn one_checkpoint_at_a_time_and_never_over_anything() {
     let disk = used();
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     put(&mut host, "more");
     let (code, text) = error_text(checkpoint(&mut host, "a/../b"));
     assert!(code == ErrorCode::BadRequest && text.contains(".."), "{text}");
@@ -337,8 +332,7 @@ fn one_checkpoint_at_a_time_and_never_over_anything() {
 #[test]
 fn a_checkpoint_that_finds_no_space_is_refused_and_the_node_goes_on() {
     let disk = used();
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     put(&mut host, "more");
     let on = FailOn::Matching { op: Some(OpKind::Write), path: "one.tmp".into(), nth: 0 };
     disk.fail(FailPoint { on, error: FailKind::Enospc, forever: true });
@@ -353,8 +347,7 @@ fn a_checkpoint_that_finds_no_space_is_refused_and_the_node_goes_on() {
 #[test]
 fn a_late_checkpoint_is_made_all_the_same() {
     let disk = used();
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     host.jobs.hold(Lane::Flush, true);
     put(&mut host, "more");
     let origin = Origin { conn: 1, request_id: 1 };
@@ -372,8 +365,7 @@ fn a_late_checkpoint_is_made_all_the_same() {
 #[test]
 fn a_checkpoint_that_hangs_keeps_no_other_work_waiting() {
     let disk = used();
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     host.jobs.hold(Lane::Checkpoint, true);
     let origin = Origin { conn: 1, request_id: 1 };
     host.driver().request(origin, Request::Admin(AdminRequest::Checkpoint { dir: "/one" }), 10_000);
@@ -396,8 +388,7 @@ fn verify(host: &mut Host, rate: u64) -> VerifyStatus {
 #[test]
 fn a_check_of_all_files_reads_everything_in_slices_at_its_rate() {
     let disk = used();
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     let status = verify(&mut host, 0);
     assert!(status.done && status.report.damaged == 0, "{status:?}");
     let report = &status.report;
@@ -434,8 +425,7 @@ fn damage_in_any_file_is_found_online_and_offline_and_an_unreadable_one_too() {
         let (_, report) = verify_dir(&env_of(&disk), Path::new("data")).unwrap();
         assert_eq!((report.damaged, &report.faults[..]), (0, &[][..]), "{name}");
         assert_eq!(files(&disk, Path::new("data")), before, "it changes nothing");
-        let mut host = open(&disk).unwrap();
-        host.driver().settle();
+        let mut host = running(&disk);
         if table {
             // A data block in the middle.
             disk.flip(&path, bytes as u64 / 3, 1);

@@ -110,6 +110,19 @@ impl World {
         world
     }
 
+    /// A ready node whose reads need jobs.
+    fn reading_disk(seed: u64) -> Self {
+        let mut world = Self::with(seed, MapMachine::with_reads_on_disk(), |_| {});
+        world.driver.settle();
+        world
+    }
+
+    /// Puts a value, and checks that it is written.
+    fn store(&mut self, key: &str, value: &str) {
+        let put = self.put(key, value);
+        assert!(is_written(Some(self.answer(put))));
+    }
+
     /// A ready node whose log an earlier version has begun. It has no history yet.
     fn upgraded() -> Self {
         let mut world = Self::over(1, MapMachine::new(), &[WriteBatch::no_op()], |_| {});
@@ -299,8 +312,7 @@ fn a_full_queue_answers_busy_with_a_hint_and_takes_requests_again() {
     for put in puts {
         assert!(is_written(world.reply(put)));
     }
-    let put = world.put("k", "4");
-    assert!(is_written(Some(world.answer(put))));
+    world.store("k", "4");
 }
 
 #[test]
@@ -311,16 +323,14 @@ fn writes_are_busy_while_flushes_lag_and_reads_go_on() {
     assert_eq!(error(world.reply(put)).code, ErrorCode::Busy);
     assert_eq!(world.value("a"), None);
     world.driver.node.machine_mut().set_room(true);
-    let put = world.put("a", "1");
-    assert!(is_written(Some(world.answer(put))));
+    world.store("a", "1");
 }
 
 /// Guarantee: R1
 #[test]
 fn a_slow_log_does_not_delay_reads_and_they_see_what_was_acknowledged() {
     let mut world = World::ready();
-    let put = world.put("a", "1");
-    assert!(is_written(Some(world.answer(put))));
+    world.store("a", "1");
     world.sim.jobs.hold(Lane::Log, true);
     let slow = world.put("a", "2");
     let read = world.get("a");
@@ -355,12 +365,10 @@ fn where_memory_is_short_writes_that_wait_for_the_log_leave_room_for_reads() {
 
 #[test]
 fn slow_disk_reads_do_not_delay_writes_or_reads_from_memory() {
-    let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(1);
     world.sim.jobs.hold(Lane::Read, true);
     let read = world.get("a");
-    let put = world.put("a", "1");
-    assert!(is_written(Some(world.answer(put))));
+    world.store("a", "1");
     assert_eq!(world.reply(read), None);
     world.sim.jobs.hold(Lane::Read, false);
     assert!(matches!(world.answer(read), Response::NotFound { .. }), "as of its read index");
@@ -369,8 +377,7 @@ fn slow_disk_reads_do_not_delay_writes_or_reads_from_memory() {
 /// The age of a stale read includes the time that the read takes.
 #[test]
 fn the_time_that_a_stale_read_takes_is_in_its_age() {
-    let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(1);
     let get = Request::StaleGet { key: b"a", snapshot: SequenceNumber::ZERO };
     let read = world.send(get, 10_000);
     world.driver.turn();
@@ -409,8 +416,7 @@ fn pitfall_52_a_request_id_in_flight_is_refused() {
 /// Guarantee: W7
 #[test]
 fn a_closed_connections_writes_are_applied_and_its_reads_dropped() {
-    let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(1);
     let put = world.put("a", "1");
     let read = world.get("a");
     world.driver.turn();
@@ -424,8 +430,7 @@ fn a_closed_connections_writes_are_applied_and_its_reads_dropped() {
 
 #[test]
 fn reads_that_need_the_disk_are_parked_and_answered_by_their_job() {
-    let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(1);
     let put = world.put("a", "1");
     world.answer(put);
     let read = world.get("a");
@@ -667,8 +672,7 @@ fn a_get_that_waits_for_those_before_it_says_so() {
     use beachdb_base::trace::Stage;
     const MS: u64 = 1_000_000;
     let mut world = World::ready();
-    let put = world.put("k", &"v".repeat(1 << 20));
-    assert!(is_written(Some(world.answer(put))));
+    world.store("k", &"v".repeat(1 << 20));
     let gets: Vec<Origin> = (0..10).map(|_| world.get("k")).collect();
     world.driver.turn();
     world.sim.clock.advance(20 * MS);
@@ -775,8 +779,7 @@ fn what_reads_have_found_on_the_disk_is_bounded_until_the_loop_takes_it() {
 #[test]
 fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
     use crate::requests::reads::disk::MAX_SUBMITTED_READS;
-    let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(1);
     let gets: Vec<Origin> = (0..MAX_SUBMITTED_READS + 10).map(|_| world.get("k")).collect();
     world.driver.turn();
     assert_eq!(world.sim.jobs.queued(Lane::Read), MAX_SUBMITTED_READS);
@@ -791,8 +794,7 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
 #[test]
 fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {
     use crate::requests::reads::disk::MAX_SUBMITTED_READS;
-    let mut world = World::with(1, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(1);
     let get = get_request("k");
     for _ in 0..MAX_SUBMITTED_READS + 10 {
         world.send(get, 5);

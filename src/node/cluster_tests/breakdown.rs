@@ -107,8 +107,7 @@ fn a_write_whose_entry_a_snapshot_replaced_waited_for_the_decision_until_then() 
     let stands_at = cluster.node(old).applied();
     outgrow(&mut cluster, new, stands_at);
     cluster.heal();
-    cluster
-        .run_until(20_000, |c| c.node(old).router.cx.replica.receiver().counters().installed == 1);
+    cluster.run_until(20_000, |c| c.installed(old) == 1);
     let answer = error(cluster.reply(old, put));
     assert_eq!((answer.code, answer.effect), (ErrorCode::NotLeader, Outcome::Unknown));
     let path = last_path(&mut cluster, old);

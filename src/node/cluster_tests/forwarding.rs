@@ -303,9 +303,7 @@ fn snapshot_hides_the_outcome_with_and_without_the_reply() {
         cluster.cut_off(follower);
         outgrow(&mut cluster, leader, stands_at.next());
         cluster.heal();
-        cluster.run_until(5_000, |c| {
-            c.node(follower).router.cx.replica.receiver().counters().installed == 1
-        });
+        cluster.run_until(5_000, |c| c.installed(follower) == 1);
         cluster.intercept(nothing);
         let answer = refusal(cluster.answer(follower, origin));
         assert_eq!(answer, (ErrorCode::NotLeader, Outcome::Unknown));

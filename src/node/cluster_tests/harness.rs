@@ -522,6 +522,11 @@ impl Cluster {
         self.host(node).is_drained()
     }
 
+    /// The snapshots that a node has installed since its start.
+    pub fn installed(&self, node: u64) -> u64 {
+        self.node(node).router.cx.replica.receiver().counters().installed
+    }
+
     /// All nodes have applied the same entries and hold the same data.
     pub fn same_state(&mut self) {
         self.run_until(5_000, |c| {

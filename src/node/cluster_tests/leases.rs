@@ -245,9 +245,7 @@ fn lease_comes_with_a_snapshot_and_ends_there() {
     cluster.restart(follower);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| {
-        c.node(follower).router.cx.replica.receiver().counters().installed == 1
-    });
+    cluster.run_until(20_000, |c| c.installed(follower) == 1);
     assert_eq!(cluster.lease_keys(follower, id).unwrap(), ["k"]);
     cluster.run_until(70_000, |c| !c.has_lease(follower, id));
     assert_eq!(cluster.get(follower, "k"), None);

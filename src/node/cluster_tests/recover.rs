@@ -118,10 +118,7 @@ fn a_survivor_may_have_been_in_the_middle_of_a_snapshot() {
         cluster.restart(follower);
         let (operations, kind) = crash.unwrap_or((u64::MAX / 2, CrashKind::Process));
         let (done, _) = cluster.crash_after_operations(follower, operations, kind, |c| {
-            c.run_until(20_000, |c| {
-                !c.is_up(follower)
-                    || c.node(follower).router.cx.replica.receiver().counters().installed == 1
-            });
+            c.run_until(20_000, |c| !c.is_up(follower) || c.installed(follower) == 1);
         });
         for node in lost {
             cluster.wipe(node);

@@ -121,9 +121,7 @@ fn versions_come_with_a_snapshot() {
     cluster.run_txns(&mut source, &mut model, 60);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| {
-        c.node(follower).router.cx.replica.receiver().counters().installed == 1
-    });
+    cluster.run_until(20_000, |c| c.installed(follower) == 1);
     cluster.pass(3_000);
     assert_eq!(cluster.txn_keys(follower), model.keys);
     cluster.admin(leader, crate::Admin::Transfer(Some(NodeId(follower)))).unwrap();

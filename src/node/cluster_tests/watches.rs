@@ -311,7 +311,7 @@ fn every_change_is_heard_once_and_in_order_over_restarts_snapshots_and_leaders()
             replies += count;
             heard += found.len();
         }
-        let count = |node| cluster.node(node).router.cx.replica.receiver().counters().installed;
+        let count = |node| cluster.installed(node);
         installed += (1..=3).map(count).sum::<u64>();
     }
     assert!(installed > 0 && replies > 2_000 && heard > 2_000, "{installed} {replies} {heard}");
@@ -346,9 +346,7 @@ fn waiting_watches_continue_after_an_installed_snapshot() {
     // The tables have the changes, and its disk hangs.
     cluster.hold(follower, Lane::Read, true);
     cluster.pause(follower, false);
-    cluster.run_until(20_000, |c| {
-        c.node(follower).router.cx.replica.receiver().counters().installed == 1
-    });
+    cluster.run_until(20_000, |c| c.installed(follower) == 1);
     assert!(cluster.now().since(begun_at) < 30_000_000_000);
     assert_eq!(cluster.reply(follower, short), None);
     cluster.pass(31_100);
@@ -411,9 +409,7 @@ fn reads_below_the_floor_are_refused_alike_on_every_node() {
     let follower = cluster.another(leader);
     crash_and_outgrow(&mut cluster, leader, follower);
     cluster.restart(follower);
-    cluster.run_until(20_000, |c| {
-        c.node(follower).router.cx.replica.receiver().counters().installed == 1
-    });
+    cluster.run_until(20_000, |c| c.installed(follower) == 1);
     cluster.pass(3_000);
     for node in 1..=3 {
         let floor = cluster.node(node).status(Nanos(0)).history_floor;

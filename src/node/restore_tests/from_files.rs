@@ -18,8 +18,7 @@ fn read(host: &mut Host, read: BackupRead) -> Result<bytes::Bytes, (ErrorCode, S
 /// number. The node writes and compacts during the download.
 fn backed_up() -> (SimDisk, SequenceNumber) {
     let disk = used();
-    let mut host = open(&disk).unwrap();
-    host.driver().settle();
+    let mut host = running(&disk);
     put(&mut host, "last");
     let head = RegionHead::decode(&read(&mut host, BackupRead::Begin).unwrap()).unwrap();
     assert_eq!(head.last_seq, host.driver().node.last_seq());

@@ -75,8 +75,7 @@ fn a_write_is_applied_when_its_conditions_hold_at_its_place_in_the_log() {
 
 #[test]
 fn a_run_of_conditional_writes_costs_one_job_and_each_sees_the_ones_before_it() {
-    let mut world = World::with(2, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(2);
     let create = conditional(&[("a", Expect::Absent)], &[("a", "1")]);
     let first = world.send(write_request(&create), 10_000);
     let plain = world.put("b", "x");
@@ -100,8 +99,7 @@ fn a_run_of_conditional_writes_costs_one_job_and_each_sees_the_ones_before_it() 
 
 #[test]
 fn nothing_behind_is_applied_while_the_disk_is_asked_and_reads_wait_for_it() {
-    let mut world = World::with(3, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(3);
     let before = world.driver.node.applied();
     let cas =
         world.send(write_request(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
@@ -122,8 +120,7 @@ fn nothing_behind_is_applied_while_the_disk_is_asked_and_reads_wait_for_it() {
 /// The disk reads the key while the log syncs, so apply does not wait for it.
 #[test]
 fn read_ahead_starts_when_the_entry_is_appended() {
-    let mut world = World::with(7, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(7);
     let cas =
         world.send(write_request(&conditional(&[("k", Expect::Absent)], &[("k", "1")])), 10_000);
     world.driver.turn();
@@ -142,8 +139,7 @@ fn read_ahead_starts_when_the_entry_is_appended() {
 #[test]
 fn read_ahead_does_not_hide_entries_in_between() {
     for read_first in [false, true] {
-        let mut world = World::with(8, MapMachine::with_reads_on_disk(), |_| {});
-        world.driver.settle();
+        let mut world = World::reading_disk(8);
         let old = world.put("old", "1");
         written(world.answer(old));
         let mut batch = put_batch("new", "1");
@@ -171,8 +167,7 @@ fn read_ahead_does_not_hide_entries_in_between() {
 /// gets there.
 #[test]
 fn read_ahead_is_bounded() {
-    let mut world = World::with(9, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(9);
     let origins: Vec<Origin> = (0..3_000)
         .map(|n| {
             let key = format!("k{n}");
@@ -195,8 +190,7 @@ fn read_ahead_is_bounded() {
 /// Conditions are read in their own lane, so a client's slow reads do not delay writes.
 #[test]
 fn conditions_do_not_wait_behind_the_reads_of_clients() {
-    let mut world = World::with(6, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(6);
     world.sim.jobs.hold(Lane::Read, true);
     let read = world.get("a");
     let cas =
@@ -208,8 +202,7 @@ fn conditions_do_not_wait_behind_the_reads_of_clients() {
 /// Guarantee: W4
 #[test]
 fn a_retry_is_told_that_its_condition_failed_even_when_it_would_hold_by_now() {
-    let mut world = World::with(4, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(4);
     let origin = world.send(Request::Register, 10_000);
     let Response::Registered(session) = world.answer(origin) else { panic!() };
     let mut cas = conditional(&[("k", Expect::Exists)], &[("k", "mine")]);

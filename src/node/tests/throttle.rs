@@ -193,8 +193,7 @@ fn a_held_write_is_answered_at_its_deadline_and_was_not_applied() {
         assert_eq!((late.code, late.effect), (ErrorCode::DeadlineExceeded, Outcome::NotApplied));
     }
     world.press(0.0);
-    let put = world.put(KEY, "v");
-    assert!(is_written(Some(world.answer(put))));
+    world.store(KEY, "v");
 }
 
 #[test]

@@ -140,8 +140,7 @@ fn txn_replies_of_one_turn_are_bounded() {
 /// Guarantee: S1, A4
 #[test]
 fn txn_retry_has_the_same_result_and_is_applied_once() {
-    let mut world = World::with(4, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(4);
     let origin = world.send(Request::Register, 10_000);
     let Response::Registered(session) = world.answer(origin) else { panic!() };
     let txn = Txn {
@@ -231,8 +230,7 @@ fn txn_limits_are_checked_before_the_log_and_ranges_at_apply() {
 
 #[test]
 fn nothing_behind_a_txn_is_applied_while_it_reads() {
-    let mut world = World::with(3, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(3);
     // The first one begins the history, which is an entry of its own.
     world.txn(&Txn { then_ops: vec![put("l", "")], ..Txn::default() });
     let before = world.driver.node.applied();
@@ -306,8 +304,7 @@ fn txn_compares_values_that_are_longer_than_the_operand() {
 
 #[test]
 fn txn_range_limit_counts_compared_values() {
-    let mut world = World::with(7, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(7);
     let value = "v".repeat(4 << 20);
     for key in ["a", "b", "c", "d", "e", "f"] {
         let origin = world.put(key, &value);
@@ -345,8 +342,7 @@ fn txn_range_limit_counts_compared_values() {
 /// The lane has two threads, and other reads need one of them.
 #[test]
 fn txn_read_ahead_is_one_job() {
-    let mut world = World::with(8, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(8);
     let queued = |world: &World| world.sim.jobs.queued(Lane::Replica);
     let plain = world.put("k", "1");
     world.driver.turn();

@@ -72,8 +72,7 @@ fn watch_waits_for_the_next_change_of_its_key() {
     assert_eq!(waiting(&world), 3);
     // They are not in the queue, and the event loop may still poll for the log of a single client.
     assert_eq!(world.driver.node.status(Nanos(0)).queue.requests, 0);
-    let put = world.put("tide", "low");
-    assert!(is_written(Some(world.answer(put))));
+    world.store("tide", "low");
     let expected = (vec![format!("{} put tide=low v1", last + 1)], last + 1);
     assert_eq!(changes(world.reply(watches[0])), expected);
     assert_eq!(changes(world.reply(watches[2])), expected);
@@ -131,8 +130,7 @@ fn watch_of_a_closed_connection_is_dropped() {
     assert_eq!(waiting(&world), 2);
     world.driver.event(Event::ConnectionClosed { conn: CONN });
     assert_eq!(waiting(&world), 0);
-    let put = world.put("tide", "low");
-    assert!(is_written(Some(world.answer(put))));
+    world.store("tide", "low");
     assert_eq!(world.driver.node.router.cx.admission.watches(), (0, 0));
 }
 
@@ -177,8 +175,7 @@ fn watch_is_answered_when_the_node_stops() {
 
 #[test]
 fn watch_of_old_changes_reads_the_tables_and_then_waits() {
-    let mut world = World::with(3, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(3);
     let first = world.send(all(0, 0), 10_000);
     let (_, last) = changes(Some(world.answer(first)));
     for n in 0..3 {
@@ -201,8 +198,7 @@ fn watch_of_old_changes_reads_the_tables_and_then_waits() {
     world.driver.turn();
     assert_eq!(world.sim.jobs.queued(Lane::Read), 1);
     world.sim.jobs.hold(Lane::Read, true);
-    let put = world.put("surf", "up");
-    assert!(is_written(Some(world.answer(put))));
+    world.store("surf", "up");
     assert_eq!(world.reply(watch), None);
     world.sim.jobs.hold(Lane::Read, false);
     world.driver.pass(6_000);

@@ -18,11 +18,6 @@ fn watch_all(world: &mut World, from: u64) -> Vec<Origin> {
     watches
 }
 
-fn put(world: &mut World, key: &str) {
-    let put = world.put(key, "v");
-    assert!(is_written(Some(world.answer(put))));
-}
-
 /// Removes the watches that have a reply, and returns the numbers of their changes.
 fn answered(world: &mut World, watches: &mut Vec<Origin>) -> Vec<usize> {
     let mut counts = Vec::new();
@@ -37,11 +32,11 @@ fn busy_watches_get_later_changes_in_the_same_reply() {
     let (mut world, last) = with_history();
     let mut watches = watch_all(&mut world, last + 1);
     let lock = send_watch(&mut world, WATCHES, Key::of("a").from(last + 1, 5_000));
-    put(&mut world, "a");
+    world.store("a", "v");
     assert_eq!(changes(world.reply(lock)).0.len(), 1, "the watch of another range is not delayed");
     let first = answered(&mut world, &mut watches);
     assert!((2_000..2_100).contains(&first.len()), "{}", first.len());
-    put(&mut world, "b");
+    world.store("b", "v");
     let hurried = watches.pop().unwrap();
     world.driver.event(Event::EndWait(hurried));
     assert_eq!(changes(Some(world.answer(hurried))).0.len(), 2);
@@ -57,7 +52,7 @@ fn watches_that_have_waited_are_not_delayed() {
     let (mut world, last) = with_history();
     let mut watches = watch_all(&mut world, last + 1);
     world.driver.pass(100);
-    put(&mut world, "a");
+    world.store("a", "v");
     assert_eq!(answered(&mut world, &mut watches), vec![1; WATCHES]);
 }
 

@@ -4,18 +4,12 @@ use super::*;
 
 /// A node whose gets need the disk, with these values. Returns the last sequence number.
 fn with_values(values: &[(&str, &str)]) -> (World, u64) {
-    let mut world = World::with(3, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(3);
     let first = world.send(all(0, 0), 10_000);
     world.answer(first);
-    values.iter().for_each(|(key, value)| put(&mut world, key, value));
+    values.iter().for_each(|(key, value)| world.store(key, value));
     let last = world.driver.node.last_seq().0;
     (world, last)
-}
-
-fn put(world: &mut World, key: &str, value: &str) {
-    let put = world.put(key, value);
-    assert!(is_written(Some(world.answer(put))));
 }
 
 fn watch(world: &mut World, conn: u64, from: u64, deadline_ms: u64) -> Origin {
@@ -29,7 +23,7 @@ fn watch(world: &mut World, conn: u64, from: u64, deadline_ms: u64) -> Origin {
 #[test]
 fn one_job_serves_all_keys_and_watches() {
     let (mut world, last) = with_values(&[("b", "1"), ("a", "2"), ("c", "3")]);
-    ["a", "b", "a", "new"].iter().for_each(|key| put(&mut world, key, "x"));
+    ["a", "b", "a", "new"].iter().for_each(|key| world.store(key, "x"));
     world.sim.jobs.hold(Lane::Read, true);
     let watches = [2, 3].map(|conn| watch(&mut world, conn, last + 1, 10_000));
     assert_eq!(world.sim.jobs.queued(Lane::Read), 1);
@@ -47,7 +41,7 @@ fn reply_ends_before_values_that_do_not_fit() {
     let large = "v".repeat(600 << 10);
     let huge = large.repeat(2);
     let (mut world, last) = with_values(&[("a", &large), ("b", &large), ("c", &huge)]);
-    ["a", "b", "c"].iter().for_each(|key| put(&mut world, key, "x"));
+    ["a", "b", "c"].iter().for_each(|key| world.store(key, "x"));
     for from in [last + 1, last + 2] {
         let asked = watch(&mut world, 2, from, 10_000);
         let (found, through) = changes(world.reply(asked));
@@ -60,7 +54,7 @@ fn reply_ends_before_values_that_do_not_fit() {
 #[test]
 fn reply_ends_before_a_range_delete() {
     let (mut world, last) = with_values(&[]);
-    put(&mut world, "a", "1");
+    world.store("a", "1");
     let mut batch = WriteBatch::new();
     batch.delete_range(b"a", b"b").unwrap();
     let delete = world.send(write_request(&batch), 10_000);
@@ -91,7 +85,7 @@ fn waiting_watches_leave_by_deadline_close_and_drain() {
 fn watches_of_different_keys_share_a_job() {
     let names: Vec<String> = (0..50).map(|n| format!("key/{n}")).collect();
     let (mut world, last) = with_values(&Vec::from_iter(names.iter().map(|key| (&key[..], "1"))));
-    names.iter().for_each(|key| put(&mut world, key, "2"));
+    names.iter().for_each(|key| world.store(key, "2"));
     world.sim.jobs.hold(Lane::Read, true);
     let origins = (1..=50).map(|request_id| Origin { conn: 2, request_id });
     for (origin, key) in origins.clone().zip(&names) {

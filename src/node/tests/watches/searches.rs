@@ -6,8 +6,7 @@ use super::*;
 /// A node whose tables have 2,000 keys under `job/`, and the key `tide`. Returns the number before
 /// these changes.
 fn with_old_changes() -> (World, u64) {
-    let mut world = World::with(3, MapMachine::with_reads_on_disk(), |_| {});
-    world.driver.settle();
+    let mut world = World::reading_disk(3);
     let first = world.send(all(0, 0), 10_000);
     let (_, last) = changes(Some(world.answer(first)));
     let mut batch = WriteBatch::new();
