@@ -5,9 +5,6 @@ use super::*;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_env::Lane;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
 
 const MS: u64 = 1_000_000;
 

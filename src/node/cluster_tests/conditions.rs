@@ -3,7 +3,6 @@
 use super::*;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
-use beachdb_proto::Response;
 
 /// Sets `key` to `value` if `expect` holds for it.
 fn send_conditional(

@@ -1,10 +1,7 @@
 //! Leadership that moves, and nodes that are told to stop: what their clients are told.
 
 use super::*;
-use beachdb_base::Nanos;
 use beachdb_env::Lane;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Response;
 use beachdb_raft::Message;
 use beachdb_raft::message::Body;
 

@@ -2,9 +2,7 @@
 
 use super::*;
 use beachdb_base::limits::LEASE_DRIFT_PPM;
-use beachdb_proto::Response;
 use beachdb_proto::peer::LEASE_SHIFT;
-use beachdb_raft::Role;
 
 fn with_leases() -> (Cluster, u64) {
     let (mut cluster, leader) = Cluster::with_leader(3, |config| {

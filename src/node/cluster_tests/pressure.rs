@@ -2,7 +2,6 @@
 
 use super::*;
 use beachdb_env::Lane;
-use beachdb_proto::Response;
 
 /// Milliseconds that 2 MiB of puts take, all sent at once.
 fn time_of_writes(cluster: &mut Cluster, leader: u64) -> u64 {

@@ -2,14 +2,10 @@
 //! looks at.
 
 use super::*;
-use beachdb_base::Nanos;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::{
     MAX_APPLIED_RANGE_DELETES, MAX_BATCH_RANGE_DELETES, MAX_STORED_RANGE_DELETES,
 };
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
 use beachdb_raft::LogView;
 
 /// A write that is taken as soon as the leader has room.

@@ -1,8 +1,6 @@
 //! Reads at a follower whose leader does not answer.
 
 use super::*;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Response;
 
 /// A follower whose leader has frozen sends its pending reads to the next leader.
 #[test]

@@ -2,8 +2,6 @@
 
 use super::harness::Cluster;
 use super::*;
-use beachdb_base::ReplicaId;
-use beachdb_raft::Role;
 
 /// Three nodes; the leader has acknowledged what all hold, and holds more that nobody has seen.
 fn minority(change: fn(&mut NodeConfig)) -> (Cluster, u64, Vec<u64>) {

@@ -1,10 +1,6 @@
 //! A node that comes back alone: what it shows to stale reads.
 
 use super::*;
-use beachdb_base::SequenceNumber;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
 use beachdb_raft::LogView as _;
 
 /// All nodes stop, cleanly or by a crash, and `node` comes back.

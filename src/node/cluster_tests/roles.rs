@@ -9,7 +9,7 @@ use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_USER_ROLES;
 use beachdb_base::region::KeyRange;
 use beachdb_env::Lane;
-use beachdb_proto::{ErrorCode, Request, Response, ScanRange, ScanRequest};
+use beachdb_proto::{ScanRange, ScanRequest};
 
 const DENIED: Option<ErrorCode> = Some(ErrorCode::PermissionDenied);
 const READ: Rights = Rights { read: true, write: false };

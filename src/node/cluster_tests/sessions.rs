@@ -4,9 +4,6 @@ use super::users::{BOB, ROOT, ask, code, guarded};
 use super::*;
 use crate::{FEATURE_SESSION_SHARES, FEATURES};
 use beachdb_base::batch::WriteBatch;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
 
 fn session_put(id: u64, sequence: u64, value: &str) -> WriteBatch {
     let mut batch = put_batch("k", value);

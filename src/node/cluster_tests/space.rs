@@ -1,16 +1,11 @@
 //! Disks that are full on some of the nodes, or damaged.
 
 use super::*;
-use beachdb_base::Nanos;
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_env::Lane;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
-use beachdb_raft::LogStore;
 
 /// Anything less than this is low. It is more than the log can give up.
 pub fn with_reserve(config: &mut NodeConfig) {

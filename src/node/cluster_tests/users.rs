@@ -2,19 +2,11 @@
 //! stand, and after a snapshot.
 
 use super::*;
-use beachdb_base::LogIndex;
-use beachdb_base::Nanos;
-use beachdb_base::ReplicaId;
-use beachdb_base::SequenceNumber;
 use beachdb_base::access::{AccessChange, Rights, Secret, Token, User, Verifier};
 use beachdb_env::Lane;
 use beachdb_env::sim::SimRandom;
 use beachdb_proto as proto;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
 use beachdb_raft::LogView;
-use beachdb_raft::Role;
 
 pub fn token(of: &str) -> Token {
     Token::parse(&format!("token-of-{of}")).unwrap()

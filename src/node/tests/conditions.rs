@@ -1,14 +1,8 @@
 //! Compare-and-set through the node: what is judged when, by which state, and what a retry is told.
 
 use super::*;
-use crate::testing::map_machine::MapMachine;
-use beachdb_base::Nanos;
-use beachdb_base::SequenceNumber;
 use beachdb_base::conditions::Expect;
 use beachdb_proto::ConditionFailed;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
 
 fn conditional(conditions: &[(&str, Expect)], puts: &[(&str, &str)]) -> WriteBatch {
     let mut batch = WriteBatch::new();

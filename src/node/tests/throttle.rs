@@ -2,15 +2,11 @@
 //! what is refused when.
 
 use super::*;
-use beachdb_base::Nanos;
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::recorder::TraceEvent;
 use beachdb_engine::{CompactionOptions, Pressure};
 use beachdb_env::Clock;
 use beachdb_proto::AdminRequest;
-use beachdb_proto::ErrorCode;
-use beachdb_proto::Request;
-use beachdb_proto::Response;
 use std::collections::VecDeque;
 
 const MS: u64 = 1_000_000;

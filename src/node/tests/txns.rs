@@ -1,13 +1,11 @@
 //! Transactions through a node: results, retries, limits, and what waits for the disk.
 
 use super::*;
-use crate::testing::map_machine::MapMachine;
 use crate::testing::txn_model::{TxnModel, TxnSource};
 use beachdb_base::batch::BatchError;
 use beachdb_base::limits::{MAX_TXN_RANGE_KEYS, READ_TURN_BYTES};
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult, Txn, TxnOp, TxnResult};
-use beachdb_base::{LogIndex, SequenceNumber};
-use beachdb_proto::{AdminRequest, ErrorCode, Request, Response};
+use beachdb_proto::AdminRequest;
 use beachdb_raft::LogView;
 
 fn encoded(txn: &Txn) -> WriteBatch {
