@@ -12,6 +12,7 @@
 
 use super::client_table::Clients;
 use super::context::Context;
+use super::service::Node;
 use crate::clients::client::{Client, ClientKey, EVENTS};
 use crate::clients::connection::Connection;
 use crate::net::listeners::Listeners;
@@ -19,7 +20,7 @@ use crate::net::transport::Transport;
 use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
-use beachdb_node::Event;
+use beachdb_node::{Event, NodeState};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use mio::net::TcpStream;
 use std::cmp::Reverse;
@@ -100,7 +101,7 @@ impl Acceptor {
     /// Leaves new connections in the kernel's queue while a single node elects itself.
     pub fn await_first_election(&mut self, cx: &Context) {
         let Some(listeners) = &mut self.listeners else { return };
-        if cx.now.since(self.created_at) < FIRST_ELECTION && cx.service.is_about_to_lead() {
+        if cx.now.since(self.created_at) < FIRST_ELECTION && is_about_to_lead(cx.service.node()) {
             listeners.pause(cx.now.plus(ELECTION_CHECK));
         }
     }
@@ -260,7 +261,7 @@ fn list_silent(cx: &Context, clients: &Clients) -> Vec<Silent> {
     let silent = clients.iter().filter_map(|(key, client)| {
         let silent_since = client.silent_since()?;
         let is_handshaking = client.socket.is_handshaking();
-        let needs_login = cx.service.needs_login(key.number());
+        let needs_login = cx.service.node().is_stranger(key.number());
         let since = if needs_login { client.socket.opened_at() } else { silent_since };
         let may_go = is_handshaking || cx.now.since(since) >= IDLE;
         may_go.then_some(Silent { needs_login, since, is_handshaking, key })
@@ -291,4 +292,10 @@ fn refuse_new(cx: &Context, clients: &mut Clients, key: ClientKey) {
     let mut error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
     error.retry_after_ms = 1_000;
     clients.refuse(cx.now, key, &error);
+}
+
+/// Whether the node is or will be the only voter, and has not elected itself yet.
+fn is_about_to_lead(node: &Node) -> bool {
+    let is_only_voter = node.raft().membership().voters().eq([node.replica()]);
+    node.state() == NodeState::Blank || is_only_voter && node.raft().leader().is_none()
 }

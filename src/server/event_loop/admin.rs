@@ -230,7 +230,7 @@ fn disconnect(
         .filter(|(key, client)| key.number() != asker.conn && !client.refused && is_meant(client));
     let keys: Vec<ClientKey> = meant.map(|(key, _)| key).collect();
 
-    let by = cx.service.user_of(asker.conn).unwrap_or("\"no login\"");
+    let by = cx.service.node().user_of(asker.conn).unwrap_or("\"no login\"");
     log::info!("clients: disconnected on request connections={} by={by}", keys.len());
     keys.iter().for_each(|key| clients.close(cx, *key, CloseReason::Killed));
 

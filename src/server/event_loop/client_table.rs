@@ -256,7 +256,7 @@ impl Clients {
     /// Asks the node for the user of a connection. A login that has ended keeps its name.
     pub fn identify(&mut self, cx: &Context, key: ClientKey) {
         let known = &mut self[key].caller.user;
-        if let Some(user) = cx.service.user_of(key.number())
+        if let Some(user) = cx.service.node().user_of(key.number())
             && known.as_deref() != Some(user)
         {
             *known = Some(user.into());

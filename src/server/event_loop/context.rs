@@ -6,13 +6,14 @@ use crate::clients::request_records::RequestRecords;
 use crate::nanos;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{Counters, Gauges, process_metrics};
-use crate::observation::metrics::Scrape;
-use crate::observation::metrics::etcd::CallCounts;
+use crate::observation::metrics::etcd::{self, CallCounts};
+use crate::observation::metrics::{Scrape, node_metrics};
 use crate::peers::Peers;
 use crate::settings::config::exposure::allows_host;
 use crate::settings::reload::Reloader;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Clock, Env, Jobs, os};
+use beachdb_etcd::Condition;
 use beachdb_node::Event;
 use beachdb_node::internal::Output;
 use mio::Poll;
@@ -106,7 +107,30 @@ impl Context {
 
     /// Gives the node the present state of the links, for its status.
     pub fn update_links(&mut self) {
-        self.service.set_links(self.peers.status(self.now), wall_ms());
+        self.service.node_mut().set_links(self.peers.status(self.now), wall_ms());
+    }
+
+    /// `Err` with the reason while requests would be refused.
+    pub fn ready(&self) -> Result<(), String> {
+        let node = self.service.node();
+        if node.is_ready() {
+            return Ok(());
+        }
+        Err(node.status(self.now).not_ready_reason.unwrap_or_else(|| "starting".into()))
+    }
+
+    /// The state that etcd's probes report.
+    pub fn condition(&self) -> Condition {
+        let node = self.service.node();
+        let figures = node.figures(self.now);
+        let members = node.raft().membership();
+        let me = node.replica();
+        Condition {
+            is_out_of_space: figures.read_only,
+            is_corrupt: figures.read_fault,
+            lacks_leader: node.raft().leader().is_none(),
+            is_learner: members.replica(me).is_some() && !members.is_voter(me),
+        }
     }
 
     /// The text of `/metrics`.
@@ -115,14 +139,20 @@ impl Context {
         self.counters.metrics(&mut out, gauges);
         self.calls.write(&mut out);
         self.peers.metrics(self.now, &*self.service, &mut out);
-        self.service.metrics(self.now, &mut out);
+        let node = self.service.node();
+        let figures = node.figures(self.now);
+        node_metrics(&mut out, &figures);
+        etcd::add_node(&mut out, &figures, node.config().reserve_bytes);
         process_metrics(&mut out, self.started);
         out.page()
     }
 
     /// Whether this host name is in `--advertise`, or is allowed by the settings.
     pub fn is_own_name(&self, name: &str) -> bool {
-        let own = self.service.own_address().and_then(|address| address.rsplit_once(':'));
+        let node = self.service.node();
+        let own = node
+            .client_address(node.identity().node_id)
+            .and_then(|address| address.rsplit_once(':'));
         let config = self.settings.reloader.as_ref().map(Reloader::config);
         own.is_some_and(|(host, _)| host.eq_ignore_ascii_case(name))
             || config.is_some_and(|config| allows_host(config, name))

@@ -6,10 +6,10 @@ use super::logins::Logins;
 use super::recording::Recording;
 use crate::clients::connection::{Incoming, LoginStep, Sink};
 use crate::observation::counters::Gauges;
-use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
+use beachdb_base::{Nanos, RegionId};
 use beachdb_etcd::{CallObserver, Condition, NodeView};
 use beachdb_node::internal::Output;
 use beachdb_node::{Event, NodeState, Origin};
@@ -74,26 +74,43 @@ impl Sink for Front<'_> {
     }
 
     fn is_stranger(&self) -> bool {
-        self.cx.service.needs_login(self.conn)
+        self.cx.service.node().is_stranger(self.conn)
     }
 
     fn view(&self) -> NodeView {
-        let is_tls = self.cx.settings.tls.is_on_for_clients();
-        let is_peer_tls = self.cx.settings.tls.has_peer_tls();
-        NodeView { is_tls, is_peer_tls, ..self.cx.service.view() }
+        let node = self.cx.service.node();
+        NodeView {
+            cluster_id: node.cluster().0,
+            member_id: node.identity().node_id.0,
+            term: node.raft().term().0,
+            last_seq: node.last_seq(),
+            oldest_seq: node.oldest_readable_seq(),
+            floor: node.history_floor(),
+            has_leader: node.raft().leader().is_some(),
+            numbers_keys_only: node.numbers_keys_only(),
+            is_starting: node.is_starting(),
+            election_timeout_ns: node.config().raft.election_timeout_ns,
+            requires_login: node.requires_login(),
+            max_txn_ops: node.config().max_txn_ops,
+            max_held_bytes: node.config().request_memory.input_bytes / 2,
+            further_region: Some(node.region_id()).filter(|id| *id != RegionId::FIRST),
+            has_other_regions: node.has_other_regions(),
+            is_tls: self.cx.settings.tls.is_on_for_clients(),
+            is_peer_tls: self.cx.settings.tls.has_peer_tls(),
+        }
     }
 
     fn account(&self, key: AccountKey<'_>) -> Option<Account> {
-        self.cx.service.account(self.conn, key)
+        self.cx.service.node().account(self.conn, key)
     }
 
     fn note_user(&mut self, user: u64) {
-        self.cx.service.note_user(self.conn, user);
+        self.cx.service.node_mut().note_user(self.conn, user);
         self.has_new_user = true;
     }
 
     fn has_login_tokens(&self) -> bool {
-        self.cx.service.has_login_tokens()
+        self.cx.service.node().has_login_tokens()
     }
 
     fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
@@ -113,7 +130,7 @@ impl Sink for Front<'_> {
     }
 
     fn condition(&self) -> Condition {
-        self.cx.service.condition(self.cx.now)
+        self.cx.condition()
     }
 
     fn metrics(&self) -> String {
@@ -155,7 +172,7 @@ impl Front<'_> {
         let request = &command.operation;
         let mut path = Breakdown::begun(command.received_at, command.bytes);
         path.until(Stage::Parse, self.at);
-        let response = match (self.cx.service.authorize(self.conn, command), request) {
+        let response = match (self.cx.service.node_mut().authorize(self.conn, command), request) {
             (Err(denied), _) => Response::Error(denied.error),
             (_, Operation::Trace(TraceRequest::Events)) => self.recording.events(),
             (_, Operation::Trace(TraceRequest::Slow)) => self.recording.slow_log(self.cx, self.at),

@@ -47,7 +47,7 @@ impl Front<'_> {
     /// An AUTH has arrived.
     pub(super) fn begin_login(&mut self, command: &Command<'_>, auth: AuthRequest<'_>) {
         let address = self.address.ip();
-        let is_slow = self.cx.service.verifier(auth.user).slow_salt().is_some();
+        let is_slow = self.cx.service.node().verifier(auth.user).slow_salt().is_some();
         if is_slow && self.logins.passwords.is_full(address) {
             return self.refuse_login(command.id, TOO_MANY_HASHES);
         }
@@ -65,7 +65,7 @@ impl Front<'_> {
 
     /// A login needs no further delay.
     pub(super) fn continue_login(&mut self, login: WaitingLogin) {
-        match self.cx.service.verifier(login.auth().user).slow_salt() {
+        match self.cx.service.node().verifier(login.auth().user).slow_salt() {
             Some(salt) if !login.is_stretched => {
                 self.login_step = LoginStep::Delay;
                 self.logins.passwords.push(self.address.ip(), Waiter::Login(login), salt);
@@ -108,7 +108,7 @@ impl Front<'_> {
             self.logins.delays.failed(self.at, self.address.ip());
         }
         if refusal == Some(ErrorCode::AuthFailed) {
-            let is_known = self.cx.service.verifier(auth.user) != Verifier::NOBODY;
+            let is_known = self.cx.service.node().verifier(auth.user) != Verifier::NOBODY;
             let cause = if is_known { Cause::WrongToken } else { Cause::UnknownUser };
             self.admin.note_failed_login(self.cx.now, self.address, auth.user, cause);
         }

@@ -50,7 +50,7 @@ pub(super) fn take_number(cx: &mut Context, node: NodeId) -> Result<(), ServerEr
         return Ok(());
     }
 
-    cx.service.renumber(node).map_err(OpenError::from)?;
+    cx.service.node_mut().renumber(node).map_err(OpenError::from)?;
     log::info!("cluster: restarting with the number that the leader has planned node={node}");
     log::logger().flush();
 

@@ -307,7 +307,8 @@ impl EventLoop {
 
         // Only the bytes that the sockets did not take count against the output limit.
         shedding::shed_output(&mut self.cx, &mut self.clients);
-        self.cx.service.measured(Stage::Respond, self.cx.clock.now().since(begin));
+        let ns = self.cx.clock.now().since(begin);
+        self.cx.service.node_mut().stages_mut().record(Stage::Respond, ns);
         Ok(())
     }
 
@@ -420,8 +421,10 @@ impl EventLoop {
         for what in happened.drain(..) {
             match what {
                 Happened::Event(event) => self.cx.step(read_at, event),
-                Happened::Died(peer) => self.cx.service.peer_died(read_at, peer),
-                Happened::Claimed { member, by } => self.cx.service.claimed(read_at, member, by),
+                Happened::Died(peer) => self.cx.service.node_mut().peer_died(read_at, peer),
+                Happened::Claimed { member, by } => {
+                    self.cx.service.node_mut().claimed(read_at, member, by)
+                }
                 Happened::Offered(_) if self.stopping.is_asked() => {}
                 Happened::Offered(node) => membership::take_number(&mut self.cx, node)?,
                 Happened::Up { token, facts } => {

@@ -40,9 +40,9 @@ impl RegionHandle {
     /// number of regions has changed.
     pub fn exchange(&mut self, cx: &mut Context) -> Result<bool, ServerError> {
         let Some(reloader) = &cx.settings.reloader else { return Ok(false) };
-        let version = cx.service.region_version();
+        let version = cx.service.node().region_version();
         if std::mem::replace(&mut self.published, version) != version
-            && let Some(record) = cx.service.region()
+            && let Some(record) = cx.service.node().region()
         {
             self.regions.publish(self.further, record);
         }
@@ -59,7 +59,7 @@ impl RegionHandle {
 
         let count = self.regions.count();
         let no_room = Budget::new(reloader.config(), count).no_room();
-        cx.service.set_neighbors(Neighbors { no_room, ..self.regions.neighbors() });
+        cx.service.node_mut().set_neighbors(Neighbors { no_room, ..self.regions.neighbors() });
 
         let has_changed = std::mem::replace(&mut self.count, count) != count;
         if has_changed {

@@ -33,7 +33,7 @@ impl Readiness {
 
     /// Prints the `ready` line once. While the node is not ready, logs the reason periodically.
     pub fn announce(&mut self, cx: &mut Context, is_draining: bool) {
-        if !cx.service.is_ready() {
+        if !cx.service.node().is_ready() {
             return self.explain(cx, is_draining);
         }
         if self.explain_at.take().is_some() {
@@ -44,7 +44,7 @@ impl Readiness {
             return;
         }
 
-        let role = cx.service.role();
+        let role = cx.service.node().role().name();
         let listen = self.listen;
         if !cx.settings.prints_ready {
             return log::info!("regions: ready role={role} listen={listen}");
@@ -63,7 +63,7 @@ impl Readiness {
             // The reason includes why other nodes cannot be reached.
             cx.update_links();
             if self.explain_at.is_some()
-                && let Err(reason) = cx.service.ready(cx.now)
+                && let Err(reason) = cx.ready()
             {
                 log::warn!("ready: not yet reason={reason:?}");
             }

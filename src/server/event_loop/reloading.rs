@@ -58,7 +58,7 @@ pub(super) fn certified(cx: &mut Context, done: Completion) -> Option<Completion
     match cx.settings.tls.job_done(done) {
         Ok(Some(read)) => {
             read.warn_of_expiry(os::wall_clock());
-            cx.service.set_certificates(read.expiry());
+            cx.service.node_mut().set_certificates(read.expiry());
             cx.peers.set_tls(read.peer);
         }
         Ok(None) => {}
@@ -74,9 +74,9 @@ pub(super) fn apply(cx: &mut Context, recorder: &mut Recorder, regions: usize) {
     cx.records.set_threshold(cx.limits.slow_log);
     recorder.set_p99_bound(cx.limits.p99_bound);
 
-    cx.service.set_max_open_tables(cx.limits.open_tables);
-    cx.service.tune(cx.now, Budget::new(reloader.config(), regions).tuning());
-    cx.service.set_settings(reloader.shown());
+    cx.service.node_mut().set_max_open_tables(cx.limits.open_tables);
+    cx.service.node_mut().tune(cx.now, Budget::new(reloader.config(), regions).tuning());
+    cx.service.node_mut().set_settings(reloader.shown());
 
     // A shorter timeout may expire before the planned sweep.
     cx.sweep_by(cx.now);

@@ -68,7 +68,7 @@ fn send(cx: &mut Context, clients: &mut Clients, key: ClientKey, batched: io::Re
     }
     if sent > 0 {
         client.connection.output_mut().each_replied(cx.clock.now(), |record| {
-            cx.service.measured(Stage::Flush, record.path.of(Stage::Flush));
+            cx.service.node_mut().stages_mut().record(Stage::Flush, record.path.of(Stage::Flush));
             cx.records.finished(key.number(), &client.caller, record);
         });
     }

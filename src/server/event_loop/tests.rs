@@ -5,19 +5,20 @@
 
 #![allow(clippy::disallowed_methods, reason = "clients of the loop are threads, and wait")]
 
-use super::service::Service;
+use super::service::{Node, Service};
 use super::*;
 use crate::clients::connection::Timeouts;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{CloseReason, Counters};
-use crate::observation::metrics::Scrape;
 use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Standing};
+use crate::settings::config::settings::MIN_SEGMENT_BYTES;
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
 use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
 use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
 use beachdb_env::{Clock, Env, sim};
+use beachdb_node::{Bootstrap, NodeConfig};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::internal::{Command, Refusal};
@@ -69,9 +70,32 @@ impl Clock for BusyClock {
 /// The loop and the test both hold the node.
 type Shared = Rc<RefCell<Small>>;
 
-impl Service for Shared {
+/// The small node, and a real one that answers the other queries. The real one gets no events, has
+/// no cluster, and lets every client in.
+struct Scripted {
+    small: Shared,
+    idle: Node,
+}
+
+impl Scripted {
+    fn new(small: Shared) -> Self {
+        let mut config = NodeConfig::new("data", "beach", NodeId(1), 1);
+        config.bootstrap = Bootstrap::Join;
+        config.logins = beachdb_node::Logins::Off;
+        config.segment_bytes = MIN_SEGMENT_BYTES;
+        Self { small, idle: Node::open(config, sim::env(1).0).unwrap() }
+    }
+}
+
+impl Service for Scripted {
+    fn node(&self) -> &Node {
+        &self.idle
+    }
+    fn node_mut(&mut self) -> &mut Node {
+        &mut self.idle
+    }
     fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
-        let mut node = self.borrow_mut();
+        let mut node = self.small.borrow_mut();
         let origin = Origin { conn, request_id: command.id };
         let mut path = Breakdown::begun(command.received_at, command.bytes);
         path.until(Stage::Parse, now);
@@ -97,7 +121,7 @@ impl Service for Shared {
         node.turn.push((origin, opcode, path));
     }
     fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
-        let mut node = self.borrow_mut();
+        let mut node = self.small.borrow_mut();
         match event {
             Event::ConnectionClosed { .. } => node.closed += 1,
             Event::Peer { .. } => node.heard_at = Some(now),
@@ -114,50 +138,26 @@ impl Service for Shared {
             _ => {}
         }
     }
-    fn authorize(&mut self, _: u64, _: &Command<'_>) -> Result<(), Refusal> {
-        Ok(())
-    }
-    fn needs_login(&self, _: u64) -> bool {
-        false
-    }
     fn next_wakeup(&self) -> Option<Nanos> {
         None
     }
-    fn measured(&mut self, _: Stage, _: u64) {}
     fn read_refused(&mut self, _: Opcode) {}
     fn record(&mut self, _: Nanos, event: TraceEvent) {
-        self.borrow_mut().recorded.push(event);
-    }
-    fn ready(&self, _: Nanos) -> Result<(), String> {
-        Err("a small one never is".into())
-    }
-    fn is_ready(&self) -> bool {
-        false
+        self.small.borrow_mut().recorded.push(event);
     }
     fn is_handing_over(&self) -> bool {
-        self.borrow().hands_over
-    }
-    fn role(&self) -> &'static str {
-        "small"
+        self.small.borrow().hands_over
     }
     /// A log group that never completes is in flight while a GET waits.
     fn few_wait_for_log(&self) -> Option<u64> {
-        (!self.borrow().kept.is_empty()).then_some(7)
+        (!self.small.borrow().kept.is_empty()).then_some(7)
     }
-    fn status(&self, _: Nanos) -> String {
-        "{}".into()
-    }
-    fn tune(&mut self, _: Nanos, _: beachdb_node::Tuning) {}
-    fn set_links(&mut self, _: Vec<beachdb_node::LinkStatus>, _: u64) {}
-    fn set_settings(&mut self, _: serde_json::Value) {}
-    fn set_certificates(&mut self, _: beachdb_node::CertificateExpiry) {}
     fn stood_still(&mut self, _: Nanos) {
-        self.borrow_mut().stood_still += 1;
+        self.small.borrow_mut().stood_still += 1;
     }
-    fn metrics(&self, _: Nanos, _: &mut Scrape) {}
 }
 
-impl Standing for Shared {
+impl Standing for Scripted {
     fn has_members(&self) -> bool {
         false
     }
@@ -170,10 +170,10 @@ impl Standing for Shared {
         false
     }
     fn known(&self, _: NodeId) -> u64 {
-        self.borrow().member.as_ref().map_or(0, |(incarnation, _)| *incarnation)
+        self.small.borrow().member.as_ref().map_or(0, |(incarnation, _)| *incarnation)
     }
     fn each_wanted(&self, tell: &mut dyn FnMut(NodeId, &str)) {
-        if let Some((_, address)) = &self.borrow().member {
+        if let Some((_, address)) = &self.small.borrow().member {
             tell(NodeId(2), address);
         }
     }
@@ -242,7 +242,8 @@ fn assemble(
         exits_when_removed: false,
     };
 
-    let cx = Context::new(poll, env, Box::new(Rc::clone(&small)), peers, settings, limits);
+    let service = Box::new(Scripted::new(Rc::clone(&small)));
+    let cx = Context::new(poll, env, service, peers, settings, limits);
     let signals = Signals::new(signals).unwrap();
     let it = EventLoop::new(cx, ports.listener, ports.http, signals, dumper, None).unwrap();
     Assembled { it, small, listen, peer }

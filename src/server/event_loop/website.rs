@@ -9,8 +9,8 @@ use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_env::Completion;
 use beachdb_etcd::Condition;
-use beachdb_page::live::{Received, Records};
-use beachdb_page::roles::Roles;
+use beachdb_page::live::{self, Received, Records};
+use beachdb_page::roles::{Roles, Standing};
 use beachdb_page::traffic::Traffic;
 use beachdb_proto::ErrorReply;
 use beachdb_proto::internal::{Refusal, Reply};
@@ -67,7 +67,7 @@ impl Website {
             }
             Reply::Described(_) => return,
         };
-        self.traffic.answered(cx.now, (opcode, response), path, || cx.service.view().last_seq);
+        self.traffic.answered(cx.now, (opcode, response), path, || cx.service.node().last_seq());
     }
 
     fn has_viewers(&self) -> bool {
@@ -76,9 +76,7 @@ impl Website {
 
     /// Runs at the end of each turn.
     pub fn serve_viewers(&mut self, cx: &mut Context) {
-        if let Some(standing) = cx.service.standing() {
-            self.roles.note(cx.now, cx.settings.node_id, standing);
-        }
+        self.roles.note(cx.now, cx.settings.node_id, Standing::of(cx.service.node().raft()));
 
         let begins_round = self.has_viewers() && self.rounds.is_due(cx.now);
         if begins_round || cx.peers.has_reports() {
@@ -101,10 +99,10 @@ impl Website {
         }
 
         let wall_ms = wall_ms();
-        cx.service.set_links(cx.peers.status(cx.now), wall_ms);
+        cx.service.node_mut().set_links(cx.peers.status(cx.now), wall_ms);
         let slow = cx.records.slow_without_clients(cx.now, SLOW_REQUESTS);
         let records = Records { traffic: &mut self.traffic, roles: &self.roles, slow };
-        let json = Bytes::from(cx.service.report(cx.now, records));
+        let json = Bytes::from(live::report(cx.service.node(), cx.now, records));
         for to in askers {
             cx.peers.send_report(to, &ReportFrame { json: json.clone() });
         }
@@ -145,11 +143,16 @@ impl Pages for View<'_> {
         if self.is_draining {
             return Err("draining, about to stop".into());
         }
-        self.cx.service.ready(self.cx.now)
+        self.cx.ready()
     }
 
+    /// The reply to STATUS without the settings, because this page has no authentication.
     fn status(&self) -> String {
-        self.cx.service.status(self.cx.now)
+        let node = self.cx.service.node();
+        let mut status = node.status(self.cx.now);
+        status.settings = serde_json::Value::Null;
+        serde_json::to_string(&node.with_state(status))
+            .expect("the status has string keys and finite numbers")
     }
 
     fn metrics(&self) -> String {
@@ -157,7 +160,7 @@ impl Pages for View<'_> {
     }
 
     fn condition(&self) -> Condition {
-        self.cx.service.condition(self.cx.now)
+        self.cx.condition()
     }
 
     fn wall_s(&self) -> Option<u64> {
