@@ -122,21 +122,20 @@ impl EventLoop {
     }
 
     /// Takes the completion of a slow hash, and returns any other one.
-    pub(super) fn stretched(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
-        match self.logins.passwords.job_done(done) {
-            Err(other) => return Some(other),
-            Ok((Waiter::Login(mut login), hash)) => {
+    pub(super) fn stretched(&mut self, now: Nanos, done: Completion) -> Result<(), Completion> {
+        match self.logins.passwords.job_done(done)? {
+            (Waiter::Login(mut login), hash) => {
                 login.token = hash;
                 login.is_stretched = true;
                 self.serve(self.cx.clock.now(), ClientKey::of(login.conn), Input::Login(login));
             }
-            Ok((Waiter::Call(origin, _), hash)) => {
+            (Waiter::Call(origin, _), hash) => {
                 let seq = SequenceNumber::ZERO;
                 let response = Response::Value { seq, applied: seq, value: hash.into() };
                 self.cx.effects.push(reply(origin, now, response));
             }
         }
-        None
+        Ok(())
     }
 
     pub(super) fn check_due_logins(&mut self, now: Nanos) {

@@ -465,27 +465,25 @@ impl EventLoop {
                 self.cx.counters.manifest_time.record(ns);
             }
 
-            let Some(done) = self.cx.peers.job_done(self.cx.now, done) else { continue };
-            let Some(done) = reloading::certified(&mut self.cx, done) else { continue };
-            let Some(done) = self.reloaded(done) else { continue };
-            let Some(done) = self.stretched(self.cx.now, done) else { continue };
-            let Some(done) = self.website.job_done(self.cx.now, done) else { continue };
-            let Some(done) = self.recording.recorder.job_done(done) else { continue };
+            let Err(done) = self.cx.peers.job_done(self.cx.now, done) else { continue };
+            let Err(done) = reloading::certified(&mut self.cx, done) else { continue };
+            let Err(done) = self.reloaded(done) else { continue };
+            let Err(done) = self.stretched(self.cx.now, done) else { continue };
+            let Err(done) = self.website.job_done(self.cx.now, done) else { continue };
+            let Err(done) = self.recording.recorder.job_done(done) else { continue };
             self.cx.step(done_at, Event::JobDone(done));
         }
         self.completions = completions;
     }
 
     /// Takes the completion of a reload and puts it in force; passes on any other.
-    fn reloaded(&mut self, done: Completion) -> Option<Completion> {
+    fn reloaded(&mut self, done: Completion) -> Result<(), Completion> {
         let regions = self.regions();
-        let Some(reloader) = &mut self.cx.settings.reloader else { return Some(done) };
-        match reloader.job_done(done, &*self.cx.jobs) {
-            Err(other) => return Some(other),
-            Ok(false) => {}
-            Ok(true) => reloading::apply(&mut self.cx, &mut self.recording.recorder, regions),
+        let Some(reloader) = &mut self.cx.settings.reloader else { return Err(done) };
+        if reloader.job_done(done, &*self.cx.jobs)? {
+            reloading::apply(&mut self.cx, &mut self.recording.recorder, regions);
         }
-        None
+        Ok(())
     }
 
     /// Carries out the node's effects, including those that result from closing connections

@@ -54,17 +54,13 @@ pub(super) fn begin(cx: &mut Context) {
 }
 
 /// Takes the completion of reading certificates and uses them from now on; passes on any other.
-pub(super) fn certified(cx: &mut Context, done: Completion) -> Option<Completion> {
-    match cx.settings.tls.job_done(done) {
-        Ok(Some(read)) => {
-            read.warn_of_expiry(os::wall_clock());
-            cx.service.node_mut().set_certificates(read.expiry());
-            cx.peers.set_tls(read.peer);
-        }
-        Ok(None) => {}
-        Err(other) => return Some(other),
+pub(super) fn certified(cx: &mut Context, done: Completion) -> Result<(), Completion> {
+    if let Some(read) = cx.settings.tls.job_done(done)? {
+        read.warn_of_expiry(os::wall_clock());
+        cx.service.node_mut().set_certificates(read.expiry());
+        cx.peers.set_tls(read.peer);
     }
-    None
+    Ok(())
 }
 
 /// Puts the settings in force, with the share of one of this many regions.

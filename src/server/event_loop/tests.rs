@@ -329,10 +329,17 @@ impl Running {
 const PATIENT: Timeouts = Timeouts { idle: 60_000_000_000, frame: 60_000_000_000 };
 const GET: Request<'static> = Request::Get { key: b"k", snapshot: SequenceNumber::ZERO };
 
-fn send(client: &mut Client, request: Request<'_>, id: u64) {
+/// One frame of this request for each id.
+fn encoded(request: Request<'_>, ids: impl IntoIterator<Item = u64>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    request.encode(&mut bytes, id, 0).unwrap();
-    client.write_all(&bytes).unwrap();
+    for id in ids {
+        request.encode(&mut bytes, id, 0).unwrap();
+    }
+    bytes
+}
+
+fn send(client: &mut Client, request: Request<'_>, id: u64) {
+    client.write_all(&encoded(request, [id])).unwrap();
 }
 
 /// The next reply's request id and status; `None` at the end of the stream.
@@ -370,11 +377,7 @@ fn see_a_turn(client: &mut Client) {
 
 /// Sends the request so many times in one piece; each one is answered with this status.
 fn ask_many(client: &mut Client, request: Request<'_>, times: u64, status: u32) {
-    let mut bytes = Vec::new();
-    for id in 0..times {
-        request.encode(&mut bytes, id, 0).unwrap();
-    }
-    client.write_all(&bytes).unwrap();
+    client.write_all(&encoded(request, 0..times)).unwrap();
     for id in 0..times {
         assert_eq!(hear(client), Some((id, status)));
     }
@@ -452,8 +455,7 @@ fn what_came_while_the_process_was_stopped_is_read_before_anybody_is_given_up() 
     let running = Running::start_with(10, PATIENT, &[], Arc::new(clock.clone()));
     let mut client = running.connect();
     let mut other = running.connect();
-    let mut bytes = Vec::new();
-    Request::Ping.encode(&mut bytes, 1, 0).unwrap();
+    let bytes = encoded(Request::Ping, [1]);
     client.write_all(&bytes[..12]).unwrap();
     see_a_turn(&mut other);
     running.sleeps();
@@ -502,13 +504,7 @@ fn a_slow_log_group_is_waited_for_awake_only_for_a_moment() {
 fn pipelined_requests_of_many_connections_are_all_answered() {
     let running = Running::start(100, PATIENT);
     let mut clients: Vec<Client> = (0..20).map(|_| running.connect()).collect();
-    let many: Vec<u8> = (1..=5_000)
-        .flat_map(|id| {
-            let mut bytes = Vec::new();
-            Request::Ping.encode(&mut bytes, id, 0).unwrap();
-            bytes
-        })
-        .collect();
+    let many = encoded(Request::Ping, 1..=5_000);
     for client in &mut clients {
         client.write_all(&many).unwrap();
     }
@@ -631,10 +627,7 @@ fn connections_that_come_and_go_are_recorded_once_a_second() {
 fn one_busy_connection_does_not_starve_the_others() {
     let running = Running::start(100, PATIENT);
     let mut busy = running.connect();
-    let mut chunk = Vec::new();
-    for id in 0..100_000 {
-        Request::Ping.encode(&mut chunk, id, 0).unwrap();
-    }
+    let chunk = encoded(Request::Ping, 0..100_000);
     // It sends for as long as it can, and reads what comes.
     let mut reader = busy.try_clone().unwrap();
     let drain =
@@ -758,8 +751,7 @@ fn a_request_is_not_slow_while_its_rest_waits_for_its_turn() {
     let clock = sim::SimClock::new();
     let Assembled { mut it, listen, .. } = by_hand(&clock);
     let mut client = Client::connect(listen).unwrap();
-    let mut bytes = Vec::new();
-    Request::Ping.encode(&mut bytes, 1, 0).unwrap();
+    let bytes = encoded(Request::Ping, [1]);
     client.write_all(&bytes[..12]).unwrap();
     let now = clock.now();
     while it.clients.is_empty() {
@@ -917,8 +909,7 @@ fn half_a_frame_and_silence_is_told_and_closed() {
     let timeouts = Timeouts { idle: 60_000_000_000, frame: 100_000_000 };
     let running = Running::start(10, timeouts);
     let mut slow = running.connect();
-    let mut bytes = Vec::new();
-    Request::Ping.encode(&mut bytes, 1, 0).unwrap();
+    let bytes = encoded(Request::Ping, [1]);
     slow.write_all(&bytes[..12]).unwrap();
     let mut patient = running.connect();
     ask(&mut patient, Request::Ping, 1);

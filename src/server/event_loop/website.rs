@@ -119,15 +119,12 @@ impl Website {
     }
 
     /// Sends a composed frame to the viewers. Returns the completion of any other job.
-    pub fn job_done(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
-        let frame = match self.rounds.job_done(done) {
-            Ok(frame) => frame,
-            Err(other) => return Some(other),
-        };
+    pub fn job_done(&mut self, now: Nanos, done: Completion) -> Result<(), Completion> {
+        let frame = self.rounds.job_done(done)?;
         if let Some(http) = &mut self.http {
             http.broadcast(now, &format!("data: {frame}\n\n").into());
         }
-        None
+        Ok(())
     }
 }
 

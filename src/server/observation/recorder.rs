@@ -70,8 +70,7 @@ impl Dumper {
         let records = self.events.records();
         let recorded = self.events.recorded();
         let at = self.clock.now();
-        let wall = os::wall_clock();
-        let wall_ns = u64::try_from(wall.as_nanos()).unwrap_or(u64::MAX);
+        let wall_ns = crate::nanos(os::wall_clock());
         let header = DumpHeader { node, incarnation, at, wall_ns, reason, recorded };
         dump::encode(&header, &records)
     }
@@ -208,20 +207,18 @@ impl Recorder {
     }
 
     /// Takes the completion of the job that wrote a file, and passes on any other.
-    pub fn job_done(&mut self, done: Completion) -> Option<Completion> {
+    pub fn job_done(&mut self, done: Completion) -> Result<(), Completion> {
         if self.job.take_if(|id| *id == done.id).is_none() {
-            return Some(done);
+            return Err(done);
         }
         let written = done.output.downcast::<IoResult<PathBuf>>().expect("the output of that job");
         match *written {
-            Ok(path) => {
-                log::info!("recorder: wrote the last events file={path:?}");
-            }
+            Ok(path) => log::info!("recorder: wrote the last events file={path:?}"),
             Err(e) => {
                 log::warn!("recorder: cannot write the last events error={:?}", e.to_string());
             }
         }
-        None
+        Ok(())
     }
 
     /// Returns the event to record for a turn of this duration, if there is one.

@@ -195,8 +195,7 @@ impl PeerLink {
             && self.stage == Stage::Greeting
             && self.inbox.first_byte().is_some_and(|byte| byte != 0)
         {
-            self.close_with_text(now, |out| out.extend_from_slice(NOT_FOR_TEXT));
-            return Err(Broken::Nonsense("it does not speak a protocol of BeachDB".into()));
+            return Err(self.refuse_text(now));
         }
         loop {
             let frame = match self.inbox.next_frame(now) {
@@ -225,10 +224,7 @@ impl PeerLink {
                 received.push(Received::Report(report.map_err(|e| self.nonsense(now, e.reply()))?));
                 continue;
             }
-            let frame = match peer::decode(frame) {
-                Ok(frame) => frame,
-                Err(e) => return Err(self.nonsense(now, e.reply())),
-            };
+            let frame = peer::decode(frame).map_err(|e| self.nonsense(now, e.reply()))?;
             self.take(now, frame, received)?;
         }
     }
@@ -240,8 +236,7 @@ impl PeerLink {
             return Broken::Nonsense("it was already refused".into());
         }
         if first != 0 {
-            self.close_with_text(now, |out| out.extend_from_slice(NOT_FOR_TEXT));
-            return Broken::Nonsense("it does not speak a protocol of BeachDB".into());
+            return self.refuse_text(now);
         }
         let what = "this node requires TLS from other nodes, but the connecting node does not use it: start every node with \
             --peer-tls-cert, --peer-tls-key, and --peer-tls-ca";
@@ -336,15 +331,17 @@ impl PeerLink {
         self.enter(now, Stage::Closing);
     }
 
-    fn close_with_text(&mut self, now: Nanos, text: impl FnOnce(&mut Vec<u8>)) {
+    /// Closes a connection that sends no frames, with a line that names the other ports.
+    fn refuse_text(&mut self, now: Nanos) -> Broken {
         let queued = self.out.push(Class::Urgent, NOT_FOR_TEXT.len(), |out| {
-            text(out);
+            out.extend_from_slice(NOT_FOR_TEXT);
             true
         });
         if queued.is_err() {
             log::debug!("peers: no room for the last message on a connection");
         }
         self.enter(now, Stage::Closing);
+        Broken::Nonsense("it does not speak a protocol of BeachDB".into())
     }
 
     fn enter(&mut self, now: Nanos, stage: Stage) {

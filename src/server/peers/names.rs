@@ -97,9 +97,9 @@ impl Peers {
     }
 
     /// Takes the completion of a name's resolution, and passes on any other.
-    pub fn job_done(&mut self, now: Nanos, done: Completion) -> Option<Completion> {
+    pub fn job_done(&mut self, now: Nanos, done: Completion) -> Result<(), Completion> {
         let Some(Lookup { purpose, name, .. }) = self.names.at_work.remove(&done.id) else {
-            return Some(done);
+            return Err(done);
         };
         self.start_resolving();
         let slot = match purpose {
@@ -115,7 +115,7 @@ impl Peers {
             }
         };
         // Otherwise the result is no longer needed.
-        let slot = slot?;
+        let Some(slot) = slot else { return Ok(()) };
         let found = done.output.downcast::<Result<Vec<SocketAddr>, String>>();
         match found.map_or_else(|_| Err("no addresses".to_owned()), |found| *found) {
             Ok(addresses) => {
@@ -126,7 +126,7 @@ impl Peers {
                 self.dial_ended(now, purpose, &format!("the name cannot be resolved: {why}"), 0);
             }
         }
-        None
+        Ok(())
     }
 }
 
