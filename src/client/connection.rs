@@ -30,14 +30,17 @@ const READ_CHUNK: usize = 16 << 10;
 const CHECK_AFTER: Duration = Duration::from_millis(50);
 
 /// Why there is no reply.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
     /// Input, output, or the deadline.
+    #[error("{0}")]
     Io(String),
     /// The server said why it closes the connection, and which frame made it so (0 = none in
     /// particular).
+    #[error("{0}")]
     Closed(ErrorReply, u64),
     /// The bytes are not frames.
+    #[error("not this protocol: {0}")]
     Protocol(String),
 }
 
@@ -45,6 +48,8 @@ pub(super) enum Broken {
 #[derive(Debug)]
 pub(super) struct Connection {
     socket: Socket,
+    /// The clock of its client, to which all deadlines refer.
+    clock: OsClock,
     input: BytesMut,
     next_id: u64,
     last_used: Nanos,
@@ -90,6 +95,7 @@ impl Connection {
         let placeholder = HelloReply::with_limits(beachdb_base::NodeId::ZERO, "", 0);
         let mut connection = Self {
             socket,
+            clock: *clock,
             input: BytesMut::new(),
             next_id: 1,
             last_used: clock.now(),
@@ -103,17 +109,17 @@ impl Connection {
             cluster: &options.cluster,
             redirect: options.follow_leader,
         };
-        connection.hello = match connection.ask_hello(hello, clock, deadline) {
+        connection.hello = match connection.ask_hello(hello, deadline) {
             // A server that does not know the flag always redirects.
             Err(Broken::Closed(reply, _))
                 if hello.redirect && reply.code == ErrorCode::BadRequest =>
             {
-                connection.ask_hello(HelloRequest { redirect: false, ..hello }, clock, deadline)?
+                connection.ask_hello(HelloRequest { redirect: false, ..hello }, deadline)?
             }
             greeted => greeted?,
         };
         if let Some(login) = &options.login {
-            connection.log_in(login, clock, deadline)?;
+            connection.log_in(login, deadline)?;
         }
         Ok(connection)
     }
@@ -121,32 +127,32 @@ impl Connection {
     fn ask_hello(
         &mut self,
         hello: HelloRequest<'_>,
-        clock: &OsClock,
         deadline: Nanos,
     ) -> Result<HelloReply, Broken> {
-        let mut out = Vec::new();
-        let id = self.encode(&mut out, &Request::Hello(hello), clock, deadline)?;
-        self.send(&out, clock, deadline)?;
-        let (header, body) = self.receive(clock, deadline)?;
-        match decode_reply(&header, &body)? {
-            Response::Hello(reply) if header.request_id == id => Ok(reply),
-            Response::Error(reply) => Err(Broken::Closed(reply, id)),
-            other => Err(Broken::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
+        let id = self.ask(&Request::Hello(hello), deadline)?;
+        match self.receive(deadline)? {
+            (about, Response::Hello(reply)) if about == id => Ok(reply),
+            (_, Response::Error(reply)) => Err(Broken::Closed(reply, id)),
+            (_, other) => Err(Broken::Protocol(format!("unexpected reply to HELLO: {other:?}"))),
         }
     }
 
-    fn log_in(&mut self, login: &Login, clock: &OsClock, deadline: Nanos) -> Result<(), Broken> {
+    fn log_in(&mut self, login: &Login, deadline: Nanos) -> Result<(), Broken> {
         let token = Secret(login.token.reveal().as_bytes());
-        let auth = Request::Auth(AuthRequest { user: &login.user, token });
-        let mut out = Vec::new();
-        let id = self.encode(&mut out, &auth, clock, deadline)?;
-        self.send(&out, clock, deadline)?;
-        let (header, body) = self.receive(clock, deadline)?;
-        match decode_reply(&header, &body)? {
-            Response::LoggedIn if header.request_id == id => Ok(()),
-            Response::Error(reply) => Err(Broken::Closed(reply, id)),
-            other => Err(Broken::Protocol(format!("unexpected reply to AUTH: {other:?}"))),
+        let id = self.ask(&Request::Auth(AuthRequest { user: &login.user, token }), deadline)?;
+        match self.receive(deadline)? {
+            (about, Response::LoggedIn) if about == id => Ok(()),
+            (_, Response::Error(reply)) => Err(Broken::Closed(reply, id)),
+            (_, other) => Err(Broken::Protocol(format!("unexpected reply to AUTH: {other:?}"))),
         }
+    }
+
+    /// Sends one request, and returns its id.
+    pub fn ask(&mut self, request: &Request<'_>, deadline: Nanos) -> Result<u64, Broken> {
+        let mut out = Vec::new();
+        let id = self.encode(&mut out, request, deadline)?;
+        self.send(&out, deadline)?;
+        Ok(id)
     }
 
     /// Appends a request to `out` and returns its id. The deadline on the wire is what is left of
@@ -155,11 +161,10 @@ impl Connection {
         &mut self,
         out: &mut Vec<u8>,
         request: &Request<'_>,
-        clock: &OsClock,
         deadline: Nanos,
     ) -> Result<u64, Broken> {
         let id = self.next_id;
-        let ms = left(clock, deadline).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
+        let ms = left(&self.clock, deadline).as_millis().clamp(1, u128::from(u32::MAX)) as u32;
         let explain = self.explains && request.may_be_explained();
         let flags = if explain { frame::FLAG_EXPLAIN } else { 0 };
         request.encode_with_flags(out, id, ms, flags).map_err(|e| Broken::Io(e.to_string()))?;
@@ -169,30 +174,27 @@ impl Connection {
 
     /// Hands all of `bytes` to the kernel. On an error the last frame in them was not handed over
     /// completely, so the server cannot have taken it.
-    pub fn send(&mut self, bytes: &[u8], clock: &OsClock, deadline: Nanos) -> Result<(), Broken> {
-        self.last_used = clock.now();
-        let timeout = left(clock, deadline) + GRACE;
+    pub fn send(&mut self, bytes: &[u8], deadline: Nanos) -> Result<(), Broken> {
+        self.last_used = self.clock.now();
+        let timeout = left(&self.clock, deadline) + GRACE;
         let limit = self.last_used.plus(timeout.as_nanos() as u64);
         self.socket
-            .send(bytes, clock, limit)
+            .send(bytes, &self.clock, limit)
             .map_err(|e| Broken::Io(format!("send: {}", describe(&e, timeout))))
     }
 
-    /// The next frame, whatever request it answers.
-    pub fn receive(
-        &mut self,
-        clock: &OsClock,
-        deadline: Nanos,
-    ) -> Result<(FrameHeader, Bytes), Broken> {
+    /// The next reply, and the id of the request that it answers.
+    pub fn receive(&mut self, deadline: Nanos) -> Result<(u64, Response), Broken> {
         loop {
             let need = match frame::decode(&self.input, CrcPolicy::Required) {
                 Err(e) => return Err(Broken::Protocol(e.to_string())),
                 Ok(Decoded::Frame { header, consumed, .. }) => {
-                    return Ok((header, self.take_body(consumed)));
+                    let body = self.take_body(consumed);
+                    return Ok((header.request_id, decode_reply(&header, &body)?));
                 }
                 Ok(Decoded::Incomplete { need }) => need,
             };
-            self.fill(need, clock, deadline)?;
+            self.fill(need, deadline)?;
         }
     }
 
@@ -216,10 +218,10 @@ impl Connection {
         !matches!(frame::decode(&self.input, CrcPolicy::Required), Ok(Decoded::Incomplete { .. }))
     }
 
-    fn fill(&mut self, need: usize, clock: &OsClock, deadline: Nanos) -> Result<(), Broken> {
+    fn fill(&mut self, need: usize, deadline: Nanos) -> Result<(), Broken> {
         let limit = deadline.plus(GRACE.as_nanos() as u64);
         // None is left when the caller asks late; what came in time is there all the same.
-        let timeout = left(clock, limit);
+        let timeout = left(&self.clock, limit);
         let old = self.input.len();
         self.input.resize(need.max(old + READ_CHUNK), 0);
         let read = self.socket.read(&mut self.input[old..], timeout);
@@ -241,8 +243,8 @@ impl Connection {
 
     /// Whether the server has closed an idle connection. Nothing is in flight, so any byte is an
     /// error frame.
-    pub fn is_stale(&mut self, clock: &OsClock) -> bool {
-        if clock.now().since(self.last_used) < CHECK_AFTER.as_nanos() as u64 {
+    pub fn is_stale(&self) -> bool {
+        if self.clock.now().since(self.last_used) < CHECK_AFTER.as_nanos() as u64 {
             return false;
         }
         !self.input.is_empty() || !self.socket.is_quiet()
@@ -250,7 +252,7 @@ impl Connection {
 }
 
 /// Decodes a reply; an error about the connection is [`Broken::Closed`].
-pub(super) fn decode_reply(header: &FrameHeader, body: &Bytes) -> Result<Response, Broken> {
+fn decode_reply(header: &FrameHeader, body: &Bytes) -> Result<Response, Broken> {
     let response = Response::decode(header, body).map_err(|e| Broken::Protocol(e.to_string()))?;
     match response {
         Response::Error(reply) if header.opcode == CONNECTION_OPCODE | REPLY_BIT => {

@@ -138,7 +138,7 @@ use beachdb_proto::{
     KeyList, MonitorRequest, MultiGetReply, Opcode, Request, Response, ScanRequest, TraceRequest,
 };
 use bytes::Bytes;
-use connection::{Broken, Connection, decode_reply, left};
+use connection::{Broken, Connection, left};
 use route::Route;
 use session::Outcome;
 use std::sync::Weak;
@@ -371,7 +371,12 @@ impl Client {
         snapshot: SequenceNumber,
     ) -> Result<Option<Found>, ClientError> {
         check_key(key)?;
-        match self.call(&Request::Get { key, snapshot })? {
+        let response = self.call(&Request::Get { key, snapshot })?;
+        self.as_found(response)
+    }
+
+    fn as_found(&mut self, response: Response) -> Result<Option<Found>, ClientError> {
+        match response {
             Response::Value { seq, applied, value } => Ok(Some(Found { value, seq, applied })),
             Response::NotFound { .. } => Ok(None),
             other => Err(self.unexpected(Opcode::Get, &other)),
@@ -384,13 +389,7 @@ impl Client {
         check_key(key)?;
         let request = Request::StaleGet { key, snapshot: SequenceNumber::ZERO };
         match self.call(&request)? {
-            Response::Stale { staleness, answer } => match *answer {
-                Response::Value { seq, applied, value } => {
-                    Ok((Some(Found { value, seq, applied }), staleness))
-                }
-                Response::NotFound { .. } => Ok((None, staleness)),
-                other => Err(self.unexpected(Opcode::Get, &other)),
-            },
+            Response::Stale { staleness, answer } => Ok((self.as_found(*answer)?, staleness)),
             other => Err(self.unexpected(Opcode::Get, &other)),
         }
     }
@@ -498,7 +497,7 @@ impl Client {
 
     /// The keys of a range or prefix, all at one moment, fetched page by page.
     pub fn scan(&mut self, options: ScanOptions) -> Scan<'_> {
-        Scan::new(self, options)
+        Scan::new(scan::Source::Client(self), options)
     }
 
     /// Many writes in flight at once, at most `window` of them; see [`Pipeline`].
@@ -717,9 +716,7 @@ impl Client {
         request: &Request<'_>,
         deadline: Nanos,
     ) -> Result<Response, ClientError> {
-        if self.connection.as_mut().is_some_and(|c| c.is_stale(&self.clock)) {
-            self.connection = None;
-        }
+        self.connection.take_if(|connection| connection.is_stale());
         if let Err(attempt) = self.ensure_connected(deadline) {
             let effect = if may_change(request) { Effect::NotApplied } else { Effect::None };
             return Err(self.failure(attempt, effect));
@@ -809,25 +806,17 @@ impl Client {
     fn attempt(&mut self, request: &Request<'_>, deadline: Nanos) -> Result<Response, Attempt> {
         let mut connection = self.connection.take().expect("connected before");
         connection.explains = self.explains;
-        let mut out = Vec::new();
-        let id = connection
-            .encode(&mut out, request, &self.clock, deadline)
-            .and_then(|id| connection.send(&out, &self.clock, deadline).map(|()| id))
-            .map_err(|e| Attempt::NotSent(e.to_string()))?;
-        let reply = connection
-            .receive(&self.clock, deadline)
-            .and_then(|(header, body)| Ok((header, decode_reply(&header, &body)?)));
-        match reply {
-            Ok((header, response)) if header.request_id == id => {
+        let id = connection.ask(request, deadline).map_err(|e| Attempt::NotSent(e.to_string()))?;
+        match connection.receive(deadline) {
+            Ok((about, response)) if about == id => {
                 self.connection = Some(connection);
                 if request.may_be_explained() {
                     self.explained = Some(id);
                 }
                 Ok(response)
             }
-            Ok((header, _)) => Err(Attempt::Protocol(format!(
-                "expected a reply to request {id}, received one to request {}",
-                header.request_id
+            Ok((about, _)) => Err(Attempt::Protocol(format!(
+                "expected a reply to request {id}, received one to request {about}"
             ))),
             Err(e) => {
                 let attempt = e.into_attempt(id);
@@ -854,7 +843,7 @@ impl Client {
             let until = self.clock.now().plus(share.as_nanos() as u64);
             let opened = Connection::open(&endpoint, &self.options, &self.clock, until);
             let opened = opened.and_then(|connection| match &mut self.binding {
-                Some(binding) => binding.accept(connection, &self.clock, until),
+                Some(binding) => binding.accept(connection, until),
                 None => Ok(connection),
             });
 
@@ -968,16 +957,6 @@ impl Broken {
                 Attempt::Refused(reply)
             }
             Self::Closed(reply, _) => Attempt::Lost(reply.to_string()),
-        }
-    }
-}
-
-impl std::fmt::Display for Broken {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Self::Io(cause) => f.write_str(cause),
-            Self::Closed(reply, _) => reply.fmt(f),
-            Self::Protocol(cause) => write!(f, "not this protocol: {cause}"),
         }
     }
 }

@@ -30,7 +30,6 @@
 //!   a server that stops reading until its replies are taken cannot lock up with a client that only
 //!   sends.
 
-use super::connection::decode_reply;
 use super::{Attempt, Broken, Client, ClientError, Written};
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -130,10 +129,8 @@ impl<'c> Pipeline<'c> {
     ) -> Result<Ticket, ClientError> {
         let batch = BatchRef::parse(batch.as_bytes())?;
         batch.check_user()?;
-        if self.in_flight.is_empty()
-            && self.client.connection.as_mut().is_some_and(|c| c.is_stale(&self.client.clock))
-        {
-            self.client.connection = None;
+        if self.in_flight.is_empty() {
+            self.client.connection.take_if(|connection| connection.is_stale());
         }
         self.leave();
         if self.client.connection.is_none() {
@@ -147,7 +144,7 @@ impl<'c> Pipeline<'c> {
         let old = self.buffer.len();
         let request = Request::Write { opcode: Opcode::Write, batch };
         let id = connection
-            .encode(&mut self.buffer, &request, &self.client.clock, deadline)
+            .encode(&mut self.buffer, &request, deadline)
             .map_err(|e| ClientError::NotSent { cause: e.to_string() })?;
         let ticket = self.next;
         self.skip_ticket();
@@ -179,7 +176,7 @@ impl<'c> Pipeline<'c> {
         let Some(connection) = self.client.connection.as_mut() else {
             return self.break_off(&Broken::Io("the connection is closed".into()));
         };
-        let sent = connection.send(&self.buffer, &self.client.clock, deadline);
+        let sent = connection.send(&self.buffer, deadline);
         self.buffer.clear();
         match sent {
             Ok(()) => self.sent_id = last_id,
@@ -219,10 +216,7 @@ impl<'c> Pipeline<'c> {
         let Some(connection) = self.client.connection.as_mut() else {
             return self.break_off(&Broken::Io("the connection is closed".into()));
         };
-        let reply = connection
-            .receive(&self.client.clock, deadline)
-            .and_then(|(header, body)| Ok((header.request_id, decode_reply(&header, &body)?)));
-        let (id, response) = match reply {
+        let (id, response) = match connection.receive(deadline) {
             Ok(reply) => reply,
             Err(broken) => return self.break_off(&broken),
         };

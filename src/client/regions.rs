@@ -31,6 +31,7 @@ mod spread;
 pub(crate) use binding::Binding;
 
 use crate::connection::left;
+use crate::scan::Source;
 use crate::{
     Client, ClientError, ClientOptions, Found, Scan, ScanOptions, Session, SessionState, TRIES_MIN,
     Written,
@@ -342,7 +343,7 @@ impl Regions {
     /// `left`.
     fn reach(&mut self, region: RegionId, left: Duration) -> bool {
         let Ok(client) = self.client(region) else { return false };
-        if client.connection.as_mut().is_some_and(|open| !open.is_stale(&client.clock)) {
+        if client.connection.as_ref().is_some_and(|open| !open.is_stale()) {
             return true;
         }
         client.connection = None;
@@ -399,7 +400,7 @@ impl Regions {
     /// The keys of a range or prefix, from one region after the other. Each region's part is of one
     /// moment, but the whole scan is not: see [`Scan::snapshots`].
     pub fn scan(&mut self, options: ScanOptions) -> Scan<'_> {
-        Scan::of_regions(self, options)
+        Scan::new(Source::Regions(self), options)
     }
 
     /// See [`Client::put`].

@@ -19,7 +19,7 @@ const MAX_HOPS: u32 = 2;
 const MAX_LEARNED: usize = 8;
 
 /// A client's endpoints, and the one that it asks next.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Route {
     endpoints: Vec<String>,
     /// How many of them the caller gave.
@@ -39,17 +39,7 @@ pub(super) struct Route {
 
 impl Route {
     pub fn new(endpoints: Vec<String>) -> Self {
-        let given = endpoints.len();
-        Self {
-            endpoints,
-            given,
-            next_learned: 0,
-            current: 0,
-            asked: 0,
-            named_by: None,
-            hops: 0,
-            at_once: false,
-        }
+        Self { given: endpoints.len(), endpoints, ..Self::default() }
     }
 
     pub const fn len(&self) -> usize {

@@ -63,7 +63,7 @@ pub struct Scan<'c> {
 }
 
 #[derive(Debug)]
-enum Source<'c> {
+pub(super) enum Source<'c> {
     Client(&'c mut Client),
     Regions(&'c mut Regions),
 }
@@ -83,15 +83,7 @@ pub(super) fn read_page(
 }
 
 impl<'c> Scan<'c> {
-    pub(super) fn new(client: &'c mut Client, options: ScanOptions) -> Self {
-        Self::of(Source::Client(client), options)
-    }
-
-    pub(super) fn of_regions(regions: &'c mut Regions, options: ScanOptions) -> Self {
-        Self::of(Source::Regions(regions), options)
-    }
-
-    fn of(source: Source<'c>, options: ScanOptions) -> Self {
+    pub(super) fn new(source: Source<'c>, options: ScanOptions) -> Self {
         let left = options.limit.unwrap_or(u64::MAX);
         let page = VecDeque::new();
         let resume = Vec::new();

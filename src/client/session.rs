@@ -32,7 +32,7 @@
 //! client needs its numbers on the client's own disk, before each write.
 
 use super::connection::left;
-use super::{BACKOFF, Client, ClientError, Pipeline, Ticket, Written};
+use super::{BACKOFF, Client, ClientError, Ticket, Written};
 use beachdb_base::Nanos;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -220,7 +220,7 @@ impl Session<'_> {
         let deadline = write.deadline;
         let mut backoff = BACKOFF;
         let outcome = loop {
-            write.number(&self.state, batch);
+            self.state.number(write.sequence, batch);
             match write.judge(self.try_write(opcode, batch, deadline)) {
                 Verdict::Done(outcome) => break outcome,
                 Verdict::Again(error) => {
@@ -351,10 +351,6 @@ impl Open {
         Self { sequence: state.begin(), deadline, maybe_applied: false, has_one_region }
     }
 
-    fn number(&self, state: &SessionState, batch: &mut WriteBatch) {
-        state.number(self.sequence, batch);
-    }
-
     fn judge<T>(&mut self, outcome: Result<T, ClientError>) -> Verdict<T> {
         let error = match outcome {
             Ok(done) => return Verdict::Done(Ok(done)),
@@ -416,7 +412,7 @@ struct Item<'b> {
 }
 
 /// The state of [`Session::write_many`].
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Many<'b> {
     outcomes: BTreeMap<usize, Result<Written, ClientError>>,
     /// To be sent again, with the error of the last try.
@@ -425,17 +421,6 @@ struct Many<'b> {
     homeless: Vec<(Item<'b>, String)>,
     /// Nothing has gone wrong in this round.
     healthy: bool,
-}
-
-impl Default for Many<'_> {
-    fn default() -> Self {
-        Self {
-            outcomes: BTreeMap::new(),
-            again: VecDeque::new(),
-            homeless: Vec::new(),
-            healthy: true,
-        }
-    }
 }
 
 impl<'b> Many<'b> {
@@ -473,8 +458,12 @@ impl<'b> Many<'b> {
                     },
                 };
                 scratch.clone_from(item.batch);
-                item.open.number(state, &mut scratch);
-                self.submit(&mut pipeline, &mut in_flight, state, item, &scratch);
+                state.number(item.open.sequence, &mut scratch);
+                let until = pipeline.client().try_deadline(item.open.deadline);
+                match pipeline.submit_until(&scratch, until) {
+                    Ok(ticket) => drop(in_flight.insert(ticket, item)),
+                    Err(e) => self.settle(state, item, Err(e)),
+                }
             }
             let Some((ticket, outcome)) = pipeline.wait() else { break };
             let item = in_flight.remove(&ticket).expect("each ticket is answered once");
@@ -483,21 +472,6 @@ impl<'b> Many<'b> {
         // What was not sent in this round goes first in the next one, after what came before it.
         self.again.extend(queue);
         self.again.make_contiguous().sort_by_key(|(item, _)| item.open.sequence);
-    }
-
-    fn submit(
-        &mut self,
-        pipeline: &mut Pipeline<'_>,
-        in_flight: &mut BTreeMap<Ticket, Item<'b>>,
-        state: &mut SessionState,
-        item: Item<'b>,
-        batch: &WriteBatch,
-    ) {
-        let until = pipeline.client().try_deadline(item.open.deadline);
-        match pipeline.submit_until(batch, until) {
-            Ok(ticket) => drop(in_flight.insert(ticket, item)),
-            Err(e) => self.settle(state, item, Err(e)),
-        }
     }
 
     fn settle(

@@ -1,9 +1,8 @@
 //! [`Binding`]: keeps the connections of a router's client within one region.
 
-use crate::connection::{Broken, Connection, decode_reply};
+use crate::connection::{Broken, Connection};
 use beachdb_base::region::RegionMap;
 use beachdb_base::{Nanos, RegionId};
-use beachdb_env::os::OsClock;
 use beachdb_proto::{ErrorCode, RegionsReply, Request, Response};
 
 /// The region to which a client's connections must lead. The default takes the region of its first
@@ -33,7 +32,6 @@ impl Binding {
     pub fn accept(
         &mut self,
         mut connection: Connection,
-        clock: &OsClock,
         deadline: Nanos,
     ) -> Result<Connection, Broken> {
         let named = connection.hello.region();
@@ -50,11 +48,9 @@ impl Binding {
         if named.is_none() {
             return Ok(connection);
         }
-        let mut frame = Vec::new();
-        connection.encode(&mut frame, &Request::Regions, clock, deadline)?;
-        connection.send(&frame, clock, deadline)?;
-        let (header, body) = connection.receive(clock, deadline)?;
-        match decode_reply(&header, &body)? {
+        connection.ask(&Request::Regions, deadline)?;
+        let (_, response) = connection.receive(deadline)?;
+        match response {
             Response::Regions(json) => {
                 self.news = RegionsReply::from_json(&json).map(|reply| reply.map)
             }
