@@ -49,6 +49,20 @@ impl Peer {
         self.raw(&out);
     }
 
+    /// Reads the next request, and replies to it.
+    fn answer(&mut self, response: &Response) {
+        let (opcode, id, _) = self.request().unwrap();
+        self.reply(opcode, id, response);
+    }
+
+    /// Sends the error with which a server closes a connection.
+    fn say_goodbye(&mut self, code: ErrorCode) {
+        let mut out = Vec::new();
+        let goodbye = ErrorReply::new(code, Effect::NotApplied, "scripted");
+        encode_connection_error(&mut out, 0, &goodbye);
+        self.raw(&out);
+    }
+
     fn raw(&mut self, bytes: &[u8]) {
         // The client may have gone, which is what some tests are about.
         drop(self.stream.write_all(bytes));
@@ -60,6 +74,16 @@ pub(super) fn serve(script: impl Fn(usize, Peer) + Send + 'static) -> (String, A
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = listener.local_addr().unwrap().to_string();
     (endpoint, serve_on(listener, script))
+}
+
+/// The address of a server that replies to each request with `script(opcode, body)`.
+pub(super) fn replying(script: impl Fn(u8, &[u8]) -> Response + Send + 'static) -> String {
+    let (endpoint, _) = serve(move |_, mut peer| {
+        while let Some((opcode, id, body)) = peer.request() {
+            peer.reply(opcode, id, &script(opcode, &body));
+        }
+    });
+    endpoint
 }
 
 fn serve_on(
@@ -104,11 +128,17 @@ fn written(n: u64) -> Response {
     }
 }
 
-fn error(code: ErrorCode, effect: Effect) -> Response {
+/// A refusal whose advised pause is longer than the time of a call.
+pub(super) fn busy_for_long() -> Response {
+    let busy = ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, "scripted");
+    Response::Error(ErrorReply { retry_after_ms: 60_000, ..busy })
+}
+
+pub(super) fn error(code: ErrorCode, effect: Effect) -> Response {
     Response::Error(ErrorReply::new(code, effect, "scripted"))
 }
 
-fn put_batch(key: &str) -> WriteBatch {
+pub(super) fn put_batch(key: &str) -> WriteBatch {
     let mut batch = WriteBatch::new();
     batch.put(key.as_bytes(), b"v").unwrap();
     batch
@@ -147,8 +177,7 @@ fn a_small_value_that_is_kept_keeps_nothing_of_what_came_around_it() {
 fn a_refused_write_that_was_not_applied_is_sent_again() {
     let (endpoint, accepted) = serve(|_, mut peer| {
         for answer in [error(ErrorCode::Busy, Effect::NotApplied), written(7)] {
-            let (opcode, id, _) = peer.request().unwrap();
-            peer.reply(opcode, id, &answer);
+            peer.answer(&answer);
         }
         peer.request();
     });
@@ -160,15 +189,7 @@ fn a_refused_write_that_was_not_applied_is_sent_again() {
 
 #[test]
 fn retry_after_is_respected_and_never_outlasts_the_deadline() {
-    let (endpoint, _) = serve(|_, mut peer| {
-        while let Some((opcode, id, _)) = peer.request() {
-            let busy = ErrorReply {
-                retry_after_ms: 60_000,
-                ..ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, "full")
-            };
-            peer.reply(opcode, id, &Response::Error(busy));
-        }
-    });
+    let (endpoint, _) = always(busy_for_long());
     let mut client = client(&endpoint);
     let begun = Instant::now();
     let e = client.put(b"k", b"v").unwrap_err();
@@ -192,8 +213,7 @@ fn a_write_whose_connection_breaks_is_unknown_and_not_sent_again() {
 #[test]
 fn a_write_with_unknown_effect_in_its_answer_is_unknown() {
     let (endpoint, _) = serve(|_, mut peer| {
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &error(ErrorCode::DeadlineExceeded, Effect::Unknown));
+        peer.answer(&error(ErrorCode::DeadlineExceeded, Effect::Unknown));
         assert!(peer.request().is_none(), "sent twice");
     });
     let e = client(&endpoint).put(b"k", b"v").unwrap_err();
@@ -229,15 +249,11 @@ fn a_connection_closed_while_idle_costs_a_write_nothing() {
     let (close, closed) = mpsc::channel();
     let (endpoint, _) = serve(move |number, mut peer| {
         if number == 0 {
-            let mut out = Vec::new();
-            let idle = ErrorReply::new(ErrorCode::IdleTimeout, Effect::NotApplied, "idle");
-            encode_connection_error(&mut out, 0, &idle);
-            peer.raw(&out);
+            peer.say_goodbye(ErrorCode::IdleTimeout);
             drop(peer);
             return close.send(()).unwrap();
         }
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &written(1));
+        peer.answer(&written(1));
         peer.request();
     });
     let mut client = client(&endpoint);
@@ -263,11 +279,7 @@ fn a_server_that_never_answers_is_left_at_the_deadline() {
 
 #[test]
 fn dead_endpoints_are_passed_over_and_named_when_all_are_dead() {
-    let (endpoint, _) = serve(|_, mut peer| {
-        while let Some((opcode, id, _)) = peer.request() {
-            peer.reply(opcode, id, &Response::Pong);
-        }
-    });
+    let (endpoint, _) = always(Response::Pong);
     // Nobody listens on port 1.
     let dead = "127.0.0.1:1".to_owned();
     let mut client = client_of([dead.clone(), endpoint.clone()]);
@@ -282,13 +294,11 @@ fn dead_endpoints_are_passed_over_and_named_when_all_are_dead() {
 #[test]
 fn not_leader_moves_on_to_the_next_endpoint() {
     let (follower, _) = serve(|_, mut peer| {
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &error(ErrorCode::NotLeader, Effect::NotApplied));
+        peer.answer(&error(ErrorCode::NotLeader, Effect::NotApplied));
         peer.request();
     });
     let (leader, _) = serve(|_, mut peer| {
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &written(3));
+        peer.answer(&written(3));
         peer.request();
     });
     let mut client = client_of([follower, leader.clone()]);
@@ -310,11 +320,9 @@ fn led_by(leader: &str) -> Response {
 fn always(answer: Response) -> (String, Arc<AtomicUsize>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&asked);
-    let (endpoint, _) = serve(move |_, mut peer| {
-        while let Some((opcode, id, _)) = peer.request() {
-            counter.fetch_add(1, Ordering::SeqCst);
-            peer.reply(opcode, id, &answer);
-        }
+    let endpoint = replying(move |_, _| {
+        counter.fetch_add(1, Ordering::SeqCst);
+        answer.clone()
     });
     (endpoint, asked)
 }
@@ -498,8 +506,7 @@ fn elsewhere() -> String {
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut peer = Peer { stream: stream.unwrap(), input: Vec::new() };
-            let (opcode, id, _) = peer.request().unwrap();
-            peer.reply(opcode, id, &error(ErrorCode::WrongCluster, Effect::None));
+            peer.answer(&error(ErrorCode::WrongCluster, Effect::None));
             peer.request();
         }
     });
@@ -536,33 +543,31 @@ fn invalid_requests_are_refused_before_they_are_sent() {
 
 #[test]
 fn a_scan_pages_on_one_snapshot_and_stops_at_its_limit() {
-    let (endpoint, _) = serve(|_, mut peer| {
-        while let Some((opcode, id, body)) = peer.request() {
-            let Ok(Request::Scan(scan)) = Request::decode(opcode, &body) else {
-                panic!("not a scan");
-            };
-            let first = scan.resume.is_empty();
-            assert_eq!(scan.snapshot.0, if first { 0 } else { 42 });
-            assert_eq!(scan.range, ScanRange::Prefix(b"k"));
-            let from = if first { 0 } else { scan.resume[1] - b'0' };
-            let entries: Vec<ScanEntry> = (from..10)
-                .take(scan.effective_limit().min(3))
-                .map(|i| ScanEntry {
-                    key: vec![b'k', b'0' + i].into(),
-                    seq: SequenceNumber(u64::from(i) + 1),
-                    value: Bytes::new(),
-                })
-                .collect();
-            let next = from + entries.len() as u8;
-            let reply = ScanReply {
-                snapshot: SequenceNumber(42),
-                applied: SequenceNumber(50),
-                keys_only: scan.keys_only,
-                entries,
-                resume: (next < 10).then(|| vec![b'k', b'0' + next]),
-            };
-            peer.reply(opcode, id, &Response::Scan(reply));
-        }
+    let endpoint = replying(|opcode, body| {
+        let Ok(Request::Scan(scan)) = Request::decode(opcode, body) else {
+            panic!("not a scan");
+        };
+        let first = scan.resume.is_empty();
+        assert_eq!(scan.snapshot.0, if first { 0 } else { 42 });
+        assert_eq!(scan.range, ScanRange::Prefix(b"k"));
+        let from = if first { 0 } else { scan.resume[1] - b'0' };
+        let entries: Vec<ScanEntry> = (from..10)
+            .take(scan.effective_limit().min(3))
+            .map(|i| ScanEntry {
+                key: vec![b'k', b'0' + i].into(),
+                seq: SequenceNumber(u64::from(i) + 1),
+                value: Bytes::new(),
+            })
+            .collect();
+        let next = from + entries.len() as u8;
+        let reply = ScanReply {
+            snapshot: SequenceNumber(42),
+            applied: SequenceNumber(50),
+            keys_only: scan.keys_only,
+            entries,
+            resume: (next < 10).then(|| vec![b'k', b'0' + next]),
+        };
+        Response::Scan(reply)
     });
     let mut client = client(&endpoint);
     let keys = |scan: Scan<'_>| -> Vec<u8> { scan.map(|e| e.unwrap().key[1] - b'0').collect() };
@@ -627,8 +632,7 @@ fn a_pipeline_that_breaks_leaves_the_unanswered_writes_unknown() {
             sender.send(peer.request().is_some()).unwrap();
             return;
         }
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &written(1));
+        peer.answer(&written(1));
         // The rest is read and never answered.
         for _ in 0..2 {
             peer.request();
@@ -671,12 +675,10 @@ fn answers_that_have_come_count_however_late_they_are_asked_for() {
 fn writes_that_are_overdue_take_no_time_from_the_next_ones() {
     let (answer, answered) = mpsc::channel();
     let (endpoint, _) = serve(move |_, mut peer| {
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &written(1));
+        peer.answer(&written(1));
         answer.send(()).unwrap();
         std::thread::sleep(Duration::from_secs(1));
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &written(2));
+        peer.answer(&written(2));
         peer.request();
     });
     let mut client = client(&endpoint);
@@ -697,12 +699,8 @@ fn writes_that_are_overdue_take_no_time_from_the_next_ones() {
 #[test]
 fn a_pipeline_that_is_closed_as_idle_knows_that_nothing_more_was_taken() {
     let (endpoint, _) = serve(|_, mut peer| {
-        let (opcode, id, _) = peer.request().unwrap();
-        peer.reply(opcode, id, &written(1));
-        let mut out = Vec::new();
-        let idle = ErrorReply::new(ErrorCode::IdleTimeout, Effect::NotApplied, "idle");
-        encode_connection_error(&mut out, 0, &idle);
-        peer.raw(&out);
+        peer.answer(&written(1));
+        peer.say_goodbye(ErrorCode::IdleTimeout);
         peer.stream.shutdown(std::net::Shutdown::Write).unwrap();
         while peer.request().is_some() {}
     });
@@ -718,11 +716,7 @@ fn a_pipeline_that_is_closed_as_idle_knows_that_nothing_more_was_taken() {
 
 #[test]
 fn a_pipeline_respects_its_window() {
-    let (endpoint, _) = serve(|_, mut peer| {
-        while let Some((opcode, id, _)) = peer.request() {
-            peer.reply(opcode, id, &written(id));
-        }
-    });
+    let (endpoint, _) = always(written(1));
     let mut client = client(&endpoint);
     let mut pipeline = client.pipeline(2);
     let mut outcomes = 0;
@@ -746,11 +740,7 @@ fn a_pipeline_respects_its_window() {
 
 #[test]
 fn an_invalid_batch_among_many_is_the_only_one_refused() {
-    let (endpoint, _) = serve(|_, mut peer| {
-        while let Some((opcode, id, _)) = peer.request() {
-            peer.reply(opcode, id, &written(id));
-        }
-    });
+    let (endpoint, _) = always(written(1));
     let batches = [put_batch("a"), WriteBatch::new(), put_batch("b")];
     let ok: Vec<bool> =
         client(&endpoint).write_many(&batches, 1).iter().map(Result::is_ok).collect();
@@ -783,10 +773,7 @@ fn stops_after(taken: usize) -> (String, Arc<AtomicUsize>) {
             peer.reply(opcode, id, &written(n as u64 + 1));
         }
         peer.request();
-        let mut out = Vec::new();
-        let goodbye = ErrorReply::new(ErrorCode::ShuttingDown, Effect::NotApplied, "it stops");
-        encode_connection_error(&mut out, 0, &goodbye);
-        peer.raw(&out);
+        peer.say_goodbye(ErrorCode::ShuttingDown);
         peer.stream.shutdown(std::net::Shutdown::Write).unwrap();
         while peer.request().is_some() {}
     })

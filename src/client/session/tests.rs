@@ -1,7 +1,7 @@
 //! Sessions against a cluster that remembers outcomes by the rules, and loses connections and
 //! answers.
 
-use super::super::tests::{Peer, client_of, serve};
+use super::super::tests::{Peer, busy_for_long, client_of, error, put_batch, serve};
 use super::*;
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_env::sim::SimRandom;
@@ -41,7 +41,7 @@ impl Cluster {
                 let sequence = batch.client_sequence();
                 self.seen.push((id, sequence, batch.acked_below()));
                 let Some(outcomes) = self.sessions.get_mut(&id) else {
-                    return refusal(ErrorCode::UnknownSession, Effect::Unknown);
+                    return error(ErrorCode::UnknownSession, Effect::Unknown);
                 };
                 let written = Response::Written { index, first_seq: seq, last_seq: seq };
                 if let Some(outcome) = outcomes.get(&sequence) {
@@ -59,10 +59,6 @@ impl Cluster {
     }
 }
 
-fn refusal(code: ErrorCode, effect: Effect) -> Response {
-    Response::Error(ErrorReply::new(code, effect, "scripted"))
-}
-
 struct World {
     cluster: Arc<Mutex<Cluster>>,
     endpoint: String,
@@ -71,12 +67,10 @@ struct World {
 impl World {
     /// `judge(cluster, how many requests there were before, opcode, body)` says what becomes of
     /// each request.
-    fn new(mut judge: impl FnMut(&mut Cluster, usize, u8, &[u8]) -> Fate + Send + 'static) -> Self {
+    fn new(judge: impl FnMut(&mut Cluster, usize, u8, &[u8]) -> Fate + Send + 'static) -> Self {
         let cluster = Arc::new(Mutex::new(Cluster::default()));
         let shared = Arc::clone(&cluster);
-        let count = Mutex::new((0, move |cluster: &mut Cluster, n, opcode, body: &[u8]| {
-            judge(cluster, n, opcode, body)
-        }));
+        let count = Mutex::new((0, judge));
         let (endpoint, _) = serve(move |_, mut peer: Peer| {
             while let Some((opcode, id, body)) = peer.request() {
                 let mut count = count.lock().unwrap();
@@ -100,12 +94,6 @@ impl World {
     }
 }
 
-fn put(key: &str) -> WriteBatch {
-    let mut batch = WriteBatch::new();
-    batch.put(key.as_bytes(), b"v").unwrap();
-    batch
-}
-
 /// A session's window is limited to what a batch can encode, even if the server offers more.
 #[test]
 fn a_window_that_is_larger_than_a_batch_can_say_is_cut() {
@@ -114,7 +102,7 @@ fn a_window_that_is_larger_than_a_batch_can_say_is_cut() {
     let mut last = 0;
     while !state.is_full() {
         last = state.begin();
-        state.number(last, &mut put("k"));
+        state.number(last, &mut put_batch("k"));
     }
     assert_eq!(last, u64::from(beachdb_base::limits::MAX_SESSION_WINDOW));
 }
@@ -174,7 +162,7 @@ fn a_write_that_the_old_leader_lost_is_found_again_behind_a_redirect() {
     let mut session = client.session().unwrap();
     let written = session.put(b"k", b"v").unwrap();
     assert_eq!(written.index, LogIndex(2), "the entry that applied it, in the old leader's time");
-    let many: Vec<WriteBatch> = (0..20).map(|i| put(&format!("k{i}"))).collect();
+    let many: Vec<WriteBatch> = (0..20).map(|i| put_batch(&format!("k{i}"))).collect();
     assert!(session.write_many(&many, 4).iter().all(Result::is_ok));
     assert_eq!(session.client().endpoint(), new);
     let cluster = cluster.lock().unwrap();
@@ -196,11 +184,8 @@ fn a_write_that_is_given_up_is_unknown_whatever_its_last_try_was_told() {
     let world = World::new(|cluster, n, opcode, body| match n {
         0 => Fate::Answered(cluster.take(opcode, body)),
         1 => Fate::Lost,
-        2..5 => Fate::Answered(refusal(ErrorCode::Busy, Effect::NotApplied)),
-        5 => Fate::Answered(Response::Error(ErrorReply {
-            retry_after_ms: 60_000,
-            ..ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, "for long")
-        })),
+        2..5 => Fate::Answered(error(ErrorCode::Busy, Effect::NotApplied)),
+        5 => Fate::Answered(busy_for_long()),
         _ => Fate::Answered(cluster.take(opcode, body)),
     });
     let mut client = world.client();
@@ -219,10 +204,7 @@ fn a_write_that_is_given_up_is_unknown_whatever_its_last_try_was_told() {
 fn refusals_alone_leave_a_write_not_applied() {
     let world = World::new(|cluster, n, opcode, body| match n {
         0 => Fate::Answered(cluster.take(opcode, body)),
-        _ => Fate::Answered(Response::Error(ErrorReply {
-            retry_after_ms: 60_000,
-            ..ErrorReply::new(ErrorCode::Busy, Effect::NotApplied, "for long")
-        })),
+        _ => Fate::Answered(busy_for_long()),
     });
     let mut client = world.client();
     let e = client.session().unwrap().put(b"k", b"v").unwrap_err();
@@ -281,19 +263,19 @@ fn many_writes_through_breaking_connections_are_applied_once_each() {
                     cluster.take(opcode, body);
                     Fate::Lost
                 }
-                2 => Fate::Answered(refusal(ErrorCode::Busy, Effect::NotApplied)),
+                2 => Fate::Answered(error(ErrorCode::Busy, Effect::NotApplied)),
                 3 => {
                     let applied = random.chance(1, 2);
                     if applied {
                         cluster.take(opcode, body);
                     }
-                    Fate::Answered(refusal(ErrorCode::DeadlineExceeded, Effect::Unknown))
+                    Fate::Answered(error(ErrorCode::DeadlineExceeded, Effect::Unknown))
                 }
                 _ => Fate::Answered(cluster.take(opcode, body)),
             }
         });
         let mut client = world.client();
-        let batches: Vec<WriteBatch> = (0..300).map(|i| put(&format!("k{i}"))).collect();
+        let batches: Vec<WriteBatch> = (0..300).map(|i| put_batch(&format!("k{i}"))).collect();
         let mut session = client.session().unwrap();
         let outcomes = session.write_many(&batches, 32);
         assert_eq!(outcomes.len(), batches.len());
@@ -321,7 +303,7 @@ fn many_writes_through_breaking_connections_are_applied_once_each() {
 fn a_window_larger_than_the_sessions_waits_for_answers() {
     let world = World::new(|cluster, _, opcode, body| Fate::Answered(cluster.take(opcode, body)));
     let mut client = world.client();
-    let batches: Vec<WriteBatch> = (0..2_000).map(|i| put(&format!("k{i}"))).collect();
+    let batches: Vec<WriteBatch> = (0..2_000).map(|i| put_batch(&format!("k{i}"))).collect();
     let outcomes = client.session().unwrap().write_many(&batches, 1_000);
     assert!(outcomes.iter().all(Result::is_ok));
     let none = client.session().unwrap().write_many(&[WriteBatch::new()], 8);

@@ -1,10 +1,10 @@
 //! Transactions against a scripted server.
 
-use super::super::tests::{client_of, serve};
+use super::super::tests::{client_of, error, replying, serve};
 use super::*;
 use beachdb_base::txn::{Entry, OpResult};
 use beachdb_proto::text::txn::to_text;
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, RequestError, response::Registered};
+use beachdb_proto::{Effect, ErrorCode, RequestError, response::Registered};
 use bytes::Bytes;
 use std::sync::{Arc, Mutex};
 
@@ -27,12 +27,10 @@ fn result(seq: u64) -> TxnResult {
 fn builder_sends_what_it_says() {
     let seen = Arc::new(Mutex::new(String::new()));
     let shared = Arc::clone(&seen);
-    let (endpoint, _) = serve(move |_, mut peer| {
-        while let Some((opcode, id, body)) = peer.request() {
-            let Request::Txn(batch) = Request::decode(opcode, &body).unwrap() else { panic!() };
-            *shared.lock().unwrap() = to_text(&batch.txn().unwrap());
-            peer.reply(opcode, id, &Response::Txn(result(7)));
-        }
+    let endpoint = replying(move |opcode, body| {
+        let Request::Txn(batch) = Request::decode(opcode, body).unwrap() else { panic!() };
+        *shared.lock().unwrap() = to_text(&batch.txn().unwrap());
+        Response::Txn(result(7))
     });
     let mut client = client_of([endpoint]);
     let inner = Txn { then_ops: vec![TxnOp::Delete { key: b"x".to_vec() }], ..Txn::default() };
@@ -65,12 +63,8 @@ fn builder_sends_what_it_says() {
 
 #[test]
 fn older_server_is_named_as_the_cause() {
-    let (endpoint, _) = serve(|_, mut peer| {
-        while let Some((opcode, id, _)) = peer.request() {
-            let reply = RequestError::UnknownOpcode { opcode }.reply();
-            peer.reply(opcode, id, &Response::Error(reply));
-        }
-    });
+    let endpoint =
+        replying(|opcode, _| Response::Error(RequestError::UnknownOpcode { opcode }.reply()));
     let error = client_of([endpoint]).txn().put(b"k", b"v").commit().unwrap_err();
     assert_eq!((error.effect(), error.safe_to_retry()), (Effect::NotApplied, false));
     assert!(error.to_string().contains("does not support transactions: upgrade it"), "{error}");
@@ -108,11 +102,7 @@ fn lost_answer_is_unknown_but_in_a_session_it_is_asked_for_again() {
                     // The first try of each transaction is lost, and the leader changes.
                     match numbers.len() {
                         1 | 2 => return,
-                        3 => Response::Error(ErrorReply::new(
-                            ErrorCode::NotLeader,
-                            Effect::Unknown,
-                            "scripted",
-                        )),
+                        3 => error(ErrorCode::NotLeader, Effect::Unknown),
                         _ => Response::Txn(result(9)),
                     }
                 }

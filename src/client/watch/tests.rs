@@ -1,6 +1,6 @@
 //! Watches against scripted servers that have a log of changes and faults.
 
-use super::super::tests::{client_of, serve};
+use super::super::tests::{client_of, replying, serve};
 use super::*;
 use beachdb_base::change::ChangeKind;
 use beachdb_proto::{Effect, ErrorReply, RequestError};
@@ -103,14 +103,12 @@ fn each_change_is_returned_once_over_faults_and_nodes() {
 fn watch_from_now_first_learns_the_number_and_then_waits() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let shared = Arc::clone(&seen);
-    let (endpoint, _) = serve(move |_, mut peer| {
-        while let Some((opcode, id, body)) = peer.request() {
-            let (from, wait_ms) = asked(opcode, &body);
-            let mut seen = shared.lock().unwrap();
-            seen.push((from.0, wait_ms));
-            // Number 8 is applied while the third request waits.
-            peer.reply(opcode, id, &answer(from, if seen.len() < 3 { 7 } else { 8 }));
-        }
+    let endpoint = replying(move |opcode, body| {
+        let (from, wait_ms) = asked(opcode, body);
+        let mut seen = shared.lock().unwrap();
+        seen.push((from.0, wait_ms));
+        // Number 8 is applied while the third request waits.
+        answer(from, if seen.len() < 3 { 7 } else { 8 })
     });
     let mut client = client_of([endpoint]);
     let found = client.watch(WatchOptions::prefix(b"job/")).next();
@@ -122,17 +120,11 @@ fn watch_from_now_first_learns_the_number_and_then_waits() {
 #[test]
 fn watch_leaves_a_node_that_lost_its_cluster() {
     let node = |last, read: Response| {
-        let (endpoint, _) = serve(move |_, mut peer| {
-            while let Some((opcode, id, body)) = peer.request() {
-                let reply = match Request::decode(opcode, &body) {
-                    Ok(Request::Watch { from, .. }) => answer(from, last),
-                    Ok(Request::Get { key: b"job/", .. }) => read.clone(),
-                    _ => error(ErrorCode::BadRequest, "not in the script"),
-                };
-                peer.reply(opcode, id, &reply);
-            }
-        });
-        endpoint
+        replying(move |opcode, body| match Request::decode(opcode, body) {
+            Ok(Request::Watch { from, .. }) => answer(from, last),
+            Ok(Request::Get { key: b"job/", .. }) => read.clone(),
+            _ => error(ErrorCode::BadRequest, "not in the script"),
+        })
     };
     let lost = node(5, error(ErrorCode::NotLeader, "scripted"));
     let good = node(9, Response::NotFound { applied: SequenceNumber(9) });
@@ -146,17 +138,14 @@ fn watch_leaves_a_node_that_lost_its_cluster() {
 fn full_node(first_refused: u64, retry_after_ms: u32) -> (String, Arc<AtomicUsize>) {
     let refusals = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&refusals);
-    let (endpoint, _) = serve(move |_, mut peer| {
-        while let Some((opcode, id, body)) = peer.request() {
-            let (from, _) = asked(opcode, &body);
-            if from.0 < first_refused {
-                peer.reply(opcode, id, &answer(from, 9));
-                continue;
-            }
-            counter.fetch_add(1, Ordering::SeqCst);
-            let full = ErrorReply::new(ErrorCode::Busy, Effect::None, "scripted");
-            peer.reply(opcode, id, &Response::Error(ErrorReply { retry_after_ms, ..full }));
+    let endpoint = replying(move |opcode, body| {
+        let (from, _) = asked(opcode, body);
+        if from.0 < first_refused {
+            return answer(from, 9);
         }
+        counter.fetch_add(1, Ordering::SeqCst);
+        let full = ErrorReply::new(ErrorCode::Busy, Effect::None, "scripted");
+        Response::Error(ErrorReply { retry_after_ms, ..full })
     });
     (endpoint, refusals)
 }
@@ -234,13 +223,9 @@ fn watch_ends_when_its_history_is_lost_or_its_server_is_old() {
         (error(ErrorCode::SnapshotTooOld, gone), gone),
         (Response::Error(old), "does not support watches: upgrade it"),
     ] {
-        let (endpoint, _) = serve(move |_, mut peer| {
-            while let Some((opcode, id, body)) = peer.request() {
-                let (from, _) = asked(opcode, &body);
-                let is_first = from == SequenceNumber(1);
-                let reply = if is_first { answer(from, 1) } else { reply.clone() };
-                peer.reply(opcode, id, &reply);
-            }
+        let endpoint = replying(move |opcode, body| {
+            let (from, _) = asked(opcode, body);
+            if from == SequenceNumber(1) { answer(from, 1) } else { reply.clone() }
         });
         let mut client = client_of([endpoint]);
         let mut watch = client.watch(WatchOptions::prefix(b"job/").from(SequenceNumber(1)));
