@@ -120,11 +120,7 @@ struct Counted<R> {
 impl<R: Read> Read for Counted<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(buffer)?;
-        let progress = &mut self.progress;
-        progress.bar.inc(read as u64);
-        if progress.take_turn() {
-            eprintln!("beachctl: load: {} bytes {}", progress.bar.position(), progress.verb);
-        }
+        self.progress.advance_bytes(self.progress.bar.position() + read as u64);
         Ok(read)
     }
 }

@@ -52,18 +52,11 @@ fn encode_frame(session: &Session, args: &FrameEncode) -> Result<(), Failure> {
             Err(e) => return Err(Failure::Usage(e.to_string())),
         }
     }
-    let mut stdout = io::stdout().lock();
     if args.raw {
-        stdout.write_all(&out)?;
-        return Ok(());
+        return Ok(io::stdout().write_all(&out)?);
     }
     let hex = text::to_hex(&out);
-    if session.out.json {
-        writeln!(stdout, "{}", json!({"hex": hex, "length": out.len()}))?;
-    } else {
-        writeln!(stdout, "{hex}")?;
-    }
-    Ok(())
+    Ok(session.out.line(&hex, &json!({"hex": hex, "length": out.len()}))?)
 }
 
 /// The words as they would be typed into netcat: each argument is one token, even if it has spaces.
