@@ -659,22 +659,15 @@ impl Peers {
             return;
         };
         slot.used_at = now;
-        let Dial::Open(token) = slot.dial else {
-            if lane == Lane::Raft || !slot.hold(message) {
-                slot.dropped_no_link += 1;
-                self.counts.dropped_no_link += 1;
-            }
-            return;
-        };
-        if slot.replica != Some(message.to) {
-            if lane == Lane::Raft || slot.replica.is_some() || !slot.hold(message) {
-                slot.dropped_no_link += 1;
-                self.counts.dropped_no_link += 1;
-            }
-            return;
+        if let Dial::Open(token) = slot.dial
+            && slot.replica == Some(message.to)
+        {
+            let (class, weight) = class_of(message);
+            self.send_frame(now, token, class, weight, &wire::to_wire(message));
+        } else if lane == Lane::Raft || slot.replica.is_some() || !slot.hold(message) {
+            slot.dropped_no_link += 1;
+            self.counts.dropped_no_link += 1;
         }
-        let (class, weight) = class_of(message);
-        self.send_frame(now, token, class, weight, &wire::to_wire(message));
     }
 
     /// Sends the initial members to a blank replica.
