@@ -41,47 +41,55 @@ const EXPIRES_NOW_DAYS: f64 = 2.0;
 /// Synchronized clocks never differ by this many milliseconds.
 const CLOCKS_APART_MS: i64 = 2_000;
 
-type Rule = fn(&Survey) -> Vec<Finding>;
+/// A check, by the number of findings that it can have.
+enum Rule {
+    /// At most one for the whole cluster.
+    Cluster(fn(&Survey) -> Option<Finding>),
+    /// At most one for each node that replies.
+    Node(fn(&Survey, u64, &Answer) -> Option<Finding>),
+    /// Any number.
+    Several(fn(&Survey) -> Vec<Finding>),
+}
 
 /// All rules. Findings of equal urgency are printed in this order.
 const RULES: &[Rule] = &[
-    states::out_of_service,
-    directories::new_cluster,
-    directories::no_member,
-    voters,
-    directories::without_data,
-    endpoints,
-    leader,
-    lost_data_dir,
-    damage,
-    read_only,
-    alarms,
-    clients::heavy_user,
-    refused,
-    clients::refused_logins,
-    clients::refused_clients,
-    not_ready,
-    slow_disks,
-    large_writes,
-    lag,
-    writers,
-    low_disk,
-    certificates,
-    one_machine,
-    even_voters,
-    unstable,
-    stood_still,
-    clocks,
-    debt,
-    cache,
-    snapshots,
-    links,
-    mixed_clusters,
-    versions,
-    learners,
-    silent_learners,
-    planned_members,
-    states::revisions_ahead,
+    Rule::Node(states::out_of_service),
+    Rule::Cluster(directories::new_cluster),
+    Rule::Cluster(directories::no_member),
+    Rule::Several(voters),
+    Rule::Node(directories::without_data),
+    Rule::Several(endpoints),
+    Rule::Cluster(leader),
+    Rule::Node(lost_data_dir),
+    Rule::Node(damage),
+    Rule::Node(read_only),
+    Rule::Cluster(alarms),
+    Rule::Node(clients::heavy_user),
+    Rule::Node(refused),
+    Rule::Node(clients::refused_logins),
+    Rule::Several(clients::refused_clients),
+    Rule::Node(not_ready),
+    Rule::Several(slow_disks),
+    Rule::Node(large_writes),
+    Rule::Several(lag),
+    Rule::Node(writers),
+    Rule::Node(low_disk),
+    Rule::Several(certificates),
+    Rule::Several(one_machine),
+    Rule::Cluster(even_voters),
+    Rule::Cluster(unstable),
+    Rule::Node(stood_still),
+    Rule::Cluster(clocks),
+    Rule::Node(debt),
+    Rule::Node(cache),
+    Rule::Node(snapshots),
+    Rule::Node(links),
+    Rule::Cluster(mixed_clusters),
+    Rule::Cluster(versions),
+    Rule::Several(learners),
+    Rule::Several(silent_learners),
+    Rule::Several(planned_members),
+    Rule::Cluster(states::revisions_ahead),
 ];
 
 /// Everything that is found, worst first.
@@ -100,9 +108,20 @@ pub fn diagnose(survey: &Survey) -> Vec<Finding> {
     // Nodes that refuse the login or the expected cluster may belong to any cluster. No other
     // advice is safe.
     let is_foreign = survey.answers().any(|(_, answer)| answer.refusal.is_some());
-    let rules: &[Rule] =
-        if is_foreign { &[directories::new_cluster, clients::refused_operator] } else { RULES };
-    let mut findings: Vec<Finding> = rules.iter().flat_map(|rule| rule(survey)).collect();
+    let rules: &[Rule] = if is_foreign {
+        &[Rule::Cluster(directories::new_cluster), Rule::Node(clients::refused_operator)]
+    } else {
+        RULES
+    };
+    let mut findings = Vec::new();
+    for rule in rules {
+        match rule {
+            Rule::Cluster(check) => findings.extend(check(survey)),
+            Rule::Node(check) => findings.extend(each(survey, |node, it| check(survey, node, it))),
+            Rule::Several(check) => findings.extend(check(survey)),
+        }
+    }
+
     findings.sort_by_key(|finding| finding.level);
     if let Some(region) = survey.best().and_then(|best| best.status.region) {
         findings.iter_mut().for_each(|finding| name_region(&mut finding.todo, region));
@@ -337,7 +356,7 @@ fn endpoints(survey: &Survey) -> Vec<Finding> {
 }
 
 /// There is no leader, although enough voters run.
-fn leader(survey: &Survey) -> Vec<Finding> {
+fn leader(survey: &Survey) -> Option<Finding> {
     let voters = voter_numbers(survey);
     // The leaders that the nodes know, with their terms. An isolated node may still name an earlier
     // leader.
@@ -356,7 +375,7 @@ fn leader(survey: &Survey) -> Vec<Finding> {
         || (up <= voters.len() / 2 && !voters.is_empty())
         || directories::all_wait_to_join(survey)
     {
-        return Vec::new();
+        return None;
     }
     let reasons = survey.answers().filter_map(|(node, answer)| {
         Some(format!("node {node}: {}", answer.status.not_ready_reason.as_deref()?))
@@ -375,65 +394,53 @@ fn leader(survey: &Survey) -> Vec<Finding> {
              with the new addresses in --initial-cluster, and without --join"
             .to_owned()
     };
-    vec![
-        finding(
-            "no_leader",
-            Level::Now,
-            &[],
-            "the cluster has no leader, and serves no reads or writes",
-        )
-        .seen(reasons.collect::<Vec<_>>().join("; "))
-        .todo(todo),
-    ]
+    let what = "the cluster has no leader, and serves no reads or writes";
+    let seen = reasons.collect::<Vec<_>>().join("; ");
+    Some(finding("no_leader", Level::Now, &[], what).seen(seen).todo(todo))
 }
 
 /// Files that cannot be read.
-fn damage(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let Some((count, first)) = damaged(answer) else {
-            let fault = answer.status.read_fault.as_deref()?;
-            let what = format!("node {node} could not read a table, which may be damaged");
-            let todo = format!(
-                "run beachctl --endpoints {} verify, which lists every damaged file. Then run doctor again: it tells whether the other \
-                 nodes can replace this copy. Until then, erase nothing on any node",
-                survey.endpoint(node)
-            );
-            return Some(finding("damage", Level::Now, &[node], what).seen(fault).todo(todo));
-        };
-        let what = format!("node {node} has damaged files");
-        let todo = match can_do_without(survey, &[node]) {
-            Ok(()) => format!(
-                "its disk damages data. Run beachctl verify with --endpoints of each other node, because a restarted node no longer knows about \
-                     earlier damage. If no damage is found, the other nodes have all data: start this node on a new, empty disk {JOIN}, then run \
-                     beachctl member replace {node}"
-            ),
-            Err(why) => format!("{ERASE_NOTHING}. The reason: {why}"),
-        };
-        let seen = format!("{count} damaged; the first: {first}");
-        Some(finding("damage", Level::Now, &[node], what).seen(seen).todo(todo))
-    })
+fn damage(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let Some((count, first)) = damaged(answer) else {
+        let fault = answer.status.read_fault.as_deref()?;
+        let what = format!("node {node} could not read a table, which may be damaged");
+        let todo = format!(
+            "run beachctl --endpoints {} verify, which lists every damaged file. Then run doctor again: it tells whether the other \
+             nodes can replace this copy. Until then, erase nothing on any node",
+            survey.endpoint(node)
+        );
+        return Some(finding("damage", Level::Now, &[node], what).seen(fault).todo(todo));
+    };
+    let what = format!("node {node} has damaged files");
+    let todo = match can_do_without(survey, &[node]) {
+        Ok(()) => format!(
+            "its disk damages data. Run beachctl verify with --endpoints of each other node, because a restarted node no longer knows about \
+                 earlier damage. If no damage is found, the other nodes have all data: start this node on a new, empty disk {JOIN}, then run \
+                 beachctl member replace {node}"
+        ),
+        Err(why) => format!("{ERASE_NOTHING}. The reason: {why}"),
+    };
+    let seen = format!("{count} damaged; the first: {first}");
+    Some(finding("damage", Level::Now, &[node], what).seen(seen).todo(todo))
 }
 
 /// The files of a node are gone, or out of its reach.
-fn lost_data_dir(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let reason = answer.status.data_dir_lost.as_deref()?;
-        let what = format!(
-            "node {node} has lost its data directory; it accepts no writes and does not vote"
-        );
-        let todo = match can_do_without(survey, &[node]) {
-            Ok(()) => format!(
-                "if its files still exist elsewhere, stop the node, move them back, and start it again. If they were deleted, the other members \
-                     have all data: start the node on a new, empty directory {JOIN}, then run beachctl member replace {node}"
-            ),
-            Err(why) => format!(
-                "if its files still exist elsewhere, stop the node, move them back, and start it again. If they were deleted, do not stop it yet: \
-                     while it runs, it may still have data that the other nodes lack ({why}). First read that data (beachctl scan, with --stale if \
-                     the node is a member of a cluster), then restore a backup"
-            ),
-        };
-        Some(finding("lost_data_dir", Level::Now, &[node], what).seen(reason).todo(todo))
-    })
+fn lost_data_dir(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let reason = answer.status.data_dir_lost.as_deref()?;
+    let what =
+        format!("node {node} has lost its data directory; it accepts no writes and does not vote");
+    let todo = match can_do_without(survey, &[node]) {
+        Ok(()) => format!(
+            "if its files still exist elsewhere, stop the node, move them back, and start it again. If they were deleted, the other members \
+                 have all data: start the node on a new, empty directory {JOIN}, then run beachctl member replace {node}"
+        ),
+        Err(why) => format!(
+            "if its files still exist elsewhere, stop the node, move them back, and start it again. If they were deleted, do not stop it yet: \
+                 while it runs, it may still have data that the other nodes lack ({why}). First read that data (beachctl scan, with --stale if \
+                 the node is a member of a cluster), then restore a backup"
+        ),
+    };
+    Some(finding("lost_data_dir", Level::Now, &[node], what).seen(reason).todo(todo))
 }
 
 /// The bytes of a node's sstables and log.
@@ -451,63 +458,59 @@ fn has_mostly_own_data(answer: &Answer) -> bool {
 }
 
 /// Puts are refused.
-fn read_only(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        if answer.status.data_dir_lost.is_some() {
-            return None;
-        }
-        let reason = answer.status.read_only.as_deref()?;
-        let free = answer.status.disk_free_bytes.map_or("?".to_owned(), size);
-        let (why, todo) = if compat::cannot_flush(reason) {
-            (
-                "it cannot write tables",
-                "check the disk for errors, and the owner of the files. The node accepts puts again as soon as it can write tables",
-            )
-        } else if compat::lacks_inodes(reason) {
-            (
-                "its disk has no inodes left for new files",
-                "delete files of any size on its disk, such as many small files of another program, or old checkpoints. The node accepts puts again \
-                     as soon as there are free inodes",
-            )
-        } else if !has_mostly_own_data(answer) {
-            (
-                "its disk is full",
-                "enlarge the disk, or delete old checkpoints and the files of other programs. Never delete the node's own files. The node \
-                     accepts puts again as soon as there is space",
-            )
-        } else {
-            (
-                "its data fills its disk",
-                "enlarge the disk, or free space on it. Begin with old checkpoints, because they retain deleted data. Or delete data with beachctl delete-range: \
-                     the node still accepts deletes. It accepts puts again as soon as there is space",
-            )
-        };
-        let voters = voter_numbers(survey);
-        let has_space = |answer: &Answer| answer.status.read_only.is_none();
-        let storing =
-            survey.answers().filter(|(node, answer)| voters.contains(node) && has_space(answer));
-        let is_served = storing.count() > voters.len() / 2
-            && survey.leader().is_some_and(|(_, leader)| has_space(leader));
-        let what = match is_served {
-            true => format!("node {node} stores no new data: {why}; the leader still accepts puts"),
-            false => format!("node {node} refuses puts: {why}"),
-        };
-        let own = own_bytes(answer).map_or("?".to_owned(), size);
-        let seen = format!("{reason}; {free} free; the node's data takes {own}");
-        Some(finding("read_only", Level::Now, &[node], what).seen(seen).todo(todo))
-    })
+fn read_only(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    if answer.status.data_dir_lost.is_some() {
+        return None;
+    }
+    let reason = answer.status.read_only.as_deref()?;
+    let free = answer.status.disk_free_bytes.map_or("?".to_owned(), size);
+    let (why, todo) = if compat::cannot_flush(reason) {
+        (
+            "it cannot write tables",
+            "check the disk for errors, and the owner of the files. The node accepts puts again as soon as it can write tables",
+        )
+    } else if compat::lacks_inodes(reason) {
+        (
+            "its disk has no inodes left for new files",
+            "delete files of any size on its disk, such as many small files of another program, or old checkpoints. The node accepts puts again \
+                 as soon as there are free inodes",
+        )
+    } else if !has_mostly_own_data(answer) {
+        (
+            "its disk is full",
+            "enlarge the disk, or delete old checkpoints and the files of other programs. Never delete the node's own files. The node \
+                 accepts puts again as soon as there is space",
+        )
+    } else {
+        (
+            "its data fills its disk",
+            "enlarge the disk, or free space on it. Begin with old checkpoints, because they retain deleted data. Or delete data with beachctl delete-range: \
+                 the node still accepts deletes. It accepts puts again as soon as there is space",
+        )
+    };
+    let voters = voter_numbers(survey);
+    let has_space = |answer: &Answer| answer.status.read_only.is_none();
+    let storing =
+        survey.answers().filter(|(node, answer)| voters.contains(node) && has_space(answer));
+    let is_served = storing.count() > voters.len() / 2
+        && survey.leader().is_some_and(|(_, leader)| has_space(leader));
+    let what = match is_served {
+        true => format!("node {node} stores no new data: {why}; the leader still accepts puts"),
+        false => format!("node {node} refuses puts: {why}"),
+    };
+    let own = own_bytes(answer).map_or("?".to_owned(), size);
+    let seen = format!("{reason}; {free} free; the node's data takes {own}");
+    Some(finding("read_only", Level::Now, &[node], what).seen(seen).todo(todo))
 }
 
 /// A client has stopped all puts.
-fn alarms(survey: &Survey) -> Vec<Finding> {
+fn alarms(survey: &Survey) -> Option<Finding> {
     let mut alarms = survey.answers().map(|(_, answer)| &answer.status.alarms);
-    let found = alarms.find(|members| !members.is_empty()).map(|members| {
-        let members: Vec<String> = members.iter().map(u64::to_string).collect();
-        finding("alarm", Level::Now, &[], "the cluster refuses puts: a client has raised an alarm through etcd's API")
-            .seen(format!("NOSPACE for member {}", members.join(", ")))
-            .todo("search the logs of all nodes for 'raise the alarm'; this line has the time and the user. Then run etcdctl alarm disarm")
-    });
-    found.into_iter().collect()
+    let members = alarms.find(|members| !members.is_empty())?;
+    let members: Vec<String> = members.iter().map(u64::to_string).collect();
+    Some(finding("alarm", Level::Now, &[], "the cluster refuses puts: a client has raised an alarm through etcd's API")
+        .seen(format!("NOSPACE for member {}", members.join(", ")))
+        .todo("search the logs of all nodes for 'raise the alarm'; this line has the time and the user. Then run etcdctl alarm disarm"))
 }
 
 /// The BUSY replies to requests that came too early, such as a login at a node that has just
@@ -539,45 +542,41 @@ fn level_of_refusals(busy: u64, all: u64) -> Level {
 }
 
 /// Requests answered with BUSY.
-fn refused(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let (busy, all) = refuses(answer).filter(|_| survey.seconds > 0.0)?;
-        let early = too_early(answer);
-        let part = busy as f64 / all as f64;
-        let level = level_of_refusals(busy, all);
-        let reasons = answer.stats.requests.iter().flat_map(|all| all.busy_by_reason.keys());
-        let reasons = reasons.filter_map(|reason| {
-            let grown = busy_for(answer, reason);
-            let grown = if reason == TOO_EARLY { grown - early } else { grown };
-            (grown > 0).then(|| format!("{reason} {grown}"))
-        });
-        let reasons = [String::new()].into_iter().chain(reasons).collect::<Vec<_>>().join(", ");
-        let what =
-            format!("node {node} is overloaded and refuses {:.1} % of its requests", part * 100.0);
-        let seen = format!("{busy} of {all} replies in {:.1} s were BUSY{reasons}", survey.seconds);
-        Some(finding("busy", level, &[node], what).seen(seen).todo(
-            "run beachctl clients to see who sends the requests, and beachctl top to see which stage takes the time. Reduce the load, and have clients wait for retry_after_ms",
-        ))
-    })
+fn refused(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let (busy, all) = refuses(answer).filter(|_| survey.seconds > 0.0)?;
+    let early = too_early(answer);
+    let part = busy as f64 / all as f64;
+    let level = level_of_refusals(busy, all);
+    let reasons = answer.stats.requests.iter().flat_map(|all| all.busy_by_reason.keys());
+    let reasons = reasons.filter_map(|reason| {
+        let grown = busy_for(answer, reason);
+        let grown = if reason == TOO_EARLY { grown - early } else { grown };
+        (grown > 0).then(|| format!("{reason} {grown}"))
+    });
+    let reasons = [String::new()].into_iter().chain(reasons).collect::<Vec<_>>().join(", ");
+    let what =
+        format!("node {node} is overloaded and refuses {:.1} % of its requests", part * 100.0);
+    let seen = format!("{busy} of {all} replies in {:.1} s were BUSY{reasons}", survey.seconds);
+    Some(finding("busy", level, &[node], what).seen(seen).todo(
+        "run beachctl clients to see who sends the requests, and beachctl top to see which stage takes the time. Reduce the load, and have clients wait for retry_after_ms",
+    ))
 }
 
 /// It runs and serves nothing.
-fn not_ready(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let reason = answer.status.not_ready_reason.as_deref()?;
-        if answer.status.data_dir_lost.is_some() || states::is_out_of_service(answer) {
-            return None;
-        }
-        let is_explained = !leader(survey).is_empty()
-            || directories::all_wait_to_join(survey)
-            || survey.leader().is_some() && directories::is_without_data(survey, node, answer);
-        if answer.status.leader.is_none() && is_explained {
-            return None;
-        }
-        let what = format!("node {node} is not ready");
-        let todo = "follow the reason, or wait if it shows progress. Otherwise read the node's log (journalctl -u beachd)";
-        Some(finding("not_ready", Level::Soon, &[node], what).seen(reason).todo(todo))
-    })
+fn not_ready(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let reason = answer.status.not_ready_reason.as_deref()?;
+    if answer.status.data_dir_lost.is_some() || states::is_out_of_service(answer) {
+        return None;
+    }
+    let is_explained = leader(survey).is_some()
+        || directories::all_wait_to_join(survey)
+        || survey.leader().is_some() && directories::is_without_data(survey, node, answer);
+    if answer.status.leader.is_none() && is_explained {
+        return None;
+    }
+    let what = format!("node {node} is not ready");
+    let todo = "follow the reason, or wait if it shows progress. Otherwise read the node's log (journalctl -u beachd)";
+    Some(finding("not_ready", Level::Soon, &[node], what).seen(reason).todo(todo))
 }
 
 /// Followers that do not have what the leader has.
@@ -625,52 +624,45 @@ fn lag(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Writers that are held up, and for what.
-fn writers(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let ms = |reason: fn(&Stalls) -> u64| {
-            answer.grown(|stats| stats.engine.stalls.as_ref().map(reason))
-        };
-        let flushes =
-            "its disk is slower than the incoming writes: use a faster disk, or write less";
-        let compaction =
-            "its disk does not keep up with compaction: use a faster disk, or write less";
-        let followers = "see the findings about the followers: a majority must keep up";
-        let reasons = [
-            (ms(|stalls| stalls.memtables_ms), "flushes", flushes),
-            (ms(|stalls| stalls.level0_ms), "compaction", compaction),
-            (ms(|stalls| stalls.debt_ms), "compaction", compaction),
-            (ms(|stalls| stalls.space_ms), "disk space", "free space on its disk"),
-            (ms(|stalls| stalls.followers_ms), "its followers", followers),
-        ];
-        let total: u64 = reasons.iter().map(|(ms, ..)| ms).sum();
-        if survey.seconds == 0.0 || total as f64 / 1e3 < DELAYED * survey.seconds {
-            return None;
-        }
-        let (_, for_what, todo) = reasons.into_iter().max_by_key(|(ms, ..)| *ms)?;
-        let what = format!("node {node} delays writes to wait for {for_what}");
-        let pressure = or_dash(answer.stats.engine.write_pressure.map(|part| format!("{part:.2}")));
-        let seen = format!("{total} ms in {:.1} s; pressure {pressure}", survey.seconds);
-        Some(finding("stalls", Level::Soon, &[node], what).seen(seen).todo(todo))
-    })
+fn writers(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let ms =
+        |reason: fn(&Stalls) -> u64| answer.grown(|stats| stats.engine.stalls.as_ref().map(reason));
+    let flushes = "its disk is slower than the incoming writes: use a faster disk, or write less";
+    let compaction = "its disk does not keep up with compaction: use a faster disk, or write less";
+    let followers = "see the findings about the followers: a majority must keep up";
+    let reasons = [
+        (ms(|stalls| stalls.memtables_ms), "flushes", flushes),
+        (ms(|stalls| stalls.level0_ms), "compaction", compaction),
+        (ms(|stalls| stalls.debt_ms), "compaction", compaction),
+        (ms(|stalls| stalls.space_ms), "disk space", "free space on its disk"),
+        (ms(|stalls| stalls.followers_ms), "its followers", followers),
+    ];
+    let total: u64 = reasons.iter().map(|(ms, ..)| ms).sum();
+    if survey.seconds == 0.0 || total as f64 / 1e3 < DELAYED * survey.seconds {
+        return None;
+    }
+    let (_, for_what, todo) = reasons.into_iter().max_by_key(|(ms, ..)| *ms)?;
+    let what = format!("node {node} delays writes to wait for {for_what}");
+    let pressure = or_dash(answer.stats.engine.write_pressure.map(|part| format!("{part:.2}")));
+    let seen = format!("{total} ms in {:.1} s; pressure {pressure}", survey.seconds);
+    Some(finding("stalls", Level::Soon, &[node], what).seen(seen).todo(todo))
 }
 
 /// Little space is left.
-fn low_disk(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let free = answer.status.disk_free_bytes?;
-        if free >= LOW_DISK_BYTES || answer.status.read_only.is_some() {
-            return None;
-        }
-        let what = format!("node {node}'s disk is nearly full");
-        let waits = or_dash(answer.stats.engine.obsolete_bytes.map(size));
-        let what_else =
-            if has_mostly_own_data(answer) { "data" } else { "the files of other programs" };
-        Some(
-            finding("low_disk", Level::Soon, &[node], what)
-                .seen(format!("{} free; {waits} of obsolete tables wait to be deleted", size(free)))
-                .todo(format!("enlarge the disk, or delete {what_else}. The node refuses puts before the disk is full")),
-        )
-    })
+fn low_disk(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let free = answer.status.disk_free_bytes?;
+    if free >= LOW_DISK_BYTES || answer.status.read_only.is_some() {
+        return None;
+    }
+    let what = format!("node {node}'s disk is nearly full");
+    let waits = or_dash(answer.stats.engine.obsolete_bytes.map(size));
+    let what_else =
+        if has_mostly_own_data(answer) { "data" } else { "the files of other programs" };
+    Some(
+        finding("low_disk", Level::Soon, &[node], what)
+            .seen(format!("{} free; {waits} of obsolete tables wait to be deleted", size(free)))
+            .todo(format!("enlarge the disk, or delete {what_else}. The node refuses puts before the disk is full")),
+    )
 }
 
 /// Certificates that have expired, or expire soon.
@@ -761,69 +753,62 @@ fn one_machine(survey: &Survey) -> Vec<Finding> {
 }
 
 /// One voter too many, or too few.
-fn even_voters(survey: &Survey) -> Vec<Finding> {
+fn even_voters(survey: &Survey) -> Option<Finding> {
     let voters = voter_numbers(survey);
     let n = voters.len();
     if n == 0 || !n.is_multiple_of(2) {
-        return Vec::new();
+        return None;
     }
     let what = format!("{n} voters tolerate no more failures than {}", n - 1);
     let seen = format!("a majority of {n} is {}, so {} may fail", n / 2 + 1, n - (n / 2 + 1));
-    vec![
+    Some(
         finding("even_voters", Level::Soon, &[], what)
             .seen(seen)
             .todo("add a voter (beachctl member add, promote), or remove one"),
-    ]
+    )
 }
 
 /// Leaders that change all the time.
-fn unstable(survey: &Survey) -> Vec<Finding> {
+fn unstable(survey: &Survey) -> Option<Finding> {
     let changes = survey
         .answers()
         .filter_map(|(node, a)| Some((a.stats.recent.as_ref()?.leader_changes, node)));
-    let Some((changes, node)) = changes.max().filter(|(changes, _)| *changes > LEADERS_OF_LATE)
-    else {
-        return Vec::new();
-    };
-    vec![finding("unstable", Level::Soon, &[], "the leader changes often, and requests wait for each election")
+    let (changes, node) = changes.max().filter(|(changes, _)| *changes > LEADERS_OF_LATE)?;
+    Some(finding("unstable", Level::Soon, &[], "the leader changes often, and requests wait for each election")
         .seen(format!("node {node} counted {changes} elected leaders in the last 15 minutes"))
-        .todo("look for a node that stalls or loses packets. On a slow network, raise --election-timeout on all nodes")]
+        .todo("look for a node that stalls or loses packets. On a slow network, raise --election-timeout on all nodes"))
 }
 
 /// Pauses of the process or the machine.
-fn stood_still(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let times = answer.stats.recent.as_ref()?.stood_still;
-        if times == 0 {
-            return None;
-        }
-        let now = survey.seconds > 0.0
-            && answer.grown(|stats| Some(stats.tally.as_ref()?.stood_still)) > 0;
-        let level = if now { Level::Soon } else { Level::Note };
-        let what = format!("node {node} was stalled for half a second or more");
-        Some(finding("stood_still", level, &[node], what)
-            .seen(format!("stalls in the last 15 minutes: {times}"))
-            .todo("check whether its machine was paused or migrated, swaps, or shares its processors with other busy systems"))
-    })
+fn stood_still(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let times = answer.stats.recent.as_ref()?.stood_still;
+    if times == 0 {
+        return None;
+    }
+    let now =
+        survey.seconds > 0.0 && answer.grown(|stats| Some(stats.tally.as_ref()?.stood_still)) > 0;
+    let level = if now { Level::Soon } else { Level::Note };
+    let what = format!("node {node} was stalled for half a second or more");
+    Some(finding("stood_still", level, &[node], what)
+        .seen(format!("stalls in the last 15 minutes: {times}"))
+        .todo("check whether its machine was paused or migrated, swaps, or shares its processors with other busy systems"))
 }
 
 /// Clocks that jumped, or are not synchronized.
-fn clocks(survey: &Survey) -> Vec<Finding> {
+fn clocks(survey: &Survey) -> Option<Finding> {
     let ahead: Vec<(u64, i64, i64)> = survey
         .answers()
         .filter_map(|(node, answer)| answer.ahead_ms.map(|(least, most)| (node, least, most)))
         .collect();
-    let Some((nodes, what)) = apart(&ahead).or_else(|| apart_from_here(&ahead)) else {
-        return Vec::new();
-    };
+    let (nodes, what) = apart(&ahead).or_else(|| apart_from_here(&ahead))?;
     let seen = ahead
         .iter()
         .map(|(node, least, most)| format!("node {node} {:+.1} s", (least + most) as f64 / 2e3));
     let seen = seen.collect::<Vec<_>>().join(", ");
-    vec![finding("clocks", Level::Soon, &nodes, what)
+    Some(finding("clocks", Level::Soon, &nodes, what)
         .seen(format!("compared with the local clock: {seen}"))
         .todo("synchronize the clocks with NTP (chronyc tracking, timedatectl). Certificates and log timestamps depend on them; replication does \
-             not")]
+             not"))
 }
 
 /// The two nodes whose clocks are the furthest apart. `ahead`: the milliseconds by which each is
@@ -866,94 +851,86 @@ fn apart_from_here(ahead: &[(u64, i64, i64)]) -> Option<(Vec<u64>, String)> {
 }
 
 /// Much to compact.
-fn debt(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let engine = &answer.stats.engine;
-        let debt = engine.compaction_debt_bytes?;
-        if debt < DEBT_BYTES {
-            return None;
-        }
-        let state = engine.compaction_state.as_deref().unwrap_or("unknown");
-        let sstables = or_dash(engine.levels.first().map(|level| level.tables));
-        let what = format!("node {node} has a compaction backlog of {}", size(debt));
-        Some(finding("debt", Level::Soon, &[node], what)
-            .seen(format!("compaction is {state}; level 0 has {sstables} tables"))
-            .todo("wait if much data was just loaded. Otherwise its disk is too slow for the write load, and writes will be delayed"))
-    })
+fn debt(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let engine = &answer.stats.engine;
+    let debt = engine.compaction_debt_bytes?;
+    if debt < DEBT_BYTES {
+        return None;
+    }
+    let state = engine.compaction_state.as_deref().unwrap_or("unknown");
+    let sstables = or_dash(engine.levels.first().map(|level| level.tables));
+    let what = format!("node {node} has a compaction backlog of {}", size(debt));
+    Some(finding("debt", Level::Soon, &[node], what)
+        .seen(format!("compaction is {state}; level 0 has {sstables} tables"))
+        .todo("wait if much data was just loaded. Otherwise its disk is too slow for the write load, and writes will be delayed"))
 }
 
 /// A cache that does not hold what is read.
-fn cache(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let (hits, misses) = answer.cache_reads();
-        let cache = answer.stats.engine.cache.as_ref()?;
-        let capacity = cache.capacity;
-        let used = cache.bytes + cache.charged;
-        let reads = hits + misses;
-        let part = misses as f64 / reads.max(1) as f64;
-        if reads < CACHE_READS || part < MISSES || used < capacity / 10 * 9 {
-            return None;
-        }
-        let data = or_dash(answer.stats.engine.table_bytes.map(size));
-        let what = format!("node {node}'s cache is too small for the data that clients read");
-        Some(
-            finding("cache", Level::Soon, &[node], what)
-                .seen(format!(
-                    "{:.0} % of {} block reads went to the disk; {} of cache for {data} of data",
-                    part * 100.0,
-                    grouped(reads),
-                    size(capacity)
-                ))
-                .todo("give the cache more memory: --cache"),
-        )
-    })
+fn cache(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let (hits, misses) = answer.cache_reads();
+    let cache = answer.stats.engine.cache.as_ref()?;
+    let capacity = cache.capacity;
+    let used = cache.bytes + cache.charged;
+    let reads = hits + misses;
+    let part = misses as f64 / reads.max(1) as f64;
+    if reads < CACHE_READS || part < MISSES || used < capacity / 10 * 9 {
+        return None;
+    }
+    let data = or_dash(answer.stats.engine.table_bytes.map(size));
+    let what = format!("node {node}'s cache is too small for the data that clients read");
+    Some(
+        finding("cache", Level::Soon, &[node], what)
+            .seen(format!(
+                "{:.0} % of {} block reads went to the disk; {} of cache for {data} of data",
+                part * 100.0,
+                grouped(reads),
+                size(capacity)
+            ))
+            .todo("give the cache more memory: --cache"),
+    )
 }
 
 /// Replaced sstables that cannot be removed yet. Scans pin only versions, so they keep no sstables.
-fn snapshots(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let engine = &answer.stats.engine;
-        let kept = engine.obsolete_bytes?;
-        if kept < OBSOLETE_BYTES {
-            return None;
-        }
-        let (seen, todo) = if engine.file_snapshots > Some(0) {
-            (
-                "a snapshot transfer to another node needs them",
-                "wait while snapshots.sending advances in beachctl status --json. --snapshot-rate limits its speed",
-            )
-        } else if answer.status.checkpoint.as_ref()?.state == "copying" {
-            (
-                "the checkpoint in progress needs them",
-                "wait while checkpoint.done_bytes grows in beachctl status --json",
-            )
-        } else {
-            return None;
-        };
-        let what = format!("node {node} retains {} of obsolete tables", size(kept));
-        Some(finding("snapshots", Level::Note, &[node], what).seen(seen).todo(todo))
-    })
+fn snapshots(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let engine = &answer.stats.engine;
+    let kept = engine.obsolete_bytes?;
+    if kept < OBSOLETE_BYTES {
+        return None;
+    }
+    let (seen, todo) = if engine.file_snapshots > Some(0) {
+        (
+            "a snapshot transfer to another node needs them",
+            "wait while snapshots.sending advances in beachctl status --json. --snapshot-rate limits its speed",
+        )
+    } else if answer.status.checkpoint.as_ref()?.state == "copying" {
+        (
+            "the checkpoint in progress needs them",
+            "wait while checkpoint.done_bytes grows in beachctl status --json",
+        )
+    } else {
+        return None;
+    };
+    let what = format!("node {node} retains {} of obsolete tables", size(kept));
+    Some(finding("snapshots", Level::Note, &[node], what).seen(seen).todo(todo))
 }
 
 /// Links that do not keep up.
-fn links(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let slow = answer.status.links.iter().find(|link| link.slow)?;
-        let Link { node: to, lane, dropped, .. } = slow;
-        let what = format!("node {to} is slow to receive the messages of node {node}");
-        let queued = size(slow.queued_bytes);
-        Some(
-            finding("slow_link", Level::Soon, &[node, *to], what)
-                .seen(format!("{queued} are queued on the {lane} lane, and {dropped} messages were dropped"))
-                .todo(format!(
-                    "check the network between them, and the other findings about node {to}, which may be busy"
-                )),
-        )
-    })
+fn links(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let slow = answer.status.links.iter().find(|link| link.slow)?;
+    let Link { node: to, lane, dropped, .. } = slow;
+    let what = format!("node {to} is slow to receive the messages of node {node}");
+    let queued = size(slow.queued_bytes);
+    Some(
+        finding("slow_link", Level::Soon, &[node, *to], what)
+            .seen(format!("{queued} are queued on the {lane} lane, and {dropped} messages were dropped"))
+            .todo(format!(
+                "check the network between them, and the other findings about node {to}, which may be busy"
+            )),
+    )
 }
 
 /// Nodes of several clusters.
-fn mixed_clusters(survey: &Survey) -> Vec<Finding> {
+fn mixed_clusters(survey: &Survey) -> Option<Finding> {
     let clusters: BTreeSet<String> = survey
         .answers()
         .filter(|(node, answer)| !directories::is_without_data(survey, *node, answer))
@@ -965,7 +942,7 @@ fn mixed_clusters(survey: &Survey) -> Vec<Finding> {
         })
         .collect();
     if clusters.len() < 2 {
-        return Vec::new();
+        return None;
     }
     let leaders = survey.answers().filter(|(_, answer)| answer.status.is_leader());
     let mut uids: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
@@ -990,11 +967,11 @@ fn mixed_clusters(survey: &Survey) -> Vec<Finding> {
         )
     };
     let seen = clusters.into_iter().collect::<Vec<_>>().join(", ");
-    vec![finding("clusters", level, &[], what).seen(seen).todo(todo)]
+    Some(finding("clusters", level, &[], what).seen(seen).todo(todo))
 }
 
 /// An upgrade that is not finished.
-fn versions(survey: &Survey) -> Vec<Finding> {
+fn versions(survey: &Survey) -> Option<Finding> {
     let mut versions: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
     for (node, answer) in survey.answers() {
         versions
@@ -1003,14 +980,14 @@ fn versions(survey: &Survey) -> Vec<Finding> {
             .push(node);
     }
     if versions.len() < 2 {
-        return Vec::new();
+        return None;
     }
     let seen = versions.iter().map(|(version, nodes)| format!("{version} on {}", named(nodes)));
-    vec![
+    Some(
         finding("versions", Level::Note, &[], "the nodes run different versions")
             .seen(seen.collect::<Vec<_>>().join(", "))
             .todo("finish the upgrade: new features are used only after every node supports them"),
-    ]
+    )
 }
 
 /// Learners that could vote.

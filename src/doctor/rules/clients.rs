@@ -1,6 +1,6 @@
 //! The rules about clients: those that are refused, and a user who takes most of a node.
 
-use super::{each, finding, syncs};
+use super::{finding, syncs};
 use crate::new_cluster;
 use crate::survey::{Answer, Survey, grouped, time};
 use crate::{Finding, Level};
@@ -96,27 +96,22 @@ pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
 }
 
 /// Nodes that refuse beachctl itself, unless `new_cluster` reports them.
-pub(super) fn refused_operator(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let refusal =
-            answer.refusal.as_ref().filter(|_| new_cluster::age(&answer.status).is_none())?;
-        let what = format!(
-            "node {node} refuses beachctl's login or --cluster, but replies if both are left out"
-        );
-        let todo = "check --user, --token-file, and --cluster. If they are right, check the --data-dir of the node, and erase nothing";
-        Some(finding("refused_login", Level::Now, &[node], what).seen(refusal).todo(todo))
-    })
+pub(super) fn refused_operator(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let refusal = answer.refusal.as_ref().filter(|_| new_cluster::age(&answer.status).is_none())?;
+    let what = format!(
+        "node {node} refuses beachctl's login or --cluster, but replies if both are left out"
+    );
+    let todo = "check --user, --token-file, and --cluster. If they are right, check the --data-dir of the node, and erase nothing";
+    Some(finding("refused_login", Level::Now, &[node], what).seen(refusal).todo(todo))
 }
 
 /// Refusals whose details only an admin may see.
-pub(super) fn refused_logins(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let failed = answer.replies("AUTH", "AUTH_FAILED");
-        (answer.clients.is_none() && survey.seconds > 0.0 && failed > 0).then(|| {
-            finding("refused_client", Level::Soon, &[node], format!("node {node} refuses logins"))
-                .seen(format!("{failed} in {:.1} s", survey.seconds))
-                .todo("run doctor as an admin to see the users and causes")
-        })
+pub(super) fn refused_logins(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let failed = answer.replies("AUTH", "AUTH_FAILED");
+    (answer.clients.is_none() && survey.seconds > 0.0 && failed > 0).then(|| {
+        finding("refused_client", Level::Soon, &[node], format!("node {node} refuses logins"))
+            .seen(format!("{failed} in {:.1} s", survey.seconds))
+            .todo("run doctor as an admin to see the users and causes")
     })
 }
 
@@ -151,56 +146,53 @@ fn is_slow(answer: &Answer) -> bool {
 }
 
 /// One user causes most of the load of a node.
-pub(super) fn heavy_user(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let load = heaviest(answer)?;
-        let connections = &answer.clients.as_ref()?.connections;
-        let address = &connections.iter().find(|one| one.load.user == load.user)?.client;
-        let (level, harm) = match super::refuses(answer).filter(|_| survey.seconds > 0.0) {
-            Some((busy, all)) => (super::level_of_refusals(busy, all), ", which refuses requests"),
-            None if is_slow(answer) => (Level::Soon, ", whose replies are slow"),
-            None => (Level::Note, ""),
-        };
-        // The user may have connections to the other nodes, too.
-        let endpoints: Vec<&str> =
-            survey.answers().map(|(node, _)| survey.endpoint(node)).collect();
-        let kill = format!("beachctl --endpoints {} clients kill", endpoints.join(","));
-        let (who, stop) = match &load.user {
-            Some(user) => {
-                let word = shell_word(user);
-                let stop = format!(
-                    "As a last resort, lock out all clients of this user: run beachctl user token {word} (if it logs in with a certificate, delete the user instead), and then {kill} --of-user {word}"
-                );
-                (format!("user {user} causes"), stop)
-            }
-            None => (
-                "clients without a login cause".to_owned(),
-                format!(
-                    "Without logins, a client can always connect again. To disconnect the heaviest one, run {kill} {address}"
-                ),
+pub(super) fn heavy_user(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let load = heaviest(answer)?;
+    let connections = &answer.clients.as_ref()?.connections;
+    let address = &connections.iter().find(|one| one.load.user == load.user)?.client;
+    let (level, harm) = match super::refuses(answer).filter(|_| survey.seconds > 0.0) {
+        Some((busy, all)) => (super::level_of_refusals(busy, all), ", which refuses requests"),
+        None if is_slow(answer) => (Level::Soon, ", whose replies are slow"),
+        None => (Level::Note, ""),
+    };
+    // The user may have connections to the other nodes, too.
+    let endpoints: Vec<&str> = survey.answers().map(|(node, _)| survey.endpoint(node)).collect();
+    let kill = format!("beachctl --endpoints {} clients kill", endpoints.join(","));
+    let (who, stop) = match &load.user {
+        Some(user) => {
+            let word = shell_word(user);
+            let stop = format!(
+                "As a last resort, lock out all clients of this user: run beachctl user token {word} (if it logs in with a certificate, delete the user instead), and then {kill} --of-user {word}"
+            );
+            (format!("user {user} causes"), stop)
+        }
+        None => (
+            "clients without a login cause".to_owned(),
+            format!(
+                "Without logins, a client can always connect again. To disconnect the heaviest one, run {kill} {address}"
             ),
-        };
+        ),
+    };
 
-        let seen = format!(
-            "{} connections with {} requests/s, {}/s in, {}/s out, and {} of memory; the heaviest is {address}",
-            grouped(load.connections),
-            grouped(load.requests_per_s),
-            size(load.received_bytes_per_s),
-            size(load.sent_bytes_per_s),
-            size(load.memory_bytes),
-        );
-        let todo = format!(
-            "if this load is not intended, slow down or stop the program; beachctl clients lists its connections. {stop}"
-        );
-        Some(
-            finding(
-                "heavy_user",
-                level,
-                &[node],
-                format!("{who} most of the load on node {node}{harm}"),
-            )
-            .seen(seen)
-            .todo(todo),
+    let seen = format!(
+        "{} connections with {} requests/s, {}/s in, {}/s out, and {} of memory; the heaviest is {address}",
+        grouped(load.connections),
+        grouped(load.requests_per_s),
+        size(load.received_bytes_per_s),
+        size(load.sent_bytes_per_s),
+        size(load.memory_bytes),
+    );
+    let todo = format!(
+        "if this load is not intended, slow down or stop the program; beachctl clients lists its connections. {stop}"
+    );
+    Some(
+        finding(
+            "heavy_user",
+            level,
+            &[node],
+            format!("{who} most of the load on node {node}{harm}"),
         )
-    })
+        .seen(seen)
+        .todo(todo),
+    )
 }

@@ -32,24 +32,23 @@ pub(super) fn is_without_data(survey: &Survey, node: u64, answer: &Answer) -> bo
 }
 
 /// A voter that has come back without its data, while the others have a leader.
-pub(super) fn without_data(survey: &Survey) -> Vec<Finding> {
-    let empty = survey.answers().filter(|(node, answer)| {
-        survey.leader().is_some() && is_without_data(survey, *node, answer)
-    });
-    let found = empty.map(|(node, answer)| {
-        let if_lost = match can_do_without(survey, &[node]) {
-            Ok(()) => format!("run beachctl member replace {node}"),
-            Err(why) => format!("{ERASE_NOTHING}. The reason: {why}"),
-        };
-        let what = format!("node {node} runs on an empty data directory, and does not vote: its --data-dir is wrong, or its disk was wiped");
-        let todo = format!(
-            "if its data is in another directory than {}, restart the node with that --data-dir. If its data is lost, {if_lost}",
-            directory(answer).unwrap_or("its present one")
-        );
-        let seen = answer.status.not_ready_reason.as_deref().unwrap_or_default();
-        finding("without_data", Level::Now, &[node], what).seen(seen).todo(todo)
-    });
-    found.collect()
+pub(super) fn without_data(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    if survey.leader().is_none() || !is_without_data(survey, node, answer) {
+        return None;
+    }
+    let if_lost = match can_do_without(survey, &[node]) {
+        Ok(()) => format!("run beachctl member replace {node}"),
+        Err(why) => format!("{ERASE_NOTHING}. The reason: {why}"),
+    };
+    let what = format!(
+        "node {node} runs on an empty data directory, and does not vote: its --data-dir is wrong, or its disk was wiped"
+    );
+    let todo = format!(
+        "if its data is in another directory than {}, restart the node with that --data-dir. If its data is lost, {if_lost}",
+        directory(answer).unwrap_or("its present one")
+    );
+    let seen = answer.status.not_ready_reason.as_deref().unwrap_or_default();
+    Some(finding("without_data", Level::Now, &[node], what).seen(seen).todo(todo))
 }
 
 /// Whether all nodes that reply wait to be added to a cluster.
@@ -62,28 +61,28 @@ pub(super) fn all_wait_to_join(survey: &Survey) -> bool {
 }
 
 /// No node that replies has a cluster.
-pub(super) fn no_member(survey: &Survey) -> Vec<Finding> {
+pub(super) fn no_member(survey: &Survey) -> Option<Finding> {
     if !all_wait_to_join(survey) {
-        return Vec::new();
+        return None;
     }
     let nodes: Vec<_> = survey.answers().collect();
     let what = "the reachable nodes belong to no cluster: each has an empty data directory, and waits to be added";
     let todo = format!(
         "if these nodes are new, run doctor again with the address of an existing member in --endpoints. If they were members, {FIND_THE_DATA}"
     );
-    vec![
+    Some(
         finding("no_member", Level::Now, &numbers(&nodes), what)
             .seen(directories(&nodes))
             .todo(todo),
-    ]
+    )
 }
 
 /// A cluster that was formed minutes ago. It is urgent if beachctl's own login or expected cluster
 /// does not fit it.
-pub(super) fn new_cluster(survey: &Survey) -> Vec<Finding> {
+pub(super) fn new_cluster(survey: &Survey) -> Option<Finding> {
     let nodes: Vec<_> =
         survey.answers().filter(|(_, answer)| new_cluster::age(&answer.status).is_some()).collect();
-    let Some((_, first)) = nodes.first() else { return Vec::new() };
+    let (_, first) = nodes.first()?;
     let age = new_cluster::age(&first.status).unwrap_or_default();
     let uid = first.status.cluster_uid.as_deref().unwrap_or_default();
     let what = format!("{} formed a new cluster without data {age} ago", named(&numbers(&nodes)));
@@ -99,5 +98,5 @@ pub(super) fn new_cluster(survey: &Survey) -> Vec<Finding> {
         "if the cluster should have older data, {FIND_THE_DATA}. If this is its first start, restart the nodes one by one with --join, \
          so that they never form a cluster again. {INSTEAD_OF_THE_LIST}"
     );
-    vec![finding("new_cluster", level, &numbers(&nodes), what).seen(seen).todo(todo)]
+    Some(finding("new_cluster", level, &numbers(&nodes), what).seen(seen).todo(todo))
 }

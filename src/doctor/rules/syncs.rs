@@ -1,6 +1,6 @@
 //! The rules about the time that a sync of the log takes.
 
-use super::{clients, each, finding};
+use super::{clients, finding};
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
 use beachdb_base::trace::Stage;
@@ -67,14 +67,12 @@ pub(super) fn slow_large_sync(answer: &Answer) -> Option<LogSync> {
 }
 
 /// Syncs that are slow on a healthy disk.
-pub(super) fn large_writes(survey: &Survey) -> Vec<Finding> {
-    each(survey, |node, answer| {
-        let last = slow_large_sync(answer)?;
-        let what = format!("large writes delay the other writes on node {node}");
-        let seen = format!("a recent log sync wrote {} in {}", size(last.bytes), time(last.ns));
-        let todo = "run beachctl clients to see who writes them, and slow down that client";
-        Some(finding("large_writes", Level::Soon, &[node], what).seen(seen).todo(todo))
-    })
+pub(super) fn large_writes(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let last = slow_large_sync(answer)?;
+    let what = format!("large writes delay the other writes on node {node}");
+    let seen = format!("a recent log sync wrote {} in {}", size(last.bytes), time(last.ns));
+    let todo = "run beachctl clients to see who writes them, and slow down that client";
+    Some(finding("large_writes", Level::Soon, &[node], what).seen(seen).todo(todo))
 }
 
 /// How long the log syncs of a node took.
