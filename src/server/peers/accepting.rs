@@ -18,7 +18,7 @@
 //! add it. Its messages reach Raft, which counts only members.
 
 use super::clusters::may_meet;
-use super::{Dialer, Kind, Peers, Standing};
+use super::{Kind, Peers, Standing};
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::PeerLink;
@@ -105,13 +105,7 @@ impl Peers {
                 "peers: refused node={node} from={at} reason={reason:?}"
             );
         }
-        *from = Some(Dialer {
-            replica: hello.replica,
-            lane: hello.lane,
-            peer_address: hello.peer_address.clone(),
-            cluster: hello.cluster_uid,
-            blank: hello.blank,
-        });
+        *from = Some(hello.clone());
         let welcome = PeerWelcome {
             version: PEER_PROTOCOL_VERSION,
             features: self.me.features,
@@ -279,7 +273,7 @@ impl Peers {
     pub(super) fn forget_sender(&mut self, token: usize) {
         let Some(socket) = self.sockets.get_mut(&token) else { return };
         let Kind::Accepted { from, .. } = &mut socket.kind else { return };
-        if let Some(Dialer { replica, lane: Lane::Raft, .. }) = from.take() {
+        if let Some(PeerHello { replica, lane: Lane::Raft, .. }) = from.take() {
             self.dialed_no_more(replica);
         }
     }

@@ -46,7 +46,7 @@ impl Peers {
             let Some(socket) = self.sockets.get(&token) else { continue };
             match &socket.kind {
                 Kind::Accepted { from: Some(from), .. } => {
-                    self.sender_belongs(now, token, from.cluster);
+                    self.sender_belongs(now, token, from.cluster_uid);
                 }
                 Kind::Accepted { .. } => {}
                 Kind::Dialed { .. } => {
@@ -88,7 +88,7 @@ impl Peers {
         let me = (self.me.cluster_uid, self.blank);
         let Some(socket) = self.sockets.get_mut(&token) else { return false };
         let Kind::Accepted { from: Some(from), address } = &mut socket.kind else { return false };
-        from.cluster = cluster;
+        from.cluster_uid = cluster;
         if may_meet(me, (cluster, from.blank)) {
             return true;
         }

@@ -76,7 +76,7 @@ use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::peer::{Lane, PeerFrame, PeerPong, ReportFrame};
+use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 use dialing::{Dial, Introduction, Peer, Purpose};
@@ -173,21 +173,9 @@ enum Kind {
     /// This node dialed. `connected` is true after the TCP handshake. `sent_uid` is the cluster uid
     /// that this node last sent on the link.
     Dialed { purpose: Purpose, connected: bool, sent_uid: ClusterUid },
-    /// The peer dialed from this address. `from` is known after its HELLO.
-    Accepted { address: SocketAddr, from: Option<Dialer> },
-}
-
-/// A node that has dialed this one.
-#[derive(Clone, PartialEq, Eq, Debug)]
-struct Dialer {
-    replica: ReplicaId,
-    lane: Lane,
-    /// Its advertised peer address.
-    peer_address: String,
-    /// The cluster uid that it sent last.
-    cluster: ClusterUid,
-    /// Whether it was blank when it dialed.
-    blank: bool,
+    /// The peer dialed from this address. `from` is its accepted HELLO, with the cluster uid that
+    /// it sent last.
+    Accepted { address: SocketAddr, from: Option<PeerHello> },
 }
 
 /// Counts since the start of the process.
@@ -337,7 +325,7 @@ impl Peers {
         let is_raft = |socket: &Socket| {
             matches!(
                 socket.kind,
-                Kind::Accepted { from: Some(Dialer { lane: Lane::Raft, .. }), .. }
+                Kind::Accepted { from: Some(PeerHello { lane: Lane::Raft, .. }), .. }
             )
         };
         let tokens: Vec<usize> =
@@ -490,7 +478,7 @@ impl Peers {
             (Received::Message(term, message), Kind::Accepted { from: Some(from), .. }) => {
                 self.counts.received += 1;
                 let message = wire::from_wire(from.replica, self.me.replica, term, message);
-                let cluster = from.cluster;
+                let cluster = from.cluster_uid;
                 let after = socket.drained_at;
                 self.happened.push(Happened::Event(Event::Peer { message, cluster, after }));
             }

@@ -17,9 +17,10 @@
 //! that this node does not know yet. A node that claims to be a member is believed, because the
 //! port has no passwords.
 
-use super::{Dialer, Kind, Peers, Socket, Standing};
+use super::{Kind, Peers, Socket, Standing};
 use beachdb_base::limits::MAX_FRAME_BYTES;
 use beachdb_base::{Nanos, ReplicaId};
+use beachdb_proto::peer::PeerHello;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
 /// Most connections from peers. The next one receives `TOO_MANY_CONNECTIONS` and is closed. If it
@@ -48,7 +49,7 @@ fn is_member(replica: &ReplicaId, standing: &dyn Standing) -> bool {
 
 impl Socket {
     /// The node that dialed it, if it is an accepted connection and HELLO has arrived.
-    pub(super) fn dialer(&self) -> Option<&Dialer> {
+    pub(super) fn dialer(&self) -> Option<&PeerHello> {
         match &self.kind {
             Kind::Accepted { from, .. } => from.as_ref(),
             Kind::Dialed { .. } => None,
