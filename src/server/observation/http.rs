@@ -150,9 +150,7 @@ impl HttpPort {
     /// Closes the connections that have timed out. Returns whether another sweep is needed.
     pub fn sweep(&mut self, now: Nanos) -> bool {
         for slot in &mut self.connections {
-            if slot.as_ref().is_some_and(|exchange| exchange.deadline() <= now) {
-                *slot = None;
-            }
+            slot.take_if(|exchange| exchange.deadline() <= now);
         }
         self.count_viewers();
         self.stalled || self.connections.iter().any(Option::is_some)

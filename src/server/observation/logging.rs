@@ -22,6 +22,7 @@ use log::{Level, LevelFilter, Log, Metadata, Record};
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::fmt::Arguments;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -145,41 +146,31 @@ impl Log for Logging {
             let place = Place::of(record).filter(|_| record.level() <= Level::Info);
             (place.is_none_or(|place| repeats.note(now, place, record)), over)
         });
+
+        let write = |level: Level, target: &str, line: Arguments<'_>| {
+            logger.log(&Record::builder().level(level).target(target).args(line).build());
+        };
         for (place, Window { level, lines, last, .. }) in over {
             let more = lines - LINES;
             let seconds = WINDOW_NS / 1_000_000_000;
-            logger.log(
-                &Record::builder()
-                    .level(level)
-                    .target(&public_module(place.module))
-                    .args(format_args!(
-                        "logging: suppressed similar lines lines={more} seconds={seconds} like={last:?}"
-                    ))
-                    .build(),
+            let line = format_args!(
+                "logging: suppressed similar lines lines={more} seconds={seconds} like={last:?}"
             );
+            write(level, &public_module(place.module), line);
         }
         let lost = self.0.lines.take_lost();
         if lost > 0 {
-            logger.log(
-                &Record::builder()
-                    .level(Level::Warn)
-                    .target(&public_module(module_path!()))
-                    .args(format_args!(
-                        "logging: stderr was blocked, lines were dropped lines={lost}"
-                    ))
-                    .build(),
-            );
+            let line = format_args!("logging: stderr was blocked, lines were dropped lines={lost}");
+            write(Level::Warn, &public_module(module_path!()), line);
         }
+
         match REGION.get() {
             _ if !is_written => {}
             None => logger.log(record),
-            Some(region) => logger.log(
-                &Record::builder()
-                    .level(record.level())
-                    .target(record.target())
-                    .args(format_args!("{} in_region={region}", record.args()))
-                    .build(),
-            ),
+            Some(region) => {
+                let line = format_args!("{} in_region={region}", record.args());
+                write(record.level(), record.target(), line);
+            }
         }
     }
 
