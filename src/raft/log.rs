@@ -88,6 +88,8 @@ pub trait LogStore: LogView {
     /// How far the log is committed for certain: as far as it was [applied](LogStore::applied_to),
     /// and after a restart as far as the disk recorded that. `None`: the log has entries, and no
     /// record says how many of them are committed.
+    ///
+    /// The default exists only for stores that were written for 0.1.0. Others must override it.
     fn committed(&self) -> Option<LogIndex> {
         None
     }
