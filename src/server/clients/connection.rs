@@ -436,13 +436,29 @@ impl Connection {
             }
             // The call was cancelled.
             Protocol::Ended(_) => false,
-            _ => self.reply(now, opcode, id, &reply.into_response()),
+            _ => self.encode_reply(now, opcode, id, &reply.into_response()),
         }
     }
 
     /// Takes the reply to a request that the sink has received. Returns whether the client may ask
     /// later what the request waited for.
     pub fn reply(
+        &mut self,
+        now: Nanos,
+        opcode: Opcode,
+        request_id: u64,
+        response: &Response,
+    ) -> bool {
+        match self.protocol {
+            Protocol::Etcd(_) | Protocol::Ended(_) => {
+                self.deliver(now, opcode, request_id, Reply::of_response(response))
+            }
+            _ => self.encode_reply(now, opcode, request_id, response),
+        }
+    }
+
+    /// Appends a reply in BeachDB's own protocol to the output.
+    fn encode_reply(
         &mut self,
         now: Nanos,
         opcode: Opcode,
@@ -456,10 +472,7 @@ impl Connection {
             Protocol::Text(text) => {
                 text.reply(now, opcode, request_id, response, common).map(|()| false)
             }
-            Protocol::Etcd(_) | Protocol::Ended(_) => {
-                return self.deliver(now, opcode, request_id, Reply::of_response(response));
-            }
-            Protocol::Undecided => None,
+            Protocol::Etcd(_) | Protocol::Ended(_) | Protocol::Undecided => None,
         };
         let Some(explain) = explain else {
             log::error!("clients: dropped a second reply to a request request={request_id}");
