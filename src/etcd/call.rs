@@ -45,12 +45,12 @@ slotmap::new_key_type! {
 }
 
 /// The future of a task. If it fails, its call ends with this error.
-pub(crate) type Work = Pin<Box<dyn Future<Output = Result<(), Status>>>>;
+pub(crate) type Work<'a> = Pin<Box<dyn Future<Output = Result<(), Status>> + 'a>>;
 
 pub(crate) struct Task {
     pub call: CallId,
     /// `None` while it is polled.
-    pub work: Option<Work>,
+    pub work: Option<Work<'static>>,
     /// The reply, with its memory.
     pub reply: Option<(Reply, usize)>,
     /// The request id of the task's WATCH, while the node has not replied.
@@ -164,7 +164,7 @@ impl Shared {
         self.unsent.push_back(Unsent { task: TaskId::null(), user, ask, bytes, deadline });
     }
 
-    pub fn add_task(&mut self, call: CallId, work: Work) -> TaskId {
+    pub fn add_task(&mut self, call: CallId, work: Work<'static>) -> TaskId {
         let task = Task { call, work: Some(work), reply: None, watching: None };
         let id = self.tasks.insert(Box::new(task));
         self.ready.push_back(id);
@@ -492,18 +492,20 @@ impl Call {
         .await
     }
 
-    /// Serves a call with one request and one response.
-    pub async fn unary<Q: Message, R: Message>(
+    /// Serves a call with one request and one response. The future is boxed, so that a task is not
+    /// as large as the largest call.
+    pub fn unary<Q: Message + 'static, R: Message + 'static>(
         &self,
-        serve: impl AsyncFnOnce(&Self, Q) -> Result<R, Status>,
-    ) -> Result<(), Status> {
-        // JSON clients send no body for a request without fields.
-        let (request, len): (Q, _) = self.message_with_len().await?.unwrap_or_default();
-        // The fields share the memory of the whole message, which may have unknown fields, too.
-        let _held = self.hold(len);
-        // The future is boxed, so that a task is not as large as the largest call.
-        self.send(&Box::pin(serve(self, request)).await?);
-        Ok(())
+        serve: impl AsyncFnOnce(&Self, Q) -> Result<R, Status> + 'static,
+    ) -> Work<'_> {
+        Box::pin(async move {
+            // JSON clients send no body for a request without fields.
+            let (request, len): (Q, _) = self.message_with_len().await?.unwrap_or_default();
+            // The fields share the memory of the whole message, which may have unknown fields, too.
+            let _held = self.hold(len);
+            self.send(&serve(self, request).await?);
+            Ok(())
+        })
     }
 
     /// The same call with a new deadline, for one page of a large response.
@@ -565,7 +567,7 @@ impl Call {
 
     /// Sends a request to the node, and waits for the reply.
     pub async fn ask(&self, ask: Ask) -> Result<Response, Status> {
-        self.ask_or(ask, Status::from).await
+        response_of(self.exchange(ask).await?, Status::from)
     }
 
     /// The same, with the caller's translation of an error.
@@ -574,12 +576,7 @@ impl Call {
         ask: Ask,
         translate: impl FnOnce(Refusal) -> Status,
     ) -> Result<Response, Status> {
-        match self.exchange(ask).await? {
-            Reply::Done(Response::Stale { answer, .. }) => Ok(*answer),
-            Reply::Done(response) => Ok(response),
-            Reply::Refused(refusal) => Err(translate(refusal)),
-            Reply::Described(_) => Err(unexpected()),
-        }
+        response_of(self.exchange(ask).await?, translate)
     }
 
     /// Asks the node to describe itself or its cluster.
@@ -650,10 +647,22 @@ impl Call {
     /// without asking the leader.
     pub async fn commit(&self, txn: Txn, is_stale: bool) -> Result<TxnResult, Status> {
         let ask = Ask::txn(txn, true, self.view().max_txn_ops.min(MAX_BATCH_OPS), is_stale)?;
-        match self.ask(ask).await? {
+        match response_of(self.exchange(ask).await?, Status::from)? {
             Response::Txn(result) => Ok(result),
             _ => Err(unexpected()),
         }
+    }
+}
+
+fn response_of(
+    reply: Reply,
+    translate: impl FnOnce(Refusal) -> Status,
+) -> Result<Response, Status> {
+    match reply {
+        Reply::Done(Response::Stale { answer, .. }) => Ok(*answer),
+        Reply::Done(response) => Ok(response),
+        Reply::Refused(refusal) => Err(translate(refusal)),
+        Reply::Described(_) => Err(unexpected()),
     }
 }
 

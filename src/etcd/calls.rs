@@ -10,7 +10,7 @@
 //! - [`Calls::held_bytes`] counts all memory whose size a client controls.
 
 use crate::ask::Ask;
-use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent};
+use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
 use crate::internal::NodePort;
 use crate::login::Logins;
 use crate::observer::CallStart;
@@ -433,64 +433,68 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
                 Box::pin(call.commit(Txn::default(), true)).await?;
                 return Err(Status::NO_USER);
             }
+
+            // These calls can end without a request for which the node would require an admin.
+            if matches!(
+                method,
+                Method::Compact | Method::Hash | Method::HashKv | Method::MoveLeader
+            ) {
+                call.require_admin()?;
+            }
+
             serve_user(call, method).await
         }
     }
 }
 
 /// The calls that need a login if the cluster requires one.
-async fn serve_user(call: &Call, method: Method) -> Result<(), Status> {
-    // These calls can end without a request for which the node would require an admin.
-    if matches!(method, Method::Compact | Method::Hash | Method::HashKv | Method::MoveLeader) {
-        call.require_admin()?;
-    }
-
+fn serve_user(call: &Call, method: Method) -> Work<'_> {
     match method {
-        Method::Range => call.unary_in_pieces(range::serve).await,
-        Method::RangeStream => Box::pin(range::stream(call)).await,
-        Method::Put => call.unary(kv::put).await,
-        Method::DeleteRange => call.unary_in_pieces(kv::serve_delete_range).await,
-        Method::Txn => call.unary_in_pieces(kv::serve_txn).await,
-        Method::Compact => call.unary(kv::compact).await,
-        Method::Watch => Box::pin(watch::stream(call)).await,
-        Method::LeaseGrant => call.unary(lease::grant).await,
-        Method::LeaseRevoke => call.unary(lease::revoke).await,
-        Method::LeaseKeepAlive => Box::pin(lease::keep_alive(call)).await,
-        Method::LeaseTimeToLive => call.unary(lease::time_to_live).await,
-        Method::LeaseLeases => call.unary(lease::list).await,
-        Method::MemberList => call.unary(members::list).await,
-        Method::MemberAdd => call.unary(members::add).await,
-        Method::MemberRemove => call.unary(members::remove).await,
-        Method::MemberUpdate => call.unary(members::update).await,
-        Method::MemberPromote => call.unary(members::promote).await,
-        Method::Status => call.unary(cluster::status).await,
-        Method::Alarm => call.unary(alarm::alarm).await,
-        Method::Defragment => call.unary(cluster::defragment).await,
-        Method::Hash | Method::HashKv => call.unary(cluster::hash).await,
-        Method::Snapshot => Box::pin(snapshot::stream(call)).await,
-        Method::MoveLeader => call.unary(cluster::move_leader).await,
-        Method::Lock => call.unary(election::lock).await,
-        Method::Unlock => call.unary(election::unlock).await,
-        Method::Campaign => call.unary(election::campaign).await,
-        Method::Proclaim => call.unary(election::proclaim).await,
-        Method::Leader => call.unary(election::leader).await,
-        Method::Observe => Box::pin(election::observe(call)).await,
-        Method::Resign => call.unary(election::resign).await,
-        Method::AuthEnable => call.unary(users::enable).await,
-        Method::AuthDisable => call.unary(users::disable).await,
-        Method::UserAdd => call.unary(users::add).await,
-        Method::UserGet => call.unary(users::get).await,
-        Method::UserList => call.unary(users::list).await,
-        Method::UserDelete => call.unary(users::delete).await,
-        Method::UserChangePassword => call.unary(users::change_password).await,
-        Method::UserGrantRole => call.unary(roles::assign).await,
-        Method::UserRevokeRole => call.unary(roles::unassign).await,
-        Method::RoleAdd => call.unary(roles::add).await,
-        Method::RoleGet => call.unary(roles::get).await,
-        Method::RoleList => call.unary(roles::list).await,
-        Method::RoleDelete => call.unary(roles::delete).await,
-        Method::RoleGrantPermission => call.unary(roles::grant).await,
-        Method::RoleRevokePermission => call.unary(roles::revoke).await,
+        Method::Range => call.unary_in_pieces(range::serve),
+        Method::RangeStream => Box::pin(range::stream(call)),
+        Method::Put => call.unary(kv::put),
+        Method::DeleteRange => call.unary_in_pieces(kv::serve_delete_range),
+        Method::Txn => call.unary_in_pieces(kv::serve_txn),
+        Method::Compact => call.unary(kv::compact),
+        Method::Watch => Box::pin(watch::stream(call)),
+        Method::LeaseGrant => call.unary(lease::grant),
+        Method::LeaseRevoke => call.unary(lease::revoke),
+        Method::LeaseKeepAlive => Box::pin(lease::keep_alive(call)),
+        Method::LeaseTimeToLive => call.unary(lease::time_to_live),
+        Method::LeaseLeases => call.unary(lease::list),
+        Method::MemberList => call.unary(members::list),
+        Method::MemberAdd => call.unary(members::add),
+        Method::MemberRemove => call.unary(members::remove),
+        Method::MemberUpdate => call.unary(members::update),
+        Method::MemberPromote => call.unary(members::promote),
+        Method::Status => call.unary(cluster::status),
+        Method::Alarm => call.unary(alarm::alarm),
+        Method::Defragment => call.unary(cluster::defragment),
+        Method::Hash | Method::HashKv => call.unary(cluster::hash),
+        Method::Snapshot => Box::pin(snapshot::stream(call)),
+        Method::MoveLeader => call.unary(cluster::move_leader),
+        Method::Lock => call.unary(election::lock),
+        Method::Unlock => call.unary(election::unlock),
+        Method::Campaign => call.unary(election::campaign),
+        Method::Proclaim => call.unary(election::proclaim),
+        Method::Leader => call.unary(election::leader),
+        Method::Observe => Box::pin(election::observe(call)),
+        Method::Resign => call.unary(election::resign),
+        Method::AuthEnable => call.unary(users::enable),
+        Method::AuthDisable => call.unary(users::disable),
+        Method::UserAdd => call.unary(users::add),
+        Method::UserGet => call.unary(users::get),
+        Method::UserList => call.unary(users::list),
+        Method::UserDelete => call.unary(users::delete),
+        Method::UserChangePassword => call.unary(users::change_password),
+        Method::UserGrantRole => call.unary(roles::assign),
+        Method::UserRevokeRole => call.unary(roles::unassign),
+        Method::RoleAdd => call.unary(roles::add),
+        Method::RoleGet => call.unary(roles::get),
+        Method::RoleList => call.unary(roles::list),
+        Method::RoleDelete => call.unary(roles::delete),
+        Method::RoleGrantPermission => call.unary(roles::grant),
+        Method::RoleRevokePermission => call.unary(roles::revoke),
         _ => unreachable!("the other calls need no login"),
     }
 }

@@ -321,12 +321,12 @@ impl Translation {
     fn op(self, op: &RequestOp, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
         match op {
             RequestOp { request_range: Some(range), .. } => {
-                ops.extend(self.read(range)?.0.as_ref().map(Read::op))
+                ops.extend(self.read(range)?.0.map(Read::op))
             }
             RequestOp { request_put: Some(put), .. } => translate_put(put, ops)?,
             RequestOp { request_delete_range: Some(delete), .. } => {
                 let previous = previous(delete.prev_kv, &delete.key, &delete.range_end)?;
-                ops.extend(previous.as_ref().map(Read::op));
+                ops.extend(previous.map(Read::op));
                 ops.extend(keys(&delete.key, &delete.range_end)?.map(|keys| match keys {
                     (key, None) => TxnOp::Delete { key },
                     (start, Some(end)) => TxnOp::DeleteEach { start, end },
@@ -399,7 +399,7 @@ fn previous(prev_kv: bool, key: &[u8], range_end: &[u8]) -> Result<Option<Read>,
 }
 
 fn translate_put(put: &PutRequest, ops: &mut Vec<TxnOp>) -> Result<(), Status> {
-    ops.extend(previous(put.prev_kv, &put.key, &[])?.as_ref().map(Read::op));
+    ops.extend(previous(put.prev_kv, &put.key, &[])?.map(Read::op));
     let key = put.key.to_vec();
     let value = &put.value[..];
     let lease = LeaseId(put.lease as u64);
@@ -487,8 +487,10 @@ impl Results<'_> {
             let found = if is_empty { RangeResponse::default() } else { found };
             response.response_range = Some(RangeResponse { header: self.header(), ..found });
         } else if let Some(put) = &op.request_put {
-            let read = previous(put.prev_kv, &put.key, &[])?;
-            let prev_kv = self.found(&RangeRequest::default(), read, results).await?.kvs.pop();
+            let prev_kv = match previous(put.prev_kv, &put.key, &[])? {
+                None => None,
+                read => self.found(&RangeRequest::default(), read, results).await?.kvs.pop(),
+            };
             results.next();
             self.changed += 1;
             response.response_put = Some(PutResponse { header: self.header(), prev_kv });

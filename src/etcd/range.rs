@@ -147,8 +147,8 @@ impl Read {
         size_of::<Self>() + self.keys.0.len() + self.keys.1.as_ref().map_or(0, Vec::len)
     }
 
-    pub fn op(&self) -> TxnOp {
-        let Self { keys: (start, end), limit, keys_only, count, snapshot } = self.clone();
+    pub fn op(self) -> TxnOp {
+        let Self { keys: (start, end), limit, keys_only, count, snapshot } = self;
         TxnOp::Read {
             start,
             end,
@@ -165,8 +165,9 @@ impl Read {
         call: &Call,
         is_stale: bool,
     ) -> Result<(RangePage, SequenceNumber), Status> {
-        let mut result =
-            call.commit(Txn { then_ops: vec![self.op()], ..Txn::default() }, is_stale).await?;
+        let mut result = call
+            .commit(Txn { then_ops: vec![self.clone().op()], ..Txn::default() }, is_stale)
+            .await?;
         Ok((RangePage::of(result.ops.pop())?, result.seq))
     }
 
@@ -311,7 +312,7 @@ async fn first_page(
     }
     let Some(mut read) = Read::of(request)? else {
         let read = Read::of_empty(request, SequenceNumber(request.revision.max(0) as u64));
-        let txn = Txn { then_ops: read.iter().map(Read::op).collect(), ..Txn::default() };
+        let txn = Txn { then_ops: read.into_iter().map(Read::op).collect(), ..Txn::default() };
         return Ok((None, RangePage::default(), call.commit(txn, request.serializable).await?.seq));
     };
     // A sorted or filtered read visits all keys, and counts them itself.

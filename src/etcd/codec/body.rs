@@ -10,7 +10,7 @@
 //! Both forms accept fields in any order, so the lists follow the other fields of their message.
 
 use super::{Codec, IN_STREAM, Rope};
-use crate::call::{Call, CallId, Shared};
+use crate::call::{Call, CallId, Shared, Work};
 use crate::json::Json;
 use crate::messages::Message;
 use crate::{Code, Output, Status};
@@ -285,19 +285,21 @@ impl Sender {
 
 impl Call {
     /// Like [`Call::unary`], but the response may have any size.
-    pub async fn unary_in_pieces<Q: Message, M: Message, P: Pages>(
+    pub fn unary_in_pieces<Q: Message + 'static, M: Message + 'static, P: Pages + 'static>(
         &self,
-        serve: impl AsyncFnOnce(&Self, Q) -> Result<Outgoing<M, P>, Status>,
-    ) -> Result<(), Status> {
-        let (request, len): (Q, _) = self.message_with_len().await?.unwrap_or_default();
-        let _held = self.hold(len);
-        let body = match Box::pin(serve(self, request)).await? {
-            Outgoing::Whole(message) => {
-                self.send(&message);
-                return Ok(());
-            }
-            Outgoing::InPieces(body) => body,
-        };
-        Box::pin(async { body.send(Sender::new(self).await).await }).await
+        serve: impl AsyncFnOnce(&Self, Q) -> Result<Outgoing<M, P>, Status> + 'static,
+    ) -> Work<'_> {
+        Box::pin(async move {
+            let (request, len): (Q, _) = self.message_with_len().await?.unwrap_or_default();
+            let _held = self.hold(len);
+            let body = match serve(self, request).await? {
+                Outgoing::Whole(message) => {
+                    self.send(&message);
+                    return Ok(());
+                }
+                Outgoing::InPieces(body) => body,
+            };
+            Box::pin(async { body.send(Sender::new(self).await).await }).await
+        })
     }
 }

@@ -230,27 +230,39 @@ pub(super) struct Http2 {
     is_closing: bool,
 }
 
-struct RequestHead(Parts);
+struct RequestHead<'a> {
+    parts: &'a Parts,
+    /// A search of this short list is faster than a lookup in the map.
+    headers: Vec<(&'a str, &'a HeaderValue)>,
+}
 
-impl Head for RequestHead {
+impl<'a> RequestHead<'a> {
+    fn new(parts: &'a Parts) -> Self {
+        let headers = parts.headers.iter().map(|(name, value)| (name.as_str(), value));
+        Self { parts, headers: headers.collect() }
+    }
+}
+
+impl Head for RequestHead<'_> {
     fn method(&self) -> &str {
-        self.0.method.as_str()
+        self.parts.method.as_str()
     }
 
     fn path(&self) -> &str {
-        self.0.uri.path()
+        self.parts.uri.path()
     }
 
     fn query(&self) -> &str {
-        self.0.uri.query().unwrap_or_default()
+        self.parts.uri.query().unwrap_or_default()
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        let authority =
-            || self.0.uri.authority().filter(|_| name == "host").map(|host| host.as_str());
-        // A value that is not text must not look like a missing header.
-        let value = self.0.headers.iter().find(|(key, _)| key.as_str() == name);
-        value.map(|(_, value)| value.to_str().unwrap_or("?")).or_else(authority)
+        match self.headers.iter().find(|(key, _)| *key == name) {
+            // A value that is not text must not look like a missing header.
+            Some((_, value)) => Some(value.to_str().unwrap_or("?")),
+            None if name == "host" => Some(self.parts.uri.authority()?.as_str()),
+            None => None,
+        }
     }
 }
 
@@ -446,7 +458,7 @@ impl Http2 {
     ) {
         self.accepted_bytes -= head_bytes(&request);
         let (parts, request) = request.into_parts();
-        let routed = etcd::route(&RequestHead(parts), |name| host.accepts_name(name));
+        let routed = etcd::route(&RequestHead::new(&parts), |name| host.accepts_name(name));
         let content_type = routed.as_ref().map_or("text/plain", Opening::content_type);
         let (id, codec) = match routed {
             Ok(opening @ Opening { codec, .. }) => {
