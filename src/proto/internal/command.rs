@@ -69,6 +69,7 @@ pub struct TxnCommand<'a> {
     /// See [`WriteBatch::large_txn`](beachdb_base::batch::WriteBatch::large_txn).
     pub is_large: bool,
     /// The batch in which the transaction has arrived, if any. It names the client's session.
+    /// Without one, the sender has [checked](TxnRef::check) the transaction.
     pub batch: Option<BatchRef<'a>>,
 }
 

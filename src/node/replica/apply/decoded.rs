@@ -8,7 +8,7 @@
 //! its proposal fails, or if another leader replaces its entry.
 
 use beachdb_base::LogIndex;
-use beachdb_base::batch::BatchRef;
+use beachdb_base::batch::{BatchError, BatchRef};
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -113,16 +113,30 @@ impl DecodedTxns {
         }
     }
 
+    /// Validates the payload at `index`, unless its transaction is decoded already.
+    pub fn parse<'a>(
+        &self,
+        index: LogIndex,
+        payload: &'a [u8],
+    ) -> Result<BatchRef<'a>, BatchError> {
+        match self.known(index, payload) {
+            Some(_) => Ok(BatchRef::of_valid(payload)),
+            None => BatchRef::parse(payload),
+        }
+    }
+
     /// The transaction of the entry at `index`, if it has one.
     pub fn get(&self, index: LogIndex, entry: &BatchRef<'_>) -> Option<Arc<DecodedTxn>> {
-        if let Ok(at) = self.find(index) {
-            let Kept { payload, txn, .. } = &self.kept[at];
-            if std::ptr::eq(&**payload, entry.as_bytes()) || payload == entry.as_bytes() {
-                debug_assert!(txn.matches(entry), "all replicas must apply the same transaction");
-                return Some(Arc::clone(txn));
-            }
-        }
-        entry.txn_ref().map(|txn| DecodedTxn::within(entry, txn))
+        let Some(txn) = self.known(index, entry.as_bytes()) else {
+            return Some(DecodedTxn::within(entry, entry.txn_ref()?));
+        };
+        debug_assert!(txn.matches(entry), "all replicas must apply the same transaction");
+        Some(Arc::clone(txn))
+    }
+
+    fn known(&self, index: LogIndex, entry: &[u8]) -> Option<&Arc<DecodedTxn>> {
+        let Kept { payload, txn, .. } = &self.kept[self.find(index).ok()?];
+        (std::ptr::eq(&**payload, entry) || payload == entry).then_some(txn)
     }
 
     /// Drops the transactions up to `applied`.
@@ -134,6 +148,12 @@ impl DecodedTxns {
     }
 
     fn find(&self, index: LogIndex) -> Result<usize, usize> {
+        // Usually, the kept entries are consecutive.
+        let Some(first) = self.kept.front() else { return Err(0) };
+        let guess = index.0.wrapping_sub(first.index.0) as usize;
+        if self.kept.get(guess).is_some_and(|kept| kept.index == index) {
+            return Ok(guess);
+        }
         self.kept.binary_search_by_key(&index, |kept| kept.index)
     }
 }

@@ -259,7 +259,8 @@ impl Applier {
 
             // 1. Judge the entry by the state before it. This may need the disk, so it changes
             //    nothing, and can be repeated.
-            let batch = BatchRef::parse(&entry.payload).map_err(|e| not_a_batch(entry, &e))?;
+            let batch = self.txns.decoded_mut().parse(entry.index, &entry.payload);
+            let batch = batch.map_err(|e| not_a_batch(entry, &e))?;
             let judged = match self.judge(core, now, &entries[n..], &batch) {
                 Ok(judged) => judged,
                 Err(need) => {

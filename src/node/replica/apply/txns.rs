@@ -178,7 +178,7 @@ impl Txns {
             if !self.has_room() || !core.machine.may_read_disk() {
                 break;
             }
-            if let Ok(batch) = BatchRef::parse(&entry.payload)
+            if let Ok(batch) = self.decoded.parse(entry.index, &entry.payload)
                 && let Some(txn) = self.decoded.get(entry.index, &batch)
             {
                 self.note_keys(entry.index, &txn);

@@ -8,7 +8,7 @@ use crate::requests::reads::{ReadWork, Reads};
 use crate::requests::writes::Writes;
 use crate::types::FEATURE_LARGE_TXNS;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
-use beachdb_base::limits::MAX_TXN_READS;
+use beachdb_base::limits::{MAX_BATCH_OPS, MAX_TXN_READS};
 use beachdb_base::txn::TxnRef;
 use beachdb_proto::internal::{Refusal, TxnCommand};
 use beachdb_proto::{Effect, ErrorCode};
@@ -22,11 +22,12 @@ pub(crate) fn admit(
     is_stale: bool,
 ) -> Result<(), Refusal> {
     let TxnCommand { txn, is_large, batch } = command;
-    if batch.is_some_and(|batch| !batch.is_txn()) {
-        return Err(invalid(BatchError::Empty));
-    }
     let max_ops = cx.replica.config().max_txn_ops;
-    txn.check(is_large, max_ops).map_err(invalid)?;
+    match batch {
+        Some(batch) if !batch.is_txn() => return Err(invalid(BatchError::Empty)),
+        Some(_) => txn.check(is_large, max_ops).map_err(invalid)?,
+        None => debug_assert_eq!(txn.check(is_large, MAX_BATCH_OPS), Ok(())),
+    }
     let read_ops = txn.outline.reads();
     if read_ops > MAX_TXN_READS && !is_large {
         return Err(invalid(BatchError::TooManyTxnReads { found: read_ops }));
