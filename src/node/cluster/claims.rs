@@ -54,11 +54,22 @@ impl Claims {
             yield_to(cx, claim);
         } else if !cx.replica.is_blank() && self.next_warning <= cx.now {
             self.next_warning = cx.now.plus(WARNING_NS);
-            log::warn!(
-                "cluster: another cluster with the same name has this node as a member, and may \
-                 serve clients too; if that cluster is obsolete, stop its nodes uid={by} member={member}"
-            );
+            warn_of(claim);
         }
+    }
+}
+
+fn warn_of(Claim { member, by }: Claim) {
+    if member == NodeId::ZERO {
+        log::warn!(
+            "cluster: a restored cluster with the same name waits for this node, which serves \
+             another one; to join it, restart this node on an empty directory uid={by}"
+        );
+    } else {
+        log::warn!(
+            "cluster: another cluster with the same name has this node as a member, and may \
+             serve clients too; if that cluster is obsolete, stop its nodes uid={by} member={member}"
+        );
     }
 }
 

@@ -134,14 +134,19 @@ fn member_that_lists_only_itself_joins_a_restore() {
 #[test]
 #[ignore = "long"]
 fn node_that_was_too_early_for_a_restore_warns() {
-    let (a, mut b) = (lone("a"), Host::new("b"));
+    let (mut a, mut b) = (lone("a"), Host::new("b"));
     restore(&b, &back_up(&a, "backup"), "");
     b.start(&list([&a, &b]), "existing");
 
     let log = || a.daemon.as_ref().unwrap().log();
-    wait_until("the warning", || log().contains("another cluster with the same name"));
+    wait_until("the warning", || log().contains("restart this node on an empty directory"));
     b.wait_for("restored");
     a.ctl("put k new").ok();
+
+    a.wipe();
+    a.start_alone();
+    a.wait_for("serving");
+    assert_eq!(a.ctl("get k").ok(), "real\n");
 }
 
 /// Guarantee: B3
