@@ -108,7 +108,7 @@ pub(crate) struct Ticket {
     pub path: Breakdown,
     /// The number of range deletes in a write.
     range_deletes: usize,
-    /// A transaction with changes, without its values.
+    /// A transaction with changes, without the values of its puts.
     pub txn: Option<Arc<DecodedTxn>>,
 }
 

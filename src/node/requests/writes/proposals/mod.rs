@@ -318,6 +318,7 @@ impl Proposals {
         let Decision { to, reply, payloads, load, .. } = decision;
         // All clients of the origin count as one connection, with a number that no driver reaches.
         let conn = !to.node.0;
+        let mut txns = Vec::new();
         for payload in &proposal.batches {
             let parsed = BatchRef::parse(payload).map_err(|error| invalid(&error));
             let txn = parsed.as_ref().ok().and_then(BatchRef::txn_ref);
@@ -338,11 +339,10 @@ impl Proposals {
                     self.load.add(&batch);
                     load.add(&batch);
                     decision.changes_users |= changes_users(payload);
-                    payloads.push(payload.clone());
                     if let Some(txn) = txn {
-                        let txn = DecodedTxn::within(&batch, txn);
-                        cx.replica.apply.decoded_txns_mut().keep(place, payload, &txn);
+                        txns.push((place, payloads.len(), DecodedTxn::within(&batch, txn)));
                     }
+                    payloads.push(payload.clone());
                 }
                 Err(refused) => reply.refusals.push(refusal(reply.decided, refused)),
             }
@@ -352,6 +352,11 @@ impl Proposals {
             }
         }
         unshare_if_sparse(payloads, proposal.batches.iter().map(Bytes::len).sum());
+
+        // This comes last, so that a small transaction does not keep a large message in memory.
+        for (place, position, txn) in txns {
+            cx.replica.apply.decoded_txns_mut().keep(place, &payloads[position], &txn);
+        }
     }
 
     /// Checks one batch. A local write has passed the first two checks when it was queued and
