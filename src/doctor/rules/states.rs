@@ -27,13 +27,13 @@ pub(super) fn out_of_service(_: &Survey, node: u64, answer: &Answer) -> Option<F
 pub(super) fn revisions_ahead(survey: &Survey) -> Option<Finding> {
     let status = &survey.best()?.status;
     let lead = status.last_seq?.checked_sub(NewHistory::clock_at(status.wall_ms?))?;
-    let what = "the revisions are ahead of the clock from which a restore takes new ones";
+    let what = "the revisions are ahead of the revision clock, which a restore follows";
     let todo = format!(
         "check this node's time of day. If you restore a backup now, pass --bump-revision {lead} or more"
     );
     Some(
         finding("revisions_ahead", Level::Note, &[], what)
-            .seen(format!("they lead by {lead}"))
+            .seen(format!("the lead is {lead} revisions"))
             .todo(todo),
     )
 }

@@ -24,7 +24,7 @@ use beachdb_base::{ClusterUid, Membership, Nanos, NodeId};
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;
 
-/// The pace of the warnings.
+/// Handles claims, and limits the rate of their warnings.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     next_warning: Nanos,
