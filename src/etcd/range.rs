@@ -130,11 +130,8 @@ impl Read {
         };
         let keys_only = request.count_only || request.keys_only && request.sort_target != BY_VALUE;
         let snapshot = SequenceNumber(request.revision.max(0) as u64);
-        let Some(keys) = keys else { return Ok(None) };
-
-        // A read of all entries needs no count. Kubernetes sets a limit even for a single key.
-        let count = limit != usize::MAX && keys.1.is_some();
-        Ok(Some(Self { keys, limit, keys_only, count, snapshot }))
+        // A read of all entries needs no count.
+        Ok(keys.map(|keys| Self { keys, limit, keys_only, count: limit != usize::MAX, snapshot }))
     }
 
     /// The read for an empty range. It only makes the node check the revision, if there is one.
@@ -315,6 +312,9 @@ async fn first_page(
         let txn = Txn { then_ops: read.into_iter().map(Read::op).collect(), ..Txn::default() };
         return Ok((None, RangePage::default(), call.commit(txn, request.serializable).await?.seq));
     };
+
+    // A single key needs no count, although Kubernetes sets a limit for it.
+    read.count &= read.keys.1.is_some();
     // A sorted or filtered read visits all keys, and counts them itself.
     let known = read.count.then(|| call.shared().counts.take(&read)).flatten();
     read.count &= known.is_none();
