@@ -89,7 +89,7 @@ pub trait WorldView {
     /// Virtual time.
     fn now(&self) -> Nanos;
     /// A clock that runs as fast as the fastest clock of any node, and jumps whenever the clock of
-    /// a leader does.
+    /// a leader does. Of a follower's jump, it takes the part that a new leader counts.
     fn fastest_clock(&self) -> Nanos;
     /// How many places for nodes there are.
     fn slots(&self) -> usize;
@@ -224,6 +224,8 @@ pub trait ClientPort {
     fn now(&self) -> Nanos;
     /// As [`WorldView::fastest_clock`].
     fn fastest_clock(&self) -> Nanos;
+    /// Whether the faults have stopped.
+    fn is_calm(&self) -> bool;
     /// How many nodes there are to talk to.
     fn nodes(&self) -> usize;
     /// A new connection to the node of this slot; its number is never used again. When the node is

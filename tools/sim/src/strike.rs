@@ -120,8 +120,12 @@ impl Core {
         if !self.shape.lease {
             let (s, ns) = (&mut self.slots[slot], Nanos::from_millis(ms).0);
             s.clock.jump(ns);
-            if s.node().is_some_and(|node| node.raft().role() == Role::Leader) {
-                self.fastest.jump(ns);
+
+            // A follower may be the next leader. Its lease clock runs for two heartbeats after each
+            // message of the old one.
+            if let Some(node) = s.node() {
+                let leads = node.raft().role() == Role::Leader;
+                self.fastest.jump(if leads { ns } else { ns.min(2 * self.shape.heartbeat_ns) });
             }
             self.replan_wake(slot);
         }

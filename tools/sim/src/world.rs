@@ -345,6 +345,10 @@ impl ClientPort for Core {
         WorldView::fastest_clock(self)
     }
 
+    fn is_calm(&self) -> bool {
+        self.calm
+    }
+
     fn nodes(&self) -> usize {
         self.slots.len()
     }

@@ -116,8 +116,15 @@ struct Memory {
 }
 
 impl Memory {
-    fn next_call(&mut self, random: &mut SimRandom) -> Call {
+    fn next_call(&mut self, random: &mut SimRandom, is_calm: bool) -> Call {
         let (key, value) = (pick(random, &KEYS), random.next_u64());
+
+        // The operator waits for a write in a session. A client that replaces its session must not
+        // leave the cluster before this write.
+        if is_calm && (self.session.is_none() || self.sequence == 0) {
+            return self.session_call(key, value);
+        }
+
         match random.below(16) {
             0..=2 => self.session_call(key, value),
             3..=5 => self.lease_call(random),
@@ -202,7 +209,7 @@ impl Clients for LastingClients {
     fn act(&mut self, port: &mut dyn ClientPort) {
         for (caller, memory) in &mut self.clients {
             if caller.is_free(port) && !self.stopped {
-                let call = memory.next_call(&mut self.random);
+                let call = memory.next_call(&mut self.random, port.is_calm());
                 let origin = call.send(caller, port);
                 self.judge.borrow_mut().sent(origin, call, port.fastest_clock());
             }
