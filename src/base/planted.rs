@@ -179,6 +179,7 @@ bugs! {
     SessionIdsRepeat: "a restored cluster issues the session ids of lost entries again",
     IgnoresClaims: "a wiped first member founds and serves a second cluster, although the old members claim it",
     RestoredServesAlone: "a restored member serves before a majority of its initial voters has joined",
+    IgnoresInquiries: "each member that is restored without a list serves a cluster of its own",
 }
 
 impl Bug {

@@ -11,7 +11,7 @@
 //!   [`Recovery`](crate::Recovery), and a split each add their line before they change any data,
 //!   and remove it when they have finished. The line of a removed replica stays.
 //! - The first start removes *beginning* and sets the [`Origin`], before any message is sent.
-//! - A running node changes the file only to record a [`Claim`] or its removal, or to take
+//! - A running node changes the file only to record a new [`Origin`] or its removal, or to take
 //!   another number while it is blank.
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
@@ -248,12 +248,16 @@ pub(crate) enum Origin {
     Claimed(Claim),
     /// A restore without other members has created it, and the node has not started yet.
     Restore,
+    /// The same after the start, while the node [looks for a rival](crate::cluster::inquiry).
+    Inquiring,
+    /// The same, and this node is the rival.
+    Rival(NodeId),
 }
 
 /// A cluster has called this node as one of its members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Claim {
-    /// The member's number in that cluster.
+    /// The member's number in that cluster; 0 if a restored cluster has yet to add the node.
     pub member: NodeId,
     pub by: ClusterUid,
 }
@@ -264,6 +268,8 @@ impl Origin {
             Self::Empty => "empty".to_owned(),
             Self::Claimed(Claim { member, by }) => format!("claimed {member} {:016x}", by.0),
             Self::Restore => "restore".to_owned(),
+            Self::Inquiring => "inquiring".to_owned(),
+            Self::Rival(node) => format!("rival {node}"),
         }
     }
 
@@ -275,6 +281,8 @@ impl Origin {
                 by: ClusterUid(u64::from_str_radix(by, 16).ok()?),
             })),
             ["restore"] => Some(Self::Restore),
+            ["inquiring"] => Some(Self::Inquiring),
+            ["rival", node] => Some(Self::Rival(NodeId(node.parse().ok()?))),
             _ => None,
         }
     }

@@ -1,5 +1,7 @@
 //! What the server needs beyond the released API.
 
+pub use crate::directory::target::revision_jump;
+
 use crate::{Action, Origin};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_proto::Opcode;
@@ -29,4 +31,15 @@ impl From<Action> for Output {
             other => Self::Other(other),
         }
     }
+}
+
+/// The purpose of a single handshake with a node that is no member.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ProbeKind {
+    /// The cluster wants to add the node.
+    Invitation,
+    /// The same for an initial voter of a restored cluster, which must not serve its own cluster.
+    Claim,
+    /// A restored node asks whether this old member is a rival.
+    Inquiry,
 }

@@ -11,7 +11,8 @@
 //!
 //! A node claims the members of its Raft membership. They have answered a handshake, so the address
 //! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
-//! that it invites. Such a claim stops only a blank node, and any other node logs the warning.
+//! that it invites. If such a node already serves, the claim names member 0, because the node needs
+//! no replacement.
 
 use crate::NodeState;
 use crate::identity::Claim;
@@ -30,11 +31,8 @@ pub(crate) struct Claims {
     next_warning: Nanos,
 }
 
-/// Whether a call to `node` at `address` is a claim. The number of a planned member is 0.
+/// Whether a call to `node` at `address` is a claim.
 pub(crate) fn is_claim(replica: &Replica, node: NodeId, address: &str) -> bool {
-    if node == NodeId::ZERO {
-        return replica.rows().roster().awaited().any(|(_, entry)| entry.address == address);
-    }
     let Some(member) = replica.raft().membership().member(node) else { return false };
     replica.is_member()
         && !replica.state().is_out_of_service()

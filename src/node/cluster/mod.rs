@@ -22,6 +22,7 @@ use beachdb_raft::Change;
 use beachdb_raft::message::Proposal;
 use claims::Claims;
 use formation::Formation;
+use inquiry::Inquiry;
 use leadership::LeadershipOffers;
 use maintenance::Maintenance;
 use members::Members;
@@ -35,6 +36,7 @@ pub mod backup;
 pub mod claims;
 mod commands;
 pub mod formation;
+pub mod inquiry;
 pub mod leadership;
 pub mod maintenance;
 pub mod members;
@@ -54,6 +56,7 @@ features! {
         pub members: Members,
         pub transfers: Transfers,
         pub claims: Claims,
+        pub inquiry: Inquiry,
         removals: Removals,
         record: StateRecord,
         pub maintenance: Maintenance,

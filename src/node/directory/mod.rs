@@ -7,5 +7,5 @@ pub mod open;
 pub mod recover;
 pub mod rejoin;
 pub mod restore;
-mod target;
+pub mod target;
 pub mod verify;

@@ -25,6 +25,7 @@
 
 use super::target::initial_voter;
 use crate::StateMachine;
+use crate::cluster::inquiry::{self, Inquiry};
 use crate::cluster::{formation, readiness};
 use crate::identity;
 use crate::identity::{IdentityFile, Origin};
@@ -284,10 +285,13 @@ fn members_at_snapshot(
     replicated.members_at(index).cloned().or_else(first).unwrap_or_default()
 }
 
+fn lists_others(config: &NodeConfig) -> bool {
+    matches!(&config.bootstrap, Bootstrap::Initial(list) if list.len() > 1)
+}
+
 /// Refuses a list of several nodes for a restore with further regions, which would not wait.
 fn check_one_region(config: &NodeConfig, env: &Env) -> Result<(), OpenError> {
-    let lists_others = matches!(&config.bootstrap, Bootstrap::Initial(list) if list.len() > 1);
-    if !lists_others || !env.disk.exists(&config.dir.join(REGIONS_DIR))? {
+    if !lists_others(config) || !env.disk.exists(&config.dir.join(REGIONS_DIR))? {
         return Ok(());
     }
     let problem = "this restored directory has several regions, so it cannot wait for the other \
@@ -378,6 +382,9 @@ impl Node<RaftLog, EngineMachine> {
         if beginning && config.bootstrap.is_lone() && !identity.joining {
             origin = Some(Origin::Empty);
         }
+        if is_restored && !lists_others(&config) {
+            origin = Some(Origin::Inquiring);
+        }
         if beginning || is_restored {
             let file = IdentityFile { origin, ..IdentityFile::settled(identity.clone()) };
             file.write(&*env.disk, &dir)?;
@@ -439,6 +446,15 @@ impl Node<RaftLog, EngineMachine> {
         let members_at =
             node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
         node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);
+        if node.is_inquiring() {
+            // No entry is applied yet, so the rows have the members of the backup.
+            let replica = &mut node.router.cx.replica;
+            let old = inquiry::old_members(replica.rows(), &replica.config().peer_address);
+            if old.is_empty() || !replica.is_alone() {
+                replica.end_inquiry(None);
+            }
+            node.router.cluster.inquiry = Inquiry::new(old);
+        }
         if node.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node
             // has promised nothing to that cluster, which will send its uid again.

@@ -20,12 +20,12 @@
 
 use super::recover::{append_first, new_history, only};
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
-use crate::Identity;
 use crate::identity::{self, IdentityFile, LOCK_NAME, NAME, Origin};
 use crate::replica::disk::region_dirs::REGIONS_DIR;
+use crate::{Identity, Replicated};
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::batch::WriteBatch;
-use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
+use beachdb_base::limits::{MAX_SESSIONS, MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::region::KeysChange;
 use beachdb_base::{
@@ -33,6 +33,7 @@ use beachdb_base::{
 };
 use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
 use beachdb_engine::edit::State;
+use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::{Disk, Env, IoResult, LockGuard};
 use std::path::{Path, PathBuf};
 
@@ -115,13 +116,16 @@ impl<'a> Target<'a> {
         let (index, term) = state.applied;
         check_room(&plan.from, state.applied)?;
         let history = new_history(env, plan.cluster, options.bump_revision);
-        if !options.keeps_revision {
-            check_jump(&plan.from, history, state.last_seq)?;
-        }
 
         remove_tree(&*env.disk, &self.scratch_dir())?;
         checkpoint::write_manifest(&env.disk, &self.engine_dir(), state)
             .map_err(CheckpointError::from)?;
+        if !options.keeps_revision {
+            // The start of the node reports rows that cannot be read.
+            let (jump, _) = revision_jump(env, &plan.data_dir, history).unzip();
+            check_jump(&plan.from, jump.unwrap_or(history), state.last_seq)?;
+        }
+
         // The log begins after the last entry in the sstables, so the engine comes first.
         let term = Term(term.0 + if options.keeps_revision { 1 } else { RECOVERED_TERM_STEP });
         let shrink = plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end)));
@@ -195,6 +199,17 @@ pub(super) fn check_room(from: &Path, (index, term): (LogIndex, Term)) -> Result
         return Err(RestoreError::NoRoom { dir: from.into(), index: index.0, term: term.0 });
     }
     Ok(())
+}
+
+/// Adds the lead of the data in `dir` to `history`. Also returns the data's last revision. Blocks.
+pub fn revision_jump(
+    env: &Env,
+    dir: &Path,
+    history: NewHistory,
+) -> Option<(NewHistory, SequenceNumber)> {
+    let engine = Engine::open_to_look(env, EngineOptions::new(dir.join(ENGINE_DIR))).ok()?;
+    let rows = Replicated::from_rows(MAX_SESSIONS, &engine.internal_rows().ok()?).ok()?;
+    Some((rows.with_lead(history), engine.last_seq()))
 }
 
 /// Refuses a jump after which clients would round revisions. Data that has such revisions already

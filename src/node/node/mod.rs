@@ -2,9 +2,9 @@
 
 use crate::StateMachine;
 use crate::cluster::claims;
-use crate::cluster::formation;
+use crate::cluster::{formation, inquiry};
 use crate::identity::IdentityFile;
-use crate::internal::Output;
+use crate::internal::{Output, ProbeKind};
 use crate::replica::Phase;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
@@ -76,6 +76,39 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     pub fn claimed(&mut self, now: Nanos, member: NodeId, by: ClusterUid) {
         self.router.cx.now = now;
         self.router.cluster.claims.claimed(&mut self.router.cx, member, by);
+    }
+
+    /// Why the node has asked for this [`Action::Introduce`](crate::Action::Introduce).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn probe_kind(&self, token: u64, address: &str) -> ProbeKind {
+        let mut awaited = self.router.cx.replica.rows().roster().awaited();
+        if token == inquiry::TOKEN {
+            ProbeKind::Inquiry
+        } else if awaited.any(|(_, entry)| entry.address == address) {
+            ProbeKind::Claim
+        } else {
+            ProbeKind::Invitation
+        }
+    }
+
+    /// Whether this newly restored node still looks for a rival.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_inquiring(&self) -> bool {
+        self.router.cx.replica.lifecycle().is_inquiring()
+    }
+
+    /// Takes the inquiry of a node with this cluster's name. Returns whether this one is its rival.
+    #[doc(hidden)]
+    pub fn answer_inquiry(&mut self, asker: ReplicaId) -> bool {
+        inquiry::answer(&mut self.router.cx, asker)
+    }
+
+    /// Reports that an inquiry has found a rival. Call it before the end of that handshake.
+    #[doc(hidden)]
+    pub fn found_rival(&mut self, rival: NodeId) {
+        inquiry::yield_to(&mut self.router.cx, rival);
     }
 
     /// Gives the data directory of a blank node another number, and stops the node. The driver then

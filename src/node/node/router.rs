@@ -1,7 +1,7 @@
 //! [`Router`]: routes each event to its owner, and its consequences to the others.
 
 use super::{commands, lost_directory};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, inquiry};
 use crate::internal::Output;
 use crate::replica::BoxedParts;
 use crate::replica::Stored;
@@ -141,6 +141,7 @@ impl Router {
                     cx.reply_unadmitted(&arrival, refused);
                 }
             }
+            Event::Introduced { token: inquiry::TOKEN, .. } => cluster.inquiry.answered(),
             Event::Introduced { token, result } => {
                 cluster.members.introduced(cx, requests, token, result)
             }

@@ -14,8 +14,9 @@
 //!                                                                REMOVED
 //! ```
 //!
-//! The inputs are the applied log, the [`Origin`] in the data directory, and two reports of other
-//! nodes: a [claim](crate::cluster::claims) and a [removal](crate::cluster::removals).
+//! The inputs are the applied log, the [`Origin`] in the data directory, and three reports of other
+//! nodes: a [claim](crate::cluster::claims), a [removal](crate::cluster::removals), and the answer
+//! to an [inquiry](crate::cluster::inquiry). That answer can lead from RESTORED to CONFLICT.
 //!
 //! Invariants:
 //! - The flags are read once, and they matter only while the node knows no members.
@@ -28,7 +29,7 @@
 use crate::Bootstrap;
 use crate::identity::{Claim, Identity, IdentityFile, Origin};
 use crate::replica::rows::Replicated;
-use beachdb_base::{LogIndex, Membership, ReplicaId};
+use beachdb_base::{LogIndex, Membership, NodeId, ReplicaId};
 use beachdb_raft::Raft;
 
 /// A node's relation to its cluster. Only a serving node can be ready.
@@ -47,7 +48,7 @@ pub enum NodeState {
     Restored,
     /// It is a member, and serves while it has a leader.
     Serving,
-    /// It has founded an empty cluster, but another cluster has it as a member.
+    /// It has founded or restored a second cluster beside the one that it should belong to.
     Conflict,
     /// Its cluster has removed or replaced it.
     Removed,
@@ -126,9 +127,14 @@ impl Lifecycle {
     /// applied membership.
     pub fn resume(&mut self, origin: Option<Origin>, left: Option<LogIndex>, members_at: LogIndex) {
         self.origin = origin;
-        if let Some(Origin::Claimed(claim)) = origin {
-            self.claim = Some(claim);
-            self.barrier = Some(NodeState::Conflict);
+        match origin {
+            Some(Origin::Claimed(claim)) => {
+                self.claim = Some(claim);
+                self.barrier = Some(NodeState::Conflict);
+            }
+            Some(Origin::Rival(_)) => self.barrier = Some(NodeState::Conflict),
+            Some(Origin::Inquiring) => self.barrier = Some(NodeState::Restored),
+            Some(Origin::Empty | Origin::Restore) | None => {}
         }
         match left {
             Some(at) if at < members_at && self.was_member => self.has_changed = true,
@@ -179,6 +185,31 @@ impl Lifecycle {
         self.claim
     }
 
+    pub const fn was_founded_empty(&self) -> bool {
+        matches!(self.origin, Some(Origin::Empty))
+    }
+
+    pub const fn is_inquiring(&self) -> bool {
+        matches!(self.origin, Some(Origin::Inquiring))
+    }
+
+    pub const fn rival(&self) -> Option<NodeId> {
+        match self.origin {
+            Some(Origin::Rival(node)) => Some(node),
+            _ => None,
+        }
+    }
+
+    /// Without a rival, the next call of [`Lifecycle::follow`] lifts the barrier.
+    pub fn end_inquiry(&mut self, rival: Option<NodeId>) {
+        assert!(self.is_inquiring());
+        self.origin = rival.map(Origin::Rival);
+        self.has_changed = true;
+        if rival.is_some() {
+            self.barrier = Some(NodeState::Conflict);
+        }
+    }
+
     pub const fn removal(&self) -> Option<&Removal> {
         self.removal.as_ref()
     }
@@ -187,9 +218,9 @@ impl Lifecycle {
     ///
     /// A claim for another number never stops a cluster, because its address may be mistyped.
     pub fn claimed(&mut self, claim: Claim, state: NodeState, raft: &Raft) -> bool {
-        let has_own_number = claim.member == raft.id().node;
+        let has_own_number = [raft.id().node, NodeId::ZERO].contains(&claim.member);
         let is_lone_founder =
-            self.origin == Some(Origin::Empty) && raft.membership().voters().eq([raft.id()]);
+            self.was_founded_empty() && raft.membership().voters().eq([raft.id()]);
         match state {
             NodeState::Blank => {
                 self.without_members = NodeState::Joining;
@@ -241,7 +272,7 @@ impl Lifecycle {
         }
 
         if self.removal.is_none() {
-            let waits = rows.roster().awaits_majority(members)
+            let waits = (self.is_inquiring() || rows.roster().awaits_majority(members))
                 && !beachdb_base::planted!(RestoredServesAlone);
             self.barrier = waits.then_some(NodeState::Restored);
         }

@@ -626,6 +626,11 @@ impl Replica {
         self.core.lifecycle.claimed(claim, state, &self.core.raft)
     }
 
+    pub fn end_inquiry(&mut self, rival: Option<NodeId>) {
+        self.core.lifecycle.end_inquiry(rival);
+        self.core.follow_rows();
+    }
+
     pub fn peer_down(&mut self, now: Nanos, peer: ReplicaId) {
         self.peers.down(peer);
         self.core.trace.record(now, TraceEvent::PeerDown { node: peer.node.0 });

@@ -13,6 +13,7 @@ use crate::replica::raft::peers::NO_LEADER_RETRY_MS;
 use crate::requests::admission::BusyReason;
 use crate::requests::context::{Context, retry_elsewhere};
 use crate::requests::reads::ReadWork;
+use beachdb_base::NodeId;
 use beachdb_base::access::AccessEntry;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::shell::{shell_path, shell_word};
@@ -81,24 +82,48 @@ pub(crate) fn refusal(cx: &mut Context, effect: Effect) -> Refusal {
 
 /// Why the node is at a barrier, and what to do next.
 pub(crate) fn reason(replica: &Replica) -> Option<String> {
-    let dir = shell_path(&replica.config().dir);
     Some(match replica.lifecycle().barrier()? {
-        NodeState::Conflict => {
-            let claim = replica.lifecycle().claim().expect("a claim has caused the conflict");
-            format!(
-                "this node has founded a cluster on an empty directory, but it is member {} of \
-                 another cluster, uid {}. It serves nothing, and has erased nothing. Stop it. If \
-                 its old data still exists, start it on that directory. Otherwise run `beachd \
-                 rejoin --data-dir {dir}`, start it, and {}. To keep the new cluster instead, run \
-                 `beachd recover --data-dir {dir} --force-new-cluster`",
-                claim.member,
-                claim.by,
-                replacement(replica, claim)
-            )
-        }
+        NodeState::Conflict => conflict_advice(replica),
         NodeState::Removed => removal_advice(replica),
+        _ if replica.lifecycle().is_inquiring() => {
+            "asking the old members whether one of them has restored the data too".to_owned()
+        }
         _ => awaited_voters(replica),
     })
+}
+
+fn conflict_advice(replica: &Replica) -> String {
+    let dir = shell_path(&replica.config().dir);
+    let stop = "It serves nothing, and has erased nothing. Stop it.";
+    let rejoin = format!("`beachd rejoin --data-dir {dir}`");
+    let keep = format!(
+        "To keep the new cluster instead, run `beachd recover --data-dir {dir} --force-new-cluster`"
+    );
+
+    if let Some(rival) = replica.lifecycle().rival() {
+        let me = replica.id().node;
+        let address = shell_word(&replica.config().peer_address);
+        return format!(
+            "this node was restored as a new cluster, but node {rival} already runs a cluster with \
+             the same name. {stop} Run {rejoin}, start it, and run `beachctl member replace {me} \
+             --peer {address}` against the node that serves. {keep}"
+        );
+    }
+
+    let claim = replica.lifecycle().claim().expect("a claim or a rival has caused the conflict");
+    let Claim { member, by } = claim;
+    let founded = "this node has founded a cluster on an empty directory";
+    if member == NodeId::ZERO {
+        return format!(
+            "{founded}, but a restored cluster waits for it, uid {by}. {stop} Run {rejoin}, and \
+             start it. The restored cluster then adds it. {keep}"
+        );
+    }
+    format!(
+        "{founded}, but it is member {member} of another cluster, uid {by}. {stop} If its old data \
+         still exists, start it on that directory. Otherwise run {rejoin}, start it, and {}. {keep}",
+        replacement(replica, claim)
+    )
 }
 
 pub(crate) fn removal_advice(replica: &Replica) -> String {

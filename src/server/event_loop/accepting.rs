@@ -297,5 +297,7 @@ fn refuse_new(cx: &Context, clients: &mut Clients, key: ClientKey) {
 /// Whether the node is or will be the only voter, and has not elected itself yet.
 fn is_about_to_lead(node: &Node) -> bool {
     let is_only_voter = node.raft().membership().voters().eq([node.replica()]);
-    node.state() == NodeState::Blank || is_only_voter && node.raft().leader().is_none()
+    node.state() == NodeState::Blank
+        || node.is_inquiring()
+        || is_only_voter && node.raft().leader().is_none()
 }

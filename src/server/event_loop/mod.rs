@@ -67,11 +67,11 @@ use crate::peers::{Happened, Peers};
 use crate::{ServerError, nanos};
 use accepting::Acceptor;
 use admin::ClientAdmin;
+use beachdb_base::Nanos;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::dump::DumpReason;
 use beachdb_base::limits::CONNECTION_OUTPUT_HARD_BYTES;
 use beachdb_base::trace::Stage;
-use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Completion, Lane};
 use beachdb_node::internal::Output;
 use beachdb_node::{Action, Event, Origin};
@@ -425,6 +425,11 @@ impl EventLoop {
                 Happened::Claimed { member, by } => {
                     self.cx.service.node_mut().claimed(read_at, member, by)
                 }
+                Happened::Inquiry { token, asker } => {
+                    let is_rival = self.cx.service.node_mut().answer_inquiry(asker);
+                    self.cx.peers.answer_inquiry(read_at, token, is_rival);
+                }
+                Happened::Rival(node) => self.cx.service.node_mut().found_rival(node),
                 Happened::Offered(_) if self.stopping.is_asked() => {}
                 Happened::Offered(node) => membership::take_number(&mut self.cx, node)?,
                 Happened::Up { token, facts } => {
@@ -515,8 +520,8 @@ impl EventLoop {
                 self.cx.peers.begin(now, to, cluster, members);
             }
             Action::Introduce { token, node, address } => {
-                let is_claim = self.cx.service.claims(NodeId::ZERO, &address);
-                self.cx.peers.introduce(now, node, &address, token, is_claim);
+                let kind = self.cx.service.node().probe_kind(token, &address);
+                self.cx.peers.introduce(now, node, &address, token, kind);
             }
             Action::StartRegion(id) => {
                 if let Some(region) = &self.region {

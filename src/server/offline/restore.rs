@@ -11,11 +11,10 @@ use crate::offline::next_steps::{Host, split_region};
 use crate::settings::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
 use crate::settings::config::{Advertised, Config, Formation, Values};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::limits::{MAX_SESSIONS, MAX_SPLIT_KEY_BYTES};
+use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, NodeId, RegionId, SequenceNumber};
-use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::os::{self, OsRandom, path_parser};
 use beachdb_env::{Disk, Env, Random};
 use beachdb_node::{
@@ -199,9 +198,8 @@ pub(crate) fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
     let history = NewHistory::new(ClusterUid::NONE, env.clock.wall_ms(), options.bump_revision);
     // The start of the node reports files that cannot be read.
     let warning = |dir: &Path| {
-        let engine = Engine::open_to_look(env, EngineOptions::new(dir.join("engine"))).ok()?;
-        let rows = node::Replicated::from_rows(MAX_SESSIONS, &engine.internal_rows().ok()?).ok()?;
-        rows.with_lead(history).warning(engine.last_seq())
+        let (history, last) = node::internal::revision_jump(env, dir, history)?;
+        history.warning(last)
     };
 
     let further = node::hosted(&*env.disk, dir).unwrap_or_default();

@@ -17,8 +17,9 @@
 //! A node that is not a member is accepted too, because a new node must talk to the members that
 //! add it. Its messages reach Raft, which counts only members.
 
+use super::claims::INQUIRY;
 use super::clusters::may_meet;
-use super::{Kind, Peers, Standing};
+use super::{Happened, Kind, Peers, Standing};
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::PeerLink;
@@ -85,6 +86,10 @@ impl Peers {
         hello: PeerHello,
         standing: &dyn Standing,
     ) {
+        if hello.features & INQUIRY != 0 && hello.cluster == self.me.cluster {
+            return self.happened.push(Happened::Inquiry { token, asker: hello.replica });
+        }
+
         let known = standing.known(hello.replica.node);
         let answer = self.take_purpose(&hello, standing).and_then(|()| {
             self.check_hello(&hello, standing)?;

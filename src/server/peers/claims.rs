@@ -1,20 +1,25 @@
-//! The purpose of a call, which HELLO states in two of its feature bits.
+//! The purpose of a call, which HELLO states in three of its feature bits.
 //!
 //! - A *claim* calls a member of the sender's cluster. It reaches the node even if the handshake is
 //!   refused, because that node may have founded a second cluster after it lost its disk.
 //! - An *invitation* calls a node that is to be added. A restored cluster sets both bits for its
 //!   initial voters, because kubeadm's first member would otherwise found a cluster.
+//! - An *inquiry* comes from a restored node that looks for a rival. The answer is always a
+//!   refusal, so no link arises between two clusters.
 //!
 //! Under etcd's flags, the number of a new node is only the hash of its address. A member that has
 //! moved keeps its old number. So while such a node is blank, it takes a claim for any number, and
 //! adopts the number in an invitation.
 
 use super::{Happened, Peers, Standing, dialing};
-use beachdb_base::NodeId;
+use beachdb_base::{Nanos, NodeId};
 use beachdb_node::NodeState;
 use beachdb_proto::peer::PeerHello;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
+/// The refusal of an inquiry by a rival. No other handshake ends with this code.
+pub(super) const RIVAL: ErrorCode = ErrorCode::ConditionFailed;
+pub(super) const INQUIRY: u64 = 1 << 45;
 pub(super) const CLAIM: u64 = 1 << 46;
 pub(super) const INVITATION: u64 = 1 << 47;
 /// Each running member dials a missing one within this time.
@@ -24,6 +29,16 @@ impl Peers {
     /// This node's number is the hash of its address.
     pub const fn set_derived_number(&mut self) {
         self.has_derived_number = true;
+    }
+
+    /// Sends the node's answer to a [`Happened::Inquiry`].
+    pub fn answer_inquiry(&mut self, now: Nanos, token: usize, is_rival: bool) {
+        let (code, message) = if is_rival {
+            (RIVAL, "this node already runs a cluster with this name")
+        } else {
+            (ErrorCode::WrongCluster, "this node is no rival of the restored one")
+        };
+        self.refuse(now, token, ErrorReply::new(code, Effect::NotApplied, message));
     }
 
     /// Reports a claim or an offered number. Refuses an invitation to a node that founds a cluster.
@@ -56,8 +71,7 @@ impl Peers {
             );
             return Err(ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message));
         }
-        if is_claim && standing.state() == NodeState::Serving {
-            // This node was never a member of that cluster, so the claim only causes a warning.
+        if is_claim && hello.wanted == me && standing.has_members() {
             self.happened.push(Happened::Claimed { member: NodeId::ZERO, by });
         }
         if self.has_derived_number && ![NodeId::ZERO, me].contains(&hello.wanted) {

@@ -24,7 +24,7 @@
 //! - After a start, to each address in that list whose number belongs to no member. Under etcd's
 //!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
-use super::claims::{CLAIM, INVITATION};
+use super::claims::{CLAIM, INQUIRY, INVITATION, RIVAL};
 use super::clusters::may_meet;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
@@ -36,7 +36,9 @@ use beachdb_base::backoff::Backoff;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
 use beachdb_base::{Member, MemberRole, Nanos, NodeId, ReplicaId};
+use beachdb_node::internal::ProbeKind;
 use beachdb_node::{Event, LOG_FEATURES, PeerFacts};
+use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_raft::Message;
 use mio::net::TcpStream;
@@ -307,7 +309,7 @@ impl Peer {
 #[derive(Debug)]
 pub struct Introduction {
     callback: u64,
-    is_claim: bool,
+    kind: ProbeKind,
     node: NodeId,
     pub address: String,
     pub addresses: VecDeque<SocketAddr>,
@@ -327,7 +329,7 @@ impl Peers {
         node: NodeId,
         address: &str,
         callback: u64,
-        is_claim: bool,
+        kind: ProbeKind,
     ) {
         if self.introductions.len() >= MAX_INTRODUCTIONS {
             let result = Err("too many addresses are being checked; retry".to_owned());
@@ -337,7 +339,7 @@ impl Peers {
         self.introduced += 1;
         let introduction = Introduction {
             callback,
-            is_claim,
+            kind,
             node,
             address: address.to_owned(),
             addresses: VecDeque::new(),
@@ -630,8 +632,11 @@ impl Peers {
         let node = match purpose {
             Purpose::Lane(node, _) => node,
             Purpose::Introduction(id) => {
-                let is_claim = self.introductions.get(&id).is_some_and(|it| it.is_claim);
-                return if is_claim { INVITATION | CLAIM } else { INVITATION };
+                return match self.introductions.get(&id).map(|it| it.kind) {
+                    Some(ProbeKind::Inquiry) => INQUIRY,
+                    Some(ProbeKind::Claim) => INVITATION | CLAIM,
+                    Some(ProbeKind::Invitation) | None => INVITATION,
+                };
             }
         };
         let Some(peer) = self.peers.get(&node) else { return 0 };
@@ -704,8 +709,10 @@ impl Peers {
             Purpose::Introduction(id) => {
                 // A probe without a number is for a planned member. The removed member at this
                 // address may still run, and its operator is about to delete its data.
-                let is_planned =
-                    self.introductions.get(&id).is_some_and(|it| it.node == NodeId::ZERO);
+                let is_planned = self
+                    .introductions
+                    .get(&id)
+                    .is_some_and(|it| it.node == NodeId::ZERO || it.kind == ProbeKind::Claim);
                 let newcomer = match is_planned && !facts.blank {
                     true => Err("it has data; start it on an empty directory".to_owned()),
                     false => self.newcomer(facts),
@@ -785,6 +792,18 @@ impl Peers {
             }
             _ => Ok(()),
         }
+    }
+
+    /// A refusal is the answer to an inquiry. Any other introduction is repeated.
+    pub(super) fn introduction_refused(&mut self, now: Nanos, id: u64, error: &ErrorReply) {
+        let Some(Introduction { kind: ProbeKind::Inquiry, node, .. }) = self.introductions.get(&id)
+        else {
+            return;
+        };
+        if error.code == RIVAL {
+            self.happened.push(Happened::Rival(*node));
+        }
+        self.answer_introduction(now, id, Err(error.to_string()));
     }
 
     fn answer_introduction(&mut self, now: Nanos, id: u64, result: Result<Member, String>) {

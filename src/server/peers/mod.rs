@@ -150,6 +150,10 @@ pub enum Happened {
     Died(ReplicaId),
     /// A cluster has called this node as one of its members.
     Claimed { member: NodeId, by: ClusterUid },
+    /// A restored node looks for a rival. The loop must call [`Peers::answer_inquiry`].
+    Inquiry { token: usize, asker: ReplicaId },
+    /// This node's own inquiry has found a rival.
+    Rival(NodeId),
     /// A leader wants to add this node under another number.
     Offered(NodeId),
     /// All other events, as the node receives them.
@@ -513,7 +517,12 @@ impl Peers {
     fn broken(&mut self, now: Nanos, token: usize, why: &Broken) {
         let Some(socket) = self.sockets.get(&token) else { return };
         match &socket.kind {
-            Kind::Dialed { .. } => self.close(now, token, &why.to_string()),
+            Kind::Dialed { purpose, .. } => {
+                if let (Purpose::Introduction(id), Broken::Refused(error)) = (*purpose, why) {
+                    self.introduction_refused(now, id, error);
+                }
+                self.close(now, token, &why.to_string());
+            }
             Kind::Accepted { address, from } => {
                 let unknown = || "unknown".to_owned();
                 let node = from.as_ref().map_or_else(unknown, |from| from.replica.to_string());

@@ -114,7 +114,7 @@ fn fill_etcd(dir: &Path) -> String {
     lease
 }
 
-/// Guarantee: B12
+/// Guarantee: B3, B12
 #[test]
 #[ignore = "long"]
 fn etcd_snapshot_keeps_its_revisions() {

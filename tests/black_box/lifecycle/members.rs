@@ -3,7 +3,7 @@
 use super::{Host, body_of, follow, list, post, rest_of, start_all, three};
 use serde_json::json;
 use std::io::{BufRead, BufReader};
-use testkit::cluster::Cluster;
+use testkit::cluster::{Cluster, Place};
 use testkit::{reserve_address, wait_for, wait_until};
 
 /// Guarantee: N13
@@ -67,6 +67,30 @@ fn removed_member_serves_only_its_status() {
     let leader = cluster.running().find(|node| node.id != id).unwrap().listen;
     follow(&advice(), "beachctl member add", leader);
     cluster.wait_ready(&[id]);
+}
+
+/// Guarantee: N13
+#[test]
+#[ignore = "long"]
+fn removed_member_stays_for_another_region() {
+    let mut hosts = ["a", "b"].map(|name| {
+        let Place { listen: client, peer, http, .. } = Place::for_regions();
+        Host { client, peer, http, ..Host::new(name) }
+    });
+    start_all(&mut hosts);
+    hosts.iter().for_each(|host| host.wait_for("serving"));
+    let [a, b] = &hosts;
+    a.ctl("put z old").ok();
+    a.ctl("region split m").ok();
+
+    a.ctl(&format!("--region 1 member remove {}", b.status()["node"])).ok();
+    b.wait_for("removed");
+    let uptime = || b.status()["uptime_ms"].as_u64().expect("it runs");
+    let removed_at = uptime();
+    wait_until("twice the delay of an exit", || uptime() > removed_at + 2_000);
+
+    // Region 2 needs both nodes for a write.
+    a.ctl("put z new").ok();
 }
 
 /// Guarantee: N3

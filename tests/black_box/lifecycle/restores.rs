@@ -131,19 +131,65 @@ fn member_that_lists_only_itself_joins_a_restore() {
     assert_eq!(a.ctl("get k").ok(), "real\n");
 }
 
+/// Guarantee: B15
 #[test]
 #[ignore = "long"]
-fn node_that_was_too_early_for_a_restore_warns() {
+fn restore_on_each_member_without_a_list_gives_one_cluster() {
+    let mut hosts = super::three();
+    let file = back_up(&hosts[0], "backup");
+    for host in &mut hosts {
+        host.wipe();
+        restore(host, &file, &format!("-- {}", host.flags(&list([&*host]), "new")));
+    }
+    hosts.iter_mut().for_each(Host::start_alone);
+    let has_decided =
+        |host: &Host| matches!(host.status()["state"].as_str(), Some("serving" | "conflict"));
+    wait_until("the inquiries", || hosts.iter().all(has_decided));
+    hosts.sort_by_key(|host| host.status()["state"] == "conflict");
+
+    let [kept, others @ ..] = &mut hosts;
+    kept.ctl("put k new").ok();
+    for host in others {
+        host.assert_refuses();
+        let advice = host.reason();
+        host.kill();
+        follow(&advice, "beachd rejoin", kept.client);
+        host.start_alone();
+        host.wait_for("joining");
+        follow(&advice, "beachctl member replace", kept.client);
+        assert_eq!(host.ctl("get k").ok(), "new\n");
+    }
+    kept.wait_for_voters(3);
+}
+
+#[test]
+#[ignore = "long"]
+fn revision_limit_counts_the_inherited_lead() {
+    let mut a = lone("a");
+    let older = back_up(&a, "older");
+    restart(&mut a, &older, &format!("--bump-revision {}", 3_u64 << 49));
+    let newer = back_up(&a, "newer");
+    a.wipe();
+
+    let line = format!("restore --no-start --from {newer} --bump-revision {}", 3_u64 << 50);
+    let error = String::from_utf8(a.beachd(&line).output().unwrap().stderr).unwrap();
+    assert!(error.contains("lower --bump-revision") && !a.data().exists(), "{error}");
+}
+
+/// Guarantee: N12
+#[test]
+#[ignore = "long"]
+fn node_that_was_too_early_for_a_restore_stops() {
     let (mut a, mut b) = (lone("a"), Host::new("b"));
     restore(&b, &back_up(&a, "backup"), "");
+    a.ctl("put k new").ok();
     b.start(&list([&a, &b]), "existing");
 
-    let log = || a.daemon.as_ref().unwrap().log();
-    wait_until("the warning", || log().contains("restart this node on an empty directory"));
-    b.wait_for("restored");
-    a.ctl("put k new").ok();
-
-    a.wipe();
+    a.wait_for("conflict");
+    a.assert_refuses();
+    let advice = a.reason();
+    a.kill();
+    follow(&advice, "beachd rejoin", b.client);
     a.start_alone();
     a.wait_for("serving");
     assert_eq!(a.ctl("get k").ok(), "real\n");

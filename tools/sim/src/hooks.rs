@@ -190,6 +190,8 @@ pub trait Observer {
     /// The node of this slot was dialed by a node of `cluster`, which has the same name and expects
     /// `member` at this address.
     fn dialed(&mut self, _view: &SlotView<'_>, _cluster: ClusterUid, _member: &Member) {}
+    /// The inquiry of a restored node has reached a node with the same cluster name.
+    fn inquired(&mut self, _asker: &SlotView<'_>, _asked: &SlotView<'_>) {}
     /// The node that was `before` is a cluster of its own from its next start on, as `after`.
     fn recovered(
         &mut self,

@@ -337,10 +337,10 @@ impl Core {
     }
 
     /// The cluster `by` calls the node of this slot as its member.
-    pub(super) fn claim(&mut self, slot: usize, by: ClusterUid) {
+    pub(super) fn claim(&mut self, slot: usize, member: NodeId, by: ClusterUid) {
         let s = &mut self.slots[slot];
         if let Some(node) = s.host.node_mut() {
-            node.claimed(s.clock.local(self.now), node_of(slot), by);
+            node.claimed(s.clock.local(self.now), member, by);
         }
     }
 
@@ -588,7 +588,7 @@ impl World {
             self.observer.dialed(&s.view(), hello.cluster, member);
         }
         if hello.claims {
-            self.core.claim(slot, hello.cluster);
+            self.core.claim(slot, node_of(slot), hello.cluster);
         }
         self.core.welcome(slot, hello);
     }

@@ -569,7 +569,7 @@ impl World {
             }
             What::Give { slot, item } => self.core.give(slot, *item),
             What::Link(event) => self.link_happens(event),
-            What::Introduction(introduction) => self.core.finish_introduction(&introduction),
+            What::Introduction(introduction) => self.finish_introduction(&introduction),
             What::Part { from, to } => self.core.part_arrives(from, to),
             What::Unreachable { slot, life, peer } => {
                 // A peer that is back has sent its only handshake, which a split depends on.

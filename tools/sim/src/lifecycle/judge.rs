@@ -214,6 +214,15 @@ impl Observer for SharedJudge {
         replicas.entry(view.replica).or_default().rules.dialed(node, own, cluster, member);
     }
 
+    fn inquired(&mut self, asker: &SlotView<'_>, asked: &SlotView<'_>) {
+        let (Some(asker), Some(asked)) = (asker.node, asked.node) else { return };
+        let Judge { clusters, replicas, .. } = &mut *self.borrow_mut();
+        for (node, other) in [(asker, asked), (asked, asker)] {
+            let others_cluster = clusters.get_mut(other.cluster());
+            replicas.entry(node.replica()).or_default().rules.met(node, other, others_cluster);
+        }
+    }
+
     fn after_step(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
         let node = world.slot(step.slot).node.expect("it has taken a step");
         let verdict = self.borrow_mut().check_step(world.fastest_clock(), step, node);

@@ -51,8 +51,13 @@ use judge::SharedJudge;
 use site::Site;
 
 /// The planted bugs that only the operator can show.
-pub const BUGS: [Bug; 4] =
-    [Bug::IgnoresClaims, Bug::RestoredServesAlone, Bug::FixedRevisionJump, Bug::SessionIdsRepeat];
+pub const BUGS: [Bug; 5] = [
+    Bug::IgnoresClaims,
+    Bug::RestoredServesAlone,
+    Bug::FixedRevisionJump,
+    Bug::SessionIdsRepeat,
+    Bug::IgnoresInquiries,
+];
 
 fn broken(rule: &str, what: String) -> Verdict {
     Err(Violation::new(rule, what))

@@ -22,7 +22,11 @@ pub const WRONG_CLOCK: &str = "operator: restored with a wrong clock and --bump-
 pub const INVITED: &str = "restored cluster claimed a node that listed only itself";
 pub const GAVE_UP: &str = "operator: removed the planned members of a restore";
 pub const RECOVERED: &str = "operator: recovered a member";
-pub const MARKS: [&str; 8] = [
+pub const TOO_EARLY: &str = "restored cluster stopped a node that had founded its own";
+pub const FOUND_RIVAL: &str = "node that was restored without a list found a rival";
+pub const MARKS: [&str; 10] = [
+    TOO_EARLY,
+    FOUND_RIVAL,
     RESTORED_AGAIN,
     RESTORED_OLDER,
     RESTORED_ON_EACH,
@@ -111,14 +115,15 @@ pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verd
     }
     let others = site.members[1..].to_vec();
 
-    site.cluster = restore_node(site, site.members[0], backup)?;
-    if others.is_empty() {
-        return site.await_write();
+    if others.is_empty() || how == Restore::OnEachWithoutList {
+        return restore_without_list(site, backup);
     }
+    let list = site.members.clone();
+    site.cluster = restore_node(site, list[0], backup, &list)?;
     if how == Restore::OnEach {
         for slot in &others {
             site.pause_up_to(300)?;
-            restore_node(site, *slot, backup)?;
+            restore_node(site, *slot, backup, &list)?;
         }
         site.marks.add(RESTORED_ON_EACH, 1);
     }
@@ -126,6 +131,7 @@ pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verd
 
     match how {
         Restore::OnOne | Restore::OnEach => start_empty(site, &others)?,
+        Restore::OnEachWithoutList => unreachable!("it has its own steps"),
         Restore::WithoutOthers => give_up(site, &others)?,
         Restore::ThenRecover => {
             site.members.truncate(1);
@@ -138,8 +144,45 @@ pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verd
     site.await_write()
 }
 
-/// Restores a backup on a machine, and starts its node with the list of all members.
-fn restore_node(site: &mut Site, slot: usize, backup: usize) -> Result<ClusterUid, Violation> {
+/// Restores each member alone. The operator keeps one that serves, and adds the others to it.
+fn restore_without_list(site: &mut Site, backup: usize) -> Verdict {
+    let slots = std::mem::take(&mut site.members);
+    let mut restored = Vec::new();
+    for slot in &slots {
+        restored.push((*slot, restore_node(site, *slot, backup, &[*slot])?));
+        site.pause_up_to(300)?;
+    }
+
+    let has_decided = |site: &Site, slot: usize| {
+        matches!(site.state(slot), Some(NodeState::Serving | NodeState::Conflict))
+    };
+    site.wait("inquiries-end", |site| slots.iter().all(|slot| has_decided(site, *slot)))?;
+    restored.retain(|(slot, _)| site.state(*slot) == Some(NodeState::Serving));
+    site.marks.add(FOUND_RIVAL, (slots.len() - restored.len()) as u64);
+
+    // If a node of an earlier restore is the rival of all, the operator overrides the conflict.
+    let (kept, cluster) = match restored.pop() {
+        Some(newest) => newest,
+        None => (slots[0], recover_node(site, slots[0])?),
+    };
+    site.cluster = cluster;
+    site.members = vec![kept];
+
+    for slot in slots.into_iter().filter(|slot| *slot != kept) {
+        site.rejoin(slot)?;
+        site.start_again(slot)?;
+        members::add(site, slot)?;
+    }
+    site.await_write()
+}
+
+/// Restores a backup on a machine, and starts its node with this list of members.
+fn restore_node(
+    site: &mut Site,
+    slot: usize,
+    backup: usize,
+    list: &[usize],
+) -> Result<ClusterUid, Violation> {
     site.erase(slot)?;
     let data_dir = format!("data-{}", site.next_number());
     let backup = &site.backups[backup];
@@ -161,22 +204,23 @@ fn restore_node(site: &mut Site, slot: usize, backup: usize) -> Result<ClusterUi
         client_address: String::new(),
         range_end: None,
     };
-    run_restore(site, slot, &plan)?;
+    run_restore(site, slot, &plan, list)?;
 
     site.world.core.note(format_args!("=== n{} is restored from {source:?}", slot + 1));
-    site.judge.borrow_mut().clusters.derive(plan.cluster, source, site.members.len());
-    site.start(slot, site.list(&site.members))?;
+    site.judge.borrow_mut().clusters.derive(plan.cluster, source, list.len());
+    let joins = list.len() == 1 && site.random.chance(2, 3);
+    site.start(slot, if joins { Bootstrap::Join } else { site.list(list) })?;
     Ok(plan.cluster)
 }
 
 /// Runs `beachd restore`, with or without the list of members.
-fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan) -> Verdict {
+fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan, list: &[usize]) -> Verdict {
     let mut options = RestoreOptions::default();
     if site.random.chance(1, 2) {
-        let others = site.members.iter().filter(|other| **other != slot);
+        let others = list.iter().filter(|other| **other != slot);
         options.planned_voters =
             others.map(|other| (node_of(*other), site.address(*other))).collect();
-    } else if site.members.len() > 1 {
+    } else if list.len() > 1 {
         site.marks.add(RESTORED_UNLISTED, 1);
     }
 
@@ -215,11 +259,15 @@ fn start_empty(site: &mut Site, others: &[usize]) -> Verdict {
 }
 
 /// Starts a node that lists only itself. If the restored cluster does not reach it in time, it
-/// founds its own cluster, and the operator starts over with `--join`.
+/// founds its own cluster, which a later claim stops.
 fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
+    if site.random.chance(1, 3) {
+        site.cut_off(slot, LONGEST_WAIT_MS);
+    }
     site.start(slot, site.list(&[slot]))?;
     let cluster = site.repeat("member-is-added", |site| {
-        let node = site.node(slot).filter(|node| !node.is_blank());
+        let has_decided = |node: &&SimNode| !node.is_blank() && !has_founded(node);
+        let node = site.node(slot).filter(has_decided);
         Ok(node.map(SimNode::cluster))
     })?;
 
@@ -227,8 +275,14 @@ fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
         site.marks.add(INVITED, 1);
         return Ok(());
     }
-    site.erase(slot)?;
-    site.start(slot, Bootstrap::Join)
+    site.marks.add(TOO_EARLY, (site.state(slot) == Some(NodeState::Conflict)).into());
+    site.rejoin(slot)?;
+    site.start_again(slot)
+}
+
+/// Whether the node runs a cluster of its own, which no claim has stopped yet.
+fn has_founded(node: &SimNode) -> bool {
+    node.raft().membership().voters().eq([node.replica()]) && node.state() != NodeState::Conflict
 }
 
 /// Removes the members for which a restored node waits.

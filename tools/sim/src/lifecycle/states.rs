@@ -7,7 +7,7 @@ use super::broken;
 use super::clusters::Cluster;
 use crate::flags::LISTEN_NS;
 use crate::hooks::{SimNode, Step, StepKind, Verdict};
-use beachdb_base::{ClusterUid, Member, MemberRole, Nanos, Term};
+use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Nanos, Term};
 use beachdb_node::{Bootstrap, NodeState};
 
 /// What is known about the running process of a replica.
@@ -19,8 +19,12 @@ struct Process {
     term: Term,
     /// It started blank, with a list of only itself, and has no members yet.
     may_found: bool,
+    /// It started blank with `--join`, and still is blank.
+    joins: bool,
     /// A cluster has dialed it that has an earlier incarnation as a voter.
     is_claimed: bool,
+    /// Its inquiry has reached a restored cluster that serves without it.
+    is_second_restore: bool,
 }
 
 /// The rules for one replica.
@@ -29,6 +33,8 @@ pub struct StateRules {
     process: Process,
     /// A different cluster has expected an earlier incarnation here, during any process.
     was_expected: bool,
+    /// During its inquiry, it has met a cluster that lacks its number.
+    has_met_rival: bool,
 }
 
 fn is_sole_voter(node: &SimNode) -> bool {
@@ -40,7 +46,8 @@ impl StateRules {
         let is_lone =
             matches!(&node.config().bootstrap, Bootstrap::Initial(list) if list.len() == 1);
         let may_found = is_lone && node.is_blank();
-        self.process = Process { may_found, term: node.raft().term(), ..Process::default() };
+        let joins = node.config().bootstrap == Bootstrap::Join && node.is_blank();
+        self.process = Process { may_found, joins, term: node.raft().term(), ..Process::default() };
     }
 
     /// A node of the cluster `by` expects `member` at this node's address.
@@ -56,8 +63,25 @@ impl StateRules {
         }
     }
 
+    /// An inquiry has connected this node with `other`, which belongs to `cluster`.
+    pub fn met(&mut self, node: &SimNode, other: &SimNode, cluster: &Cluster) {
+        let is_known = other.raft().membership().member(node.replica().node).is_some();
+        if !node.is_inquiring() || other.is_blank() || is_known {
+            return;
+        }
+        self.has_met_rival = true;
+
+        let is_member = other.raft().membership().replica(other.replica()).is_some();
+        if other.is_ready() && is_member && !cluster.was_founded_empty() {
+            self.process.is_second_restore = true;
+        }
+    }
+
     /// The rule that the node would break if it served a client now.
     pub fn ban(&self, node: &SimNode, cluster: &Cluster) -> Option<&'static str> {
+        if self.process.is_second_restore {
+            return Some("second-restore-serves-nothing");
+        }
         if self.process.is_claimed || node.state() == NodeState::Conflict {
             return Some("claimed-node-serves-nothing");
         }
@@ -97,6 +121,13 @@ impl StateRules {
 
     fn check_founding(&mut self, step: &Step<'_>, node: &SimNode) -> Verdict {
         let process = &mut self.process;
+        if process.joins && !node.is_blank() {
+            process.joins = false;
+            if is_sole_voter(node) && node.raft().membership_index() == LogIndex::ZERO {
+                return broken("cluster-forms-once", "it founded a cluster despite --join".into());
+            }
+        }
+
         let listened_ns = step.local.since(*process.began_at.get_or_insert(step.local));
         if !process.may_found || node.is_blank() {
             return Ok(());
@@ -128,7 +159,7 @@ impl StateRules {
         }
 
         let may_conflict = self.was_expected && cluster.was_founded_empty() && is_sole_voter(node);
-        if state == NodeState::Conflict && !may_conflict {
+        if state == NodeState::Conflict && !may_conflict && !self.has_met_rival {
             let what =
                 "it is in conflict, but it is not a claimed node that founded an empty cluster";
             return broken("conflicts-have-a-cause", what.into());

@@ -37,6 +37,8 @@ pub enum Restore {
     OnOne,
     /// On each member. The operator later empties all directories but one.
     OnEach,
+    /// On each member, which then starts with `--join` and without a list.
+    OnEachWithoutList,
     /// On one member. The others never start, and the operator removes them.
     WithoutOthers,
     /// On one member. The others never start, and the operator runs `beachd recover`.
@@ -123,7 +125,13 @@ fn draw(random: &mut SimRandom) -> Task {
             voters: pick(random, &[1, 1, 2, 3, 3, 3, 4]),
             how: pick(
                 random,
-                &[Restore::OnOne, Restore::OnEach, Restore::WithoutOthers, Restore::ThenRecover],
+                &[
+                    Restore::OnOne,
+                    Restore::OnEach,
+                    Restore::OnEachWithoutList,
+                    Restore::WithoutOthers,
+                    Restore::ThenRecover,
+                ],
             ),
         },
         17..=18 => Task::StartOldNodes,

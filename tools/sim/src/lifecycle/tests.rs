@@ -89,6 +89,13 @@ fn restores_make_one_cluster_each() {
     }
 }
 
+/// Guarantee: B15
+#[test]
+fn restores_without_a_list_make_one_cluster() {
+    let restore = Task::Restore { age: 0, voters: 5, how: Restore::OnEachWithoutList };
+    check(&[found(Tools::Native), restore], &[restores::FOUND_RIVAL]);
+}
+
 /// Guarantee: B6, N5
 #[test]
 fn recovered_member_ignores_its_old_cluster() {
