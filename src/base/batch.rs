@@ -569,24 +569,8 @@ impl WriteBatch {
         Self::of_txn(txn, false, Encoding { has_reads: true, ..Encoding::default() })
     }
 
-    /// The request for a [large](WriteBatch::large_txn) transaction that borrows its values.
-    ///
-    /// # Errors
-    /// As for [`WriteBatch::txn`].
-    pub fn txn_request(txn: &TxnRef<'_>) -> Result<Self, BatchError> {
-        let encoding = Encoding { values: Values(&txn.values), has_reads: true, places: None };
-        Self::of_txn(&txn.outline, true, encoding)
-    }
-
-    /// The log entry for a transaction, [without its reads](Txn::without_reads).
-    ///
-    /// # Errors
-    /// As for [`WriteBatch::txn`].
-    pub fn txn_entry(txn: &TxnRef<'_>, is_large: bool) -> Result<Self, BatchError> {
-        Self::txn_entry_with_places(txn, is_large, &mut Vec::new())
-    }
-
-    /// The same. It adds the place of each put's value in the entry to `places`.
+    /// The log entry for a transaction, [without its reads](Txn::without_reads). It adds the place
+    /// of each put's value in the entry to `places`.
     #[doc(hidden)]
     pub fn txn_entry_with_places(
         txn: &TxnRef<'_>,
@@ -601,7 +585,11 @@ impl WriteBatch {
         )
     }
 
-    fn of_txn(txn: &Txn, is_large: bool, mut encoding: Encoding<'_>) -> Result<Self, BatchError> {
+    pub(crate) fn of_txn(
+        txn: &Txn,
+        is_large: bool,
+        mut encoding: Encoding<'_>,
+    ) -> Result<Self, BatchError> {
         let len = txn.encoded_len(encoding.values, encoding.has_reads)?;
         let mut batch = Self::new();
         batch.bytes.push(kind::TXN);
@@ -618,7 +606,7 @@ impl WriteBatch {
         Ok(batch)
     }
 
-    /// The same for a *large transaction*, which differs in four ways:
+    /// [`WriteBatch::txn`] for a *large transaction*, which differs in four ways:
     /// - Its lists have the limits of [`Txn::check_large`].
     /// - It may delete any number of keys. Watches see the largest ranges as range deletes.
     /// - It compares leases as signed numbers.

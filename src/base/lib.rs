@@ -50,6 +50,7 @@ pub mod breakdown;
 pub mod change;
 pub mod character;
 pub mod checksum;
+mod compat;
 pub mod conditions;
 pub mod dump;
 pub mod hash;

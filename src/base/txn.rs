@@ -284,21 +284,6 @@ impl Txn {
         self.then_ops.iter().chain(&self.else_ops).map(reads).sum()
     }
 
-    /// The same with empty values, for who needs only to know what it does.
-    #[must_use]
-    pub fn without_values(mut self) -> Self {
-        for op in self.then_ops.iter_mut().chain(&mut self.else_ops) {
-            match op {
-                TxnOp::Put { value, .. } | TxnOp::Update { value: Some(value), .. } => {
-                    *value = Vec::new()
-                }
-                TxnOp::Txn(txn) => *txn = std::mem::take(txn).without_values(),
-                _ => {}
-            }
-        }
-        self
-    }
-
     /// The same without its reads, which do not change the state. The other operations keep their
     /// order. A read of a snapshot stays, because all nodes must judge whether the snapshot exists.
     #[must_use]
