@@ -6,7 +6,6 @@
 use crate::replica::rows::sessions::RowError;
 use beachdb_base::InternalOp;
 use beachdb_base::access::AccessRefusal;
-use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::MAX_ALARMS;
 use std::collections::BTreeSet;
 
@@ -66,14 +65,6 @@ impl Alarms {
     /// The members that they name.
     pub fn members(&self) -> Vec<u64> {
         self.0.iter().copied().collect()
-    }
-
-    /// Why a batch is refused, if it is. An alarm stops only puts and new leases.
-    pub fn reason(&self, batch: &BatchRef<'_>) -> Option<String> {
-        let stores = || (batch.internal().is_none() || batch.is_lease()) && !batch.needs_no_space();
-        (self.is_raised() && stores()).then(|| {
-            "a client has raised the alarm NOSPACE; reads and deletes still work. Clear the alarm with etcdctl alarm disarm".to_owned()
-        })
     }
 }
 

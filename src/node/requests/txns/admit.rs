@@ -5,7 +5,7 @@ use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use crate::requests::leases;
 use crate::requests::reads::{ReadWork, Reads};
-use crate::requests::writes::Writes;
+use crate::requests::writes::{Writes, invalid};
 use crate::types::FEATURE_LARGE_TXNS;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_TXN_READS};
@@ -73,8 +73,4 @@ pub(crate) fn admit(
     ticket.txn = Some(txn);
     writes.add(ticket, entry);
     Ok(())
-}
-
-fn invalid(error: BatchError) -> Refusal {
-    Refusal::new(ErrorCode::of_batch(&error), Effect::NotApplied, error.to_string())
 }

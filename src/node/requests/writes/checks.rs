@@ -43,7 +43,7 @@ pub(super) fn check(
     txn: Option<&Txn>,
 ) -> Result<(), Refusal> {
     check_uncommitted(cx, arrival.user, batch, backlog.turn_bytes + backlog.proposal_bytes)?;
-    check_space(cx, batch)?;
+    check_space(cx, batch, txn)?;
     barrier::check_write(cx, batch.as_bytes())?;
     backlog.throttle.check(cx, arrival, batch.as_bytes().len(), backlog.turn_bytes)?;
     if let Some(txn) = txn {
@@ -141,10 +141,28 @@ fn check_uncommitted(
     Err(cx.admission.busy(Effect::NotApplied, BusyReason::Commit, 0, message))
 }
 
-pub(super) fn check_space(cx: &mut Context, batch: &BatchRef<'_>) -> Result<(), Refusal> {
-    let reason = cx.replica.read_only_reason().filter(|_| !batch.needs_no_space());
-    let reason = reason.or_else(|| cx.replica.rows().alarms().reason(batch));
-    let Some(message) = reason else { return Ok(()) };
+/// Refuses a write that needs space while the node is read-only, or while an alarm is raised.
+pub(super) fn check_space(
+    cx: &mut Context,
+    batch: &BatchRef<'_>,
+    txn: Option<&Txn>,
+) -> Result<(), Refusal> {
+    // An alarm stops only puts and new leases.
+    let has_alarm =
+        cx.replica.rows().alarms().is_raised() && (batch.internal().is_none() || batch.is_lease());
+    let message = match cx.replica.read_only_reason() {
+        Some(reason) => reason,
+        None if has_alarm => {
+            "a client has raised the alarm NOSPACE; reads and deletes still work. \
+            Clear the alarm with etcdctl alarm disarm"
+                .to_owned()
+        }
+        None => return Ok(()),
+    };
+
+    if txn.map_or_else(|| batch.needs_no_space(), |txn| !txn.has_puts()) {
+        return Ok(());
+    }
     Err(cx.refuse_no_space(Effect::NotApplied, message))
 }
 

@@ -23,7 +23,6 @@ use crate::requests::feature::Feature;
 use crate::requests::leadership;
 use crate::requests::txns::AppliedTxn;
 use beachdb_base::ReplicaId;
-use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::Refusal;
 use beachdb_raft::message::Proposal;
@@ -33,7 +32,7 @@ use proposals::{Decision, LocalWrites, Proposals};
 use throttle::Throttle;
 use turn::Turn;
 
-use beachdb_base::batch::BatchRef;
+use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
@@ -237,7 +236,7 @@ impl Writes {
             let place = LogIndex(first.0 + payloads.len() as u64);
             if ticket.deadline <= cx.now {
                 cx.end_expired(&ticket);
-            } else if let Err(refused) = check_space_again(cx, &batch)
+            } else if let Err(refused) = check_space_again(cx, &ticket, &batch)
                 .and_then(|()| barrier::check_write(cx, &batch))
                 .and_then(|()| access::check_write_again(cx, &ticket, &batch, place))
             {
@@ -522,12 +521,17 @@ fn expired_after_propose(cx: &mut Context, ticket: &Ticket) {
     cx.reply(ticket, ticket.expired(cx.now, effect));
 }
 
+/// The refusal of a batch that is malformed or exceeds a limit.
+pub(super) fn invalid(error: BatchError) -> Refusal {
+    Refusal::new(ErrorCode::of_batch(&error), proto::Effect::NotApplied, error.to_string())
+}
+
 /// The log may have become full since the write was admitted, or a client may have raised an alarm.
-fn check_space_again(cx: &mut Context, batch: &[u8]) -> Result<(), Refusal> {
+fn check_space_again(cx: &mut Context, ticket: &Ticket, batch: &[u8]) -> Result<(), Refusal> {
     if !cx.replica.space.log_is_full() && !cx.replica.rows().alarms().is_raised() {
         return Ok(());
     }
-    checks::check_space(cx, &BatchRef::parse(batch).expect("it was validated at admission"))
+    checks::check_space(cx, &BatchRef::of_valid(batch), ticket.txn.as_deref().map(|txn| &**txn))
 }
 
 /// The log keeps the payloads in memory. If they are less than half of the `shared_bytes` of their

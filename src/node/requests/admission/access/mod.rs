@@ -438,7 +438,7 @@ pub(crate) fn check_write_again(
     if ticket.admitted_at > cx.replica.apply.user_changes.applied_at() {
         return Ok(());
     }
-    let batch = BatchRef::parse(batch).expect("it was validated at admission");
+    let batch = BatchRef::of_valid(batch);
     check_again(cx, ticket, |user| match ticket.opcode {
         Opcode::Admin => Err(Denied::NotAdmin),
         Opcode::Register | Opcode::LeaseGrant | Opcode::LeaseRevoke => may_register(user),

@@ -320,7 +320,7 @@ impl Proposals {
         let conn = !to.node.0;
         let mut txns = Vec::new();
         for payload in &proposal.batches {
-            let parsed = BatchRef::parse(payload).map_err(|error| invalid(&error));
+            let parsed = BatchRef::parse(payload).map_err(super::invalid);
             let txn = parsed.as_ref().ok().and_then(BatchRef::txn_ref);
             let place = LogIndex(cx.replica.log().last().0.0 + 1 + load.batches as u64);
             if let Ok(batch) = &parsed
@@ -385,7 +385,7 @@ impl Proposals {
                 message,
             ));
         }
-        validate(batch, txn, config.max_txn_ops).map_err(|error| invalid(&error))?;
+        validate(batch, txn, config.max_txn_ops).map_err(super::invalid)?;
         let arrival = Arrival {
             origin: Origin { conn, request_id: 0 },
             // Only the origin knows the user.
@@ -403,10 +403,6 @@ impl Proposals {
         };
         checks::check(cx, &backlog, &arrival, batch, txn.map(|txn| &txn.outline))
     }
-}
-
-fn invalid(error: &BatchError) -> Refusal {
-    Refusal::new(ErrorCode::of_batch(error), proto::Effect::NotApplied, error.to_string())
 }
 
 fn refusal(batch: u32, Refusal { error, .. }: Refusal) -> BatchRefusal {
