@@ -4,8 +4,9 @@
 use super::*;
 use crate::testing::txn_model::{Keys, TxnModel, TxnSource};
 use crate::types::FEATURE_LARGE_TXNS;
-use crate::{FEATURE_TXNS, LOG_FEATURES, SliceRange, StateMachine};
+use crate::{FEATURE_LEASES, FEATURE_TXNS, LOG_FEATURES, SliceRange, StateMachine};
 use beachdb_base::batch::WriteBatch;
+use beachdb_base::region::KeysChange;
 use beachdb_base::txn::{OpResult, Txn, TxnOp, TxnResult};
 
 impl Cluster {
@@ -231,4 +232,74 @@ fn large_txn_is_plain_in_a_mixed_cluster() {
     cluster.link(leader, follower, LOG_FEATURES);
     assert_eq!(delete_two(&mut cluster), (1, FEATURE_LARGE_TXNS));
     assert!(cluster.large_txn(leader, &long).is_ok());
+}
+
+/// Only the node with the client has the reads that the log entry omits.
+#[test]
+fn txn_range_check_is_the_same_on_every_replica() {
+    let put = |key| TxnOp::put(key, "v");
+    let read = |key| TxnOp::read(key, None, 0);
+    let nested = |op| TxnOp::Txn(Txn { then_ops: vec![op], ..Txn::default() });
+    let historical_read = TxnOp::Read {
+        start: "z".into(),
+        end: None,
+        limit: 0,
+        keys_only: false,
+        count: false,
+        snapshot: SequenceNumber(1),
+    };
+    let cases = [
+        ([read("z"), put("txn-a")], ErrorCode::CrossRegion, Outcome::Applied),
+        ([put("txn-a"), nested(read("z"))], ErrorCode::CrossRegion, Outcome::Applied),
+        // The first key of the entry selects the error.
+        ([read("txn-a"), put("z")], ErrorCode::Moved, Outcome::NotApplied),
+        // A historical read is part of the entry.
+        ([put("txn-a"), historical_read], ErrorCode::CrossRegion, Outcome::NotApplied),
+    ];
+
+    for (ops, code, effect) in cases {
+        for is_forwarded in [false, true] {
+            let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+            let origin = if is_forwarded { cluster.another(leader) } else { leader };
+            cluster.same_state();
+
+            // The region loses "z" after the transaction is admitted, and before it is applied.
+            let shrink = WriteBatch::keys(&KeysChange::Shrink("x".into()));
+            let propose = beachdb_raft::Event::Propose(vec![shrink.into_bytes().into()]);
+            let now = cluster.now();
+            let replica = &mut cluster.driver(leader).node.router.cx.replica;
+            assert!(matches!(replica.step_raft(now, propose, &mut Vec::new()).answer, Ok(Some(_))));
+            let txn = Txn { then_ops: ops.to_vec(), ..Txn::default() };
+            let error = cluster.txn(origin, &txn).unwrap_err();
+
+            cluster.same_state();
+            assert_eq!((error.code, error.effect), (code, effect), "{txn:?}");
+            assert_eq!(cluster.txn_keys(origin).is_empty(), effect == Outcome::NotApplied);
+        }
+    }
+}
+
+/// Earlier versions record the feature too, and all replicas must have the same rows.
+#[test]
+fn refused_txn_records_its_use_of_leases() {
+    let (mut cluster, alone) = Cluster::with_leader(1, |_| {});
+    let features = |cluster: &Cluster| cluster.node(alone).router.cx.replica.rows().features();
+    assert_eq!(features(&cluster) & FEATURE_LEASES, 0);
+
+    let update = TxnOp::Update { key: "missing".into(), value: None, lease: None };
+    let refused = cluster.txn(alone, &Txn { then_ops: vec![update], ..Txn::default() });
+    assert_eq!(refused.unwrap_err().code, ErrorCode::KeyNotFound);
+    assert_ne!(features(&cluster) & FEATURE_LEASES, 0);
+}
+
+#[test]
+fn alarm_stops_only_txns_with_puts() {
+    let (mut cluster, alone) = Cluster::with_leader(1, |_| {});
+    let alarm = beachdb_base::access::AccessChange::Alarm { member: 0, on: true };
+    assert_eq!(users::code(&users::change(&mut cluster, alone, users::ROOT, &alarm)), None);
+
+    let mut txn = Txn { then_ops: vec![delete_each("a", "b")], ..Txn::default() };
+    assert!(cluster.txn(alone, &txn).is_ok());
+    txn.else_ops.push(TxnOp::put("k", "v"));
+    assert_eq!(cluster.txn(alone, &txn).unwrap_err().code, ErrorCode::NoSpace);
 }

@@ -9,6 +9,7 @@
 
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchError, BatchRef};
+use beachdb_base::region::{KeyRange, Misplaced};
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -51,6 +52,12 @@ impl DecodedTxn {
     /// The values of its puts, in the order of the encoding.
     pub fn values<'a>(&self, entry: &'a [u8]) -> Vec<&'a [u8]> {
         self.places.iter().map(|place| &entry[place.clone()]).collect()
+    }
+
+    /// Checks the keys of its log entry, so the result is the same on every replica.
+    pub fn check_logged_keys(&self, range: &KeyRange) -> Result<(), Misplaced> {
+        // If all keys are in the range, those of the entry are too. Only a failure needs the copy.
+        range.check_txn(self).or_else(|_| range.check_txn(&self.outline.clone().without_reads()))
     }
 
     fn matches(&self, entry: &BatchRef<'_>) -> bool {

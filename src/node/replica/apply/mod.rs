@@ -310,19 +310,23 @@ impl Applier {
         {
             return Err(Need::Child);
         }
-        let misplaced = core.replicated.misplaced(index, batch);
-        if let Some(outcome) =
-            misplaced.filter(|_| !beachdb_base::planted!(RangeCheckedAtAdmissionOnly))
+        if batch.is_txn() {
+            let judged = self.txns.judge_txn(core, &entries[0], batch);
+            return judged
+                .map_err(|read| Need::Job(self.txns.job_for(&mut core.jobs, index, read)));
+        }
+
+        if let Err(why) = core.replicated.regions().range().check_batch(batch)
+            && let Some(outcome) = core.replicated.misplaced(index, batch, why)
         {
             return Ok(Judged::Misplaced(outcome));
         }
-        let depends_on_state = batch.has_conditions() || batch.is_txn() || batch.is_lease();
+        let depends_on_state = batch.has_conditions() || batch.is_lease();
         if !depends_on_state || !core.replicated.takes(index, batch) {
             return Ok(Judged::Apply);
         }
-        let judged = if batch.is_txn() {
-            self.txns.judge_txn(core, &entries[0], batch).map(Judged::Txn)
-        } else if let Some(change) = batch.lease() {
+
+        let judged = if let Some(change) = batch.lease() {
             let endings = self.txns.judge_leases(core, self.lease_clock.now_ms(now), &change);
             endings.map(|endings| Judged::Leases(change, endings))
         } else if let Some(failed) = self.conditions.judge(core, batch) {
@@ -575,7 +579,7 @@ impl Applier {
         match (outcome, judged) {
             (
                 Outcome::Written(SessionOutcome { last_seq, .. }),
-                Judged::Txn(Ok(Decision { plan, .. })),
+                Judged::Txn { verdict: Ok(Decision { plan, .. }), .. },
             ) => {
                 self.keys_changed(core, last_seq, plan.changes, plan.ranges);
                 Some(KeptTxn::Summary(Arc::new(plan.summary)))

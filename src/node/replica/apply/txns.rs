@@ -20,7 +20,7 @@
 use super::decoded::DecodedTxns;
 use crate::ReadFault;
 use crate::replica::apply::txn_facts::stale_attachments::StaleAttachments;
-use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFacts, TxnVerdict};
+use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFacts};
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
 use crate::replica::jobs::OwnedJobs;
@@ -121,14 +121,24 @@ impl Txns {
         core: &Core,
         entry: &Entry,
         batch: &BatchRef<'_>,
-    ) -> Result<TxnVerdict, ReadAnswers> {
+    ) -> Result<Judged, ReadAnswers> {
+        if !core.replicated.takes(entry.index, batch) {
+            return Ok(Judged::Apply);
+        }
+
         let txn = self.decoded.get(entry.index, batch).expect("the caller has looked");
+        if let Err(why) = txn.check_logged_keys(core.replicated.regions().range())
+            && let Some(outcome) = core.replicated.misplaced(entry.index, batch, why)
+        {
+            return Ok(Judged::Misplaced(outcome));
+        }
+
         let values = txn.values(&entry.payload);
         let step = self.facts.plan(&txn, &values, batch.is_large_txn(), &state_before_entry(core));
         if matches!(step, Step::Read(_)) {
             self.decoded.keep(entry.index, &entry.payload, &txn);
         }
-        self.decided(step)
+        Ok(Judged::Txn { verdict: self.decided(step)?, uses_leases: txn.uses_leases() })
     }
 
     /// The same for an entry about leases: those that it ends, with their keys.
@@ -160,7 +170,9 @@ impl Txns {
             (Judged::Leases(_, endings), _) => {
                 endings.iter().for_each(|lease| attachments.ended(lease.id))
             }
-            (Judged::Txn(Ok(decision)), Outcome::Written(_)) => attachments.txn_applied(decision),
+            (Judged::Txn { verdict: Ok(decision), .. }, Outcome::Written(_)) => {
+                attachments.txn_applied(decision)
+            }
             (Judged::Apply, Outcome::Written(_)) if batch.internal().is_none() => {
                 attachments.batch_applied(batch);
             }

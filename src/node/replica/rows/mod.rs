@@ -100,7 +100,8 @@ pub(crate) enum Judged {
     Apply,
     /// This condition does not hold.
     Failed(FailedCondition),
-    Txn(TxnVerdict),
+    /// A transaction. Even a refused one records that it uses leases.
+    Txn { verdict: TxnVerdict, uses_leases: bool },
     /// The change, and the leases that it ends.
     Leases(LeaseChange, Vec<Ending>),
     /// Its keys are not those of this region.
@@ -111,7 +112,7 @@ impl Judged {
     const fn failed(&self) -> Option<FailedCondition> {
         match self {
             Self::Failed(failed) => Some(*failed),
-            Self::Apply | Self::Txn(_) | Self::Leases(..) | Self::Misplaced(_) => None,
+            Self::Apply | Self::Txn { .. } | Self::Leases(..) | Self::Misplaced(_) => None,
         }
     }
 }
@@ -541,7 +542,7 @@ impl Replicated {
                 self.note_features(&batch, judged);
                 let Applied { first_seq, last_seq } =
                     self.apply_user(machine, (index, term), batch, judged);
-                if let Judged::Txn(Err(refusal)) = judged {
+                if let Judged::Txn { verdict: Err(refusal), .. } = judged {
                     return Ok(Outcome::TxnRefused(*refusal));
                 }
                 let failed = judged.failed();
@@ -620,10 +621,10 @@ impl Replicated {
         let applied = match judged {
             Judged::Apply => machine.apply(index, term, Some(batch), &self.rows),
             Judged::Failed(_) => machine.apply(index, term, None, &self.rows),
-            Judged::Txn(verdict) => {
+            Judged::Txn { verdict, .. } => {
                 self.need_history(machine);
                 match verdict {
-                    Ok(Decision { plan, attachments, .. }) => {
+                    Ok(Decision { plan, attachments }) => {
                         self.leases.change_attachments(attachments, &mut self.rows);
                         machine.apply_plan(index, term, plan, &self.rows)
                     }
@@ -697,11 +698,7 @@ impl Replicated {
                 // supports the other two features.
                 self.uses(FEATURE_LARGE_TXNS | FEATURE_REVISIONS | FEATURE_RANGE_DELETES);
             }
-            let uses_leases = match judged {
-                Judged::Txn(Ok(decision)) => decision.uses_leases,
-                _ => batch.txn_ref().is_some_and(|txn| txn.outline.uses_leases()),
-            };
-            if uses_leases {
+            if let Judged::Txn { uses_leases: true, .. } = judged {
                 self.uses(FEATURE_LEASES);
             }
         }
@@ -722,10 +719,10 @@ impl Replicated {
                 let last = machine.last_seq().0;
                 let (ops, txn) = match judged {
                     Judged::Apply => (batch.len() as u64, None),
-                    Judged::Txn(Ok(Decision { plan, .. })) => {
+                    Judged::Txn { verdict: Ok(Decision { plan, .. }), .. } => {
                         (u64::from(plan.has_changes()), Some(Ok(&plan.summary)))
                     }
-                    Judged::Txn(Err(refusal)) => (0, Some(Err(*refusal))),
+                    Judged::Txn { verdict: Err(refusal), .. } => (0, Some(Err(*refusal))),
                     Judged::Failed(_) | Judged::Leases(..) | Judged::Misplaced(_) => (0, None),
                 };
                 let outcome = SessionOutcome {

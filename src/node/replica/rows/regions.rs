@@ -31,9 +31,16 @@ impl Replicated {
     /// The outcome of a user's batch that does not belong to this region. The session is checked
     /// first, because a write that it remembers was applied before the split. So this outcome also
     /// proves that no earlier attempt was applied here.
-    pub(crate) fn misplaced(&self, index: LogIndex, batch: &BatchRef<'_>) -> Option<Outcome> {
-        let misplaced = self.regions.range().check_batch(batch).err()?;
-        self.takes(index, batch).then(|| match misplaced {
+    pub(crate) fn misplaced(
+        &self,
+        index: LogIndex,
+        batch: &BatchRef<'_>,
+        why: Misplaced,
+    ) -> Option<Outcome> {
+        if !self.takes(index, batch) || beachdb_base::planted!(RangeCheckedAtAdmissionOnly) {
+            return None;
+        }
+        Some(match why {
             Misplaced::Across => Outcome::CrossRegion(self.regions.own().id),
             Misplaced::Elsewhere(key) => {
                 Outcome::Moved(self.regions.others().owner(&key).map_or(RegionId::ZERO, |r| r.id))

@@ -44,8 +44,6 @@ const CACHED_KEYS: usize = 256;
 pub(crate) struct Decision {
     pub plan: Plan,
     pub attachments: Vec<AttachmentChange>,
-    /// See [`Txn::uses_leases`].
-    pub uses_leases: bool,
 }
 
 /// The result of a transaction, or why it is not executed.
@@ -152,13 +150,10 @@ impl TxnFacts {
         before: &Before<'_>,
     ) -> Step<TxnVerdict> {
         let mut state = Attempt { is_large, ..self.ask(before) };
-        let uses_leases = txn.uses_leases();
         let verdict = Plan::with_values(txn, values, &mut state).and_then(|plan| match plan {
-            Ok(plan) => Ok(state.attachment_changes(&plan)?.map(|attachments| Decision {
-                plan,
-                attachments,
-                uses_leases,
-            })),
+            Ok(plan) => Ok(state
+                .attachment_changes(&plan)?
+                .map(|attachments| Decision { plan, attachments })),
             Err(refusal) => Ok(Err(refusal)),
         });
         let searched = state.searched.take();
