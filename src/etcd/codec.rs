@@ -238,7 +238,8 @@ impl Codec {
                 let mut out = rope::RopeWriter::with_capacity(PREFIX_BYTES + len);
                 out.put_u8(0);
                 out.put_u32(len as u32);
-                message.encode(&mut out).expect("a vector grows");
+                // `encode` would measure the message again.
+                message.encode_raw(&mut out);
                 out.finish()
             }
             Self::Json => {
