@@ -3,6 +3,10 @@
 //! [`Scan`] reads them by ascending key, and [`Selection`] applies the filters, the order, and the
 //! limit. Both hold a bounded number of entries. If a sorted result exceeds this bound, the range
 //! is scanned once for each part of the result.
+//!
+//! The node's pager fills one reply from slices of the storage. This module is a client of it: each
+//! page is a new command, which the node authorizes and queues like any other. So the node keeps no
+//! cursor while a slow client receives a long response.
 
 use super::{
     MAX_RANGE_BYTES, RangePage, Read, after, has_memory, is_filtered, is_selected, is_sorted,

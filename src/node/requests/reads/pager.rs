@@ -1,5 +1,6 @@
 //! [`Pager`]: the position of a read that takes a range in slices. Scans use it, and so do the
-//! reads of transactions, which include etcd's Range.
+//! reads of transactions, which include etcd's Range. It lasts for one reply. The sender of the
+//! command asks for further pages.
 //!
 //! A range consists of *parts*, because it skips the reserved keys. In a transaction, the parts
 //! may also show different states.
