@@ -11,8 +11,8 @@
 //!
 //! A node claims the members of its Raft membership. They have answered a handshake, so the address
 //! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
-//! that it invites. If such a node already serves, the claim names member 0, because the node needs
-//! no replacement.
+//! that it invites. If such a node already serves, the claim names member 0. It then stops only a
+//! cluster that this process has founded recently.
 
 use crate::NodeState;
 use crate::identity::Claim;
@@ -48,7 +48,7 @@ impl Claims {
         }
 
         let claim = Claim { member, by };
-        if cx.replica.claimed(claim) {
+        if cx.replica.claimed(cx.now, claim) {
             yield_to(cx, claim);
         } else if !cx.replica.is_blank() && self.next_warning <= cx.now {
             self.next_warning = cx.now.plus(WARNING_NS);

@@ -44,7 +44,7 @@ pub(crate) fn old_members(rows: &Replicated, address: &str) -> Vec<(NodeId, Stri
 }
 
 /// Answers the inquiry of `asker`. Returns whether this node is its rival.
-pub(crate) fn answer(cx: &mut Context, asker: ReplicaId) -> bool {
+pub(crate) fn answer(cx: &mut Context, asker: ReplicaId, address: &str) -> bool {
     let me = cx.replica.id();
     if asker == me || beachdb_base::planted!(IgnoresInquiries) {
         return false;
@@ -56,18 +56,34 @@ pub(crate) fn answer(cx: &mut Context, asker: ReplicaId) -> bool {
         return false;
     }
 
-    let members = cx.replica.raft().membership();
-    let is_old_cluster = asker.node != me.node && members.member(asker.node).is_some();
-    cx.replica.is_member()
-        && !is_old_cluster
-        && !cx.replica.lifecycle().was_founded_empty()
-        && !cx.replica.state().is_out_of_service()
+    // The old cluster still has the asking node, even if the restore has changed its number.
+    let is_asker = |member: &Member| {
+        member.replica.node == asker.node
+            || cx.replica.rows().roster().peer_address(member) == address
+    };
+    let mut members = cx.replica.raft().membership().members();
+    let is_old_cluster = members.any(|member| member.replica != me && is_asker(member));
+    let has_majority = cx.replica.is_alone() || cx.replica.raft().leader().is_some();
+    let serves = cx.replica.is_member() && has_majority && !cx.replica.state().is_out_of_service();
+    if is_old_cluster || !serves {
+        return false;
+    }
+
+    // Restored data must not yield to a cluster that may be empty.
+    if cx.replica.lifecycle().was_founded_empty() {
+        log::warn!(
+            "cluster: a restored node with the same cluster name has this address in its backup, \
+             and serves clients too; stop the cluster that is obsolete at={address}"
+        );
+        return false;
+    }
+    true
 }
 
 /// Ends an inquiry that has found this rival.
 pub(crate) fn yield_to(cx: &mut Context, rival: NodeId) {
     if cx.replica.lifecycle().is_inquiring() {
-        cx.replica.end_inquiry(Some(rival));
+        cx.replica.lifecycle_mut().end_inquiry(Some(rival));
         let reason = barrier::reason(&cx.replica).unwrap_or_default();
         log::error!("cluster: not serving because of a conflict reason={reason:?}");
     }
@@ -104,7 +120,7 @@ impl Feature for Inquiry {
         }
 
         if self.unanswered == 0 || self.deadline <= cx.now {
-            cx.replica.end_inquiry(None);
+            cx.replica.lifecycle_mut().end_inquiry(None);
         }
     }
 }

@@ -62,6 +62,8 @@ impl Feature for StateRecord {
                 error.to_string()
             );
             self.retry_at = Some(cx.now.plus(RETRY_NS));
+        } else if cx.replica.lifecycle().awaits_inquiry() {
+            cx.replica.state_recorded();
         }
     }
 }

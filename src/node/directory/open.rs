@@ -447,11 +447,15 @@ impl Node<RaftLog, EngineMachine> {
             node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
         node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);
         if node.is_inquiring() {
-            // No entry is applied yet, so the rows have the members of the backup.
+            // The log is not applied yet, so the rows have the members of the backup.
             let replica = &mut node.router.cx.replica;
             let old = inquiry::old_members(replica.rows(), &replica.config().peer_address);
             if old.is_empty() || !replica.is_alone() {
-                replica.end_inquiry(None);
+                let file = IdentityFile::settled(replica.identity().clone());
+                file.write(&*replica.env().disk, &dir)?;
+                replica.lifecycle_mut().end_inquiry(None);
+                replica.lifecycle_mut().take_change();
+                replica.state_recorded();
             }
             node.router.cluster.inquiry = Inquiry::new(old);
         }

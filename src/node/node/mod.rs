@@ -99,10 +99,17 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.lifecycle().is_inquiring()
     }
 
+    /// The same, or it has found none, and is about to serve.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn awaits_inquiry(&self) -> bool {
+        self.router.cx.replica.lifecycle().awaits_inquiry()
+    }
+
     /// Takes the inquiry of a node with this cluster's name. Returns whether this one is its rival.
     #[doc(hidden)]
-    pub fn answer_inquiry(&mut self, asker: ReplicaId) -> bool {
-        inquiry::answer(&mut self.router.cx, asker)
+    pub fn answer_inquiry(&mut self, asker: ReplicaId, address: &str) -> bool {
+        inquiry::answer(&mut self.router.cx, asker, address)
     }
 
     /// Reports that an inquiry has found a rival. Call it before the end of that handshake.

@@ -29,7 +29,8 @@
 use crate::Bootstrap;
 use crate::identity::{Claim, Identity, IdentityFile, Origin};
 use crate::replica::rows::Replicated;
-use beachdb_base::{LogIndex, Membership, NodeId, ReplicaId};
+use beachdb_base::limits::NEW_CLUSTER_MS;
+use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_raft::Raft;
 
 /// A node's relation to its cluster. Only a serving node can be ready.
@@ -92,6 +93,11 @@ pub(crate) struct Lifecycle {
     /// The state while the node knows no members.
     without_members: NodeState,
     origin: Option<Origin>,
+    /// When this process has founded or formed the cluster.
+    founded_at: Option<Nanos>,
+    /// An inquiry has found no rival. The node serves only after IDENTITY records this, because it
+    /// must not yield after a crash.
+    awaits_record: bool,
     /// The claim that has stopped the founding or the service.
     claim: Option<Claim>,
     removal: Option<Removal>,
@@ -115,6 +121,8 @@ impl Lifecycle {
         Self {
             without_members,
             origin: None,
+            founded_at: None,
+            awaits_record: false,
             has_changed: false,
             claim: None,
             removal: None,
@@ -200,11 +208,25 @@ impl Lifecycle {
         }
     }
 
-    /// Without a rival, the next call of [`Lifecycle::follow`] lifts the barrier.
+    pub const fn founded(&mut self, now: Nanos) {
+        self.founded_at = Some(now);
+    }
+
+    /// Whether only an inquiry keeps the node from serving.
+    pub const fn awaits_inquiry(&self) -> bool {
+        self.is_inquiring() || self.awaits_record
+    }
+
+    /// IDENTITY was written. The next call of [`Lifecycle::follow`] may lift the barrier.
+    pub const fn recorded(&mut self) {
+        self.awaits_record = false;
+    }
+
     pub fn end_inquiry(&mut self, rival: Option<NodeId>) {
         assert!(self.is_inquiring());
         self.origin = rival.map(Origin::Rival);
         self.has_changed = true;
+        self.awaits_record = rival.is_none();
         if rival.is_some() {
             self.barrier = Some(NodeState::Conflict);
         }
@@ -216,9 +238,12 @@ impl Lifecycle {
 
     /// Another cluster has claimed this node, which has `state`. Returns whether the state changes.
     ///
-    /// A claim for another number never stops a cluster, because its address may be mistyped.
-    pub fn claimed(&mut self, claim: Claim, state: NodeState, raft: &Raft) -> bool {
-        let has_own_number = [raft.id().node, NodeId::ZERO].contains(&claim.member);
+    /// A claim for another number never stops a cluster, because its address may be mistyped. For
+    /// the same reason, the list of a restored cluster stops only a cluster that is new.
+    pub fn claimed(&mut self, now: Nanos, claim: Claim, state: NodeState, raft: &Raft) -> bool {
+        let has_own_number = claim.member == raft.id().node;
+        let is_new = self.founded_at.is_some_and(|at| now.since(at) / 1_000_000 < NEW_CLUSTER_MS);
+        let is_meant = has_own_number || claim.member == NodeId::ZERO && is_new;
         let is_lone_founder =
             self.was_founded_empty() && raft.membership().voters().eq([raft.id()]);
         match state {
@@ -226,7 +251,7 @@ impl Lifecycle {
                 self.without_members = NodeState::Joining;
                 self.origin = None;
             }
-            NodeState::Replaying | NodeState::Serving if is_lone_founder && has_own_number => {
+            NodeState::Replaying | NodeState::Serving if is_lone_founder && is_meant => {
                 self.barrier = Some(NodeState::Conflict);
                 self.origin = Some(Origin::Claimed(claim));
             }
@@ -272,7 +297,7 @@ impl Lifecycle {
         }
 
         if self.removal.is_none() {
-            let waits = (self.is_inquiring() || rows.roster().awaits_majority(members))
+            let waits = (self.awaits_inquiry() || rows.roster().awaits_majority(members))
                 && !beachdb_base::planted!(RestoredServesAlone);
             self.barrier = waits.then_some(NodeState::Restored);
         }

@@ -621,13 +621,14 @@ impl Replica {
     }
 
     /// Another cluster has claimed this node. Returns whether its state changes.
-    pub fn claimed(&mut self, claim: crate::identity::Claim) -> bool {
+    pub fn claimed(&mut self, now: Nanos, claim: crate::identity::Claim) -> bool {
         let state = self.state();
-        self.core.lifecycle.claimed(claim, state, &self.core.raft)
+        self.core.lifecycle.claimed(now, claim, state, &self.core.raft)
     }
 
-    pub fn end_inquiry(&mut self, rival: Option<NodeId>) {
-        self.core.lifecycle.end_inquiry(rival);
+    /// IDENTITY has the node's state.
+    pub fn state_recorded(&mut self) {
+        self.core.lifecycle.recorded();
         self.core.follow_rows();
     }
 
@@ -654,6 +655,7 @@ impl Replica {
         }
         self.belong(cluster, out);
         let core = &mut self.core;
+        core.lifecycle.founded(now);
         core.log.bootstrap(members.clone());
         core.replicated.begin(members.clone());
         let memberships = vec![(LogIndex::ZERO, members)];

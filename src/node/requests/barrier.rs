@@ -85,7 +85,7 @@ pub(crate) fn reason(replica: &Replica) -> Option<String> {
     Some(match replica.lifecycle().barrier()? {
         NodeState::Conflict => conflict_advice(replica),
         NodeState::Removed => removal_advice(replica),
-        _ if replica.lifecycle().is_inquiring() => {
+        _ if replica.lifecycle().awaits_inquiry() => {
             "asking the old members whether one of them has restored the data too".to_owned()
         }
         _ => awaited_voters(replica),
@@ -103,10 +103,18 @@ fn conflict_advice(replica: &Replica) -> String {
     if let Some(rival) = replica.lifecycle().rival() {
         let me = replica.id().node;
         let address = shell_word(&replica.config().peer_address);
+        let addition = if replica.rows().regions().range().is_whole() {
+            format!(
+                "run `beachctl member replace {me} --peer {address}` against the node that serves"
+            )
+        } else {
+            "add it to this region only, because it may have the only copy of another one"
+                .to_owned()
+        };
         return format!(
-            "this node was restored as a new cluster, but node {rival} already runs a cluster with \
-             the same name. {stop} Run {rejoin}, start it, and run `beachctl member replace {me} \
-             --peer {address}` against the node that serves. {keep}"
+            "this node was restored as a new cluster, but the old member {rival} already runs a \
+             cluster with the same name. {stop} Run {rejoin}, start it, and {addition}. If both \
+             nodes have the number {me}, add a new node with an unused --node-id instead. {keep}"
         );
     }
 

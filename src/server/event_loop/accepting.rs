@@ -298,6 +298,6 @@ fn refuse_new(cx: &Context, clients: &mut Clients, key: ClientKey) {
 fn is_about_to_lead(node: &Node) -> bool {
     let is_only_voter = node.raft().membership().voters().eq([node.replica()]);
     node.state() == NodeState::Blank
-        || node.is_inquiring()
+        || node.awaits_inquiry()
         || is_only_voter && node.raft().leader().is_none()
 }

@@ -425,8 +425,8 @@ impl EventLoop {
                 Happened::Claimed { member, by } => {
                     self.cx.service.node_mut().claimed(read_at, member, by)
                 }
-                Happened::Inquiry { token, asker } => {
-                    let is_rival = self.cx.service.node_mut().answer_inquiry(asker);
+                Happened::Inquiry { token, asker, address } => {
+                    let is_rival = self.cx.service.node_mut().answer_inquiry(asker, &address);
                     self.cx.peers.answer_inquiry(read_at, token, is_rival);
                 }
                 Happened::Rival(node) => self.cx.service.node_mut().found_rival(node),

@@ -87,7 +87,8 @@ impl Peers {
         standing: &dyn Standing,
     ) {
         if hello.features & INQUIRY != 0 && hello.cluster == self.me.cluster {
-            return self.happened.push(Happened::Inquiry { token, asker: hello.replica });
+            let (asker, address) = (hello.replica, hello.peer_address);
+            return self.happened.push(Happened::Inquiry { token, asker, address });
         }
 
         let known = standing.known(hello.replica.node);

@@ -71,7 +71,7 @@ impl Peers {
             );
             return Err(ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message));
         }
-        if is_claim && hello.wanted == me && standing.has_members() {
+        if is_claim && standing.has_members() {
             self.happened.push(Happened::Claimed { member: NodeId::ZERO, by });
         }
         if self.has_derived_number && ![NodeId::ZERO, me].contains(&hello.wanted) {

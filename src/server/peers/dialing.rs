@@ -709,10 +709,8 @@ impl Peers {
             Purpose::Introduction(id) => {
                 // A probe without a number is for a planned member. The removed member at this
                 // address may still run, and its operator is about to delete its data.
-                let is_planned = self
-                    .introductions
-                    .get(&id)
-                    .is_some_and(|it| it.node == NodeId::ZERO || it.kind == ProbeKind::Claim);
+                let is_planned =
+                    self.introductions.get(&id).is_some_and(|it| it.node == NodeId::ZERO);
                 let newcomer = match is_planned && !facts.blank {
                     true => Err("it has data; start it on an empty directory".to_owned()),
                     false => self.newcomer(facts),

@@ -151,7 +151,7 @@ pub enum Happened {
     /// A cluster has called this node as one of its members.
     Claimed { member: NodeId, by: ClusterUid },
     /// A restored node looks for a rival. The loop must call [`Peers::answer_inquiry`].
-    Inquiry { token: usize, asker: ReplicaId },
+    Inquiry { token: usize, asker: ReplicaId, address: String },
     /// This node's own inquiry has found a rival.
     Rival(NodeId),
     /// A leader wants to add this node under another number.

@@ -176,6 +176,30 @@ fn revision_limit_counts_the_inherited_lead() {
     assert!(error.contains("lower --bump-revision") && !a.data().exists(), "{error}");
 }
 
+#[test]
+#[ignore = "long"]
+fn list_of_a_restore_stops_no_established_node() {
+    let (mut a, mut b) = (lone("a"), Host::new("b"));
+    restore(&b, &back_up(&a, "backup"), "");
+    a.kill();
+    a.start_alone();
+    b.start(&list([&a, &b]), "existing");
+
+    let log = || a.daemon.as_ref().unwrap().log();
+    wait_until("the warning", || log().contains("restart this node on an empty directory"));
+    a.ctl("put k new").ok();
+}
+
+#[test]
+#[ignore = "long"]
+fn old_cluster_is_no_rival_of_a_restore() {
+    let [mut a, _b, _c] = super::three();
+    let file = back_up(&a, "backup");
+
+    // The restored node has its old address, but a new number.
+    restart(&mut a, &file, "--node-id 1");
+}
+
 /// Guarantee: N12
 #[test]
 #[ignore = "long"]

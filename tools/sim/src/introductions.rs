@@ -55,7 +55,9 @@ impl Core {
 
     fn inquire(&mut self, introduction: &Introduction, slot: usize) {
         let asker = self.slots[introduction.slot].replica;
-        let is_rival = self.slots[slot].host.node_mut().is_some_and(|it| it.answer_inquiry(asker));
+        let address = self.slots[introduction.slot].flags.peer_address.clone();
+        let is_rival =
+            self.slots[slot].host.node_mut().is_some_and(|it| it.answer_inquiry(asker, &address));
         if is_rival && let Some(node) = self.slots[introduction.slot].host.node_mut() {
             node.found_rival(introduction.node);
         }
@@ -87,7 +89,7 @@ impl World {
 
         let is_invited = kind == ProbeKind::Claim;
         if !may_meet(standing(leader), standing(node)) {
-            if is_invited && introduction.node == to.replica.node {
+            if is_invited {
                 let planned = ReplicaId { incarnation: 0, ..to.replica };
                 self.observer.dialed(&to.view(), by, &voter(planned));
                 self.core.claim(slot, NodeId::ZERO, by);
@@ -97,7 +99,7 @@ impl World {
         }
 
         let may_found = node.state() == NodeState::Blank;
-        let is_planned = is_invited || introduction.node == NodeId::ZERO;
+        let is_planned = introduction.node == NodeId::ZERO;
         if may_found && !is_invited {
             return Err("it is about to found a cluster");
         }

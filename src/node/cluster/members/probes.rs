@@ -92,14 +92,8 @@ impl Probes {
                 continue;
             }
             // A node with etcd's flags derives its number from its address. If that number is
-            // taken, it adopts the one in a probe. The claim of a restored cluster needs the number
-            // too. Every second probe accepts any number.
-            let is_awaited = cx.replica.rows().roster().awaited().any(|(it, _)| it == node);
-            let offers_number = if is_hash_taken(cx, &address) {
-                failures.count.is_multiple_of(2)
-            } else {
-                is_awaited && !failures.count.is_multiple_of(2)
-            };
+            // taken, it adopts the one in a probe. Every second probe accepts any number.
+            let offers_number = failures.count.is_multiple_of(2) && is_hash_taken(cx, &address);
             self.begin(cx, if offers_number { node } else { NodeId::ZERO }, &address, None);
         }
     }

@@ -266,8 +266,7 @@ fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
     }
     site.start(slot, site.list(&[slot]))?;
     let cluster = site.repeat("member-is-added", |site| {
-        let has_decided = |node: &&SimNode| !node.is_blank() && !has_founded(node);
-        let node = site.node(slot).filter(has_decided);
+        let node = site.node(slot).filter(|node| !node.is_blank());
         Ok(node.map(SimNode::cluster))
     })?;
 
@@ -275,14 +274,10 @@ fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
         site.marks.add(INVITED, 1);
         return Ok(());
     }
+    site.pause(LONGEST_WAIT_MS)?;
     site.marks.add(TOO_EARLY, (site.state(slot) == Some(NodeState::Conflict)).into());
     site.rejoin(slot)?;
     site.start_again(slot)
-}
-
-/// Whether the node runs a cluster of its own, which no claim has stopped yet.
-fn has_founded(node: &SimNode) -> bool {
-    node.raft().membership().voters().eq([node.replica()]) && node.state() != NodeState::Conflict
 }
 
 /// Removes the members for which a restored node waits.

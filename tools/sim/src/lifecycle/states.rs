@@ -19,6 +19,7 @@ struct Process {
     term: Term,
     /// It started blank, with a list of only itself, and has no members yet.
     may_found: bool,
+    has_founded: bool,
     /// It started blank with `--join`, and still is blank.
     joins: bool,
     /// A cluster has dialed it that has an earlier incarnation as a voter.
@@ -58,7 +59,9 @@ impl StateRules {
         self.was_expected = true;
 
         let is_founder = self.process.may_found || is_sole_voter(node) && own.was_founded_empty();
-        if is_founder && member.role == MemberRole::Voter {
+        // A restored cluster only plans this member, so it stops only a new cluster.
+        let is_meant = member.replica.incarnation != 0 || self.process.has_founded;
+        if is_founder && is_meant && member.role == MemberRole::Voter {
             self.process.is_claimed = true;
         }
     }
@@ -133,6 +136,7 @@ impl StateRules {
             return Ok(());
         }
         process.may_found = false;
+        process.has_founded = is_sole_voter(node);
 
         if !is_sole_voter(node) {
             // A cluster has added it.
