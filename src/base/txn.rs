@@ -26,6 +26,7 @@ mod borrowed;
 mod changes;
 mod covered;
 mod execution;
+mod indexed_reads;
 mod measure;
 mod plan;
 mod refusal;
@@ -34,6 +35,8 @@ mod result;
 pub use borrowed::TxnRef;
 pub(crate) use borrowed::{Encoding, Values};
 pub use execution::{ExecutedOps, ExecutedRead, ReadPart};
+#[doc(hidden)]
+pub use indexed_reads::IndexedReads;
 pub use plan::{Change, DeletedRange, Plan, State, TxnSummary};
 pub use refusal::TxnRefusal;
 pub use result::{Entry, OpResult, TxnResult};

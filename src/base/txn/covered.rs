@@ -36,8 +36,26 @@ impl Covered {
             next = (!to.is_empty()).then(|| at.max(to));
         }
         parts.extend(next.filter(|at| is_inside(at)).map(|at| (at.to_vec(), end.to_vec())));
-        self.0.extend(parts.iter().cloned());
+        if is_inside(start) {
+            self.join(start.to_vec(), end.to_vec());
+        }
         parts
+    }
+
+    /// Replaces the ranges that a new one touches with their union, so that no later delete visits
+    /// each of them again.
+    fn join(&mut self, mut start: Vec<u8>, mut end: Vec<u8>) {
+        loop {
+            let up_to = if end.is_empty() { Bound::Unbounded } else { Bound::Included(&end[..]) };
+            let from = match self.0.range::<[u8], _>((Bound::Unbounded, up_to)).next_back() {
+                Some((from, to)) if to.is_empty() || *to >= start => from.clone(),
+                _ => break,
+            };
+            let to = self.0.remove(&from).expect("it was just found");
+            start = start.min(from);
+            end = if to.is_empty() || end.is_empty() { Vec::new() } else { end.max(to) };
+        }
+        self.0.insert(start, end);
     }
 
     /// Adds a key, and returns whether it was not covered.
@@ -81,5 +99,13 @@ mod tests {
         assert_eq!(next_key(&[7; MAX_KEY_BYTES]), [&[7; MAX_KEY_BYTES - 1][..], &[8]].concat());
         assert_eq!(next_key(&[0xff; MAX_KEY_BYTES]), b"");
         assert_eq!(next_key(b"\0beach"), RESERVED_KEY_END);
+    }
+
+    #[test]
+    fn covered_ranges_are_joined() {
+        let mut covered = Covered::default();
+        (b'b'..b'y').for_each(|key| assert!(covered.add_key(&[key])));
+        add(&mut covered, "a", "z");
+        assert_eq!(covered.0, [(b"a".to_vec(), b"z".to_vec())].into());
     }
 }

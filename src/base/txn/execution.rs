@@ -116,25 +116,13 @@ impl ExecutedOps<'_> {
     /// Read number `n`, counted from 0. Its parts are computed here.
     #[must_use]
     pub fn read(&self, n: usize) -> Option<ExecutedRead> {
-        let is_read = |(_, op): &(usize, &&TxnOp)| matches!(op, TxnOp::Read { .. });
-        let (at, op) = self.0.iter().enumerate().filter(is_read).nth(n)?;
-        let TxnOp::Read { start, end, limit, keys_only, count, snapshot } = op else { return None };
-        let end = end.clone().map_or_else(|| Some(after(start)), not_empty);
-        let changes = if *snapshot == SequenceNumber::ZERO { &self.0[..] } else { &[] };
+        let (at, op) = self.numbered().filter(|(_, op)| matches!(op, TxnOp::Read { .. })).nth(n)?;
+        read_among(self.numbered(), at, op)
+    }
 
-        // Most reads are alone, and lie after the reserved keys.
-        let parts = if changes.len() <= 1 && start.as_slice() >= RESERVED_KEY_END {
-            [ReadPart { start: start.clone(), end, after: true }].into()
-        } else {
-            parts(changes, at, start, end.as_deref())
-        };
-        Some(ExecutedRead {
-            parts,
-            limit: *limit,
-            keys_only: *keys_only,
-            count: *count,
-            snapshot: *snapshot,
-        })
+    /// The operations with their positions.
+    pub(super) fn numbered(&self) -> impl ExactSizeIterator<Item = (usize, &TxnOp)> {
+        self.0.iter().copied().enumerate()
     }
 
     /// The oldest snapshot that a read names.
@@ -161,6 +149,31 @@ impl ExecutedOps<'_> {
     }
 }
 
+/// The read at position `at`. `ops` contains it and all changes that overlap it, in any order.
+pub(super) fn read_among<'a>(
+    ops: impl ExactSizeIterator<Item = (usize, &'a TxnOp)>,
+    at: usize,
+    read: &TxnOp,
+) -> Option<ExecutedRead> {
+    let TxnOp::Read { start, end, limit, keys_only, count, snapshot } = read else { return None };
+    let end = end.clone().map_or_else(|| Some(after(start)), not_empty);
+    let visible = if *snapshot == SequenceNumber::ZERO { ops.len() } else { 0 };
+
+    // Most reads are alone, and lie after the reserved keys.
+    let parts = if visible <= 1 && start.as_slice() >= RESERVED_KEY_END {
+        [ReadPart { start: start.clone(), end, after: true }].into()
+    } else {
+        parts(ops.take(visible), at, start, end.as_deref())
+    };
+    Some(ExecutedRead {
+        parts,
+        limit: *limit,
+        keys_only: *keys_only,
+        count: *count,
+        snapshot: *snapshot,
+    })
+}
+
 /// A summary that is read in order.
 struct Cursor<'a> {
     succeeded: std::iter::Copied<std::slice::Iter<'a, bool>>,
@@ -179,7 +192,7 @@ impl<'a> Cursor<'a> {
 }
 
 /// The first key after `key`.
-fn after(key: &[u8]) -> Vec<u8> {
+pub(super) fn after(key: &[u8]) -> Vec<u8> {
     [key, b"\0"].concat()
 }
 
@@ -198,7 +211,12 @@ struct Cover {
 }
 
 /// The parts of the range of the read that is operation `at`.
-fn parts(ops: &[&TxnOp], at: usize, start: &[u8], end: Option<&[u8]>) -> VecDeque<ReadPart> {
+fn parts<'a>(
+    ops: impl Iterator<Item = (usize, &'a TxnOp)>,
+    at: usize,
+    start: &[u8],
+    end: Option<&[u8]>,
+) -> VecDeque<ReadPart> {
     // Where the cover changes.
     let mut edges = BTreeMap::<Vec<u8>, Cover>::from([(start.to_vec(), Cover::default())]);
     let mut add = |from: &[u8], to: Option<Vec<u8>>, cover: Cover| {
@@ -219,7 +237,7 @@ fn parts(ops: &[&TxnOp], at: usize, start: &[u8], end: Option<&[u8]>) -> VecDequ
             change(&to, -1);
         }
     };
-    for (n, op) in ops.iter().enumerate() {
+    for (n, op) in ops {
         let later = isize::from(n > at);
         let cover = Cover { later, deleted: 1 - later, reserved: 0 };
         match op {

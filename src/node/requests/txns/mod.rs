@@ -47,7 +47,7 @@ use beachdb_base::limits::{
     MAX_MULTI_GET_BYTES, MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, READ_TURN_BYTES, SMALL_READ_BYTES,
 };
 use beachdb_base::trace::Stage;
-use beachdb_base::txn::{Entry, ExecutedRead, OpResult, Txn, TxnSummary};
+use beachdb_base::txn::{Entry, ExecutedRead, IndexedReads, OpResult, Txn, TxnSummary};
 use beachdb_base::txn::{TxnOp, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_engine::CountSlice;
@@ -65,6 +65,8 @@ pub(super) use admit::admit;
 
 /// Slices that a transaction reads on the loop before other work has its turn.
 const SLICES_PER_TURN: usize = 4;
+/// After this many reads, a transaction indexes its operations for the others.
+const UNINDEXED_READS: usize = 8;
 /// Keys of a range that are read without a job, if the tables with them are cached.
 const CACHED_KEYS: usize = 256;
 
@@ -128,6 +130,8 @@ enum ReplyStage {
 
 struct Reading {
     summary: Arc<TxnSummary>,
+    /// `None` during the first [`UNINDEXED_READS`].
+    index: Option<Box<IndexedReads>>,
     /// The results of the complete reads.
     results: Vec<OpResult>,
     /// The read after these, once it has begun.
@@ -476,6 +480,7 @@ impl Reading {
         Self {
             summary,
             results,
+            index: None,
             read: None,
             pager: Pager::default(),
             entries,
@@ -489,8 +494,14 @@ impl Reading {
     fn next_read(&mut self, txn: &Txn) -> Option<&ExecutedRead> {
         if self.read.is_none() || self.pager.part().is_none() {
             self.end_read();
-            let ops = txn.executed_ops(&self.summary).expect("its own summary");
-            let read = self.read.insert(ops.read(self.results.len())?);
+            let ops = || txn.executed_ops(&self.summary).expect("its own summary");
+            let number = self.results.len();
+            let read = if number < UNINDEXED_READS {
+                ops().read(number)
+            } else {
+                self.index.get_or_insert_with(|| IndexedReads::new(&ops()).into()).read(number)
+            };
+            let read = self.read.insert(read?);
             self.pager = Pager::of_parts(std::mem::take(&mut read.parts));
         }
         self.read.as_ref()

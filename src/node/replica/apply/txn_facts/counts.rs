@@ -7,18 +7,13 @@
 //!
 //! Invariant: the choice depends only on the counts, so all nodes choose alike.
 
-use super::{Answer, Attempt, Missing, RangeSize, key_slice};
+use super::{Answer, Attempt, Missing, Question, RangeSize, key_slice};
 use crate::replica::machine::{Lookup, VersionedSlice};
-use beachdb_base::limits::{MAX_BATCH_BYTES, MAX_SCAN_ENTRIES};
+use beachdb_base::limits::MAX_BATCH_BYTES;
 
 /// The most bytes of keys that get tombstones. The rest of [`MAX_BATCH_BYTES`] is left for
 /// compares and kept values.
 const TOMBSTONE_BYTES: usize = MAX_BATCH_BYTES / 3 * 2;
-/// An attempt begins no further slice after this much work, in keys. Other events then have their
-/// turn.
-const ATTEMPT_KEYS: usize = 4 * MAX_SCAN_ENTRIES;
-/// The work of a slice that a job reads. The slice holds a copy of the memtable's part.
-const JOB_KEYS: usize = ATTEMPT_KEYS / 16;
 
 /// The start and the end of a range.
 pub(super) type Bounds = (Vec<u8>, Vec<u8>);
@@ -47,9 +42,6 @@ pub(super) struct Counting {
     tombstones: RangeSize,
     /// Whether an earlier count or compare is missing, so that `tombstones` may be too small.
     pub has_gaps: bool,
-    work: usize,
-    /// The counts that memory has advanced. The next attempt continues them.
-    pub advanced: Vec<Answer>,
 }
 
 impl Attempt<'_> {
@@ -76,29 +68,32 @@ impl Attempt<'_> {
     }
 
     /// Counts one more slice of the range. Returns its size if the range is complete.
-    fn count(&mut self, start: &[u8], end: &[u8]) -> Option<RangeSize> {
+    pub(super) fn count(&mut self, start: &[u8], end: &[u8]) -> Option<RangeSize> {
+        let size = self.count_slice(start, end);
+        if size.is_none() {
+            self.unfinished.push(Question::Count((start.to_vec(), end.to_vec())));
+        }
+        size
+    }
+
+    fn count_slice(&mut self, start: &[u8], end: &[u8]) -> Option<RangeSize> {
         let bounds = (start.to_vec(), end.to_vec());
         let known = self.facts.counts.get(&bounds).cloned();
         let count = known
             .unwrap_or_else(|| Count { next: Some(start.to_vec()), size: RangeSize::default() });
         let Some(next) = &count.next else { return Some(count.size) };
-        if self.counting.work >= ATTEMPT_KEYS {
+        if !self.may_read() {
             return None;
         }
         let (range, behind) = key_slice(next, end, self.at);
-        match self.machine.scan_versioned(&range) {
+        match self.slice(&range) {
             Ok(Lookup::Ready(slice)) => {
-                // An unfinished slice may have examined many deleted keys.
-                let is_full = slice.resume.is_some();
-                self.counting.work +=
-                    if is_full { MAX_SCAN_ENTRIES } else { slice.entries.len() + 1 };
                 let count = count.with(slice, behind);
                 let size = count.next.is_none().then_some(count.size);
-                self.counting.advanced.push(Answer::Count(bounds, count));
+                self.advanced.push(Answer::Count(bounds, count));
                 return size;
             }
             Ok(Lookup::Disk(read)) => {
-                self.counting.work += JOB_KEYS;
                 let read = move || Ok(Answer::Count(bounds, count.with(read()?, behind)));
                 self.reads.push(Box::new(read));
             }

@@ -9,7 +9,8 @@
 //! The caller keeps the state as it is while a job runs: apply waits, and a transaction that
 //! changes nothing reads a snapshot.
 //!
-//! [`attachments`] asks in the same way which keys a lease has.
+//! Many or long ranges need several jobs ([`unfinished`]). [`attachments`] asks in the same way
+//! which keys a lease has.
 //!
 //! Invariants:
 //! - The result depends on the transaction and on the state before it, not on what is in memory. So
@@ -31,10 +32,12 @@ use counts::{Bounds, Count, Counting};
 use stale_attachments::StaleAttachments;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use unfinished::{Question, Unfinished};
 
 pub mod attachments;
 mod counts;
 pub mod stale_attachments;
+mod unfinished;
 
 /// Keys of a range that are read without a job, if their sstables are cached.
 const CACHED_KEYS: usize = 256;
@@ -70,6 +73,10 @@ pub(crate) struct TxnFacts {
     ranges: BTreeMap<RangeId, RangeProgress>,
     counts: BTreeMap<Bounds, Count>,
     attachments: BTreeMap<LeaseId, attachments::AttachmentList>,
+    unfinished: Unfinished,
+    /// The attempts that have visited the whole transaction.
+    #[cfg(test)]
+    attempts: usize,
     /// The only facts that outlast an entry. The apply step keeps them up to date.
     stale_attachments: StaleAttachments,
 }
@@ -149,6 +156,14 @@ impl TxnFacts {
         is_large: bool,
         before: &Before<'_>,
     ) -> Step<TxnVerdict> {
+        if let Some(read) = self.continue_ranges(is_large, before) {
+            return Step::Read(read);
+        }
+        #[cfg(test)]
+        {
+            self.attempts += 1;
+        }
+
         let mut state = Attempt { is_large, ..self.ask(before) };
         let verdict = Plan::with_values(txn, values, &mut state).and_then(|plan| match plan {
             Ok(plan) => Ok(state
@@ -164,8 +179,9 @@ impl TxnFacts {
                 let needed = state.reads.len();
                 // The job also reads the versions that may be needed after the compares.
                 state.ask_versions(txn);
-                let Attempt { reads, counting, .. } = state;
-                self.add(Answers(counting.advanced));
+                let Attempt { reads, advanced, unfinished, .. } = state;
+                self.add(Answers(advanced));
+                self.unfinished = Unfinished::new(unfinished);
                 Step::Read(Box::new(move || read_all(reads, needed)))
             }
         };
@@ -178,7 +194,7 @@ impl TxnFacts {
     /// Drops the answers for an entry that is decided.
     pub fn forget_answers(&mut self) {
         // Most entries need no job, and empty trees are slow to drop.
-        let Self { versions, values, ranges, counts, attachments, stale_attachments: _ } = self;
+        let Self { versions, values, ranges, counts, attachments, .. } = self;
         if versions.len() + values.len() + ranges.len() + counts.len() + attachments.len() == 0 {
             return;
         }
@@ -205,6 +221,9 @@ impl TxnFacts {
             counting: Counting::default(),
             last_version: None,
             reads: Vec::new(),
+            advanced: Vec::new(),
+            unfinished: Vec::new(),
+            work: 0,
             size: RangeSize::default(),
             searched: None,
         }
@@ -265,6 +284,12 @@ struct Attempt<'a> {
     last_version: Option<(Vec<u8>, Option<KeyVersion>)>,
     /// For the answers that are missing.
     reads: Vec<ReadAnswer>,
+    /// The ranges that memory has advanced. They become facts if there is a further attempt.
+    advanced: Vec<Answer>,
+    /// The ranges that need further slices.
+    unfinished: Vec<Question>,
+    /// The cost of the slices so far, in keys.
+    work: usize,
     /// Of all ranges so far.
     size: RangeSize,
     /// The full lease whose attachments were searched.
@@ -343,13 +368,21 @@ impl Attempt<'_> {
             // The transaction is refused, whatever else the range contains.
             return Err(Missing);
         }
-        if let Some(next) = progress.next.take() {
-            let (range, behind) = key_slice(&next, end, self.at);
+        let Some(next) = &progress.next else { return Ok(progress) };
+
+        if self.may_read() {
+            let (range, behind) = key_slice(next, end, self.at);
             let range = SliceRange { keys_only: !compare.is_some_and(needs_value), ..range };
             let is_large = self.is_large;
-            match self.machine.scan_versioned(&range) {
+            match self.slice(&range) {
                 Ok(Lookup::Ready(slice)) => {
-                    self.size.add(progress.add(slice, behind, compare, is_large))
+                    self.size.add(progress.add(slice, behind, compare, is_large));
+                    if progress.next.is_none() {
+                        self.advanced.push(Answer::Range(id, progress.clone()));
+                        return Ok(progress);
+                    }
+                    // Other work has its turn before the next slice.
+                    self.advanced.push(Answer::Range(id, progress));
                 }
                 Ok(Lookup::Disk(read)) => {
                     let compare = compare.cloned();
@@ -357,19 +390,15 @@ impl Attempt<'_> {
                         progress.add(read()?, behind, compare.as_ref(), is_large);
                         Ok(Answer::Range(id, progress))
                     }));
-                    return Err(Missing);
                 }
-                Err(fault) => {
-                    self.reads.push(Box::new(|| Err(fault)));
-                    return Err(Missing);
-                }
+                Err(fault) => self.reads.push(Box::new(|| Err(fault))),
             }
         }
-        if progress.next.is_none() {
-            return Ok(progress);
-        }
-        // Other work has its turn before the next slice.
-        self.reads.push(Box::new(move || Ok(Answer::Range(id, progress))));
+
+        self.unfinished.push(match compare {
+            Some(compare) => Question::Compare(compare.clone()),
+            None => Question::Keys((start.to_vec(), end.to_vec())),
+        });
         Err(Missing)
     }
 }
@@ -577,6 +606,53 @@ mod tests {
         }
     }
 
+    /// Applies a batch, and writes it to an sstable.
+    fn flush(machine: &mut EngineMachine, sim: &sim::SimHandles, index: u64, batch: &WriteBatch) {
+        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+        machine.apply(LogIndex(index), Term(1), Some(batch), &[]);
+        machine.maintain(Nanos::ZERO, true);
+        while sim.jobs.run_all() > 0 {
+            let mut done = Vec::new();
+            sim.env().jobs.poll(&mut done);
+            done.into_iter().for_each(|done| drop(machine.job_done(done).unwrap()));
+        }
+    }
+
+    #[test]
+    fn txn_with_many_ranges_needs_few_attempts() {
+        const RANGES: usize = 500;
+        let (env, sim) = sim::env(1);
+        let options = EngineOptions { cache_bytes: 0, ..EngineOptions::new("db") };
+        let mut machine = EngineMachine::new(Engine::open(&env, options).unwrap());
+        let mut batch = WriteBatch::new();
+        let mut txn = Txn::default();
+        for n in 0..RANGES {
+            let [start, end] = ["/", "0"].map(|last| format!("{n:04}{last}").into_bytes());
+            batch.put(&start, b"1").unwrap();
+            txn.then_ops.push(TxnOp::DeleteEach { start: start.clone(), end: end.clone() });
+            let target = CompareTarget::Version(1);
+            txn.compares.push(Compare { start, end: Some(end), target, is: CompareIs::Equal });
+        }
+        flush(&mut machine, &sim, 1, &batch);
+
+        let at = machine.last_seq();
+        let leases = &Leases::default();
+        let before = Before { machine: &machine, leases, at, oldest: at, max_tombstones: RANGES };
+        let mut facts = TxnFacts::default();
+        let mut jobs = 0;
+        let plan = loop {
+            jobs += 1;
+            match facts.plan(&txn, &[], true, &before) {
+                Step::Decided(verdict) => break verdict.unwrap().plan,
+                // The apply step drops a job if one that reads ahead is running.
+                Step::Read(_) if jobs % 5 == 0 => {}
+                Step::Read(read) => facts.add(read().unwrap()),
+            }
+        };
+        assert_eq!(plan.summary.deleted, [1; RANGES]);
+        assert_eq!(facts.attempts, 4, "for the compares, the counts, the keys, and the verdict");
+    }
+
     #[test]
     fn txn_needs_only_the_keys_of_its_branch() {
         let (env, sim) = sim::env(1);
@@ -586,14 +662,7 @@ mod tests {
         for (index, key) in [(1, b"damaged"), (2, b"healthy")] {
             let mut batch = WriteBatch::new();
             batch.put(key, b"1").unwrap();
-            let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-            machine.apply(LogIndex(index), Term(1), Some(batch), &[]);
-            machine.maintain(Nanos::ZERO, true);
-            while sim.jobs.run_all() > 0 {
-                let mut done = Vec::new();
-                env.jobs.poll(&mut done);
-                done.into_iter().for_each(|done| drop(machine.job_done(done).unwrap()));
-            }
+            flush(&mut machine, &sim, index, &batch);
         }
         let tables = machine.tables();
         assert_eq!(tables.len(), 2);
