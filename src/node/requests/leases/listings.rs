@@ -108,6 +108,12 @@ impl Feature for Listings {
         let mut list = self.running.take().expect("the job belongs to a read");
         let ticket = &list.ticket;
         let seq = list.reply.seq;
+        if !cx.admission.is_open(ticket) {
+            cx.replica.machine_mut().release_snapshot(seq);
+            cx.admission.finish(ticket);
+            return self.begin_listing(cx);
+        }
+
         let found = done.output.downcast::<Result<Answers, ReadFault>>();
         let response = match *found.expect("the output of a read of keys") {
             Err(fault) => ticket.refusal(fault_code(&fault), fault.to_string()).into(),

@@ -9,6 +9,9 @@
 //!
 //! A skipped job costs the loop a little. So the window of submitted jobs shrinks by one with each
 //! of them, and grows by one with each result.
+//!
+//! A job also skips a get that has expired in the lane. After a stall of the disk, new reads
+//! therefore do not wait for a whole window of reads that have no client.
 
 use super::scans::Scan;
 use super::{Reads, Values};
@@ -18,7 +21,7 @@ use crate::replica::machine::{ReadFault, Slice, Versioned};
 use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::freshness::StaleView;
-use beachdb_base::SequenceNumber;
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -62,6 +65,8 @@ enum ReadOutput {
     Read(JobOutput, usize),
     /// The job was skipped, because earlier results had reached the limit.
     Unread(ReadJob),
+    /// The job was skipped, because its read had expired.
+    Expired(ReadJob),
 }
 
 /// A result of a disk read.
@@ -97,6 +102,8 @@ pub(super) struct DiskReads {
     /// Bytes that jobs have found since the start, and those of them that the loop has taken.
     found_bytes: Arc<AtomicU64>,
     taken_bytes: u64,
+    /// The reads with a deadline up to this time were answered.
+    expired_to: Arc<AtomicU64>,
 }
 
 impl Default for DiskReads {
@@ -107,6 +114,7 @@ impl Default for DiskReads {
             window: MAX_SUBMITTED_READS,
             found_bytes: Arc::default(),
             taken_bytes: 0,
+            expired_to: Arc::default(),
         }
     }
 }
@@ -121,6 +129,11 @@ impl DiskReads {
             .values()
             .chain(self.queued.iter().map(|(parked, _)| parked))
             .map(Parked::ticket)
+    }
+
+    /// The caller answers all reads that have expired by `now`, so their jobs need not run.
+    pub fn skip_expired(&self, now: Nanos) {
+        self.expired_to.store(now.0, Ordering::Relaxed);
     }
 
     /// Parks a read until `job` has returned its result.
@@ -150,7 +163,17 @@ impl DiskReads {
     pub fn submit(&mut self, replica: &mut Replica, parked: Parked, job: ReadJob) {
         let found_bytes = Arc::clone(&self.found_bytes);
         let limit = self.taken_bytes + replica.config().request_memory.untaken_bytes as u64;
+
+        // The owner drops a skipped get, but it would submit a scan again.
+        let expired_to = Arc::clone(&self.expired_to);
+        let deadline = parked.ticket().deadline.0;
+        let may_expire =
+            !matches!(parked, Parked::Scan(_)) && deadline > expired_to.load(Ordering::Relaxed);
+
         let job = move || {
+            if may_expire && deadline <= expired_to.load(Ordering::Relaxed) {
+                return ReadOutput::Expired(job);
+            }
             if found_bytes.load(Ordering::Relaxed) >= limit {
                 return ReadOutput::Unread(job);
             }
@@ -172,6 +195,10 @@ impl DiskReads {
                 self.window = (self.window + 1).min(MAX_SUBMITTED_READS);
                 self.queued.charge(requester, bytes);
                 Some((parked, found))
+            }
+            ReadOutput::Expired(job) => {
+                self.queued.put_back(requester, (parked, job));
+                None
             }
             ReadOutput::Unread(job) => {
                 self.window = (self.window - 1).max(MIN_SUBMITTED_READS);
