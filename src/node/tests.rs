@@ -790,6 +790,26 @@ fn few_reads_are_on_the_disk_at_once_and_the_others_follow() {
     }
 }
 
+/// The results of the expired reads would exceed the limit, and so delay the last read.
+#[test]
+fn read_that_expires_in_the_lane_is_skipped() {
+    let batch = put_batch("k", "v".repeat(2 << 20));
+    let mut world = World::over(1, MapMachine::with_reads_on_disk(), &[batch], |_| {});
+    world.driver.settle();
+    for _ in 0..12 {
+        world.send(get_request("k"), 5);
+    }
+    let last = world.get("k");
+    world.driver.turn();
+    world.sim.clock.advance(Nanos::from_millis(6).0);
+    world.driver.turn();
+
+    while world.driver.run_lane(Lane::Read) {}
+    world.driver.turn();
+    assert!(matches!(world.reply(last), Some(Response::Value { .. })));
+    assert_eq!(world.driver.node.router.requests.reads.parked(), 0);
+}
+
 /// A read whose deadline has passed is not submitted to the disk.
 #[test]
 fn a_read_that_nobody_waits_for_any_more_does_not_go_to_the_disk() {

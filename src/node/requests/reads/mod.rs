@@ -690,6 +690,7 @@ impl Feature for Reads {
             ticket.path.until(Stage::ReadJob, cx.now);
             expired.push(ticket);
         }
+        disk.skip_expired(cx.now);
         for ticket in gone.iter().chain(&expired) {
             cx.expired_in_queue(ticket);
         }
