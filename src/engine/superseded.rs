@@ -29,6 +29,8 @@ use std::sync::Arc;
 const SAMPLES_PER_BUDGET: u64 = 256;
 /// The most samples of one job.
 const MAX_SAMPLES: u64 = 4_096;
+/// Closer samples would mostly find the same version again.
+const MIN_STEP_BYTES: u64 = 128;
 
 /// The job that measures the history.
 #[derive(Debug)]
@@ -54,7 +56,7 @@ impl HistorySample {
     /// An sstable cannot be read.
     pub fn run(self) -> Result<SequenceNumber, EngineError> {
         let step = self.budget_bytes / SAMPLES_PER_BUDGET;
-        let step = step.max(self.version.bytes() / MAX_SAMPLES).max(1);
+        let step = step.max(self.version.bytes() / MAX_SAMPLES).max(MIN_STEP_BYTES);
         let mut all = self.merge();
         let mut ends = Vec::new();
         let mut offset = step / 2;

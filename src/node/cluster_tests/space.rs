@@ -175,6 +175,22 @@ fn full_follower_drops_its_own_history() {
     assert_eq!(error(Some(dropped)).code, ErrorCode::SnapshotTooOld);
 }
 
+#[test]
+fn full_disk_keeps_a_history_that_frees_nothing() {
+    let (mut cluster, leader) = with_history(3);
+    let snapshot = cluster.node(leader).last_seq();
+    cluster.put(leader, "first", "2");
+    (0..50).for_each(|n| put_patiently(&mut cluster, &format!("key-{n}"), &"x".repeat(2_000)));
+
+    (1..=3).for_each(|node| cluster.shrink_disk(node, 128 << 10));
+    cluster.pass(20_000);
+    for node in 1..=3 {
+        assert!(is_read_only(&cluster, node));
+        let old = cluster.ask(node, Request::Get { key: b"first", snapshot });
+        assert!(matches!(old, Response::Value { .. }), "{old:?}");
+    }
+}
+
 /// Guarantee: F6
 #[test]
 fn full_follower_leaves_room_to_compact() {

@@ -33,6 +33,8 @@
 //! - The disk is full, and this node either is not the leader or cannot log a floor.
 //! - The disk is full, and the floor has reached the last write. This write may be a large delete.
 //!
+//! A full disk shortens the history only as far as this frees space ([`Budget::useful_floor`]).
+//!
 //! Every node keeps marks, so a new leader continues where the old one stopped. After a restart the
 //! marks begin again, and versions live longer by this.
 
@@ -77,6 +79,8 @@ pub(crate) struct History {
     /// The last sequence number when this replica last tried to drop a part of its history.
     shortened_at: SequenceNumber,
     budget: Budget,
+    /// The size of the history while space is short.
+    full_disk: Budget,
 }
 
 impl History {
@@ -123,7 +127,8 @@ impl History {
 
     /// Takes the completion of the job that measures the history.
     pub fn job_done(&mut self, done: beachdb_env::Completion) {
-        self.budget.job_done(done);
+        self.budget.job_done(&done);
+        self.full_disk.job_done(&done);
     }
 
     /// A watch waits for the first FLOOR.
@@ -136,12 +141,17 @@ impl History {
         self.is_wanted && core.replicated.floor().is_none()
     }
 
-    /// Drops the older half of this replica's history, once in a while. Returns where the history
-    /// begins if something was dropped.
-    pub fn shorten(&mut self, core: &mut Core, now: Nanos) -> Option<SequenceNumber> {
+    /// Drops the older half of this replica's history, once in a while, but nothing from `limit`
+    /// on. Returns where the history begins if something was dropped.
+    pub fn shorten(
+        &mut self,
+        core: &mut Core,
+        now: Nanos,
+        limit: SequenceNumber,
+    ) -> Option<SequenceNumber> {
         let floor = core.replicated.local_floor()?;
         let last = core.machine.last_seq();
-        if now < self.next_shortening || floor > last {
+        if now < self.next_shortening || floor > last || floor >= limit {
             return None;
         }
         self.next_shortening = now.plus(RETRY_NS);
@@ -152,6 +162,7 @@ impl History {
         if half < SHORTEST {
             to = to.max(aged.next());
         }
+        let to = to.min(limit);
         if to <= floor {
             return None;
         }
@@ -171,19 +182,22 @@ impl History {
         let is_auto = core.config.history_ns == AUTO_HISTORY_NS;
         let keep_ns = if is_auto { DEFAULT_HISTORY_NS } else { core.config.history_ns };
         let floor = core.replicated.floor();
+
         // Old versions need disk space, and a range delete counts towards the limit until the floor
-        // has passed it.
-        let is_short = floor.is_some()
-            && (space.is_read_only(core) || core.machine.range_deletes() >= MAX_RANGE_DELETES / 2);
+        // has passed it. The history may end early up to `early_limit`.
+        let mut useful = SequenceNumber::ZERO;
+        if floor.is_some() && space.is_read_only(core) {
+            useful = self.full_disk.useful_floor(core, now);
+        }
+        let has_many_deletes = core.machine.range_deletes() >= MAX_RANGE_DELETES / 2;
+        let early_limit = if has_many_deletes { SequenceNumber::MAX } else { useful };
+        let is_short = floor.is_some_and(|floor| floor < early_limit);
         if let Some(floor) = floor {
             self.mark(now, keep_ns, floor, is_short);
         }
         let leads = core.is_running_leader();
         let floor_helps = leads && !space.log_is_full() && floor < Some(self.changed);
-        if space.is_read_only(core)
-            && !floor_helps
-            && let Some(to) = self.shorten(core, now)
-        {
+        if !floor_helps && let Some(to) = self.shorten(core, now, useful) {
             log::warn!(
                 "history: disk space is short, so this node drops its history before sequence={to}"
             );
@@ -193,12 +207,13 @@ impl History {
         }
         let next = match floor {
             None => self.is_awaited(core).then_some(SequenceNumber::ZERO),
-            Some(floor) if is_auto && !is_short => {
+            Some(_) if is_short => self.due(now, keep_ns, true).map(|next| next.min(early_limit)),
+            Some(floor) if is_auto => {
                 let aged = self.due(now, keep_ns, false)?;
                 let needed = self.budget.floor(core, space, now);
                 Some(aged.min(needed)).filter(|next| *next > floor)
             }
-            Some(_) => self.due(now, keep_ns, is_short),
+            Some(_) => self.due(now, keep_ns, false),
         };
         let next = next.filter(|_| peers.lacks(core, FEATURE_HISTORY).is_none())?;
         self.next_try = now.plus(RETRY_NS);

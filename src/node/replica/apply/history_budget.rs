@@ -1,7 +1,8 @@
-//! [`Budget`]: how far the floor must rise, so that an automatic history fits its size.
+//! [`Budget`]: how far the floor must rise, so that the history fits a size.
 //!
-//! Only the leader measures, and only while a part of the history is older than ten minutes. A
-//! measurement stays valid, because the history from a given floor on never shrinks.
+//! The leader measures an automatic history while a part of it is older than ten minutes. Any node
+//! measures while it is short of space. A measurement stays valid, because the history from a given
+//! floor on never shrinks.
 
 use super::history::History;
 use crate::ReadFault;
@@ -14,6 +15,10 @@ use beachdb_env::{Completion, JobId, Lane};
 
 /// The shortest time between two measurements.
 const MEASURE_EVERY_NS: u64 = 30_000_000_000;
+/// The same on a full disk.
+const FULL_MEASURE_EVERY_NS: u64 = 1_000_000_000;
+/// A full node keeps a history that is smaller than one of this many parts of its reserve.
+const RESERVE_SHARE: u64 = 64;
 /// Unit tests need a budget that few writes exceed.
 const BUDGET_BYTES: u64 = if cfg!(test) { 64 << 10 } else { HISTORY_BUDGET_BYTES };
 /// The history takes at most one of this many parts of the disk.
@@ -32,18 +37,38 @@ pub(crate) struct Budget {
 }
 
 impl Budget {
-    /// The floor that the budget requires. Starts a new measurement if one is due.
+    /// The floor that an automatic history requires.
     pub fn floor(&mut self, core: &mut Core, space: &Space, now: Nanos) -> SequenceNumber {
+        // All regions may be on this disk.
+        let parts = DISK_SHARE * (core.replicated.regions().others().iter().count() as u64 + 1);
+        let share = space.total_bytes().map_or(u64::MAX, |bytes| bytes / parts);
+        self.floor_for(core, now, share.min(BUDGET_BYTES), MEASURE_EVERY_NS)
+    }
+
+    /// The highest floor that is worth reaching on a full disk. A higher one frees almost nothing.
+    pub fn useful_floor(&mut self, core: &mut Core, now: Nanos) -> SequenceNumber {
+        // The samples omit the memtables. Without their old versions, a failed flush may fit.
+        if core.machine.read_only_reason().is_some() {
+            return SequenceNumber::MAX;
+        }
+        self.floor_for(core, now, core.config.reserve_bytes / RESERVE_SHARE, FULL_MEASURE_EVERY_NS)
+    }
+
+    /// The lowest floor at which the history has `bytes`. Starts a new measurement if one is due.
+    fn floor_for(
+        &mut self,
+        core: &mut Core,
+        now: Nanos,
+        bytes: u64,
+        every_ns: u64,
+    ) -> SequenceNumber {
         let state = (core.machine.durable_applied().0, core.machine.range_deletes());
         if self.job.is_none() && self.next_job <= now && self.measured != state {
             self.measured = state;
-            self.next_job = now.plus(MEASURE_EVERY_NS);
-            // All regions may be on this disk.
-            let parts = DISK_SHARE * (core.replicated.regions().others().iter().count() as u64 + 1);
-            let share = space.total_bytes().map_or(u64::MAX, |bytes| bytes / parts);
-            let sample = core.machine.sample_history(share.min(BUDGET_BYTES));
+            self.next_job = now.plus(every_ns);
+            let sample = core.machine.sample_history(bytes);
             let owner = JobOwner::of::<History>();
-            self.job = sample.map(|read| core.jobs.spawn(owner, Lane::Checkpoint, read));
+            self.job = sample.map(|read| core.jobs.spawn(owner, Lane::Read, read));
             if self.job.is_none() {
                 self.floor = SequenceNumber::ZERO;
             }
@@ -51,14 +76,14 @@ impl Budget {
         self.floor
     }
 
-    pub fn job_done(&mut self, done: Completion) {
+    pub fn job_done(&mut self, done: &Completion) {
         // A snapshot may have replaced the state that the job has measured.
         if self.job.take_if(|job| *job == done.id).is_none() {
             return;
         }
-        let floor = done.output.downcast::<Result<SequenceNumber, ReadFault>>();
-        match *floor.expect("the output of a history sample") {
-            Ok(floor) => self.floor = floor,
+        let floor = done.output.downcast_ref::<Result<SequenceNumber, ReadFault>>();
+        match floor.expect("the output of a history sample") {
+            Ok(floor) => self.floor = *floor,
             Err(fault) => {
                 // The size is unknown, and the history must not fill the disk.
                 self.floor = SequenceNumber::MAX;

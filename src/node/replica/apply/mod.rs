@@ -189,7 +189,7 @@ impl Applier {
         // The history is shortened first, so that the compaction below can drop range deletes.
         if core.machine.applied().0 < self.commit
             && has_too_many_range_deletes(&*core.machine)
-            && let Some(to) = self.history.shorten(core, now)
+            && let Some(to) = self.history.shorten(core, now, SequenceNumber::MAX)
         {
             log::warn!(
                 "history: range deletes hold up the log, so this node drops its history before sequence={to}"
