@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::flush::Flush;
 use crate::jobs::Output;
 use crate::reads::{Reads, read_internal_rows};
-use crate::snapshot::{Incoming, Outgoing};
+use crate::snapshot::{Incoming, Outgoing, UnflushedSnapshot};
 use crate::walk::Walk;
 use crate::{
     AheadKey, Applied, ChangesRead, EngineError, EngineOptions, EngineStats, FileSnapshot,
@@ -563,6 +563,14 @@ impl Engine {
     /// Never forces a flush.
     pub fn file_snapshot(&mut self) -> Option<FileSnapshot> {
         self.outgoing.pin(self.cx.versions.durable(), self.cx.versions.current())
+    }
+
+    /// The job that builds a snapshot up to the entry `through` without a flush; `None` unless a
+    /// frozen memtable ends with this entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unflushed_snapshot(&self, through: LogIndex) -> Option<UnflushedSnapshot> {
+        UnflushedSnapshot::new(&self.cx, through)
     }
 
     /// Bytes of a snapshot that is taken now.

@@ -3,18 +3,20 @@
 //! Versions of a key that no reader can want any more are left out ([`Keep`]). Tombstones stay: a
 //! flush does not know what older sstables hold.
 
+use crate::context::Context;
 use crate::edit::TableMeta;
 use crate::error::EngineError;
 use crate::gc::{Keep, Verdict};
 use crate::manifest::remove_or_warn;
 use crate::memtable::{MemIter, Memtable};
+use crate::memtables::Frozen;
 use crate::options::TableFormat;
 use crate::range_delete::RangeDeletes;
 use crate::table_dir::TableDir;
 use crate::version::LiveTable;
 use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::ValueKind;
-use beachdb_env::OpenMode;
+use beachdb_env::{File, OpenMode};
 use beachdb_sstable::{TableBuilder, TableSummary};
 use std::path::Path;
 use std::sync::Arc;
@@ -48,6 +50,20 @@ pub(crate) struct Built {
 }
 
 impl BuildJob {
+    /// The build of a frozen memtable as the sstable `number`.
+    pub fn new(cx: &Context, frozen: &Frozen, number: u64) -> Self {
+        let horizon = cx.history.horizon(frozen.last_seq, cx.versions.durable());
+        Self {
+            dir: cx.dir.clone(),
+            number,
+            memtable: Arc::clone(&frozen.memtable),
+            deletes: Arc::clone(cx.range_deletes.all()),
+            horizon,
+            row_horizon: cx.row_horizon(),
+            format: cx.table_format(horizon),
+        }
+    }
+
     /// Builds, syncs, and opens the sstable. Leaves no file behind when it may be built again.
     pub fn run(self) -> Result<Built, EngineError> {
         let path = self.dir.file(self.number);
@@ -58,21 +74,28 @@ impl BuildJob {
         built
     }
 
-    fn build(&self, path: &Path) -> Result<Built, EngineError> {
-        let file = self.dir.disk.open(path, OpenMode::CreateNew)?;
+    /// Writes and syncs the sstable, unless no version remains. Also returns the number of versions
+    /// that were left out.
+    pub fn write(&self, file: Arc<dyn File>) -> Result<(Option<TableMeta>, u64), EngineError> {
         let mut builder = self.format.builder(file);
         let dropped = add_visible(self, &mut builder)?;
         if dropped == self.memtable.len() as u64 {
-            drop(builder);
+            return Ok((None, dropped));
+        }
+        let summary = builder.finish()?;
+        Ok((Some(meta_of(self.number, &summary, &self.deletes, self.horizon)), dropped))
+    }
+
+    fn build(&self, path: &Path) -> Result<Built, EngineError> {
+        let (meta, dropped) = self.write(self.dir.disk.open(path, OpenMode::CreateNew)?)?;
+        let Some(meta) = meta else {
             remove_or_warn(&*self.dir.disk, path);
             return Ok(Built { sstable: None, dropped });
-        }
+        };
         // The contents and the name must both be durable before an edit names the sstable.
-        let summary = builder.finish()?;
         if !beachdb_base::planted!(TableDirNotSynced) {
             self.dir.disk.sync_dir(&self.dir.path)?;
         }
-        let meta = meta_of(self.number, &summary, &self.deletes, self.horizon);
         let sstable = self.dir.sstable(&meta);
         // What cannot be read back is not installed.
         sstable.open()?;

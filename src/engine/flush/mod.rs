@@ -141,17 +141,10 @@ impl Flush {
             return true;
         }
 
-        let horizon = cx.history.horizon(oldest.last_seq, cx.versions.durable());
+        let number = cx.versions.take_numbers(1).start;
+        let build = BuildJob::new(cx, oldest, number);
+        let horizon = build.horizon;
         cx.history.allow_drops(horizon);
-        let build = BuildJob {
-            dir: cx.dir.clone(),
-            number: cx.versions.take_numbers(1).start,
-            memtable: Arc::clone(&oldest.memtable),
-            deletes: Arc::clone(cx.range_deletes.all()),
-            horizon,
-            row_horizon: cx.row_horizon(),
-            format: cx.table_format(horizon),
-        };
         let job = cx.jobs.submit(Lane::Flush, move || Output::Built(build.run()));
         self.0 = Stage::Building(job, horizon);
         true

@@ -45,11 +45,14 @@
 
 mod body;
 mod install;
+mod unflushed;
 mod unpack;
 
 pub use body::{SNAPSHOT_MAGIC, SNAPSHOT_VERSION, SnapshotBody, SnapshotBodyError};
 pub(super) use install::{Incoming, Staged};
 pub use install::{InstallFault, SnapshotFiles, WriteJob};
+#[doc(hidden)]
+pub use unflushed::UnflushedSnapshot;
 pub use unpack::unpack;
 
 use super::EngineStats;
@@ -76,6 +79,8 @@ struct Pin {
     applied: (LogIndex, Term),
     /// By ascending number, each with where its file begins in the stream.
     files: Vec<(u64, Arc<LiveTable>)>,
+    /// The sstables that exist only in memory. They follow the files in the stream.
+    unflushed: Vec<u8>,
     bytes: u64,
     /// The sstable that was read last, by number: pieces are read in order, and one that the cache
     /// does not keep would be opened again, with its index and filter, for each of them.
@@ -96,7 +101,7 @@ impl Pin {
         Ok(sstable)
     }
 
-    fn new(applied: (LogIndex, Term), version: &Version) -> Self {
+    fn new(applied: (LogIndex, Term), version: &Version, unflushed: Vec<u8>) -> Self {
         let mut sstables: Vec<_> = version.tables().cloned().collect();
         sstables.sort_by_key(|sstable| sstable.meta.number);
         let mut bytes = 0;
@@ -105,7 +110,9 @@ impl Pin {
             bytes += sstable.meta.bytes;
             (start, sstable)
         });
-        Self { applied, files: files.collect(), bytes, last: Mutex::default() }
+        let files = files.collect();
+        bytes += unflushed.len() as u64;
+        Self { applied, files, unflushed, bytes, last: Mutex::default() }
     }
 }
 
@@ -151,9 +158,10 @@ impl PieceJob {
         let mut out = vec![0; self.len.min(usize::try_from(left).unwrap_or(usize::MAX))];
         let files = &self.pin.files;
         let first = files.partition_point(|(start, _)| *start <= self.offset).saturating_sub(1);
+        let files_end = self.pin.bytes - self.pin.unflushed.len() as u64;
         let mut filled = 0;
         for (start, live) in &files[first..] {
-            if filled == out.len() {
+            if filled == out.len() || self.offset >= files_end {
                 break;
             }
             let at = self.offset + filled as u64 - start;
@@ -161,7 +169,10 @@ impl PieceJob {
             self.pin.open(live)?.file().read_exact_at(at, &mut out[filled..filled + len])?;
             filled += len;
         }
-        debug_assert_eq!(filled, out.len());
+        if let rest @ [_, ..] = &mut out[filled..] {
+            let at = (self.offset + filled as u64 - files_end) as usize;
+            rest.copy_from_slice(&self.pin.unflushed[at..at + rest.len()]);
+        }
         let crc = checksum::crc32c(&out);
         Ok((out.into(), crc))
     }
@@ -217,7 +228,7 @@ impl Outgoing {
             return None;
         }
 
-        let pin = Arc::new(Pin::new(durable.applied, version));
+        let pin = Arc::new(Pin::new(durable.applied, version, Vec::new()));
         debug_assert_eq!(pin.bytes, durable.tables.values().map(|t| t.bytes).sum::<u64>());
         self.pins.retain(|pin| pin.strong_count() > 0);
         self.pins.push(Arc::downgrade(&pin));

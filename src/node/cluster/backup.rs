@@ -2,10 +2,12 @@
 //!
 //! ```text
 //!  begin ─▶ freeze ─▶ flushes ─▶ pin the sstables ─▶ reply: the region's head
-//!  piece ─▶ a job in Lane::Checkpoint ─▶ reply: its bytes
+//!  piece ─▶ a job in Lane::Maintenance ─▶ reply: its bytes
 //! ```
 //!
-//! The pin is that of a snapshot for a follower, so a backup writes no copy on this node.
+//! The pin is that of a snapshot for a follower, so a backup writes no copy on this node. If the
+//! disk has no room for the flushes, a job builds their sstables in memory. Only one backup at a
+//! time may hold such sstables.
 //!
 //! Invariants:
 //! - A backup has everything that was applied when it began. It needs no other node.
@@ -14,7 +16,7 @@
 //!   connection, or after [`IDLE_NS`] without a request.
 
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::SnapshotSource;
+use crate::replica::machine::{ReadFault, SnapshotSource};
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -38,13 +40,19 @@ enum Backup {
     Flushing(Ticket, LogIndex),
     /// Since this time.
     Idle(Box<dyn SnapshotSource>, Nanos),
-    /// The source is `None` while the last piece is read.
+    /// The source is `None` while the job builds it, or reads the last piece.
     Reading(Ticket, JobId, Option<Box<dyn SnapshotSource>>),
 }
 
-/// The backups in progress, by connection.
+/// The backups in progress.
 #[derive(Default)]
-pub(crate) struct Backups(BTreeMap<u64, Backup>);
+pub(crate) struct Backups {
+    by_connection: BTreeMap<u64, Backup>,
+    /// The job that builds sstables in memory. It may outlive its backup.
+    build: Option<JobId>,
+    /// The connection of the last backup with such sstables.
+    in_memory: Option<u64>,
+}
 
 fn value(value: Bytes, applied: SequenceNumber) -> Reply {
     Reply::Done(Response::Value { seq: applied, applied, value })
@@ -60,11 +68,11 @@ impl Backups {
     ) -> Result<(), Refusal> {
         let conn = arrival.origin.conn;
         let bad = |why| Err(Refusal::new(ErrorCode::BadRequest, Effect::None, why));
-        let next = match (read, self.0.get(&conn)) {
+        let next = match (read, self.by_connection.get(&conn)) {
             (_, Some(Backup::Flushing(..) | Backup::Reading(..))) => {
                 return bad("this connection already waits for a part of its backup");
             }
-            (BackupRead::Begin, None) if self.0.len() >= MAX_BACKUPS => {
+            (BackupRead::Begin, None) if self.by_connection.len() >= MAX_BACKUPS => {
                 let message = format!("{MAX_BACKUPS} backups of this node are in progress; retry");
                 return Err(cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message));
             }
@@ -84,61 +92,100 @@ impl Backups {
                 };
                 let ticket = cx.admission.admit(cx.now, arrival)?;
                 let read = source.read(offset, left.min(PIECE_BYTES as u64) as usize);
-                let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Checkpoint, read);
-                let source = match self.0.remove(&conn) {
+                let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, read);
+                let source = match self.by_connection.remove(&conn) {
                     Some(Backup::Idle(source, _)) if left > PIECE_BYTES as u64 => Some(source),
                     _ => None,
                 };
                 Backup::Reading(ticket, job, source)
             }
         };
-        self.0.insert(conn, next);
+        self.by_connection.insert(conn, next);
         Ok(())
     }
 
     /// Answers the backups whose flush has ended, or cannot end.
     pub fn end_turn(&mut self, cx: &mut Context) {
-        if self.0.is_empty() {
+        if self.by_connection.is_empty() {
             return;
         }
         let machine = cx.replica.machine();
         let durable = machine.durable_applied().0;
-        let stuck = machine.read_only_reason().map(str::to_owned);
-        let is_over = |_: &u64, backup: &mut Backup| matches!(backup, Backup::Flushing(_, through) if *through <= durable || stuck.is_some());
-        for (conn, backup) in self.0.extract_if(.., is_over).collect::<Vec<_>>() {
+        let is_stuck = machine.read_only_reason().is_some();
+        let is_over = |_: &u64, backup: &mut Backup| match backup {
+            Backup::Flushing(_, through) => *through <= durable || is_stuck,
+            _ => false,
+        };
+        for (_, backup) in self.by_connection.extract_if(.., is_over).collect::<Vec<_>>() {
             let Backup::Flushing(ticket, through) = backup else { continue };
-            let response = if let Some(reason) = stuck.as_ref().filter(|_| through > durable) {
-                let message = format!("the data in memory cannot be flushed: {reason}");
-                ticket.refusal(ErrorCode::NoSpace, message).into()
-            } else if let Some((head, source)) = pin(cx) {
-                log::info!("backup: begins last_seq={} bytes={}", head.last_seq, head.bytes);
-                self.0.insert(conn, Backup::Idle(source, cx.now));
-                value(head.encode().into(), head.last_seq)
+            if through <= durable {
+                let source = pin(cx);
+                self.begin(cx, &ticket, source);
             } else {
-                let message = "this node has no data yet; use a member of the cluster";
-                ticket.refusal(ErrorCode::BadRequest, message).into()
-            };
-            cx.end(&ticket, response);
+                self.build_in_memory(cx, ticket, through);
+            }
         }
+    }
+
+    /// Starts the job that builds the sstables for which the disk has no room.
+    fn build_in_memory(&mut self, cx: &mut Context, ticket: Ticket, through: LogIndex) {
+        let has_memory = self.in_memory.is_some_and(|conn| self.by_connection.contains_key(&conn));
+        if has_memory || self.build.is_some() {
+            let message = "this node has a full disk, and serves one backup at a time; retry";
+            let busy = cx.admission.busy(Effect::None, BusyReason::Turn, RETRY_MS, message);
+            return cx.end(&ticket, busy);
+        }
+        let members = cx.replica.rows().members_at(through).filter(|(_, all)| !all.is_empty());
+        let Some(members) = members.cloned() else { return self.begin(cx, &ticket, None) };
+
+        let Some(build) = cx.replica.machine().unflushed_snapshot(through, members) else {
+            let reason = cx.replica.machine().read_only_reason().unwrap_or_default();
+            let message = format!("the data in memory cannot be flushed: {reason}");
+            return cx.end(&ticket, ticket.refusal(ErrorCode::NoSpace, message));
+        };
+        let job = cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Flush, build);
+        self.build = Some(job);
+        self.in_memory = Some(ticket.origin.conn);
+        self.by_connection.insert(ticket.origin.conn, Backup::Reading(ticket, job, None));
+    }
+
+    /// Replies with the head of a backup, and keeps its source for the pieces.
+    fn begin(
+        &mut self,
+        cx: &mut Context,
+        ticket: &Ticket,
+        source: Option<Box<dyn SnapshotSource>>,
+    ) {
+        let head = source.as_deref().and_then(|source| head_of(cx, source));
+        let (Some(source), Some(head)) = (source, head) else {
+            let message = "this node has no data yet; use a member of the cluster";
+            return cx.end(ticket, ticket.refusal(ErrorCode::BadRequest, message));
+        };
+
+        log::info!("backup: begins last_seq={} bytes={}", head.last_seq, head.bytes);
+        self.by_connection.insert(ticket.origin.conn, Backup::Idle(source, cx.now));
+        cx.end(ticket, value(head.encode().into(), head.last_seq));
     }
 }
 
 /// Pins the sstables of the last flush.
-fn pin(cx: &mut Context) -> Option<(RegionHead, Box<dyn SnapshotSource>)> {
+fn pin(cx: &mut Context) -> Option<Box<dyn SnapshotSource>> {
     let members = cx.replica.durable_membership().filter(|(_, all)| !all.is_empty())?.clone();
-    let source = cx.replica.machine_mut().file_snapshot(members.clone())?;
+    cx.replica.machine_mut().file_snapshot(members)
+}
+
+fn head_of(cx: &Context, source: &dyn SnapshotSource) -> Option<RegionHead> {
     let meta = source.meta();
     let regions = cx.replica.rows().regions();
-    let head = RegionHead {
+    Some(RegionHead {
         region: regions.id().unwrap_or(RegionId::FIRST),
         range: regions.range().clone(),
         cluster_id: cx.replica.identity().cluster_id.clone(),
         last_seq: SnapshotBody::decode(&meta.body).ok()?.last_seq,
         bytes: meta.bytes,
-        members,
+        members: meta.membership.clone(),
         description: meta.body.to_vec(),
-    };
-    Some((head, source))
+    })
 }
 
 impl Feature for Backups {
@@ -150,18 +197,18 @@ impl Feature for Backups {
             }
             Backup::Reading(..) => None,
         };
-        self.0.values().filter_map(wakeup).min()
+        self.by_connection.values().filter_map(wakeup).min()
     }
 
     fn tick(&mut self, cx: &mut Context) {
-        self.0.retain(
+        self.by_connection.retain(
             |_, it| !matches!(it, Backup::Idle(_, since) if cx.now.since(*since) >= IDLE_NS),
         );
     }
 
     fn expire(&mut self, cx: &mut Context) -> Nanos {
         let mut earliest = Nanos::MAX;
-        self.0.retain(|_, backup| match backup {
+        self.by_connection.retain(|_, backup| match backup {
             Backup::Flushing(ticket, _) | Backup::Reading(ticket, ..)
                 if ticket.deadline <= cx.now =>
             {
@@ -179,17 +226,29 @@ impl Feature for Backups {
     }
 
     fn job_done(&mut self, cx: &mut Context, done: Completion) {
+        let is_build = self.build.take_if(|job| *job == done.id).is_some();
         let is_done =
             |_: &u64, it: &mut Backup| matches!(it, Backup::Reading(_, job, _) if *job == done.id);
         let Some((conn, Backup::Reading(ticket, _, source))) =
-            self.0.extract_if(.., is_done).next()
+            self.by_connection.extract_if(.., is_done).next()
         else {
             return;
         };
+        if is_build {
+            let built = done.output.downcast::<Result<Box<dyn SnapshotSource>, ReadFault>>();
+            return match *built.expect("a snapshot") {
+                Ok(source) => self.begin(cx, &ticket, Some(source)),
+                Err(fault) => {
+                    cx.end(&ticket, ticket.refusal(ErrorCode::ReadError, fault.to_string()))
+                }
+            };
+        }
+
         let piece = done.output.downcast::<io::Result<(Bytes, u32)>>().expect("a piece");
         let response = match *piece {
             Ok((piece, _)) => {
-                self.0.extend(source.map(|source| (conn, Backup::Idle(source, cx.now))));
+                self.by_connection
+                    .extend(source.map(|source| (conn, Backup::Idle(source, cx.now))));
                 value(piece, cx.replica.machine().last_seq())
             }
             Err(error) => ticket.refusal(ErrorCode::ReadError, error.to_string()).into(),
@@ -199,7 +258,7 @@ impl Feature for Backups {
 
     fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
         if let Some(Backup::Flushing(ticket, _) | Backup::Reading(ticket, ..)) =
-            self.0.remove(&conn)
+            self.by_connection.remove(&conn)
         {
             cx.admission.finish(&ticket);
         }

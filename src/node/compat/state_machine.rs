@@ -250,6 +250,9 @@ state_machine! {
             -> Option<Box<dyn SnapshotSource>>;
         /// Bytes that such a snapshot has now.
         fn snapshot_bytes(&self) -> u64 { 0 };
+        #[doc(hidden)]
+        fn unflushed_snapshot(&self, _through: LogIndex, _membership: (LogIndex, Membership))
+            -> Option<DiskRead<Box<dyn SnapshotSource>>> { None };
         /// Prepares to receive the snapshot that `meta` describes. Refuses it, with a reason for
         /// people, if it is not newer than the applied state (pitfall 24), or if its description is
         /// not valid.

@@ -25,6 +25,12 @@ fn backed_up() -> (SimDisk, SequenceNumber) {
     put(&mut host, "after");
     ask(&mut host, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
     host.driver().pass(3_000);
+    download(host, &head);
+    (disk, head.last_seq)
+}
+
+/// Downloads a backup that has begun, stops the node, and stores the backup on its disk.
+fn download(mut host: Host, head: &RegionHead) {
     let mut writer = BackupWriter::new(Vec::new()).unwrap();
     writer.begin_region(head.clone()).unwrap();
     while let Some(offset) = writer.next_piece() {
@@ -33,10 +39,42 @@ fn backed_up() -> (SimDisk, SequenceNumber) {
     let (_, why) = read(&mut host, BackupRead::Piece(0)).unwrap_err();
     assert!(why.contains("interrupted"), "the last piece ends the pin: {why}");
     host.stop();
+    let disk = &host.disk;
+    disk.set_capacity(None);
     let file = disk.open(Path::new(FILE), OpenMode::CreateNew).unwrap();
     file.write_at(0, &writer.finish().unwrap()).unwrap();
     file.sync_data().and_then(|()| disk.sync_dir(Path::new("/"))).unwrap();
-    (disk, head.last_seq)
+}
+
+/// Guarantee: F2
+#[test]
+fn backup_needs_no_disk_space() {
+    let disk = used();
+    let mut host = running(&disk);
+    put(&mut host, "last");
+    put(&mut host, "after");
+    disk.set_capacity(Some(disk.used_bytes()));
+    // This leaves a frozen memtable, so the second backup has two.
+    read(&mut host, BackupRead::Begin).unwrap();
+    let mut delete = beachdb_base::batch::WriteBatch::new();
+    delete.delete_range(b"a", b"b").unwrap();
+    assert!(matches!(ask(&mut host, write_request(&delete)), Response::Written { .. }));
+
+    let head = RegionHead::decode(&read(&mut host, BackupRead::Begin).unwrap()).unwrap();
+    let engine = host.driver().node.machine().engine();
+    assert!(engine.snapshot_bytes() < head.bytes, "the flushes have failed");
+    assert_eq!(head.last_seq, engine.last_seq());
+    download(host, &head);
+    from_backup(&env_of(&disk), &plan(7), None).unwrap();
+    check_restored(&disk, 7, "from a full disk");
+}
+
+#[test]
+fn backup_passes_a_hung_checkpoint() {
+    let mut host = running(&used());
+    host.jobs.hold(Lane::Checkpoint, true);
+    read(&mut host, BackupRead::Begin).unwrap();
+    read(&mut host, BackupRead::Piece(0)).unwrap();
 }
 
 fn from_backup(env: &Env, plan: &RestorePlan, at: Option<SequenceNumber>) -> Result<(), String> {

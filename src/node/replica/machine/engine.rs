@@ -339,12 +339,16 @@ impl Transfer for EngineMachine {
         &mut self,
         membership: (LogIndex, Membership),
     ) -> Option<Box<dyn SnapshotSource>> {
-        let files = self.engine.file_snapshot()?;
-        let (index, term) = files.applied();
-        let bytes = files.bytes();
-        let body = files.body().clone();
-        let meta = Arc::new(SnapshotMeta { index, term, membership, bytes, body });
-        Some(Box::new(EngineSource { meta, files }))
+        Some(EngineSource::boxed(self.engine.file_snapshot()?, membership))
+    }
+
+    fn unflushed_snapshot(
+        &self,
+        through: LogIndex,
+        membership: (LogIndex, Membership),
+    ) -> Option<crate::DiskRead<Box<dyn SnapshotSource>>> {
+        let job = self.engine.unflushed_snapshot(through)?;
+        Some(Box::new(move || Ok(EngineSource::boxed(job.run()?, membership))))
     }
 
     fn snapshot_bytes(&self) -> u64 {
@@ -495,6 +499,16 @@ impl SeqRead for EngineSeqRead {
 struct EngineSource {
     meta: Arc<SnapshotMeta>,
     files: FileSnapshot,
+}
+
+impl EngineSource {
+    fn boxed(files: FileSnapshot, membership: (LogIndex, Membership)) -> Box<dyn SnapshotSource> {
+        let (index, term) = files.applied();
+        let bytes = files.bytes();
+        let body = files.body().clone();
+        let meta = Arc::new(SnapshotMeta { index, term, membership, bytes, body });
+        Box::new(Self { meta, files })
+    }
 }
 
 impl SnapshotSource for EngineSource {

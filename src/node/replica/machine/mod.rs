@@ -227,6 +227,13 @@ pub(crate) trait Transfer {
     ) -> Option<Box<dyn SnapshotSource>>;
     /// Bytes that such a snapshot has now.
     fn snapshot_bytes(&self) -> u64;
+    /// The job that builds a snapshot up to the entry `through` without writing to the disk. `None`
+    /// unless the machine was frozen at this entry, and has not flushed it.
+    fn unflushed_snapshot(
+        &self,
+        through: LogIndex,
+        membership: (LogIndex, Membership),
+    ) -> Option<DiskRead<Box<dyn SnapshotSource>>>;
     /// Prepares to receive the snapshot that `meta` describes. Refuses it, with a reason for
     /// people, if it is not newer than the applied state (pitfall 24), or if its description is not
     /// valid.
