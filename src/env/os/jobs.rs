@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Invariants: jobs of one lane run in the order of their submission, one at a time
-//! ([unordered](Lane::is_unordered) ones: two at a time); a lane never waits for another; every
+//! ([unordered](Lane::is_unordered) ones: a few at once); a lane never waits for another; every
 //! submitted job runs, also when the `OsJobs` is dropped first. What it does not do: bound the
 //! queues. Whoever submits has a bound of its own (one log group in flight, one flush at a time,
 //! parked reads counted as requests and by what they have found).
@@ -20,8 +20,15 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Threads of an [unordered](Lane::is_unordered) lane; the others have one.
-const UNORDERED_THREADS: usize = 2;
+/// The number of a lane's threads.
+const fn threads_of(lane: Lane) -> usize {
+    match lane {
+        // Two name lookups, and one password hash.
+        Lane::Names => 3,
+        _ if lane.is_unordered() => 2,
+        _ => 1,
+    }
+}
 
 /// Helper threads.
 pub struct OsJobs {
@@ -95,7 +102,7 @@ impl OsJobs {
     }
 
     fn start(&self, lane: Lane) {
-        let count = if lane.is_unordered() { UNORDERED_THREADS } else { 1 };
+        let count = threads_of(lane);
         for n in 0..count {
             let queue = Arc::clone(&self.lanes[lane as usize]);
             let shared = Arc::clone(&self.shared);
@@ -318,6 +325,18 @@ mod tests {
         assert_eq!(jobs.outstanding(), 1);
         assert!(!jobs.wait(Duration::from_millis(5)), "the blocked one is not done");
         release.send(()).expect("the job waits");
+        assert!(jobs.wait(LONG));
+    }
+
+    #[test]
+    fn hash_passes_two_hung_lookups() {
+        let jobs = jobs(Arc::new(|| {}));
+        let _releases = [(); 2].map(|()| {
+            let (release, blocked) = mpsc::channel::<()>();
+            jobs.submit(Lane::Names, Box::new(move || Box::new(blocked.recv())));
+            release
+        });
+        jobs.submit(Lane::Names, Box::new(|| Box::new(())));
         assert!(jobs.wait(LONG));
     }
 

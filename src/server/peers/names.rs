@@ -2,7 +2,7 @@
 //! wait in a queue, and at most two jobs resolve them. The first address of each result is dialed.
 //!
 //! Invariants:
-//! - Members come first, and one of the two threads is never used for other names. A non-member
+//! - Members come first, and one of the two jobs is never used for other names. A non-member
 //!   with slow names therefore cannot keep this node from its members.
 //! - The queue has at most one entry for each lane of a peer and for each introduction, and both
 //!   are limited. A lookup that has timed out occupies at most one of the two jobs.
@@ -19,7 +19,7 @@ use std::net::{SocketAddr, ToSocketAddrs};
 
 /// A lane waits this long for the addresses of a name. Then it retries, as after any other failure.
 pub(super) const RESOLVE_NS: u64 = 5_000_000_000;
-/// The most jobs that run at a time. The lane has as many threads.
+/// The most jobs that run at a time. The lane has one more thread, for password hashes.
 const AT_WORK: usize = 2;
 
 /// A name to resolve, and the purpose of its addresses.
