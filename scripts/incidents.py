@@ -89,6 +89,8 @@ def full_disk(cluster: Cluster) -> None:
     if cluster.leader() == SMALL_DISK_NODE:
         cluster.must("transfer-leader")
     resize(shutil.disk_usage(disk).used * 5 // 2 + (256 << 20))
+    # With its reserve file and the space of its spare segments, the node would recover by itself.
+    (data_dir(SMALL_DISK_NODE) / "RESERVE").unlink(missing_ok=True)
     with open(disk / "other-program.log", "wb") as other:
         os.posix_fallocate(other.fileno(), 0, shutil.disk_usage(disk).free - (8 << 20))
     remedy = diagnose(cluster, f"node {SMALL_DISK_NODE} .*its disk is full", never="delete-range|refuses puts:")

@@ -6,7 +6,7 @@
 //! | [`Clock`] | `CLOCK_BOOTTIME`: a suspended machine ages | virtual time |
 //! | [`Random`] | seeded from the OS | seeded from the run |
 //! | [`Disk`], [`File`] | the file system | a crash loses, tears, or reorders un-synced data |
-//! | [`Jobs`] | a helper thread or two for each lane | run at a chosen moment by the test |
+//! | [`Jobs`] | one to three helper threads for each lane | run at a chosen moment by the test |
 //!
 //! Architecture invariant: `std::fs`, `Instant::now`, `SystemTime::now`, threads, and random
 //! devices appear in `env::os` and nowhere else in this library.
@@ -21,10 +21,13 @@ mod conformance;
 mod memory;
 pub mod os;
 mod reserve;
+mod reserve_file;
 pub mod sim;
 
 pub use memory::memory_limit;
 pub use reserve::Reserve;
+#[doc(hidden)]
+pub use reserve_file::{RESERVE_FILE_NAME, ReservingDisk};
 
 use beachdb_base::Nanos;
 use std::any::Any;
@@ -158,6 +161,10 @@ pub trait Disk: Send + Sync {
     /// Bytes that this process can still use on the file system of `dir`; a larger number than any
     /// disk has if there is no limit.
     fn free_bytes(&self, dir: &Path) -> IoResult<u64>;
+    /// Keeps `bytes` of the free space from other programs, if this disk can do that. The owner of
+    /// the data directory calls it regularly.
+    #[doc(hidden)]
+    fn keep_reserve(&self, _bytes: u64) {}
     /// The size of the file system of `dir`; `None` if it is not known.
     fn total_bytes(&self, _dir: &Path) -> IoResult<Option<u64>> {
         Ok(None)
@@ -224,6 +231,11 @@ pub trait File: Send + Sync + fmt::Debug {
     /// run at the same time, and a later [`File::read_at`] of the same bytes has less to wait for.
     /// This is only a hint.
     fn read_soon(&self, _offset: u64, _len: u64) {}
+    /// Takes disk space for `len` bytes from `offset`, and extends the file with zeros if needed.
+    #[doc(hidden)]
+    fn allocate(&self, offset: u64, len: u64) -> IoResult<()> {
+        extend_with_zeros(self, offset + len)
+    }
     /// Sets the length; new bytes read as zero.
     fn set_len(&self, len: u64) -> IoResult<()>;
     /// Makes the data and the length durable with `fdatasync`. After a failure the unsynced data
@@ -249,6 +261,15 @@ pub trait File: Send + Sync + fmt::Debug {
             ),
         })
     }
+}
+
+/// Appends zeros until the file has `len` bytes.
+fn extend_with_zeros(file: &(impl File + ?Sized), len: u64) -> IoResult<()> {
+    let end = file.len()?;
+    if end >= len {
+        return Ok(());
+    }
+    file.write_at(end, &vec![0; (len - end) as usize])
 }
 
 /// A directory that is kept open ([`Disk::hold_dir`]), so that it cannot be confused with a new one
@@ -317,7 +338,8 @@ pub enum Lane {
     /// Reads that this replica's apply or another replica waits for. They have their own lane,
     /// because all writes depend on them, and clients may read without pause.
     Replica,
-    /// Name resolution, which may take many seconds, and the hashes of passwords.
+    /// Name resolution, which may take many seconds, and the hashes of passwords. The lane has a
+    /// thread for each of two lookups and one hash, so neither kind waits for the other.
     Names,
     /// Hard-linking or copying sstables for a checkpoint. The target may be another file system,
     /// which may be slow or hang.

@@ -42,8 +42,9 @@ pub(crate) const LOCK_NAME: &str = "LOCK";
 pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 /// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
-/// Names that do not count as data: the files of an interrupted first start, and of a new ext4.
-const NOTHING: [&str; 3] = [LOCK_NAME, TEMP_NAME, LOST_FOUND];
+/// Names that do not count as data: the files of an interrupted first start and of a new ext4,
+/// and the reserved space.
+const NOTHING: [&str; 4] = [LOCK_NAME, TEMP_NAME, LOST_FOUND, beachdb_env::RESERVE_FILE_NAME];
 /// The plain file that keeps etcd out of the directory. It is no data either.
 const ETCD_GUARD: &str = "member";
 /// Longest file that is read.

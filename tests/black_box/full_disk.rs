@@ -98,3 +98,56 @@ fn full_btrfs_takes_deletes() {
         client.patiently(|client| client.delete(&[n])).written();
     }
 }
+
+/// Another program takes every free byte, also while the node restarts.
+/// Guarantee: F2, F3
+#[test]
+#[ignore = "long"]
+fn disk_at_zero_recovers_after_deletes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 320)) else { return };
+    let wrap = disk.wrap();
+    let wrap: Vec<&str> = wrap.iter().map(String::as_str).collect();
+    let args = ["--segment-size", "2MiB", "--memtable-size", "4MiB", "--compression", "none"];
+    let start = || Daemon::start_under(&wrap, &disk.at().join("data"), &args);
+    let fill = || disk.inside("cat /dev/zero >> \"$0\"/other 2> /dev/null; true");
+
+    // Every sstable has keys that stay, so none can be dropped without a rewrite.
+    let daemon = start();
+    let mut client = daemon.connect();
+    let value = vec![7_u8; 64 << 10];
+    for n in 0..600_u32 {
+        client.put_patiently(&n.to_be_bytes(), &value).written();
+    }
+    testkit::wait_until("a refusal", || {
+        fill();
+        let reply = client.put_patiently(b"more", b"1").response;
+        matches!(reply, Response::Error(e) if e.code == ErrorCode::NoSpace)
+    });
+    daemon.kill();
+    fill();
+    let daemon = start();
+    fill();
+
+    let mut client = daemon.connect();
+    let mut deletes = beachdb::base::batch::WriteBatch::new();
+    for n in (0..600_u32).filter(|n| n % 10 != 0) {
+        deletes.delete(&n.to_be_bytes()).expect("a key");
+    }
+    client.patiently(|client| client.write(&deletes)).written();
+    testkit::wait_until("free space", || disk.free() > 12 << 20);
+    wait_for("a write", || match client.put(b"more", &value).response {
+        Response::Written { .. } => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    assert_eq!(client.get(&590_u32.to_be_bytes()), Some(value));
+}
+
+#[test]
+fn reserve_file_is_no_data() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let reserve = dir.path().join("RESERVE");
+    std::fs::write(&reserve, [0; 4_096]).expect("a new file");
+    let _daemon = Daemon::start(dir.path(), &["--segment-size", "2MiB", "--memtable-size", "4MiB"]);
+    testkit::wait_until("the reserve", || reserve.metadata().expect("a file").len() == 27 << 20);
+}

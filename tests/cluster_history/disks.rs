@@ -44,6 +44,12 @@ fn disk(disks: &[SmallDisk], node: u64) -> &SmallDisk {
     &disks[node as usize - 1]
 }
 
+/// Takes all but about `free_bytes`, including the space of the node's reserve file.
+fn fill_with_reserve(disk: &SmallDisk, free_bytes: u64) {
+    std::fs::remove_file(disk.outside("data/RESERVE")).expect("the node has created it");
+    disk.fill(free_bytes);
+}
+
 /// Waits until a node says that it takes no writes.
 fn is_full(cluster: &Cluster, node: u64, why: &str) {
     wait_until("it says that its disk is full", || {
@@ -64,7 +70,7 @@ fn a_follower_whose_disk_is_full_says_so_and_comes_back_by_itself() {
     let Some((disks, mut cluster)) = on_small_disks() else { return };
     run_on("a full follower", &mut cluster, |cluster, load| {
         let victim = cluster.follower();
-        disk(&disks, victim).fill(0);
+        fill_with_reserve(disk(&disks, victim), 0);
         is_full(cluster, victim, "reads and deletes still work");
         // Until not even its log can grow.
         let mut writer = client(&cluster.endpoints());
@@ -95,7 +101,7 @@ fn a_leader_whose_disk_is_full_lets_one_with_space_lead() {
     cluster.args.extend(["--election-timeout", "3s"].map(str::to_owned));
     run_on("a full leader", &mut cluster, |cluster, load| {
         let old = cluster.leader();
-        disk(&disks, old).fill(0);
+        fill_with_reserve(disk(&disks, old), 0);
         let begin = Instant::now();
         wait_for_another(cluster, old);
         let moved = begin.elapsed();
@@ -118,7 +124,7 @@ fn a_leader_whose_disk_is_full_lets_one_with_space_lead() {
 fn when_all_disks_are_full_writes_are_refused_at_once_and_the_first_with_space_leads() {
     let Some((disks, mut cluster)) = on_small_disks() else { return };
     run_on("all full", &mut cluster, |cluster, load| {
-        disks.iter().for_each(|disk| disk.fill(24 << 20));
+        disks.iter().for_each(|disk| fill_with_reserve(disk, 24 << 20));
         (1..=3).for_each(|node| is_full(cluster, node, "are reserved"));
         let leader = cluster.leader();
         let term = cluster.node(leader).field("term");

@@ -441,6 +441,23 @@ impl File for OsFile {
         };
     }
 
+    #[cfg(target_os = "linux")]
+    fn allocate(&self, offset: u64, len: u64) -> IoResult<()> {
+        let (Ok(from), Ok(bytes @ 1..)) = (offset.try_into(), len.try_into()) else {
+            return crate::extend_with_zeros(self, offset + len);
+        };
+        // SAFETY: the descriptor is open; no memory is involved.
+        if unsafe { libc::fallocate(self.file.as_raw_fd(), 0, from, bytes) } == 0 {
+            return Ok(());
+        }
+
+        let failure = io::Error::last_os_error();
+        if matches!(failure.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM)) {
+            return crate::extend_with_zeros(self, offset + len);
+        }
+        Err(error("fallocate", &self.path, Some(offset), failure))
+    }
+
     fn set_len(&self, len: u64) -> IoResult<()> {
         self.file.set_len(len).map_err(|e| error("truncate", &self.path, Some(len), e))
     }

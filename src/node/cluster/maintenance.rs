@@ -40,7 +40,7 @@ use beachdb_engine::checkpoint::{
     Checkpoint, CheckpointError, CheckpointStep, CheckpointWork, Origin,
 };
 use beachdb_engine::{Scrub, ScrubReport};
-use beachdb_env::{Completion, JobId, Lane};
+use beachdb_env::{Completion, JobId, Lane, RESERVE_FILE_NAME};
 use beachdb_proto as proto;
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{ErrorCode, Response};
@@ -50,7 +50,8 @@ use std::path::{Component, Path, PathBuf};
 /// When an operator should retry while another checkpoint or check runs.
 const RETRY_MS: u32 = 1_000;
 /// The names of the node's own files. A checkpoint must not be inside them.
-const OWN_NAMES: [&str; 5] = ["engine", "raft", REGIONS_DIR, identity::NAME, identity::LOCK_NAME];
+const OWN_NAMES: [&str; 6] =
+    ["engine", "raft", REGIONS_DIR, identity::NAME, identity::LOCK_NAME, RESERVE_FILE_NAME];
 
 /// The last checkpoint, for STATUS.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]

@@ -13,7 +13,7 @@ use crate::settings::reload::Reloader;
 use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
 use beachdb_base::units::show_bytes;
 use beachdb_env::os::{self, LaneLimit};
-use beachdb_env::{Lane, memory_limit};
+use beachdb_env::{Disk, Lane, ReservingDisk, memory_limit};
 use beachdb_node::{Home, Logins};
 use region_loop::{Place, Process, Unopened};
 use regions::Regions;
@@ -51,10 +51,12 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     // SIGHUP and SIGUSR1 must not end the recovery. They wait for the first turn.
     let signals = Signals::new([SIGHUP, SIGUSR1])?;
     let config = &reloader.config().clone();
-    let disk = reloader.disk();
+    let dir = config.get(&settings::DATA_DIR);
+    let disk: Arc<dyn Disk> = Arc::new(ReservingDisk::new(reloader.disk(), dir.clone()));
     let process = Process {
         descriptors: process::raise_descriptor_limit(),
         on_terminal: io::stdin().is_terminal(),
+        disk: Arc::clone(&disk),
         compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
         lacks_ready_line: AtomicBool::new(false),
     };
@@ -73,7 +75,6 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
     }
 
     // 4. Start a thread for each further region. The first region runs in this thread.
-    let dir = config.get(&settings::DATA_DIR);
     // `Node::open` reports what is wrong with any other directory.
     let has_first = !matches!(Home::read(&*disk, &dir), Ok(Home::Removed));
     process.lacks_ready_line.store(!has_first, Ordering::SeqCst);

@@ -13,7 +13,7 @@ use crate::{ServerError, nanos};
 use beachdb_base::limits::LEASE_DRIFT_PPM;
 use beachdb_base::{ClusterUid, NodeId, RegionId};
 use beachdb_env::os::{self, LaneLimit};
-use beachdb_env::{Env, Lane, Random};
+use beachdb_env::{Disk, Env, Lane, Random};
 use beachdb_node::{Bootstrap, EngineMachine, FatalError, Home, Node, NodeConfig, OpenError};
 use beachdb_raft_log::RaftLog;
 use mio::{Poll, Token, Waker};
@@ -39,6 +39,8 @@ pub(crate) struct Process {
     pub descriptors: u64,
     /// Stdin was a terminal at the start.
     pub on_terminal: bool,
+    /// The disk with the reserve file, which all regions share.
+    pub disk: Arc<dyn Disk>,
     pub compactions: Arc<LaneLimit>,
     /// Whether the `ready` line is still to be printed by a further region, because the process has
     /// no first one.
@@ -89,7 +91,8 @@ impl Unopened {
             }
         });
         let Env { clock, jobs, .. } = os::env_with_wake(wake);
-        let env = Env { clock, disk: reloader.disk(), jobs: process.compactions.apply(jobs) };
+        let env =
+            Env { clock, disk: Arc::clone(&process.disk), jobs: process.compactions.apply(jobs) };
         // Start the thread for SIGHUP now. A failure to start it later would end a healthy process.
         env.jobs.submit(Lane::Settings, Box::new(|| Box::new(())));
         env.jobs.wait(Duration::MAX);

@@ -7,6 +7,9 @@
 //! - *Log full*: the log found no space. The state ends when a retried write succeeds. The log's
 //!   own reserve is open to deletes, terms, votes, and entries that wait while there is no leader.
 //!
+//! The server keeps three quarters of the reserve in a file, which counts as free space. If other
+//! programs take every other byte, the node is therefore low, but it can still flush and compact.
+//!
 //! New sessions count as deletes, because a client may need one for its deletes. So do changes of
 //! users, because they can stop the user who fills the disk.
 //!
@@ -305,7 +308,9 @@ impl Space {
             let live = LiveFiles::of(core);
             self.data_dir.check_job(&dir, live)
         });
+        let protected_bytes = self.reserve.usual_bytes() / 4 * 3;
         let job = move || {
+            disk.keep_reserve(protected_bytes);
             let data_dir = look.map(|look| look.run(&*disk));
             Check { free: Free::measure(&*disk, &dir), data_dir }
         };
