@@ -142,6 +142,22 @@ pub trait Sink {
     }
     /// Computes the slow hash of a password, and replies with it as a [`Response::Value`].
     fn stretch(&mut self, _request_id: u64, _password: &[u8], _salt: SlowSalt) {}
+    /// The same, but the reply is an error if the hash cannot be ready before `deadline`.
+    #[doc(hidden)]
+    fn stretch_until(
+        &mut self,
+        request_id: u64,
+        password: &[u8],
+        salt: SlowSalt,
+        _deadline: Nanos,
+    ) {
+        self.stretch(request_id, password, salt);
+    }
+    /// The time by which login tokens expire, in seconds since 1970.
+    #[doc(hidden)]
+    fn login_time_s(&self) -> u64 {
+        beachdb_env::os::wall_clock().as_secs()
+    }
     /// Whether clients reach this node under this host name.
     fn is_own_name(&self, _name: &str) -> bool {
         false

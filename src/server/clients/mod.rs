@@ -5,6 +5,7 @@ pub mod client;
 pub mod connection;
 pub mod etcd;
 pub mod in_flight;
+pub mod login_clock;
 pub mod login_delays;
 pub mod output;
 pub mod password_lane;

@@ -3,9 +3,12 @@
 //! Invariants:
 //! - One hash is computed at a time, so logins take at most one core and [`MEMORY_KIB`].
 //! - Addresses take turns, so the guesses from one address delay another one by one hash.
+//! - A hash begins only if its request can still end in time. Under overload, the oldest request is
+//!   always about to expire, so it is not enough to drop the expired ones.
 
 use crate::clients::login_delays::WaitingLogin;
 use argon2::{Algorithm, Argon2, Params, Version};
+use beachdb_base::Nanos;
 use beachdb_base::access::SlowSalt;
 use beachdb_env::{Completion, JobId, Jobs, Lane};
 use beachdb_node::Origin;
@@ -22,21 +25,53 @@ const BCRYPT_PASSWORD_BYTES: usize = 72;
 /// The passwords that may wait from one address, and from all addresses together.
 const MAX_PER_ADDRESS: usize = 128;
 const MAX_WAITING: usize = 4_096;
+/// The time that a request needs after its hash, to commit its token or password.
+const COMMIT_NS: u64 = 500_000_000;
 
 /// What waits for a hash.
 pub(crate) enum Waiter {
     /// An AUTH, which then continues with the hash as its token.
     Login(WaitingLogin),
     /// A call of etcd's API that stores this password.
-    Call(Origin, Vec<u8>),
+    Call { origin: Origin, password: Vec<u8>, deadline: Nanos },
 }
 
 impl Waiter {
-    fn parts(&self) -> (u64, &[u8]) {
+    fn origin(&self) -> Origin {
         match self {
-            Self::Login(login) => (login.conn, &login.token),
-            Self::Call(origin, password) => (origin.conn, password),
+            Self::Login(login) => Origin { conn: login.conn, request_id: login.command().id },
+            Self::Call { origin, .. } => *origin,
         }
+    }
+
+    fn password(&self) -> &[u8] {
+        match self {
+            Self::Login(login) => &login.token,
+            Self::Call { password, .. } => password,
+        }
+    }
+
+    fn deadline(&self) -> Nanos {
+        match self {
+            Self::Login(login) => login.command().deadline,
+            Self::Call { deadline, .. } => *deadline,
+        }
+    }
+}
+
+/// A password in the queue.
+struct Queued {
+    waiter: Waiter,
+    salt: SlowSalt,
+    since: Nanos,
+}
+
+impl Queued {
+    /// Whether less than `needed_ns` remain. This never applies in the first half of the request's
+    /// time, so that one slow hash cannot cause the refusal of all later ones.
+    fn is_late(&self, now: Nanos, needed_ns: u64) -> bool {
+        let deadline = self.waiter.deadline();
+        deadline.since(now) <= needed_ns.min(deadline.since(self.since) / 2)
     }
 }
 
@@ -44,11 +79,12 @@ impl Waiter {
 #[derive(Default)]
 pub(crate) struct PasswordLane {
     /// No queue is empty.
-    queues: BTreeMap<IpAddr, VecDeque<(Waiter, SlowSalt)>>,
+    queues: BTreeMap<IpAddr, VecDeque<Queued>>,
     /// The addresses of `queues`, in the order of their turns.
     turns: VecDeque<IpAddr>,
     waiting: usize,
     running: Option<(JobId, Waiter)>,
+    last_hash_ns: u64,
 }
 
 impl PasswordLane {
@@ -60,14 +96,14 @@ impl PasswordLane {
         self.queues.get(&address).is_some_and(is_full)
     }
 
-    pub fn push(&mut self, address: IpAddr, waiter: Waiter, salt: SlowSalt) {
+    pub fn push(&mut self, now: Nanos, address: IpAddr, waiter: Waiter, salt: SlowSalt) {
         let queue = self.queues.entry(address).or_default();
         self.turns.extend(queue.is_empty().then_some(address));
-        queue.push_back((waiter, salt));
+        queue.push_back(Queued { waiter, salt, since: now });
         self.waiting += 1;
     }
 
-    fn pop(&mut self) -> Option<(Waiter, SlowSalt)> {
+    fn pop(&mut self) -> Option<Queued> {
         let address = self.turns.pop_front()?;
         let queue = self.queues.get_mut(&address)?;
         let next = queue.pop_front();
@@ -80,28 +116,59 @@ impl PasswordLane {
         next
     }
 
-    /// Starts the next hash unless one is running. It drops the passwords of closed connections.
-    pub fn start(&mut self, jobs: &dyn Jobs, is_open: impl Fn(u64) -> bool) {
-        while self.running.is_none()
-            && let Some((waiter, salt)) = self.pop()
-        {
-            let (conn, password) = waiter.parts();
-            if is_open(conn) {
-                let password = password.to_vec();
-                // The lane of the settings could hang, with the file system of a certificate.
+    /// Starts the next hash unless one is running. It drops the passwords of closed connections,
+    /// and returns the requests that cannot end in time. The caller refuses these.
+    pub fn start(
+        &mut self,
+        now: Nanos,
+        jobs: &dyn Jobs,
+        is_open: impl Fn(u64) -> bool,
+    ) -> Vec<Origin> {
+        if self.running.is_some() || self.waiting == 0 {
+            return Vec::new();
+        }
+        let mut late = self.take_late(now);
+        late.retain(|origin| is_open(origin.conn));
+
+        while let Some(Queued { waiter, salt, .. }) = self.pop() {
+            if is_open(waiter.origin().conn) {
+                let password = waiter.password().to_vec();
                 let job =
                     jobs.submit(Lane::Names, Box::new(move || Box::new(stretch(&password, salt))));
                 self.running = Some((job, waiter));
+                break;
             }
         }
+        late
+    }
+
+    /// Removes the late passwords from all queues. This costs much less than one hash.
+    fn take_late(&mut self, now: Nanos) -> Vec<Origin> {
+        let needed_ns = 2 * self.last_hash_ns + COMMIT_NS;
+        let mut late = Vec::new();
+        for queue in self.queues.values_mut() {
+            queue.retain(|queued| {
+                let is_late = queued.is_late(now, needed_ns);
+                if is_late {
+                    late.push(queued.waiter.origin());
+                }
+                !is_late
+            });
+        }
+
+        self.queues.retain(|_, queue| !queue.is_empty());
+        self.turns.retain(|address| self.queues.contains_key(address));
+        self.waiting -= late.len();
+        late
     }
 
     /// Returns a finished hash with its waiter, or else the completion of another owner's job.
     pub fn job_done(&mut self, done: Completion) -> Result<(Waiter, Vec<u8>), Completion> {
-        match self.running.take_if(|(job, _)| *job == done.id) {
-            Some((_, waiter)) => Ok((waiter, *done.output.downcast().expect("a hash"))),
-            None => Err(done),
-        }
+        let Some((_, waiter)) = self.running.take_if(|(job, _)| *job == done.id) else {
+            return Err(done);
+        };
+        self.last_hash_ns = done.finished_at.since(done.submitted_at);
+        Ok((waiter, *done.output.downcast().expect("a hash")))
     }
 }
 
@@ -131,6 +198,10 @@ mod tests {
     use super::*;
     use beachdb_proto::text::to_hex;
 
+    fn call(conn: u64, deadline: Nanos) -> Waiter {
+        Waiter::Call { origin: Origin { conn, request_id: 1 }, password: Vec::new(), deadline }
+    }
+
     /// The expected hashes come from libxcrypt.
     #[test]
     fn bcrypt_uses_72_bytes() {
@@ -155,12 +226,40 @@ mod tests {
     fn addresses_take_turns_and_have_a_limit() {
         let [busy, quiet] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
         let mut lane = PasswordLane::default();
-        let call = |conn| Waiter::Call(Origin { conn, request_id: 1 }, Vec::new());
-        (0..MAX_PER_ADDRESS).for_each(|_| lane.push(busy, call(1), SlowSalt::new(0)));
+        (0..MAX_PER_ADDRESS)
+            .for_each(|_| lane.push(Nanos::ZERO, busy, call(1, Nanos::MAX), SlowSalt::new(0)));
         assert!(lane.is_full(busy) && !lane.is_full(quiet));
-        lane.push(quiet, call(2), SlowSalt::new(0));
-        let order: Vec<u64> = std::iter::from_fn(|| Some(lane.pop()?.0.parts().0)).collect();
+        lane.push(Nanos::ZERO, quiet, call(2, Nanos::MAX), SlowSalt::new(0));
+        let order: Vec<u64> =
+            std::iter::from_fn(|| Some(lane.pop()?.waiter.origin().conn)).collect();
         assert_eq!((&order[..3], order.len()), (&[1, 2, 1][..], MAX_PER_ADDRESS + 1));
         assert!(lane.queues.is_empty());
+    }
+
+    #[test]
+    fn overload_wastes_no_hash() {
+        const SECOND: u64 = 1_000_000_000;
+        let (env, sim) = beachdb_env::sim::env(1);
+        let mut lane = PasswordLane::default();
+        let mut refused = 0;
+
+        // Three logins arrive during each hash. One hash stalls for longer than any deadline.
+        for round in 0..60 {
+            let now = env.clock.now();
+            for host in 0..3 {
+                let login = call(round, now.plus(10 * SECOND));
+                lane.push(now, [127, 0, 0, host].into(), login, SlowSalt::Bcrypt(4, [7; 16]));
+            }
+            refused += lane.start(now, &*env.jobs, |_| true).len();
+
+            let stalls = round == 30;
+            sim.clock.advance(if stalls { 60 * SECOND } else { SECOND });
+            assert_eq!(sim.jobs.run_all(), 1, "round {round}");
+            let mut done = Vec::new();
+            env.jobs.poll(&mut done);
+            let (waiter, _) = lane.job_done(done.remove(0)).ok().expect("its own job");
+            assert!(stalls || env.clock.now().plus(COMMIT_NS) < waiter.deadline(), "round {round}");
+        }
+        assert_eq!(refused + lane.waiting, 120);
     }
 }

@@ -2,6 +2,7 @@
 
 use super::reloading::Limits;
 use super::service::Service;
+use crate::clients::login_clock::LoginClock;
 use crate::clients::request_records::RequestRecords;
 use crate::nanos;
 use crate::net::tls_config::TlsConfig;
@@ -64,6 +65,7 @@ pub struct Context {
     /// Each connection that uses etcd's API counts its calls here.
     pub calls: Rc<CallCounts>,
     pub records: RequestRecords,
+    pub login_clock: LoginClock,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
     /// When the timeouts of all connections are checked next.
@@ -94,6 +96,7 @@ impl Context {
             limits,
             counters: Counters::default(),
             calls: Rc::default(),
+            login_clock: LoginClock::new(now, wall_ms()),
             started: nanos(os::wall_clock()).saturating_sub(now.0),
             sweep_at: None,
         }

@@ -1,7 +1,7 @@
 //! [`Front`]: the [`Sink`] through which a connection reaches the node during its turn.
 
 use super::admin::ClientAdmin;
-use super::context::Context;
+use super::context::{Context, wall_ms};
 use super::logins::Logins;
 use super::recording::Recording;
 use crate::clients::connection::{Incoming, LoginStep, Sink};
@@ -113,8 +113,12 @@ impl Sink for Front<'_> {
         self.cx.service.node().has_login_tokens()
     }
 
-    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
-        self.begin_stretch(request_id, password, salt);
+    fn stretch_until(&mut self, request_id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos) {
+        self.begin_stretch(request_id, password, salt, deadline);
+    }
+
+    fn login_time_s(&self) -> u64 {
+        self.cx.login_clock.unix_s(self.at, wall_ms())
     }
 
     fn is_own_name(&self, name: &str) -> bool {

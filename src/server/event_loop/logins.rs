@@ -2,6 +2,7 @@
 //! [slow hash](crate::clients::password_lane), and counts those that fail.
 
 use super::EventLoop;
+use super::context::Context;
 use super::front::Front;
 use super::serving::Input;
 use crate::clients::client::ClientKey;
@@ -16,8 +17,12 @@ use beachdb_env::Completion;
 use beachdb_node::Origin;
 use beachdb_node::internal::Output;
 use beachdb_proto::internal::Command;
+use beachdb_proto::peer::ReportFrame;
 use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response};
+use bytes::Bytes;
 
+const HASH_TOO_LATE: &str =
+    "the password was not checked, because it has waited too long behind other logins; retry";
 const TOO_MANY_HASHES: &str =
     "turn: too many passwords from this address wait for their hash; retry";
 
@@ -68,21 +73,28 @@ impl Front<'_> {
         match self.cx.service.node().verifier(login.auth().user).slow_salt() {
             Some(salt) if !login.is_stretched => {
                 self.login_step = LoginStep::Delay;
-                self.logins.passwords.push(self.address.ip(), Waiter::Login(login), salt);
+                self.logins.passwords.push(self.at, self.address.ip(), Waiter::Login(login), salt);
             }
             _ => self.check_login(login.command(), login.auth()),
         }
     }
 
     /// A call of etcd's API needs the slow hash of a password.
-    pub(super) fn begin_stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
+    pub(super) fn begin_stretch(
+        &mut self,
+        request_id: u64,
+        password: &[u8],
+        salt: SlowSalt,
+        deadline: Nanos,
+    ) {
         if self.logins.passwords.is_full(self.address.ip()) {
             return self.refuse_login(request_id, TOO_MANY_HASHES);
         }
         let origin = Origin { conn: self.conn, request_id };
         self.logins.passwords.push(
+            self.at,
             self.address.ip(),
-            Waiter::Call(origin, password.to_vec()),
+            Waiter::Call { origin, password: password.to_vec(), deadline },
             salt,
         );
     }
@@ -118,7 +130,27 @@ impl Front<'_> {
 impl EventLoop {
     pub(super) fn start_stretch(&mut self) {
         let is_open = |conn| self.clients.get(ClientKey::of(conn)).is_some();
-        self.logins.passwords.start(&*self.cx.jobs, is_open);
+        for origin in self.logins.passwords.start(self.cx.now, &*self.cx.jobs, is_open) {
+            let error = ErrorReply::new(ErrorCode::DeadlineExceeded, Effect::None, HASH_TOO_LATE);
+            self.cx.effects.push(reply(origin, self.cx.now, Response::Error(error)));
+        }
+    }
+
+    /// Asks the members for the reports that the [login clock](crate::clients::login_clock) needs.
+    pub(super) fn ask_for_clocks(&mut self) {
+        let Context { now, service, peers, login_clock, .. } = &mut self.cx;
+        if !service.node().requires_login() {
+            return;
+        }
+
+        let is_member = |node| service.known(node) != 0;
+        login_clock.retain(is_member);
+        let is_due = |node: &_| is_member(*node) && login_clock.take_request(*now, *node);
+        let due: Vec<_> = peers.reporters().filter(is_due).collect();
+        for node in due {
+            peers.send_report(node, &ReportFrame { json: Bytes::new() });
+            peers.flush(*now);
+        }
     }
 
     /// Takes the completion of a slow hash, and returns any other one.
@@ -129,7 +161,7 @@ impl EventLoop {
                 login.is_stretched = true;
                 self.serve(self.cx.clock.now(), ClientKey::of(login.conn), Input::Login(login));
             }
-            (Waiter::Call(origin, _), hash) => {
+            (Waiter::Call { origin, .. }, hash) => {
                 let seq = SequenceNumber::ZERO;
                 let response = Response::Value { seq, applied: seq, value: hash.into() };
                 self.cx.effects.push(reply(origin, now, response));

@@ -280,6 +280,7 @@ impl EventLoop {
         self.shedder.end_turn(now, &self.clients);
         self.sweep();
         self.recording.end_turn(&mut self.cx);
+        self.ask_for_clocks();
         self.website.serve_viewers(&mut self.cx);
         self.cx.settings.tls.poll_files(now, &*self.cx.jobs);
         self.exchange_regions()?;

@@ -91,6 +91,7 @@ impl Website {
             if frame.is_request() {
                 askers.push(from);
             } else {
+                cx.login_clock.receive(cx.now, from, &frame.json);
                 self.rounds.receive((cx.now, wall_ms()), from, frame.json);
             }
         }

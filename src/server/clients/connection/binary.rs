@@ -172,6 +172,10 @@ impl Binary {
         common: &mut Common,
     ) -> Option<bool> {
         let Unanswered { explain, .. } = self.in_flight.remove(id)?;
+        if let (Opcode::Auth, Response::Error(error)) = (opcode, response) {
+            // An AUTH that expires before its hash has not reached the node.
+            self.has_invalid_auth |= error.code == ErrorCode::DeadlineExceeded;
+        }
         // All replies of a turn arrive at its end.
         self.refused = 0;
         let before = common.output.len();

@@ -805,3 +805,21 @@ fn txn_result_without_room_is_replaced_by_its_effect() {
     assert_eq!(refusal(&[put], 10), None, "it is small");
     assert_eq!(refusal(&[deleted(0)], 1 << 20), Some((ErrorCode::Busy, Effect::None)));
 }
+
+/// The write would otherwise run as the previous user of the connection.
+#[test]
+fn expired_login_refuses_later_writes() {
+    let mut connection = Connection::new(NOW, true);
+    let mut asked = Asked::default();
+    let token = beachdb_base::access::Secret(b"sand");
+    let mut auth = Vec::new();
+    Request::Auth(beachdb_proto::AuthRequest { user: "app", token })
+        .encode(&mut auth, 1, 0)
+        .unwrap();
+    connection.receive(NOW, &auth, &mut asked);
+    let late = ErrorReply::new(ErrorCode::DeadlineExceeded, beachdb_proto::Effect::None, "");
+    connection.reply(NOW, Opcode::Auth, 1, &Response::Error(late));
+
+    connection.receive(NOW, &put(2, b"value"), &mut asked);
+    assert_eq!(asked.0, [(1, "auth".to_owned())]);
+}
