@@ -256,7 +256,7 @@ impl Calls {
                     shared.tasks[task].watching = Some(id);
                 }
                 if let Ask::Stretch { password, salt } = &ask {
-                    node.stretch(id, password, *salt);
+                    node.stretch(id, password, *salt, deadline);
                 } else {
                     let user = shared.logins.note_user(node, user);
                     ask.submit(node, id, user, now, deadline);

@@ -89,7 +89,7 @@ impl<B: Backend> Accounts for B {
     fn login_inputs(&mut self) -> LoginInputs {
         Backend::login_inputs(self)
     }
-    fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt) {
+    fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt, _deadline: Nanos) {
         Backend::stretch(self, id, password, salt)
     }
 }

@@ -1,6 +1,7 @@
 //! What the server needs beyond the released API.
 
 use crate::{CallObserver, Condition, LoginInputs, NodeView};
+use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_proto::internal::Command;
 use std::rc::Rc;
@@ -26,7 +27,7 @@ pub trait Accounts {
     /// The inputs for a new token or password. The random bits differ in each call.
     fn login_inputs(&mut self) -> LoginInputs;
     /// Computes the slow hash of a password, which arrives as the value in a reply.
-    fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt);
+    fn stretch(&mut self, id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos);
 }
 
 /// What probes and metrics need.

@@ -25,7 +25,7 @@ use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
-use beachdb_env::os::{OsRandom, wall_clock};
+use beachdb_env::os::OsRandom;
 use beachdb_etcd::internal::{Accounts, Health, NodePort};
 use beachdb_etcd::{CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
 use beachdb_node::NodeState;
@@ -109,7 +109,7 @@ impl Accounts for Node<'_> {
     }
 
     fn unix_s(&self) -> u64 {
-        wall_clock().as_secs()
+        self.sink.login_time_s()
     }
 
     fn login_inputs(&mut self) -> LoginInputs {
@@ -121,8 +121,8 @@ impl Accounts for Node<'_> {
         }
     }
 
-    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt) {
-        self.sink.stretch(request_id, password, salt);
+    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos) {
+        self.sink.stretch_until(request_id, password, salt, deadline);
     }
 }
 

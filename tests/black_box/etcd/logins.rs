@@ -15,6 +15,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use testkit::Daemon;
 use testkit::cluster::Cluster;
+use testkit::preload::{CLOCKS, preload};
 
 /// Adds `root`, and the users `a` and `b` with a role for the keys from their name to the next
 /// letter. Each password is the user's name. Returns the header with the token of `root`.
@@ -305,4 +306,26 @@ fn etcd_common_name_logs_a_user_in() {
     assert_eq!(put("a", "a").as_deref(), Ok("OK\n"));
     assert!(put("a", "b").expect_err("no right").contains("permission denied"));
     assert!(put("z", "a").expect_err("no user").contains("user name is empty"));
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_tokens_survive_one_wrong_clock() {
+    let mut cluster = Cluster::prepared(3);
+    let Some(library) = testkit::or_skip(preload(cluster.dir.path(), CLOCKS)) else { return };
+    let clock = cluster.dir.path().join("clock");
+    cluster.nodes[0].wrap = vec!["env".into(), library, format!("WALL_CLOCK={}", clock.display())];
+    std::fs::write(&clock, "86400").expect("a new file");
+    cluster.be_patient();
+    cluster.form();
+
+    let mut tokens = vec![require_logins(cluster.node(2).listen)];
+    let mut nodes = [1, 2, 3].map(|node| Http::connect(cluster.node(node).listen));
+    for offset_s in ["86400", "-86400", "0"] {
+        std::fs::write(&clock, offset_s).expect("it exists");
+        tokens.extend(nodes.iter_mut().map(|http| log_in(http, "root", "root")));
+        for token in &tokens {
+            assert_eq!(nodes.each_mut().map(|http| put(http, token, "k")), [200; 3], "{offset_s}");
+        }
+    }
 }
