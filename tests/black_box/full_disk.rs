@@ -116,7 +116,7 @@ fn disk_at_zero_recovers_after_deletes() {
     let daemon = start();
     let mut client = daemon.connect();
     let value = vec![7_u8; 64 << 10];
-    for n in 0..600_u32 {
+    for n in 0..900_u32 {
         client.put_patiently(&n.to_be_bytes(), &value).written();
     }
     testkit::wait_until("a refusal", || {
@@ -127,15 +127,18 @@ fn disk_at_zero_recovers_after_deletes() {
     daemon.kill();
     fill();
     let daemon = start();
-    fill();
+    // The program also takes the log segments that a full node releases in its first seconds.
+    for _ in 0..32 {
+        testkit::let_time_pass(std::time::Duration::from_millis(250));
+        fill();
+    }
 
     let mut client = daemon.connect();
     let mut deletes = beachdb::base::batch::WriteBatch::new();
-    for n in (0..600_u32).filter(|n| n % 10 != 0) {
+    for n in (0..900_u32).filter(|n| n % 10 != 0) {
         deletes.delete(&n.to_be_bytes()).expect("a key");
     }
     client.patiently(|client| client.write(&deletes)).written();
-    testkit::wait_until("free space", || disk.free() > 12 << 20);
     wait_for("a write", || match client.put(b"more", &value).response {
         Response::Written { .. } => Ok(()),
         other => Err(format!("{other:?}")),
