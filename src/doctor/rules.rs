@@ -259,7 +259,8 @@ fn voters(survey: &Survey) -> Vec<Finding> {
                     && link.incarnation.as_ref() == Some(&voter.incarnation)
                     && link.is_up()
             };
-            voter.responds() == Some(true)
+            // A new leader counts every voter as recent, even before its first reply.
+            voter.progress.as_ref().is_some_and(|it| it.recent && it.matched > 0)
                 || survey.answers().flat_map(|(_, answer)| &answer.status.links).any(reaches)
         })
     };

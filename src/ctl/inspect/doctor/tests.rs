@@ -95,6 +95,20 @@ fn a_silent_node_is_urgent_when_the_next_failure_stops_writes() {
 }
 
 #[test]
+fn a_dead_node_stays_urgent_under_a_new_leader() {
+    let mut survey = healthy();
+    silence(&mut survey, 3);
+    on(&mut survey, 1, |a| {
+        for document in [&mut a.status, &mut a.members] {
+            document["members"][2]["progress"]["recent"] = true.into();
+            document["members"][2]["progress"]["matched"] = 0.into();
+        }
+    });
+    let found = rules::diagnose(&survey);
+    assert!(found.iter().any(|it| (it.rule, it.level) == ("down", Level::Now)), "{found:?}");
+}
+
+#[test]
 fn nothing_is_to_be_erased_unless_a_majority_of_others_is_whole() {
     let damage = |survey: &mut Survey, node: usize| {
         on(survey, node, |a| {
