@@ -251,7 +251,7 @@ pub(crate) enum Origin {
     Restore,
     /// The same after the start, while the node [looks for a rival](crate::cluster::inquiry).
     Inquiring,
-    /// The same, and this node is the rival.
+    /// The inquiry has found a rival, which has this number.
     Rival(NodeId),
 }
 

@@ -1,4 +1,4 @@
-//! [`Inquiry`]: keeps a restore on each member from giving one cluster for each.
+//! [`Inquiry`]: keeps separately restored members from serving separate clusters.
 //!
 //! A node that is restored without a list of members knows no other node from its flags. However,
 //! its backup has the old members. If the node has the address of one of them, it asks the others

@@ -22,7 +22,7 @@ use beachdb_proto::{AuthRequest, Effect, ErrorCode, ErrorReply, Opcode, Response
 use bytes::Bytes;
 
 const HASH_TOO_LATE: &str =
-    "the password was not checked, because it has waited too long behind other logins; retry";
+    "the password cannot be hashed in time, because too many logins are waiting; retry";
 const TOO_MANY_HASHES: &str =
     "turn: too many passwords from this address wait for their hash; retry";
 

@@ -8,7 +8,7 @@
 //!   own reserve is open to deletes, terms, votes, and entries that wait while there is no leader.
 //!
 //! The server keeps three quarters of the reserve in a file, which counts as free space. If other
-//! programs take every other byte, the node is therefore low, but it can still flush and compact.
+//! programs take all other space, the node is therefore low, but it can still flush and compact.
 //!
 //! New sessions count as deletes, because a client may need one for its deletes. So do changes of
 //! users, because they can stop the user who fills the disk.

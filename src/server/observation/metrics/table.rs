@@ -90,7 +90,7 @@ table! {
         ReadFault = Gauge "beachd_read_fault" [] "Whether a table could not be read, for a client or another node, since the last \
             beachctl verify that found no damage.";
         DataDirLost = Gauge "beachd_data_dir_lost" [] "Whether files of the data directory were removed, renamed, unmounted, or mounted read-only while the node ran.";
-        DiskFree = Gauge "beachd_disk_free_bytes" [] "Free space in the data directory, as measured once a second.";
+        DiskFree = Gauge "beachd_disk_free_bytes" [] "Free space in the data directory, including RESERVE, as measured once a second.";
         CertificateNotAfter = Gauge "beachd_certificate_not_after_seconds" ["port"] "Unix time at which the certificate of a port (client or \
             peer) expires, or the first one in its chain. Only for ports that use TLS.";
     }
