@@ -4,11 +4,13 @@
 //! Exit codes: 0 stopped as asked, 1 failed, 2 wrong usage.
 
 use beachdb::env::os::{self, CachingAllocator, OsClock, OsDisk, OsRandom};
+use beachdb::env::{Env, ReservingDisk};
 use beachdb_server::config::{self, Command, DemoArgs, Given, ShowError};
 use beachdb_server::etcd_flags::{self, CommandLine, Invocation};
 use beachdb_server::{self as server, Logging, etcd_dir};
 use clap::Parser;
 use std::io::{self, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -87,10 +89,12 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
     }
     match command {
         Command::Rejoin(args) => {
+            let disk = disk_with_reserve(&args.data_dir);
             code(server::rejoin::run(args, &disk, &mut random, &mut input, &mut out))
         }
         Command::Recover(args) => {
-            code(server::recover::run(args, &os::env(), &mut random, &mut input, &mut out))
+            let env = Env { disk: Arc::new(disk_with_reserve(&args.data_dir)), ..os::env() };
+            code(server::recover::run(args, &env, &mut random, &mut input, &mut out))
         }
         Command::Restore(args) => match given.load(&disk) {
             Ok(config) if let Err(e) = etcd_dir::check(&disk, &config.data_dir()) => code(Err(e)),
@@ -108,6 +112,11 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
             shown(config::print_config(given, args.json, &disk, &mut out))
         }
     }
+}
+
+/// The reserve file may have the last free bytes, so a repair must be able to use them.
+fn disk_with_reserve(data_dir: &Path) -> ReservingDisk {
+    ReservingDisk::new(Arc::new(OsDisk::new()), data_dir.to_owned())
 }
 
 fn shown(result: Result<Vec<String>, ShowError>) -> i32 {

@@ -236,6 +236,11 @@ pub trait File: Send + Sync + fmt::Debug {
     fn allocate(&self, offset: u64, len: u64) -> IoResult<()> {
         extend_with_zeros(self, offset + len)
     }
+    /// The part of the length that takes disk space. It is smaller in a sparse or compressed file.
+    #[doc(hidden)]
+    fn allocated_bytes(&self) -> IoResult<u64> {
+        self.len()
+    }
     /// Sets the length; new bytes read as zero.
     fn set_len(&self, len: u64) -> IoResult<()>;
     /// Makes the data and the length durable with `fdatasync`. After a failure the unsynced data

@@ -9,7 +9,7 @@
 //! this space, too.
 //!
 //! Invariants:
-//! - The file counts as free space, so it changes no decision of the disk's users.
+//! - The blocks of the file count as free space, so it changes no decision of its users.
 //! - The file has no content. It may have any length or be missing, so it needs no recovery.
 //! - The file is open only during a change. If an operator removes it, its space is free at once.
 //! - A sync is never retried.
@@ -91,7 +91,8 @@ impl ReserveFile {
         if state.wanted_bytes.is_none() {
             match self.open(OpenMode::ReadWrite) {
                 // A copy of the directory may have made the file sparse.
-                Ok(file) => drop(file.allocate(0, file.len()?)),
+                Ok(file) if file.allocated_bytes()? < file.len()? => file.set_len(0)?,
+                Ok(_) => {}
                 Err(_) => drop(self.open(OpenMode::CreateNew)?),
             }
         }
@@ -187,7 +188,8 @@ impl Disk for ReservingDisk {
 
         // The file must not change between the two measurements.
         let _state = self.0.state();
-        let reserved = self.0.open(OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
+        let reserved =
+            self.0.open(OpenMode::Read).and_then(|file| file.allocated_bytes()).unwrap_or(0);
         Ok(self.0.disk.free_bytes(dir)?.saturating_add(reserved))
     }
 
@@ -371,6 +373,18 @@ mod tests {
     fn reserve_serves_the_next_start() {
         let (_, plain) = full_disk();
         write(&ReservingDisk::new(Arc::new(plain), "/data".into()), "/data/a", MIB).unwrap();
+    }
+
+    #[test]
+    fn sparse_reserve_is_no_free_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = ReservingDisk::new(Arc::new(crate::os::OsDisk::new()), dir.path().into());
+        let before = disk.free_bytes(dir.path()).unwrap();
+
+        // The hole is far larger than what other tests can free meanwhile.
+        let hole = 1 << 40;
+        disk.0.open(OpenMode::CreateNew).unwrap().set_len(hole).unwrap();
+        assert!(disk.free_bytes(dir.path()).unwrap() < before + hole / 2);
     }
 
     #[test]

@@ -442,6 +442,12 @@ impl File for OsFile {
     }
 
     #[cfg(target_os = "linux")]
+    fn allocated_bytes(&self) -> IoResult<u64> {
+        let found = self.file.metadata().map_err(|e| error("stat", &self.path, None, e))?;
+        // `st_blocks` has this unit on every file system.
+        Ok(found.len().min(found.blocks().saturating_mul(512)))
+    }
+
     fn allocate(&self, offset: u64, len: u64) -> IoResult<()> {
         let (Ok(from), Ok(bytes @ 1..)) = (offset.try_into(), len.try_into()) else {
             return crate::extend_with_zeros(self, offset + len);
