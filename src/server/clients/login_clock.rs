@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - A reported time advances with this node's monotonic clock, even while its member is down.
-//! - Of two middle clocks, the earlier one counts, because it ends no token early.
+//! - Of two middle clocks, the earlier one counts, because a fast clock removes stored tokens.
 //! - A node that knows no other clock ignores the jumps of its own.
 
 use beachdb_base::{Nanos, NodeId};
@@ -17,6 +17,8 @@ use std::collections::BTreeMap;
 const REFRESH_NS: u64 = 60_000_000_000;
 /// The first pause before an unanswered request is repeated. It doubles with each request.
 const RETRY_NS: u64 = 50_000_000;
+/// A report that takes longer makes its clock look slow, so the member is asked again.
+const MAX_DELAY_NS: u64 = 5_000_000_000;
 
 /// A time of day in milliseconds since 1970, and the monotonic time at which it was read.
 #[derive(Clone, Copy)]
@@ -37,6 +39,8 @@ struct Member {
     next_request: Nanos,
     /// The pause after the last request; 0 if it was answered.
     retry_ns: u64,
+    /// The time of the oldest unanswered request.
+    asked_at: Option<Nanos>,
 }
 
 /// The part of a report that contains the time.
@@ -77,6 +81,7 @@ impl LoginClock {
         if now < member.next_request {
             return false;
         }
+        member.asked_at.get_or_insert(now);
         member.retry_ns = (2 * member.retry_ns).clamp(RETRY_NS, REFRESH_NS);
         member.next_request = now.plus(member.retry_ns);
         true
@@ -85,11 +90,15 @@ impl LoginClock {
     /// Takes the time from a report, unless only the page has asked for it.
     pub fn receive(&mut self, now: Nanos, from: NodeId, json: &[u8]) {
         if let Some(member) = self.members.get_mut(&from)
-            && member.retry_ns > 0
+            && let Some(asked_at) = member.asked_at
             && let Ok(Report { status }) = serde_json::from_slice(json)
         {
-            let reading = Some(Reading { wall_ms: status.wall_ms, at: now });
-            *member = Member { reading, next_request: now.plus(REFRESH_NS), retry_ns: 0 };
+            let (reading, next_request) = if now.since(asked_at) > MAX_DELAY_NS {
+                (member.reading, now)
+            } else {
+                (Some(Reading { wall_ms: status.wall_ms, at: now }), now.plus(REFRESH_NS))
+            };
+            *member = Member { reading, next_request, ..Member::default() };
         }
     }
 
@@ -113,6 +122,16 @@ mod tests {
             assert!(!clock.take_request(Nanos(REFRESH_NS - 1), node));
         }
         clock.unix_s(Nanos::from_millis(5_000), own_s * 1_000)
+    }
+
+    #[test]
+    fn login_clock_ignores_a_late_report() {
+        let mut clock = LoginClock::new(Nanos::ZERO, 100_000);
+        assert!(clock.take_request(Nanos::ZERO, NodeId(2)));
+        let now = Nanos::from_millis(900_000);
+        clock.receive(now, NodeId(2), br#"{"status": {"wall_ms": 100000}}"#);
+        assert_eq!(clock.unix_s(now, 1_000_000), 1_000);
+        assert!(clock.take_request(now, NodeId(2)));
     }
 
     #[test]
