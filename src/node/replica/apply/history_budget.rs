@@ -63,7 +63,10 @@ impl Budget {
         every_ns: u64,
     ) -> SequenceNumber {
         let state = (core.machine.durable_applied().0, core.machine.range_deletes());
-        if self.job.is_none() && self.next_job <= now && self.measured != state {
+        if self.job.is_some() {
+            // The pause follows the job, so that a slow disk is not measured all the time.
+            self.next_job = now.plus(every_ns);
+        } else if self.next_job <= now && self.measured != state {
             self.measured = state;
             self.next_job = now.plus(every_ns);
             let sample = core.machine.sample_history(bytes);
