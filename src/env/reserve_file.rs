@@ -26,7 +26,7 @@ const DISK_SHARE: u64 = 4;
 const BLOCK_BYTES: u64 = 4 << 10;
 /// The file grows in such steps, so that a quota or a file size limit leaves a part of it.
 const GROW_BYTES: u64 = 8 << 20;
-/// A release exceeds the write by this much, for the metadata of the file system.
+/// A release exceeds the write by this much, because the file system also writes metadata.
 const EXTRA_BYTES: u64 = 256 << 10;
 /// The most releases for one operation. Each is twice as large as the one before.
 const MAX_RELEASES: u32 = 4;

@@ -99,7 +99,7 @@ fn full_btrfs_takes_deletes() {
     }
 }
 
-/// Another program takes every free byte, also while the node restarts.
+/// Another program takes every free byte, even while the node restarts.
 /// Guarantee: F2, F3
 #[test]
 #[ignore = "long"]
