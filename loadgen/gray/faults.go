@@ -124,7 +124,7 @@ func cutOneLink(i incident) {
 	i.repairLinksAtEnd()
 }
 
-// blockPeerPort drops the packets for the peer port. The connections that the node opens still work.
+// blockPeerPort drops the packets for the peer port. Outgoing connections still work.
 func blockPeerPort(i incident) {
 	const rules = "table ip fault { chain in { type filter hook input priority 0; tcp dport 2380 drop; }; }"
 	shell("ip netns exec n%d nft '%s'", i.sick.id, rules)

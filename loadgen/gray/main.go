@@ -1,5 +1,6 @@
 // Command gray measures what one sick node costs the clients of a BeachDB or etcd cluster. It runs
-// one scenario and prints one line of JSON. scripts/bench/gray.sh builds it and explains the scenarios.
+// one scenario and prints one line of JSON. scripts/bench/gray.sh builds it and explains the
+// scenarios.
 //
 // The program is the first process of new PID, mount, and network namespaces. The kernel therefore
 // removes all servers, disks, and links when it exits.

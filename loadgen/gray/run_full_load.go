@@ -1,4 +1,4 @@
-// The full-load scenario: a healthy cluster on busy cores, which must not be mistaken for a sick one.
+// The full-load scenario: a healthy cluster on busy cores, which must not look sick.
 
 package main
 

@@ -19,7 +19,7 @@
 #   SERVERS       "beachd etcd"
 #   NODES         3               or 5
 #   TLS           0               1: clients and peers use mutual TLS
-#   NATIVE        0               1: during faults, BeachDB's clients that know all nodes are beachctl
+#   NATIVE        0               1: during faults, our clients that know all nodes are beachctl
 #                                 processes. They wait for each reply, unlike etcd's Go client.
 #   B             target/release  the directory with beachd and beachctl
 #   ETCD_BIN      etcd            version 3.5
@@ -31,7 +31,7 @@
 #
 # Each run has its own network, mount, and PID namespaces without a route out, and its disks are in
 # memory. The script needs root, Linux 5.19, /dev/net/tun, python3, and the Debian packages gcc,
-# golang-go, golang-etcd-server-dev, iproute2, and nftables. It exits with 3 if a program is missing.
+# golang-go, golang-etcd-server-dev, iproute2, and nftables. It exits with 3 if one is missing.
 set -euo pipefail
 . "$(dirname "$0")/../lib/script.sh"
 cd "$ROOT"

@@ -33,7 +33,7 @@ class Target(Enum):
 
 class Fault(NamedTuple):
     target: Target
-    # One of these rules of the doctor must name the sick node. With no rules, only notes are allowed.
+    # One of these doctor rules must name the sick node. With no rules, only notes are allowed.
     rules: list[str]
 
 
