@@ -2,7 +2,7 @@
 //! `etcdctl snapshot restore` creates an etcd. [`file`](mod@file) reads such files.
 //!
 //! The file is a [bbolt database](crate::bolt), followed by its SHA-256. It has the buckets of
-//! [`access`] and [`own_logins`], and these:
+//! [`access`], [`members`], and [`own_logins`], and these:
 //!
 //! | bucket | key | value |
 //! |---|---|---|
@@ -17,11 +17,12 @@
 
 mod access;
 pub(crate) mod file;
+mod members;
 mod own_logins;
 
 use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};
-use crate::messages::{SnapshotResponse, StoredLease};
+use crate::messages::{MemberListRequest, SnapshotResponse, StoredLease};
 use crate::range::{Read, after, key_value};
 use crate::{Code, Status, lease, outage, watch};
 use access::StoredAccess;
@@ -50,6 +51,7 @@ struct Snapshot<'a> {
     /// The TTL of each lease.
     leases: BTreeMap<u64, i64>,
     access: StoredAccess,
+    members: BTreeMap<Vec<u8>, Vec<u8>>,
     held: MemoryReservation,
 }
 
@@ -75,7 +77,9 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let revision = call.commit(Txn::default(), true).await?.seq;
     let access = StoredAccess::of_cluster(call).await?;
     let held = call.hold(access.bytes());
-    let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), access, held };
+    let list = crate::members::list(call, MemberListRequest::default()).await?;
+    let members = list.members.into_iter().map(members::encode).collect();
+    let mut snapshot = Snapshot { call, revision, leases: BTreeMap::new(), access, members, held };
     for lease in lease::all(call).await?.leases {
         snapshot.add_lease(lease.id.0, lease.ttl_ms.div_ceil(1_000) as i64);
     }
@@ -106,6 +110,8 @@ impl Snapshot<'_> {
     async fn write(&mut self, mut download: Option<&mut Download>) -> Result<u64, Status> {
         let mut file = BoltWriter::new(download.as_ref().map_or(0, |to| to.remaining_bytes));
         self.write_access(&mut file);
+        self.members.iter().for_each(|(id, member)| file.put(id.clone(), member.clone()));
+        file.end_bucket(members::OWN_BUCKET);
         let mut read = Read::all((Vec::new(), Some(Vec::new())), self.revision);
         let mut position = 0;
         loop {

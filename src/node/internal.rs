@@ -1,5 +1,6 @@
 //! What the server needs beyond the released API.
 
+pub use crate::directory::import::import_members;
 pub use crate::directory::target::revision_jump;
 
 use crate::{Action, Origin};

@@ -4,13 +4,13 @@
 //! SHA-256 matches. Each error is a message for the operator.
 
 use super::access::StoredAccess;
-use super::{AUTH_ENABLED, COMPACTIONS, own_logins};
+use super::{AUTH_ENABLED, COMPACTIONS, members, own_logins};
 use crate::bolt::{BoltReader, Source};
 use crate::messages::{KeyValue, StoredLease};
 use beachdb_base::access::AccessChange;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::limits::{MAX_KEY_BYTES, MAX_STORED_SEQ, MAX_VALUE_BYTES};
-use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
+use beachdb_base::limits::{MAX_KEY_BYTES, MAX_MEMBERS, MAX_STORED_SEQ, MAX_VALUE_BYTES};
+use beachdb_base::{KeyVersion, LeaseId, Membership, SequenceNumber};
 use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
@@ -135,6 +135,27 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
             Ok(())
         })?;
         Ok(leases)
+    }
+
+    /// The members of the cluster that has saved it.
+    #[doc(hidden)]
+    pub fn members(&self) -> Result<Membership, String> {
+        // etcd's snapshot may still have an outdated copy of BeachDB's bucket.
+        let of_etcd = self.members_in(members::ETCD_BUCKET)?;
+        if of_etcd.is_empty() { self.members_in(members::OWN_BUCKET) } else { Ok(of_etcd) }
+    }
+
+    fn members_in(&self, bucket: &str) -> Result<Membership, String> {
+        let mut all = Membership::new();
+        self.bolt.each::<String>(bucket, |_, value| {
+            if let Some(member) = members::decode(value)
+                && all.members().count() < MAX_MEMBERS
+            {
+                all.insert(member);
+            }
+            Ok(())
+        })?;
+        Ok(all)
     }
 
     /// The changes that create its users and roles.

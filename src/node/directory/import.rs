@@ -13,7 +13,7 @@ use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use crate::replica::rows::leases::{LEASE_ROWS, Leases};
 use crate::replica::rows::users::{Users, features_of};
-use crate::replica::rows::{Replicated, first_rows};
+use crate::replica::rows::{Replicated, first_members_row, first_rows};
 use crate::types::{
     FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
     FEATURE_TXNS,
@@ -21,7 +21,7 @@ use crate::types::{
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_SESSIONS};
-use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, SequenceNumber, Term};
+use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, Membership, SequenceNumber, Term};
 use beachdb_engine::edit::State;
 use beachdb_engine::{BulkLoad, Engine, EngineOptions, ScanOptions};
 use beachdb_env::Env;
@@ -105,6 +105,19 @@ pub fn import(
         let state = load.finish((index, Term(1)), last_seq, oldest_readable)?;
         target.finish(&state, (LogIndex::ZERO, only(target.member())), options)
     })
+}
+
+/// Adds the members of the other database to an [`import`] that ends at `last_seq`. The first entry
+/// of the new cluster replaces them, but its node asks them whether they are rivals.
+pub fn import_members(
+    load: &mut BulkLoad,
+    members: &Membership,
+    last_seq: SequenceNumber,
+) -> Result<(), RestoreError> {
+    if members.is_empty() {
+        return Ok(());
+    }
+    add_rows(load, [first_members_row(members)], last_seq)
 }
 
 /// Writes sstables to `dir` that have the keys of the engine in `source` at sequence number `at`,

@@ -112,10 +112,22 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         inquiry::answer(&mut self.router.cx, asker, address)
     }
 
-    /// Reports that an inquiry has found a rival. Call it before the end of that handshake.
+    /// Reports that a handshake has found a rival. Call it before the end of that handshake.
     #[doc(hidden)]
-    pub fn found_rival(&mut self, rival: NodeId) {
-        inquiry::yield_to(&mut self.router.cx, rival);
+    pub fn found_rival(&mut self, now: Nanos, rival: NodeId, address: String) {
+        if self.is_inquiring() {
+            inquiry::yield_to(&mut self.router.cx, rival);
+        } else {
+            self.router.cx.replica.lifecycle_mut().found_listed_rival(now, address);
+        }
+    }
+
+    /// Whether this process has recently founded or formed its cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_founded_recently(&self) -> bool {
+        let replica = &self.router.cx.replica;
+        replica.lifecycle().has_founded_recently(replica.env().clock.now())
     }
 
     /// Gives the data directory of a blank node another number, and stops the node. The driver then

@@ -33,6 +33,9 @@ use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_raft::Raft;
 
+/// An initial voter counts as a rival for this long after its last such answer.
+const LISTED_RIVAL_NS: u64 = 3_000_000_000;
+
 /// A node's relation to its cluster. Only a serving node can be ready.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -98,6 +101,8 @@ pub(crate) struct Lifecycle {
     /// An inquiry has found no rival. The node serves only after IDENTITY records this, because it
     /// must not yield after a crash.
     awaits_record: bool,
+    /// When and where an initial voter last answered as a rival.
+    listed_rival: Option<(Nanos, String)>,
     /// The claim that has stopped the founding or the service.
     claim: Option<Claim>,
     removal: Option<Removal>,
@@ -124,6 +129,7 @@ impl Lifecycle {
             founded_at: None,
             awaits_record: false,
             has_changed: false,
+            listed_rival: None,
             claim: None,
             removal: None,
             was_member: false,
@@ -212,6 +218,26 @@ impl Lifecycle {
         self.founded_at = Some(now);
     }
 
+    pub fn has_founded_recently(&self, now: Nanos) -> bool {
+        self.founded_at.is_some_and(|at| now.since(at) / 1_000_000 < NEW_CLUSTER_MS)
+    }
+
+    pub fn found_listed_rival(&mut self, now: Nanos, address: String) {
+        self.listed_rival = Some((now, address));
+    }
+
+    pub fn expire_listed_rival(&mut self, now: Nanos) {
+        self.listed_rival.take_if(|(found_at, _)| now.since(*found_at) >= LISTED_RIVAL_NS);
+    }
+
+    /// The address of an initial voter that serves another cluster, while this one still waits.
+    pub fn listed_rival(&self) -> Option<&str> {
+        match (self.barrier, &self.listed_rival) {
+            (Some(NodeState::Restored), Some((_, address))) => Some(address),
+            _ => None,
+        }
+    }
+
     /// Whether only an inquiry keeps the node from serving.
     pub const fn awaits_inquiry(&self) -> bool {
         self.is_inquiring() || self.awaits_record
@@ -242,8 +268,8 @@ impl Lifecycle {
     /// the same reason, the list of a restored cluster stops only a cluster that is new.
     pub fn claimed(&mut self, now: Nanos, claim: Claim, state: NodeState, raft: &Raft) -> bool {
         let has_own_number = claim.member == raft.id().node;
-        let is_new = self.founded_at.is_some_and(|at| now.since(at) / 1_000_000 < NEW_CLUSTER_MS);
-        let is_meant = has_own_number || claim.member == NodeId::ZERO && is_new;
+        let is_meant =
+            has_own_number || claim.member == NodeId::ZERO && self.has_founded_recently(now);
         let is_lone_founder =
             self.was_founded_empty() && raft.membership().voters().eq([raft.id()]);
         match state {

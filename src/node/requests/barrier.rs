@@ -88,6 +88,11 @@ pub(crate) fn reason(replica: &Replica) -> Option<String> {
         _ if replica.lifecycle().awaits_inquiry() => {
             "asking the old members whether one of them has restored the data too".to_owned()
         }
+        _ if let Some(address) = replica.lifecycle().listed_rival() => format!(
+            "this restored cluster waits, because the listed node at {address} serves another \
+             cluster with the same name. Stop the nodes of the cluster that is obsolete. If the \
+             address is mistyped, remove its planned member instead"
+        ),
         _ => awaited_voters(replica),
     })
 }

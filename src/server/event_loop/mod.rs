@@ -430,7 +430,9 @@ impl EventLoop {
                     let is_rival = self.cx.service.node_mut().answer_inquiry(asker, &address);
                     self.cx.peers.answer_inquiry(read_at, token, is_rival);
                 }
-                Happened::Rival(node) => self.cx.service.node_mut().found_rival(node),
+                Happened::Rival { node, address } => {
+                    self.cx.service.node_mut().found_rival(read_at, node, address)
+                }
                 Happened::Offered(_) if self.stopping.is_asked() => {}
                 Happened::Offered(node) => membership::take_number(&mut self.cx, node)?,
                 Happened::Up { token, facts } => {

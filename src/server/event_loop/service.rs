@@ -96,6 +96,10 @@ impl Standing for Node {
         self.state()
     }
 
+    fn is_established(&self) -> bool {
+        self.has_members() && !self.has_founded_recently()
+    }
+
     fn claims(&self, node: NodeId, address: &str) -> bool {
         self.claims(node, address)
     }

@@ -24,7 +24,7 @@
 //! - After a start, to each address in that list whose number belongs to no member. Under etcd's
 //!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
-use super::claims::{CLAIM, INQUIRY, INVITATION, RIVAL};
+use super::claims::{CLAIM, INQUIRY, INVITATION, RIVAL, UNPROVEN};
 use super::clusters::may_meet;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
@@ -182,6 +182,8 @@ pub struct Peer {
     known: u64,
     /// Whether calls to its own addresses are claims.
     is_claimed: bool,
+    /// The address at which it last answered. Until then, its first stated address.
+    proven: String,
     /// The address for the next attempt, because the other addresses have failed.
     elsewhere: Option<String>,
     /// The replica that has dialed this node, and the address that it sent.
@@ -233,7 +235,9 @@ impl Peer {
     /// in the membership, or 0. After a change, returns the connections that lead to a different
     /// incarnation, or that are being opened to a different address.
     fn set_stated(&mut self, address: &str, known: u64) -> Vec<usize> {
-        self.known = known;
+        if std::mem::replace(&mut self.known, known) != known {
+            address.clone_into(&mut self.proven);
+        }
         let is_other = |replica: ReplicaId| known != 0 && replica.incarnation != known;
         let was_other = self.reported.take_if(|(reported, _)| is_other(*reported)).is_some();
         if !was_other && self.stated.as_deref() == Some(address) {
@@ -642,7 +646,10 @@ impl Peers {
         let Some(peer) = self.peers.get(&node) else { return 0 };
         let is_guess =
             peer.elsewhere.as_ref().is_some_and(|at| self.list_of_start.get(&node) != Some(at));
-        if peer.is_claimed && !is_guess { CLAIM } else { 0 }
+        if !peer.is_claimed || is_guess {
+            return 0;
+        }
+        if peer.address() == peer.proven { CLAIM } else { CLAIM | UNPROVEN }
     }
 
     /// Checks whether the TCP handshake of a dialed connection is complete.
@@ -719,6 +726,9 @@ impl Peers {
             }
             Purpose::Lane(node, lane) => {
                 let Some(peer) = self.peers.get_mut(&node) else { return };
+                if replica.incarnation == peer.known {
+                    peer.proven.clone_from(&address);
+                }
                 let slot = peer.slot_mut(lane);
                 if let Some(error) = &slot.last_error {
                     self.quiet.forget(&cannot_reach(node, &address, error));
@@ -792,14 +802,16 @@ impl Peers {
         }
     }
 
-    /// A refusal is the answer to an inquiry. Any other introduction is repeated.
+    /// Any refusal answers an inquiry, and that of a rival answers a claim. Other introductions are
+    /// repeated.
     pub(super) fn introduction_refused(&mut self, now: Nanos, id: u64, error: &ErrorReply) {
-        let Some(Introduction { kind: ProbeKind::Inquiry, node, .. }) = self.introductions.get(&id)
-        else {
+        let Some(Introduction { kind, node, address, .. }) = self.introductions.get(&id) else {
             return;
         };
         if error.code == RIVAL {
-            self.happened.push(Happened::Rival(*node));
+            self.happened.push(Happened::Rival { node: *node, address: address.clone() });
+        } else if *kind != ProbeKind::Inquiry {
+            return;
         }
         self.answer_introduction(now, id, Err(error.to_string()));
     }

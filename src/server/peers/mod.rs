@@ -131,6 +131,10 @@ pub trait Standing {
     fn state(&self) -> NodeState {
         NodeState::Serving
     }
+    /// Whether it belongs to a cluster that it has not founded recently.
+    fn is_established(&self) -> bool {
+        self.has_members()
+    }
     /// Whether a call to this node at this address is a claim.
     fn claims(&self, _node: NodeId, _address: &str) -> bool {
         false
@@ -152,8 +156,8 @@ pub enum Happened {
     Claimed { member: NodeId, by: ClusterUid },
     /// A restored node looks for a rival. The loop must call [`Peers::answer_inquiry`].
     Inquiry { token: usize, asker: ReplicaId, address: String },
-    /// This node's own inquiry has found a rival.
-    Rival(NodeId),
+    /// This node's own inquiry or claim has found a rival.
+    Rival { node: NodeId, address: String },
     /// A leader wants to add this node under another number.
     Offered(NodeId),
     /// All other events, as the node receives them.

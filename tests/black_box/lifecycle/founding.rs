@@ -2,7 +2,7 @@
 
 use super::{Host, follow, list, lone};
 use std::fs;
-use testkit::{Beachd, reserve_address, wait_until};
+use testkit::{Beachd, Daemon, reserve_address, wait_until};
 
 /// A cluster that has grown as kubeadm builds it.
 fn grown() -> [Host; 3] {
@@ -180,5 +180,31 @@ fn mistyped_member_update_stops_nobody() {
     wait_until("a claim", || {
         other.daemon.as_ref().unwrap().log().contains("may serve clients too")
     });
+    other.ctl("put k own").ok();
+}
+
+/// Guarantee: N12
+#[test]
+#[ignore = "long"]
+fn mistyped_member_update_spares_a_node_with_the_same_number() {
+    let [a, _b, mut c] = super::three();
+    let id = c.status()["node"].to_string();
+    c.kill();
+    wait_for_loss(&a, &c);
+
+    let mut other = Host::new("other");
+    let Host { client, peer, http, .. } = other;
+    let flags = format!(
+        "--node-id {id} --listen {client} --peer-listen {peer} --http {http} --initial-cluster {id}={peer}"
+    );
+    // After its restart, the node no longer counts as newly founded.
+    for _ in 0..2 {
+        other.kill();
+        other.daemon = Some(Daemon::spawn(other.beachd(&flags), &other.data(), client, http));
+        other.wait_for("serving");
+    }
+
+    a.ctl(&format!("member update {id}={peer}")).ok();
+    wait_until("a call", || other.daemon.as_ref().unwrap().log().contains("peers: refused"));
     other.ctl("put k own").ok();
 }

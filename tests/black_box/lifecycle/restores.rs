@@ -135,11 +135,31 @@ fn member_that_lists_only_itself_joins_a_restore() {
 #[test]
 #[ignore = "long"]
 fn restore_on_each_member_without_a_list_gives_one_cluster() {
-    let mut hosts = super::three();
-    let file = back_up(&hosts[0], "backup");
+    let hosts = super::three();
+    restore_without_a_list(&back_up(&hosts[0], "backup"), hosts);
+}
+
+/// Guarantee: B15
+#[test]
+#[ignore = "long"]
+fn etcd_snapshot_on_each_member_without_a_list_gives_one_cluster() {
+    let hosts = super::three();
+    let file = hosts[0].dir.path().join("etcd.db").display().to_string();
+    let endpoint = hosts[0].client.to_string();
+    succeed(testkit::program("etcdctl").args([
+        "--endpoints",
+        &endpoint,
+        "snapshot",
+        "save",
+        &file,
+    ]));
+    restore_without_a_list(&file, hosts);
+}
+
+fn restore_without_a_list(file: &str, mut hosts: [Host; 3]) {
     for host in &mut hosts {
         host.wipe();
-        restore(host, &file, &format!("-- {}", host.flags(&list([&*host]), "new")));
+        restore(host, file, &format!("-- {}", host.flags(&list([&*host]), "new")));
     }
     hosts.iter_mut().for_each(Host::start_alone);
     let has_decided =
@@ -176,18 +196,31 @@ fn revision_limit_counts_the_inherited_lead() {
     assert!(error.contains("lower --bump-revision") && !a.data().exists(), "{error}");
 }
 
+/// Guarantee: B13
 #[test]
 #[ignore = "long"]
-fn list_of_a_restore_stops_no_established_node() {
-    let (mut a, mut b) = (lone("a"), Host::new("b"));
+fn restore_waits_for_a_listed_node_that_serves() {
+    let (mut a, mut b, mut c) = (lone("a"), Host::new("b"), Host::new("c"));
+    let all = list([&a, &b, &c]);
     restore(&b, &back_up(&a, "backup"), "");
     a.kill();
     a.start_alone();
-    b.start(&list([&a, &b]), "existing");
+    a.wait_for("serving");
+    b.start(&all, "existing");
+    wait_until("the rival", || b.status().to_string().contains("serves another cluster"));
 
-    let log = || a.daemon.as_ref().unwrap().log();
-    wait_until("the warning", || log().contains("restart this node on an empty directory"));
+    // The third node catches up, but it gets no vote.
+    c.start(&all, "existing");
+    c.wait_for("restored");
+    let caught_up_ms = c.status()["uptime_ms"].as_u64().unwrap();
+    wait_until("some rounds", || c.status()["uptime_ms"].as_u64() > Some(caught_up_ms + 1_000));
+    b.assert_refuses();
     a.ctl("put k new").ok();
+    assert!(a.daemon.as_ref().unwrap().log().contains("restart this node on an empty directory"));
+
+    a.kill();
+    b.wait_for("serving");
+    assert_eq!(b.ctl("get k").ok(), "real\n");
 }
 
 #[test]

@@ -58,10 +58,21 @@ impl Core {
         let address = self.slots[introduction.slot].flags.peer_address.clone();
         let is_rival =
             self.slots[slot].host.node_mut().is_some_and(|it| it.answer_inquiry(asker, &address));
-        if is_rival && let Some(node) = self.slots[introduction.slot].host.node_mut() {
-            node.found_rival(introduction.node);
+        if is_rival {
+            self.report_rival(introduction);
         }
         self.plan_turn(slot);
+    }
+
+    fn report_rival(&mut self, introduction: &Introduction) {
+        let asker = &mut self.slots[introduction.slot];
+        if let Some(node) = asker.host.node_mut() {
+            node.found_rival(
+                asker.clock.local(self.now),
+                introduction.node,
+                introduction.address.clone(),
+            );
+        }
     }
 }
 
@@ -92,6 +103,9 @@ impl World {
             if is_invited {
                 let planned = ReplicaId { incarnation: 0, ..to.replica };
                 self.observer.dialed(&to.view(), by, &voter(planned));
+                if node.state() == NodeState::Serving {
+                    self.core.report_rival(introduction);
+                }
                 self.core.claim(slot, NodeId::ZERO, by);
                 self.core.plan_turn(slot);
             }

@@ -151,6 +151,7 @@ impl Members {
             return;
         }
         self.next_round = cx.now.plus(ROUND_NS);
+        cx.replica.lifecycle_mut().expire_listed_rival(cx.now);
 
         let announced = self.announcements.round(cx);
         if !announced.is_empty() {
@@ -295,6 +296,8 @@ fn changes(cx: &Context) -> Vec<Change> {
         let member = members.replica(ReplicaId { node, incarnation: entry.incarnation })?.replica;
         match entry.pending? {
             Pending::Remove => Some(Change::Remove(member)),
+            // With a majority, this restored cluster would begin to serve beside its rival.
+            Pending::Initial if cx.replica.lifecycle().listed_rival().is_some() => None,
             Pending::Voter | Pending::Initial | Pending::Promote if !members.is_voter(member) => {
                 Some(Change::Promote(member))
             }

@@ -831,6 +831,14 @@ pub(crate) fn first_rows(features: u64, floor: SequenceNumber) -> [InternalOp; 2
         .map(|(row, number)| InternalOp::put(&[row], number.to_be_bytes().to_vec()))
 }
 
+/// The row of the members before the first entry.
+pub(crate) fn first_members_row(members: &Membership) -> InternalOp {
+    InternalOp::put(
+        &[MEMBERS_ROW],
+        [&LogIndex::ZERO.0.to_be_bytes()[..], &members.encode()].concat(),
+    )
+}
+
 /// Refuses a feature that this version does not know. The other nodes apply entries that this one
 /// could not apply, or would apply differently.
 fn decode_features(key: &[u8], value: &[u8]) -> Result<u64, RowError> {

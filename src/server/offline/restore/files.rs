@@ -6,6 +6,7 @@ use beachdb_base::backup::MAGIC;
 use beachdb_engine::BulkLoad;
 use beachdb_env::{Clock, Disk, Env, File, IoResult, OpenMode, Random};
 use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
+use beachdb_node::internal::import_members;
 use beachdb_node::{BackupFile, ImportedState, RestoreError, RestoreOptions, RestorePlan};
 use std::path::Path;
 use std::sync::Arc;
@@ -153,6 +154,7 @@ pub(super) fn restore(
             let mut description = String::new();
             beachdb_node::import(env, plan, options, |load| {
                 let state = load_snapshot(&snapshot, load, options.at).map_err(refuse)?;
+                import_members(load, &snapshot.members().map_err(refuse)?, state.last_seq)?;
                 description = describe_snapshot(&state);
                 report("sorting the keys");
                 Ok(state)
