@@ -31,7 +31,7 @@ use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::types::FEATURE_REGIONS;
-use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::hash::key_hash;
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES};
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
@@ -385,8 +385,9 @@ fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Refusal> {
         let entries =
             cx.replica.log().entries(next, last, usize::MAX).filter(|some| !some.is_empty());
         let entries = entries.ok_or_else(|| not_now(cx, "the leader has not applied its log"))?;
-        for batch in entries.iter().filter_map(|entry| BatchRef::parse(&entry.payload).ok()) {
-            if batch.is_txn() && kept.check_batch(&batch).is_err() {
+        for entry in &entries {
+            let txn = cx.replica.apply.decoded_txns_mut().look_ahead(entry);
+            if txn.is_some_and(|txn| txn.check_logged_keys(&kept).is_err()) {
                 return Err(not_now(cx, "a transaction uses a key that would move"));
             }
         }

@@ -748,15 +748,16 @@ impl Replica {
     ///
     /// This happens if apply cannot continue and the unapplied entries have reached their limit. It
     /// also happens to puts while the log must leave the last disk space to the engine.
-    fn has_no_room_for(&self, entries: &[Entry]) -> bool {
+    fn has_no_room_for(&mut self, entries: &[Entry]) -> bool {
         let is_stopped = self.apply.is_paused(&self.core, self.receiver.is_installing())
             || self.apply.split.is_waiting()
             || self.apply.stuck().is_some();
         let is_behind = is_stopped
             && self.core.log.stats().memory_bytes > self.core.config.request_memory.unapplied_bytes;
-        let puts = |entry: &Entry| {
-            BatchRef::parse(&entry.payload)
-                .is_ok_and(|batch| batch.internal().is_none() && !batch.needs_no_space())
+        let puts = |entry: &Entry| match self.apply.decoded_txns_mut().look_ahead(entry) {
+            Some(txn) => txn.has_puts(),
+            None => BatchRef::parse(&entry.payload)
+                .is_ok_and(|batch| batch.internal().is_none() && !batch.needs_no_space()),
         };
         self.core.raft.role() != Role::Leader
             && (is_behind || self.space.log_must_not_grow() && entries.iter().any(puts))

@@ -11,12 +11,14 @@ use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchError, BatchRef};
 use beachdb_base::region::{KeyRange, Misplaced};
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
+use beachdb_raft::Entry;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Above this memory, further entries are decoded again when they are needed.
+/// Above this memory, further entries are decoded again when they are needed. A single entry may
+/// be larger.
 const MAX_BYTES: usize = 4 << 20;
 
 /// A transaction whose puts leave their values in its log entry.
@@ -109,7 +111,7 @@ impl DecodedTxns {
     /// Keeps the transaction of `payload`, which is expected at `index`.
     pub fn keep(&mut self, index: LogIndex, payload: &Bytes, txn: &Arc<DecodedTxn>) {
         let new = Kept { index, payload: payload.clone(), txn: Arc::clone(txn) };
-        if self.bytes + new.bytes() > MAX_BYTES {
+        if self.bytes >= MAX_BYTES {
             return;
         }
 
@@ -139,6 +141,13 @@ impl DecodedTxns {
         };
         debug_assert!(txn.matches(entry), "all replicas must apply the same transaction");
         Some(Arc::clone(txn))
+    }
+
+    /// The same for an entry that is applied later, so its transaction is kept.
+    pub fn look_ahead(&mut self, Entry { index, payload, .. }: &Entry) -> Option<Arc<DecodedTxn>> {
+        let txn = self.get(*index, &self.parse(*index, payload).ok()?)?;
+        self.keep(*index, payload, &txn);
+        Some(txn)
     }
 
     fn known(&self, index: LogIndex, entry: &[u8]) -> Option<&Arc<DecodedTxn>> {
@@ -199,9 +208,9 @@ mod tests {
         let payload = put("a", &vec![0; MAX_BYTES / 8]);
         let txn = get(&txns, &payload);
         (1..20).for_each(|index| txns.keep(LogIndex(index), &payload, &txn));
-        assert_eq!(txns.kept.len(), 7);
+        assert_eq!(txns.kept.len(), 8);
 
-        txns.release(LogIndex(7));
+        txns.release(LogIndex(8));
         assert_eq!(txns.bytes, 0);
     }
 }

@@ -190,11 +190,8 @@ impl Txns {
             if !self.has_room() || !core.machine.may_read_disk() {
                 break;
             }
-            if let Ok(batch) = self.decoded.parse(entry.index, &entry.payload)
-                && let Some(txn) = self.decoded.get(entry.index, &batch)
-            {
+            if let Some(txn) = self.decoded.look_ahead(entry) {
                 self.note_keys(entry.index, &txn);
-                self.decoded.keep(entry.index, &entry.payload, &txn);
             }
         }
         self.read_next_keys(core);
