@@ -570,7 +570,7 @@ impl Engine {
     #[doc(hidden)]
     #[must_use]
     pub fn unflushed_snapshot(&self, through: LogIndex) -> Option<UnflushedSnapshot> {
-        UnflushedSnapshot::new(&self.cx, through)
+        UnflushedSnapshot::new(&self.cx, self.outgoing.clone(), through)
     }
 
     /// Bytes of a snapshot that is taken now.

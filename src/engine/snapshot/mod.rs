@@ -64,7 +64,7 @@ use beachdb_base::{LogIndex, Term, checksum};
 use beachdb_sstable::Table;
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 /// A pinned snapshot, to be sent. Dropping it unpins.
 #[derive(Clone, Debug)]
@@ -204,15 +204,15 @@ fn describe(state: &State) -> Vec<u8> {
     SnapshotBody::keyless(state).encode()
 }
 
-/// The snapshots that are pinned to be sent.
-#[derive(Default)]
+/// The snapshots that are pinned to be sent. A clone shares the list, so a job can add to it.
+#[derive(Clone, Default)]
 pub(super) struct Outgoing {
-    pins: Vec<Weak<Pin>>,
+    pins: Arc<Mutex<Vec<Weak<Pin>>>>,
 }
 
 impl Outgoing {
     /// Pins the flushed state; `None` if there is none, or if its description is too long.
-    pub fn pin(&mut self, durable: &State, version: &Version) -> Option<FileSnapshot> {
+    pub fn pin(&self, durable: &State, version: &Version) -> Option<FileSnapshot> {
         if durable.applied.0 == LogIndex::ZERO {
             return None;
         }
@@ -228,15 +228,26 @@ impl Outgoing {
             return None;
         }
 
-        let pin = Arc::new(Pin::new(durable.applied, version, Vec::new()));
+        let pin = self.register(Pin::new(durable.applied, version, Vec::new()));
         debug_assert_eq!(pin.bytes, durable.tables.values().map(|t| t.bytes).sum::<u64>());
-        self.pins.retain(|pin| pin.strong_count() > 0);
-        self.pins.push(Arc::downgrade(&pin));
         Some(FileSnapshot { pin, body: body.into() })
     }
 
+    /// Counts `pin` in the statistics until it is dropped.
+    fn register(&self, pin: Pin) -> Arc<Pin> {
+        let pin = Arc::new(pin);
+        let mut pins = self.pins();
+        pins.retain(|pin| pin.strong_count() > 0);
+        pins.push(Arc::downgrade(&pin));
+        pin
+    }
+
+    fn pins(&self) -> MutexGuard<'_, Vec<Weak<Pin>>> {
+        self.pins.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub fn report(&self, stats: &mut EngineStats) {
-        let pins: Vec<_> = self.pins.iter().filter_map(Weak::upgrade).collect();
+        let pins: Vec<_> = self.pins().iter().filter_map(Weak::upgrade).collect();
         stats.file_snapshots = pins.len() as u64;
         stats.oldest_file_snapshot = pins.iter().map(|pin| pin.applied.0.0).min();
 

@@ -5,7 +5,7 @@
 //! highest file numbers, so they are at the end of the stream. A reader of the stream cannot
 //! distinguish them from flushed sstables.
 
-use super::{FileSnapshot, Pin, describe};
+use super::{FileSnapshot, Outgoing, Pin, describe};
 use crate::EngineError;
 use crate::context::Context;
 use crate::edit::{RangeDelete, State, VersionEdit};
@@ -22,11 +22,12 @@ pub struct UnflushedSnapshot {
     version: Arc<Version>,
     /// For each memtable, the oldest first: its build, and its edit without the sstable.
     flushes: Vec<(BuildJob, VersionEdit)>,
+    outgoing: Outgoing,
 }
 
 impl UnflushedSnapshot {
     /// `None` unless a frozen memtable ends with the entry `through`.
-    pub(crate) fn new(cx: &Context, through: LogIndex) -> Option<Self> {
+    pub(crate) fn new(cx: &Context, outgoing: Outgoing, through: LogIndex) -> Option<Self> {
         let state = Arc::clone(cx.versions.durable());
         let last = cx.memtables.frozen().iter().position(|frozen| frozen.applied.0 == through)?;
 
@@ -42,7 +43,7 @@ impl UnflushedSnapshot {
             };
             flushes.push((BuildJob::new(cx, frozen, number), edit));
         }
-        Some(Self { state, version: Arc::clone(cx.versions.current()), flushes })
+        Some(Self { state, version: Arc::clone(cx.versions.current()), flushes, outgoing })
     }
 
     /// Builds the sstables. This takes as much processor time as their flushes.
@@ -64,7 +65,7 @@ impl UnflushedSnapshot {
         }
 
         let pin = Pin::new(state.applied, &self.version, unflushed);
-        Ok(FileSnapshot { pin: Arc::new(pin), body: describe(&state).into() })
+        Ok(FileSnapshot { pin: self.outgoing.register(pin), body: describe(&state).into() })
     }
 }
 

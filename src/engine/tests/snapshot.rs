@@ -388,6 +388,19 @@ fn tables_of_a_level_that_overlap_are_refused_also_when_only_they_know_their_key
 }
 
 #[test]
+fn unflushed_snapshot_counts_as_pinned() {
+    let mut from = leader();
+    from.engine.freeze();
+    let snapshot = from.engine.unflushed_snapshot(LogIndex(8)).unwrap().run().unwrap();
+    let stats = from.engine.stats();
+    assert_eq!((stats.file_snapshots, stats.oldest_file_snapshot), (1, Some(8)));
+    assert_eq!(stats.file_snapshot_bytes, from.engine.snapshot_bytes());
+
+    drop(snapshot);
+    assert_eq!(from.engine.stats().file_snapshots, 0);
+}
+
+#[test]
 fn a_pinned_snapshot_stays_readable_while_everything_changes() {
     let mut from = leader();
     let snapshot = from.engine.file_snapshot().unwrap();
