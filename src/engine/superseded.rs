@@ -11,11 +11,15 @@
 //! The cost depends on the number of samples, not on the size of the database. The estimate needs
 //! no stored state, so it survives restarts. A change counts after its flush; a range delete counts
 //! immediately.
+//!
+//! After a failed flush, the job also measures the memtable of this flush. That memtable may fit on
+//! the disk without its old versions.
 
 use super::context::Context;
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
 use super::level_iter::LevelIter;
+use super::memtable::{MemIter, Memtable};
 use super::merge::{Merge, Source};
 use super::range_delete::RangeDeletes;
 use super::version::Version;
@@ -37,14 +41,21 @@ const MIN_STEP_BYTES: u64 = 128;
 pub struct HistorySample {
     version: Arc<Version>,
     deletes: Arc<RangeDeletes>,
+    /// The memtable that the disk has no room for.
+    unflushed: Option<Arc<Memtable>>,
     budget_bytes: u64,
 }
 
 impl HistorySample {
     pub(super) fn new(cx: &Context, budget_bytes: u64) -> Option<Self> {
-        (cx.versions.current().bytes() > budget_bytes).then(|| Self {
+        let unflushed = if cx.read_only.is_some() { cx.memtables.frozen().front() } else { None };
+        if unflushed.is_none() && cx.versions.current().bytes() <= budget_bytes {
+            return None;
+        }
+        Some(Self {
             version: Arc::clone(cx.versions.current()),
             deletes: Arc::clone(cx.range_deletes.all()),
+            unflushed: unflushed.map(|frozen| Arc::clone(&frozen.memtable)),
             budget_bytes,
         })
     }
@@ -71,7 +82,32 @@ impl HistorySample {
         ends.sort_unstable();
         let excess = ends.iter().rev().nth((self.budget_bytes / step) as usize);
         // A change at the floor still has its previous version.
-        Ok(excess.map_or(SequenceNumber::ZERO, |end| end.next()))
+        let floor = excess.map_or(SequenceNumber::ZERO, |end| end.next());
+        Ok(floor.max(self.unflushed_floor()))
+    }
+
+    /// The lowest floor at which the flush omits all superseded versions. They have no budget,
+    /// because each of them may keep the flush from fitting.
+    fn unflushed_floor(&self) -> SequenceNumber {
+        let Some(memtable) = &self.unflushed else { return SequenceNumber::ZERO };
+
+        // The versions of a key are adjacent, and the newest comes first.
+        let mut floor = SequenceNumber::ZERO;
+        let mut previous: Option<(&[u8], u64)> = None;
+        let mut iter = MemIter::new(&**memtable);
+        iter.seek_to_first();
+        while let Some(entry) = iter.entry_ref() {
+            let seq = entry.trailer >> 8;
+            let next = previous.filter(|(key, _)| *key == entry.key).map(|(_, next)| next);
+            if !entry.key.starts_with(RESERVED_KEY_PREFIX)
+                && let Some(end) = self.first_end(entry.key, seq, next)
+            {
+                floor = floor.max(end.next());
+            }
+            previous = Some((entry.key, seq));
+            iter.next();
+        }
+        floor
     }
 
     fn merge(&self) -> Merge<'static> {
@@ -100,9 +136,14 @@ impl HistorySample {
         }
         all.seek_for_prev(key, (seq + 1) << 8)?;
         let next = all.key().filter(|(found, _)| *found == key).map(|(_, next)| next >> 8);
+        Ok(self.first_end(key, seq, next))
+    }
+
+    /// The earliest of a key's `next` version and the range deletes that cover its version `seq`.
+    fn first_end(&self, key: &[u8], seq: u64, next: Option<u64>) -> Option<SequenceNumber> {
         let deletes = self.deletes.iter().filter(|delete| {
             delete.seq > seq && *delete.start <= *key && delete.end().is_none_or(|end| key < end)
         });
-        Ok(deletes.map(|delete| delete.seq).chain(next).min().map(SequenceNumber))
+        deletes.map(|delete| delete.seq).chain(next).min().map(SequenceNumber)
     }
 }

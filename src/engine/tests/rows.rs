@@ -107,3 +107,20 @@ fn history_size_counts_only_superseded_versions() {
     let delete = rig.delete_range("k", "l");
     assert_eq!(rig.floor_for(BUDGET), delete + 1, "the deleted values exceed the budget");
 }
+
+#[test]
+fn history_sample_measures_a_failed_flush() {
+    let value = "x".repeat(1_000);
+    for (keys, floor) in [(["a", "b", "c"], 0), (["a", "a", "c"], 3)] {
+        let mut rig = Rig::new(1);
+        rig.engine.keep_history(Some(SequenceNumber(1)));
+        for key in keys {
+            rig.write(&[(key, Some(&value))]);
+        }
+        rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes()));
+        rig.flush();
+
+        assert!(rig.engine.read_only_reason().is_some());
+        assert_eq!(rig.floor_for(5_000), floor);
+    }
+}

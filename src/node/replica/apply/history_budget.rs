@@ -32,7 +32,7 @@ pub(crate) struct Budget {
     job: Option<JobId>,
     next_job: Nanos,
     /// The last flushed entry and the live range deletes at the last measurement. Nothing else
-    /// changes its result.
+    /// changes its result, unless a flush has failed.
     measured: (LogIndex, usize),
 }
 
@@ -47,10 +47,6 @@ impl Budget {
 
     /// The highest floor that is worth reaching on a full disk. A higher one frees almost nothing.
     pub fn useful_floor(&mut self, core: &mut Core, now: Nanos) -> SequenceNumber {
-        // The samples omit the memtables. Without their old versions, a failed flush may fit.
-        if core.machine.read_only_reason().is_some() {
-            return SequenceNumber::MAX;
-        }
         self.floor_for(core, now, core.config.reserve_bytes / RESERVE_SHARE, FULL_MEASURE_EVERY_NS)
     }
 
@@ -63,10 +59,11 @@ impl Budget {
         every_ns: u64,
     ) -> SequenceNumber {
         let state = (core.machine.durable_applied().0, core.machine.range_deletes());
+        let may_differ = self.measured != state || core.machine.read_only_reason().is_some();
         if self.job.is_some() {
             // The pause follows the job, so that a slow disk is not measured all the time.
             self.next_job = now.plus(every_ns);
-        } else if self.next_job <= now && self.measured != state {
+        } else if self.next_job <= now && may_differ {
             self.measured = state;
             self.next_job = now.plus(every_ns);
             let sample = core.machine.sample_history(bytes);
