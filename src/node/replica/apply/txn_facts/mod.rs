@@ -29,6 +29,7 @@ use beachdb_base::txn::{Compare, CompareTarget, Plan, State, Txn, TxnOp, TxnRefu
 use beachdb_base::{KeyVersion, LeaseId, SequenceNumber};
 use beachdb_engine::VersionedValue;
 use counts::{Bounds, Count, Counting};
+use empty_ranges::EmptyRanges;
 use stale_attachments::StaleAttachments;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -36,6 +37,7 @@ use unfinished::{Question, Unfinished};
 
 pub mod attachments;
 mod counts;
+mod empty_ranges;
 pub mod stale_attachments;
 mod unfinished;
 
@@ -71,6 +73,7 @@ pub(crate) struct TxnFacts {
     /// The values that updates keep.
     values: BTreeMap<Vec<u8>, Vec<u8>>,
     ranges: BTreeMap<RangeId, RangeProgress>,
+    empty_ranges: EmptyRanges,
     counts: BTreeMap<Bounds, Count>,
     attachments: BTreeMap<LeaseId, attachments::AttachmentList>,
     unfinished: Unfinished,
@@ -99,6 +102,8 @@ struct RangeProgress {
     holds: bool,
     /// Of a delete: these keys, with their leases.
     keys: Vec<(Vec<u8>, LeaseId)>,
+    /// The bounds of the last slice, if it was filled by deleted keys.
+    empty_slice: Option<Bounds>,
 }
 
 /// The amount of data in ranges.
@@ -195,7 +200,9 @@ impl TxnFacts {
     pub fn forget_answers(&mut self) {
         // Most entries need no job, and empty trees are slow to drop.
         let Self { versions, values, ranges, counts, attachments, .. } = self;
-        if versions.len() + values.len() + ranges.len() + counts.len() + attachments.len() == 0 {
+        if versions.len() + values.len() + ranges.len() + counts.len() + attachments.len() == 0
+            && self.empty_ranges.is_empty()
+        {
             return;
         }
         *self = Self {
@@ -233,7 +240,12 @@ impl TxnFacts {
         for answer in answers.0 {
             match answer {
                 Answer::Version(key, version) => drop(self.versions.insert(key, version)),
-                Answer::Range(id, progress) => drop(self.ranges.insert(id, progress)),
+                Answer::Range(id, mut progress) => {
+                    if let Some(bounds) = progress.empty_slice.take() {
+                        self.empty_ranges.add(bounds);
+                    }
+                    self.ranges.insert(id, progress);
+                }
                 Answer::Count(bounds, count) => drop(self.counts.insert(bounds, count)),
                 Answer::Value(key, value) => drop(self.values.insert(key, value)),
                 Answer::Attachments(id, list) => drop(self.attachments.insert(id, list)),
@@ -368,6 +380,8 @@ impl Attempt<'_> {
             // The transaction is refused, whatever else the range contains.
             return Err(Missing);
         }
+        progress.next =
+            progress.next.take().and_then(|next| self.facts.empty_ranges.skip(next, end));
         let Some(next) = &progress.next else { return Ok(progress) };
 
         if self.may_read() {
@@ -531,7 +545,7 @@ impl RangeProgress {
     /// A range that begins at `start`, before its first read.
     fn from(start: &[u8]) -> Self {
         let size = RangeSize::default();
-        Self { next: Some(start.to_vec()), size, holds: true, keys: Vec::new() }
+        Self { next: Some(start.to_vec()), size, holds: true, keys: Vec::new(), empty_slice: None }
     }
 
     /// Adds the next slice, and returns its size. After the end of this part, the range continues
@@ -543,6 +557,9 @@ impl RangeProgress {
         compare: Option<&Compare>,
         is_large: bool,
     ) -> RangeSize {
+        if slice.entries.is_empty() {
+            self.empty_slice = self.next.take().zip(slice.resume.clone());
+        }
         self.next = slice.resume.or(behind);
         let mut size = RangeSize { keys: slice.entries.len(), bytes: 0 };
         for entry in slice.entries {
@@ -584,6 +601,7 @@ mod tests {
     use crate::StateMachine;
     use crate::replica::machine::engine::EngineMachine;
     use beachdb_base::batch::{BatchRef, WriteBatch};
+    use beachdb_base::limits::SCAN_SLICE_STEPS;
     use beachdb_base::txn::CompareIs;
     use beachdb_base::{LogIndex, Nanos, Term};
     use beachdb_engine::{Engine, EngineOptions};
@@ -651,6 +669,45 @@ mod tests {
         };
         assert_eq!(plan.summary.deleted, [1; RANGES]);
         assert_eq!(facts.attempts, 4, "for the compares, the counts, the keys, and the verdict");
+    }
+
+    #[test]
+    fn overlapping_compares_skip_known_tombstones() {
+        const SLICES: usize = 10;
+        let (env, _sim) = sim::env(1);
+        let mut machine = EngineMachine::new(Engine::open(&env, EngineOptions::new("db")).unwrap());
+        let key = |n: usize| format!("{n:06}").into_bytes();
+        for slice in 0..SLICES {
+            let mut batch = WriteBatch::new();
+            for n in 0..SCAN_SLICE_STEPS {
+                batch.delete(&key(slice * SCAN_SLICE_STEPS + n)).unwrap();
+            }
+            batch.put(b"live", b"1").unwrap();
+            let batch = BatchRef::parse(batch.as_bytes()).unwrap();
+            machine.apply(LogIndex(slice as u64 + 1), Term(1), Some(batch), &[]);
+        }
+        let compare = |n| Compare {
+            start: key(n),
+            end: Some(b"z".to_vec()),
+            target: CompareTarget::Value(b"1".to_vec()),
+            is: CompareIs::Equal,
+        };
+        let txn = Txn { compares: (0..100).map(compare).collect(), ..Txn::default() };
+
+        let at = machine.last_seq();
+        let leases = &Leases::default();
+        let before = Before { machine: &machine, leases, at, oldest: at, max_tombstones: 0 };
+        let mut facts = TxnFacts::default();
+        let mut jobs = 0;
+        let plan = loop {
+            match facts.plan(&txn, &[], true, &before) {
+                Step::Decided(verdict) => break verdict.unwrap().plan,
+                Step::Read(read) => facts.add(read().unwrap()),
+            }
+            jobs += 1;
+        };
+        assert_eq!(plan.summary.succeeded, [true]);
+        assert!(jobs <= 3 * SLICES, "{jobs}");
     }
 
     #[test]
