@@ -350,6 +350,23 @@ LAYOUTS[0x50] = {{8, "run", "propose.run"}, {8, "number", "propose.number"}, {8,
   {4, "retry_after_ms"}, {4, "message"}, {"text", "message", "propose.message", "message"}, {"padding"}}}}
 -- End of the generated tables.
 
+-- PULSE has no layout in src/proto/layout.
+PEER_OPCODES[0x52] = "PULSE"
+LAYOUTS[0x52] = {}
+for row, field in ipairs({
+  {"sent_at", "Sent at (ns)"}, {"echo", "Echo (ns)"}, {"held_ns", "Echo held for (ns)"}, {"applied", "Applied index"},
+  {"sync_ns", "Log sync (ns)"}, {"reach", "Reached voters"}, {"distance_ns", "Distance to a majority (ns)"},
+  {"rest_ns", "Time until the next move (ns)"}, {"chosen_term", "Term chosen by an operator"},
+}) do
+  fields({{"uint64", "pulse." .. field[1], field[2]}})
+  LAYOUTS[0x52][row] = {8, field[1], "pulse." .. field[1]}
+end
+fields({{"uint8", "pulse.flags", "Health", base.HEX,
+  {[0] = "no flags", [1] = "serves", [2] = "may lead", [3] = "serves, may lead", [4] = "receiving",
+   [5] = "serves, receiving", [6] = "may lead, receiving", [7] = "serves, may lead, receiving"}}})
+table.insert(LAYOUTS[0x52], {7})
+table.insert(LAYOUTS[0x52], {1, "flags", "pulse.flags"})
+
 local HEADER = 24
 local CHANGES = { [1] = "add", [2] = "delete", [3] = "grant", [4] = "token", [5] = "require", [6] = "session",
   [7] = "role", [8] = "permit", [9] = "assign", [10] = "require for", [11] = "alarm" }
@@ -571,6 +588,7 @@ local INFO = {
   [0x49] = { "{data} bytes at {offset}" },
   [0x4a] = { "{answer} {next_offset}", "{answer} {installed_index}", "{answer} {refused}" },
   [0x4c] = { "{members} members" },
+  [0x52] = { "applied {applied}, reaches {reach}, {flags}" },
 }
 
 function info(texts, s)

@@ -39,15 +39,15 @@ class Fault(NamedTuple):
 
 FAULTS = {
     "healthy": Fault(Target.UNHARMED, []),
-    "disks-of-all-stutter": Fault(Target.AS_ETCD, ["slow_disk"]),
+    "disks-of-all-stutter": Fault(Target.AS_ETCD, ["slow_disk", "disk_stall"]),
     "rolling-restart": Fault(Target.AS_ETCD, []),
     "disk-slow": Fault(Target.UNHARMED, ["slow_disk"]),
     "disk-syncs-hang": Fault(Target.UNHARMED, ["slow_disk"]),
     "disk-all-hangs": Fault(Target.UNHARMED, ["slow_disk"]),
-    "disk-stutters": Fault(Target.UNHARMED, ["slow_disk"]),
+    "disk-stutters": Fault(Target.UNHARMED, ["slow_disk", "disk_stall"]),
     "nearly-full": Fault(Target.UNHARMED, ["low_disk", "read_only"]),
     "full": Fault(Target.UNHARMED, ["low_disk", "read_only"]),
-    "throttled": Fault(Target.UNHARMED, ["stood_still"]),
+    "throttled": Fault(Target.UNHARMED, ["throttled"]),
     "frozen": Fault(Target.AS_ETCD, ["down"]),
     "killed": Fault(Target.AS_ETCD, ["down"]),
     "one-link-cut": Fault(Target.UNHARMED, ["cut_link"]),
@@ -58,10 +58,10 @@ FAULTS = {
     "blackholed": Fault(Target.AS_ETCD, ["down"]),
     "loss-5": Fault(Target.UNHARMED, ["lossy_link"]),
     "loss-20": Fault(Target.UNHARMED, ["lossy_link"]),
-    "far": Fault(Target.UNHARMED, ["slow_link"]),
-    "link-400k": Fault(Target.LEASES, ["slow_link"]),
-    "link-1m": Fault(Target.LEASES, ["slow_link"]),
-    "link-10m-burst": Fault(Target.LEASES, ["slow_link"]),
+    "far": Fault(Target.UNHARMED, ["distant", "slow_link"]),
+    "link-400k": Fault(Target.LEASES, ["distant", "slow_link"]),
+    "link-1m": Fault(Target.UNHARMED, []),  # The load needs only half of this link.
+    "link-10m-burst": Fault(Target.LEASES, ["distant", "slow_link"]),
     "wall-clock": Fault(Target.UNHARMED, ["clocks"]),
     "boot-clock": Fault(Target.UNHARMED, ["stood_still"]),
 }

@@ -180,6 +180,10 @@ bugs! {
     IgnoresClaims: "a wiped first member founds and serves a second cluster, although the old members claim it",
     RestoredServesAlone: "a restored member serves before a majority of its initial voters has joined",
     IgnoresInquiries: "each member that is restored without a list serves a cluster of its own",
+    IndexServesLaterReads: "a read index also serves the reads that arrived after its request",
+    ProposalOvertakes: "a leader appends a pipelined proposal although the one before it was lost",
+    SickNodeKeepsClients: "a node with a hung disk or a cut link stays ready, and keeps its clients",
+    LeaderIgnoresLinks: "a leader that is far away or has lost a link keeps the leadership",
 }
 
 impl Bug {

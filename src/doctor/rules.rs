@@ -6,6 +6,7 @@
 
 mod clients;
 mod directories;
+mod network;
 pub(crate) mod states;
 mod syncs;
 
@@ -59,6 +60,7 @@ const RULES: &[Rule] = &[
     Rule::Several(voters),
     Rule::Node(directories::without_data),
     Rule::Several(endpoints),
+    Rule::Several(network::bad_links),
     Rule::Cluster(leader),
     Rule::Node(lost_data_dir),
     Rule::Node(damage),
@@ -70,6 +72,7 @@ const RULES: &[Rule] = &[
     Rule::Several(clients::refused_clients),
     Rule::Node(not_ready),
     Rule::Several(slow_disks),
+    Rule::Node(syncs::stalled_recently),
     Rule::Node(large_writes),
     Rule::Several(lag),
     Rule::Node(writers),
@@ -79,6 +82,7 @@ const RULES: &[Rule] = &[
     Rule::Cluster(even_voters),
     Rule::Cluster(unstable),
     Rule::Node(stood_still),
+    Rule::Node(network::throttled),
     Rule::Cluster(clocks),
     Rule::Node(debt),
     Rule::Node(cache),
@@ -570,6 +574,7 @@ fn not_ready(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
         return None;
     }
     let is_explained = leader(survey).is_some()
+        || network::is_cut_from_leader(survey, node)
         || directories::all_wait_to_join(survey)
         || survey.leader().is_some() && directories::is_without_data(survey, node, answer);
     if answer.status.leader.is_none() && is_explained {
@@ -900,7 +905,7 @@ fn snapshots(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     }
     let (seen, todo) = if engine.file_snapshots > Some(0) {
         (
-            "a snapshot transfer to another node needs them",
+            "a backup or a snapshot transfer to another node needs them",
             "wait while snapshots.sending advances in beachctl status --json. --snapshot-rate limits its speed",
         )
     } else if answer.status.checkpoint.as_ref()?.state == "copying" {

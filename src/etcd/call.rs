@@ -7,6 +7,7 @@
 
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
+use crate::deflection::{Availability, DEFLECTED, Deflections};
 use crate::login::{self, CallLogin, Logins};
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
 use crate::observer::{CallStart, EndedCalls};
@@ -19,8 +20,8 @@ use beachdb_base::change::Change;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::Response;
 use beachdb_proto::internal::{Description, Refusal, Reply, Subject};
+use beachdb_proto::{Effect, ErrorCode, Response};
 use bytes::Buf;
 use slotmap::{Key, SlotMap};
 use std::cell::{RefCell, RefMut};
@@ -85,6 +86,12 @@ pub(crate) struct CallState {
     pub is_stream: bool,
     /// The call may never end by itself.
     pub is_endless: bool,
+    /// It is a gRPC stream that the client opens again.
+    pub is_resumable: bool,
+    /// The call may still be [deflected](crate::deflection).
+    pub is_deflectable: bool,
+    /// The checksum of its body, if the node was cut off when that arrived.
+    pub checksum: u32,
     /// The call ends with this task.
     pub first_task: TaskId,
     pub further_tasks: BTreeSet<TaskId>,
@@ -146,6 +153,8 @@ pub(crate) struct Shared {
     pub condition: Condition,
     /// See [`Health::barrier`](crate::internal::Health::barrier).
     pub barrier: Option<&'static str>,
+    pub availability: Availability,
+    pub deflections: Deflections,
     pub has_new_probe: bool,
     pub ended_calls: EndedCalls,
 }
@@ -588,7 +597,29 @@ impl Call {
         }
     }
 
+    /// Fails if the node is cut off, and the client should repeat this call at another node.
+    pub fn deflect(&self, checksum: u32) -> Result<(), Status> {
+        let shared = &mut *self.shared();
+        if shared.availability == Availability::CutOff
+            && shared.deflections.deflects(shared.now, self.method, checksum)
+        {
+            return Err(DEFLECTED);
+        }
+        Ok(())
+    }
+
+    /// Returns the checksum of the call's body, if the call may be deflected. It does so only once.
+    fn take_deflectable(&self) -> Option<u32> {
+        let shared = &mut *self.shared();
+        let call = shared.call(self.id)?;
+        std::mem::take(&mut call.is_deflectable).then_some(call.checksum)
+    }
+
     async fn exchange(&self, ask: Ask) -> Result<Reply, Status> {
+        let checksum = if ask.needs_leader() { self.take_deflectable() } else { None };
+        if let Some(checksum) = checksum {
+            self.deflect(checksum)?;
+        }
         if crate::outage::must_wait(self, &ask) {
             let deadline = if self.method.is_long() { Nanos::MAX } else { self.deadline };
             Box::pin(crate::outage::wait_for_leader(self, &ask, deadline)).await?;
@@ -596,7 +627,10 @@ impl Call {
         {
             let shared = &mut *self.shared();
             let user = self.user(shared)?;
-            let deadline = if self.method.is_long() {
+            let deadline = if matches!(ask, Ask::Renew(_)) {
+                // An error ends the stream, so a late renewal is better than none.
+                shared.now.plus(crate::outage::MAX_WAIT_NS)
+            } else if self.method.is_long() {
                 shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000)
             } else {
                 self.deadline
@@ -610,7 +644,17 @@ impl Call {
             };
             queue.push_back(Unsent { task: shared.running, user, ask, bytes, deadline });
         }
-        Ok(self.wait(Shared::take_reply).await)
+
+        let reply = self.wait(Shared::take_reply).await;
+        if let Reply::Refused(Refusal { error, .. }) = &reply
+            && error.code == ErrorCode::NotLeader
+            && matches!(error.effect, Effect::None | Effect::NotApplied)
+            && checksum.is_some()
+            && self.shared().availability == Availability::Closed
+        {
+            return Err(DEFLECTED);
+        }
+        Ok(reply)
     }
 
     /// Prepares a transaction that is sent if the task fails or is dropped.

@@ -11,6 +11,7 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
+use crate::deflection::{Availability, is_deflectable, is_resumable};
 use crate::internal::NodePort;
 use crate::login::Logins;
 use crate::observer::CallStart;
@@ -20,6 +21,7 @@ use crate::{
     members, probe, range, roles, snapshot, users, watch,
 };
 use beachdb_base::access::SERVER_USER;
+use beachdb_base::checksum;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::txn::Txn;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
@@ -114,6 +116,8 @@ impl Calls {
         let is_json = call.codec == Codec::Json;
         let is_stream = call.is_stream;
         let is_endless = opening.method.is_long() && opening.method != Method::Snapshot;
+        let is_resumable = !is_json && is_resumable(opening.method);
+        let is_deflectable = !is_json && is_deflectable(opening.method);
         let login = shared.logins.open(id, opening.token.take());
         let opened = Some(CallStart::new(&opening, now));
         shared.has_new_probe |= matches!(opening.method, Method::HttpHealth(_));
@@ -123,6 +127,8 @@ impl Calls {
             is_json,
             is_stream,
             is_endless,
+            is_resumable,
+            is_deflectable,
             first_task,
             login,
             ..CallState::default()
@@ -142,8 +148,12 @@ impl Calls {
     /// Adds received bytes to a call's body. `is_end` marks the last ones.
     pub fn receive(&mut self, id: CallId, data: &[u8], is_end: bool) {
         let shared = &mut *self.shared.borrow_mut();
+        let is_cut_off = shared.availability == Availability::CutOff;
         let Some(call) = shared.call(id) else { return };
         call.input.extend(data);
+        if is_cut_off {
+            call.checksum = checksum::extend(call.checksum, data);
+        }
         call.has_input_ended |= is_end;
         let reader = call.reader.take();
         shared.held_bytes += data.len();
@@ -332,9 +342,25 @@ impl Calls {
 
     /// Ends the calls that would outlast a drain, so that their clients continue at another node.
     pub fn end_endless(&mut self) {
+        self.end_all(|call| call.is_endless);
+    }
+
+    /// Ends the gRPC streams of watches and renewals.
+    #[doc(hidden)]
+    pub fn end_resumable(&mut self) {
+        self.end_all(|call| call.is_resumable);
+    }
+
+    /// Call it before new input arrives.
+    #[doc(hidden)]
+    pub fn set_availability(&mut self, availability: Availability) {
+        self.shared.borrow_mut().availability = availability;
+    }
+
+    fn end_all(&mut self, is_meant: fn(&CallState) -> bool) {
         let shared = &mut *self.shared.borrow_mut();
         for id in shared.calls.keys().collect::<Vec<CallId>>() {
-            if shared.call(id).is_some_and(|call| call.is_endless) {
+            if shared.call(id).is_some_and(|call| is_meant(call)) {
                 shared.end(id, Status::STOPPED);
             }
         }
@@ -406,6 +432,11 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     if opening.method == Method::Metrics {
         // A scrape needs no login, and does not wait for a node that is starting.
         return Box::pin(cluster::metrics(call)).await;
+    }
+    let needs_leader = opening.needs_leader && is_deflectable(opening.method);
+    if (needs_leader || is_resumable(opening.method)) && call.codec != Codec::Json {
+        // The body may not have arrived yet.
+        call.deflect(0)?;
     }
     crate::timeout::start(call);
     if opening.needs_leader || call.shared().view.is_starting {

@@ -2,6 +2,7 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, unexpected};
+use crate::deflection::Availability;
 use crate::messages::{
     Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, MoveLeaderRequest,
     StatusResponse,
@@ -116,10 +117,15 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
     Ok(HashKvResponse { header: call.last_header(), hash, compact_revision })
 }
 
-/// As in etcd, the health service of gRPC does not depend on a leader.
+/// The health service of gRPC. An ordinary election does not change its answer.
 pub(crate) async fn health(call: &Call, _: Empty) -> Result<HealthCheckResponse, Status> {
+    let is_healthy = call.shared().availability == Availability::Normal;
     Ok(HealthCheckResponse {
-        status: if read_failure(call, true).await.is_none() { SERVING } else { NOT_SERVING },
+        status: if is_healthy && read_failure(call, true).await.is_none() {
+            SERVING
+        } else {
+            NOT_SERVING
+        },
     })
 }
 

@@ -1,5 +1,7 @@
 //! What the server needs beyond the released API.
 
+pub use crate::deflection::{Availability, DEFLECTED};
+
 use crate::{CallObserver, Condition, LoginInputs, NodeView};
 use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};

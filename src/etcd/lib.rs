@@ -46,6 +46,7 @@ mod calls;
 mod cluster;
 mod codec;
 mod compat;
+mod deflection;
 mod election;
 mod events;
 #[doc(hidden)]

@@ -8,6 +8,8 @@
 //! | is starting | calls wait | calls wait |
 //! | has no leader | requests that need one wait | new calls fail, and streams end soon |
 //! | is restored and waits, in conflict, or removed | requests fail, and streams end | the same |
+//! | is unhealthy, and another member serves | requests fail, and streams end | the same |
+//! | is cut off | gRPC calls are first [deflected](crate::deflection) | the same |
 //!
 //! The server [ticks](crate::Calls::tick) when the node becomes ready, which ends these waits.
 
@@ -21,7 +23,7 @@ use beachdb_base::Nanos;
 /// not reopen such a watch, so an ordinary election must not end it.
 const STREAM_TIMEOUTS: u64 = 2;
 /// A request waits this long for a leader at most, as in etcd.
-const MAX_WAIT_NS: u64 = 7_000_000_000;
+pub(crate) const MAX_WAIT_NS: u64 = 7_000_000_000;
 
 /// Waits while the node is starting, and then applies `hasleader`.
 pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> {
@@ -75,12 +77,12 @@ pub(crate) fn must_wait(call: &Call, ask: &Ask) -> bool {
 pub(crate) async fn wait_for_leader(call: &Call, ask: &Ask, deadline: Nanos) -> Result<(), Status> {
     let _held = call.hold(ask.memory_bytes());
     let wait_ns = deadline.since(call.now()).min(MAX_WAIT_NS);
-    let has_leader = wait_until(call, wait_ns, |view| view.has_leader).await;
-    if has_leader { Ok(()) } else { Err(Status::TIMED_OUT) }
+    let is_decided = wait_until(call, wait_ns, |_| !must_wait(call, ask)).await;
+    if is_decided { Ok(()) } else { Err(Status::TIMED_OUT) }
 }
 
 /// Returns false if the time has passed first.
-async fn wait_until(call: &Call, wait_ns: u64, is_met: fn(NodeView) -> bool) -> bool {
+async fn wait_until(call: &Call, wait_ns: u64, is_met: impl Fn(NodeView) -> bool) -> bool {
     let began = call.now();
     while !is_met(call.view()) {
         if call.now().since(began) >= wait_ns {

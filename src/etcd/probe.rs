@@ -10,6 +10,7 @@
 //! `?exclude=NAME` skips an alarm or a check. A path such as `/readyz/NAME` runs only one check.
 
 use crate::call::Call;
+use crate::deflection::Availability;
 use crate::{Code, Output, Status};
 use beachdb_base::txn::Txn;
 
@@ -176,6 +177,9 @@ pub(crate) async fn read_failure(call: &Call, is_serializable: bool) -> Option<S
     }
     if !is_serializable && !call.view().has_leader {
         return Some(Status::NO_LEADER.message.into_owned());
+    }
+    if !is_serializable && call.shared().availability != Availability::Normal {
+        return Some(in_state("unhealthy"));
     }
     let failed = call.commit(Txn::default(), is_serializable).await.err();
     failed.filter(|status| *status != Status::NO_USER).map(|status| status.message.into_owned())

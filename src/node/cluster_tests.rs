@@ -22,6 +22,7 @@ mod failover;
 mod formats;
 mod forwarding;
 mod harness;
+mod health;
 mod lease_reads;
 mod lease_time;
 mod leases;

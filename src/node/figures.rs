@@ -133,6 +133,15 @@ impl Tally {
         self.syncing = same.or(group.map(|group| (group, now)));
     }
 
+    /// How long the last sync took, or how long the present one has taken if that is longer.
+    pub(crate) fn sync_ns(&self, now: Nanos) -> u64 {
+        self.syncs.last_ns().max(self.running_sync_ns(now))
+    }
+
+    pub(crate) fn running_sync_ns(&self, now: Nanos) -> u64 {
+        self.syncing.map_or(0, |(_, since)| now.since(since))
+    }
+
     /// Records the present leader, if there is one, and its term.
     pub(crate) fn leader(&mut self, now: Nanos, leader: Option<ReplicaId>, term: Term) {
         let leader = leader.map(|leader| (leader, term));

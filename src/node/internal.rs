@@ -4,9 +4,10 @@ pub use crate::directory::import::import_members;
 pub use crate::directory::target::revision_jump;
 
 use crate::{Action, Origin};
+use beachdb_base::ReplicaId;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_proto::Opcode;
-use beachdb_proto::internal::Reply;
+use beachdb_proto::internal::{Pulse, Reply};
 
 /// What the driver must do, in order.
 #[derive(Debug)]
@@ -43,4 +44,24 @@ pub enum ProbeKind {
     Claim,
     /// A restored node asks whether this old member is a rival.
     Inquiry,
+}
+
+/// A pulse that the driver sends on its link to a member.
+#[derive(Clone, Copy, Debug)]
+pub struct OutgoingPulse {
+    /// The member.
+    pub to: ReplicaId,
+    /// The pulse.
+    pub pulse: Pulse,
+    /// That link may be broken, so the driver also uses the one that the member has dialed.
+    pub needs_return_path: bool,
+}
+
+/// What the kernel has measured on the link to a member. It does not depend on any event loop.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TcpQuality {
+    /// The smoothed round trip.
+    pub round_trip_us: u64,
+    /// The share of the recent segments that had to be sent again.
+    pub loss_percent: u64,
 }

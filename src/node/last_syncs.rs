@@ -27,6 +27,10 @@ impl LastSyncs {
         self.0[0] = Some((now, ns, bytes));
     }
 
+    pub fn last_ns(&self) -> u64 {
+        self.0[0].map_or(0, |(_, ns, _)| ns)
+    }
+
     pub fn at(&self, now: Nanos) -> [Option<LogSync>; SYNCS] {
         let aged = |(end, ns, bytes)| LogSync { ns, bytes, age_ms: now.since(end) / 1_000_000 };
         self.0.map(|sync| sync.map(aged))

@@ -7,6 +7,7 @@ use beachdb_base::{
     Term,
 };
 use beachdb_env::Completion;
+use beachdb_proto::internal::FEATURE_PULSES;
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_proto::{ErrorCode, Opcode, Request, Response};
 use beachdb_raft::{Message, Trace};
@@ -168,6 +169,8 @@ pub const FEATURE_ROSTER: u64 = 1 << 20;
 /// The feature of nodes that take revisions and session ids from the first entry of a restored or
 /// recovered cluster.
 pub const FEATURE_NEW_HISTORY: u64 = 1 << 21;
+/// The feature of nodes that accept a proposal before they have answered the one before it.
+pub(crate) const FEATURE_PIPELINE: u64 = 1 << 23;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -190,7 +193,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_ROSTER
     | FEATURE_NEW_HISTORY;
 /// All features of this software, as announced in the HELLO between nodes.
-pub const FEATURES: u64 = LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE;
+pub const FEATURES: u64 =
+    LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE | FEATURE_PULSES | FEATURE_PIPELINE;
 const _: () = assert!(FEATURES >> LEASE_SHIFT == 0, "a feature's bit is a part of that number");
 
 /// The facts that a peer reported about itself when a connection to it came up.

@@ -26,6 +26,7 @@
 
 mod decode;
 mod encode;
+pub(crate) mod pulse;
 mod report;
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ pub enum Event {
     /// The connection to this replica broke: what was in flight may be lost.
     PeerUnreachable(ReplicaId),
     /// A part of a large message from this replica has arrived. Its heartbeats wait until the whole
-    /// message has been sent.
+    /// message has been sent. On a leader, it can also mean that this replica is receiving one.
     PartArrived(ReplicaId),
     /// Leader's driver: send this piece. Dropped when the session is not the current one.
     SendChunk {

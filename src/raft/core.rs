@@ -39,6 +39,14 @@ impl Parameters {
         max_uncommitted_bytes: 64 << 20,
         lease_drift_ppm: None,
     };
+
+    /// A sender collects work for this long while its last message has no reply. On a fast network
+    /// the reply arrives first, so batches stay large. On a slow one, several are in flight.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn pipeline_pause_ns(&self) -> u64 {
+        self.heartbeat_ns / 25
+    }
 }
 
 impl Default for Parameters {

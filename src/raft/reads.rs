@@ -19,7 +19,8 @@
 //! does not hear of it. So one such voter is not enough to elect another leader.
 //!
 //! *Followers* ask the leader for an index. They give up when the term or the leader changes, or
-//! after an election timeout.
+//! after an election timeout. If the leader's messages still arrive, its reply may only be late.
+//! The follower then repeats its request under the same name, and accepts either reply.
 
 use super::context::Context;
 use super::message::Body;
@@ -31,7 +32,10 @@ use std::collections::{BTreeMap, VecDeque};
 /// Most reads that wait for their confirmation in a leader. Followers that request more must retry.
 const MAX_WAITING_READS: usize = 1 << 16;
 
-/// Rounds that are out at once; what comes then shares the next.
+/// How often a follower sends the same request for a read index.
+const ATTEMPTS: u32 = 3;
+
+/// With this many rounds in flight, the next one waits for a reply or for the pipeline's pause.
 const ROUNDS_IN_FLIGHT: usize = 2;
 
 /// The origin of a read.
@@ -120,7 +124,14 @@ pub(super) struct Forwarded {
     /// The last name given. It begins at random, so that an answer to a question of before a
     /// restart is not taken for an answer to a new one.
     name: u64,
-    asked: BTreeMap<u64, (ReadId, Nanos)>,
+    asked: BTreeMap<u64, Question>,
+}
+
+#[derive(Debug)]
+struct Question {
+    read: ReadId,
+    deadline: Nanos,
+    attempts: u32,
 }
 
 impl Forwarded {
@@ -130,7 +141,7 @@ impl Forwarded {
 
     /// When the oldest one is given up.
     pub fn next_deadline(&self) -> Nanos {
-        self.asked.values().map(|(_, deadline)| *deadline).min().unwrap_or(Nanos::MAX)
+        self.asked.values().map(|question| question.deadline).min().unwrap_or(Nanos::MAX)
     }
 }
 
@@ -145,7 +156,9 @@ impl Raft {
             (_, Some(leader)) => {
                 self.forwarded.name = self.forwarded.name.wrapping_add(1);
                 let deadline = ctx.now.plus(self.settings.election_timeout_ns);
-                self.forwarded.asked.insert(self.forwarded.name, (read, deadline));
+                self.forwarded
+                    .asked
+                    .insert(self.forwarded.name, Question { read, deadline, attempts: 1 });
                 let question = Body::ReadIndex { read: ReadId(self.forwarded.name) };
                 self.send(leader, question, ctx);
             }
@@ -223,7 +236,7 @@ impl Raft {
         if self.leader != Some(from) {
             return;
         }
-        let Some((read, _)) = self.forwarded.asked.remove(&name.0) else { return };
+        let Some(Question { read, .. }) = self.forwarded.asked.remove(&name.0) else { return };
         ctx.out.push(match index {
             Some(index) => Action::ReadReady { read, index },
             None => Action::ReadRefused { read },
@@ -248,10 +261,21 @@ impl Raft {
         }
     }
 
+    /// When the waiting reads get their round, unless a reply arrives first.
+    pub(super) fn wanted_round_at(&self) -> Nanos {
+        let LeaderReads { wanting, rounds, .. } = &self.lead.reads;
+        match rounds.back() {
+            _ if wanting.is_empty() => Nanos::MAX,
+            Some((_, sent_at)) if rounds.len() >= ROUNDS_IN_FLIGHT => {
+                sent_at.plus(self.settings.pipeline_pause_ns())
+            }
+            _ => Nanos::ZERO,
+        }
+    }
+
     /// Begins a round for the reads of this step, unless enough are out.
     pub(super) fn begin_wanted_round(&mut self, ctx: &mut Context<'_>) {
-        let reads = &self.lead.reads;
-        if !reads.wanting.is_empty() && reads.rounds.len() < ROUNDS_IN_FLIGHT {
+        if self.wanted_round_at() <= ctx.now {
             self.lead.reads.next_round(ctx.now);
             for voter in self.other_voters() {
                 self.send_heartbeat(voter, ctx);
@@ -297,16 +321,27 @@ impl Raft {
 
     /// The term or the leader changed.
     pub(super) fn refuse_forwarded(&mut self, ctx: &mut Context<'_>) {
-        for (_, (read, _)) in std::mem::take(&mut self.forwarded.asked) {
+        for (_, Question { read, .. }) in std::mem::take(&mut self.forwarded.asked) {
             ctx.out.push(Action::ReadRefused { read });
         }
     }
 
-    /// What the leader has not answered for an election timeout is given up.
+    /// Repeats or gives up the requests that the leader has not answered for an election timeout.
     pub(super) fn expire_forwarded(&mut self, ctx: &mut Context<'_>) {
-        let now = ctx.now;
-        for (_, (read, _)) in self.forwarded.asked.extract_if(.., |_, (_, at)| *at <= now) {
-            ctx.out.push(Action::ReadRefused { read });
+        let (now, timeout_ns) = (ctx.now, self.settings.election_timeout_ns);
+        let is_heard = self.timers.leader_heard.is_some_and(|at| now.since(at) < timeout_ns / 2);
+        let late: Vec<_> =
+            self.forwarded.asked.extract_if(.., |_, it| it.deadline <= now).collect();
+
+        for (name, Question { read, attempts, .. }) in late {
+            match self.leader {
+                Some(leader) if is_heard && attempts < ATTEMPTS => {
+                    let (deadline, attempts) = (now.plus(timeout_ns), attempts + 1);
+                    self.forwarded.asked.insert(name, Question { read, deadline, attempts });
+                    self.send(leader, Body::ReadIndex { read: ReadId(name) }, ctx);
+                }
+                _ => ctx.out.push(Action::ReadRefused { read }),
+            }
         }
     }
 }

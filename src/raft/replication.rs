@@ -18,8 +18,9 @@ use std::collections::{BTreeMap, VecDeque};
 /// Appends with entries in flight beyond which only full ones are sent: the rest waits and travels
 /// together (pitfall 14: deep pipelines defeat batching around the follower's sync).
 const PIPELINE_MESSAGES: usize = 2;
-/// But for this many in each heartbeat's time: what comes to a follower during a slow sync is in
-/// the next one.
+/// A slow or distant follower gets this many further appends in the time that it needs for one.
+const PIPELINE_PER_APPEND: u64 = 16;
+/// Such a follower may get at least this many appends per heartbeat interval.
 const PIPELINE_PER_HEARTBEAT: u64 = 4;
 /// A follower that has not answered an append for this many heartbeats is asked whether it has it.
 const ASK_AFTER_HEARTBEATS: u64 = 2;
@@ -175,7 +176,10 @@ impl Raft {
     }
 
     pub(super) fn leader_deadline(&self) -> Nanos {
-        if self.lead.followers.is_empty() { Nanos::MAX } else { self.timers.heartbeat }
+        if self.lead.followers.is_empty() {
+            return Nanos::MAX;
+        }
+        self.timers.heartbeat.min(self.wanted_round_at())
     }
 
     pub(super) fn leader_tick(&mut self, ctx: &mut Context<'_>) {
@@ -311,7 +315,7 @@ impl Raft {
     fn send_news(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
         let Some(progress) = self.lead.followers.get(&to) else { return };
         let news = self.commit.min(progress.matched) > progress.commit_sent;
-        let quiet = progress.window.messages() == 0;
+        let quiet = self.is_append_due(progress, ctx.now);
         let probes = progress.state == ProgressState::Probe;
         if (probes && progress.next.prev() == progress.matched) || (news && quiet) {
             self.send_heartbeat(to, ctx);
@@ -334,13 +338,19 @@ impl Raft {
         // Beyond a short pipeline only what fills an append is worth one.
         let full = progress.sent_full
             || self.lead.uncommitted.at_least_from(progress.next, settings.max_append_bytes);
-        let pause_ns = settings.heartbeat_ns / PIPELINE_PER_HEARTBEAT;
-        let is_due = window.newest().is_none_or(|at| now.since(at) >= pause_ns);
-        if window.messages() >= PIPELINE_MESSAGES && !full && !is_due {
+        if window.messages() >= PIPELINE_MESSAGES && !full && !self.is_append_due(progress, now) {
             return None;
         }
         let room = settings.max_inflight_bytes.saturating_sub(window.bytes());
         Some(settings.max_append_bytes.min(room).max(1))
+    }
+
+    /// Whether the last append left so long ago that the next one should not wait for a reply.
+    fn is_append_due(&self, progress: &Progress, now: Nanos) -> bool {
+        let shortest = self.settings.pipeline_pause_ns();
+        let longest = self.settings.heartbeat_ns / PIPELINE_PER_HEARTBEAT;
+        let pause_ns = (progress.append_ns(now) / PIPELINE_PER_APPEND).clamp(shortest, longest);
+        progress.window.newest().is_none_or(|at| now.since(at) >= pause_ns)
     }
 
     /// Sends entries that follow on `prev`. False when they do not fit in the window.
@@ -441,6 +451,9 @@ impl Raft {
     /// A part of a large entry has arrived, and heartbeats wait behind it: that costs neither this
     /// follower its leader nor, since it is told, the leader this follower.
     pub(super) fn part_arrived(&mut self, peer: ReplicaId, ctx: &mut Context<'_>) {
+        if let Some(progress) = self.lead.followers.get_mut(&peer) {
+            progress.heard = ctx.now;
+        }
         if self.leader != Some(peer) {
             return;
         }

@@ -13,7 +13,7 @@ use testkit::{let_time_pass, metric, or_skip, wait_until};
 const HANGS: Duration = Duration::from_secs(12);
 
 /// Delays each sync of these nodes while the result lives.
-fn slow_syncs(
+pub fn slow_syncs(
     cluster: &Cluster,
     nodes: &[u64],
     delay: Duration,

@@ -208,7 +208,12 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         }
         Bug::KeepsLogForNobody => "it costs space, and changes no answer",
         Bug::NeedsRoomForGarbage => "other files fill the disks of these rounds, not the history",
-        Bug::SlowDisksDepose => "it costs writes their time, and changes no answer",
+        Bug::IndexServesLaterReads | Bug::ProposalOvertakes => {
+            "it needs a long round trip, and no fault of these rounds delays messages"
+        }
+        Bug::SlowDisksDepose | Bug::SickNodeKeepsClients | Bug::LeaderIgnoresLinks => {
+            "it delays writes, and changes no answer"
+        }
         _ => return None,
     })
 }

@@ -172,3 +172,16 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
     }
     found
 }
+
+/// A disk that stalls from time to time is often fast when doctor looks.
+pub(super) fn stalled_recently(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    let longest_ms = answer.status.health.as_ref()?.longest_sync_ms;
+    if longest_ms < HANGING_SYNC_MS || is_disk_urgent(answer) {
+        return None;
+    }
+    Some(
+        finding("disk_stall", Level::Note, &[node], format!("node {node}'s disk has just stalled"))
+            .seen(format!("a recent log sync took {}", time(longest_ms.saturating_mul(1_000_000))))
+            .todo("if this repeats, check the kernel's log, and find out what else uses this disk"),
+    )
+}

@@ -14,6 +14,7 @@
 //! Invariant: an inquiry never stops a node that serves.
 
 use crate::Action;
+use crate::replica::Replica;
 use crate::replica::rows::Replicated;
 use crate::requests::barrier;
 use crate::requests::context::Context;
@@ -43,6 +44,14 @@ pub(crate) fn old_members(rows: &Replicated, address: &str) -> Vec<(NodeId, Stri
     if own.is_empty() || address.is_empty() { Vec::new() } else { others }
 }
 
+/// Whether this node belongs to a cluster that has its majority.
+pub(crate) fn has_running_cluster(replica: &Replica) -> bool {
+    let has_majority = replica.is_alone()
+        || replica.raft().leader().is_some()
+        || replica.lifecycle().sends_clients_away();
+    replica.is_member() && has_majority && !replica.state().is_out_of_service()
+}
+
 /// Answers the inquiry of `asker`. Returns whether this node is its rival.
 pub(crate) fn answer(cx: &mut Context, asker: ReplicaId, address: &str) -> bool {
     let me = cx.replica.id();
@@ -63,9 +72,7 @@ pub(crate) fn answer(cx: &mut Context, asker: ReplicaId, address: &str) -> bool 
     };
     let mut members = cx.replica.raft().membership().members();
     let is_old_cluster = members.any(|member| member.replica != me && is_asker(member));
-    let has_majority = cx.replica.is_alone() || cx.replica.raft().leader().is_some();
-    let serves = cx.replica.is_member() && has_majority && !cx.replica.state().is_out_of_service();
-    if is_old_cluster || !serves {
+    if is_old_cluster || !has_running_cluster(&cx.replica) {
         return false;
     }
 

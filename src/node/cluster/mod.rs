@@ -36,6 +36,7 @@ pub mod backup;
 pub mod claims;
 mod commands;
 pub mod formation;
+pub mod health;
 pub mod inquiry;
 pub mod leadership;
 pub mod maintenance;

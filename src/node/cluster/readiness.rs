@@ -175,7 +175,12 @@ pub(crate) fn not_ready_reason(cx: &Context) -> Option<String> {
     if let Some(reason) = barrier::reason(&cx.replica) {
         return Some(reason);
     }
+    let lifecycle = cx.replica.lifecycle();
+    let unhealthy = lifecycle.unhealthy().map(|it| it.to_string());
     if cx.replica.raft().leader().is_none() {
+        if lifecycle.sends_clients_away() {
+            return unhealthy;
+        }
         return Some(waits_to_belong(cx).unwrap_or_else(|| why_no_leader(cx)));
     }
     if let Some(reason) = cx.replica.apply.stuck() {
@@ -192,7 +197,7 @@ pub(crate) fn not_ready_reason(cx: &Context) -> Option<String> {
     let replay = cx.replica.replay_status();
     let applied = cx.replica.machine().applied().0;
     match replay.to_index {
-        _ if replay.done => None,
+        _ if replay.done => unhealthy,
         None => {
             let why = why_leader_not_reached(cx);
             Some(format!("waiting for the commit index of the leader{why}"))

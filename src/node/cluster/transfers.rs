@@ -15,7 +15,7 @@ use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership::next_successor;
 use crate::requests::writes::propose_refused;
-use beachdb_base::{Nanos, NodeId};
+use beachdb_base::{Nanos, NodeId, Term};
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{self as proto, ErrorCode, ErrorReply, Opcode};
 use beachdb_raft::{self as raft};
@@ -34,9 +34,15 @@ struct Handover {
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     handover: Option<Handover>,
+    chosen_term: Term,
 }
 
 impl Transfers {
+    /// The term that the last successful transfer has begun.
+    pub const fn chosen_term(&self) -> Term {
+        self.chosen_term
+    }
+
     /// Begins a transfer to this voter, or to any other one.
     pub fn begin(
         &mut self,
@@ -102,6 +108,7 @@ impl Transfers {
                 )
             }).into()
         } else if other.is_some() {
+            self.chosen_term = cx.replica.raft().term();
             commands::done(cx)
         } else if leads && cx.replica.raft().status().transfer.is_none() {
             let message = "the leadership transfer timed out. This node still leads, but the transfer may yet complete. A node with a full disk, \

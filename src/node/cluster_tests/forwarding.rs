@@ -334,7 +334,9 @@ fn isolated_follower_refuses_what_it_has_not_sent() {
     let (mut cluster, leader, follower) = three(|_| {});
     let before = cluster.seq(leader);
     cluster.cut_off(follower);
-    let [sent, unsent] = ["1", "2"].map(|value| cluster.send_put(follower, "a", value));
+    // The first write fills the window.
+    let [sent, unsent] =
+        [&"1".repeat(20_000), "2"].map(|value| cluster.send_put(follower, "a", value));
     cluster.pass(5_100);
     assert_eq!(refusal(cluster.reply(follower, unsent).unwrap()), NOT_APPLIED);
     let later = cluster.send_put(follower, "a", "3");
@@ -621,5 +623,24 @@ fn pipelined_writes_are_applied_once_and_in_order_while_messages_are_lost() {
         }
         assert_eq!(cluster.applied_writes().len() as u64, applied, "seed {seed}");
         assert!(applied > 200, "seed {seed}: {applied} writes");
+    }
+}
+
+#[test]
+fn pipelined_proposals_keep_their_order_after_a_loss() {
+    for lost in 0..3 {
+        let (mut cluster, _, follower) = three(|_| {});
+        cluster.intercept(proposals);
+        let origins = ["1", "2", "3"].map(|value| {
+            cluster.pass(10);
+            cluster.send_put(follower, "k", value)
+        });
+        let mut in_flight = cluster.intercept(nothing);
+        assert_eq!(in_flight.len(), 3);
+
+        in_flight.remove(lost);
+        in_flight.into_iter().for_each(|proposal| cluster.deliver(proposal));
+        let indexes = origins.map(|origin| cluster.index_of(follower, origin));
+        assert_eq!(cluster.applied_writes(), indexes);
     }
 }

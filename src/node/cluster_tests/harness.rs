@@ -1,6 +1,7 @@
 //! [`Cluster`]: a [`SimCluster`] with a client, disk faults, and a network that delivers at once,
 //! loses every n-th message, or cuts links.
 
+use crate::internal::OutgoingPulse;
 use crate::test_requests::{
     delete_batch, get_request, looked_up, put_batch, value_of, write_request,
 };
@@ -170,6 +171,19 @@ impl Cluster {
             }
             Some(message)
         });
+        self.carry_pulses();
+    }
+
+    fn carry_pulses(&mut self) {
+        let now = self.now();
+        for from in self.running() {
+            let sender = self.replica(from);
+            for OutgoingPulse { to, pulse, .. } in self.driver(from).node.take_pulses() {
+                if self.is_up(to.node.0) && !self.cuts.contains(&(from, to.node.0)) {
+                    self.driver(to.node.0).node.receive_pulse(now, sender, pulse, false);
+                }
+            }
+        }
     }
 
     /// These messages are kept back from now on. Returns those that were kept back until now.

@@ -551,3 +551,37 @@ fn lease_loses_the_keys_of_a_large_delete() {
     cluster.txn(alone, &then(vec![leased("k", id)])).unwrap();
     assert_eq!(cluster.lease_keys(alone, id), Ok(vec!["k".to_owned()]));
 }
+
+#[test]
+fn renewal_passes_a_burst_of_writes() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let lease = cluster.grant(leader, 5_000);
+    cluster.pass(500);
+    let followers = cluster.others(leader);
+    followers.iter().for_each(|node| cluster.hold(*node, Lane::Log, true));
+    let before = cluster.node(leader).last_seq().0;
+
+    let value = "v".repeat(20_000);
+    let burst = [(); 12].map(|()| cluster.send_put(leader, "k", &value));
+    let renewal = cluster.send_renewal(leader, lease);
+    followers.iter().for_each(|node| cluster.hold(*node, Lane::Log, false));
+
+    assert_eq!(leases(cluster.answer(leader, renewal)).unwrap().seq.0, before + 1);
+    assert!(burst.map(|write| done(Some(cluster.answer(leader, write)))).is_sorted());
+}
+
+#[test]
+fn lease_survives_while_its_renewal_waits_for_a_slow_round() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let [long, short] = [60_000, 2_000].map(|ttl_ms| cluster.grant(leader, ttl_ms));
+    cluster.pass(200);
+    let followers = cluster.others(leader);
+    followers.iter().for_each(|node| cluster.hold(*node, Lane::Log, true));
+
+    cluster.send_renewal(leader, long);
+    cluster.pass(1_700);
+    let renewal = cluster.send_renewal(leader, short);
+    cluster.pass(3_000);
+    followers.iter().for_each(|node| cluster.hold(*node, Lane::Log, false));
+    assert_eq!(leases(cluster.answer(leader, renewal)).unwrap().leases[0].ttl_ms, 2_000);
+}

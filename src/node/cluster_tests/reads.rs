@@ -43,7 +43,8 @@ fn read_that_no_leader_answers_names_no_address() {
     let follower = cluster.another(leader);
     cluster.cut(follower, leader);
     let silent = cluster.send_get(follower, "a");
-    cluster.pass(6_000);
+    // It waits three timeouts for a late read index, and then as long for the next leader.
+    cluster.pass(6_500);
     let refused = error(cluster.reply(follower, silent));
     assert_eq!((refused.code, refused.effect), (ErrorCode::NotLeader, Outcome::None));
     assert_eq!(refused.leader, "", "{}", refused.message);

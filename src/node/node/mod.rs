@@ -4,8 +4,9 @@ use crate::StateMachine;
 use crate::cluster::claims;
 use crate::cluster::{formation, inquiry};
 use crate::identity::IdentityFile;
-use crate::internal::{Output, ProbeKind};
+use crate::internal::{OutgoingPulse, Output, ProbeKind, TcpQuality};
 use crate::replica::Phase;
+use crate::replica::lifecycle::Cause;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
 use crate::requests::admission::fair_queue::UserId;
@@ -26,7 +27,7 @@ use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
 };
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Command, Refusal};
+use beachdb_proto::internal::{Command, Pulse, Refusal};
 use beachdb_raft::{LogStore, Raft, Role};
 
 mod commands;
@@ -106,6 +107,13 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.lifecycle().awaits_inquiry()
     }
 
+    /// Whether its cluster serves clients, so a restored cluster that lists this node must wait.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_serving_cluster(&self) -> bool {
+        inquiry::has_running_cluster(&self.router.cx.replica) && self.state() != NodeState::Restored
+    }
+
     /// Takes the inquiry of a node with this cluster's name. Returns whether this one is its rival.
     #[doc(hidden)]
     pub fn answer_inquiry(&mut self, asker: ReplicaId, address: &str) -> bool {
@@ -164,6 +172,44 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     }
 }
 
+/// Health.
+#[doc(hidden)]
+impl<L: LogStore, S: StateMachine> Node<L, S> {
+    /// Makes the node watch its health. The driver must then carry its pulses.
+    pub const fn watch_health(&mut self, moves_leader: bool) {
+        self.router.health.turn_on(moves_leader);
+    }
+
+    /// The pulses to send after this turn.
+    pub fn take_pulses(&mut self) -> Vec<OutgoingPulse> {
+        self.router.health.take_pulses()
+    }
+
+    /// Takes a member's pulse. `is_returned` means that it arrived on a link that this node dialed.
+    pub fn receive_pulse(&mut self, now: Nanos, from: ReplicaId, pulse: Pulse, is_returned: bool) {
+        self.router.health.receive(now, from, pulse, is_returned);
+    }
+
+    /// Reports what the kernel has measured on the link to a member.
+    pub fn set_tcp_quality(&mut self, to: ReplicaId, quality: TcpQuality) {
+        self.router.health.set_tcp_quality(to, quality);
+    }
+
+    /// Whether clients should leave: the node is out of service, or only other members serve.
+    #[must_use]
+    pub fn sends_clients_away(&self) -> bool {
+        let lifecycle = self.router.cx.replica.lifecycle();
+        lifecycle.sends_clients_away()
+            || lifecycle.barrier().is_some_and(NodeState::is_out_of_service)
+    }
+
+    /// Whether the node hears no majority, so other members may serve without its knowledge.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        self.router.cx.replica.lifecycle().unhealthy().is_some_and(|it| it.cause == Cause::CutOff)
+    }
+}
+
 /// What the driver asks and reports between events.
 impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Whether the node serves reads, and serves or forwards writes. It has then applied everything
@@ -183,7 +229,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[doc(hidden)]
     #[must_use]
     pub fn with_state(&self, status: Status) -> impl serde::Serialize + use<L, S> {
-        report::StatusDocument { status, state: self.state().name() }
+        report::StatusDocument::new(&self.router, status)
     }
 
     /// Whether the node has not caught up with a leader since it started. If its own state serves

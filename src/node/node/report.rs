@@ -1,6 +1,7 @@
 //! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
 
 use super::router::Router;
+use crate::cluster::health::HealthStatus;
 use crate::cluster::readiness;
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
@@ -22,8 +23,15 @@ use std::collections::BTreeMap;
 #[derive(serde::Serialize)]
 pub(super) struct StatusDocument {
     #[serde(flatten)]
-    pub status: Status,
-    pub state: &'static str,
+    status: Status,
+    state: &'static str,
+    health: HealthStatus,
+}
+
+impl StatusDocument {
+    pub fn new(node: &Router, status: Status) -> Self {
+        Self { status, state: node.cx.replica.state().name(), health: node.health.status(&node.cx) }
+    }
 }
 
 pub(super) fn document(node: &Router, subject: Subject) -> Response {
@@ -31,7 +39,7 @@ pub(super) fn document(node: &Router, subject: Subject) -> Response {
     match subject {
         Subject::Status => {
             let status = status(node, node.cx.now);
-            Response::Status(json(&StatusDocument { status, state: replica.state().name() }))
+            Response::Status(json(&StatusDocument::new(node, status)))
         }
         Subject::Stats => Response::Stats(json(&stats(node, node.cx.now))),
         Subject::Members => Response::Members(members_document(replica)),

@@ -1,6 +1,7 @@
 //! [`Router`]: routes each event to its owner, and its consequences to the others.
 
 use super::{commands, lost_directory};
+use crate::cluster::health::Health;
 use crate::cluster::{Cluster, inquiry};
 use crate::internal::Output;
 use crate::replica::BoxedParts;
@@ -27,6 +28,8 @@ pub(crate) struct Router {
     pub cx: Context,
     pub requests: Requests,
     pub cluster: Cluster,
+    /// Unlike the features, it also runs while the data directory is in doubt.
+    pub health: Health,
     pub(super) opened_at: Option<Nanos>,
     /// What recovery found, for STATUS.
     pub(super) recovery: Vec<String>,
@@ -49,6 +52,7 @@ impl Router {
             cx: Context::new(Replica::new(config, env, lock.is_some(), parts)),
             requests: Requests::default(),
             cluster: Cluster::default(),
+            health: Health::default(),
             opened_at: None,
             recovery,
             wall_ms: None,
@@ -72,6 +76,10 @@ impl Router {
     /// Handles any other event.
     pub fn handle(&mut self, now: Nanos, event: Event<'_>, out: &mut Vec<Output>) {
         self.step(now, out, |router| {
+            if matches!(event, Event::EndOfTurn) {
+                let Self { cx, requests, cluster, health, .. } = router;
+                health.end_turn(cx, requests, cluster.transfers.chosen_term());
+            }
             if !router.cx.replica.space.data_dir.is_in_doubt() {
                 return router.route(event);
             }
@@ -130,7 +138,10 @@ impl Router {
                 requests.tell_raft(cx, raft::Event::PeerUnreachable(peer));
                 cluster.formation.try_to_form(cx, requests);
             }
-            Event::PartArrived(peer) => requests.tell_raft(cx, raft::Event::PartArrived(peer)),
+            Event::PartArrived(peer) => {
+                self.health.part_arrived(peer);
+                requests.tell_raft(cx, raft::Event::PartArrived(peer));
+            }
             Event::BulkLinkLost(peer) => {
                 let consequences = cx.replica.bulk_link_lost(cx.now, peer, &mut cx.out);
                 requests.follow(cx, consequences);
@@ -181,8 +192,8 @@ impl Router {
                 cx.leadership.until().filter(|_| phase != Phase::Closing),
             ],
         };
-        let earliest =
-            times.into_iter().flatten().fold(cx.admission.next_expiry_scan(), Nanos::min);
+        let times = times.into_iter().flatten().chain(self.health.next_wakeup(cx));
+        let earliest = times.fold(cx.admission.next_expiry_scan(), Nanos::min);
         Some(earliest).filter(|at| *at != Nanos::MAX)
     }
 

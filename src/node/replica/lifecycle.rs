@@ -9,7 +9,8 @@
 //!                   └─ lists others ──────▶ FORMING ─ all blank ─┘  │  └─▶ RESTORED
 //!                                                                   ▼         │ a majority votes
 //!                 CONFLICT ◀─ a claim, if founded alone and empty ─ SERVING ◀─┘
-//!                                                                   │ its removal is committed
+//!                                                                 ▲ │
+//!                UNHEALTHY ◀── it cannot serve, or it recovers ───┘ │ its removal is committed
 //!                                                                   ▼
 //!                                                                REMOVED
 //! ```
@@ -17,6 +18,7 @@
 //! The inputs are the applied log, the [`Origin`] in the data directory, and three reports of other
 //! nodes: a [claim](crate::cluster::claims), a [removal](crate::cluster::removals), and the answer
 //! to an [inquiry](crate::cluster::inquiry). That answer can lead from RESTORED to CONFLICT.
+//! [`health`](crate::cluster::health) decides whether a node is unhealthy.
 //!
 //! Invariants:
 //! - The flags are read once, and they matter only while the node knows no members.
@@ -32,9 +34,11 @@ use crate::replica::rows::Replicated;
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_raft::Raft;
+use std::fmt;
 
 /// An initial voter counts as a rival for this long after its last such answer.
-const LISTED_RIVAL_NS: u64 = 3_000_000_000;
+/// The time is longer than one failed probe.
+const LISTED_RIVAL_NS: u64 = 6_000_000_000;
 
 /// A node's relation to its cluster. Only a serving node can be ready.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +56,8 @@ pub enum NodeState {
     Restored,
     /// It is a member, and serves while it has a leader.
     Serving,
+    /// It is a member, but cannot serve because of its disk, its links, its lag, or a lost leader.
+    Unhealthy,
     /// It has founded or restored a second cluster beside the one that it should belong to.
     Conflict,
     /// Its cluster has removed or replaced it.
@@ -69,6 +75,7 @@ impl NodeState {
             Self::Replaying => "replaying",
             Self::Restored => "restored",
             Self::Serving => "serving",
+            Self::Unhealthy => "unhealthy",
             Self::Conflict => "conflict",
             Self::Removed => "removed",
         }
@@ -90,6 +97,58 @@ pub(crate) struct Removal {
     pub members: Option<Membership>,
 }
 
+/// Why a member cannot serve.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Cause {
+    CutOff,
+    NoLeader,
+    Unheard,
+    Lag,
+    Disk,
+    NoWrites,
+}
+
+impl Cause {
+    /// The name in STATUS and in the log.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::CutOff => "cut_off",
+            Self::NoLeader => "no_leader",
+            Self::Unheard => "unheard",
+            Self::Lag => "lag",
+            Self::Disk => "disk",
+            Self::NoWrites => "no_writes",
+        }
+    }
+}
+
+/// The verdict on a member that cannot serve.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Unhealthy {
+    pub cause: Cause,
+    /// Another member that has just reported that it serves.
+    pub serving: Option<NodeId>,
+}
+
+impl fmt::Display for Unhealthy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self.cause {
+            Cause::CutOff => "no majority reaches this node",
+            Cause::NoLeader => "no leader reaches this node",
+            Cause::Unheard => "this node does not reach the leader",
+            Cause::Lag => "this node cannot keep up with the leader",
+            Cause::Disk => "the disk of this node hangs",
+            Cause::NoWrites => "this node cannot store or apply writes",
+        })?;
+        match self.serving {
+            Some(node) => {
+                write!(f, ", but node {node} serves; use that node, and run beachctl doctor")
+            }
+            None => f.write_str("; run beachctl doctor"),
+        }
+    }
+}
+
 /// The facts from which the state follows.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
@@ -109,6 +168,8 @@ pub(crate) struct Lifecycle {
     /// An applied membership has included this replica since the start.
     was_member: bool,
     barrier: Option<NodeState>,
+    /// A node that is still replaying can be unhealthy too.
+    unhealthy: Option<Unhealthy>,
     /// The data directory does not record the state yet.
     has_changed: bool,
 }
@@ -134,6 +195,7 @@ impl Lifecycle {
             removal: None,
             was_member: false,
             barrier: None,
+            unhealthy: None,
         }
     }
 
@@ -179,6 +241,8 @@ impl Lifecycle {
     pub fn state(&self, raft: &Raft, has_caught_up: bool) -> NodeState {
         if let Some(barrier) = self.barrier {
             barrier
+        } else if has_caught_up && self.unhealthy.is_some() {
+            NodeState::Unhealthy
         } else if has_caught_up {
             NodeState::Serving
         } else if raft.membership().is_empty() {
@@ -193,6 +257,19 @@ impl Lifecycle {
     /// The state, if it forbids requests that Raft would serve: restored, conflict, or removed.
     pub const fn barrier(&self) -> Option<NodeState> {
         self.barrier
+    }
+
+    pub const fn unhealthy(&self) -> Option<Unhealthy> {
+        self.unhealthy
+    }
+
+    pub const fn set_unhealthy(&mut self, unhealthy: Option<Unhealthy>) {
+        self.unhealthy = unhealthy;
+    }
+
+    /// Whether the node is unhealthy, and another member serves.
+    pub const fn sends_clients_away(&self) -> bool {
+        matches!(self.unhealthy, Some(Unhealthy { serving: Some(_), .. }))
     }
 
     pub const fn claim(&self) -> Option<Claim> {

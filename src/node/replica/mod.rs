@@ -224,9 +224,9 @@ impl Replica {
                 }
             }
             RaftAction::ReadReady { read, index } => {
-                step.consequences.read = Some((read, Some(index)))
+                step.consequences.reads.push((read, Some(index)))
             }
-            RaftAction::ReadRefused { read } => step.consequences.read = Some((read, None)),
+            RaftAction::ReadRefused { read } => step.consequences.reads.push((read, None)),
             RaftAction::RoleChange { role, term, leader, reason } => {
                 log::info!("raft: role changed role={} term={term} reason={reason:?}", role.name());
                 let change = io.role_changed(core, step.now, (role, term, leader));
@@ -797,6 +797,22 @@ impl Replica {
     /// Whether another node should lead, if one can. Raft itself handles a full log.
     pub fn serves_badly(&self) -> bool {
         self.is_read_only() && !self.space.log_is_full() || self.cannot_apply()
+    }
+
+    /// Whether this node could store and apply a put. A follower that is only short of space still
+    /// stores the leader's entries.
+    pub fn accepts_writes(&self) -> bool {
+        if self.cannot_apply() {
+            return false;
+        }
+        if !self.is_read_only() {
+            return true;
+        }
+        !self.leads()
+            && !self.space.log_is_full()
+            && !self.space.log_must_not_grow()
+            && !self.space.data_dir.is_in_doubt()
+            && self.core.machine.read_only_reason().is_none()
     }
 
     fn cannot_apply(&self) -> bool {

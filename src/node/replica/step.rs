@@ -31,9 +31,8 @@ pub(crate) struct RoleChange {
 #[derive(Debug)]
 pub(crate) struct Consequences {
     pub answer: RaftAnswer,
-    /// The answer to a read index: the entry to wait for, or `None` without a leader. Only one
-    /// read index is in flight.
-    pub read: Option<(ReadId, Option<LogIndex>)>,
+    /// The answer to each read index: the entry to wait for, or `None` without a leader.
+    pub reads: Vec<(ReadId, Option<LogIndex>)>,
     /// The leader has begun to transfer its leadership.
     pub began_transfer: bool,
     /// Oldest first.
@@ -55,7 +54,7 @@ impl<'a> Step<'a> {
     pub const fn new(now: Nanos, out: &'a mut Vec<Output>) -> Self {
         let consequences = Consequences {
             answer: Ok(None),
-            read: None,
+            reads: Vec::new(),
             began_transfer: false,
             role_changes: Vec::new(),
             fatal: None,

@@ -90,7 +90,7 @@ pub(crate) fn reason(replica: &Replica) -> Option<String> {
         }
         _ if let Some(address) = replica.lifecycle().listed_rival() => format!(
             "this restored cluster waits, because the listed node at {address} serves another \
-             cluster with the same name. Stop the nodes of the cluster that is obsolete. If the \
+             cluster with the same name. Stop the obsolete cluster's nodes. If the \
              address is mistyped, remove its planned member instead"
         ),
         _ => awaited_voters(replica),

@@ -33,6 +33,10 @@ pub(crate) struct Context {
     pub routers: Routers,
     pub leadership: Leadership,
     pub freshness: Freshness,
+    /// A majority of the voters syncs its log within this time; 0 if that is unknown.
+    pub quorum_sync_ns: u64,
+    /// The round trip to the most distant member, without queues; 0 if that is unknown.
+    pub route_ns: u64,
     /// The links to other nodes, as the driver last reported them.
     pub links: Vec<LinkStatus>,
     /// During an event, the driver's list of actions. It is empty between events.
@@ -55,6 +59,8 @@ impl Context {
             routers: Routers::default(),
             leadership: Leadership::default(),
             freshness: Freshness::default(),
+            quorum_sync_ns: 0,
+            route_ns: 0,
             links: Vec::new(),
             out: Vec::new(),
             fatal: None,
@@ -131,6 +137,20 @@ impl Context {
             }
         };
         retry_elsewhere(proto::Effect::refused(opcode), address, message)
+    }
+
+    /// The reply of a node that sends its clients away. It names a member that serves.
+    #[cold]
+    pub fn refuse_unhealthy(&self, opcode: Opcode) -> Refusal {
+        let Some(unhealthy) = self.replica.lifecycle().unhealthy() else {
+            return self.no_leader(opcode);
+        };
+        let address = unhealthy.serving.and_then(|node| self.replica.client_address(node));
+        retry_elsewhere(
+            proto::Effect::refused(opcode),
+            address.unwrap_or(""),
+            unhealthy.to_string(),
+        )
     }
 
     /// The reply of a node that is about to stop. A write gets the leader's address, if another

@@ -165,8 +165,7 @@ pub(crate) fn waits_for_leader(cx: &Context, opcode: Opcode) -> bool {
 /// Whether this node, which does not lead, can reach the leader with a proposal.
 pub(crate) fn path(cx: &Context) -> Path {
     // A forwarded write is answered by this node's own apply step.
-    let cannot_apply = cx.replica.is_read_only() || cx.replica.serves_badly();
-    if cannot_apply || cx.replica.is_stopping() || !cx.replica.is_member() {
+    if !cx.replica.accepts_writes() || cx.replica.is_stopping() || !cx.replica.is_member() {
         return Path::Closed;
     }
     let Some(leader) = cx.replica.raft().leader() else {

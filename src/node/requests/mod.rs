@@ -63,6 +63,11 @@ features! {
     }
 }
 
+/// A watch is refused only when it would wait, because it may ask for changes that the node has.
+const fn needs_healthy_node(command: &Command<'_>) -> bool {
+    !command.is_stale && !matches!(command.operation, Operation::Watch(_))
+}
+
 impl Requests {
     /// Passes a read or a write to its feature, or refuses it.
     pub fn admit(
@@ -72,6 +77,9 @@ impl Requests {
         command: Command<'_>,
     ) -> Result<(), Refusal> {
         regions::check_region(cx, arrival, &command)?;
+        if cx.replica.lifecycle().sends_clients_away() && needs_healthy_node(&command) {
+            return Err(cx.refuse_unhealthy(arrival.opcode));
+        }
 
         let Self { writes, reads, renewals, watches, .. } = self;
         let work = match command.operation {
@@ -123,8 +131,8 @@ impl Requests {
 
     /// Passes the consequences of a step to the features that wait for them.
     pub fn follow(&mut self, cx: &mut Context, consequences: Consequences) {
-        let Consequences { answer: _, read, began_transfer, role_changes, fatal } = consequences;
-        if let Some((id, index)) = read {
+        let Consequences { answer: _, reads, began_transfer, role_changes, fatal } = consequences;
+        for (id, index) in reads {
             self.reads.ready(cx.now, id, index);
         }
         if began_transfer {
@@ -195,7 +203,7 @@ impl Requests {
                 cx.out[first..].rotate_right(1);
             }
             Body::ProposeReply(reply) => {
-                let txns = self.writes.forwarding_mut().proposal_answered(cx, sender, reply);
+                let txns = self.writes.proposal_answered(cx, sender, reply);
                 self.txns.answer(cx, txns);
             }
             _ => {}
@@ -288,6 +296,16 @@ impl Requests {
         for ticket in refused {
             let refusal = barrier::refusal(cx, Effect::refused(ticket.opcode));
             cx.end(&ticket, refusal);
+        }
+    }
+
+    /// Refuses the waiting requests that clients can safely repeat at a healthy node.
+    pub fn send_away(&mut self, cx: &mut Context) {
+        let mut refused = self.renewals.take_tickets();
+        refused.extend(self.writes.take_unproposed());
+        refused.extend(self.reads.take_unconfirmed());
+        for ticket in refused {
+            cx.end(&ticket, cx.refuse_unhealthy(ticket.opcode));
         }
     }
 

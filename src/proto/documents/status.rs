@@ -22,6 +22,7 @@ pub struct Status {
     pub leader: Option<u64>,
     /// Such as `serving`, `restored`, `conflict`, or `removed`. An older node has none.
     pub state: Option<String>,
+    pub health: Option<Health>,
     pub ready: bool,
     pub last_seq: Option<u64>,
     pub not_ready_reason: Option<String>,
@@ -49,6 +50,29 @@ pub struct Status {
     pub read_fault: Option<String>,
     /// By the name of the stage.
     pub stages: BTreeMap<String, StageSummary>,
+}
+
+/// What a member has measured about itself and its links.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Health {
+    pub pulse_ms: u64,
+    pub timer_delay_ms: u64,
+    pub longest_sync_ms: u64,
+    pub peers: Vec<PeerHealth>,
+}
+
+/// The link to one other member.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PeerHealth {
+    pub node: u64,
+    pub unanswered_ms: u64,
+    pub round_trip_us: u64,
+    pub tcp_round_trip_us: u64,
+    pub loss_percent: u64,
 }
 
 impl Status {

@@ -12,6 +12,7 @@ mod command;
 mod description;
 mod reply;
 
+pub use crate::peer::pulse::{FEATURE_PULSES, Pulse};
 pub use command::{Command, Operation, TxnCommand, WatchCommand};
 pub use description::{
     Description, ListedUser, MemberList, RosterLine, Subject, Summary, UserList,

@@ -41,6 +41,7 @@ use beachdb_base::limits::{
     REQUESTS_PER_ROUND, RequestMemory, SMALL_READ_BYTES,
 };
 use beachdb_etcd::CallObserver;
+use beachdb_etcd::internal::Availability;
 pub use beachdb_etcd::{Condition, NodeView};
 use beachdb_node::NodeState;
 use beachdb_proto::frame::{self, CrcPolicy};
@@ -174,6 +175,11 @@ pub trait Sink {
     /// The node's relation to its cluster.
     fn state(&self) -> NodeState {
         NodeState::Serving
+    }
+    /// Whether clients should use another node.
+    #[doc(hidden)]
+    fn availability(&self) -> Availability {
+        Availability::Normal
     }
     /// The page `/metrics`.
     fn metrics(&self) -> String {
@@ -528,6 +534,13 @@ impl Connection {
         }
     }
 
+    /// The node is cut off; see [`EtcdPort::move_streams`].
+    pub(crate) fn move_streams(&mut self) {
+        if let Protocol::Etcd(etcd) = &mut self.protocol {
+            etcd.move_streams();
+        }
+    }
+
     /// Whether such a client still has calls; `None` after it has left, and for other clients.
     pub(crate) fn has_last_calls(&self) -> Option<bool> {
         self.etcd()?.has_last_calls()
@@ -865,7 +878,7 @@ impl Connection {
                 let is_refused = etcd.is_http2()
                     && (self.is_winding_down
                         || sink.view().is_starting
-                        || sink.state().is_out_of_service());
+                        || sink.availability() == Availability::Closed);
                 self.protocol = Protocol::Etcd(Box::new(etcd));
                 if is_refused {
                     self.close_gently();

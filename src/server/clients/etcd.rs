@@ -26,7 +26,7 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
-use beachdb_etcd::internal::{Accounts, Health, NodePort};
+use beachdb_etcd::internal::{Accounts, Availability, Health, NodePort};
 use beachdb_etcd::{CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
 use beachdb_node::NodeState;
 use beachdb_proto::internal::{Command, Reply};
@@ -133,7 +133,8 @@ impl Health for Node<'_> {
 
     fn barrier(&self) -> Option<&'static str> {
         let state = self.sink.state();
-        (state == NodeState::Restored || state.is_out_of_service()).then(|| state.name())
+        (state == NodeState::Restored || self.sink.availability() == Availability::Closed)
+            .then(|| state.name())
     }
 
     fn metrics(&self) -> String {
@@ -186,6 +187,7 @@ impl EtcdPort {
             return self.count_held_bytes();
         }
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
+            self.calls.set_availability(sink.availability());
             self.transport.receive(now, &mut self.calls, sink);
         }
         if self.is_winding_down {
@@ -238,6 +240,11 @@ impl EtcdPort {
         self.is_winding_down = true;
         self.calls.end_endless();
         self.transport.wind_down();
+    }
+
+    /// Ends the streams of watches and renewals. A gRPC client opens them again at its next node.
+    pub fn move_streams(&mut self) {
+        self.calls.end_resumable();
     }
 
     /// Whether it still has calls; `None` unless it [winds down](EtcdPort::wind_down).

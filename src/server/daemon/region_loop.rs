@@ -363,6 +363,7 @@ fn open_node(
     };
     let mut node = Node::open(node, env.clone())?;
     node.listen_for_claims(listen_ns);
+    node.watch_health(config.get(&settings::MOVE_LEADER));
     if config.guesses_peer_address() {
         node.keep_published_address();
     }

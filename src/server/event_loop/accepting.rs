@@ -165,7 +165,12 @@ impl Acceptor {
         if let Err(e) = socket.set_nodelay(true) {
             log::debug!("clients: cannot set TCP_NODELAY client={peer} error={:?}", e.to_string());
         }
-        let tls = match cx.settings.tls.accept() {
+        let tls = if cx.service.node().sends_clients_away() {
+            cx.settings.tls.accept_preferring_http1()
+        } else {
+            cx.settings.tls.accept()
+        };
+        let tls = match tls {
             Ok(tls) => tls,
             Err(e) => {
                 return log::error!(

@@ -253,6 +253,14 @@ impl Clients {
         }
     }
 
+    /// Ends the streams that gRPC clients open again by themselves, perhaps at another node.
+    pub fn move_streams(&mut self, cx: &mut Context) {
+        for key in self.keys() {
+            self[key].connection.move_streams();
+            self.requeue(cx, key);
+        }
+    }
+
     /// Asks the node for the user of a connection. A login that has ended keeps its name.
     pub fn identify(&mut self, cx: &Context, key: ClientKey) {
         let known = &mut self[key].caller.user;

@@ -10,6 +10,7 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, RegionId};
+use beachdb_etcd::internal::Availability;
 use beachdb_etcd::{CallObserver, Condition, NodeView};
 use beachdb_node::internal::Output;
 use beachdb_node::{Event, NodeState, Origin};
@@ -131,6 +132,10 @@ impl Sink for Front<'_> {
 
     fn state(&self) -> NodeState {
         self.cx.service.state()
+    }
+
+    fn availability(&self) -> Availability {
+        super::membership::availability(self.cx)
     }
 
     fn condition(&self) -> Condition {

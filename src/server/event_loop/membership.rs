@@ -1,20 +1,38 @@
-//! Disconnects etcd's clients from a node that is out of service, and restarts a renumbered node.
+//! Disconnects etcd's clients from a node that cannot serve them, and restarts a renumbered node.
 
 use super::client_table::Clients;
 use super::context::Context;
 use crate::ServerError;
 use beachdb_base::{Nanos, NodeId};
+use beachdb_etcd::internal::Availability;
 use beachdb_node::{NodeState, OpenError};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// A removed node runs this much longer, so that it can answer the call that has removed it.
 const EXIT_DELAY_NS: u64 = 1_000_000_000;
+/// A node that is cut off ends its streams this often, because a client may have returned to it.
+const MOVE_STREAMS_NS: u64 = 5_000_000_000;
 
-/// The loop's reaction to a node that is out of service.
+pub(super) fn availability(cx: &Context) -> Availability {
+    let node = cx.service.node();
+    if node.sends_clients_away() {
+        Availability::Closed
+    } else if node.is_cut_off() {
+        Availability::CutOff
+    } else if node.state() == NodeState::Unhealthy {
+        Availability::Unhealthy
+    } else {
+        Availability::Normal
+    }
+}
+
+/// The loop's reaction to a node that cannot serve.
 #[derive(Debug, Default)]
 pub(super) struct Leaving {
-    has_sent_clients_away: bool,
+    availability: Availability,
+    next_move: Nanos,
+    is_removed: bool,
     exit_at: Option<Nanos>,
 }
 
@@ -23,22 +41,27 @@ impl Leaving {
         self.exit_at
     }
 
-    /// Sends etcd's clients away from a node that is out of service. Under etcd's flags, a removed
+    /// Sends etcd's clients away from a node that cannot serve. Under etcd's flags, a removed
     /// node then exits. Returns true when that is due.
     pub fn follow_state(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
-        let state = cx.service.state();
-        if !state.is_out_of_service() {
-            *self = Self::default();
-            return false;
-        }
-
-        if !std::mem::replace(&mut self.has_sent_clients_away, true) {
+        let availability = availability(cx);
+        if availability == Availability::Closed && self.availability != availability {
             clients.wind_down(cx);
-            if state == NodeState::Removed && cx.settings.exits_when_removed {
-                self.exit_at = Some(cx.now.plus(EXIT_DELAY_NS));
-            }
+        }
+        if availability == Availability::CutOff && self.next_move <= cx.now {
+            self.next_move = cx.now.plus(MOVE_STREAMS_NS);
+            clients.move_streams(cx);
         }
 
+        let is_removed =
+            availability == Availability::Closed && cx.service.state() == NodeState::Removed;
+        if !is_removed {
+            self.exit_at = None;
+        } else if !self.is_removed && cx.settings.exits_when_removed {
+            self.exit_at = Some(cx.now.plus(EXIT_DELAY_NS));
+        }
+
+        *self = Self { availability, is_removed, ..*self };
         self.exit_at.take_if(|at| *at <= cx.now).is_some()
     }
 }

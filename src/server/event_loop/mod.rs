@@ -273,6 +273,7 @@ impl EventLoop {
         }
 
         // 7. Send messages and replies while the disk writes the log group.
+        self.send_pulses();
         self.respond()?;
 
         // 8. Do the work that no request waits for. Timeouts are checked after this turn's reads
@@ -290,6 +291,15 @@ impl EventLoop {
             self.stopping.turn_ends(self.cx.clock.now());
         }
         self.stopping.is_over(&self.cx, &self.clients)
+    }
+
+    fn send_pulses(&mut self) {
+        for pulse in self.cx.service.node_mut().take_pulses() {
+            self.cx.peers.send_pulse(&pulse);
+            if let Some(quality) = self.cx.peers.measure(pulse.to) {
+                self.cx.service.node_mut().set_tcp_quality(pulse.to, quality);
+            }
+        }
     }
 
     /// Encodes and sends the messages and replies of the turn.
@@ -425,6 +435,9 @@ impl EventLoop {
                 Happened::Died(peer) => self.cx.service.node_mut().peer_died(read_at, peer),
                 Happened::Claimed { member, by } => {
                     self.cx.service.node_mut().claimed(read_at, member, by)
+                }
+                Happened::Pulse { from, pulse, is_returned } => {
+                    self.cx.service.node_mut().receive_pulse(read_at, from, pulse, is_returned);
                 }
                 Happened::Inquiry { token, asker, address } => {
                     let is_rival = self.cx.service.node_mut().answer_inquiry(asker, &address);

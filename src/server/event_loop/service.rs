@@ -100,6 +100,10 @@ impl Standing for Node {
         self.has_members() && !self.has_founded_recently()
     }
 
+    fn has_serving_cluster(&self) -> bool {
+        self.has_serving_cluster()
+    }
+
     fn claims(&self, node: NodeId, address: &str) -> bool {
         self.claims(node, address)
     }

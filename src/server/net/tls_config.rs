@@ -263,7 +263,16 @@ impl TlsConfig {
 
     /// Starts TLS for an accepted client connection. Returns `None` if the port does not use TLS.
     pub fn accept(&self) -> Result<Option<(Session, Place)>, String> {
-        let Some(tls) = &self.client else { return Ok(None) };
+        self.begin(self.client.as_ref())
+    }
+
+    /// The same while the node refuses HTTP/2, so that probes and scrapes choose HTTP/1.1.
+    pub(crate) fn accept_preferring_http1(&self) -> Result<Option<(Session, Place)>, String> {
+        self.begin(self.client.clone().map(|tls| tls.with_protocols(&["http/1.1", "h2"])).as_ref())
+    }
+
+    fn begin(&self, tls: Option<&ServerTls>) -> Result<Option<(Session, Place)>, String> {
+        let Some(tls) = tls else { return Ok(None) };
         let session = tls.accept().map_err(|e| e.to_string())?;
         Ok(Some((session, Place { _one_of: Arc::clone(&self.places) })))
     }

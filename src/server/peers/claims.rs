@@ -78,7 +78,7 @@ impl Peers {
         }
         if is_claim && standing.has_members() {
             self.happened.push(Happened::Claimed { member: NodeId::ZERO, by });
-            if standing.state() == NodeState::Serving && by != self.me.cluster_uid {
+            if standing.has_serving_cluster() && by != self.me.cluster_uid {
                 return Err(rival());
             }
         }

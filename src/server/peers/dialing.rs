@@ -28,6 +28,7 @@ use super::claims::{CLAIM, INQUIRY, INVITATION, RIVAL, UNPROVEN};
 use super::clusters::may_meet;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
+use super::tcp_meter::TcpMeter;
 use super::{Happened, Kind, Peers, Socket, Standing};
 use crate::net::transport::Transport;
 use crate::observation::metrics::Durations;
@@ -35,13 +36,14 @@ use crate::peers::link::PeerLink;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
-use beachdb_base::{Member, MemberRole, Nanos, NodeId, ReplicaId};
+use beachdb_base::{LogIndex, Member, MemberRole, Nanos, NodeId, ReplicaId};
 use beachdb_node::internal::ProbeKind;
 use beachdb_node::{Event, LOG_FEATURES, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_raft::Message;
 use mio::net::TcpStream;
+use socket2::SockRef;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -53,6 +55,10 @@ const MAX_NON_MEMBERS_DIALED: usize = MAX_MEMBERS;
 /// Most addresses that an operator has asked the node to probe and that have not answered yet. For
 /// one more the operator is asked to retry.
 const MAX_INTRODUCTIONS: usize = 16;
+
+/// The kernel keeps about this many unsent bytes of a link. The rest waits in the link's own
+/// queues, where heartbeats, read indexes, and renewals overtake it.
+const KERNEL_UNSENT_BYTES: u32 = 32 << 10;
 
 /// A bulk connection without messages is closed after this long.
 const BULK_IDLE_NS: u64 = 10_000_000_000;
@@ -114,6 +120,8 @@ pub struct Slot {
     /// Messages that wait for the connection; bulk only.
     pub held: Vec<Message>,
     held_bytes: usize,
+    /// The last entry of the last APPEND that had entries.
+    pub last_entry: LogIndex,
     pub used_at: Nanos,
     pub sent: u64,
     pub dropped: u64,
@@ -133,6 +141,7 @@ impl Default for Slot {
             addresses: VecDeque::new(),
             held: Vec::new(),
             held_bytes: 0,
+            last_entry: LogIndex::ZERO,
             used_at: Nanos::ZERO,
             sent: 0,
             dropped: 0,
@@ -196,6 +205,7 @@ pub struct Peer {
     slots: [Slot; 2],
     /// The round trips of the pings on the lane `raft`.
     pub round_trips: Durations,
+    pub tcp_meter: TcpMeter,
 }
 
 impl Peer {
@@ -673,6 +683,12 @@ impl Peers {
         if let Err(e) = socket.stream.socket().set_nodelay(true) {
             super::log_failed(token, &e);
         }
+        if matches!(socket.kind, Kind::Dialed { purpose: Purpose::Lane(_, Lane::Raft), .. })
+            && let Err(e) =
+                SockRef::from(socket.stream.socket()).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES)
+        {
+            super::log_failed(token, &e);
+        }
         if let Kind::Dialed { connected, purpose, .. } = &mut socket.kind {
             *connected = true;
             if let Purpose::Introduction(id) = purpose
@@ -802,8 +818,8 @@ impl Peers {
         }
     }
 
-    /// Any refusal answers an inquiry, and that of a rival answers a claim. Other introductions are
-    /// repeated.
+    /// Any refusal ends an inquiry, but only a rival's refusal ends a claim. After other refusals,
+    /// the introduction is retried.
     pub(super) fn introduction_refused(&mut self, now: Nanos, id: u64, error: &ErrorReply) {
         let Some(Introduction { kind, node, address, .. }) = self.introductions.get(&id) else {
             return;

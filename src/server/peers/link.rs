@@ -30,6 +30,7 @@ pub use outbound::{Class, NotTaken};
 
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
+use beachdb_proto::internal::Pulse;
 use beachdb_proto::peer::{
     self, PeerFrame, PeerHello, PeerMessage, PeerPong, PeerWelcome, ReportFrame,
 };
@@ -100,6 +101,8 @@ pub enum Received {
     Cluster(ClusterUid),
     /// A message of raft.
     Message(Term, PeerMessage),
+    /// The peer's report on its health.
+    Pulse(Pulse),
     /// A report for the page, or the request for one.
     Report(ReportFrame),
     /// A part of a large frame has arrived. The peer's next heartbeat may be waiting after that
@@ -222,6 +225,12 @@ impl PeerLink {
                 && let Some(report) = ReportFrame::decode(&frame)
             {
                 received.push(Received::Report(report.map_err(|e| self.nonsense(now, e.reply()))?));
+                continue;
+            }
+            if self.stage == Stage::Up
+                && let Some(pulse) = Pulse::decode(&frame)
+            {
+                received.push(Received::Pulse(pulse));
                 continue;
             }
             let frame = peer::decode(frame).map_err(|e| self.nonsense(now, e.reply()))?;
@@ -384,6 +393,16 @@ impl PeerLink {
             || self.out.push(Class::Normal, 128 + frame.json.len(), encode).is_err()
         {
             log::debug!("peers: no room for a report unsent_bytes={}", self.unsent());
+        }
+    }
+
+    /// Queues a pulse. A peer that does not read the replies on its own link gets none.
+    pub fn send_pulse(&mut self, pulse: &Pulse) {
+        if !self.is_up() || self.side == Side::Accepted && self.unsent() > 0 {
+            return;
+        }
+        if self.out.push(Class::Urgent, 128, |out| pulse.encode(out).is_ok()).is_err() {
+            log::debug!("peers: no room for a pulse unsent_bytes={}", self.unsent());
         }
     }
 

@@ -20,6 +20,7 @@
 //! | `places` | The limits on connections and memory, for members and for other nodes |
 //! | `claims` | Why a node calls: to reach a member, or to add one |
 //! | `clusters` | Keeps the nodes of different clusters apart |
+//! | `pulses` | The frames by which members compare their health |
 //! | `reports` | The frames for the page |
 //! | `quiet` | The suppression of repeated log lines |
 //!
@@ -61,9 +62,11 @@ mod dialing;
 mod link;
 mod names;
 mod places;
+mod pulses;
 mod quiet;
 mod reports;
 mod status;
+mod tcp_meter;
 
 pub use claims::LISTEN_NS;
 
@@ -76,6 +79,7 @@ use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
+use beachdb_proto::internal::Pulse;
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -135,6 +139,10 @@ pub trait Standing {
     fn is_established(&self) -> bool {
         self.has_members()
     }
+    /// Whether its cluster serves clients.
+    fn has_serving_cluster(&self) -> bool {
+        false
+    }
     /// Whether a call to this node at this address is a claim.
     fn claims(&self, _node: NodeId, _address: &str) -> bool {
         false
@@ -154,6 +162,8 @@ pub enum Happened {
     Died(ReplicaId),
     /// A cluster has called this node as one of its members.
     Claimed { member: NodeId, by: ClusterUid },
+    /// A pulse has arrived. It `is_returned` if this node has dialed the link.
+    Pulse { from: ReplicaId, pulse: Pulse, is_returned: bool },
     /// A restored node looks for a rival. The loop must call [`Peers::answer_inquiry`].
     Inquiry { token: usize, asker: ReplicaId, address: String },
     /// This node's own inquiry or claim has found a rival.
@@ -501,6 +511,7 @@ impl Peers {
             {
                 self.reports.insert((from.replica.node, frame.is_request()), frame);
             }
+            (Received::Pulse(pulse), _) => self.take_pulse(token, pulse),
             (Received::Part | Received::Report(_), _) => {}
             // The link takes each of these only after the handshake that decides it.
             _ => log::debug!("peers: dropped an unexpected message connection={token}"),
@@ -663,7 +674,15 @@ impl Peers {
         if let Dial::Open(token) = slot.dial
             && slot.replica == Some(message.to)
         {
-            let (class, weight) = class_of(message);
+            let (mut class, weight) = class_of(message);
+            if let Body::Append(append) = &message.body {
+                match append.entries.last() {
+                    Some(entry) => slot.last_entry = entry.index,
+                    // If this query overtook its entries, the leader would send them again.
+                    None if append.prev.0 == slot.last_entry => class = Class::Normal,
+                    None => {}
+                }
+            }
             self.send_frame(now, token, class, weight, &wire::to_wire(message));
         } else if lane == Lane::Raft || slot.replica.is_some() || !slot.hold(message) {
             slot.dropped_no_link += 1;
@@ -770,15 +789,17 @@ fn class_of(message: &Message) -> (Class, usize) {
             (Class::Normal, 1_024 + meta + chunk.data.len())
         }
         // A proposal without batches has the same class, because a query about a proposal must not
-        // overtake it.
+        // overtake it. One without a number may have lease renewals, which must not wait.
         Body::Propose(proposal) => {
             let bytes: usize = proposal.batches.iter().map(|batch| batch.len() + 16).sum();
-            (Class::Normal, 128 + bytes)
+            (if proposal.number == 0 { Class::Urgent } else { Class::Normal }, 128 + bytes)
         }
         Body::ProposeReply(reply) => {
             let bytes: usize = reply.refusals.iter().map(|r| r.message.len() + 24).sum();
             (Class::Urgent, 128 + bytes)
         }
+        // Without the last entries, the successor would lose its election.
+        Body::TransferNow => (Class::Normal, 128),
         _ => (Class::Urgent, 128),
     }
 }

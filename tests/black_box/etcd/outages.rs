@@ -1,17 +1,19 @@
-//! etcd's API at nodes that start, stop, or have no leader.
+//! etcd's API at nodes that start, stop, are sick, or have no leader.
 
 use super::json::{Http, b64, start};
 use super::misbehaving::{
     DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, SETTINGS, frame, head_of, next_frame,
 };
+use crate::slow_disks::slow_syncs;
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use testkit::cluster::Cluster;
-use testkit::{PATIENCE, let_time_pass, netcat, wait_until};
+use testkit::{PATIENCE, beachctl, http_get, let_time_pass, netcat, or_skip, wait_until};
 
 const RST_STREAM: u8 = 3;
+const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
 const GOAWAY: u8 = 7;
 const ACK: u8 = 1;
 const HAS_LEADER: &str = "Grpc-Metadata-hasleader: true\r\n";
@@ -240,4 +242,57 @@ fn etcd_status_marks_a_learner() {
     let mut leader = Http::connect(cluster.node(cluster.leader()).listen);
     let (_, refusal) = leader.post("maintenance/transfer-leadership", &json!({"targetID": id}));
     assert_eq!(refusal["message"], "etcdserver: bad leader transferee");
+}
+
+/// Guarantee: N14
+#[test]
+#[ignore = "long"]
+fn etcd_clients_leave_a_node_whose_disk_hangs() {
+    let mut cluster = Cluster::prepared(3);
+    cluster.args = ["--election-timeout", "2s"].map(str::to_owned).to_vec();
+    cluster.form();
+    cluster.put(b"k", b"old");
+    cluster.settle();
+    let sick = cluster.follower();
+    let (at, endpoint) = (cluster.node(sick).listen, cluster.node(sick).listen.to_string());
+    let mut socket = connect_grpc(at);
+    next_of(&mut socket, SETTINGS);
+
+    let Some(_hung) = or_skip(slow_syncs(&cluster, &[sick], Duration::from_secs(10))) else {
+        return;
+    };
+    cluster.put_on(&mut cluster.node(cluster.leader()).connect(), b"k", b"new");
+    next_of(&mut socket, GOAWAY);
+    socket.write_all(&put(1)).expect("it is open");
+    assert_eq!(next_of(&mut socket, RST_STREAM), (1, REFUSED_STREAM.to_vec()));
+    assert_eq!(connect_grpc(at).read(&mut [0]).ok(), Some(0), "a new client gets no frame");
+
+    for (page, code) in [("/readyz", "503"), ("/livez", "200"), ("/metrics", "200")] {
+        assert_eq!(&http_get(at, page)[9..12], code, "{page}");
+    }
+    assert_eq!(cluster.node(sick).field("state"), "unhealthy");
+    assert_eq!(beachctl(&["--endpoints", &endpoint, "get", "--stale", "k"], b"").ok(), "old\n");
+    assert_eq!(beachctl(&["--endpoints", &endpoint, "get", "k"], b"").ok(), "new\n");
+}
+
+/// Guarantee: N15
+#[test]
+#[ignore = "long"]
+fn etcd_last_survivor_deflects_a_call_once() {
+    let mut cluster = Cluster::start(2);
+    cluster.kill(2);
+    wait_until("the verdict", || {
+        cluster.node(1).status().is_some_and(|status| status["health"]["cause"] == "cut_off")
+    });
+
+    // The second put stands for the client's repetition. It waits for a leader.
+    let mut socket = connect_grpc(cluster.node(1).listen);
+    socket.write_all(&[put(1), put(3)].concat()).expect("it is open");
+    assert_eq!(next_of(&mut socket, RST_STREAM).1, REFUSED_STREAM);
+    let check = head_of("/grpc.health.v1.Health/Check", 5, END_HEADERS);
+    socket.write_all(&[check, frame(DATA, END_STREAM, 5, &[0; 5])].concat()).expect("it is open");
+    assert_eq!(next_of(&mut socket, DATA), (5, b"\0\0\0\0\x02\x08\x02".to_vec()), "NOT_SERVING");
+
+    cluster.spawn(2);
+    assert_eq!(next_of(&mut socket, DATA).0, 3);
 }

@@ -18,7 +18,8 @@
 //!    voter, and clients stop. Within [`CONVERGENCE_TIMEOUTS`] longest election timeouts all nodes
 //!    have applied the same entry.
 //! 4. **Rest.** All leases end in time, because no client renews them. The leader releases the log
-//!    that it kept for lagging followers, even without further writes.
+//!    that it kept for lagging followers, even without further writes. In some runs, one node
+//!    is sick before that (`sick_node`).
 //! 5. **Equality.** All user rows and all internal rows of all nodes are equal.
 
 use super::check::content::rows_from;
@@ -93,6 +94,8 @@ impl World {
         self.heal()?;
         self.converge()?;
         self.let_leases_end()?;
+        self.maybe_sick_node()?;
+        self.converge()?;
         self.give_up_log()?;
         self.converge()?;
         self.compare()?;

@@ -47,6 +47,7 @@ impl Flags {
         if matches!(self.bootstrap, Some(Bootstrap::Initial(_))) {
             node.listen_for_claims(LISTEN_NS);
         }
+        node.watch_health(true);
         if let Some(name) = &self.member_name {
             node.set_name(name.clone());
         }

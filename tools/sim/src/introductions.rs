@@ -103,7 +103,7 @@ impl World {
             if is_invited {
                 let planned = ReplicaId { incarnation: 0, ..to.replica };
                 self.observer.dialed(&to.view(), by, &voter(planned));
-                if node.state() == NodeState::Serving {
+                if node.has_serving_cluster() {
                     self.core.report_rival(introduction);
                 }
                 self.core.claim(slot, NodeId::ZERO, by);

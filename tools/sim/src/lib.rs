@@ -58,6 +58,7 @@ pub mod net;
 pub mod operator;
 #[cfg(beach_planted)]
 pub mod planted;
+mod pulses;
 pub mod recover;
 mod refusals;
 pub mod regions;
@@ -65,6 +66,7 @@ pub mod rot;
 pub mod run;
 pub mod shape;
 pub mod shrink;
+mod sick_node;
 pub mod slot;
 pub mod slow_disks;
 pub mod small_disks;

@@ -47,6 +47,8 @@ struct Link {
     /// Nothing arrives before this.
     clogged_until: Nanos,
     last_arrival: Nanos,
+    /// Each message takes this much longer.
+    length_ns: u64,
 }
 
 /// Decides whether and when each message between nodes arrives.
@@ -108,7 +110,7 @@ impl Net {
         let span = longest.saturating_sub(quality.delay_min) + 1;
         let delay = quality.delay_min + self.random.below(span);
         let link = &mut self.links[from * self.nodes + to];
-        let mut at = now.plus(delay).max(link.clogged_until);
+        let mut at = now.plus(delay + link.length_ns).max(link.clogged_until);
         if takes > 0 || !quality.reorder {
             at = at.max(link.last_arrival).plus(takes);
             link.last_arrival = at;
@@ -120,6 +122,11 @@ impl Net {
     pub fn block(&mut self, from: usize, to: usize, blocked: bool) {
         let link = self.link(from, to);
         link.blocked = if blocked { link.blocked + 1 } else { link.blocked.saturating_sub(1) };
+    }
+
+    /// Delays all messages in this direction, until the network heals.
+    pub fn lengthen(&mut self, from: usize, to: usize, ns: u64) {
+        self.link(from, to).length_ns = ns;
     }
 
     /// Whether this direction is blocked.

@@ -86,6 +86,8 @@ impl World {
             super::ending::UNREADABLE,
             super::bandwidth::PART_ARRIVED,
             super::slow_disks::SLOW_DISKS,
+            super::sick_node::SENT_AWAY,
+            super::sick_node::MOVED,
             super::small_disks::MADE_ROOM,
             super::late_copies::LATE_COPY,
         ];

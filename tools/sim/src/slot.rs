@@ -28,6 +28,8 @@ pub enum Item {
     Closed { conn: u64 },
     /// A message of a peer, which said that it is of this cluster.
     Peer { message: Box<Message>, cluster: ClusterUid },
+    /// A member reports its health.
+    Pulse { from: ReplicaId, pulse: Box<beachdb_proto::internal::Pulse> },
     /// A peer dials.
     Hello(Box<Hello>),
     /// A peer says what it is.

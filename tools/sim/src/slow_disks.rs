@@ -4,7 +4,7 @@
 //!
 //! No disk hangs, so writes must go on being committed: in every `LOOK_SYNCS` syncs and
 //! `LOOK_TIMEOUTS` longest election timeouts some node of the quorum applies new ones. The first
-//! entry of each term is none of them.
+//! entry of each term is none of them. The quorum may also wait for a follower that catches up.
 
 use super::hooks::{StopKind, Verdict, Violation};
 use super::shape::between;
@@ -58,10 +58,13 @@ impl World {
             LOOK_SYNCS * sync_ns + LOOK_TIMEOUTS * 2 * self.core.shape.election_timeout_ns;
         for _ in 0..LOOKS {
             let before = self.applied_by(core);
+            let slowest = self.least_applied(core);
             self.run_until(self.core.now.plus(look_ns))?;
             let after = self.applied_by(core);
             // Each new leader begins its term with an entry of its own.
-            if after.0.0 - before.0.0 <= after.1.0 - before.1.0 {
+            let terms = after.1.0 - before.1.0;
+            let catches_up = slowest < self.least_applied(core).min(before.0);
+            if after.0.0 - before.0.0 <= terms && !catches_up {
                 let what = format!(
                     "each sync of slots {core:?} takes {} ms, but no write was committed in {} ms: {}",
                     sync_ns / 1_000_000,
@@ -75,6 +78,10 @@ impl World {
             self.core.slots[*slot].sync_ns = None;
         }
         Ok(())
+    }
+
+    fn least_applied(&self, core: &[usize]) -> LogIndex {
+        core.iter().map(|slot| self.applied_by(&[*slot]).0).min().unwrap_or_default()
     }
 
     /// Index and term of the newest entry that one of these nodes has applied.

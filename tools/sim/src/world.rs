@@ -687,6 +687,7 @@ impl World {
         if !self.core.is(slot, life) {
             return Ok(());
         }
+        self.core.send_pulses(slot);
         if self.core.has_regions {
             self.core.publish(slot);
         }
@@ -735,6 +736,12 @@ impl World {
                 self.core.note_of(slot, format_args!("<- {peer} refuses connections"));
                 if let Some(node) = self.core.slots[slot].host.node_mut() {
                     node.peer_died(local, peer);
+                }
+                Ok(())
+            }
+            Item::Pulse { from, pulse } => {
+                if let Some(node) = self.core.slots[slot].host.node_mut() {
+                    node.receive_pulse(local, from, *pulse, false);
                 }
                 Ok(())
             }

@@ -4,7 +4,7 @@
 //! ```text
 //!  rounds of renewals, from this node and from others ─┐
 //!  a lease was granted, or its deadline has passed ────┼─▶ CLOCK (time, rounds, leases) ─▶ log
-//!  a checkpoint is due, and there are leases ──────────┘   one in flight at a time
+//!  a checkpoint is due, and there are leases ──────────┘
 //! ```
 //!
 //! Every node continues the time of the last CLOCK entry, from the moment at which it received the
@@ -43,6 +43,8 @@ const CHECKPOINTS_PER_AGE: u64 = 16;
 /// The clock runs for this many heartbeats after a leader's last message. That leader may have led
 /// until its next heartbeat was due.
 const GRACE_HEARTBEATS: u64 = 2;
+/// While an entry is in flight, at most this many follow in each election timeout.
+const ENTRIES_PER_TIMEOUT: u64 = 4;
 /// The most log writes whose time is kept. An older entry counts as received later.
 const MAX_RECEIPTS: usize = 64;
 
@@ -86,6 +88,7 @@ pub(crate) struct LeaseClock {
     next_checkpoint: Nanos,
     /// The last entry that this node has proposed since it leads.
     proposed: LogIndex,
+    proposed_at: Nanos,
 }
 
 impl LeaseClock {
@@ -162,17 +165,33 @@ impl LeaseClock {
     /// When this node may propose its next entry; `None`: it cannot propose one now.
     pub fn next_entry(&self, core: &Core) -> Option<Nanos> {
         let leads = self.leads.is_some_and(|(term, _)| term == core.raft.term());
-        // With one entry in flight at a time, a slow disk gets larger entries and not more of them.
-        let is_free = self.proposed <= core.machine.applied().0;
         let runs = matches!(core.phase, Phase::Running | Phase::Draining)
             && core.lifecycle.barrier().is_none();
-        (leads && is_free && runs).then_some(self.next_entry)
+        if !leads || !runs {
+            return None;
+        }
+        if !self.is_in_flight(core) {
+            return Some(self.next_entry);
+        }
+
+        // Renewals collect while an entry is in flight, so a slow disk gets fewer, larger entries.
+        // On a slow link, however, they must not wait for the link's queue twice.
+        let pause_ns = core.config.raft.election_timeout_ns / ENTRIES_PER_TIMEOUT;
+        let is_on_disk = core.log.in_flight().is_none();
+        is_on_disk.then(|| self.next_entry.max(self.proposed_at.plus(pause_ns)))
+    }
+
+    fn is_in_flight(&self, core: &Core) -> bool {
+        self.proposed > core.machine.applied().0
     }
 
     /// When this node has an entry to propose. Checkpoints wait while it `lacks_space`.
     pub fn due_at(&self, core: &Core, lacks_space: impl FnOnce() -> bool) -> Option<Nanos> {
         let due = if self.rounds.is_empty() {
             let mut due = self.time_of(core.replicated.leases().next_due_ms()?);
+            if self.is_in_flight(core) {
+                return None;
+            }
             if core.machine.room() == WriteRoom::Ok && !lacks_space() {
                 due = due.min(self.next_checkpoint);
             }
@@ -202,6 +221,12 @@ impl LeaseClock {
 
         // Delay the next attempt in case this one fails. A successful proposal cancels the delay.
         self.next_entry = now.plus(PAUSE_NS);
+        // While an entry is in flight, propose none that would end a lease. The lease's renewal may
+        // be waiting for the entry in flight.
+        let is_due = |due_ms| due_ms <= self.now_ms(now);
+        if self.is_in_flight(core) && core.replicated.leases().next_due_ms().is_some_and(is_due) {
+            return None;
+        }
         // Renewals write rows, so they wait for room like other writes. Nothing ends meanwhile.
         if !self.ids.is_empty()
             && core.machine.room() != WriteRoom::Ok
@@ -244,6 +269,7 @@ impl LeaseClock {
         self.rounds.clear();
         self.ids.clear();
         self.proposed = index;
+        self.proposed_at = now;
         self.next_entry = now;
         self.next_timer = now.plus(PAUSE_NS);
         let age_ns = self.leads.map_or(0, |(_, since)| now.since(since));

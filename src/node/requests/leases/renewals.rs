@@ -38,6 +38,8 @@ const ROUND_LEASES: usize = 3 * MAX_REQUEST_LEASES;
 /// A renewal gets `NOT_LEADER` after this many election timeouts without a leader, or without a
 /// leader that renews, so that its client can try another node in time.
 const LEADERLESS_TIMEOUTS: u64 = 2;
+/// The same limit while the leader commits other rounds of renewals.
+const LATE_TIMEOUTS: u64 = 3;
 
 /// A node that cannot send its round yet, as just after an election, tries this often in each
 /// heartbeat's time.
@@ -52,13 +54,14 @@ struct Renewal {
 
 #[derive(Debug)]
 struct Round {
-    /// The number of the round, and all leases of its requests.
-    renewals: Renewals,
+    number: u64,
     requests: Vec<Renewal>,
     /// The round is sent again at this time, or when a different term has a leader.
     repeat: (Nanos, Term),
     /// When the round was first sent in that term.
     passed_at: Nanos,
+    /// The leader has renewed other leases meanwhile, so this round may only be late.
+    may_be_late: bool,
 }
 
 /// The renewals that wait for a round, and the round in flight.
@@ -91,22 +94,42 @@ impl Rounds {
         // Large requests of one client must not keep the small ones of others out of the round.
         self.next.make_contiguous().sort_by_key(|request| request.ids.len());
         let mut requests = Vec::new();
-        let mut ids = Vec::new();
+        let mut leases = 0;
         while let Some(request) =
-            self.next.pop_front_if(|next| ids.len() + next.ids.len() <= ROUND_LEASES)
+            self.next.pop_front_if(|next| leases + next.ids.len() <= ROUND_LEASES)
         {
-            ids.extend(request.ids.iter().filter(|id| **id != LeaseId::ZERO));
+            leases += request.ids.len();
             requests.push(request);
         }
-        ids.sort_unstable();
-        ids.dedup();
-        let renewals = Renewals { rounds: vec![number], ids };
         self.round = Some(Round {
-            renewals,
+            number,
             requests,
             repeat: (Nanos::ZERO, Term::ZERO),
             passed_at: Nanos::ZERO,
+            may_be_late: false,
         });
+    }
+
+    /// The leases of the round. Those of the next requests are added, so that they do not expire
+    /// during a slow round.
+    fn renewals(&self, cx: &Context) -> Renewals {
+        let round = self.round.as_ref().expect("it has begun");
+        let leases = cx.replica.rows().leases();
+        let mut ids = Vec::new();
+        for Renewal { ticket, ids: requested } in round.requests.iter().chain(&self.next) {
+            if ids.len() + requested.len() > ROUND_LEASES {
+                break;
+            }
+            // This node may have applied grants, or changes of users, since the admission.
+            let user = cx.lease_user(ticket.caller());
+            let is_open =
+                |id: &&LeaseId| leases.get(**id).is_none_or(|lease| lease.is_open_to(user));
+            ids.extend(requested.iter().filter(|id| **id != LeaseId::ZERO).filter(is_open));
+        }
+
+        ids.sort_unstable();
+        ids.dedup();
+        Renewals { rounds: vec![round.number], ids }
     }
 
     pub fn admit(
@@ -182,7 +205,7 @@ impl Rounds {
         if !cx.replica.leads() {
             return self.send_round(cx);
         }
-        cx.replica.take_renewals(&round.renewals);
+        cx.replica.take_renewals(&self.renewals(cx));
         if beachdb_base::planted!(RenewalAckedEarly) {
             self.answer(cx);
         }
@@ -192,22 +215,13 @@ impl Rounds {
     /// [`Replica::take_renewals`](crate::replica::Replica::take_renewals).
     fn send_round(&mut self, cx: &mut Context) {
         let round = self.round.as_ref().expect("it has begun");
-        let patience_ns = LEADERLESS_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
+        let timeouts = if round.may_be_late { LATE_TIMEOUTS } else { LEADERLESS_TIMEOUTS };
+        let patience_ns = timeouts * cx.replica.config().raft.election_timeout_ns;
         if !leadership::may_reach_leader(cx) || cx.now.since(round.passed_at) >= patience_ns {
             return self.refuse_renewals(cx);
         }
-        // This node may have applied grants, or changes of users, since it admitted the requests.
-        let mut ids = Vec::new();
-        for Renewal { ticket, ids: requested } in &round.requests {
-            let user = cx.lease_user(ticket.caller());
-            let leases = cx.replica.rows().leases();
-            let is_open =
-                |id: &&LeaseId| leases.get(**id).is_none_or(|lease| lease.is_open_to(user));
-            ids.extend(requested.iter().filter(|id| **id != LeaseId::ZERO).filter(is_open));
-        }
-        ids.sort_unstable();
-        ids.dedup();
-        let renewals = Renewals { rounds: round.renewals.rounds.clone(), ids };
+
+        let renewals = self.renewals(cx);
         let entry = WriteBatch::lease(&LeaseChange::Clock { now_ms: 0, renewals });
         if !forwarding::request_entry(cx, entry)
             && let Some(round) = &mut self.round
@@ -253,8 +267,9 @@ impl Feature for Rounds {
     }
 
     fn applied(&mut self, cx: &mut Context, entry: &Applied) {
-        if self.round.as_ref().is_some_and(|round| entry.rounds.contains(&round.renewals.rounds[0]))
-        {
+        let Some(round) = &mut self.round else { return };
+        round.may_be_late |= !entry.rounds.is_empty();
+        if entry.rounds.contains(&round.number) {
             self.answer(cx);
         }
     }

@@ -5,9 +5,11 @@
 //! the leader does not answer within an election timeout, or stops leading, the round's reads wait
 //! for the [next leader](next_leader).
 //!
-//! One round of read index is in flight at a time, and the reads that arrive meanwhile form the
-//! next round. [`scans`] then proceed in slices. A read of several keys that waits for the disk
-//! keeps the values that it found in memory. No further one begins while such reads hold
+//! The reads that arrive during a round of read index form the next round. It begins after the
+//! reply, or after a short pause if the leader is far away.
+//!
+//! [`scans`] proceed in slices. A read of several keys that waits for the disk keeps the values
+//! that it found in memory. No further one begins while such reads hold
 //! [`multi_get_bytes`](beachdb_base::limits::RequestMemory::multi_get_bytes).
 //!
 //! A turn answers about [`READ_TURN_BYTES`]. Reads that have to wait for a later turn, for memory,
@@ -47,6 +49,7 @@ use beachdb_raft::ReadId;
 use next_leader::NextLeader;
 use scans::{ScanPlan, Scans};
 use size::ReadSize;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 pub mod disk;
@@ -63,6 +66,9 @@ const KEY_BYTES: usize = READ_TURN_BYTES / SCAN_TURN_STEPS;
 /// Scans, reads of several keys, and disk reads always pass through a queue. They are classified
 /// only if it has at least this many.
 const LONG_QUEUE: usize = 32;
+
+/// Most rounds in flight.
+const MAX_ROUNDS: usize = 32;
 
 /// The operation of a read.
 #[derive(Debug)]
@@ -153,8 +159,9 @@ pub(crate) struct Reads {
     backlog: FairQueue<(Ticket, ReadWork, bool)>,
     /// Bytes of the values in the replies of this turn.
     turn_bytes: usize,
-    round: Option<Round>,
-    rounds: u64,
+    /// The rounds in flight, oldest first.
+    rounds: VecDeque<Round>,
+    last_round: u64,
     /// The reads of `turn` had a leader that did not answer.
     next_leader: NextLeader,
     /// The reads of several keys that have not begun.
@@ -172,7 +179,7 @@ impl Reads {
         if is_stale {
             return self.stale.push((ticket, work));
         }
-        if self.turn.is_empty() && self.round.is_none() {
+        if self.turn.is_empty() && self.rounds.is_empty() {
             self.next_leader.clear();
         }
         self.turn.push((ticket, work));
@@ -188,9 +195,14 @@ impl Reads {
 
     /// Raft's answer to a round: the index to wait for, or that this node does not lead.
     pub fn ready(&mut self, now: Nanos, id: ReadId, index: Option<LogIndex>) {
-        if let Some(round) = self.round.as_mut().filter(|round| round.id == id) {
-            round.answered_at = now;
-            round.answer = index.map_or(Answer::NotLeader, Answer::Index);
+        // An index also serves the reads of earlier rounds, whose replies may be lost.
+        for round in &mut self.rounds {
+            let is_earlier = round.id.0 < id.0 || beachdb_base::planted!(IndexServesLaterReads);
+            let is_meant = round.id == id || is_earlier && index.is_some();
+            if is_meant && !matches!(round.answer, Answer::Index(_)) {
+                round.answered_at = now;
+                round.answer = index.map_or(Answer::NotLeader, Answer::Index);
+            }
         }
     }
 
@@ -212,9 +224,17 @@ impl Reads {
         self.held_bytes < config.request_memory.multi_get_bytes
     }
 
-    /// Whether reads wait for a round, and none is in flight.
-    fn needs_round(&self) -> bool {
-        self.round.is_none() && !self.turn.is_empty()
+    /// When the next round may begin; `None` if no read needs one, or too many are in flight.
+    fn next_round_at(&self, cx: &Context) -> Option<Nanos> {
+        if self.turn.is_empty() || self.rounds.len() == MAX_ROUNDS {
+            return None;
+        }
+        let pause_ns = cx.replica.config().raft.pipeline_pause_ns();
+        Some(self.rounds.back().map_or(Nanos::ZERO, |newest| newest.begun_at.plus(pause_ns)))
+    }
+
+    fn needs_round(&self, cx: &Context) -> bool {
+        self.next_round_at(cx).is_some_and(|at| at <= cx.now)
     }
 
     /// Whether a turn would find something to do without any event.
@@ -224,7 +244,7 @@ impl Reads {
             || !self.stale.is_empty()
             || self.scans.has_runnable(config)
             || !self.multi_gets.is_empty() && self.may_hold_more(config)
-            || self.needs_round()
+            || self.needs_round(cx)
                 && !leadership::reads_wait(cx)
                 && self.next_leader.ask_at().is_none()
     }
@@ -238,13 +258,13 @@ impl Reads {
     ) -> Option<ReadId> {
         self.turn_bytes = 0;
         self.serve_stale(cx, others);
-        self.finish_round(cx, others);
-        if !self.needs_round() || !self.next_leader.may_ask(cx) {
+        self.finish_rounds(cx, others);
+        if !self.needs_round(cx) || !self.next_leader.may_ask(cx) {
             return None;
         }
-        self.rounds += 1;
-        let id = ReadId(self.rounds);
-        self.round = Some(Round {
+        self.last_round += 1;
+        let id = ReadId(self.last_round);
+        self.rounds.push_back(Round {
             id,
             leader: cx.replica.raft().leader(),
             begun_at: cx.now,
@@ -258,7 +278,7 @@ impl Reads {
     /// Serves the new round if Raft has answered at once, and then a turn's share of the reads that
     /// wait. Gets come before scans, because they are short.
     pub(super) fn end_turn(&mut self, cx: &mut Context, others: &mut Others<'_>) {
-        self.finish_round(cx, others);
+        self.finish_rounds(cx, others);
         self.serve_backlog(cx, others);
         self.run_multi_gets(cx, others);
         self.scans.run(cx, &mut self.disk);
@@ -277,8 +297,8 @@ impl Reads {
 
     /// Takes out the reads that wait for a read index, or for its entries.
     pub fn take_unconfirmed(&mut self) -> Vec<Ticket> {
-        let asked = self.round.take().map(|round| round.reads).unwrap_or_default();
-        asked.into_iter().chain(std::mem::take(&mut self.turn)).map(|(ticket, _)| ticket).collect()
+        let asked = self.rounds.drain(..).flat_map(|round| round.reads);
+        asked.chain(std::mem::take(&mut self.turn)).map(|(ticket, _)| ticket).collect()
     }
 
     #[inline]
@@ -418,8 +438,8 @@ impl Reads {
         }
     }
 
-    /// Serves or defers the reads of a decided round. The next round can then begin.
-    fn finish_round(&mut self, cx: &mut Context, others: &mut Others<'_>) {
+    /// Serves or defers the reads of the decided rounds, in order.
+    fn finish_rounds(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         let applied = cx.replica.machine().applied().0;
         let is_enough = beachdb_base::planted!(ReadBeforeApplied) || reads_what_is_applied(cx);
         let decided = |round: &mut Round| match round.answer {
@@ -427,7 +447,12 @@ impl Reads {
             Answer::Index(index) => index <= applied || is_enough,
             Answer::NotLeader => true,
         };
-        let Some(mut round) = self.round.take_if(decided) else { return };
+        while let Some(round) = self.rounds.pop_front_if(decided) {
+            self.finish_round(cx, others, round);
+        }
+    }
+
+    fn finish_round(&mut self, cx: &mut Context, others: &mut Others<'_>, mut round: Round) {
         let is_refused = matches!(round.answer, Answer::NotLeader);
         if is_refused
             && (leadership::reads_wait(cx) || self.next_leader.asks_again(cx, round.leader))
@@ -646,7 +671,11 @@ impl Feature for Reads {
         if self.has_runnable(cx) {
             return Some(Nanos::ZERO);
         }
-        let next_try = self.next_leader.ask_at().filter(|_| self.needs_round());
+        let next_try = match (self.next_round_at(cx), self.next_leader.ask_at()) {
+            (Some(at), Some(ask_at)) => Some(at.max(ask_at)),
+            (Some(at), None) if at > cx.now => Some(at),
+            _ => None,
+        };
         next_try.into_iter().chain(self.scans.wire().next_expiry()).min()
     }
 
@@ -665,9 +694,9 @@ impl Feature for Reads {
             }
             passed
         };
-        let Self { turn, stale, backlog, round, multi_gets, scans, disk, .. } = self;
+        let Self { turn, stale, backlog, rounds, multi_gets, scans, disk, .. } = self;
         let mut gone: Vec<Ticket> = Vec::new();
-        if let Some(round) = round {
+        for round in rounds {
             let passed = round.reads.extract_if(.., |(ticket, _)| has_passed(ticket));
             for (mut ticket, _) in passed.collect::<Vec<_>>() {
                 round.account(cx.now, &mut ticket.path);

@@ -246,6 +246,9 @@ impl Watches {
     /// Serves the ready watches, up to the turn's share of steps and bytes.
     pub fn serve(&mut self, cx: &mut Context) {
         self.ready.extend(self.waiting.take_changed(cx.now, &cx.replica.apply.recent_changes));
+        if cx.replica.lifecycle().sends_clients_away() {
+            self.ready.extend(self.waiting.take_rest(cx.now));
+        }
         if cx.replica.is_stopping() || cx.replica.lifecycle().barrier().is_some() {
             self.ready.extend(self.waiting.take_rest(cx.now));
             self.ready.extend(self.searches.take_rest());
@@ -336,7 +339,11 @@ impl Watches {
                 let refused = cx.no_leader(ticket.opcode);
                 return cx.end(ticket, refused);
             }
-            if is_stopping || watch.until <= cx.now {
+            let sends_away = cx.replica.lifecycle().sends_clients_away();
+            if sends_away && can_repeat && watch.until > watch.received_at {
+                return cx.end(ticket, cx.refuse_unhealthy(ticket.opcode));
+            }
+            if is_stopping || sends_away || watch.until <= cx.now {
                 // A later number may still get changes.
                 let none = Changes { changes: Vec::new(), through: watch.next.prev().min(last) };
                 return end_watch(cx, &watch, none);

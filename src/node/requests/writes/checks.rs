@@ -151,13 +151,11 @@ pub(super) fn check_space(
     let has_alarm =
         cx.replica.rows().alarms().is_raised() && (batch.internal().is_none() || batch.is_lease());
     let message = match cx.replica.read_only_reason() {
-        Some(reason) => reason,
-        None if has_alarm => {
-            "a client has raised the alarm NOSPACE; reads and deletes still work. \
+        Some(reason) if !cx.replica.accepts_writes() => reason,
+        _ if has_alarm => "a client has raised the alarm NOSPACE; reads and deletes still work. \
             Clear the alarm with etcdctl alarm disarm"
-                .to_owned()
-        }
-        None => return Ok(()),
+            .to_owned(),
+        _ => return Ok(()),
     };
 
     if txn.map_or_else(|| batch.needs_no_space(), |txn| !txn.has_puts()) {

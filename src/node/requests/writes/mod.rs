@@ -26,11 +26,14 @@ use beachdb_base::ReplicaId;
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::Refusal;
 use beachdb_raft::message::Proposal;
+use beachdb_raft::message::ProposalReply;
 use checks::Backlog;
 use forwarding::Forwarding;
+use held::Held;
 use proposals::{Decision, LocalWrites, Proposals};
 use throttle::Throttle;
 use turn::Turn;
+use window::Window;
 
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::trace::Stage;
@@ -45,9 +48,11 @@ use std::collections::{BTreeMap, VecDeque};
 mod checks;
 pub mod commands;
 pub mod forwarding;
+mod held;
 pub mod proposals;
 pub mod throttle;
 mod turn;
+mod window;
 
 /// A write that may have to be proposed (again).
 pub(crate) struct Pending {
@@ -65,10 +70,16 @@ fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Ticket, batch: &Bytes) 
 /// The writes that are admitted and not applied yet.
 #[derive(Default)]
 pub(crate) struct Writes {
+    held: Held,
+    window: Window,
+    /// As of the last turn: the bytes that forwarding has yet to place in a log. It is `None` on
+    /// the only voter, which needs no window.
+    unplaced_bytes: Option<usize>,
     turn: Turn,
     throttle: Throttle,
     /// The writes that Raft is about to get, in order. It is empty between events.
     offered: Vec<Ticket>,
+    offered_bytes: usize,
     /// The writes in the log of `term`, in which this node leads, by ascending index.
     proposed: VecDeque<(LogIndex, Ticket)>,
     term: Term,
@@ -131,7 +142,7 @@ impl Writes {
         }
         let backlog = Backlog {
             throttle: &self.throttle,
-            turn_bytes: self.turn.bytes(),
+            turn_bytes: self.waiting_bytes(),
             proposal_bytes: 0,
             forwarded: self.proposals.load(),
         };
@@ -139,9 +150,46 @@ impl Writes {
         access::check_session(cx, arrival.caller(), batch, cx.replica.log().last().0.next())
     }
 
-    /// Adds a checked write to this turn.
+    /// Adds a checked write to this turn, or holds it until the window has room.
     pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
-        self.turn.add(ticket, batch);
+        if self.held.is_empty() && self.has_room(batch.as_bytes().len()) {
+            self.turn.add(ticket, batch);
+        } else {
+            self.held.push(Pending { ticket, batch: Bytes::copy_from_slice(batch.as_bytes()) });
+        }
+    }
+
+    /// The bytes of the writes that wait to be proposed.
+    fn waiting_bytes(&self) -> usize {
+        self.turn.bytes() + self.held.bytes()
+    }
+
+    fn has_room(&self, bytes: usize) -> bool {
+        self.unplaced_bytes.is_none_or(|it| self.window.admits(it + self.turn.bytes(), bytes))
+    }
+
+    fn has_room_for_held(&self) -> bool {
+        self.held.next_bytes().is_some_and(|bytes| self.has_room(bytes))
+    }
+
+    fn measure_window(&mut self, cx: &Context) {
+        self.window.follow(cx);
+        self.unplaced_bytes = (!cx.replica.is_alone()).then(|| self.forwarding.unplaced_bytes());
+    }
+
+    /// Moves held writes to this turn. A node that stops or gives up forwarding takes all of them.
+    fn release_held(&mut self, cx: &Context, is_stopping: bool) {
+        self.measure_window(cx);
+        if self.held.is_empty() {
+            return;
+        }
+
+        let takes_all = is_stopping || self.forwarding.gives_up(cx);
+        while (takes_all || self.has_room_for_held())
+            && let Some(Pending { ticket, batch }) = self.held.pop()
+        {
+            self.turn.add(ticket, BatchRef::of_valid(&batch));
+        }
     }
 
     /// Whether writes wait until the node knows the leader, its own state, the users' rights, or
@@ -170,6 +218,7 @@ impl Writes {
     /// [`Writes::placed`].
     pub fn end_turn(&mut self, cx: &mut Context) -> Option<Vec<Bytes>> {
         self.throttle.release(cx);
+        self.release_held(cx, cx.replica.phase() != Phase::Running);
         if !cx.replica.leads() || !self.forwarding.is_idle() {
             self.forward(cx);
         }
@@ -198,6 +247,7 @@ impl Writes {
     /// Like [`Writes::end_turn`], but without the throttle, because the node is about to stop.
     pub fn end_last_turn(&mut self, cx: &mut Context) -> Option<Vec<Bytes>> {
         self.throttle.release(cx);
+        self.release_held(cx, true);
         self.forward(cx);
         if self.are_held(cx) { None } else { self.offer_first(cx, self.turn.len()) }
     }
@@ -205,6 +255,7 @@ impl Writes {
     fn forward(&mut self, cx: &mut Context) {
         let are_held = self.are_held(cx);
         self.forwarding.end_turn(cx, &mut self.turn, are_held);
+        self.measure_window(cx);
     }
 
     /// Answers the writes whose deadline has passed while the throttle held them.
@@ -244,6 +295,7 @@ impl Writes {
             } else {
                 cx.admission.stages.span(Stage::Queue, ticket.admitted_at, cx.now);
                 ticket.path.until(Stage::Queue, cx.now);
+                self.offered_bytes += batch.len();
                 payloads.push(batch);
                 self.offered.push(ticket);
             }
@@ -263,11 +315,15 @@ impl Writes {
 
     /// Raft's answer to the offered writes.
     pub fn placed(&mut self, cx: &mut Context, answer: RaftAnswer) {
+        let bytes = std::mem::take(&mut self.offered_bytes);
         let refusal = match answer {
             Ok(Some(Placement { first, term })) => {
                 if term != self.term {
                     self.orphan_proposed();
                     self.term = term;
+                }
+                if bytes > 0 && self.unplaced_bytes.is_some() {
+                    self.window.add(LogIndex(first.0 + self.offered.len() as u64 - 1), bytes);
                 }
                 self.proposed.extend((first.0..).map(LogIndex).zip(self.offered.drain(..)));
                 return;
@@ -290,6 +346,7 @@ impl Writes {
         }
         self.forwarding.leader_changed(cx.now);
         self.throttle.forget_followers();
+        self.window = Window::default();
         if change.leads {
             self.proposals.leads(cx.replica.raft().term());
         } else {
@@ -369,7 +426,10 @@ impl Writes {
 
     /// Takes out the writes that are in no log.
     pub fn take_unproposed(&mut self) -> Vec<Ticket> {
-        self.forwarding.take_waiting().into_iter().chain(self.turn.take_tickets()).collect()
+        let mut tickets = self.forwarding.take_waiting();
+        tickets.extend(self.turn.take_tickets());
+        tickets.extend(self.held.take_late(Nanos::MAX));
+        tickets
     }
 
     /// Takes out the writes that may still be applied.
@@ -389,7 +449,7 @@ impl Writes {
     ) -> Option<Decision> {
         let local = LocalWrites {
             are_held: self.are_held(cx),
-            turn_bytes: self.turn.bytes(),
+            turn_bytes: self.waiting_bytes(),
             throttle: &mut self.throttle,
         };
         self.proposals.decide(cx, local, sender, proposal)
@@ -402,6 +462,16 @@ impl Writes {
         placement: Option<Placement>,
     ) {
         self.proposals.reply(cx, decision, placement);
+    }
+
+    /// Takes a leader's reply. Returns the transactions that this node has already applied.
+    pub fn proposal_answered(
+        &mut self,
+        cx: &mut Context,
+        sender: (ReplicaId, Term),
+        reply: ProposalReply,
+    ) -> Vec<AppliedTxn> {
+        self.forwarding.proposal_answered(cx, &mut self.window, sender, reply)
     }
 
     pub const fn forwarding_mut(&mut self) -> &mut Forwarding {
@@ -419,13 +489,17 @@ impl Writes {
     /// The state of the queue, with the time for which a write that arrives at `now` would be held.
     pub fn queue_status(&self, cx: &Context, now: Nanos) -> QueueStatus {
         let queue = cx.admission.queue();
-        let held_ms = checks::whole_ms(self.throttle.held_ns(&cx.replica, now, self.turn.bytes()));
+        let held_ms =
+            checks::whole_ms(self.throttle.held_ns(&cx.replica, now, self.waiting_bytes()));
         QueueStatus { retry_after_ms: queue.retry_after_ms.max(held_ms), ..queue }
     }
 }
 
 impl Feature for Writes {
     fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+        if self.has_room_for_held() {
+            return Some(Nanos::ZERO);
+        }
         if !self.turn.has_writes() && self.forwarding.is_idle() {
             return None;
         }
@@ -435,8 +509,12 @@ impl Feature for Writes {
     }
 
     fn expire(&mut self, cx: &mut Context) -> Nanos {
-        // The end of the turn answers those that are not proposed yet.
-        let mut earliest = self.turn.earliest_deadline();
+        for ticket in self.held.take_late(cx.now) {
+            cx.end_expired(&ticket);
+        }
+
+        // The end of the turn answers the others that are not proposed yet.
+        let mut earliest = self.turn.earliest_deadline().min(self.held.earliest_deadline());
         let proposed = self.proposed.iter().map(|(index, ticket)| (Some(*index), ticket));
         for (index, ticket) in proposed.chain(self.orphans.values().map(|ticket| (None, ticket))) {
             if !cx.admission.is_open(ticket) {
@@ -491,6 +569,7 @@ impl Feature for Writes {
 
     fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
         self.forwarding.redirect(conn, false);
+        self.held.connection_closed(conn);
     }
 }
 

@@ -359,6 +359,9 @@ impl Stream {
                 add_status(&mut trailers, status);
                 body.send_trailers(trailers)?;
             }
+            (None, _) if *status == etcd::internal::DEFLECTED => {
+                self.reply.send_reset(Reason::REFUSED_STREAM);
+            }
             (None, _) => {
                 let mut head = head(200, self.content_type);
                 add_status(head.headers_mut(), status);

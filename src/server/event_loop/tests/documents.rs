@@ -87,6 +87,18 @@ fn single_node() -> SimDriver<RaftLog, EngineMachine> {
     driver
 }
 
+/// The STATUS of a node whose other member is silent.
+fn cut_off_status() -> Value {
+    let (env, sim) = sim::env(1);
+    let voters = [3, 4].map(|node| ReplicaId { node: NodeId(node), incarnation: 7 });
+    let bootstrap = node::Bootstrap::Members(beachdb_base::Membership::of_voters(voters));
+    let config = NodeConfig { bootstrap, ..NodeConfig::new("data", "beach", NodeId(3), 7) };
+    let mut driver = SimDriver::new(Node::open(config, env).unwrap(), &sim);
+    driver.node.watch_health(true);
+    (0..10).for_each(|_| driver.pass(200));
+    json!(driver.node.with_state(driver.node.status(NOW)))
+}
+
 #[test]
 fn descriptions_equal_the_documents() {
     let mut driver = single_node();
@@ -198,7 +210,7 @@ fn status_fields_are_written() {
         ..healthy.clone()
     };
     let healthy = single_node().node.with_state(healthy);
-    assert_reads::<documents::Status>(&[json!(healthy), json!(troubled)]);
+    assert_reads::<documents::Status>(&[json!(healthy), json!(troubled), cut_off_status()]);
     // STATUS has these as a `Document`, whose JSON does not show the fields of its type.
     assert_reads::<documents::WaitingTransfer>(&[json!(waiting)]);
     assert_reads::<documents::Verify>(&[json!(troubled.verify)]);

@@ -133,10 +133,16 @@ impl History {
 
     /// An entry of `term` was applied at the virtual time `now`, when the fastest clock showed
     /// `fastest`. The end of a lease deletes its keys when the first replica applies it.
-    pub fn leases_applied(&mut self, term: Term, now: Nanos, fastest: Nanos) -> Verdict {
+    pub fn leases_applied(
+        &mut self,
+        entry: (LogIndex, Term),
+        last_proposed: LogIndex,
+        now: Nanos,
+        fastest: Nanos,
+    ) -> Verdict {
         for event in self.model.take_lease_events() {
             if event == LeaseEvent::Clock {
-                self.lifetimes.clock_applied(term, now)?;
+                self.lifetimes.clock_applied(entry, last_proposed, now)?;
             }
             self.lifetimes.applied(&event, now, fastest)?;
             let LeaseEvent::Ended { expired, keys, .. } = event else { continue };

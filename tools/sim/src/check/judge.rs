@@ -514,7 +514,9 @@ impl Judge {
                 if let Some(id) = id {
                     history.applied(id);
                 }
-                history.leases_applied(*term, step.at, world.fastest_clock())
+                let nodes = (0..world.slots()).filter_map(|slot| world.slot(slot).node);
+                let last_proposed = nodes.map(|node| node.log().last().0).fold(*index, Ord::max);
+                history.leases_applied(entry, last_proposed, step.at, world.fastest_clock())
             }
             Observed::Installed { index, term } => {
                 let history = self.history.borrow();

@@ -15,7 +15,7 @@
 use super::leases::{Lease, LeaseEvent};
 use crate::faults::MAX_CLOCK_ERROR_PPM;
 use crate::hooks::{Verdict, Violation};
-use beachdb_base::{Nanos, Term};
+use beachdb_base::{LogIndex, Nanos, Term};
 use std::collections::BTreeMap;
 
 /// A lease may end this many shortest election timeouts late.
@@ -23,13 +23,15 @@ pub const LATE_TIMEOUTS: u64 = 3;
 /// A lease may end this late, in addition to the time without a leader.
 pub const LATE_NS: u64 = 2_000_000_000;
 
-/// A lower bound on the time during which the cluster had a leader. A leader proposes a CLOCK entry
-/// only after it has applied the previous one. So the time between two entries counts once a third
-/// one of the same term is applied.
+/// A lower bound on the time during which the cluster had a leader. It uses only the CLOCK entries
+/// that were proposed after the previous one had been applied. The time between two of them counts
+/// once a third one of the same term is applied.
 #[derive(Debug, Default)]
 struct LedTime {
     /// The term of the last CLOCK entry, and when it was applied.
     last: (Term, Nanos),
+    /// The end of the longest log at that time.
+    last_proposed: LogIndex,
     proven_ns: u64,
     /// The time between the last two entries.
     pending_ns: u64,
@@ -79,8 +81,19 @@ impl Lifetimes {
         Ok(())
     }
 
-    /// The first node applies a CLOCK entry of `term`. Its events follow.
-    pub fn clock_applied(&mut self, term: Term, now: Nanos) -> Verdict {
+    /// The first node applies a CLOCK entry, while the longest log ends at `last_proposed`. Its
+    /// events follow.
+    pub fn clock_applied(
+        &mut self,
+        (index, term): (LogIndex, Term),
+        last_proposed: LogIndex,
+        now: Nanos,
+    ) -> Verdict {
+        if term == self.led.last.0 && index <= self.led.last_proposed {
+            return Ok(());
+        }
+        self.led.last_proposed = last_proposed;
+
         for (lease, before_ns) in &self.led_before {
             let led_ns = self.led.proven_ns.saturating_sub(*before_ns);
             if led_ns > slowest_ttl_ns(lease) + LATE_NS {
@@ -200,7 +213,13 @@ mod tests {
         let mut lifetimes = renewed();
         // Each term has five entries, which prove 300 ms.
         let mut apply = |n: u64| {
-            lifetimes.clock_applied(Term(1 + n / 5), Nanos::from_millis(1_000 + 100 * n)).is_ok()
+            lifetimes
+                .clock_applied(
+                    (LogIndex(n), Term(1 + n / 5)),
+                    LogIndex(n),
+                    Nanos::from_millis(1_000 + 100 * n),
+                )
+                .is_ok()
         };
         assert_eq!((0..100).find(|n| !apply(*n)), Some(53));
     }

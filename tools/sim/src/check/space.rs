@@ -2,9 +2,9 @@
 //! (pitfall 44).
 //!
 //! It refuses writes that need space, but serves reads, and also deletes, for which it has a
-//! reserve. So every write that it acknowledges in this state must only delete. Later it accepts
-//! all writes again, without a restart. These replies are checked like all others, and marks show
-//! that they happen.
+//! reserve. So every write that a leader accepts in this state must only delete. A follower may
+//! still forward puts. Later the node accepts all writes again, without a restart. These replies
+//! are checked like all others, and marks show that they happen.
 
 use super::marks::{self, Watch};
 use crate::hooks::{Step, StepKind, Verdict, Violation};
@@ -14,7 +14,7 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
 use beachdb_node::{Action, Observed, Origin};
 use beachdb_proto::Response;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 /// Requests that are remembered of a node; those of lost connections are dropped gradually.
 const MAX_REMEMBERED: usize = 1_000;
@@ -32,8 +32,8 @@ struct Slot {
     has_none: bool,
     /// It had none before, and has taken no write since.
     has_again: bool,
-    /// What it let in while it had none, and has not answered.
-    let_in: BTreeSet<Origin>,
+    /// The unanswered requests that it admitted without space, and whether it led at that time.
+    let_in: BTreeMap<Origin, bool>,
 }
 
 impl Space {
@@ -56,14 +56,15 @@ impl Space {
             && slot.has_none
             && origin.conn < LOGIN_CONN
         {
-            slot.let_in.insert(origin);
+            slot.let_in.insert(origin, step.node.role() == beachdb_raft::Role::Leader);
             if slot.let_in.len() > MAX_REMEMBERED {
                 slot.let_in.pop_first();
             }
         }
         for effect in step.effects {
             let Action::Reply { origin, response, .. } = effect else { continue };
-            let let_in = slot.let_in.remove(origin);
+            let has_led = slot.let_in.remove(origin);
+            let let_in = has_led.is_some();
             match response {
                 Response::Value { .. } | Response::NotFound { .. } | Response::Scan(_)
                     if let_in && slot.has_none =>
@@ -71,7 +72,7 @@ impl Space {
                     marks.hit(marks::READ_WITHOUT_SPACE);
                 }
                 Response::Registered(_) if let_in => marks.hit(marks::SESSION_WITHOUT_SPACE),
-                Response::Written { index, .. } if let_in => {
+                Response::Written { index, .. } if has_led == Some(true) => {
                     only_deletes(step, *index)?;
                     marks.hit(marks::DELETED_WITHOUT_SPACE);
                 }

@@ -16,9 +16,9 @@
 //! Invariants:
 //! - A write returns to `waiting` only if it is certain that its last proposal will never be
 //!   applied. So it is applied at most once.
-//! - `placed`, `sent`, `waiting`, and the turn are in the order of admission. At most one proposal
-//!   has no reply, and nothing is proposed in a term before the writes of earlier terms are
-//!   decided. So the writes of a connection are applied in order.
+//! - `placed`, `sent`, `waiting`, and the turn are in the order of admission. The leader appends no
+//!   proposal [after a gap](super::proposals::run). Nothing is proposed in a term before the writes
+//!   of earlier terms are decided. So the writes of a connection are applied in order.
 //! - Every write keeps its place in the queue of [`admission`](crate::requests::admission), which
 //!   bounds the memory.
 //! - A write in `waiting` is refused as not applied after [a while](leadership::patience_ns)
@@ -51,6 +51,10 @@ use bytes::Bytes;
 use sent::Sent;
 use std::collections::{BTreeSet, VecDeque};
 
+use super::proposals::run::{FOLLOWS, MAX_IN_FLIGHT};
+use super::window::Window;
+use crate::types::FEATURE_PIPELINE;
+
 mod sent;
 
 /// Heartbeats without a reply after which the leader is asked for it.
@@ -63,8 +67,10 @@ pub(crate) struct Forwarding {
     redirected: BTreeSet<u64>,
     /// The writes that are in no log.
     waiting: VecDeque<Pending>,
-    /// The proposal without a reply.
-    sent: Option<Sent>,
+    /// The proposals without a reply. Their numbers are consecutive.
+    sent: VecDeque<Sent>,
+    /// When the last proposal was sent.
+    sent_at: Nanos,
     /// The writes in the log of the leader of `term`, by index.
     placed: VecDeque<(LogIndex, Pending)>,
     /// The term of `sent` and `placed`.
@@ -99,7 +105,7 @@ impl Forwarding {
 
     /// Whether a write may be in a leader's log.
     pub fn has_undecided(&self) -> bool {
-        self.sent.is_some() || !self.placed.is_empty()
+        !self.sent.is_empty() || !self.placed.is_empty()
     }
 
     /// The role, the term, or the leader changed.
@@ -110,11 +116,12 @@ impl Forwarding {
 
     /// These committed entries are about to be applied.
     pub fn will_apply(&mut self, entries: &[Entry]) {
-        let Some(sent) = &mut self.sent else { return };
         let is_placed = |index| self.placed.binary_search_by_key(&index, |(at, _)| *at).is_ok();
-        for entry in entries.iter().filter(|entry| entry.term == self.term) {
-            if sent.may_be_at(entry.index) && !is_placed(entry.index) {
-                sent.compare(entry);
+        for sent in &mut self.sent {
+            for entry in entries.iter().filter(|entry| entry.term == self.term) {
+                if sent.may_be_at(entry.index) && !is_placed(entry.index) {
+                    sent.compare(entry);
+                }
             }
         }
     }
@@ -132,8 +139,8 @@ impl Forwarding {
         } else if let Some((_, mut write)) = self.placed.pop_front_if(|_| is_at_first) {
             write.ticket.path.until(Stage::Commit, cx.now);
             answer_write(cx, answer, write.ticket, txns);
-        } else if let Some(sent) = &mut self.sent {
-            sent.applied(answer);
+        } else {
+            self.sent.iter_mut().for_each(|sent| sent.applied(answer));
         }
     }
 
@@ -143,7 +150,7 @@ impl Forwarding {
             let why = "this node received a snapshot in place of the log entry of the write";
             unknown(cx, write.ticket, why);
         }
-        if let Some(sent) = &mut self.sent {
+        for sent in &mut self.sent {
             sent.skipped_to(index);
         }
         if term > self.term && self.has_undecided() {
@@ -155,22 +162,27 @@ impl Forwarding {
     /// leader, if it is certain that they were not applied.
     fn term_is_over(&mut self, cx: &mut Context) {
         let mut again: Vec<Pending> = self.placed.drain(..).map(|(_, write)| write).collect();
-        if let Some(sent) = self.sent.take() {
-            // The entries of `sent` follow those of `placed`.
-            let doubts = if again.is_empty() { sent.doubts() } else { Vec::new() };
-            let mut writes = sent.writes.into_iter();
-            for (may_be_applied, Pending { ticket, .. }) in doubts.into_iter().zip(&mut writes) {
-                if may_be_applied {
-                    let why = "the leader changed, and its reply to this node was lost";
-                    unknown(cx, ticket, why);
-                } else {
-                    let message = "the leader changed, and the write was not applied; it is not proposed again, because a later one may have been applied";
-                    let refused = cx.not_leader(proto::Effect::NotApplied, message);
-                    cx.end(&ticket, refused);
-                }
-            }
-            again.extend(writes);
+
+        // The entries of `sent` follow those of `placed`. Fail each write up to the last one that
+        // may have been applied.
+        let mut doubts = Vec::new();
+        if again.is_empty() {
+            doubts.extend(self.sent.iter().flat_map(Sent::doubts));
+            doubts.truncate(doubts.iter().rposition(|doubt| *doubt).map_or(0, |last| last + 1));
         }
+        let mut writes = self.sent.drain(..).flat_map(|sent| sent.writes);
+        for (may_be_applied, Pending { ticket, .. }) in doubts.into_iter().zip(&mut writes) {
+            if may_be_applied {
+                let why = "the leader changed, and its reply to this node was lost";
+                unknown(cx, ticket, why);
+            } else {
+                let message = "the leader changed, and the write was not applied; it is not proposed again, because a later one may have been applied";
+                let refused = cx.not_leader(proto::Effect::NotApplied, message);
+                cx.end(&ticket, refused);
+            }
+        }
+
+        again.extend(writes);
         self.waits_since = cx.now;
         self.wait_again(again, &mut cx.admission);
     }
@@ -193,7 +205,7 @@ impl Forwarding {
 
     /// Takes out all other writes.
     pub fn take_undecided(&mut self) -> Vec<Ticket> {
-        let sent = self.sent.take().into_iter().flat_map(|sent| sent.writes);
+        let sent = self.sent.drain(..).flat_map(|sent| sent.writes);
         self.placed.drain(..).map(|(_, write)| write).chain(sent).map(|w| w.ticket).collect()
     }
 
@@ -205,6 +217,12 @@ impl Forwarding {
             Path::Blocked(until) => until.min(stalled_at),
             Path::Closed => Nanos::ZERO,
         }
+    }
+
+    /// Whether the writes have made no progress for so long that further ones are refused.
+    pub fn gives_up(&self, cx: &Context) -> bool {
+        let has_unplaced = !self.sent.is_empty() || !self.waiting.is_empty();
+        has_unplaced && !cx.replica.leads() && self.refuses_at(cx) <= cx.now
     }
 
     /// Whether this node, which does not lead, admits a write in order to forward it.
@@ -222,7 +240,7 @@ impl Forwarding {
         if is_early && self.has_undecided() && self.term < cx.replica.raft().term() {
             self.term_is_over(cx);
         }
-        self.ask_for_reply(cx);
+        self.ask_for_replies(cx);
         if cx.replica.leads() {
             if !self.waiting.is_empty() && !holds_writes {
                 turn.put_first(self.waiting.drain(..));
@@ -248,7 +266,7 @@ impl Forwarding {
     }
 
     fn take_turn(&mut self, cx: &mut Context, turn: &mut Turn) {
-        if self.waiting.is_empty() && self.sent.is_none() {
+        if self.waiting.is_empty() && self.sent.is_empty() {
             self.waits_since = cx.now.max(self.waits_since);
         }
         for write in turn.take_pending() {
@@ -265,13 +283,29 @@ impl Forwarding {
     fn next_proposal(&self, cx: &Context) -> Option<(ReplicaId, Nanos)> {
         let Path::Open(leader) = leadership::path(cx) else { return None };
         let (at, index) = self.paused_until;
-        let is_free = self.sent.is_none() && index <= cx.replica.machine().applied().0;
-        is_free.then_some((leader, at))
+        if index > cx.replica.machine().applied().0 {
+            return None;
+        }
+        if self.sent.is_empty() {
+            return Some((leader, at));
+        }
+
+        let pipelines = cx.replica.peers().has_feature(leader, FEATURE_PIPELINE) == Some(true);
+        if !pipelines || self.sent.len() == MAX_IN_FLIGHT || self.term != cx.replica.raft().term() {
+            return None;
+        }
+        Some((leader, at.max(self.sent_at.plus(cx.replica.config().raft.pipeline_pause_ns()))))
+    }
+
+    /// The bytes of the writes that have no known place in a log.
+    pub fn unplaced_bytes(&self) -> usize {
+        let waiting = self.waiting.iter().map(|write| write.batch.len());
+        waiting.chain(self.sent.iter().map(|sent| sent.bytes)).sum()
     }
 
     fn refuse_waiting(&mut self, cx: &mut Context) {
         let is_silent = |leader: &ReplicaId| {
-            self.sent.is_some() || cx.replica.peers().knows_proposals(*leader).is_none()
+            !self.sent.is_empty() || cx.replica.peers().knows_proposals(*leader).is_none()
         };
         let silent = cx.replica.raft().leader().filter(is_silent);
         for ticket in self.take_waiting() {
@@ -288,7 +322,7 @@ impl Forwarding {
         if self.is_idle() || cx.replica.phase() == Phase::Closing {
             return None;
         }
-        let ask_at = self.sent.as_ref().map(|sent| sent.ask_at);
+        let ask_at = self.sent.front().map(|sent| sent.ask_at);
         let waiting_at = if self.waiting.is_empty() || holds_writes {
             None
         } else if cx.replica.leads() {
@@ -330,7 +364,7 @@ impl Forwarding {
             !is_late(write)
         });
         // The reply names writes by their positions, so they leave together.
-        if let Some(sent) = sent.take_if(|sent| sent.writes.iter().all(is_late)) {
+        while let Some(sent) = sent.pop_front_if(|sent| sent.writes.iter().all(is_late)) {
             sent.writes.iter().for_each(|write| cx.admission.finish(&write.ticket));
         }
         earliest.unwrap_or(Nanos::MAX)
@@ -374,41 +408,77 @@ impl Forwarding {
         let applied = cx.replica.machine().applied();
         let after = if last.1 == self.term { last.0 } else { applied.0 };
         let batches = writes.iter().map(|write| write.batch.clone()).collect();
-        self.sent = Some(Sent::new(leader, writes, after, ask_at(cx.replica.config(), cx.now)));
-        send(cx, (leader, self.term), self.last, batches);
+        let number = if self.sent.is_empty() { self.last.1 } else { self.last.1 | FOLLOWS };
+        let ask_at = ask_at(cx.replica.config(), cx.now);
+        self.sent.push_back(Sent::new(leader, number, writes, after, ask_at));
+        self.sent_at = cx.now;
+        send(cx, (leader, self.term), (self.last.0, number), batches);
     }
 
-    /// Asks the leader for the reply to the last proposal, if it is overdue.
-    pub fn ask_for_reply(&mut self, cx: &mut Context) {
-        let Some(sent) = self.sent.as_mut().filter(|sent| sent.ask_at <= cx.now) else { return };
-        sent.ask_at = ask_at(cx.replica.config(), cx.now);
-        if cx.replica.peers().knows_proposals(sent.leader) == Some(true) {
-            send(cx, (sent.leader, self.term), self.last, Vec::new());
+    /// Asks the leader for overdue replies, oldest first. Stops at the first one that is not due.
+    fn ask_for_replies(&mut self, cx: &mut Context) {
+        let now = cx.now;
+        for sent in self.sent.iter_mut().take_while(|sent| sent.ask_at <= now) {
+            sent.ask_at = ask_at(cx.replica.config(), now);
+            if cx.replica.peers().knows_proposals(sent.leader) == Some(true) {
+                send(cx, (sent.leader, self.term), (self.last.0, sent.number), Vec::new());
+            }
         }
     }
 
     /// The leader of `term` has replied to a proposal. It may no longer lead. Returns the
     /// transactions that this node has already applied.
-    pub fn proposal_answered(
+    pub(super) fn proposal_answered(
         &mut self,
         cx: &mut Context,
+        window: &mut Window,
         (from, term): (ReplicaId, Term),
         reply: ProposalReply,
     ) -> Vec<AppliedTxn> {
-        let is_awaited = term == self.term && (reply.run, reply.number) == self.last;
-        let Some(mut sent) = self.sent.take_if(|sent| is_awaited && sent.leader == from) else {
-            return Vec::new();
-        };
+        let is_meant = |sent: &&mut Sent| sent.leader == from && sent.number == reply.number;
+        if term == self.term
+            && reply.run == self.last.0
+            && let Some(sent) = self.sent.iter_mut().find(is_meant)
+        {
+            sent.reply = Some(reply);
+        }
+
+        let mut txns = Vec::new();
+        while let Some(sent) = self.sent.pop_front_if(|sent| sent.reply.is_some()) {
+            self.take_reply(cx, window, sent, &mut txns);
+        }
+        txns
+    }
+
+    /// Places, refuses, or requeues each write of the oldest proposal.
+    fn take_reply(
+        &mut self,
+        cx: &mut Context,
+        window: &mut Window,
+        mut sent: Sent,
+        txns: &mut Vec<AppliedTxn>,
+    ) {
+        let reply = sent.reply.take().expect("the caller has checked it");
         let mut writes = std::mem::take(&mut sent.writes);
-        let later = writes.split_off(writes.len().min(reply.decided as usize));
+        let mut later = writes.split_off(writes.len().min(reply.decided as usize));
+        if !later.is_empty() {
+            // The leader appends none of the proposals that follow this one.
+            later.extend(self.sent.drain(..).flat_map(|sent| sent.writes));
+        }
+
         let resumes_at = cx.now.plus(Nanos::from_millis(reply.pause_ms.into()).0);
-        if term == cx.replica.raft().term() {
+        if self.term == cx.replica.raft().term() {
             self.paused_until = (resumes_at, reply.wait_for);
+            let appended = writes.len().saturating_sub(reply.refusals.len()) as u64;
+            if appended > 0 {
+                let bytes = writes.iter().map(|write| write.batch.len()).sum();
+                window.add(LogIndex(reply.first.0 + appended - 1), bytes);
+            }
         }
         if !writes.is_empty() {
             self.waits_since = resumes_at;
         }
-        let mut txns = Vec::new();
+
         let mut refusals = reply.refusals.into_iter().peekable();
         let mut next = reply.first;
         for (position, mut write) in (0..).zip(writes) {
@@ -423,14 +493,13 @@ impl Forwarding {
                 self.placed.push_back((index, write));
             } else if let Some(answer) = sent.take_outcome(index) {
                 write.ticket.path.until(Stage::Commit, cx.now);
-                answer_write(cx, &answer, write.ticket, &mut txns);
+                answer_write(cx, &answer, write.ticket, txns);
             } else {
                 let why = "the leader's reply arrived after this node had passed the log entry of the write";
                 unknown(cx, write.ticket, why);
             }
         }
         self.wait_again(later, &mut cx.admission);
-        txns
     }
 
     /// This node has led in `term`, and these writes are in its log.

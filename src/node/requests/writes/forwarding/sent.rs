@@ -10,16 +10,22 @@ use crate::requests::writes::Pending;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
 use beachdb_proto::peer::MAX_PROPOSED_BATCHES;
 use beachdb_raft::Entry;
+use beachdb_raft::message::ProposalReply;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// Most outcomes that are kept. Other clients may write the same bytes again and again.
 const MAX_OUTCOMES: usize = 2 * MAX_PROPOSED_BATCHES;
 
-/// The one proposal for which this node awaits a reply.
+/// A proposal for which this node awaits a reply.
 pub(super) struct Sent {
     pub leader: ReplicaId,
+    pub number: u64,
     pub writes: Vec<Pending>,
+    /// The bytes of their batches.
+    pub bytes: usize,
+    /// The reply, if it has overtaken that of an earlier proposal.
+    pub reply: Option<ProposalReply>,
     /// When the leader is asked for its reply.
     pub ask_at: Nanos,
     /// The leader had appended this entry before the proposal left.
@@ -33,10 +39,28 @@ pub(super) struct Sent {
 }
 
 impl Sent {
-    pub fn new(leader: ReplicaId, writes: Vec<Pending>, after: LogIndex, ask_at: Nanos) -> Self {
+    pub fn new(
+        leader: ReplicaId,
+        number: u64,
+        writes: Vec<Pending>,
+        after: LogIndex,
+        ask_at: Nanos,
+    ) -> Self {
         let equalled = BTreeMap::new();
         let outcomes = BTreeMap::new();
-        Self { leader, writes, ask_at, after, equalled, outcomes, has_gap: false }
+        let bytes = writes.iter().map(|write| write.batch.len()).sum();
+        Self {
+            leader,
+            number,
+            writes,
+            bytes,
+            reply: None,
+            ask_at,
+            after,
+            equalled,
+            outcomes,
+            has_gap: false,
+        }
     }
 
     /// Whether one of the writes can have this index.
@@ -73,12 +97,10 @@ impl Sent {
         self.outcomes.remove(&index).flatten()
     }
 
-    /// For each write, whether it may have been applied. The list ends with the last one that may.
-    pub fn doubts(&self) -> Vec<bool> {
-        let doubt =
-            |write: &Pending| self.has_gap || self.equalled.get(&write.batch) == Some(&true);
-        let mut doubts: Vec<bool> = self.writes.iter().map(doubt).collect();
-        doubts.truncate(doubts.iter().rposition(|doubt| *doubt).map_or(0, |last| last + 1));
-        doubts
+    /// For each write, whether it may have been applied.
+    pub fn doubts(&self) -> impl Iterator<Item = bool> {
+        self.writes
+            .iter()
+            .map(|write| self.has_gap || self.equalled.get(&write.batch) == Some(&true))
     }
 }

@@ -46,9 +46,11 @@ use beachdb_raft::Message;
 use beachdb_raft::message::{Body, Proposal, ProposalReply, Refusal as BatchRefusal};
 use bytes::Bytes;
 use grants::RecentGrants;
+use run::{Order, Run};
 use std::collections::{BTreeMap, VecDeque};
 
 mod grants;
+pub mod run;
 
 /// Most runs in a term; each restart of a member may add one. A run is never forgotten, because a
 /// late copy of one of its proposals would look new. The writes of further runs get `NOT_LEADER`.
@@ -64,8 +66,8 @@ const TRIES_PER_HEARTBEAT: u64 = 4;
 pub(super) struct Proposals {
     /// The last term in which this node has led since it started.
     term: Option<Term>,
-    /// The last proposal of each origin and run in that term.
-    runs: BTreeMap<(ReplicaId, u64), Decided>,
+    /// The last proposals of each origin and run in that term.
+    runs: BTreeMap<(ReplicaId, u64), Run>,
     /// The appended batches that are not applied, by the last index of each proposal.
     unapplied: VecDeque<(LogIndex, Load)>,
     /// Their sum, and those of the proposal that is being decided.
@@ -73,13 +75,6 @@ pub(super) struct Proposals {
     grants: RecentGrants,
     /// The last index of the last proposal in `term` that changes users.
     last_user_change: LogIndex,
-}
-
-#[derive(Debug)]
-struct Decided {
-    number: u64,
-    at: Nanos,
-    reply: Option<ProposalReply>,
 }
 
 /// The sums over some batches.
@@ -114,6 +109,8 @@ pub(crate) struct Decision {
     reply: ProposalReply,
     /// Whether the reply is kept for a repetition of the proposal.
     is_new: bool,
+    /// The number of batches in the proposal.
+    proposed: usize,
     /// The batches to append, and their sums.
     payloads: Vec<Bytes>,
     load: Load,
@@ -163,16 +160,13 @@ impl Proposals {
         replica.leads() && replica.machine().applied().0 < self.last_user_change
     }
 
-    fn remember(&mut self, now: Nanos, from: ReplicaId, reply: ProposalReply, kept_ns: u64) {
-        let run = reply.run;
-        let number = reply.number;
-        let decided = Decided { number, at: now, reply: Some(reply) };
-        if self.runs.insert((from, run), decided).is_none() {
-            let of_node = self.runs.iter_mut().filter(|((origin, _), _)| origin.node == from.node);
-            for (_, old) in of_node.filter(|(_, old)| now.since(old.at) > kept_ns) {
-                old.reply = None;
-            }
+    /// Begins a run, whose node has probably restarted.
+    fn begin_run(&mut self, cx: &Context, from: ReplicaId, run: u64) {
+        let kept_ns = REPLY_KEPT_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
+        for (_, old) in self.runs.iter_mut().filter(|((origin, _), _)| origin.node == from.node) {
+            old.forget_if_silent(cx.now, kept_ns);
         }
+        self.runs.insert((from, run), Run::default());
     }
 
     /// Decides a proposal for the leader of `term`. `None`: it gets no reply.
@@ -197,19 +191,26 @@ impl Proposals {
             term,
             reply: undecided(proposal.run, proposal.number),
             is_new: false,
+            proposed: proposal.batches.len(),
             payloads: Vec::new(),
             load: Load::default(),
             changes_users: false,
         };
-        match self.runs.get(&(from, proposal.run)) {
-            Some(last) if last.number > proposal.number => return None,
-            Some(last) if last.number == proposal.number => decision.reply = last.reply.clone()?,
-            None if cx.replica.raft().membership().replica(from).is_none() => return None,
-            None if self.runs.len() >= MAX_RUNS => {
+
+        if !self.runs.contains_key(&(from, proposal.run)) {
+            cx.replica.raft().membership().replica(from)?;
+            if self.runs.len() >= MAX_RUNS {
                 let why = "the leader has seen too many restarts of nodes in its term";
                 decision.reply = refuse_all(proposal, why);
+                return Some(decision);
             }
-            _ => self.decide_new(cx, local, proposal, &mut decision),
+            self.begin_run(cx, from, proposal.run);
+        }
+
+        match self.runs[&(from, proposal.run)].order(proposal) {
+            Order::Next => self.decide_new(cx, local, proposal, &mut decision),
+            Order::Gap => decision.is_new = true,
+            Order::Past(reply) => decision.reply = reply?,
         }
         Some(decision)
     }
@@ -229,9 +230,10 @@ impl Proposals {
             self.load.remove(load);
             reply = ProposalReply { pause_ms: pause_ms(cx), ..undecided(reply.run, reply.number) };
         }
-        if decision.is_new {
-            let kept_ns = REPLY_KEPT_TIMEOUTS * cx.replica.config().raft.election_timeout_ns;
-            self.remember(cx.now, to, reply.clone(), kept_ns);
+        if decision.is_new
+            && let Some(run) = self.runs.get_mut(&(to, reply.run))
+        {
+            run.remember(cx.now, reply.clone(), decision.proposed);
         }
         let message = Message { from: cx.replica.id(), to, term, body: Body::ProposeReply(reply) };
         cx.replica.io.send_now(message, &mut cx.out);

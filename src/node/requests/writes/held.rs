@@ -1,0 +1,74 @@
+//! [`Held`]: the writes that wait for room in the [window](super::window).
+//!
+//! Connections take turns by bytes, as in start-time fair queueing. So one client's burst does not
+//! delay the small writes of others. The writes of a connection keep their order.
+
+use super::Pending;
+use crate::requests::admission::Ticket;
+use beachdb_base::Nanos;
+use std::collections::BTreeMap;
+
+/// A fair queue of writes. Its virtual time counts bytes.
+#[derive(Default)]
+pub(super) struct Held {
+    /// By start time, and then in the order of arrival.
+    writes: BTreeMap<(u64, u64), Pending>,
+    arrivals: u64,
+    /// The end time of each connection's last write.
+    ends: BTreeMap<u64, u64>,
+    /// The start time of the last write that has left.
+    time: u64,
+    bytes: usize,
+}
+
+impl Held {
+    pub fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn push(&mut self, write: Pending) {
+        let end = self.ends.entry(write.ticket.origin.conn).or_default();
+        let start = self.time.max(*end);
+        *end = start + write.batch.len() as u64;
+        self.bytes += write.batch.len();
+        self.arrivals += 1;
+        self.writes.insert((start, self.arrivals), write);
+    }
+
+    /// The size of the next write.
+    pub fn next_bytes(&self) -> Option<usize> {
+        self.writes.first_key_value().map(|(_, write)| write.batch.len())
+    }
+
+    pub fn pop(&mut self) -> Option<Pending> {
+        let ((start, _), write) = self.writes.pop_first()?;
+        self.time = start;
+        self.bytes -= write.batch.len();
+        if self.writes.is_empty() {
+            self.ends.clear();
+        }
+        Some(write)
+    }
+
+    pub fn connection_closed(&mut self, conn: u64) {
+        self.ends.remove(&conn);
+    }
+
+    /// Takes out the writes whose deadline is not after `now`.
+    pub fn take_late(&mut self, now: Nanos) -> Vec<Ticket> {
+        let mut late = Vec::new();
+        for (_, write) in self.writes.extract_if(.., |_, write| write.ticket.deadline <= now) {
+            self.bytes -= write.batch.len();
+            late.push(write.ticket);
+        }
+        late
+    }
+
+    pub fn earliest_deadline(&self) -> Nanos {
+        self.writes.values().map(|write| write.ticket.deadline).fold(Nanos::MAX, Nanos::min)
+    }
+}

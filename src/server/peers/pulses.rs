@@ -1,0 +1,61 @@
+//! Carries the pulses, which are the only messages that may use a link in both directions.
+//!
+//! If a firewall blocks a node's peer port, only the links that this node has dialed still work.
+//! Through them, it learns that the other members serve.
+
+use super::dialing::{Dial, Purpose};
+use super::{Happened, Kind, Peers};
+use beachdb_base::ReplicaId;
+use beachdb_node::internal::{OutgoingPulse, TcpQuality};
+use beachdb_proto::internal::{FEATURE_PULSES, Pulse};
+use beachdb_proto::peer::Lane;
+
+impl Peers {
+    /// Queues a pulse on the links that are up.
+    pub fn send_pulse(&mut self, &OutgoingPulse { to, pulse, needs_return_path }: &OutgoingPulse) {
+        let is_to_member = |token: &usize| match self.pulse_partner(*token) {
+            Some((partner, is_dialed)) => partner == to && (is_dialed || needs_return_path),
+            None => false,
+        };
+        let tokens: Vec<usize> = self.sockets.keys().copied().filter(is_to_member).collect();
+
+        for token in tokens {
+            if let Some(socket) = self.sockets.get_mut(&token) {
+                socket.link.send_pulse(&pulse);
+                self.mark_dirty(token);
+            }
+        }
+    }
+
+    /// Measures the link to a member, if it is up. Call it once for each pulse.
+    pub fn measure(&mut self, to: ReplicaId) -> Option<TcpQuality> {
+        let peer = self.peers.get_mut(&to.node)?;
+        let Dial::Open(token) = peer.slot(Lane::Raft).dial else { return None };
+        let socket = self.sockets.get(&token).filter(|socket| socket.link.is_up())?;
+        peer.tcp_meter.measure(token, socket.stream.socket())
+    }
+
+    pub(super) fn take_pulse(&mut self, token: usize, pulse: Pulse) {
+        if let Some((from, is_returned)) = self.pulse_partner(token) {
+            self.happened.push(Happened::Pulse { from, pulse, is_returned });
+        }
+    }
+
+    /// The other end of a link that can carry pulses, and whether this node has dialed it.
+    fn pulse_partner(&self, token: usize) -> Option<(ReplicaId, bool)> {
+        let (partner, features, is_dialed) = match &self.sockets.get(&token)?.kind {
+            Kind::Accepted { from: Some(hello), .. } if hello.lane == Lane::Raft => {
+                (hello.replica, hello.features, false)
+            }
+            Kind::Dialed { purpose: Purpose::Lane(node, Lane::Raft), .. } => {
+                let slot = self.peers.get(node)?.slot(Lane::Raft);
+                if slot.dial != Dial::Open(token) {
+                    return None;
+                }
+                (slot.replica?, slot.facts.as_ref()?.features, true)
+            }
+            _ => return None,
+        };
+        (features & FEATURE_PULSES != 0).then_some((partner, is_dialed))
+    }
+}
