@@ -75,8 +75,9 @@ impl UnusedFiles {
 
         let disk = Arc::clone(&dir.disk);
         jobs.release(move || {
+            // Close the files first, so that the reserve can take their space at the removal.
+            free.into_iter().for_each(|sstable| sstable.forget_blocks());
             paths.iter().for_each(|path| remove_or_warn(&*disk, path));
-            free.iter().for_each(|sstable| sstable.forget_blocks());
         });
     }
 

@@ -23,6 +23,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub const RESERVE_FILE_NAME: &str = "RESERVE";
 /// The file takes at most one of this many parts of its file system.
 const DISK_SHARE: u64 = 4;
+/// Until its wanted size is known, the file regrows to this size. A start removes the unfinished
+/// files for which the last process has used the reserve.
+const START_BYTES: u64 = 24 << 20;
 const BLOCK_BYTES: u64 = 4 << 10;
 /// The file grows in such steps, so that a quota or a file size limit leaves a part of it.
 const GROW_BYTES: u64 = 8 << 20;
@@ -81,9 +84,13 @@ impl ReserveFile {
             }
     }
 
-    fn keep(&self, bytes: u64) -> IoResult<()> {
+    fn within_share(&self, bytes: u64) -> IoResult<u64> {
         let total_bytes = self.disk.total_bytes(&self.dir)?.unwrap_or(u64::MAX);
-        let bytes = whole_blocks(bytes.min(total_bytes / DISK_SHARE));
+        Ok(whole_blocks(bytes.min(total_bytes / DISK_SHARE)))
+    }
+
+    fn keep(&self, bytes: u64) -> IoResult<()> {
+        let bytes = self.within_share(bytes)?;
         let mut state = self.state();
 
         // The file is created only once, so that it never returns to a directory that is being
@@ -102,9 +109,12 @@ impl ReserveFile {
 
     /// Gives the file its wanted size, as far as the disk has room.
     fn resize(&self, state: &mut State) -> IoResult<()> {
-        let Some(wanted_bytes) = state.wanted_bytes else { return Ok(()) };
         let file = self.open(OpenMode::ReadWrite)?;
         let mut len = file.len()?;
+        let wanted_bytes = match state.wanted_bytes {
+            Some(bytes) => bytes,
+            None => self.within_share(START_BYTES)?.max(len),
+        };
         state.is_short = len < wanted_bytes;
         if len > wanted_bytes {
             return file.set_len(wanted_bytes);
@@ -198,7 +208,7 @@ impl Disk for ReservingDisk {
 
         // Take the space back before another program does.
         let mut state = self.0.state();
-        if state.is_short {
+        if state.is_short || state.wanted_bytes.is_none() {
             log_failure(self.0.resize(&mut state));
         }
         Ok(())
@@ -373,6 +383,15 @@ mod tests {
     fn reserve_serves_the_next_start() {
         let (_, plain) = full_disk();
         write(&ReservingDisk::new(Arc::new(plain), "/data".into()), "/data/a", MIB).unwrap();
+    }
+
+    #[test]
+    fn reserve_regrows_during_the_next_start() {
+        let (disk, plain) = full_disk();
+        write(&disk, "/data/a", MIB).unwrap();
+        let next = ReservingDisk::new(Arc::new(plain.clone()), "/data".into());
+        next.remove("/data/a".as_ref()).unwrap();
+        assert_eq!(free(&plain), 0);
     }
 
     #[test]
