@@ -148,9 +148,13 @@ mod tests {
         let mut world = slow();
         let mut lead_at = |ms| {
             assert_eq!(world.run_until(Nanos::from_millis(ms)), Ok(()));
+            // The guarantee allows a handover, which this test could not distinguish.
+            let nodes = world.core.slots.iter_mut().filter_map(|slot| slot.host.node_mut());
+            nodes.for_each(|node| node.watch_health(false));
             let leader = world.core.leader_node();
             leader.map(|node| (node.replica(), node.raft().term()))
         };
+        lead_at(500);
         let before = lead_at(5_000);
         assert!(before.is_some());
         assert_eq!(lead_at(20_000), before);

@@ -95,8 +95,12 @@ impl World {
     }
 
     fn await_move(&mut self, sickness: Sickness, leader: usize) -> Verdict {
-        // An operator's choice stays while that leader reaches all voters.
-        if sickness == Sickness::FarLeader && self.core.struck.contains_key("transfer") {
+        // An operator's choice stays while that leader reaches all voters. In a long run, each
+        // other voter may already have handed over because of its own distance.
+        let minutes = self.core.now.0 / 60_000_000_000;
+        let may_stay = self.core.struck.contains_key("transfer")
+            || minutes + 2 >= self.core.slots.len() as u64;
+        if sickness == Sickness::FarLeader && may_stay {
             self.core.net.heal();
             return Ok(());
         }

@@ -349,7 +349,7 @@ impl Health {
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
             ..Pulse::default()
         };
-        self.placement.describe(now, &mut pulse);
+        self.placement.describe(cx, &mut pulse);
         pulse
     }
 

@@ -10,6 +10,8 @@
 //! Invariants:
 //! - The cluster makes at most one such move in [`REST_NS`]. The old leader announces this time.
 //! - The successor has caught up, and its disk is healthy.
+//! - A former leader keeps reporting the distance that it had while it led. Otherwise, a load that
+//!   saturates the links of any leader would move the leadership in a circle.
 
 use super::contact::Contact;
 use super::{PULSES_PER_TIMEOUT, timeout_ns};
@@ -24,6 +26,8 @@ use std::collections::BTreeMap;
 
 /// The shortest time between two moves.
 const REST_NS: u64 = 60_000_000_000;
+/// How long a former leader reports its distance from before the move.
+const MEMORY_NS: u64 = 60 * REST_NS;
 /// The pauses after failed attempts. They grow because each attempt delays writes.
 const RETRY: Backoff = Backoff::from_nanos(6_000_000_000, REST_NS);
 /// An attempt lasts for this many election timeouts, because a slow link must first deliver its
@@ -41,6 +45,8 @@ struct Attempt {
     term: Term,
     at: Nanos,
     to: NodeId,
+    /// The distance of this node at that time.
+    distance_ns: u64,
 }
 
 /// The evidence for a move, and the limits on moves.
@@ -54,8 +60,9 @@ pub(super) struct Placement {
     /// This node's last attempt, and the number of attempts in its term.
     attempt: Option<Attempt>,
     attempts: u32,
-    /// When the cooldown ends after this node's last move, and after the moves of other nodes.
-    own_rest: Nanos,
+    /// This node's last attempt that has succeeded.
+    last_move: Option<Attempt>,
+    /// The earliest time of the next move, as the other members report it.
     others_rest: Nanos,
     chosen_term: Term,
 }
@@ -76,10 +83,21 @@ impl Placement {
 
     /// Completes this node's pulse. The pulse announces only the cooldown after this node's own
     /// move. If nodes repeated each other's cooldowns, these would never end.
-    pub const fn describe(&self, now: Nanos, pulse: &mut Pulse) {
+    pub fn describe(&self, cx: &Context, pulse: &mut Pulse) {
         pulse.may_lead &= self.is_allowed;
-        pulse.rest_ns = self.own_rest.since(now);
+        pulse.rest_ns = self.own_rest().since(cx.now);
         pulse.chosen_term = self.chosen_term;
+
+        if let Some(Attempt { at, distance_ns, .. }) = self.last_move
+            && cx.now.since(at) < MEMORY_NS
+            && !cx.replica.leads()
+        {
+            pulse.distance_ns = pulse.distance_ns.max(distance_ns);
+        }
+    }
+
+    fn own_rest(&self) -> Nanos {
+        self.last_move.map_or(Nanos::ZERO, |it| it.at.plus(REST_NS))
     }
 
     /// Begins a move if it is due. `own` is this node's pulse.
@@ -93,11 +111,11 @@ impl Placement {
         let (now, term) = (cx.now, cx.replica.raft().term());
         let commit = std::mem::replace(&mut self.commit, cx.replica.raft().commit());
         if cx.replica.raft().leader().is_some()
-            && let Some(Attempt { at, .. }) = self.attempt.take_if(|it| it.term != term)
+            && let Some(attempt) = self.attempt.take_if(|it| it.term != term)
         {
             // If this node was elected again, nothing has moved.
             if !cx.replica.leads() {
-                self.own_rest = at.plus(REST_NS);
+                self.last_move = Some(attempt);
             }
             self.attempts = 0;
         }
@@ -139,7 +157,7 @@ impl Placement {
             pulse.distance_ns / 1_000_000,
             own.distance_ns / 1_000_000
         );
-        self.attempt = Some(Attempt { term, at: now, to });
+        self.attempt = Some(Attempt { term, at: now, to, distance_ns: own.distance_ns });
         self.attempts = self.attempts.saturating_add(1);
         requests.tell_raft(cx, Event::Transfer(Some(to)));
     }
@@ -147,7 +165,7 @@ impl Placement {
     /// Raft gives up a transfer after one election timeout. This begins it again before any write
     /// is proposed, if the successor still responds.
     pub fn prolong(&self, cx: &mut Context, requests: &mut Requests) {
-        let Some(Attempt { term, at, to }) = self.attempt else { return };
+        let Some(Attempt { term, at, to, .. }) = self.attempt else { return };
         if cx.now.since(at) >= ATTEMPT_TIMEOUTS * timeout_ns(cx) || cx.replica.is_stopping() {
             return;
         }
@@ -176,7 +194,7 @@ impl Placement {
         self.is_allowed
             && cx.replica.is_ready()
             && !cx.leadership.is_moving()
-            && cx.now >= retry_at.max(self.own_rest).max(self.others_rest)
+            && cx.now >= retry_at.max(self.own_rest()).max(self.others_rest)
             && !beachdb_base::planted!(LeaderIgnoresLinks)
     }
 }
