@@ -140,12 +140,14 @@ func cutPeersAndClients(i incident) {
 
 // sendBurst writes 12 MiB at once through a node with slow links. These puts are not measured.
 func sendBurst(i incident) {
+	// One value is enough. Generating it holds the lock of math/rand, which all links need.
+	value := randomValue(1 << 20)
 	slow := shape{bitsPerSecond: 10e6}
 	i.sick.shapeLinks(slow, slow)
 
 	ctx, cancel := context.WithDeadline(context.Background(), i.end)
 	defer cancel()
-	inParallel(12, func(k int) { i.sick.admin.Put(ctx, fmt.Sprint("large", k), randomValue(1<<20)) })
+	inParallel(12, func(k int) { i.sick.admin.Put(ctx, fmt.Sprint("large", k), value) })
 	i.repairLinksAtEnd()
 }
 
