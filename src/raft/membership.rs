@@ -182,11 +182,27 @@ impl Raft {
         }
     }
 
-    fn next_membership(
-        &self,
-        change: Change,
-        ctx: &Context<'_>,
-    ) -> Result<Membership, ProposeError> {
+    /// Asks a leader to store a member's new peer address in its next step. The request is dropped
+    /// if the membership cannot change then.
+    #[doc(hidden)]
+    pub fn request_address(&mut self, replica: ReplicaId, address: String) {
+        self.lead.new_address = Some((replica, address));
+    }
+
+    /// Appends a membership that differs only in the requested address.
+    pub(super) fn store_address(&mut self, ctx: &mut Context<'_>) {
+        let Some((replica, peer_address)) = self.lead.new_address.take() else { return };
+        let mut next = self.memberships.current().clone();
+        let Some(member) = next.replica(replica).cloned() else { return };
+        next.insert(Member { peer_address, ..member });
+
+        if self.may_change().is_ok() && next.check().is_ok() {
+            let index = self.append(vec![next.to_entry()], ctx);
+            self.membership_appended(index, next, ctx);
+        }
+    }
+
+    fn may_change(&self) -> Result<(), ProposeError> {
         self.may_propose()?;
         if !self.committed_in_term() && !beachdb_base::planted!(ChangeBeforeOwnCommit) {
             return Err(ProposeError::NoCommitInTerm);
@@ -194,6 +210,15 @@ impl Raft {
         if self.memberships.index() > self.commit && !beachdb_base::planted!(TwoChangesAtOnce) {
             return Err(ProposeError::ChangeInFlight { index: self.memberships.index() });
         }
+        Ok(())
+    }
+
+    fn next_membership(
+        &self,
+        change: Change,
+        ctx: &Context<'_>,
+    ) -> Result<Membership, ProposeError> {
+        self.may_change()?;
         let removes = matches!(change, Change::Remove(_));
         let lag = |replica| self.learner_lag(replica, ctx);
         let next = changed(self.memberships.current(), change, lag)?;

@@ -28,6 +28,8 @@ const ASK_AFTER_HEARTBEATS: u64 = 2;
 /// What a leader knows besides its log.
 #[derive(Debug, Default)]
 pub(super) struct Leading {
+    /// See [`Raft::request_address`].
+    pub new_address: Option<(ReplicaId, String)>,
     /// The first entry of its term. Once it is committed, the leader knows what is.
     pub no_op: LogIndex,
     pub followers: BTreeMap<ReplicaId, Progress>,
@@ -167,6 +169,7 @@ impl Raft {
         if removed && self.commit >= self.memberships.index() {
             return self.abdicate("it was removed", ctx);
         }
+        self.store_address(ctx);
         self.begin_wanted_round(ctx);
         let followers: Vec<ReplicaId> = self.lead.followers.keys().copied().collect();
         for follower in followers {

@@ -13,6 +13,9 @@
 //! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
 //! that it invites. If such a node already serves, the claim names member 0. It then stops only a
 //! cluster that this process has founded recently.
+//!
+//! The same limit holds for an address that is only in the roster, because a `member update` may be
+//! mistyped. An address in the membership is *proven*: the member has answered there.
 
 use crate::NodeState;
 use crate::identity::Claim;

@@ -38,3 +38,25 @@ fn removal_waits_until_it_is_safe() {
 fn abandoned_removal_is_withdrawn() {
     assert_eq!(members_after_outage(6_000), 3);
 }
+
+#[test]
+fn address_enters_the_membership_after_the_member_has_answered_there() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let [moved, other] = cluster.others(leader)[..] else { unreachable!() };
+    let member = cluster.replica(moved);
+    let is_proven = |cluster: &Cluster| {
+        cluster.node(other).raft().membership().replica(member).unwrap().peer_address == "new:1"
+    };
+    let change = RosterChange { member, step: RosterStep::Address("new:1".into()) }.encode();
+    let request = Request::Admin(AdminRequest::Access(Secret(&change)));
+    assert_eq!(code(&ask(&mut cluster, leader, 1, request)), None);
+    cluster.pass(1_000);
+    assert!(!is_proven(&cluster));
+
+    let facts = PeerFacts { peer_address: "new:1".into(), ..cluster.facts(moved, leader) };
+    cluster.driver(leader).event(Event::PeerUp(facts));
+    cluster.run_until(1_000, is_proven);
+    cluster.crash(other, CrashKind::PowerLoss);
+    cluster.restart(other);
+    assert!(is_proven(&cluster));
+}

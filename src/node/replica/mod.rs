@@ -168,6 +168,11 @@ impl Replica {
         }
     }
 
+    /// See [`Raft::request_address`].
+    pub fn request_address(&mut self, member: ReplicaId, address: String) {
+        self.core.raft.request_address(member, address);
+    }
+
     /// Passes an event to Raft, and carries out its actions. The caller starts the log's job.
     pub fn step_raft(&mut self, now: Nanos, event: Event, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);

@@ -104,6 +104,10 @@ impl Standing for Node {
         self.has_serving_cluster()
     }
 
+    fn proven_address(&self, node: NodeId) -> &str {
+        self.raft().membership().member(node).map_or("", |member| &member.peer_address)
+    }
+
     fn claims(&self, node: NodeId, address: &str) -> bool {
         self.claims(node, address)
     }

@@ -191,7 +191,7 @@ pub struct Peer {
     known: u64,
     /// Whether calls to its own addresses are claims.
     is_claimed: bool,
-    /// The address at which it last answered. Until then, its first stated address.
+    /// Its address in the membership, at which it has answered before.
     proven: String,
     /// The address for the next attempt, because the other addresses have failed.
     elsewhere: Option<String>,
@@ -245,9 +245,7 @@ impl Peer {
     /// in the membership, or 0. After a change, returns the connections that lead to a different
     /// incarnation, or that are being opened to a different address.
     fn set_stated(&mut self, address: &str, known: u64) -> Vec<usize> {
-        if std::mem::replace(&mut self.known, known) != known {
-            address.clone_into(&mut self.proven);
-        }
+        self.known = known;
         let is_other = |replica: ReplicaId| known != 0 && replica.incarnation != known;
         let was_other = self.reported.take_if(|(reported, _)| is_other(*reported)).is_some();
         if !was_other && self.stated.as_deref() == Some(address) {
@@ -374,6 +372,7 @@ impl Peers {
             wanted += 1;
             let peer = self.peers.entry(node).or_default();
             peer.is_claimed = standing.claims(node, address);
+            standing.proven_address(node).clone_into(&mut peer.proven);
             astray.extend(peer.set_stated(address, standing.known(node)));
         });
         for token in astray {
@@ -742,9 +741,6 @@ impl Peers {
             }
             Purpose::Lane(node, lane) => {
                 let Some(peer) = self.peers.get_mut(&node) else { return };
-                if replica.incarnation == peer.known {
-                    peer.proven.clone_from(&address);
-                }
                 let slot = peer.slot_mut(lane);
                 if let Some(error) = &slot.last_error {
                     self.quiet.forget(&cannot_reach(node, &address, error));

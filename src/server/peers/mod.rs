@@ -143,6 +143,10 @@ pub trait Standing {
     fn has_serving_cluster(&self) -> bool {
         false
     }
+    /// The last address at which a member is known to have answered; empty for other nodes.
+    fn proven_address(&self, _node: NodeId) -> &str {
+        ""
+    }
     /// Whether a call to this node at this address is a claim.
     fn claims(&self, _node: NodeId, _address: &str) -> bool {
         false

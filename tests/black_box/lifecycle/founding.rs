@@ -187,7 +187,7 @@ fn mistyped_member_update_stops_nobody() {
 #[test]
 #[ignore = "long"]
 fn mistyped_member_update_spares_a_node_with_the_same_number() {
-    let [a, _b, mut c] = super::three();
+    let [mut a, _b, mut c] = super::three();
     let id = c.status()["node"].to_string();
     c.kill();
     wait_for_loss(&a, &c);
@@ -206,5 +206,12 @@ fn mistyped_member_update_spares_a_node_with_the_same_number() {
 
     a.ctl(&format!("member update {id}={peer}")).ok();
     wait_until("a call", || other.daemon.as_ref().unwrap().log().contains("peers: refused"));
+    other.ctl("put k own").ok();
+
+    // A member that restarts still knows that nobody has answered there.
+    a.kill();
+    a.start_alone();
+    let is_refusal = |line: &str| line.contains("cannot reach") && line.contains(&peer.to_string());
+    wait_until("a call", || a.daemon.as_ref().unwrap().log().lines().any(is_refusal));
     other.ctl("put k own").ok();
 }

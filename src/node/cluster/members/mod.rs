@@ -141,7 +141,8 @@ impl Members {
     fn has_work(&self, cx: &Context) -> bool {
         let mut entries = cx.replica.rows().roster().entries();
         let has_work = cx.replica.leads() && entries.any(|(_, entry)| entry.pending.is_some())
-            || self.announcements.has_work(cx);
+            || self.announcements.has_work(cx)
+            || newly_proven(cx).is_some();
         has_work && cx.replica.phase() == Phase::Running && !cx.replica.state().is_out_of_service()
     }
 
@@ -163,6 +164,10 @@ impl Members {
         if cx.replica.leads() && cx.replica.machine().applied().1 == cx.replica.raft().term() {
             self.probes.probe_planned(cx);
             self.propose_changes(cx, requests);
+            if let Some((member, address)) = newly_proven(cx) {
+                cx.replica.request_address(member, address.to_owned());
+                propose(cx, requests, Event::Tick);
+            }
         }
     }
 
@@ -191,6 +196,29 @@ impl Members {
             }
         }
     }
+}
+
+/// A member that this leader has found at its new address. The leader copies such an address from
+/// the roster to the membership, which makes it [proven](super::claims).
+fn newly_proven(cx: &Context) -> Option<(ReplicaId, &str)> {
+    let members = cx.replica.raft().membership();
+    if !cx.replica.leads() || members.members().count() == 1 {
+        return None;
+    }
+
+    members.members().find_map(|member| {
+        let address = cx.replica.rows().roster().peer_address(member);
+        if address == member.peer_address {
+            return None;
+        }
+        let found_at = if member.replica == cx.replica.id() {
+            &cx.replica.config().peer_address
+        } else {
+            let link = cx.replica.peers().linked().get(&member.replica.node);
+            &link.filter(|facts| facts.replica == member.replica)?.peer_address
+        };
+        (found_at == address).then_some((member.replica, address))
+    })
 }
 
 /// Proposes the change of an operator, who gets the reply when it is applied.
