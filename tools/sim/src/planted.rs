@@ -117,7 +117,10 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
         } else if super::lifecycle::BUGS.contains(&bug) {
             RunOptions { seed, nodes, minutes: options.minutes / 4.0, begin: Begin::Operator }
         } else {
-            RunOptions { seed, nodes, minutes: options.minutes, begin: begin_of(seed, nodes) }
+            // A node gets sick only at the end of a run, so short runs find this bug sooner.
+            let divisor = if bug == Bug::LeaderIgnoresLinks { 20.0 } else { 1.0 };
+            let minutes = options.minutes / divisor;
+            RunOptions { seed, nodes, minutes, begin: begin_of(seed, nodes) }
         };
         let job = Job { options: run, plan: None };
         let report = worker.run(&job)?;
