@@ -51,7 +51,8 @@ impl Ask {
         let txn = TxnRef::from(txn);
         txn.check(is_large, max_ops)?;
         let bytes = txn.request_bytes()?;
-        Ok(Self::Txn { txn: Box::new(TxnCommand { txn, is_large, batch: None }), bytes, is_stale })
+        let command = TxnCommand { txn, is_large, batch: None, is_cleanup: false };
+        Ok(Self::Txn { txn: Box::new(command), bytes, is_stale })
     }
 
     /// A change of a member or a login token. It holds at most one name or address.

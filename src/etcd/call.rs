@@ -627,10 +627,7 @@ impl Call {
         {
             let shared = &mut *self.shared();
             let user = self.user(shared)?;
-            let deadline = if matches!(ask, Ask::Renew(_)) {
-                // An error ends the stream, so a late renewal is better than none.
-                shared.now.plus(crate::outage::MAX_WAIT_NS)
-            } else if self.method.is_long() {
+            let deadline = if self.method.is_long() {
                 shared.now.plus(DEFAULT_DEADLINE_MS * 1_000_000)
             } else {
                 self.deadline
@@ -660,7 +657,10 @@ impl Call {
     /// Prepares a transaction that is sent if the task fails or is dropped.
     pub fn undo_with(&self, txn: Txn) -> Result<Undo, Status> {
         let user = self.user(&mut self.shared()).unwrap_or(0);
-        let ask = Ask::txn(txn, false, MAX_BATCH_OPS, false)?;
+        let mut ask = Ask::txn(txn, false, MAX_BATCH_OPS, false)?;
+        if let Ask::Txn { txn, .. } = &mut ask {
+            txn.is_cleanup = true;
+        }
         Ok(Undo { held: self.hold(ask.memory_bytes()), ask: Some(ask), user })
     }
 

@@ -24,6 +24,7 @@ use std::ops::{Deref, DerefMut};
 const RAFT_DIR: &str = "data/raft";
 /// How time passes.
 const STEP_MS: u64 = 10;
+const DISTANCE_MS: u64 = 100;
 
 /// The same for the same number, and no pattern in those of numbers that follow each other
 /// (splitmix64).
@@ -42,6 +43,10 @@ pub struct Cluster {
     /// The messages that the test takes in place of their receivers.
     intercepts: fn(&Message) -> bool,
     intercepted: Vec<Message>,
+    /// The pulses from and to this node are delayed by [`DISTANCE_MS`].
+    pub distant: Option<u64>,
+    /// The pulses on their way, each with its time of arrival and its sender.
+    pulses: Vec<(Nanos, ReplicaId, OutgoingPulse)>,
     messages: u64,
     next_request: u64,
     seed: u64,
@@ -80,6 +85,8 @@ impl Cluster {
             lose_one_of: 0,
             intercepts: |_| false,
             intercepted: Vec::new(),
+            distant: None,
+            pulses: Vec::new(),
             messages: 0,
             next_request: 1,
             seed,
@@ -178,10 +185,18 @@ impl Cluster {
         let now = self.now();
         for from in self.running() {
             let sender = self.replica(from);
-            for OutgoingPulse { to, pulse, .. } in self.driver(from).node.take_pulses() {
-                if self.is_up(to.node.0) && !self.cuts.contains(&(from, to.node.0)) {
-                    self.driver(to.node.0).node.receive_pulse(now, sender, pulse, false);
-                }
+            for pulse in self.driver(from).node.take_pulses() {
+                let is_far = self.distant.is_some_and(|it| [from, pulse.to.node.0].contains(&it));
+                let delay_ms = if is_far { DISTANCE_MS } else { 0 };
+                self.pulses.push((now.plus(Nanos::from_millis(delay_ms).0), sender, pulse));
+            }
+        }
+
+        for (_, from, OutgoingPulse { to, pulse, .. }) in
+            self.pulses.extract_if(.., |it| it.0 <= now)
+        {
+            if self.nodes.is_up(to.node.0) && !self.cuts.contains(&(from.node.0, to.node.0)) {
+                self.nodes.driver(to.node.0).node.receive_pulse(now, from, pulse, false);
             }
         }
     }

@@ -1,7 +1,11 @@
 //! Which nodes send their clients away, and where the leadership moves.
 
 use super::*;
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_env::Lane;
+use beachdb_proto::internal::{Command, Operation};
+use beachdb_raft::message::Body;
 
 impl Cluster {
     /// A cluster whose nodes exchange pulses, and its leader.
@@ -109,5 +113,65 @@ fn leadership_stays_without_the_setting_or_a_healthy_successor() {
         cluster.cut_link(leader, apart);
         cluster.pass(8_000);
         assert_eq!(cluster.leaders(), [leader], "{moves_leader}");
+    }
+}
+
+/// Guarantee: N16
+#[test]
+fn chosen_leader_stays_until_it_loses_a_link() {
+    let (mut cluster, first) = Cluster::watched(3, true);
+    let [chosen, third] = cluster.others(first)[..] else { unreachable!() };
+    cluster.admin(first, Admin::Transfer(Some(NodeId(chosen)))).unwrap();
+    cluster.distant = Some(chosen);
+    cluster.pass(70_000);
+    assert_eq!(cluster.leaders(), [chosen]);
+
+    cluster.cut_link(chosen, first);
+    cluster.run_until(5_000, |cluster| cluster.leaders() == [third]);
+}
+
+/// Guarantee: N16
+#[test]
+fn distant_leader_hands_over() {
+    let (mut cluster, leader) = Cluster::watched(3, true);
+    cluster.distant = Some(leader);
+    cluster.run_until(10_000, |cluster| cluster.leaders().iter().any(|it| *it != leader));
+}
+
+#[test]
+fn late_read_index_of_the_same_term_is_accepted() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let follower = cluster.another(leader);
+    cluster.put(leader, "k", "v");
+    cluster.intercept(|message| matches!(message.body, Body::ReadIndexReply { .. }));
+    let read = cluster.send_get(follower, "k");
+    let timeout_ms = cluster.config(follower).raft.election_timeout_ns / 1_000_000;
+    cluster.pass(timeout_ms * 3 / 2);
+    assert_eq!(cluster.reply(follower, read), None);
+
+    let first_reply = cluster.intercept(|_| false).remove(0);
+    cluster.deliver(first_reply);
+    cluster.settle();
+    assert_eq!(value_of(cluster.reply(follower, read).unwrap()).as_deref(), Some("v"));
+}
+
+#[test]
+fn sick_node_forwards_the_cleanup_of_a_call() {
+    let (mut cluster, leader) = Cluster::watched(3, true);
+    let sick = cluster.another(leader);
+    cluster.hold(sick, Lane::Log, true);
+    cluster.put(leader, "lock/waiter", "");
+    cluster.run_until(2_000, |cluster| cluster.closed() == [sick]);
+
+    let delete = TxnOp::Delete { key: "lock/waiter".into() };
+    let batch = WriteBatch::txn(&Txn { then_ops: vec![delete], ..Txn::default() }).unwrap();
+    for is_cleanup in [false, true] {
+        let now = cluster.now();
+        let mut command = Command::of_request(1, txn_request(&batch), now, Nanos::MAX, 64);
+        let Operation::Txn(txn) = &mut command.operation else { unreachable!() };
+        txn.is_cleanup = is_cleanup;
+        cluster.driver(sick).node.submit(now, 2, command, &mut Vec::new());
+        cluster.pass(100);
+        assert_eq!(cluster.get(leader, "lock/waiter").is_none(), is_cleanup);
     }
 }

@@ -63,9 +63,13 @@ features! {
     }
 }
 
-/// A watch is refused only when it would wait, because it may ask for changes that the node has.
-const fn needs_healthy_node(command: &Command<'_>) -> bool {
-    !command.is_stale && !matches!(command.operation, Operation::Watch(_))
+fn needs_healthy_node(command: &Command<'_>) -> bool {
+    match &command.operation {
+        // It may ask for changes that the node has, so it is refused only when it would wait.
+        Operation::Watch(_) => false,
+        Operation::Txn(txn) if txn.is_cleanup => false,
+        _ => !command.is_stale,
+    }
 }
 
 impl Requests {

@@ -71,6 +71,8 @@ pub struct TxnCommand<'a> {
     /// The batch in which the transaction has arrived, if any. It names the client's session.
     /// Without one, the sender has [checked](TxnRef::check) the transaction.
     pub batch: Option<BatchRef<'a>>,
+    /// It cleans up after a call that has ended, so no client would repeat it at another node.
+    pub is_cleanup: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -128,6 +130,7 @@ impl<'a> From<Request<'a>> for Operation<'a> {
                 txn: batch.txn_ref().unwrap_or_default(),
                 is_large: batch.is_large_txn(),
                 batch: Some(batch),
+                is_cleanup: false,
             })),
             Request::Register => Self::Register,
             Request::Lease(lease) => Self::Lease(lease),

@@ -21,7 +21,7 @@ pub(crate) fn admit(
     command: TxnCommand<'_>,
     is_stale: bool,
 ) -> Result<(), Refusal> {
-    let TxnCommand { txn, is_large, batch } = command;
+    let TxnCommand { txn, is_large, batch, .. } = command;
     let max_ops = cx.replica.config().max_txn_ops;
     match batch {
         Some(batch) if !batch.is_txn() => return Err(invalid(BatchError::Empty)),
