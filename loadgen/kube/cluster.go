@@ -30,6 +30,10 @@ func (c cluster) compact(revision int64, options ...clientv3.CompactOption) erro
 func (c cluster) defragment() error {
 	ctx, cancel := limited()
 	defer cancel()
-	_, err := c.pods.client.Defragment(ctx, *endpoint)
-	return err
+	for _, member := range endpoints() {
+		if _, err := c.pods.client.Defragment(ctx, member); err != nil {
+			return err
+		}
+	}
+	return nil
 }

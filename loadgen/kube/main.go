@@ -1,4 +1,4 @@
-// Command kube measures one empty server with etcd's API under the calls of kube-apiserver.
+// Command kube measures an empty server or cluster with etcd's API under the calls of kube-apiserver.
 // scripts/bench/kube.sh builds and runs it, and explains its modes.
 //
 // Lost, repeated, or reordered events, a missing prev_kv, and wrong counts end the program with
@@ -14,8 +14,9 @@ import (
 )
 
 var (
-	endpoint   = flag.String("endpoint", "", "address of the server")
-	pid        = flag.Int("pid", 0, "process of the server")
+	endpoint   = flag.String("endpoint", "", "addresses of the servers, separated by commas")
+	pid        = flag.String("pid", "", "processes of the servers, separated by spaces")
+	certs      = flag.String("certs", "", "use mutual TLS, with this directory from scripts/certs.sh")
 	dir        = flag.String("dir", "", "data directory of the server")
 	cgroupFile = flag.String("cgroup-usage", "", "file with the memory use of the server's cgroup")
 	patience   = flag.Duration("patience", 3*time.Minute, "longest wait for a reply or an event")
@@ -44,7 +45,7 @@ var modes = map[string]func(){
 func main() {
 	flag.Parse()
 	mode := modes[flag.Arg(0)]
-	if mode == nil || flag.NArg() != 1 || *endpoint == "" || *pid <= 0 || *dir == "" {
+	if mode == nil || flag.NArg() != 1 || *endpoint == "" || *pid == "" || *dir == "" {
 		log.Fatal("usage: kube -endpoint ADDRESS -pid PID -dir DIR [FLAG…] " +
 			"compare|sustained|large|restart")
 	}

@@ -26,7 +26,7 @@ type resource struct {
 }
 
 func connect() *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: []string{*endpoint}})
+	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints(), TLS: clientTLS()})
 	must(err)
 	return client
 }

@@ -1,4 +1,5 @@
-// The server's use of CPU time, memory, and disk, as the kernel reports it.
+// The server's use of CPU time, memory, and disk, as the kernel reports it. The figures of a cluster
+// are the sums of its members.
 
 package main
 
@@ -30,21 +31,29 @@ func cpuOf(pid int) time.Duration {
 	return time.Duration(now.Nano())
 }
 
-func serverCPU() time.Duration { return cpuOf(*pid) }
+func serverCPU() (sum time.Duration) {
+	for _, text := range strings.Fields(*pid) {
+		member, err := strconv.Atoi(text)
+		must(err)
+		sum += cpuOf(member)
+	}
+	return sum
+}
 
 // BeachDB starts some background work up to two seconds after the last write.
 const afterWrites, afterReads = 2200 * time.Millisecond, 300 * time.Millisecond
 
-// settle waits until the server has used less than 2 % of a core for the time quiet, so that its
+// settle waits until each server has used less than 2 % of a core for the time quiet, so that its
 // background work does not count towards the next phase.
 func settle(quiet time.Duration) {
 	const step = 50 * time.Millisecond
 	steps := int(quiet / step)
+	limit := quiet / 50 * time.Duration(len(endpoints()))
 	var samples []time.Duration
 	for start := time.Now(); time.Since(start) < *patience; time.Sleep(step) {
 		samples = append(samples, serverCPU())
 		last := len(samples) - 1
-		if last >= steps && samples[last]-samples[last-steps] < quiet/50 {
+		if last >= steps && samples[last]-samples[last-steps] < limit {
 			return
 		}
 	}
@@ -64,15 +73,18 @@ func awaitRewrites() {
 }
 
 // procNumber returns the number after a name in one of the server's files in /proc.
-func procNumber(file, name string) float64 {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", *pid, file))
-	_, rest, isFound := strings.Cut(string(text), "\n"+name+":")
-	if !isFound {
-		log.Fatalf("the server has ended: it has no %s (read error: %v)", name, err)
+func procNumber(file, name string) (sum float64) {
+	for _, member := range strings.Fields(*pid) {
+		text, err := os.ReadFile(fmt.Sprintf("/proc/%s/%s", member, file))
+		_, rest, isFound := strings.Cut(string(text), "\n"+name+":")
+		if !isFound {
+			log.Fatalf("the server has ended: it has no %s (read error: %v)", name, err)
+		}
+		number, err := strconv.ParseFloat(strings.Fields(rest)[0], 64)
+		must(err)
+		sum += number
 	}
-	number, err := strconv.ParseFloat(strings.Fields(rest)[0], 64)
-	must(err)
-	return number
+	return sum
 }
 
 var peakHeapKiB atomic.Int64

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# kube.sh: measures one beachd and one etcd under the calls of kube-apiserver (loadgen/kube).
+# kube.sh: measures beachd and etcd under the calls of kube-apiserver (loadgen/kube).
 #
 #   bash scripts/bench/kube.sh compare
 #       Both servers create, update, count, list, and watch 200,000 objects, and compact their
@@ -7,6 +7,9 @@
 #       round. This needs about 4 GB of disk space.
 #   PHASES='update_* count_pods' SERVERS=beachd ROUNDS=1 bash scripts/bench/kube.sh compare
 #       Only these phases run after the creates. An unknown name prints the list of phases.
+#   MEMBERS=3 TLS=1 PHASES='update_*' bash scripts/bench/kube.sh compare
+#       Each side is a cluster with mutual TLS for clients and peers. The client knows all members.
+#       CPU time, memory, and disk space are their sums. No member is restarted.
 #   bash scripts/bench/kube.sh sustained
 #       beachd stores a million objects in a cgroup of 2 GiB, and 100,000 nodes renew their leases
 #       10,000 times per second. The table has a row for each of six intervals of five minutes. A
@@ -42,7 +45,8 @@ case $mode in
 esac
 : "${SERVERS:=beachd}" "${ROUNDS:=1}" "${MEMORY:=none}" "${SECONDS_EACH:=3}" "${PHASES:=*}"
 : "${BEACHD:=target/release/beachd}" "${ETCD:=etcd}" "${OUT:=target/kube/$mode}"
-[[ $ROUNDS =~ ^[1-9][0-9]*$ ]] || usage
+: "${MEMBERS:=1}" "${TLS:=0}"
+[[ $ROUNDS =~ ^[1-9][0-9]*$ && $MEMBERS = [135] && $TLS = [01] ]] || usage
 read -ra servers <<< "$SERVERS"
 read -ra patterns <<< "$PHASES"
 
@@ -67,18 +71,35 @@ make_work_dir "$OUT"
 rm -f "$OUT"/*.tsv "$OUT/table.md"
 GOPATH=/usr/share/gocode GO111MODULE=off go build -o "$WORK_DIR/kube" ./loadgen/kube
 
+beachd_tls=() etcd_tls=() tls_flags=()
+if [ "$TLS" = 1 ]; then
+  # shellcheck disable=SC2034 # start_cluster reads the scheme
+  certs=$WORK_DIR/certs ETCD_SCHEME=https
+  bash scripts/certs.sh "$certs" > /dev/null
+  tls_flags=(-certs "$certs")
+  beachd_tls=(--tls-cert="$certs/server.pem" --tls-key="$certs/server.key"
+    --peer-tls-cert="$certs/node.pem" --peer-tls-key="$certs/node.key"
+    --{tls-client,peer-tls}-ca="$certs/ca.pem")
+  # etcd verifies the addresses of its peers, and only server.pem contains them.
+  etcd_tls=(--{,peer-}cert-file="$certs/server.pem" --{,peer-}key-file="$certs/server.key"
+    --peer-client-cert-file="$certs/node.pem" --peer-client-key-file="$certs/node.key"
+    --{,peer-}client-cert-auth --{,peer-}trusted-ca-file="$certs/ca.pem"
+    --experimental-peer-skip-client-san-verification --enable-grpc-gateway=false)
+fi
+
 set_command() { # SERVER
-  command=(in_cgroup "$BEACHD")
+  command=(in_cgroup "$BEACHD" "${beachd_tls[@]}")
   [ "$1" = etcd ] || return 0
   # The name of this flag depends on etcd's version.
   local notify=--watch-progress-notify-interval
   [[ $("$ETCD" --help 2>&1) = *" $notify"* ]] || notify=--experimental-${notify#--}
   command=(in_cgroup "$ETCD" --snapshot-count 10000 --quota-backend-bytes $((8 << 30)) "$notify=5s")
+  command+=("${etcd_tls[@]}")
 }
-measure() { # FILE ARGUMENTS…: appends the figures of the server that was launched last
-  "$WORK_DIR/kube" -endpoint "$ENDPOINTS" -pid $! -dir "$WORK_DIR/1" -cgroup-usage "$CGROUP_USAGE" \
-    -objects "$OBJECTS" -seconds "$SECONDS_EACH" -phases "$PHASES" "${flags[@]}" "${@:2}" >> "$1" &&
-    return
+measure() { # FILE ARGUMENTS…: appends the figures of the running servers
+  "$WORK_DIR/kube" -endpoint "$ENDPOINTS" -pid "${!LOG_OF[*]}" -dir "$WORK_DIR/data" \
+    -cgroup-usage "$CGROUP_USAGE" -objects "$OBJECTS" -seconds "$SECONDS_EACH" -phases "$PHASES" \
+    "${tls_flags[@]}" "${flags[@]}" "${@:2}" >> "$1" && return
   ! was_out_of_memory || say "the kernel killed the server at the limit of $MEMORY"
   say "the run failed; its figures are in $1, and the server's log is in $OUT"
   exit 1
@@ -93,16 +114,16 @@ run_server() { # ROUND SERVER
   local figures=$OUT/$1.$2.tsv command launched
   say "round $1 of $2 writes $figures; the load average is $(cut -d' ' -f1 /proc/loadavg)"
   set_command "$2"
-  start_cluster "$2" 1 "$OUT" "$WORK_DIR" "${command[@]}"
+  start_cluster "$2" "$MEMBERS" "$OUT" "$WORK_DIR/data" "${command[@]}"
   measure "$figures" "$mode"
-  stop KILL $!
-  if [ "$mode" != sustained ] && is_selected restart_after_kill; then
+  stop KILL "${!LOG_OF[@]}"
+  if [[ $mode != sustained && $MEMBERS = 1 && $TLS = 0 ]] && is_selected restart_after_kill; then
     launched=$(date +%s%N)
-    launch "$OUT/${2}1.log" "${command[@]}" --data-dir "$WORK_DIR/1" "${MEMBER_FLAGS[@]}"
+    launch "$OUT/${2}1.log" "${command[@]}" --data-dir "$WORK_DIR/data/1" "${MEMBER_FLAGS[@]}"
     measure "$figures" -launched "$launched" restart
     stop KILL $!
   fi
-  rm -rf "$WORK_DIR/1"
+  rm -rf "$WORK_DIR/data"
 }
 
 for ((round = 1; round <= ROUNDS; round++)); do
@@ -111,6 +132,6 @@ for ((round = 1; round <= ROUNDS; round++)); do
   done
 done
 {
-  echo "$mode: OBJECTS=$OBJECTS ROUNDS=$ROUNDS MEMORY=$MEMORY PHASES='$PHASES' ${flags[*]}"
+  echo "$mode: OBJECTS=$OBJECTS ROUNDS=$ROUNDS MEMORY=$MEMORY MEMBERS=$MEMBERS TLS=$TLS PHASES='$PHASES' ${flags[*]}"
   python3 -B scripts/bench/kube_table.py "$OUT" "${columns[@]}"
 } | tee "$OUT/table.md"

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""kube_table.py: prints the figures of kube.sh as Markdown tables.
+"""kube_table.py: prints the figures of kube.sh and steady.sh as Markdown tables.
 
     python3 scripts/bench/kube_table.py DIR 'SERVER VERSION'...
 

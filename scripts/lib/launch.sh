@@ -7,6 +7,7 @@
 
 LOG_OF=() # by process id, for each process that was launched and not yet reaped
 WORK_DIR=
+ETCD_SCHEME=http # of the URLs of etcd's members
 
 clean_up() { stop_all; [ -z "$WORK_DIR" ] || rm -rf "$WORK_DIR"; }
 trap clean_up EXIT
@@ -83,24 +84,23 @@ address_in() { # LOG listen|http: the address in the `ready` line of beachd
 
 member_flags() { # beachd|etcd NUMBER CLIENT_ADDRESS PEER_ADDRESS…: sets MEMBER_FLAGS for the node that has the NUMBER-th peer address
   local kind=$1 number=$2 client=$3 peers=("${@:4}") scheme='' members='' i
-  [ "$kind" != etcd ] || scheme=http://
+  [ "$kind" != etcd ] || scheme=$ETCD_SCHEME://
   for i in "${!peers[@]}"; do members+=${members:+,}$((i + 1))=$scheme${peers[i]}; done
   if [ "$kind" = etcd ]; then
-    MEMBER_FLAGS=(--name "$number" --{listen,advertise}-client-urls="http://$client" --{listen,initial-advertise}-peer-urls="http://${peers[number - 1]}")
+    MEMBER_FLAGS=(--name "$number" --{listen,advertise}-client-urls="$scheme$client" --{listen,initial-advertise}-peer-urls="$scheme${peers[number - 1]}")
   else
     MEMBER_FLAGS=(--node-id "$number" --listen "$client" --peer-listen "${peers[number - 1]}")
   fi
   MEMBER_FLAGS+=(--initial-cluster "$members")
 }
 start_cluster() { # beachd|etcd SIZE LOG_DIR DATA_DIR COMMAND…: sets ENDPOINTS to the client addresses, with commas between them
-  local kind=$1 size=$2 logs=$3 data=$4 addresses probes=() path=/health i
+  local kind=$1 size=$2 logs=$3 data=$4 addresses path=/health probe_flag=--listen-metrics-urls=http:// i
   mapfile -t addresses < <(free_ports $((3 * size)) | sed 's/^/127.0.0.1:/')
-  local clients=("${addresses[@]:0:size}") peers=("${addresses[@]:size:size}") https=("${addresses[@]:2*size}")
-  probes=("${clients[@]}")
-  [ "$kind" = etcd ] || probes=("${https[@]}") path=/readyz
+  local clients=("${addresses[@]:0:size}") peers=("${addresses[@]:size:size}") probes=("${addresses[@]:2*size}")
+  [ "$kind" = etcd ] || path=/readyz probe_flag=--http=
   for i in "${!clients[@]}"; do
     member_flags "$kind" $((i + 1)) "${clients[i]}" "${peers[@]}"
-    [ "$kind" = etcd ] || MEMBER_FLAGS+=(--http "${https[i]}")
+    MEMBER_FLAGS+=("$probe_flag${probes[i]}")
     : > "$logs/$kind$((i + 1)).log"
     launch "$logs/$kind$((i + 1)).log" "${@:5}" --data-dir "$data/$((i + 1))" "${MEMBER_FLAGS[@]}"
   done
