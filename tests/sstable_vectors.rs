@@ -198,29 +198,36 @@ fn the_compressed_table_has_the_bytes_of_the_vector() {
 }
 
 #[test]
-fn the_dense_table_has_the_bytes_of_the_vector() {
+fn dense_tables_have_the_bytes_of_their_vectors() {
+    check_dense_vector(3, "sstable_table_dense.json");
+    check_dense_vector(4, "sstable_table_sections.json");
+}
+
+fn check_dense_vector(version: u8, name: &str) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("a.sst");
     let file = OsDisk::new().open(&path, OpenMode::CreateNew).unwrap();
     let options = BuildOptions { block_bytes: 80, ..BuildOptions::default() };
-    let mut builder = TableBuilder::dense(file, options, SequenceNumber(4));
+    let new = if version == 3 { TableBuilder::dense } else { TableBuilder::with_sections };
+    let mut builder = new(file, options, SequenceNumber(4));
     for (key, seq, value) in ENTRIES {
         let value_bytes = value.unwrap_or_default().as_bytes();
         builder.add(key.as_bytes(), trailer(seq, value), value_bytes).unwrap();
     }
     builder.finish().unwrap();
     let made = json!({
-        "about": "the entries of sstable_table.json in format version 3: values of 6 bytes are in a value block",
+        "about": format!("the entries of sstable_table.json in format version {version}: values of 6 bytes are in a value block"),
         "options": { "block_bytes": 80, "restart_interval": 16, "filter": "bloom", "bits_per_key": 10, "indexed_from": 4 },
         "file_hex": hex_rows(&std::fs::read(&path).unwrap()),
     });
-    let stored = stored("sstable_table_dense.json", &made);
+    let stored = stored(name, &made);
     assert_eq!(made, stored);
 
     let file = OsDisk::new().open(&path, OpenMode::Read).unwrap();
     let table = Arc::new(Table::open(file, 1).unwrap());
     table.verify().unwrap();
-    assert_eq!((table.format_version(), table.dense().unwrap().value_blocks), (3, 1));
+    assert_eq!(table.format_version(), version);
+    assert_eq!(table.dense().unwrap().value_blocks, if version == 3 { 1 } else { 2 });
     let mut iter = table.iter();
     iter.seek_to_first().unwrap();
     for (key, seq, value) in ENTRIES {

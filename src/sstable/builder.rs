@@ -1,20 +1,21 @@
 //! Builds an sstable from entries in order.
 //!
-//! Memory: two write chunks, the index (one key per data block), and 8 bytes per distinct user key
-//! for the filter. A sequence index needs 16 bytes for each entry that it covers. The file is
+//! Memory: three write chunks, the index (one key per data block), and 8 bytes per user key for
+//! the filter. A sequence index needs 16 bytes for each entry that it covers. The file is
 //! written front to back in chunks of [`WRITE_CHUNK_BYTES`], never rewritten.
 //!
 //! Value blocks are written as they fill. Data blocks wait until they fill a chunk, so that a walk
 //! over the keys reads long runs of the file.
 
-use super::block::{BlockWriter, REFERENCE_BIT, common_prefix};
+use super::block::BlockWriter;
 use super::dense::DenseProperties;
 use super::error::TableError;
 use super::filter::{BloomPolicy, FilterPolicy};
 use super::format::{
-    self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSION_NONE, Compression,
-    FORMAT_VERSION_DENSE, Footer, Properties, SEPARATOR_TRAILER,
+    self, BLOCK_HEADER_BYTES, BlockHandle, BlockType, COMPRESSION_NONE, Compression, Footer,
+    Properties,
 };
+use super::section::{Section, SectionWriter};
 use super::sequences::SequenceWriter;
 use super::values::{MAX_REFERENCE_BYTES, ValueWriter};
 use beachdb_base::hash::key_hash;
@@ -34,13 +35,6 @@ pub const DEFAULT_BLOCK_BYTES: usize = 4096;
 pub const DEFAULT_RESTART_INTERVAL: usize = 16;
 /// Bounds of [`BuildOptions::block_bytes`].
 pub const BLOCK_BYTES_RANGE: std::ops::RangeInclusive<usize> = 64..=1 << 20;
-
-/// A data block ends after it refers to the values of this many blocks. That bounds the work of
-/// those who check or sample one data block.
-const MAX_REFERRED_BLOCKS: usize = 256;
-/// A value of more than this many blocks has a data block of its own. The index then shows its
-/// size, and does not attribute it to the neighbors.
-const HUGE_VALUE_BLOCKS: usize = 16;
 
 /// How an sstable is built. Readers need none of it.
 #[derive(Clone, Debug)]
@@ -76,21 +70,14 @@ pub struct TableSummary {
     pub properties: Properties,
 }
 
-/// A finished data block whose place in the file is not known yet.
-struct Waiting {
-    separator: (Vec<u8>, u64),
-    /// Its end in the run.
-    end: usize,
-    compression: u8,
-    referred_bytes: usize,
-}
-
 /// The parts that only a dense sstable has.
 struct Dense {
     values: ValueWriter,
     sequences: SequenceWriter,
     /// What the last entry with a reference stores.
     stored: Vec<u8>,
+    /// The section whose entries refer to the open value block.
+    value_section: Section,
 }
 
 /// Builds one sstable into an empty file.
@@ -104,20 +91,13 @@ pub struct TableBuilder {
     /// Bytes not yet written; the first of them belongs at `written`.
     out: Vec<u8>,
     written: u64,
-    /// The data blocks that follow `out`: those of `waiting`, and then the open one.
-    run: Vec<u8>,
-    waiting: Vec<Waiting>,
-    data: BlockWriter,
-    /// The bytes of the values to which the open data block refers.
-    referred_bytes: usize,
+    present: SectionWriter,
+    past: SectionWriter,
+    /// Whether superseded versions go to `past`.
+    has_sections: bool,
     dense: Option<Dense>,
-    scratch: Vec<u8>,
-    index: BlockWriter,
-    index_out: Vec<u8>,
-    last_key: Vec<u8>,
     last_trailer: u64,
     last_value_block: Option<u64>,
-    last_is_huge: bool,
     hashes: Vec<u64>,
     properties: Properties,
     has_versioned: bool,
@@ -131,7 +111,7 @@ impl TableBuilder {
     /// When an option is out of its bounds.
     #[must_use]
     pub fn new(file: Arc<dyn File>, options: BuildOptions) -> Self {
-        let BuildOptions { block_bytes, restart_interval, .. } = options;
+        let BuildOptions { block_bytes, restart_interval, compression, .. } = options;
         assert!(BLOCK_BYTES_RANGE.contains(&block_bytes), "block_bytes {block_bytes}");
         assert!(restart_interval > 0, "restart_interval 0");
         let properties = Properties {
@@ -142,22 +122,15 @@ impl TableBuilder {
         };
         Self {
             file,
-            data: BlockWriter::new(restart_interval),
-            // Every index entry is a restart point, so that the whole search is binary.
-            index: BlockWriter::new(1),
             options,
             out: format::file_header().to_vec(),
             written: 0,
-            scratch: Vec::new(),
-            index_out: Vec::new(),
-            run: Vec::new(),
-            waiting: Vec::new(),
-            referred_bytes: 0,
+            present: SectionWriter::new(block_bytes, restart_interval, compression),
+            past: SectionWriter::new(block_bytes, restart_interval, compression),
+            has_sections: false,
             dense: None,
-            last_key: Vec::new(),
             last_trailer: 0,
             last_value_block: None,
-            last_is_huge: false,
             hashes: Vec::new(),
             properties,
             has_versioned: false,
@@ -174,21 +147,34 @@ impl TableBuilder {
     pub fn dense(file: Arc<dyn File>, options: BuildOptions, indexed_from: SequenceNumber) -> Self {
         let values = ValueWriter::new(options.block_bytes, options.compression);
         let sequences = SequenceWriter::new(indexed_from.0);
-        let dense = Some(Dense { values, sequences, stored: Vec::new() });
+        let dense =
+            Some(Dense { values, sequences, stored: Vec::new(), value_section: Section::Present });
         Self { dense, ..Self::new(file, options) }
     }
 
+    /// Like [`TableBuilder::dense`], but superseded versions get separate blocks (format
+    /// version 4).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_sections(
+        file: Arc<dyn File>,
+        options: BuildOptions,
+        indexed_from: SequenceNumber,
+    ) -> Self {
+        Self { has_sections: true, ..Self::dense(file, options, indexed_from) }
+    }
+
     /// Where the last entry is: the number of its data block, and the offset of its value block if
-    /// it has one.
+    /// it has one. In format version 4, the data block is that of the key's newest version.
     #[must_use]
     pub const fn last_blocks(&self) -> (u64, Option<u64>) {
-        (self.properties.data_blocks, self.last_value_block)
+        (self.present.finished().len() as u64, self.last_value_block)
     }
 
     /// The bytes that [`TableBuilder::data_bytes`] counts, and that are not written yet.
     #[must_use]
     pub const fn buffered_bytes(&self) -> u64 {
-        (self.out.len() + self.run.len()) as u64
+        (self.out.len() + self.present.buffered_bytes() + self.past.buffered_bytes()) as u64
     }
 
     /// Entries so far.
@@ -213,39 +199,43 @@ impl TableBuilder {
             kind != ValueKind::Delete || beachdb_base::key_version::is_position(value),
             "a tombstone has no value"
         );
-        let header = header_len(trailer, value);
-        let is_large = |dense: &Dense| dense.values.takes(value.len() - header);
-        let is_separated = kind != ValueKind::Delete && self.dense.as_ref().is_some_and(is_large);
-        let stored_len = if is_separated { header + MAX_REFERENCE_BYTES } else { value.len() };
-        let is_huge = is_separated && value.len() > HUGE_VALUE_BLOCKS * self.options.block_bytes;
-        let is_alone = std::mem::replace(&mut self.last_is_huge, is_huge) || is_huge;
-        self.make_room(user_key, stored_len, is_alone)?;
-        let first = self.properties.entries == 0;
-        if first || user_key != self.last_key {
+
+        // 1. Choose the section.
+        let is_new_key = self.properties.entries == 0 || user_key != self.present.last_key();
+        let section =
+            if is_new_key || !self.has_sections { Section::Present } else { Section::Past };
+        if is_new_key {
             self.hashes.push(key_hash(user_key));
             self.properties.user_keys += 1;
         }
-        if first {
-            self.properties.smallest_key = user_key.to_vec();
-            self.properties.smallest_trailer = trailer;
-        }
-        let mut entry = (trailer, value);
+
+        // 2. Make room for the value, or for a reference to it.
+        let header = header_len(trailer, value);
+        let is_large = |dense: &Dense| dense.values.takes(value.len() - header);
+        let is_separated = kind != ValueKind::Delete && self.dense.as_ref().is_some_and(is_large);
+        let referred_len = if is_separated { value.len() } else { 0 };
+        let stored_len = if is_separated { header + MAX_REFERENCE_BYTES } else { value.len() };
+        self.make_room(section, user_key, stored_len, referred_len)?;
+
+        // 3. Write the entry. A value block belongs to one section.
+        let writer = if section == Section::Past { &mut self.past } else { &mut self.present };
+        let mut entry = value;
         self.last_value_block = None;
-        if let Some(Dense { values, sequences, stored }) = &mut self.dense {
-            sequences.add(trailer >> 8, self.properties.data_blocks as u32);
+        if let Some(Dense { values, sequences, stored, value_section }) = &mut self.dense {
+            sequences.add(trailer >> 8, section, writer.finished().len() as u32);
             if is_separated {
+                if std::mem::replace(value_section, section) != section {
+                    values.finish(&mut self.out, self.written);
+                }
+                let reference = values.add(&mut self.out, self.written, value);
                 stored.clear();
                 stored.extend_from_slice(&value[..header]);
-                let reference = values.add(&mut self.out, self.written, value);
                 reference.encode(stored);
                 self.last_value_block = Some(reference.block);
-                self.referred_bytes += value.len();
-                entry = (trailer | REFERENCE_BIT, stored);
+                entry = stored;
             }
         }
-        self.data.add(&mut self.run, &self.last_key, user_key, entry.0, entry.1);
-        self.last_key.clear();
-        self.last_key.extend_from_slice(user_key);
+        writer.add(user_key, trailer, entry, referred_len);
         self.last_trailer = trailer;
         self.count(user_key, trailer, kind, value);
         Ok(())
@@ -268,7 +258,7 @@ impl TableBuilder {
         let error = if key_len > MAX_KEY_BYTES || value_len > MAX_VALUE_BYTES {
             TableError::EntryTooLarge { path: path(), entry, key_len, value_len }
         } else if let Some((_, kind)) = internal_key::unpack_trailer(trailer) {
-            let last = (&self.last_key[..], self.last_trailer);
+            let last = (self.present.last_key(), self.last_trailer);
             if entry == 0 || internal_key::compare(last, (user_key, trailer)) == Ordering::Less {
                 return Ok(kind);
             }
@@ -277,7 +267,7 @@ impl TableBuilder {
                 entry,
                 key: user_key.to_vec(),
                 trailer,
-                previous_key: self.last_key.clone(),
+                previous_key: self.present.last_key().to_vec(),
                 previous_trailer: self.last_trailer,
             }
         } else {
@@ -289,6 +279,10 @@ impl TableBuilder {
 
     fn count(&mut self, user_key: &[u8], trailer: u64, kind: ValueKind, value: &[u8]) {
         let properties = &mut self.properties;
+        if properties.entries == 0 {
+            properties.smallest_key = user_key.to_vec();
+            properties.smallest_trailer = trailer;
+        }
         properties.entries += 1;
         match kind {
             ValueKind::Put => properties.puts += 1,
@@ -309,20 +303,15 @@ impl TableBuilder {
     /// Ends the open data block unless the next entry fits, and writes a full chunk.
     fn make_room(
         &mut self,
+        section: Section,
         user_key: &[u8],
         stored_len: usize,
-        begins_block: bool,
+        referred_len: usize,
     ) -> Result<(), TableError> {
-        let block_bytes = self.options.block_bytes;
-        let worst = BlockWriter::entry_bytes_max(user_key, stored_len);
-        let is_full = begins_block
-            || self.data.payload_bytes(&self.run) + worst > block_bytes
-            || self.referred_bytes >= MAX_REFERRED_BLOCKS * block_bytes;
-        if is_full && !self.data.is_empty() {
-            self.end_data_block(Some(user_key));
-            if self.run.len() >= WRITE_CHUNK_BYTES {
-                self.place_run();
-            }
+        let writer = if section == Section::Past { &mut self.past } else { &mut self.present };
+        let has_ended = writer.make_room(user_key, stored_len, referred_len);
+        if has_ended && writer.buffered_bytes() >= WRITE_CHUNK_BYTES {
+            self.place_run(section);
         }
         if self.out.len() < WRITE_CHUNK_BYTES {
             return Ok(());
@@ -337,51 +326,33 @@ impl TableBuilder {
         }
     }
 
-    /// Ends the open data block, and chooses its separator: at or after its last key, before the
-    /// next block's first. Between different user keys that is the shortest prefix of the *next*
-    /// key that is above the last one, before all of its versions; otherwise (or at the end) the
-    /// last key itself.
-    fn end_data_block(&mut self, next_key: Option<&[u8]>) {
-        let compression =
-            self.data.finish(&mut self.run, self.options.compression, &mut self.scratch);
-        let last = &self.last_key[..];
-        let (key, trailer) = match next_key {
-            Some(next) if next != last => (&next[..=common_prefix(last, next)], SEPARATOR_TRAILER),
-            _ => (last, self.last_trailer),
-        };
-        self.waiting.push(Waiting {
-            separator: (key.to_vec(), trailer),
-            end: self.run.len(),
-            compression,
-            referred_bytes: std::mem::take(&mut self.referred_bytes),
-        });
-        self.properties.data_blocks += 1;
+    /// Ends the open data block of a section, and moves its blocks to the output.
+    fn place_run(&mut self, section: Section) {
+        self.end_value_block();
+        let writer = if section == Section::Past { &mut self.past } else { &mut self.present };
+        writer.end_block(None);
+        self.properties.data_bytes += writer.buffered_bytes() as u64;
+        writer.place(&mut self.out, self.written);
     }
 
-    /// Moves the data blocks to the output, and adds them to the index. None of them is open.
-    fn place_run(&mut self) {
-        self.end_value_block();
-        let base = self.written + self.out.len() as u64;
-        let mut start = 0;
-        let mut value = Vec::new();
-        for Waiting { separator, end, compression, referred_bytes } in self.waiting.drain(..) {
-            let offset = base + start as u64;
-            format::seal_block(&mut self.run[start..end], BlockType::Data, compression, offset);
+    /// Every index entry is a restart point, so that the whole search is binary.
+    fn append_index(&mut self) -> BlockHandle {
+        let mut index = BlockWriter::new(1);
+        let (mut block, mut value) = (Vec::new(), Vec::new());
+        for data in self.present.finished().iter().chain(self.past.finished()) {
             value.clear();
-            BlockHandle { offset, len: (end - start - BLOCK_HEADER_BYTES) as u64 }
-                .encode(&mut value);
-            if referred_bytes > 0 {
-                varint::put_u64(&mut value, referred_bytes as u64);
+            data.handle.encode(&mut value);
+            if data.referred_bytes > 0 || self.has_sections {
+                varint::put_u64(&mut value, data.referred_bytes as u64);
             }
-            self.index.add(&mut self.index_out, &[], &separator.0, separator.1, &value);
-            start = end;
+            if self.has_sections {
+                varint::put_u64(&mut value, data.puts);
+            }
+            index.add(&mut block, &[], &data.separator.0, data.separator.1, &value);
         }
-        self.properties.data_bytes += self.run.len() as u64;
-        if self.out.is_empty() {
-            std::mem::swap(&mut self.out, &mut self.run);
-        } else {
-            self.out.append(&mut self.run);
-        }
+
+        index.finish(&mut block, Compression::None, &mut value);
+        self.append_block(BlockType::Index, &block[BLOCK_HEADER_BYTES..])
     }
 
     fn write_out(&mut self) -> Result<(), TableError> {
@@ -415,13 +386,19 @@ impl TableBuilder {
         if self.properties.entries == 0 {
             return Err(TableError::Empty { path: path() });
         }
-        self.end_data_block(None);
-        self.place_run();
+
+        self.place_run(Section::Present);
+        self.place_run(Section::Past);
+        let [present, past] = [&self.present, &self.past].map(|it| it.finished().len() as u64);
+        self.properties.data_blocks = present + past;
+        let block_bytes = self.options.block_bytes;
         let dense = self.dense.take().map(|Dense { values, sequences, .. }| DenseProperties {
             value_blocks: values.blocks,
             value_bytes: values.bytes,
-            sequences: sequences.finish(&mut self.out, self.written, self.options.block_bytes),
+            sequences: sequences.finish(&mut self.out, self.written, block_bytes, present as u32),
+            past_blocks: self.has_sections.then_some(past),
         });
+
         let filter_payload = self.options.filter.build(&self.hashes);
         self.hashes = Vec::new();
         let filter_id = self.options.filter.id();
@@ -430,10 +407,9 @@ impl TableBuilder {
         } else {
             self.append_block(BlockType::Filter, &filter_payload)
         };
-        let mut index_out = std::mem::take(&mut self.index_out);
-        self.index.finish(&mut index_out, Compression::None, &mut self.scratch);
-        let index = self.append_block(BlockType::Index, &index_out[BLOCK_HEADER_BYTES..]);
-        self.properties.largest_key = self.last_key.clone();
+        let index = self.append_index();
+
+        self.properties.largest_key = self.present.last_key().to_vec();
         self.properties.largest_trailer = self.last_trailer;
         let mut payload = Vec::new();
         let unknown = dense.as_ref().map(DenseProperties::encode).unwrap_or_default();
@@ -442,7 +418,7 @@ impl TableBuilder {
         let compression_id = self.options.compression as u8;
         let has_versioned = self.has_versioned;
         let footer = Footer { index, filter, properties, filter_id, compression_id, has_versioned };
-        let version = dense.map_or(footer.format_version(), |_| FORMAT_VERSION_DENSE);
+        let version = dense.map_or(footer.format_version(), |dense| dense.format_version());
         self.out.extend_from_slice(&footer.encode_as(version, self.data_bytes()));
         self.write_out()?;
         if !beachdb_base::planted!(TableNotSynced) {

@@ -1,9 +1,12 @@
-//! [`DenseProperties`]: the properties that only sstables of format version 3 have.
+//! [`DenseProperties`]: the properties that only sstables of format versions 3 and 4 have.
 
 use super::error::Fault;
-use super::format::{BlockType, FILE_HEADER_BYTES, Properties};
+use super::format::{
+    BlockType, FILE_HEADER_BYTES, FORMAT_VERSION_DENSE, FORMAT_VERSION_SECTIONS, Properties,
+};
 use super::sequences::SequenceIndex;
 
+const PAST_BLOCKS: &str = "past_blocks";
 const SEQUENCE_INDEX: &str = "sequence_index";
 const VALUE_BLOCKS: &str = "value_blocks";
 const VALUE_BYTES: &str = "value_bytes";
@@ -18,22 +21,34 @@ pub struct DenseProperties {
     pub value_bytes: u64,
     /// The directory of the sequence index.
     pub sequences: SequenceIndex,
+    /// The number of data blocks with superseded versions, which come last in the index. It is
+    /// `None` in format version 3, which mixes all versions.
+    pub past_blocks: Option<u64>,
 }
 
 impl DenseProperties {
+    pub(super) const fn format_version(&self) -> u8 {
+        if self.past_blocks.is_some() { FORMAT_VERSION_SECTIONS } else { FORMAT_VERSION_DENSE }
+    }
+
     /// Its names and values, for [`Properties::unknown`].
     pub(super) fn encode(&self) -> Vec<(String, Vec<u8>)> {
-        vec![
+        let mut all = vec![
             (SEQUENCE_INDEX.into(), self.sequences.encode()),
             (VALUE_BLOCKS.into(), self.value_blocks.to_be_bytes().into()),
             (VALUE_BYTES.into(), self.value_bytes.to_be_bytes().into()),
-        ]
+        ];
+        all.extend(
+            self.past_blocks.map(|blocks| (PAST_BLOCKS.into(), blocks.to_be_bytes().into())),
+        );
+        all
     }
 
     /// Takes its values out of [`Properties::unknown`]. The properties begin at `offset`, and the
     /// data area ends at `data_end`.
     pub(super) fn take(
         properties: &mut Properties,
+        version: u8,
         offset: u64,
         data_end: u64,
     ) -> Result<Self, Fault> {
@@ -51,6 +66,10 @@ impl DenseProperties {
         };
         let value_blocks = number(VALUE_BLOCKS)?;
         let value_bytes = number(VALUE_BYTES)?;
+        let past_blocks = match version {
+            FORMAT_VERSION_SECTIONS => Some(number(PAST_BLOCKS)?),
+            _ => None,
+        };
         let sequences = take(SEQUENCE_INDEX);
         let sequences = sequences.and_then(|bytes| SequenceIndex::decode(&bytes, data_end));
         let sequences = sequences.ok_or_else(|| missing(SEQUENCE_INDEX))?;
@@ -59,6 +78,9 @@ impl DenseProperties {
         {
             return Err(fault(format!("sizes of blocks that end at {data_end}")));
         }
-        Ok(Self { value_blocks, value_bytes, sequences })
+        if past_blocks >= Some(properties.data_blocks) {
+            return Err(missing(PAST_BLOCKS));
+        }
+        Ok(Self { value_blocks, value_bytes, sequences, past_blocks })
     }
 }

@@ -22,6 +22,8 @@ pub const FORMAT_VERSION: u8 = 1;
 pub const FORMAT_VERSION_VERSIONED: u8 = 2;
 /// The format version in the footer of a dense sstable: one with value blocks and a sequence index.
 pub const FORMAT_VERSION_DENSE: u8 = 3;
+/// The format version of a dense sstable that keeps superseded versions in separate blocks.
+pub(super) const FORMAT_VERSION_SECTIONS: u8 = 4;
 /// Bytes before the first block.
 pub const FILE_HEADER_BYTES: usize = 16;
 /// Bytes before a block's payload.
@@ -448,7 +450,7 @@ impl Footer {
         }
         let has_versioned = match bytes[VERSION_AT] {
             FORMAT_VERSION => false,
-            FORMAT_VERSION_VERSIONED | FORMAT_VERSION_DENSE => true,
+            FORMAT_VERSION_VERSIONED | FORMAT_VERSION_DENSE | FORMAT_VERSION_SECTIONS => true,
             other => return Err(FooterError::Version(other)),
         };
         if bytes[51] != 0 {

@@ -12,15 +12,18 @@
 //! each (restart point, key). Here a search reads one node of two lines on each of four levels.
 //! Numbers that are equal say nothing, and only then the separators are compared.
 //!
-//! Memory: about 27 bytes a data block beside the index block itself. An sstable of 64 MiB has
+//! Memory: up to 43 bytes a data block beside the index block itself. An sstable of 64 MiB has
 //! 16,000 blocks of 4 KiB: one level of index stays below a megabyte, which is why the format needs
 //! no second one.
 
-use super::block::Block;
+use super::block::{Block, common_prefix};
+use super::dense::DenseProperties;
 use super::error::Fault;
 use super::format::{BLOCK_HEADER_BYTES, BlockHandle, FILE_HEADER_BYTES};
+use super::section::Section;
 use beachdb_base::{internal_key, varint};
 use std::cmp::Ordering;
+use std::ops::Range;
 
 /// Numbers in a node: two cache lines.
 const FANOUT: usize = 16;
@@ -52,8 +55,17 @@ pub(super) struct Index {
     block: Block,
     places: Box<[Place]>,
     /// For each data block, the bytes of it, of all earlier ones, and of the values to which they
-    /// refer. Empty without value blocks.
+    /// refer. Empty if the data blocks are contiguous.
     totals: Box<[u64]>,
+    /// The puts before each data block, and then those of all blocks. Empty before format 4.
+    puts: Box<[u64]>,
+    trees: [Tree; 2],
+}
+
+/// The prefixes of the separators of one section.
+#[derive(Debug)]
+struct Tree {
+    blocks: Range<usize>,
     /// Bytes at the start of every separator; they are those of the first one.
     common: Vec<u8>,
     /// The root first; the last level has the prefixes of all separators, filled up with the
@@ -72,73 +84,106 @@ fn number(bytes: &[u8]) -> u64 {
     u64::from_be_bytes(padded)
 }
 
-/// The value of an index entry: the handle of a data block, and the bytes of the values to which
-/// the block refers.
-fn decode_value(bytes: &[u8]) -> Option<(BlockHandle, u32)> {
+/// The value of an index entry: the handle of a data block, the bytes of the values to which the
+/// block refers, and its puts.
+fn decode_value(bytes: &[u8], has_sections: bool) -> Option<(BlockHandle, u32, u32)> {
     let (offset, a) = varint::get_u64(bytes)?;
     let (len, b) = varint::get_u64(&bytes[a..])?;
-    let referred = match &bytes[a + b..] {
-        [] => 0,
-        rest => varint::get_u32(rest).filter(|(bytes, c)| *bytes > 0 && *c == rest.len())?.0,
-    };
-    Some((BlockHandle { offset, len }, referred))
+    let (handle, rest) = (BlockHandle { offset, len }, &bytes[a + b..]);
+    if rest.is_empty() && !has_sections {
+        return Some((handle, 0, 0));
+    }
+
+    let (referred, c) = varint::get_u32(rest)?;
+    let (puts, d) = if has_sections { varint::get_u32(&rest[c..])? } else { (0, 0) };
+    (c + d == rest.len() && (has_sections || referred > 0)).then_some((handle, referred, puts))
+}
+
+impl Tree {
+    fn new(index: &Block, blocks: Range<usize>) -> Result<Self, Fault> {
+        let separators = blocks.clone().map(|i| Ok(index.restart_entry(i)?.suffix));
+        let separators = separators.collect::<Result<Vec<_>, Fault>>()?;
+        let common = separators.iter().copied().reduce(|a, b| &a[..common_prefix(a, b)]);
+        let common = common.unwrap_or_default().to_vec();
+
+        let mut prefixes: Vec<_> =
+            separators.iter().map(|it| number(&it[common.len()..])).collect();
+        let mut levels: Vec<Box<[Node]>> = Vec::new();
+        while levels.first().is_none_or(|nodes| nodes.len() > 1) {
+            let nodes = prefixes.chunks(FANOUT).map(|chunk| {
+                let mut node = [u64::MAX; FANOUT];
+                node[..chunk.len()].copy_from_slice(chunk);
+                Node(node)
+            });
+            levels.insert(0, nodes.collect());
+            prefixes = levels[0].iter().map(|node| node.0[FANOUT - 1]).collect();
+        }
+        Ok(Self { blocks, common, levels })
+    }
+
+    fn prefix(&self, block: usize) -> u64 {
+        let i = block - self.blocks.start;
+        let last = self.levels.last().expect("there is a level");
+        last[i / FANOUT].0[i % FANOUT]
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.levels.iter().map(|level| size_of_val(&**level)).sum::<usize>() + self.common.len()
+    }
 }
 
 impl Index {
     /// Takes an index block whose data blocks end at `data_end`. Every entry is decoded.
-    pub(super) fn new(block: Block, data_end: u64, has_values: bool) -> Result<Self, Fault> {
+    pub(super) fn new(
+        block: Block,
+        data_end: u64,
+        dense: Option<&DenseProperties>,
+    ) -> Result<Self, Fault> {
+        let has_values = dense.is_some_and(|dense| dense.value_blocks > 0);
+        let past_blocks = dense.and_then(|dense| dense.past_blocks);
+        let has_sections = past_blocks.is_some();
+
         let mut places = Vec::with_capacity(block.restarts());
         let mut totals = Vec::new();
-        let mut common: Option<&[u8]> = None;
+        let mut puts = if has_sections { vec![0] } else { Vec::new() };
         for i in 0..block.restarts() {
             let entry = block.restart_entry(i)?;
             let bytes = block.bytes(entry.value.clone());
-            let decoded = decode_value(bytes).filter(|(h, referred)| {
-                let is_inside = h.end().is_some_and(|end| end <= data_end);
-                is_inside && h.offset >= FILE_HEADER_BYTES as u64 && (has_values || *referred == 0)
+            let decoded = decode_value(bytes, has_sections).filter(|(h, referred, _)| {
+                let is_inside = h.offset >= FILE_HEADER_BYTES as u64
+                    && h.end().is_some_and(|end| end <= data_end);
+                is_inside && u32::try_from(h.len).is_ok() && (has_values || *referred == 0)
             });
-            if has_values && let Some((handle, referred)) = decoded {
-                let own = handle.len + BLOCK_HEADER_BYTES as u64 + u64::from(referred);
+            let Some((BlockHandle { offset, len }, referred, own_puts)) = decoded else {
+                let expected = "the handle of a data block";
+                return Err(block.fault(entry.value.start, expected, format!("{bytes:02x?}")));
+            };
+
+            places.push(Place { offset, len: len as u32, at: block.restart(i) as u32 });
+            if has_values || has_sections {
+                let own = len + BLOCK_HEADER_BYTES as u64 + u64::from(referred);
                 totals.push(own.saturating_add(totals.last().copied().unwrap_or(0)));
             }
-            let handle = decoded.map(|(handle, _)| handle);
-            let place = handle.and_then(|BlockHandle { offset, len }| {
-                let at = u32::try_from(block.restart(i)).ok()?;
-                Some(Place { offset, len: u32::try_from(len).ok()?, at })
-            });
-            places.push(place.ok_or_else(|| {
-                let expected = "the handle of a data block";
-                block.fault(entry.value.start, expected, format!("{bytes:02x?}"))
-            })?);
-            common = Some(match common {
-                None => entry.suffix,
-                Some(common) => &common[..super::block::common_prefix(common, entry.suffix)],
-            });
-        }
-        let common = common.unwrap_or_default().to_vec();
-        let mut prefixes = Vec::with_capacity(places.len());
-        for i in 0..places.len() {
-            prefixes.push(number(&block.restart_entry(i)?.suffix[common.len()..]));
-        }
-        let mut levels = Vec::new();
-        loop {
-            let nodes: Box<[Node]> = prefixes
-                .chunks(FANOUT)
-                .map(|chunk| {
-                    let mut node = [u64::MAX; FANOUT];
-                    node[..chunk.len()].copy_from_slice(chunk);
-                    Node(node)
-                })
-                .collect();
-            prefixes = nodes.iter().map(|node| node.0[FANOUT - 1]).collect();
-            let done = nodes.len() <= 1;
-            levels.push(nodes);
-            if done {
-                break;
+            if has_sections {
+                puts.push(puts[i] + u64::from(own_puts));
             }
         }
-        levels.reverse();
-        Ok(Self { block, places: places.into(), totals: totals.into(), common, levels })
+
+        let present = places.len() - past_blocks.unwrap_or(0) as usize;
+        let trees = [Tree::new(&block, 0..present)?, Tree::new(&block, present..places.len())?];
+        Ok(Self { block, places: places.into(), totals: totals.into(), puts: puts.into(), trees })
+    }
+
+    /// The data blocks of a section.
+    #[inline]
+    pub(super) const fn blocks(&self, section: Section) -> Range<usize> {
+        let Range { start, end } = self.trees[section as usize].blocks;
+        start..end
+    }
+
+    /// The puts in these data blocks; `None` if the format does not count them.
+    pub(super) fn puts(&self, blocks: Range<usize>) -> Option<u64> {
+        Some(self.puts.get(blocks.end)? - self.puts[blocks.start])
     }
 
     /// Data blocks.
@@ -153,9 +198,9 @@ impl Index {
 
     /// Bytes in memory.
     pub(super) fn memory_bytes(&self) -> usize {
-        let nodes: usize = self.levels.iter().map(|level| size_of_val(&**level)).sum();
-        let places = size_of_val(&*self.places) + size_of_val(&*self.totals);
-        self.block.payload_bytes() + places + nodes + self.common.len()
+        let trees: usize = self.trees.iter().map(Tree::memory_bytes).sum();
+        let sums = size_of_val(&*self.totals) + size_of_val(&*self.puts);
+        self.block.payload_bytes() + size_of_val(&*self.places) + sums + trees
     }
 
     /// The bytes of the first `blocks` data blocks, and of the values to which they refer.
@@ -180,40 +225,40 @@ impl Index {
             .map_or((&[], 0), |entry| (entry.suffix, entry.trailer))
     }
 
-    /// The number of separators that sort before (user key, trailer).
+    /// The first block of a section whose separator is not before (user key, trailer), or the end
+    /// of the section.
     #[inline]
-    pub(super) fn before(&self, user_key: &[u8], trailer: u64) -> usize {
-        let Some(rest) = user_key.strip_prefix(&self.common[..]) else {
-            return if user_key < &self.common[..] { 0 } else { self.len() };
+    pub(super) fn before(&self, section: Section, user_key: &[u8], trailer: u64) -> usize {
+        let tree = &self.trees[section as usize];
+        let Range { start, end } = tree.blocks;
+        let Some(rest) = user_key.strip_prefix(&tree.common[..]) else {
+            return if user_key < &tree.common[..] { start } else { end };
         };
         let prefix = number(rest);
         let mut at = 0;
-        for level in &self.levels {
-            let Some(node) = level.get(at) else { return self.len() };
+        for level in &tree.levels {
+            let Some(node) = level.get(at) else { return end };
             at = at * FANOUT + node.below(prefix);
         }
+        at += start;
+
         let is_before = |i: usize| {
             internal_key::compare(self.separator(i), (user_key, trailer)) == Ordering::Less
         };
-        if at >= self.len() || self.prefix(at) != prefix || !is_before(at) {
-            return at.min(self.len());
+        if at >= end || tree.prefix(at) != prefix || !is_before(at) {
+            return at.min(end);
         }
         // Several with this prefix: those before the key, of which one is known to be.
         let mut low = at + 1;
-        let mut high = self.len();
+        let mut high = end;
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.prefix(middle) == prefix && is_before(middle) {
+            if tree.prefix(middle) == prefix && is_before(middle) {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
         low
-    }
-
-    fn prefix(&self, i: usize) -> u64 {
-        let last = self.levels.last().expect("there is a level");
-        last[i / FANOUT].0[i % FANOUT]
     }
 }

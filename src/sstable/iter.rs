@@ -1,142 +1,117 @@
-//! Walks an sstable forwards and backwards, block by block.
+//! [`TableIter`]: walks an sstable forwards and backwards.
+//!
+//! It follows the present, and reads the past only when it steps to a superseded
+//! version. A walk from key to key therefore reads no block of the past.
 
-use super::block::{Block, Cursor};
 use super::cache::Fetch;
-use super::error::{Fault, TableError};
-use super::key_block;
-use super::read_ahead::ReadAhead;
-use super::table::{Table, Wanted, check_entry};
-use super::values::{Reference, ValueReader};
+use super::error::TableError;
+use super::section::Section;
+use super::section_iter::SectionIter;
+use super::table::{BEFORE_ALL_VERSIONS, Table, Wanted};
+use beachdb_base::SequenceNumber;
 use beachdb_base::internal_key::Head;
-use beachdb_base::key_version::header_len;
 use bytes::Bytes;
+use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// So many steps after a seek it is taken for a walk, and the next block is looked for ahead of
-/// time.
-const WALK_STEPS: u32 = 8;
-
-/// A position in an sstable, or none. Holds one data block, on a longer walk the next one as well
-/// if the cache has it, and one key buffer.
+/// A position in an sstable, or none.
 ///
 /// Over either end, and after an error, the iterator is at no position; seek again to use it.
 pub struct TableIter {
-    table: Arc<Table>,
-    fetch: Fetch,
-    /// The data block of the position.
-    block: usize,
-    /// Its buffers stay when there is no position.
-    cursor: Option<Cursor>,
-    valid: bool,
-    /// Steps forwards since the last seek.
-    steps: u32,
-    ahead: Ahead,
-    read_ahead: ReadAhead,
-    /// Whether a value block is fetched only by [`TableIter::load_value`].
-    is_lazy: bool,
-    value_fetch: Fetch,
-    values: ValueReader,
-    /// If the entry has a reference: its value's part of the block of `values`, once that is there.
-    loaded: Option<Range<usize>>,
-    /// A data block, and what the cache has of it for frequent readers.
-    heat: Option<(usize, Option<Wanted>)>,
+    present: SectionIter,
+    /// It is created at its first use.
+    past: Option<Box<SectionIter>>,
+    place: Place,
+    /// The past of a key is visited only if its newest version has at least this sequence number.
+    past_from: u64,
 }
 
-/// What is known of the block after the one of the position.
-enum Ahead {
-    Unknown,
-    /// The cache has it: while this block is read, that one is fetched from memory, line by line.
-    Cached(Block),
-    NotCached,
+/// Which iterator has the position, and where the other one is.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    /// The past is anywhere.
+    Present,
+    /// The past is at its first entry that follows the position.
+    PresentBeforePast,
+    /// The present is at the newest version of the same key.
+    Past,
+    /// The present is anywhere.
+    PastAlone,
 }
+
+/// The value of `past_from` in an sstable without a past.
+const NEVER: u64 = u64::MAX;
 
 impl TableIter {
     pub(super) fn new(table: Arc<Table>, fetch: Fetch) -> Self {
-        let ahead = Ahead::Unknown;
-        let read_ahead = ReadAhead::default();
-        Self {
-            table,
-            fetch,
-            block: 0,
-            cursor: None,
-            valid: false,
-            steps: 0,
-            ahead,
-            read_ahead,
-            is_lazy: false,
-            value_fetch: fetch,
-            values: ValueReader::default(),
-            loaded: None,
-            heat: None,
-        }
+        let past_from = if table.index.blocks(Section::Past).is_empty() { NEVER } else { 0 };
+        let present = SectionIter::new(table, Section::Present, fetch);
+        Self { present, past: None, place: Place::Present, past_from }
     }
 
     /// The same iterator, which reads a value block only for [`TableIter::load_value`].
     #[must_use]
     pub fn lazy(self) -> Self {
-        Self { is_lazy: true, ..self }
+        Self { present: self.present.lazy(), past: self.past.map(|it| it.lazy().into()), ..self }
     }
 
     /// The same iterator, which adds no value block to the cache.
     #[must_use]
     pub fn without_caching_values(self) -> Self {
-        Self { value_fetch: Fetch::Once, ..self }
+        let past = self.past.map(|it| it.without_caching_values().into());
+        Self { present: self.present.without_caching_values(), past, ..self }
+    }
+
+    /// The same iterator, which may omit versions that are superseded at `seq`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_reader_at(self, seq: SequenceNumber) -> Self {
+        Self { past_from: self.past_from.max(seq.0.saturating_add(1)), ..self }
     }
 
     /// The sstable.
     #[must_use]
     pub const fn table(&self) -> &Arc<Table> {
-        &self.table
+        self.present.table()
     }
 
     /// Moves to the first entry.
     pub fn seek_to_first(&mut self) -> Result<(), TableError> {
-        self.read_ahead.begin();
-        self.first_of(0)
+        self.place = Place::Present;
+        self.present.seek_to_first()
     }
 
     /// Moves to the last entry.
     pub fn seek_to_last(&mut self) -> Result<(), TableError> {
-        self.last_before(self.table.data_blocks())
+        self.place = Place::Present;
+        self.present.seek_to_last()?;
+        self.enter_past_backwards(0)
     }
 
     /// Moves to the first entry at or after (user key, trailer); see
     /// [`seek_trailer`](beachdb_base::internal_key::seek_trailer) for the trailer that a reader at
     /// a sequence number wants.
     pub fn seek(&mut self, user_key: &[u8], trailer: u64) -> Result<(), TableError> {
-        self.steps = 0;
-        self.read_ahead.begin();
-        self.go_to(user_key, trailer)
-    }
+        self.place = Place::Present;
+        if self.past_from == NEVER {
+            return self.present.seek(user_key, trailer);
+        }
 
-    fn go_to(&mut self, user_key: &[u8], trailer: u64) -> Result<(), TableError> {
-        // Nothing at or after it is before that block, nothing at or before it behind.
-        let i = self.table.index.before(user_key, trailer);
-        if !self.open(i)? {
-            return Ok(());
+        self.present.seek(user_key, BEFORE_ALL_VERSIONS)?;
+        if self.present.is_at(user_key) && self.present.key().1 > trailer {
+            return self.enter_past(trailer);
         }
-        if self.within(|cursor| cursor.seek(user_key, trailer))? {
-            self.settle()
-        } else {
-            self.first_of(i + 1)
-        }
+        Ok(())
     }
 
     /// Moves to the last entry at or before (user key, trailer), in the order of
     /// [`compare`](beachdb_base::internal_key::compare): with trailer 0 that is the oldest version
     /// of the last key at or before `user_key`.
     pub fn seek_for_prev(&mut self, user_key: &[u8], trailer: u64) -> Result<(), TableError> {
-        let i = self.table.index.before(user_key, trailer);
-        if !self.open(i)? {
-            return self.last_before(i);
-        }
-        // The separator before this block may lie below its first entry.
-        if self.within(|cursor| cursor.seek_for_prev(user_key, trailer))? {
-            self.settle()
-        } else {
-            self.last_before(i)
-        }
+        self.place = Place::Present;
+        self.present.seek_for_prev(user_key, trailer)?;
+        self.enter_past_backwards(if self.present.is_at(user_key) { trailer } else { 0 })
     }
 
     /// Steps to the next entry; at the end the iterator becomes invalid.
@@ -146,12 +121,12 @@ impl TableIter {
     #[expect(clippy::should_implement_trait, reason = "a cursor with a position, not an Iterator")]
     #[inline]
     pub fn next(&mut self) -> Result<(), TableError> {
-        assert!(self.valid, "next is called on a valid iterator");
-        if !self.within(Cursor::advance)? {
-            return self.first_of(self.block + 1);
+        if !self.is_in_past() {
+            return self.enter_past(BEFORE_ALL_VERSIONS);
         }
-        self.look_ahead();
-        self.settle()
+        self.align()?;
+        self.at_mut().next()?;
+        self.leave_finished_key()
     }
 
     /// Steps past the older versions of the present key. Their number hardly matters: it reads at
@@ -161,48 +136,27 @@ impl TableIter {
     /// When the iterator is not [valid](Self::valid).
     #[inline]
     pub fn next_key(&mut self) -> Result<(), TableError> {
-        assert!(self.valid, "next_key is called on a valid iterator");
-        if self.within(Cursor::advance_key)? {
-            self.look_ahead();
-            return self.settle();
-        }
-        self.next_key_after_block()
+        self.align()?;
+        self.place = Place::Present;
+        self.present.next_key()
     }
 
-    fn next_key_after_block(&mut self) -> Result<(), TableError> {
-        // A block that ends within the versions of a key has this key as its separator.
-        let table = Arc::clone(&self.table);
-        let next = self.block + 1;
-        let (key, _) = table.index.separator(self.block);
-        if key != self.key().0 || next == table.data_blocks() {
-            return self.first_of(next);
-        }
-        if table.index.separator(next).0 == key {
-            return self.go_to(key, 0);
-        }
-        self.first_of(next)?;
-        if self.key().0 == key { self.next_key() } else { Ok(()) }
-    }
-
-    /// Steps to the next entry of this block with one of these sequence numbers. If there is none,
-    /// it steps to the first entry of the next block, whatever its number is, so that the caller
-    /// can end at a key. This is cheaper than [`Self::next`] if few entries have them.
+    /// Steps forwards, and may pass over entries of this block that lack these sequence numbers.
+    /// It may stop at an entry with another number, so that the caller can end at a key. This is
+    /// cheaper than [`Self::next`] if few entries have them.
     ///
     /// # Panics
     /// When the iterator is not [valid](Self::valid).
     pub fn next_of(&mut self, seqs: &Range<u64>) -> Result<(), TableError> {
-        assert!(self.valid, "next_of is called on a valid iterator");
-        if self.within(|cursor| cursor.advance_to(seqs))? {
-            self.settle()
-        } else {
-            self.first_of(self.block + 1)
-        }
+        if self.past_from == NEVER { self.present.next_of(seqs) } else { self.next() }
     }
 
     /// Moves to the first entry of data block `i` that has one of these sequence numbers, or to no
     /// position if there is none. No other block is read.
     pub fn first_in_block(&mut self, i: usize, seqs: &Range<u64>) -> Result<(), TableError> {
-        if self.open(i)? { self.advance_in_block(seqs) } else { Ok(()) }
+        let is_past = self.table().index.blocks(Section::Past).contains(&i);
+        self.place = if is_past { Place::PastAlone } else { Place::Present };
+        self.at_mut().first_in_block(i, seqs)
     }
 
     /// Steps to the next such entry of the same block.
@@ -210,42 +164,8 @@ impl TableIter {
     /// # Panics
     /// When the iterator is not [valid](Self::valid).
     pub fn next_in_block(&mut self, seqs: &Range<u64>) -> Result<(), TableError> {
-        assert!(self.valid, "next_in_block is called on a valid iterator");
-        self.advance_in_block(seqs)
-    }
-
-    fn advance_in_block(&mut self, seqs: &Range<u64>) -> Result<(), TableError> {
-        self.valid = false;
-        if self.within(|cursor| cursor.advance_to(seqs))? { self.settle() } else { Ok(()) }
-    }
-
-    /// Asks for the lines of the next block that lie where this one is read now.
-    #[inline]
-    fn look_ahead(&mut self) {
-        match &self.ahead {
-            Ahead::Cached(next) => {
-                let here = self.cursor.as_ref().expect("a block is open").range();
-                next.will_walk(here);
-            }
-            Ahead::NotCached => {}
-            Ahead::Unknown if self.steps < WALK_STEPS => self.steps += 1,
-            Ahead::Unknown => self.find_ahead(),
-        }
-    }
-
-    fn find_ahead(&mut self) {
-        let next = self.block + 1;
-        let cached = (next < self.table.data_blocks() && self.fetch != Fetch::Once)
-            .then(|| self.table.index.handle(next))
-            .map(|handle| self.table.fetch_data_block(handle, Fetch::MemoryOnly, None));
-        self.ahead = match cached {
-            Some(Ok(block)) => {
-                block.will_begin();
-                Ahead::Cached(block)
-            }
-            // The reader that reaches the block gets the error.
-            Some(Err(_)) | None => Ahead::NotCached,
-        };
+        self.place = if self.is_in_past() { Place::PastAlone } else { Place::Present };
+        self.at_mut().next_in_block(seqs)
     }
 
     /// Steps to the entry before; at the first one the iterator becomes invalid.
@@ -253,15 +173,41 @@ impl TableIter {
     /// # Panics
     /// When the iterator is not [valid](Self::valid).
     pub fn prev(&mut self) -> Result<(), TableError> {
-        assert!(self.valid, "prev is called on a valid iterator");
-        if self.within(Cursor::back)? { self.settle() } else { self.last_before(self.block) }
+        if !self.is_in_past() {
+            self.place = Place::Present;
+            self.present.prev()?;
+            return self.enter_past_backwards(0);
+        }
+
+        self.align()?;
+        self.at_mut().prev()?;
+        if !self.is_at_present_key() {
+            self.place = Place::Present;
+        }
+        Ok(())
+    }
+
+    /// Whether the position is the first entry of a block of the present.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline]
+    pub fn begins_block(&self) -> bool {
+        !self.is_in_past() && self.present.begins_block()
+    }
+
+    /// From there, passes over the blocks whose keys are all below `end`, without reading them.
+    /// Returns the number of their keys whose newest version is a put. At 0, it has not moved.
+    #[doc(hidden)]
+    pub fn skip_blocks(&mut self, end: Option<&[u8]>) -> Result<u64, TableError> {
+        self.place = Place::Present;
+        self.present.skip_blocks(end)
     }
 
     /// Whether there is a position.
     #[must_use]
     #[inline]
     pub const fn valid(&self) -> bool {
-        self.valid
+        self.at().valid()
     }
 
     /// User key and trailer at the position.
@@ -275,39 +221,24 @@ impl TableIter {
     }
 
     /// The head of the user key at the position.
-    #[inline]
     #[must_use]
+    #[inline]
     pub fn head(&self) -> Head {
         self.at().head()
-    }
-
-    /// Makes [`TableIter::value`] available in a [lazy](TableIter::lazy) iterator.
-    #[inline]
-    pub fn load_value(&mut self) -> Result<(), TableError> {
-        if self.at().is_reference() && self.loaded.is_none() { self.load() } else { Ok(()) }
-    }
-
-    fn load(&mut self) -> Result<(), TableError> {
-        let cursor = self.cursor.as_ref().expect("a block is open");
-        let loaded = self.table.load(cursor, &mut self.values, self.value_fetch);
-        self.valid = loaded.is_ok();
-        self.loaded = Some(loaded?);
-        Ok(())
     }
 
     /// The header of a versioned put at the position. It needs no value block.
     #[must_use]
     #[inline]
     pub fn header(&self) -> &[u8] {
-        let stored = self.at().value();
-        &stored[..header_len(self.key().1, stored)]
+        self.at().header()
     }
 
     /// The length of [`TableIter::value`]. It needs no value block.
     #[must_use]
     #[inline]
     pub fn value_len(&self) -> usize {
-        self.reference().map_or(self.at().value().len(), |reference| reference.len as usize)
+        self.at().value_len()
     }
 
     /// The value at the position; empty for a tombstone.
@@ -317,138 +248,127 @@ impl TableIter {
     #[must_use]
     #[inline]
     pub fn value(&self) -> &[u8] {
-        match self.at() {
-            at if at.is_reference() => self.values.block().bytes(self.loaded()),
-            at => at.value(),
-        }
+        self.at().value()
     }
 
     /// The value at the position, sharing the block's memory.
     #[must_use]
+    #[inline]
     pub fn value_bytes(&self) -> Bytes {
-        match self.at() {
-            at if at.is_reference() => self.values.block().value(self.loaded()),
-            at => at.value_bytes(),
-        }
+        self.at().value_bytes()
     }
 
-    fn loaded(&self) -> Range<usize> {
-        self.loaded.clone().expect("the value was loaded")
+    /// Makes [`TableIter::value`] available in a [lazy](TableIter::lazy) iterator.
+    #[inline]
+    pub fn load_value(&mut self) -> Result<(), TableError> {
+        self.at_mut().load_value()
     }
 
     /// What the cache keeps of the entry at the position, because readers have asked for its
     /// block repeatedly; `None` if they have not.
     pub fn heat(&mut self) -> Option<Wanted> {
-        let (cache, number) = (self.table.cache()?, self.table.number());
-        let of_block = match self.heat {
-            Some((block, heat)) if block == self.block => heat,
-            _ => {
-                let handle = self.table.index.handle(self.block);
-                let forms = [
-                    (handle.offset, Wanted::Value),
-                    (key_block::cache_offset(handle), Wanted::Version),
-                ];
-                forms.into_iter().find(|(at, _)| cache.is_hot(number, *at)).map(|(_, form)| form)
-            }
-        };
-        self.heat = Some((self.block, of_block));
-        of_block?;
-        match self.reference() {
-            Some(value) if cache.is_hot(number, value.cache_offset()) => Some(Wanted::Value),
-            Some(_) => Some(Wanted::Version),
-            None => of_block,
+        self.at_mut().heat()
+    }
+
+    #[inline]
+    const fn is_in_past(&self) -> bool {
+        matches!(self.place, Place::Past | Place::PastAlone)
+    }
+
+    #[inline]
+    const fn at(&self) -> &SectionIter {
+        match &self.past {
+            Some(past) if self.is_in_past() => past,
+            _ => &self.present,
         }
     }
 
-    /// The reference of the entry at the position, if it has a valid one.
     #[inline]
-    fn reference(&self) -> Option<Reference> {
-        let at = Some(self.at()).filter(|at| at.is_reference())?;
-        Reference::of(at.block(), at.value_range(), at.key().1).ok()
+    fn at_mut(&mut self) -> &mut SectionIter {
+        if self.is_in_past() { self.both().1 } else { &mut self.present }
+    }
+
+    /// The iterators of the present and of the past.
+    fn both(&mut self) -> (&mut SectionIter, &mut SectionIter) {
+        let past = self.past.get_or_insert_with(|| Box::new(self.present.of_past()));
+        (&mut self.present, past)
+    }
+
+    fn is_at_present_key(&self) -> bool {
+        self.at().is_at(self.present.key().0)
     }
 
     #[inline]
-    fn at(&self) -> &Cursor {
-        assert!(self.valid, "the iterator is valid");
-        self.cursor.as_ref().expect("a valid iterator has a cursor")
+    fn wants_past(&self) -> bool {
+        self.present.valid() && self.present.key().1 >> 8 >= self.past_from
     }
 
-    /// Moves to the first entry of block `i`, or to no position when there is no such block.
-    fn first_of(&mut self, i: usize) -> Result<(), TableError> {
-        if !self.open(i)? {
+    /// Steps from the newest version of a key to its next one at or after `trailer`, or else to
+    /// the next key.
+    #[inline]
+    fn enter_past(&mut self, trailer: u64) -> Result<(), TableError> {
+        if !self.wants_past() {
+            self.place = Place::Present;
+            return self.present.next();
+        }
+
+        if std::mem::replace(&mut self.place, Place::Past) != Place::PresentBeforePast {
+            let (present, past) = self.both();
+            past.seek(present.key().0, trailer)?;
+        }
+        self.leave_finished_key()
+    }
+
+    /// Steps to the next key if the past has no further version of this one.
+    fn leave_finished_key(&mut self) -> Result<(), TableError> {
+        let past = Some(self.at()).filter(|past| past.valid());
+        match past.map(|past| past.key().0.cmp(self.present.key().0)) {
+            Some(Ordering::Equal) => Ok(()),
+            Some(Ordering::Less) => Err(self.orphan()),
+            Some(Ordering::Greater) | None => {
+                self.place = Place::PresentBeforePast;
+                self.present.next()
+            }
+        }
+    }
+
+    /// The error for a key of the past that the present lacks.
+    #[cold]
+    fn orphan(&mut self) -> TableError {
+        self.at_mut().invalidate();
+        let fault = self.table().index.block().fault(0, "a newest version of each key", "none");
+        fault.in_file(self.table().file().path())
+    }
+
+    /// Moves from the newest version of a key to its last one at or before `trailer`.
+    fn enter_past_backwards(&mut self, trailer: u64) -> Result<(), TableError> {
+        if !self.wants_past() {
             return Ok(());
         }
-        let stepped = self.within(Cursor::advance)?;
-        debug_assert!(stepped, "a block has at least one entry");
-        (beachdb_base::planted!(BlockEdgeSkipped) && i > 0)
-            .then(|| self.within(Cursor::advance))
-            .transpose()?;
-        self.settle()
+
+        self.place = Place::Past;
+        let (present, past) = self.both();
+        past.seek_for_prev(present.key().0, trailer)?;
+        if !self.is_at_present_key() {
+            self.place = Place::Present;
+        }
+        Ok(())
     }
 
-    /// Moves to the last entry before block `i`, or to no position when there is none.
-    fn last_before(&mut self, i: usize) -> Result<(), TableError> {
-        self.valid = false;
-        let Some(i) = i.checked_sub(1) else { return Ok(()) };
-        self.open(i)?;
-        self.within(|cursor| cursor.last().map(|()| true))?;
-        beachdb_base::planted!(BlockEdgeSkipped).then(|| self.within(Cursor::back)).transpose()?;
-        self.settle()
-    }
-
-    /// Puts the cursor before the first entry of block `i`, at no position yet; `false` when there
-    /// is no such block.
-    fn open(&mut self, i: usize) -> Result<bool, TableError> {
-        self.valid = false;
-        if i >= self.table.data_blocks() {
-            return Ok(false);
-        }
-        // A short seek mostly stays in its block.
-        if let Some(cursor) = self.cursor.as_mut().filter(|_| i == self.block) {
-            cursor.forget(0);
-            return Ok(true);
-        }
-        let walks = self.cursor.is_some() && i == self.block + 1;
-        let block = match std::mem::replace(&mut self.ahead, Ahead::Unknown) {
-            Ahead::Cached(block) if walks => block,
-            _ => {
-                let handle = self.table.index.handle(i);
-                let ahead = &mut self.read_ahead;
-                self.table.fetch_data_block(handle, self.fetch, walks.then_some(ahead))?
-            }
-        };
-        self.block = i;
-        match &mut self.cursor {
-            Some(cursor) => cursor.reset(block),
-            none => *none = Some(Cursor::new(block)),
-        }
-        Ok(true)
-    }
-
-    /// Moves within the block that is open.
+    /// After a move within one block of the past, brings the present to the same key.
     #[inline]
-    fn within(
-        &mut self,
-        step: impl FnOnce(&mut Cursor) -> Result<bool, Fault>,
-    ) -> Result<bool, TableError> {
-        let cursor = self.cursor.as_mut().expect("a block is open");
-        step(cursor).map_err(|fault| {
-            self.valid = false;
-            fault.in_file(self.table.file().path())
-        })
-    }
-
-    /// Takes the cursor's entry as the position, after a look at its kind.
-    #[inline]
-    fn settle(&mut self) -> Result<(), TableError> {
-        let cursor = self.cursor.as_ref().expect("a block is open");
-        let checked = check_entry(cursor.block(), &cursor.value_range(), cursor.key().1);
-        self.valid = checked.is_ok();
-        checked.map_err(|fault| fault.in_file(self.table.file().path()))?;
-        if !cursor.is_reference() {
+    fn align(&mut self) -> Result<(), TableError> {
+        if self.place != Place::PastAlone {
             return Ok(());
         }
-        self.loaded = None;
-        if self.is_lazy { Ok(()) } else { self.load() }
+
+        self.place = Place::Present;
+        let (present, past) = self.both();
+        present.seek(past.key().0, BEFORE_ALL_VERSIONS)?;
+        if !present.valid() {
+            return Err(self.orphan());
+        }
+        self.place = Place::Past;
+        Ok(())
     }
 }

@@ -10,13 +10,14 @@
 //! | [`filter`] | [`filter::FilterPolicy`] and [`filter::FilterReader`]; the default bloom filter |
 //! | [`builder`] | [`TableBuilder`] |
 //! | `values`, `sequences`, `dense` | format 3: value blocks, the sequence index, its properties |
+//! | `section` | format 4: the present and the past, and the writer of their data blocks |
 //! | [`table`] | [`Table`]: open, get; the one place where data blocks are fetched |
 //! | `index` | the index of an open sstable, laid out for few cache misses |
 //! | [`cache`] | [`BlockCache`]: data blocks of all sstables within a bound |
 //! | `key_block` | a data block without its values, for lookups of versions |
 //! | `frames` | the memory of cached blocks |
 //! | [`tables`] | [`TableCache`]: opens sstables at their first read, within a bound |
-//! | [`iter`] | [`TableIter`] |
+//! | [`iter`], `section_iter` | [`TableIter`], and the iterator over one section |
 //! | `read_ahead` | several blocks with one read, for who walks |
 //! | [`verify`] | checks a whole sstable; walks damaged files for `sst_dump` |
 //!
@@ -25,7 +26,8 @@
 //! - Every byte is covered: by an exact comparison (file header) or by a CRC32C that also covers
 //!   the length, type, and offset of what it sums. A flipped, missing, or misplaced byte is an
 //!   error, never other data.
-//! - Keys are strictly increasing in the order of [`beachdb_base::internal_key`], across blocks.
+//! - Keys are strictly increasing in the order of [`beachdb_base::internal_key`], across the blocks
+//!   of a section.
 //! - A decoder never panics and never allocates by a length it has not checked against the file's.
 //! - A data block is larger than `block_bytes` only when it holds a single entry.
 //!
@@ -45,6 +47,8 @@ mod index;
 pub mod iter;
 mod key_block;
 mod read_ahead;
+mod section;
+mod section_iter;
 mod sequences;
 pub mod table;
 pub mod tables;

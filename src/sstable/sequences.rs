@@ -16,6 +16,7 @@
 
 use super::error::{Fault, TableError};
 use super::format::{self, BLOCK_HEADER_BYTES, BlockHandle, COMPRESSION_NONE, Contents};
+use super::section::Section;
 use super::table::{Table, read_stored};
 use beachdb_base::varint;
 use bytes::Bytes;
@@ -24,6 +25,9 @@ use std::sync::Arc;
 
 /// The longest encoding of a pair.
 const MAX_PAIR_BYTES: usize = 15;
+
+/// Marks the number of a block within the past, until the size of the present is known.
+const IN_PAST: u32 = 1 << 31;
 
 /// The directory of a sequence index.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -102,14 +106,24 @@ impl SequenceWriter {
         Self { from, pairs: Vec::new() }
     }
 
-    pub fn add(&mut self, seq: u64, block: u32) {
+    pub fn add(&mut self, seq: u64, section: Section, block: u32) {
+        let block = if section == Section::Past { block | IN_PAST } else { block };
         if seq >= self.from && self.pairs.last() != Some(&(seq, block)) {
             self.pairs.push((seq, block));
         }
     }
 
     /// Appends the sequence blocks. The first byte of `out` has the offset `base` in the file.
-    pub fn finish(mut self, out: &mut Vec<u8>, base: u64, block_bytes: usize) -> SequenceIndex {
+    pub fn finish(
+        mut self,
+        out: &mut Vec<u8>,
+        base: u64,
+        block_bytes: usize,
+        present_blocks: u32,
+    ) -> SequenceIndex {
+        for (_, block) in self.pairs.iter_mut().filter(|(_, block)| *block >= IN_PAST) {
+            *block = *block - IN_PAST + present_blocks;
+        }
         self.pairs.sort_unstable();
         self.pairs.dedup();
         let mut index = SequenceIndex { from: self.from, blocks: Vec::new() };

@@ -18,6 +18,7 @@ use super::index::Index;
 use super::iter::TableIter;
 use super::key_block;
 use super::read_ahead::ReadAhead;
+use super::section::Section;
 use super::values::{Reference, ValueReader};
 use super::verify;
 use beachdb_base::internal_key::{self, ValueKind};
@@ -95,8 +96,8 @@ impl Table {
         let payload = read_block(&*file, BlockType::Properties, footer.properties)?;
         let at = payload_at(footer.properties);
         let mut properties = Properties::decode(&payload, at).map_err(fault)?;
-        let dense = (version == FORMAT_VERSION_DENSE)
-            .then(|| DenseProperties::take(&mut properties, at, footer.data_end()));
+        let dense = (version >= FORMAT_VERSION_DENSE)
+            .then(|| DenseProperties::take(&mut properties, version, at, footer.data_end()));
         let dense = dense.transpose().map_err(fault)?;
         let payload = read_block(&*file, BlockType::Index, footer.index)?;
         let block =
@@ -106,8 +107,7 @@ impl Table {
             let found = format!("{}", block.restarts());
             return Err(fault(block.fault(block.entries_end(), &expected, found)));
         }
-        let has_values = dense.as_ref().is_some_and(|dense| dense.value_blocks > 0);
-        let index = Index::new(block, footer.data_end(), has_values).map_err(fault)?;
+        let index = Index::new(block, footer.data_end(), dense.as_ref()).map_err(fault)?;
         let payload = match footer.filter_id {
             0 => Bytes::new(),
             _ => read_block(&*file, BlockType::Filter, footer.filter)?,
@@ -154,7 +154,10 @@ impl Table {
     /// Its format version.
     #[must_use]
     pub const fn format_version(&self) -> u8 {
-        if self.dense.is_some() { FORMAT_VERSION_DENSE } else { self.footer.format_version() }
+        match &self.dense {
+            Some(dense) => dense.format_version(),
+            None => self.footer.format_version(),
+        }
     }
 
     /// Its value blocks and its sequence index; `None` before format version 3.
@@ -230,9 +233,10 @@ impl Table {
     }
 
     /// The newest version of `user_key` at or below `seq`, tombstones included. `probe` is made of
-    /// that key, once for a lookup in many sstables. Reads at most one data block, perhaps with
-    /// its neighbors, and one value block. A value above a quarter of its block shares its memory.
-    /// With [`Fetch::Scan`], the value block is not cached.
+    /// that key, once for a lookup in many sstables. Reads one data block, perhaps with its
+    /// neighbors, and one value block. A superseded version may need a second data block. A value
+    /// above a quarter of its block shares its memory. With [`Fetch::Scan`], the value block is not
+    /// cached.
     ///
     /// # Errors
     /// With [`Fetch::MemoryOnly`] also [`TableError::NotInMemory`], when a block would have to be
@@ -248,10 +252,25 @@ impl Table {
         if !self.admits(probe) {
             return Ok(None);
         }
+        let mut found = self.get_in(Section::Present, user_key, seq, fetch, wanted)?;
+        if found.is_none() && seq.0 < self.properties.largest_seq {
+            found = self.get_in(Section::Past, user_key, seq, fetch, wanted)?;
+        }
+        probe.in_vain += u32::from(found.is_none());
+        Ok(found)
+    }
+
+    fn get_in(
+        &self,
+        section: Section,
+        user_key: &[u8],
+        seq: SequenceNumber,
+        fetch: Fetch,
+        wanted: Wanted,
+    ) -> Result<Option<(SequenceNumber, ValueKind, Bytes)>, TableError> {
         let trailer = seek_trailer(seq);
-        let i = self.index.before(user_key, trailer);
-        if i == self.index.len() {
-            probe.in_vain += 1;
+        let i = self.index.before(section, user_key, trailer);
+        if i == self.index.blocks(section).end {
             return Ok(None);
         }
         let look = |block: &Block| -> Result<_, Fault> {
@@ -287,7 +306,6 @@ impl Table {
             },
         };
         let found = found.map_err(|fault| fault.in_file(self.file.path()))?;
-        probe.in_vain += u32::from(found.is_none());
         let Some((seq, kind, mut stored, reference)) = found else { return Ok(None) };
         if let Some(reference) = reference.filter(|_| wanted == Wanted::Value) {
             let trailer = internal_key::pack_trailer(seq, kind);
@@ -334,10 +352,11 @@ impl Table {
     /// lookup.
     #[cold]
     fn read_with_neighbors(&self, i: usize, fetch: Fetch) -> Option<Block> {
-        let is_wanted = fetch == Fetch::Point && self.index.len() >= MIN_BLOCKS_FOR_NEIGHBORS;
+        let present = self.present_blocks();
+        let is_wanted = fetch == Fetch::Point && i < present && present >= MIN_BLOCKS_FOR_NEIGHBORS;
         self.cache.as_ref().filter(|cache| is_wanted && cache.has_room_for(self.bytes))?;
         let first = i - i % NEIGHBORS;
-        let group = first..self.index.len().min(first + NEIGHBORS);
+        let group = first..present.min(first + NEIGHBORS);
         let last = self.index.handle(group.end - 1);
         let end = last.offset + last.len + BLOCK_HEADER_BYTES as u64;
         let mut ahead = ReadAhead::of(end.checked_sub(self.index.handle(first).offset)?)?;
@@ -370,18 +389,36 @@ impl Table {
     /// Of a block with a large value, only the beginning is read.
     pub fn prefetch(&self, user_key: &[u8], seq: SequenceNumber) {
         let i = self.block_of(user_key, seq);
-        if i < self.index.len() {
+        if i < self.present_blocks() {
             let handle = self.index.handle(i);
             let len = handle.len + BLOCK_HEADER_BYTES as u64;
             self.file.read_soon(handle.offset, len.min(MAX_PREFETCH_BYTES));
         }
     }
 
-    /// The data block in which [`Table::get`] would look, or [`Table::data_blocks`] if the key is
-    /// after all of them.
+    /// The data block in which [`Table::get`] would look first. For a key after all others, it is
+    /// the number of the blocks that have newest versions.
     #[must_use]
     pub fn block_of(&self, user_key: &[u8], seq: SequenceNumber) -> usize {
-        self.index.before(user_key, seek_trailer(seq))
+        self.index.before(Section::Present, user_key, seek_trailer(seq))
+    }
+
+    /// The number of data blocks before those that have only superseded versions.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn present_blocks(&self) -> usize {
+        self.index.blocks(Section::Present).end
+    }
+
+    /// The data blocks of the present and of the past that may have keys in `start..end`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn blocks_of(&self, start: &[u8], end: Option<&[u8]>) -> [Range<usize>; 2] {
+        [Section::Present, Section::Past].map(|section| {
+            let block_of = |key| self.index.before(section, key, BEFORE_ALL_VERSIONS);
+            let after = end.map_or(usize::MAX, |end| block_of(end) + 1);
+            block_of(start)..after.min(self.index.blocks(section).end)
+        })
     }
 
     /// The bytes of those of these data blocks that exist, and of the values to which they refer.
@@ -566,13 +603,14 @@ impl Table {
     }
 }
 
-/// The trailer with which a lookup at `seq` searches the index.
-///
 /// No entry has a trailer at or above that of a separator. A search below it therefore finds a key
 /// that equals a separator in the next block, and a miss in that block is a miss.
+pub(super) const BEFORE_ALL_VERSIONS: u64 = u64::MAX - 1;
+
+/// The trailer with which a lookup at `seq` searches the index.
 #[inline]
 fn seek_trailer(seq: SequenceNumber) -> u64 {
-    internal_key::seek_trailer(seq).min(u64::MAX - 1)
+    internal_key::seek_trailer(seq).min(BEFORE_ALL_VERSIONS)
 }
 
 /// The sequence number and the kind of an entry. It is damaged if its kind is unknown, or if the
@@ -624,7 +662,7 @@ pub(super) fn read_footer(file: &dyn File, bytes: u64) -> Result<(Footer, u8), T
         offset,
         what: "format version",
         found,
-        supported: "versions 1 to 3",
+        supported: "versions 1 to 4",
     };
     let end = bytes.saturating_sub(FOOTER_BYTES as u64);
     // A newer format would not have this one's footer: with it, the version in front is damage.

@@ -2,6 +2,7 @@
 //! exercised through the builder and the reader.
 
 mod dense;
+mod sections;
 
 use super::*;
 use crate::format::FOOTER_BYTES;
@@ -137,7 +138,9 @@ fn build(model: &Model, options: &BuildOptions) -> Vec<u8> {
 fn build_as(model: &Model, options: &BuildOptions, indexed_from: Option<u64>) -> Vec<u8> {
     let Some(from) = indexed_from else { return build(model, options) };
     let file = Arc::new(MemFile::default());
-    let mut builder = TableBuilder::dense(file.clone(), options.clone(), SequenceNumber(from));
+    // Odd numbers choose format version 4.
+    let new = if from % 2 == 1 { TableBuilder::with_sections } else { TableBuilder::dense };
+    let mut builder = new(file.clone(), options.clone(), SequenceNumber(from));
     model.iter().for_each(|((key, trailer), value)| builder.add(key, trailer.0, value).unwrap());
     assert_eq!(builder.finish().unwrap().bytes, file.bytes().len() as u64);
     file.bytes()

@@ -4,6 +4,7 @@
 //! shows the data at an offset.
 
 mod dense;
+mod sections;
 
 use super::block::{Block, Cursor};
 use super::cache::Fetch;
@@ -19,12 +20,16 @@ use beachdb_base::internal_key::{self, ValueKind};
 use beachdb_env::File;
 use bytes::Bytes;
 use dense::DenseCheck;
+use sections::SectionCheck;
 use std::cmp::Ordering;
 
 /// What the entries that were read so far add up to.
 struct Totals {
     properties: Properties,
+    /// The last entry of the section.
     last: Option<(Vec<u8>, u64)>,
+    /// The last entry of the present, once the past has begun.
+    last_of_present: Option<(Vec<u8>, u64)>,
     has_versioned: bool,
 }
 
@@ -44,6 +49,7 @@ pub struct Verification {
     separator: Option<(Vec<u8>, u64)>,
     ahead: ReadAhead,
     dense: DenseCheck,
+    sections: SectionCheck,
 }
 
 impl Verification {
@@ -60,6 +66,7 @@ impl Verification {
                 ..Properties::default()
             },
             last: None,
+            last_of_present: None,
             has_versioned: false,
         };
         let expected_offset = FILE_HEADER_BYTES as u64;
@@ -72,7 +79,17 @@ impl Verification {
             separator,
             ahead,
             dense: DenseCheck::default(),
+            sections: SectionCheck::default(),
         }
+    }
+
+    /// The keys and the offsets of the past start over.
+    fn begin_past(&mut self) {
+        self.seen.last_of_present = self.seen.last.take();
+        self.expected_offset = FILE_HEADER_BYTES as u64;
+        self.separator = None;
+        self.sections = SectionCheck::default();
+        self.dense.rewind();
     }
 
     /// The bytes of the file that it has checked, including the file header.
@@ -92,6 +109,9 @@ impl Verification {
             if self.offset() - start >= max_bytes {
                 return Ok(false);
             }
+            if self.next_block == table.present_blocks() {
+                self.begin_past();
+            }
             check_block_at(self, table)?;
             self.next_block += 1;
         }
@@ -105,12 +125,13 @@ impl Verification {
 
 /// Checks data block `next_block`.
 fn check_block_at(verification: &mut Verification, table: &Table) -> Result<(), TableError> {
-    let Verification { seen, next_block, expected_offset, separator, ahead, dense } = verification;
+    let Verification { seen, next_block, expected_offset, separator, ahead, dense, sections } =
+        verification;
     let i = *next_block;
     let (key, trailer, handle) = table.index_entry(i);
     let in_file = |fault: Fault| fault.in_file(table.file().path());
-    let may_follow_values = table.dense().is_some_and(|dense| dense.value_blocks > 0);
-    if handle.offset < *expected_offset || handle.offset > *expected_offset && !may_follow_values {
+    let has_gaps = table.dense().is_some_and(|it| it.value_blocks > 0 || it.past_blocks > Some(0));
+    if handle.offset < *expected_offset || handle.offset > *expected_offset && !has_gaps {
         let expected = expected_offset.to_string();
         let found = handle.offset.to_string();
         return Err(in_file(table.index.block().fault(
@@ -122,6 +143,7 @@ fn check_block_at(verification: &mut Verification, table: &Table) -> Result<(), 
     *expected_offset = handle.end().expect("checked by index_entry");
     let block = table.read_data_block(handle, Fetch::Once, Some(ahead))?;
     verify_block(table, block.clone(), separator.as_ref(), seen).map_err(in_file)?;
+    sections.check_block(table, i, block.clone())?;
     dense.check_block(table, i, block)?;
     seen.properties.data_bytes += handle.len + BLOCK_HEADER_BYTES as u64;
     if let Some((last, last_trailer)) = &seen.last
@@ -215,7 +237,9 @@ impl Totals {
         p.raw_value_bytes += value_len as u64;
         p.smallest_seq = p.smallest_seq.min(seq);
         p.largest_seq = p.largest_seq.max(seq);
+        let is_past = self.last_of_present.is_some();
         match &mut self.last {
+            None if is_past => self.last = Some((key.to_vec(), trailer)),
             None => {
                 p.user_keys = 1;
                 p.smallest_key = key.to_vec();
@@ -223,7 +247,7 @@ impl Totals {
                 self.last = Some((key.to_vec(), trailer));
             }
             Some((last, last_trailer)) => {
-                p.user_keys += u64::from(last != key);
+                p.user_keys += u64::from(!is_past && last != key);
                 last.clear();
                 last.extend_from_slice(key);
                 *last_trailer = trailer;
@@ -247,7 +271,9 @@ fn verify_totals(table: &Table, seen: Totals, data_end: u64) -> Result<(), Table
     }
     let mut found = seen.properties;
     found.data_blocks = table.data_blocks() as u64;
-    (found.largest_key, found.largest_trailer) = seen.last.unwrap_or_default();
+    let lasts = seen.last.into_iter().chain(seen.last_of_present);
+    let last = lasts.max_by(|a, b| internal_key::compare((&a.0, a.1), (&b.0, b.1)));
+    (found.largest_key, found.largest_trailer) = last.unwrap_or_default();
     if &found != table.properties() {
         let offset = table.footer().properties.offset + BLOCK_HEADER_BYTES as u64;
         let shown = |p: &Properties| {

@@ -63,6 +63,7 @@ fn flipped_byte_is_an_error() {
     for compression in [Compression::None, Compression::Lz4] {
         let options = BuildOptions { compression, ..small_options(64, 4) };
         flip_every_byte(&model, &build_as(&model, &options, Some(4)));
+        flip_every_byte(&model, &build_as(&model, &options, Some(5)));
     }
 }
 

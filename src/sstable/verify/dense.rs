@@ -30,6 +30,11 @@ impl DenseCheck {
         self.value_bytes
     }
 
+    /// The next value block may be anywhere in the file.
+    pub fn rewind(&mut self) {
+        self.reader = ValueReader::default();
+    }
+
     /// Reads the values of data block `i`, whose entries are valid.
     pub fn check_block(&mut self, table: &Table, i: usize, block: Block) -> Result<(), TableError> {
         let Some(dense) = table.dense() else { return Ok(()) };

@@ -37,7 +37,8 @@ JSON (--json):
   For each file:
   {\"type\":\"table\",\"file\",\"bytes\",\"valid\",\"faults\",\"format_version\",\"compression\",\"filter\",
     \"properties\",\"index\"}
-  A table of format version 3 also has \"dense\": its value blocks and its sequence index.
+  A table of format version 3 or 4 also has \"dense\": its value blocks and its sequence index.
+  In version 4, the last \"past_blocks\" data blocks have the superseded versions.
   With --entries, then for each entry:
   {\"type\":\"entry\",\"file\",\"block\",\"key\",\"seq\",\"kind\",\"value\"}
   An entry of a transaction may also have \"version\", \"created\", \"lease\", and \"position\".
@@ -236,6 +237,9 @@ impl<'a> Dump<'a> {
     fn text_blocks(&self, table: &Table, entries: bool, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "  data blocks")?;
         for (i, intact) in self.intact.iter().enumerate() {
+            if i == table.present_blocks() {
+                writeln!(out, "  data blocks of superseded versions")?;
+            }
             let (key, trailer, handle) = table.index_entry(i);
             writeln!(
                 out,
@@ -561,6 +565,7 @@ fn json_dense(dense: &DenseProperties) -> Value {
     json!({
         "value_blocks": dense.value_blocks, "value_bytes": dense.value_bytes,
         "indexed_from": dense.sequences.from(), "sequence_blocks": blocks.collect::<Value>(),
+        "past_blocks": dense.past_blocks,
     })
 }
 
