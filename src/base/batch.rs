@@ -27,6 +27,7 @@ use super::access::Secret;
 use super::conditions::{self, Expect};
 use super::lease::LeaseChange;
 use super::region::KeysChange;
+use super::timeline::TimeMark;
 use super::txn::{self, Encoding, Txn, TxnRef, Values};
 use super::varint;
 use crate::SequenceNumber;
@@ -57,6 +58,8 @@ pub const FLAG_SESSION_SHARES: u8 = 0x04;
 pub const FLAG_LARGE_TXN: u8 = 0x08;
 /// A MEMBERSHIP is followed by the numbers of a new history.
 pub(crate) const FLAG_NEW_HISTORY: u8 = 0x20;
+/// A creation begins the timeline. Any other no-op is followed by a time mark.
+const FLAG_TIMELINE: u8 = 0x40;
 /// Keys with this prefix hold replicated internal state (sessions, membership); user requests
 /// cannot name them.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\x00beach\x00";
@@ -379,6 +382,25 @@ impl WriteBatch {
     pub fn creation() -> Self {
         let mut batch = Self::no_op();
         batch.bytes[1] = FLAG_CREATION;
+        batch
+    }
+
+    /// A [creation](Self::creation) after which times and batches are recorded.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn creation_with_timeline() -> Self {
+        let mut batch = Self::creation();
+        batch.bytes[1] |= FLAG_TIMELINE;
+        batch
+    }
+
+    /// The batch that records the time of a sequence number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn time_mark(mark: TimeMark) -> Self {
+        let mut batch = Self::no_op();
+        batch.bytes[1] = FLAG_TIMELINE;
+        batch.bytes.extend(mark.encode());
         batch
     }
 

@@ -68,15 +68,21 @@ mod nearest;
 #[doc(hidden)]
 pub mod new_history;
 pub mod planted;
+#[doc(hidden)]
+pub mod query;
 mod reader;
 pub mod recorder;
 pub mod region;
 #[doc(hidden)]
 pub mod shell;
 pub mod text_reader;
+#[doc(hidden)]
+pub mod timeline;
 pub mod trace;
 pub mod txn;
 pub mod units;
+#[doc(hidden)]
+pub mod usage;
 mod variables;
 pub mod varint;
 

@@ -167,6 +167,7 @@ impl BulkLoad {
         };
         let job = CompactJob {
             dir: dir.clone(),
+            pacer: None,
             build: TableFormat::new(&options, Some(oldest_readable.next())),
             pick,
             version: Arc::default(),

@@ -24,6 +24,7 @@ pub(crate) struct Context {
     /// The options of the open. The memtables and the caches have their present sizes.
     pub options: EngineOptions,
     pub writes_dense: bool,
+    pub writes_sections: bool,
     pub clock: Arc<dyn Clock>,
     pub jobs: Jobs,
     pub dir: TableDir,
@@ -41,6 +42,7 @@ impl Context {
     pub fn new(env: &Env, options: EngineOptions, dir: TableDir, versions: Versions) -> Self {
         Self {
             writes_dense: false,
+            writes_sections: false,
             clock: Arc::clone(&env.clock),
             jobs: Jobs::new(env),
             dir,
@@ -60,6 +62,11 @@ impl Context {
         self.history.horizon(self.memtables.last_seq(), self.versions.durable())
     }
 
+    /// The active memtable has all changes after this sequence number.
+    pub fn frozen_seq(&self) -> SequenceNumber {
+        self.memtables.frozen().back().map_or(self.versions.durable().last_seq, |it| it.last_seq)
+    }
+
     /// The horizon of the sstables, which hold nothing above the last durable sequence number.
     pub fn compaction_horizon(&self) -> SequenceNumber {
         let durable = self.versions.durable();
@@ -77,6 +84,7 @@ impl Context {
     /// The format for a job with this horizon. No watch can ask for a change up to the horizon.
     pub fn table_format(&self, horizon: SequenceNumber) -> TableFormat {
         TableFormat::new(&self.options, self.writes_dense.then(|| horizon.next()))
+            .with_sections(self.writes_sections)
     }
 
     /// Completes `edit` with the range deletes to forget, and submits it. Fails if it contradicts

@@ -18,6 +18,7 @@ use crate::flush::Flush;
 use crate::jobs::Output;
 use crate::reads::{Reads, read_internal_rows};
 use crate::snapshot::{Incoming, Outgoing, UnflushedSnapshot};
+use crate::usage::UsageJob;
 use crate::walk::Walk;
 use crate::{
     AheadKey, Applied, ChangesRead, EngineError, EngineOptions, EngineStats, FileSnapshot,
@@ -29,6 +30,7 @@ use beachdb_base::batch::{BatchRef, RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::change::ChangesOf;
 use beachdb_base::limits::MAX_RANGE_DELETES;
 use beachdb_base::txn::{Change as TxnChange, DeletedRange};
+use beachdb_base::usage::{Space, UsageCursor};
 use beachdb_base::{InternalOp, LogIndex, Nanos, SequenceNumber, Term};
 use beachdb_env::{Completion, Env};
 use beachdb_sstable::Wanted;
@@ -96,6 +98,12 @@ impl Engine {
     /// This setting is not on the disk, and is off at first.
     pub const fn write_dense_tables(&mut self, is_dense: bool) {
         self.cx.writes_dense = is_dense;
+    }
+
+    /// Chooses whether new dense sstables separate their superseded versions (format version 4).
+    #[doc(hidden)]
+    pub const fn write_sections(&mut self, has_sections: bool) {
+        self.cx.writes_sections = has_sections;
     }
 
     /// From now on, only changes of keys take sequence numbers. A row under the reserved prefix
@@ -295,7 +303,14 @@ impl Engine {
 
     /// Like [`Engine::scan`], but it only counts the keys. A slice may exceed the options' limits.
     pub fn count(&self, options: &ScanOptions) -> Result<scan::Count, EngineError> {
-        self.reads.prepare_scan(&self.cx, options)?.count(self.cx.memtables.active())
+        self.reads.prepare_scan(&self.cx, options)?.count(&self.cx, &self.reads.counted)
+    }
+
+    /// The job that measures the first keys of a range, which must have no reserved keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn usage(&self, from: UsageCursor, end: Option<Vec<u8>>) -> UsageJob {
+        UsageJob::new(&self.cx, from, end)
     }
 
     /// A walk of the keys from `start` up to and without `end` as a reader at `seq` sees them,
@@ -690,6 +705,9 @@ impl Engine {
                 self.flush.discard(cx);
                 self.compaction.discard(cx);
             }
+        } else if let Output::Sampled(tables) = *output {
+            self.compaction.picker.census.job_done(tables, now);
+            self.compaction.picker.look_again();
         } else if !matches!(*output, Output::Released) {
             return Ok(JobOutcome::NotMine(Completion { output, ..completion }));
         }
@@ -752,6 +770,27 @@ impl Engine {
         }
     }
 
+    /// Continues the census, and measures the requests to which a compaction yields.
+    /// An owner with an event loop calls it in each turn.
+    #[doc(hidden)]
+    pub fn observe(&mut self, now: Nanos) {
+        if self.is_installing() {
+            return;
+        }
+        self.compaction.picker.census.tick(&mut self.cx, now);
+
+        if self.is_compacting()
+            && self.compaction.traffic.is_due(now)
+            && self.compaction.picker.may_collect(&self.cx)
+            && self.pressure().bytes_per_s().is_none()
+        {
+            let lookups = self.reads.lookups.stats();
+            let has_debt = self.compaction.picker.shape().debt > 0;
+            let (reads, writes) = (lookups.found + lookups.missing, self.last_seq().0);
+            self.compaction.traffic.measure(now, reads, writes, has_debt);
+        }
+    }
+
     /// Tries again at once what a full disk stopped. It waits while a snapshot is installed, which
     /// may make it needless.
     pub fn retry_now(&mut self) {
@@ -788,6 +827,13 @@ impl Engine {
         self.incoming.report(&mut stats);
         self.outgoing.report(&mut stats);
         stats
+    }
+
+    /// The estimated live data, history, and garbage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn space(&self) -> Space {
+        self.compaction.picker.census.space(&self.cx)
     }
 
     /// How many memtables with entries were frozen since the start, and the size of the last one:

@@ -106,13 +106,13 @@ fn in_sstable(live: &LiveTable, start: &[u8], end: Option<&[u8]>, limit: usize) 
         let properties = sstable.properties();
         let newest = SequenceNumber::MAX;
         let first = sstable.block_of(start, newest);
-        let last = end.map_or(sstable.data_blocks(), |end| sstable.block_of(end, newest));
+        let last = end.map_or(sstable.present_blocks(), |end| sstable.block_of(end, newest));
         let live_keys = properties.user_keys.saturating_sub(properties.deletes).max(1);
-        let for_limit = (limit as u64).saturating_mul(properties.data_blocks) / live_keys;
+        let for_limit = (limit as u64).saturating_mul(sstable.present_blocks() as u64) / live_keys;
         let further = (last.saturating_sub(first) as u64).min(for_limit);
         let entries = further * properties.entries / properties.data_blocks.max(1);
         // Even the smallest range reads one block of each sstable.
-        let blocks = first..first + further as usize + 1;
+        let blocks = first..(first + further as usize + 1).min(sstable.present_blocks());
         let bytes = bytes_of(sstable, blocks, (entries + 1).min(limit as u64));
         let bytes = bytes.saturating_sub(properties.block_bytes as usize);
         bytes + entries.min(limit as u64) as usize * ReadExtent::ENTRY_BYTES

@@ -4,6 +4,7 @@
 //! the failure yet. The system reports a failed sync of a directory only once, so the next sync may
 //! succeed although data was lost.
 
+use crate::census::TableSamples;
 use crate::compaction::{Compacted, Fault, Survey};
 use crate::error::EngineError;
 use crate::flush::Built;
@@ -19,6 +20,7 @@ pub(crate) enum Output {
     Written(Written),
     Compacted(Result<Compacted, Fault>),
     Surveyed(Result<Survey, Fault>),
+    Sampled(Vec<(u64, TableSamples)>),
     Staged(Result<Box<Staged>, InstallFault>),
     /// Unused memory or files were released.
     Released,

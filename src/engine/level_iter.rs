@@ -4,6 +4,7 @@
 
 use super::error::EngineError;
 use super::version::Tables;
+use beachdb_base::SequenceNumber;
 use beachdb_sstable::{Fetch, TableError, TableIter};
 use std::ops::Range;
 
@@ -18,6 +19,7 @@ pub struct LevelIter {
     at: usize,
     iter: Option<TableIter>,
     fetch: Fetch,
+    reader_seq: Option<SequenceNumber>,
 }
 
 impl LevelIter {
@@ -25,7 +27,20 @@ impl LevelIter {
     #[must_use]
     pub const fn new(sstables: Tables, range: Range<usize>, fetch: Fetch) -> Self {
         let at = range.end;
-        Self { sstables, range, at, iter: None, fetch }
+        Self { sstables, range, at, iter: None, fetch, reader_seq: None }
+    }
+
+    /// The same iterator, which may omit versions that are superseded at `seq`.
+    #[must_use]
+    pub fn for_reader_at(self, seq: SequenceNumber) -> Self {
+        Self { reader_seq: Some(seq), ..self }
+    }
+
+    /// See [`TableIter::skip_blocks`].
+    pub fn skip_blocks(&mut self, end: Option<&[u8]>) -> Result<u64, EngineError> {
+        let mut keys = 0;
+        self.advance(false, |iter| iter.skip_blocks(end).map(|skipped| keys = skipped))?;
+        Ok(keys)
     }
 
     /// Moves to the first entry at or after (`key`, `trailer`).
@@ -154,7 +169,11 @@ impl LevelIter {
             self.iter = None;
         } else if at != self.at || self.iter.is_none() {
             self.iter = None;
-            self.iter = Some(self.sstables[at].iter(self.fetch)?.lazy());
+            let iter = self.sstables[at].iter(self.fetch)?.lazy();
+            self.iter = Some(match self.reader_seq {
+                Some(seq) => iter.for_reader_at(seq),
+                None => iter,
+            });
         }
         self.at = at;
         Ok(())

@@ -25,7 +25,9 @@
 //! | [`compaction`] | merging sstables into deeper levels, and the pressure on writers |
 //! | `gc` | which versions may go: the one rule of flush and compaction |
 //! | `history` | the pins and the floor, which keep old versions readable |
-//! | `superseded` | how large the history is |
+//! | `sampler`, `superseded`, `census` | how large the history and the garbage are |
+//! | `usage` | the same for each key |
+//! | `counted` | the pieces of recent counts |
 //! | `level_iter` | the sstables of a level as one source |
 //! | `lookups` | counts how gets went |
 //! | `merge`, `run`, `visible` | what a reader sees of all sources, forwards and backwards |
@@ -62,11 +64,13 @@
 //!   writes.
 
 mod bulk;
+mod census;
 mod changes;
 pub mod checkpoint;
 pub mod compaction;
 mod compat;
 mod context;
+mod counted;
 pub mod db;
 pub mod edit;
 mod engine;
@@ -88,6 +92,7 @@ mod read_ahead;
 mod reads;
 mod recovery;
 mod run;
+mod sampler;
 mod scan;
 mod scrub;
 pub mod snapshot;
@@ -98,6 +103,7 @@ mod table_dir;
 #[cfg(test)]
 mod tests;
 mod unused_files;
+mod usage;
 pub mod version;
 mod versions;
 mod visible;

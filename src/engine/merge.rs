@@ -14,13 +14,15 @@
 //! Several sources may have a row under the reserved prefix with the same sequence number. The
 //! sources are therefore listed newest first, and their order decides between such versions.
 
+use super::edit::MAX_LEVELS;
 use super::error::EngineError;
 use super::level_iter::LevelIter;
 use super::memtable::{MemIter, Memtable};
 use super::run::RunIter;
+use super::version::{Tables, Version};
 use beachdb_base::internal_key::{self, Head, head};
 use beachdb_base::key_version::header_len;
-use beachdb_sstable::{TableIter, Wanted};
+use beachdb_sstable::{Fetch, TableIter, Wanted};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -164,6 +166,16 @@ impl Source<'_> {
         }
         Ok(())
     }
+}
+
+/// The sources with all versions in the sstables, newest first. They add no block to the cache.
+pub fn table_sources(version: &Version) -> impl Iterator<Item = Source<'static>> {
+    let top = version.level(0).iter().map(|sstable| Tables::from([Arc::clone(sstable)]));
+    let runs = top.chain((1..MAX_LEVELS).map(|level| Arc::clone(version.level(level))));
+    runs.filter(|run| !run.is_empty()).map(|run| {
+        let all = 0..run.len();
+        Source::Level(LevelIter::new(run, all, Fetch::Once))
+    })
 }
 
 /// A source that is at an entry.
@@ -378,6 +390,29 @@ impl<'a> Merge<'a> {
         }
         self.settle_top();
         Ok(())
+    }
+
+    /// Whether the position is the first entry of a block with newest versions.
+    #[inline]
+    pub fn begins_block(&self) -> bool {
+        let table = self.order.first().and_then(|top| self.sources[top.source].table());
+        table.is_some_and(TableIter::begins_block)
+    }
+
+    /// From there, passes over the blocks below `end` that no other source overlaps. Returns the
+    /// number of their live keys. At 0, it has not moved.
+    pub fn skip_blocks(&mut self, end: Option<&[u8]>) -> Result<u64, EngineError> {
+        debug_assert!(!self.back && self.begins_block());
+        let next = self.order.get(1).and_then(|next| self.sources[next.source].current());
+        let end = next.map(|(key, _)| key).into_iter().chain(end).min().map(<[u8]>::to_vec);
+
+        let keys = match &mut self.sources[self.order[0].source] {
+            Source::Table(iter) => iter.skip_blocks(end.as_deref())?,
+            Source::Level(iter) => iter.skip_blocks(end.as_deref())?,
+            _ => unreachable!("only sstables have blocks"),
+        };
+        self.settle_top();
+        Ok(keys)
     }
 
     /// The source at the top has nothing more.

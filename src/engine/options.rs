@@ -71,6 +71,8 @@ pub(crate) struct TableFormat {
     options: BuildOptions,
     /// For dense sstables: the first number that their sequence indexes cover.
     indexed_from: Option<SequenceNumber>,
+    /// Whether a dense sstable separates its superseded versions.
+    has_sections: bool,
 }
 
 impl TableFormat {
@@ -86,12 +88,17 @@ impl TableFormat {
             compression: options.compression,
             restart_interval: RESTART_INTERVAL,
         };
-        Self { options, indexed_from }
+        Self { options, indexed_from, has_sections: false }
+    }
+
+    pub fn with_sections(self, has_sections: bool) -> Self {
+        Self { has_sections, ..self }
     }
 
     pub fn builder(&self, file: Arc<dyn File>) -> TableBuilder {
         let options = self.options.clone();
         match self.indexed_from {
+            Some(from) if self.has_sections => TableBuilder::with_sections(file, options, from),
             Some(from) => TableBuilder::dense(file, options, from),
             None => TableBuilder::new(file, options),
         }

@@ -14,6 +14,7 @@
 
 use super::compaction::Garbage;
 use super::context::Context;
+use super::counted::CountedRanges;
 use super::error::EngineError;
 use super::lookups::Lookups;
 use super::memtable::Memtable;
@@ -137,6 +138,7 @@ pub(super) struct Reads {
     pub lookups: Arc<Lookups>,
     pub read_ahead: KeptVersions,
     pub garbage: Garbage,
+    pub counted: CountedRanges,
 }
 
 impl Reads {

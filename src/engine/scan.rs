@@ -15,8 +15,11 @@
 //! memtables, and the sstables, all immutable.
 //!
 //! A count is a scan that keeps no entries. Its jobs look at more keys, because each costs less.
+//! It skips the blocks that an index has counted, and [pieces](crate::counted) of earlier counts.
 
 use super::compaction::GarbageSink;
+use super::context::Context;
+use super::counted::{CountedRanges, PIECE_STEPS, Plan};
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
 use super::level_iter::LevelIter;
@@ -26,6 +29,7 @@ use super::range_delete::RangeDeletes;
 use super::run::{Run, RunIter, RunLimits};
 use super::version::{LiveTable, Tables, Version};
 use super::visible::{SearchEnd, Visible};
+use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::limits::{MAX_SCAN_BYTES, MAX_SCAN_ENTRIES, SCAN_SLICE_STEPS};
 use beachdb_base::{KeyVersion, SequenceNumber};
 use beachdb_sstable::Fetch;
@@ -177,6 +181,15 @@ impl CountJob {
     }
 }
 
+/// The progress of a slice of a count.
+#[derive(Debug, Default)]
+struct Tally {
+    keys: usize,
+    /// The slice ends here, although the range continues.
+    stop: Option<Vec<u8>>,
+    pieces: Option<CountedRanges>,
+}
+
 /// The rest of a scan slice: pure, over immutable inputs, for
 /// [`Lane::Read`](beachdb_env::Lane::Read).
 #[derive(Debug)]
@@ -184,7 +197,7 @@ pub struct ScanJob {
     /// What memory had of the slice.
     found: ScanSlice,
     /// In a count, the number of keys takes the place of the entries.
-    counted: Option<usize>,
+    counted: Option<Tally>,
     /// Their range is what is left of it.
     options: ScanOptions,
     run: Run,
@@ -217,17 +230,39 @@ impl ScanJob {
     }
 
     /// Starts the slice as a count.
-    pub(super) fn count(mut self, active: &Memtable) -> Result<Count, EngineError> {
-        self.counted = Some(0);
+    pub(super) fn count(
+        mut self,
+        cx: &Context,
+        counted: &CountedRanges,
+    ) -> Result<Count, EngineError> {
+        let ScanOptions { start, end, reverse, .. } = &mut self.options;
+        let has_rows = **start < *RESERVED_KEY_END
+            && end.as_deref().is_none_or(|end| end > RESERVED_KEY_PREFIX);
+        let mut tally = Tally::default();
+        if !has_rows && !*reverse {
+            let Plan { known_keys: keys, start: next, stop } =
+                counted.plan(cx, start, end.as_deref(), self.found.seq);
+            let Some(next) = next else {
+                return Ok(Count::Done(CountSlice { keys, resume: None }));
+            };
+            *start = next;
+            if stop.is_some() {
+                end.clone_from(&stop);
+            }
+            tally = Tally { keys, stop, pieces: Some(counted.clone()) };
+        }
+
+        self.counted = Some(tally);
         self.options.keys_only = true;
-        Ok(match self.start(active)? {
+        Ok(match self.start(cx.memtables.active())? {
             true => Count::Done(self.into_count()),
             false => Count::NeedsDisk(CountJob(self.into())),
         })
     }
 
     fn into_count(self) -> CountSlice {
-        CountSlice { keys: self.counted.unwrap_or_default(), resume: self.found.resume }
+        let Tally { keys, stop, .. } = self.counted.unwrap_or_default();
+        CountSlice { keys, resume: self.found.resume.or(stop) }
     }
 
     /// Does the event loop's part; `true` if no job is needed.
@@ -299,14 +334,17 @@ impl ScanJob {
         fetch: Fetch,
         most: (usize, usize),
     ) -> Result<SearchEnd, EngineError> {
+        let seq = self.found.seq;
         let mut sources = vec![active];
         let frozen = self.frozen.iter().rev();
         sources.extend(frozen.map(|t| Source::Frozen(MemIter::new(Arc::clone(t)))));
         for sstable in &self.sstables {
-            sources.push(Source::Table(sstable.iter(fetch)?.lazy()));
+            sources.push(Source::Table(sstable.iter(fetch)?.lazy().for_reader_at(seq)));
         }
         sources.extend(self.levels.iter().map(|(sstables, range)| {
-            Source::Level(LevelIter::new(Arc::clone(sstables), range.clone(), fetch))
+            Source::Level(
+                LevelIter::new(Arc::clone(sstables), range.clone(), fetch).for_reader_at(seq),
+            )
         }));
         let (mut steps, most_bytes) = most;
         self.found.looked += SEEK_STEPS * sources.len() + steps;
@@ -316,7 +354,7 @@ impl ScanJob {
         let mut visible = visible.for_scan(self.options.keys_only, horizon);
         let Self { found, counted, options, .. } = self;
         let found = match counted {
-            Some(keys) => add_count(found, keys, &mut visible, options, &mut steps),
+            Some(tally) => add_count(found, tally, &mut visible, options, &mut steps),
             None => add_entries(found, &mut visible, options, &mut steps, most_bytes),
         };
         self.found.looked -= steps;
@@ -373,26 +411,45 @@ fn seek(visible: &mut Visible<'_>, options: &ScanOptions) -> Result<(), EngineEr
     }
 }
 
-/// Adds the number of visible keys to `keys`, until the steps are used up. After an error, nothing
+/// Adds the number of visible keys to `tally`, until the steps are used up. After an error, nothing
 /// is added.
 fn add_count(
     out: &mut ScanSlice,
-    keys: &mut usize,
+    tally: &mut Tally,
     visible: &mut Visible<'_>,
     options: &ScanOptions,
     steps: &mut usize,
 ) -> Result<SearchEnd, EngineError> {
+    let end = options.end.as_deref();
+    let mut total = tally.keys;
+    let mut start = options.start.clone();
     seek(visible, options)?;
-    let mut found = 0;
+
     loop {
-        let end = visible.find(&options.start, options.end.as_deref(), steps)?;
-        if end != SearchEnd::Entry {
-            *keys += found;
-            out.resume = (end == SearchEnd::Limit).then(|| visible.resume());
-            return Ok(end);
+        // Count one piece.
+        let mut keys = 0;
+        let mut left = PIECE_STEPS.min(*steps);
+        *steps -= left;
+        let found = loop {
+            match visible.find(&options.start, end, &mut left)? {
+                SearchEnd::Entry => keys += visible.pass_counted(end)?,
+                other => break other,
+            }
+        };
+        *steps += left;
+
+        let resume = (found == SearchEnd::Limit).then(|| visible.resume());
+        if let Some(pieces) = &tally.pieces {
+            pieces.record(&start, resume.as_deref().or(end), keys, out.seq);
         }
-        found += 1;
-        visible.pass();
+        total += keys;
+        match resume {
+            Some(next) if *steps > 0 => start = next,
+            resume => {
+                (tally.keys, out.resume) = (total, resume);
+                return Ok(found);
+            }
+        }
     }
 }
 

@@ -16,17 +16,13 @@
 //! the disk without its old versions.
 
 use super::context::Context;
-use super::edit::MAX_LEVELS;
 use super::error::EngineError;
-use super::level_iter::LevelIter;
 use super::memtable::{MemIter, Memtable};
-use super::merge::{Merge, Source};
 use super::range_delete::RangeDeletes;
+use super::sampler::{Sampler, first_end};
 use super::version::Version;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
-use beachdb_base::internal_key::ValueKind;
-use beachdb_sstable::Fetch;
 use std::sync::Arc;
 
 /// A budget is measured by this many samples.
@@ -68,13 +64,12 @@ impl HistorySample {
     pub fn run(self) -> Result<SequenceNumber, EngineError> {
         let step = self.budget_bytes / SAMPLES_PER_BUDGET;
         let step = step.max(self.version.bytes() / MAX_SAMPLES).max(MIN_STEP_BYTES);
-        let mut all = self.merge();
+        let mut sampler = Sampler::new(&self.version, &self.deletes);
         let mut ends = Vec::new();
         let mut offset = step / 2;
         for sstable in self.version.tables() {
             while offset < sstable.meta.bytes {
-                let (key, trailer) = sstable.open()?.sample(offset, sstable.meta.bytes)?;
-                ends.extend(self.end_of(&mut all, &key, trailer)?);
+                ends.extend(sampler.sample(sstable, offset)?.end);
                 offset += step;
             }
             offset -= sstable.meta.bytes;
@@ -100,7 +95,7 @@ impl HistorySample {
             let seq = entry.trailer >> 8;
             let next = previous.filter(|(key, _)| *key == entry.key).map(|(_, next)| next);
             if !entry.key.starts_with(RESERVED_KEY_PREFIX)
-                && let Some(end) = self.first_end(entry.key, seq, next)
+                && let Some(end) = first_end(&self.deletes, entry.key, seq, next)
             {
                 floor = floor.max(end.next());
             }
@@ -108,42 +103,5 @@ impl HistorySample {
             iter.next();
         }
         floor
-    }
-
-    fn merge(&self) -> Merge<'static> {
-        let top = self.version.level(0).iter().map(|sstable| [Arc::clone(sstable)].into());
-        let runs = top.chain((1..MAX_LEVELS).map(|level| Arc::clone(self.version.level(level))));
-        let source = |run: Arc<[_]>| {
-            let all = 0..run.len();
-            Source::Level(LevelIter::new(run, all, Fetch::Once))
-        };
-        Merge::new(runs.filter(|run| !run.is_empty()).map(source).collect())
-    }
-
-    /// The sequence number of the change that superseded a version; `None` if the version is live.
-    fn end_of(
-        &self,
-        all: &mut Merge<'_>,
-        key: &[u8],
-        trailer: u64,
-    ) -> Result<Option<SequenceNumber>, EngineError> {
-        let seq = trailer >> 8;
-        if key.starts_with(RESERVED_KEY_PREFIX) {
-            return Ok(None);
-        }
-        if trailer as u8 == ValueKind::Delete as u8 {
-            return Ok(Some(SequenceNumber(seq)));
-        }
-        all.seek_for_prev(key, (seq + 1) << 8)?;
-        let next = all.key().filter(|(found, _)| *found == key).map(|(_, next)| next >> 8);
-        Ok(self.first_end(key, seq, next))
-    }
-
-    /// The earliest of a key's `next` version and the range deletes that cover its version `seq`.
-    fn first_end(&self, key: &[u8], seq: u64, next: Option<u64>) -> Option<SequenceNumber> {
-        let deletes = self.deletes.iter().filter(|delete| {
-            delete.seq > seq && *delete.start <= *key && delete.end().is_none_or(|end| key < end)
-        });
-        deletes.map(|delete| delete.seq).chain(next).min().map(SequenceNumber)
     }
 }

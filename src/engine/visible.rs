@@ -171,6 +171,24 @@ impl<'a> Visible<'a> {
         }
     }
 
+    /// Like [`Visible::pass`], but it may also pass over whole blocks below `end`. Returns the
+    /// number of entries that the reader would have seen.
+    #[inline]
+    pub fn pass_counted(&mut self, end: Option<&[u8]>) -> Result<usize, EngineError> {
+        if !self.back
+            && self.merge.begins_block()
+            && self.merge.top_is_older((self.newest >> 8) + 1)
+        {
+            let key = self.key().to_vec();
+            let end = self.cover.next_covered(&key).into_iter().chain(end).min();
+            if let keys @ 1.. = self.merge.skip_blocks(end)? {
+                return Ok(keys as usize);
+            }
+        }
+        self.pass();
+        Ok(1)
+    }
+
     /// Goes on to the next entry that the reader sees, in the direction of the last seek: forwards
     /// below `end`, backwards at or after `start`. Takes one of `steps` for each key that it looks
     /// at, and for versions that are too new.

@@ -90,14 +90,16 @@ fn visible_for(
     sources.extend(wanted.map(|t| {
         // Opened when it is sought, outside of the engine.
         let sstables = std::iter::once(Arc::clone(t)).collect();
-        Source::Level(LevelIter::new(sstables, 0..1, Fetch::Scan))
+        Source::Level(LevelIter::new(sstables, 0..1, Fetch::Scan).for_reader_at(seq))
     }));
 
     for level in 1..MAX_LEVELS {
         let range = cx.versions.current().overlapping(level, start, end);
         if !range.is_empty() {
             let sstables = Arc::clone(cx.versions.current().level(level));
-            sources.push(Source::Level(LevelIter::new(sstables, range, Fetch::Scan)));
+            sources.push(Source::Level(
+                LevelIter::new(sstables, range, Fetch::Scan).for_reader_at(seq),
+            ));
         }
     }
     Visible::new(Merge::new(sources), Arc::clone(cx.range_deletes.all()), seq)

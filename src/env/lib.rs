@@ -93,10 +93,14 @@ pub trait Clock: Send + Sync {
     fn now(&self) -> Nanos;
 
     /// The time of day in milliseconds since 1970, if this clock knows it. It may jump in both
-    /// directions. Only restores and recoveries use it, to choose their first revision.
+    /// directions. It dates revisions, and chooses the first one after a restore or recovery.
     fn wall_ms(&self) -> Option<u64> {
         None
     }
+
+    /// Leaves the processor to other threads for a while. Only jobs may call it, and they must not
+    /// rely on the length of the pause.
+    fn pause(&self, _ns: u64) {}
 }
 
 /// A source of random numbers.

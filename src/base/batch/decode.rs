@@ -3,7 +3,7 @@
 
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_CREATION, FLAG_LARGE_TXN,
-    FLAG_NEW_HISTORY, FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, RESERVED_KEY_PREFIX,
+    FLAG_NEW_HISTORY, FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, FLAG_TIMELINE, RESERVED_KEY_PREFIX,
     check_bound_len, check_key_len, check_range, check_session, check_value_len, kind,
     range_delete_cost,
 };
@@ -18,6 +18,7 @@ use crate::limits::{
 use crate::new_history::NewHistory;
 use crate::reader::decode_slice;
 use crate::region::KeysChange;
+use crate::timeline::TimeMark;
 use crate::txn::{self, Txn};
 use byteorder::{BigEndian, ByteOrder};
 
@@ -93,6 +94,7 @@ impl<'a> BatchRef<'a> {
         };
         expect("version", bytes[0].into(), BATCH_VERSION.into())?;
         let optional = match bytes[BATCH_HEADER_BYTES..] {
+            [kind::NO_OP, ..] if bytes[1] & !FLAG_CREATION == FLAG_TIMELINE => bytes[1],
             [kind::NO_OP] => FLAG_CONDITIONS | FLAG_SESSION_SHARES | FLAG_CREATION,
             [kind::TXN, ..] if bytes[1] & FLAG_CONDITIONS == 0 => FLAG_LARGE_TXN,
             [kind::MEMBERSHIP, ..] if bytes[1] == FLAG_NEW_HISTORY => FLAG_NEW_HISTORY,
@@ -129,9 +131,9 @@ impl<'a> BatchRef<'a> {
             range_deletes += usize::from(bytes[offset] == kind::DELETE_RANGE);
             offset = next;
         }
-        if bytes[1] == FLAG_NEW_HISTORY {
+        if suffix_bytes(bytes[1]) > 0 {
             expect("operations", ops.into(), 1)?;
-            offset += NewHistory::BYTES;
+            offset += suffix_bytes(bytes[1]);
             if offset > bytes.len() {
                 return Err(BatchError::Truncated { offset: bytes.len() });
             }
@@ -311,6 +313,23 @@ impl<'a> BatchRef<'a> {
         self.bytes.last_chunk().map(NewHistory::decode)
     }
 
+    /// Whether times and batches are recorded after this entry.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn uses_timeline(&self) -> bool {
+        self.bytes[1] & FLAG_TIMELINE != 0
+    }
+
+    /// The time that this entry records.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn time_mark(&self) -> Option<TimeMark> {
+        if self.bytes[1] != FLAG_TIMELINE {
+            return None;
+        }
+        self.bytes.last_chunk().map(TimeMark::decode)
+    }
+
     /// Whether an operation deletes a range.
     #[must_use]
     pub const fn has_range_deletes(&self) -> bool {
@@ -365,10 +384,7 @@ impl<'a> BatchRef<'a> {
     /// The operations, in order. The i-th gets the batch's first sequence number + i.
     #[must_use]
     pub const fn ops(&self) -> Ops<'a> {
-        let mut bytes = self.bytes;
-        if bytes[1] == FLAG_NEW_HISTORY {
-            bytes = bytes.split_at(bytes.len() - NewHistory::BYTES).0;
-        }
+        let (bytes, _) = self.bytes.split_at(self.bytes.len() - suffix_bytes(self.bytes[1]));
         Ops { bytes, offset: self.ops_at }
     }
 
@@ -403,6 +419,15 @@ impl<'a> Iterator for Ops<'a> {
         let (op, next) = decode_op(self.bytes, self.offset).expect("batch was validated");
         self.offset = next;
         Some(op)
+    }
+}
+
+/// The bytes after the last operation of a batch with these flags.
+const fn suffix_bytes(flags: u8) -> usize {
+    match flags {
+        FLAG_NEW_HISTORY => NewHistory::BYTES,
+        FLAG_TIMELINE => TimeMark::BYTES,
+        _ => 0,
     }
 }
 

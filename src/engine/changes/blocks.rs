@@ -14,7 +14,6 @@ use beachdb_base::SequenceNumber;
 use beachdb_base::limits::{CHANGE_BYTES, MAX_BATCH_BYTES};
 use beachdb_sstable::{Fetch, SequenceIter, Table};
 use std::collections::BinaryHeap;
-use std::ops::Range;
 use std::sync::Arc;
 
 /// The data blocks with the smallest sequence numbers, about as many as fill an answer.
@@ -53,16 +52,19 @@ pub(super) fn search(sstables: &[Arc<LiveTable>], found: &mut Smallest) -> Resul
             break;
         }
         let sstable = live.open()?;
-        let blocks = blocks_of_range(&sstable, found);
-        let pairs = SequenceIter::new(&sstable, found.wanted(), blocks.clone());
+        let [present, past] = sstable.blocks_of(found.first_key(), found.end());
+        let pairs = SequenceIter::new(&sstable, found.wanted(), present.start..past.end);
         // A range with fewer blocks than the index is cheaper to read whole.
-        let Some(mut pairs) = pairs.filter(|pairs| pairs.unread_blocks() < blocks.len()) else {
-            read(&sstable, blocks, found)?;
+        let Some(mut pairs) = pairs.filter(|it| it.unread_blocks() < present.len() + past.len())
+        else {
+            read(&sstable, present.chain(past), found)?;
             continue;
         };
         let bytes = average_change_bytes(&sstable);
         while let Some((seq, block)) = pairs.next_pair()?.filter(|(seq, _)| found.wants(*seq)) {
-            candidates.add((seq, at, block, bytes), found);
+            if present.contains(&block) || past.contains(&block) {
+                candidates.add((seq, at, block, bytes), found);
+            }
         }
     }
     // 2. Read each block once, in the order of its file.
@@ -79,12 +81,6 @@ fn average_change_bytes(sstable: &Table) -> usize {
     let properties = sstable.properties();
     let raw_bytes = properties.raw_key_bytes.saturating_add(properties.raw_value_bytes);
     CHANGE_BYTES + (raw_bytes / properties.entries).min(MAX_BATCH_BYTES as u64) as usize
-}
-
-fn blocks_of_range(sstable: &Table, found: &Smallest) -> Range<usize> {
-    let block_of = |key| sstable.block_of(key, SequenceNumber::MAX);
-    let end = found.end().map_or(usize::MAX, |end| block_of(end) + 1);
-    block_of(found.first_key())..end.min(sstable.data_blocks())
 }
 
 fn read(

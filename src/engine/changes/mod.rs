@@ -134,8 +134,7 @@ pub(super) fn read(cx: &Context, of: &ChangesOf<'_>) -> Result<ChangesRead, Engi
     let needs_job = !sstables.is_empty() || !frozen.is_empty();
     if needs_job {
         // The answer ends where the active memtable begins.
-        let last = cx.memtables.frozen().back().map_or(durable.last_seq, |f| f.last_seq);
-        found.end_before(last.next());
+        found.end_before(cx.frozen_seq().next());
     } else {
         found.add_memtable(cx.memtables.active(), SCAN_SLICE_STEPS);
     }

@@ -24,10 +24,12 @@ use super::super::options::TableFormat;
 use super::super::range_delete::RangeDeletes;
 use super::super::table_dir::TableDir;
 use super::super::version::{LiveTable, Tables, Version};
+use super::gap;
 use super::policy::Pick;
 use super::reclaim::Survey;
 use super::warming::HotKeys;
-use beachdb_base::{SequenceNumber, internal_key};
+use super::yielding::Pacer;
+use beachdb_base::{Nanos, SequenceNumber, internal_key};
 use beachdb_env::OpenMode;
 use beachdb_sstable::{Fetch, TableBuilder, TableError};
 use std::ops::Range;
@@ -76,11 +78,15 @@ pub(crate) struct CompactJob {
     /// Outputs end when they overlap with more bytes of the level below than this.
     pub most_overlap: u64,
     pub progress: Arc<Progress>,
+    /// `None`: the job never yields to requests.
+    pub pacer: Option<Pacer>,
 }
 
 /// Sstables that are on the disk and in no manifest yet.
 #[derive(Debug)]
 pub(crate) struct Compacted {
+    /// The inputs that it has used.
+    pub pick: Pick,
     pub sstables: Vec<Arc<LiveTable>>,
     /// Versions left out because no reader can want them.
     pub hidden: u64,
@@ -108,11 +114,13 @@ pub(crate) enum Fault {
 
 impl CompactJob {
     /// Does it. Blocks on the disk.
-    pub fn run(self) -> Result<Compacted, Fault> {
+    pub fn run(mut self) -> Result<Compacted, Fault> {
         // 1. Refuse to start if the outputs would take the space that the log needs.
         self.check_room(self.output_bytes)?;
+        let borders = gap::skip(&mut self.pick).map_err(Fault::Input)?;
         let mut outputs = Outputs {
             job: &self,
+            borders,
             next: self.numbers.start,
             open: None,
             done: Vec::new(),
@@ -129,7 +137,7 @@ impl CompactJob {
         // 3. End the last output, sync the directory once for all of them, and open them.
         let result = match merged {
             Ok((hidden, spent)) => match outputs.finish() {
-                Ok(sstables) => Ok(Compacted { sstables, hidden, spent }),
+                Ok(sstables) => Ok(Compacted { pick: self.pick.clone(), sstables, hidden, spent }),
                 Err(e) => Err(Fault::Output(e)),
             },
             Err(fault) => {
@@ -199,12 +207,16 @@ fn merge(
     let mut hidden = 0;
     let mut spent = 0;
     let mut merged_bytes = 0;
+    let mut step_began = Nanos::MAX;
     for step in 0_u64.. {
         if step.is_multiple_of(STEP) {
             if job.progress.cancelled.load(Ordering::Relaxed) {
                 return Err(Fault::Cancelled);
             }
             job.progress.merged_bytes.store(merged_bytes, Ordering::Relaxed);
+            if let Some(pacer) = &job.pacer {
+                step_began = pacer.end_step(step_began);
+            }
         }
         let Some((key, trailer)) = merge.key() else { break };
         merged_bytes += entry_bytes(&merge);
@@ -357,6 +369,8 @@ impl<'a> Grandparents<'a> {
 /// Writes the sstables.
 struct Outputs<'a> {
     job: &'a CompactJob,
+    /// An output must end before each of these keys. The last one comes first.
+    borders: Vec<Vec<u8>>,
     /// The next file number.
     next: u64,
     open: Option<(u64, TableBuilder)>,
@@ -378,9 +392,9 @@ impl Outputs<'_> {
             self.measure_at = self.bytes() + (self.job.spare_bytes / 8).max(MEASURE_BYTES_MIN);
         }
         at.load_value().map_err(Fault::Input)?;
-        let heat = at.heat();
+        let is_new_key = at.key().is_some_and(|(key, _)| self.last_key != key);
+        let heat = if is_new_key { at.heat() } else { None };
         let (key, trailer) = at.key().expect("the merge is at a version");
-        let heat = heat.filter(|_| self.last_key != key);
         self.write(key, trailer, at.value_slice()).map_err(fault_of_output)?;
         if let (Some(wanted), Some((_, builder))) = (heat, &self.open) {
             self.hot.add(self.done.len(), builder, key, wanted);
@@ -393,6 +407,9 @@ impl Outputs<'_> {
             self.last_key.clear();
             self.last_key.extend_from_slice(key);
             self.grandparents.go_to(key);
+            while self.borders.pop_if(|border| **border <= *key).is_some() {
+                self.end()?;
+            }
             if self.is_full() {
                 self.end()?;
             }
@@ -419,7 +436,7 @@ impl Outputs<'_> {
         let Some((number, builder)) = &self.open else { return false };
         // The last number takes all the rest. There are numbers for far more sstables than should
         // come about.
-        if number + 1 >= self.job.numbers.end {
+        if number + 1 + self.borders.len() as u64 >= self.job.numbers.end {
             return false;
         }
         let bytes = builder.data_bytes();

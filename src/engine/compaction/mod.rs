@@ -16,8 +16,10 @@
 //! | `picker` | which task has the next turn, and what a failed one changes |
 //! | `manual` | the compaction of a range that somebody asked for |
 //! | `garbage` | the compaction of a range whose tombstones slow down readers |
+//! | `gap` | leaves out the sstables between the rows and the first written key |
 //! | `warming` | caches the new blocks of keys that were read often |
-//! | `reclaim` | what to rewrite on a nearly full disk, by the live data of each sstable |
+//! | `reclaim` | what to rewrite, by the live data of each sstable |
+//! | `yielding` | pauses a merge while requests need the processor |
 //! | `pressure` | how much writers are slowed down by what waits to be done |
 //! | here | one compaction at a time: from its start to its install |
 //!
@@ -40,6 +42,7 @@
 //! - The install of another replica's snapshot replaces all sstables. A running compaction is then
 //!   cancelled, and its outputs are not installed.
 
+mod gap;
 mod garbage;
 mod job;
 mod manual;
@@ -48,6 +51,7 @@ pub mod policy;
 mod pressure;
 mod reclaim;
 mod warming;
+mod yielding;
 
 pub(crate) use garbage::{Garbage, GarbageSink};
 pub(crate) use job::{CompactJob, Compacted, Fault, Progress};
@@ -68,11 +72,13 @@ use reclaim::Task;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use yielding::Traffic;
 
 /// The one compaction at a time, and the choice of the next.
 pub(crate) struct Compaction {
     stage: Stage,
     pub picker: Picker,
+    pub traffic: Traffic,
 }
 
 enum Stage {
@@ -124,7 +130,7 @@ impl Ready {
 
 impl Compaction {
     pub fn new(cx: &Context) -> Self {
-        Self { stage: Stage::Idle, picker: Picker::new(cx) }
+        Self { stage: Stage::Idle, picker: Picker::new(cx), traffic: Traffic::default() }
     }
 
     /// Whether a job is under way.
@@ -216,6 +222,7 @@ impl Compaction {
             newer,
             most_overlap: self.picker.most_overlap(table_bytes),
             progress: Arc::clone(&progress),
+            pacer: Some(self.traffic.pacer(&cx.clock)),
         };
         let job = cx.jobs.submit(Lane::Compact, move || {
             if is_survey { Output::Surveyed(work.survey()) } else { Output::Compacted(work.run()) }
@@ -259,10 +266,9 @@ impl Compaction {
 
         match output {
             Output::Compacted(Ok(done)) if !running.wanted => cx.unused.retire(done.sstables),
-            Output::Compacted(Ok(Compacted { sstables, hidden, spent })) => {
+            Output::Compacted(Ok(Compacted { pick, sstables, hidden, spent })) => {
                 self.picker.built();
-                let Running { pick, horizon, .. } = running;
-                let ready = Ready { pick, sstables, horizon, hidden, spent, ns };
+                let ready = Ready { pick, sstables, horizon: running.horizon, hidden, spent, ns };
                 self.stage = Stage::Built(Box::new(ready));
             }
             Output::Compacted(Err(fault)) => self.failed(cx, &running, fault, now)?,

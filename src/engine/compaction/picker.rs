@@ -1,12 +1,14 @@
 //! [`Picker`]: selects the next task of the compaction lane, and learns from failed ones.
 //!
 //! The sources of tasks take turns: sstables that range deletes cover, rewrites that free space, a
-//! requested range, and the [policy](super::policy). The picker submits no job and writes no edit.
+//! requested range, the [policy](super::policy), and the garbage that the census has found. The
+//! picker submits no compaction and writes no edit.
 
 use super::manual::Manual;
 use super::policy::{MAX_GRANDPARENT_TABLES, View};
 use super::reclaim::{Reclaim, Task};
 use super::{CompactionPolicy, Fault, Leveled, Pick, Reason, Shape, Survey, pressure};
+use crate::census::Census;
 use crate::context::Context;
 use crate::manifest::parse_table_file_name;
 use crate::{EngineError, EngineStats, RETRY_NS};
@@ -48,6 +50,7 @@ pub(crate) struct Picker {
     /// The owner refuses writes for lack of space.
     is_short: bool,
     reclaim: Reclaim,
+    pub census: Census,
     /// The last task was one of `reclaim`.
     reclaim_was_last: bool,
     writers: Writers,
@@ -80,6 +83,7 @@ impl Picker {
             room: None,
             is_short: false,
             reclaim: Reclaim::default(),
+            census: Census::default(),
             reclaim_was_last: false,
             writers: Writers::default(),
         }
@@ -183,6 +187,9 @@ impl Picker {
         if !waits && let Some(pick) = self.pick(cx) {
             return Some(Task::Compact(pick));
         }
+        if !waits && self.room.is_none() && self.may_collect(cx) {
+            return self.reclaim.by_census(&self.view(cx), &self.census);
+        }
         if is_first { None } else { self.pick_reclaim(cx) }
     }
 
@@ -257,6 +264,7 @@ impl Picker {
         match (live_bytes, self.room) {
             // No flush can use the last block, and the manifest has its own room for the edit.
             (Some(..=BLOCK_BYTES), _) if cx.read_only.is_some() => 0,
+            (Some(_), None) if !self.is_short && cx.read_only.is_none() => table_bytes,
             (Some(live_bytes), _) => live_bytes.min(table_bytes / 16).max(BLOCK_BYTES),
             (None, Some(_)) => table_bytes / 16,
             (None, None) => table_bytes,

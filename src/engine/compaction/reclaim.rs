@@ -1,4 +1,4 @@
-//! [`Reclaim`]: frees the space of hidden versions when the disk is nearly full.
+//! [`Reclaim`]: frees the space of hidden versions, even if the disk is nearly full.
 //!
 //! The [policy](super::policy) knows only the sizes of sstables. It needs room for all inputs of a
 //! compaction, and does not know which of their versions are hidden. So the engine measures them:
@@ -13,6 +13,9 @@
 //! rewritten in place, because its file number determines its age. The oldest sstables of level 0
 //! move down instead.
 //!
+//! While there is enough space, the [census](crate::census) replaces the surveys, and only a large
+//! gain is worth a rewrite.
+//!
 //! Invariants:
 //! - A version that is hidden at a horizon is hidden at every later one. So a survey stays valid
 //!   while other sstables change, and never reports too little live data.
@@ -20,6 +23,7 @@
 //!   so a full database that receives no writes does not repeat its surveys.
 
 use super::policy::{Pick, Reason, View};
+use crate::census::Census;
 use crate::version::LiveTable;
 use beachdb_base::SequenceNumber;
 use std::collections::BTreeMap;
@@ -27,6 +31,11 @@ use std::sync::Arc;
 
 /// A rewrite must free at least one byte of this many.
 const GAIN_SHARE: u64 = 16;
+/// The same while there is enough space: for an idle database, and for one with writers.
+const IDLE_GAIN_SHARE: u64 = 4;
+const BUSY_GAIN_SHARE: u64 = 2;
+/// Such a rewrite must also free one of this many parts of a full sstable.
+const TABLE_SHARE: u64 = 64;
 
 /// The result of reading one sstable beside the newer ones.
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +98,30 @@ impl Reclaim {
             self.due(view)
         });
         due.map(|sstable| Task::Survey(alone(sstable)))
+    }
+
+    /// The task that frees the most garbage, if that is worth its writes.
+    pub fn by_census(&self, view: &View<'_>, census: &Census) -> Option<Task> {
+        let share = if view.quiet { IDLE_GAIN_SHARE } else { BUSY_GAIN_SHARE };
+        let least = view.options.table_bytes.div_ceil(TABLE_SHARE);
+        // Only the versions in an unreadable sstable may hide that garbage.
+        if !view.avoided.is_empty() {
+            return None;
+        }
+
+        let below = view.version.tables().filter(|sstable| sstable.meta.level > 0);
+        let below = below.filter(|sstable| census.hidden_bytes(sstable, view.horizon) >= least);
+        let picks = below.map(alone).chain(view.level_0(Reason::Released, false));
+        let gains = picks.map(|pick| {
+            (pick.inputs().map(|it| census.hidden_bytes(it, view.horizon)).sum::<u64>(), pick)
+        });
+        let worthwhile = gains.filter(|(gain, pick)| {
+            *gain >= least.max(pick.bytes() / share) && self.fits(pick.bytes() - gain + 1)
+        });
+
+        // The samples may have missed a live version, so the output is never assumed to be empty.
+        let (gain, pick) = worthwhile.max_by_key(|(gain, _)| *gain)?;
+        Some(Task::Rewrite { live_bytes: pick.bytes() - gain + 1, pick })
     }
 
     fn begin_round(&mut self, view: &View<'_>) {

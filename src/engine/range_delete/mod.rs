@@ -210,6 +210,15 @@ impl RangeDeletes {
         SequenceNumber(fragment.map_or(0, |fragment| fragment.newest_at(at.0)))
     }
 
+    /// The oldest range delete after `seq` that covers `key`.
+    pub(crate) fn first_after(&self, key: &[u8], seq: u64) -> Option<u64> {
+        let fragment = &self.fragments[self.fragments_through(key).checked_sub(1)?];
+        if !fragment.is_below_end(key) {
+            return None;
+        }
+        fragment.seqs.get(fragment.seqs.partition_point(|other| *other <= seq)).copied()
+    }
+
     /// How many fragments begin at or before `key`.
     fn fragments_through(&self, key: &[u8]) -> usize {
         self.fragments.partition_point(|fragment| &*fragment.start <= key)
@@ -307,6 +316,14 @@ impl Cover {
     /// The bounds of the keys around `key`, which is covered, that the same range deletes cover.
     pub fn bounds(&mut self, key: &[u8]) -> Option<(&[u8], Option<&[u8]>)> {
         self.fragment(key).map(|fragment| (&*fragment.start, fragment.end.as_deref()))
+    }
+
+    /// The first key from `key` on that any range delete covers.
+    pub(crate) fn next_covered<'a>(&'a mut self, key: &'a [u8]) -> Option<&'a [u8]> {
+        if self.fragment(key).is_some() {
+            return Some(key);
+        }
+        self.deletes.fragments.get(self.place).map(|next| &*next.start)
     }
 
     fn fragment(&mut self, key: &[u8]) -> Option<&Fragment> {

@@ -23,12 +23,12 @@ fn with_history(writes: u64, cache_bytes: u64) -> Rig {
 }
 
 impl Rig {
-    fn rewrite_all(&mut self) {
+    pub(super) fn rewrite_all(&mut self) {
         self.engine.compact(b"", None);
         self.work_off();
     }
 
-    fn work_off(&mut self) {
+    pub(super) fn work_off(&mut self) {
         self.engine.tick(Nanos::ZERO);
         while self.engine.needs_flush() && self.engine.start_flush()
             || self.engine.start_compaction()
@@ -38,7 +38,7 @@ impl Rig {
     }
 
     /// The blocks that `work` asks for.
-    fn blocks_of(&self, work: impl FnOnce()) -> u64 {
+    pub(super) fn blocks_of(&self, work: impl FnOnce()) -> u64 {
         let asked = || {
             let cache = self.engine.cx.dir.cache.blocks().stats();
             cache.hits + cache.misses
@@ -90,7 +90,7 @@ fn compaction_rewrites_old_formats() {
     let mut rig = Rig::new(1);
     rig.engine.write_dense_tables(false);
     rig.write(&[("a", Some(&"v".repeat(300)))]);
-    for (is_dense, format) in [(false, 1), (true, 3)] {
+    for (is_dense, format) in [(false, 1), (true, 4)] {
         rig.engine.write_dense_tables(is_dense);
         rig.rewrite_all();
         assert_eq!(rig.formats(), [format]);
@@ -177,17 +177,7 @@ fn count_matches_a_model_with_hot_keys() {
         }
     }
     for ((seq, expected), cached) in states.into_iter().zip([0, 256, 5_000].into_iter().cycle()) {
-        let mut keys = 0;
-        let mut next = Some(Vec::new());
-        while let Some(start) = next {
-            let options = ScanOptions { start, seq: Some(seq), cached, ..ScanOptions::default() };
-            let slice = match rig.engine.count(&options).unwrap() {
-                Count::Done(slice) => slice,
-                Count::NeedsDisk(job) => job.run().unwrap(),
-            };
-            keys += slice.keys;
-            next = slice.resume;
-        }
+        let keys = rig.count(ScanOptions { seq: Some(seq), cached, ..ScanOptions::default() });
         assert_eq!(keys, expected, "at {seq}");
     }
 }

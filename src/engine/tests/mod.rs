@@ -4,6 +4,7 @@ mod changes;
 mod compaction;
 mod compaction_faults;
 mod core;
+mod counts;
 mod covered;
 mod dense;
 mod estimate;
@@ -19,6 +20,7 @@ mod reclaim;
 mod rows;
 mod snapshot;
 mod txns;
+mod usage;
 mod versions;
 
 use super::*;
@@ -99,6 +101,7 @@ impl Rig {
         let (env, sim) = sim::env(seed);
         let mut engine = Engine::open(&env, options.clone()).unwrap();
         engine.write_dense_tables(true);
+        engine.write_sections(true);
         Self { env, sim, engine, options, next_index: 1 }
     }
 
@@ -199,9 +202,10 @@ impl Rig {
     fn reopen(&mut self) -> Result<(), EngineError> {
         self.sim.jobs.abandon();
         self.engine = Engine::open(&self.env, self.options.clone())?;
-        // As after an upgrade, a directory then has sstables of both formats.
+        // As after an upgrade, a directory then has sstables of several formats.
         let is_odd = self.engine.applied().0.0 % 2 == 1;
         self.engine.write_dense_tables(is_odd);
+        self.engine.write_sections(self.engine.applied().0.0 % 4 == 1);
         self.next_index = self.engine.applied().0.0 + 1;
         Ok(())
     }

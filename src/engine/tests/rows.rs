@@ -124,3 +124,23 @@ fn history_sample_measures_a_failed_flush() {
         assert_eq!(rig.floor_for(5_000), floor);
     }
 }
+
+#[test]
+fn rows_do_not_widen_the_compactions_of_ordered_keys() {
+    let compaction = CompactionOptions::default();
+    let mut rig = keys_only(Rig::with(1, EngineOptions { compaction, ..options() }));
+    let mut bottom = Vec::new();
+    for n in 10..50 {
+        rig.write(&[(&format!("k{n}"), Some("v"))]);
+        rig.set_rows(&[InternalOp::put(b"x", vec![n])]);
+        rig.flush();
+        rig.work_off();
+
+        // The first sstable has the rows.
+        let now = Vec::from_iter(rig.live().level(6).iter().skip(1).map(|it| it.meta.number));
+        assert!(now.starts_with(&bottom), "{bottom:?} became {now:?}");
+        bottom = now;
+    }
+    assert!(bottom.len() > 3);
+    assert!((10..50).all(|n| rig.get(&format!("k{n}")).is_some()));
+}

@@ -2,8 +2,16 @@
 //! several event loops.
 
 use crate::{Completion, Job, JobId, Jobs, Lane};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
+
+/// The jobs of this process that wait under a limit.
+static WAITING: AtomicUsize = AtomicUsize::new(0);
+
+pub(super) fn has_waiting_jobs() -> bool {
+    WAITING.load(Ordering::Relaxed) > 0
+}
 
 /// A limit on the jobs of one lane that run at the same time. Jobs start in the order in which they
 /// began to wait.
@@ -34,7 +42,10 @@ impl LaneLimit {
         let mut tickets = lock();
         let mine = tickets.0;
         tickets.0 += 1;
+        WAITING.fetch_add(1, Ordering::Relaxed);
         drop(self.ended.wait_while(tickets, |(_, first_waiting)| mine >= *first_waiting));
+        WAITING.fetch_sub(1, Ordering::Relaxed);
+
         let output = work();
         lock().1 += 1;
         self.ended.notify_all();

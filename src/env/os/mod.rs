@@ -80,6 +80,13 @@ impl Clock for OsClock {
     fn wall_ms(&self) -> Option<u64> {
         u64::try_from(wall_clock().as_millis()).ok()
     }
+
+    fn pause(&self, ns: u64) {
+        // The job of another region may need this job's turn urgently.
+        if !lane_limit::has_waiting_jobs() {
+            std::thread::sleep(std::time::Duration::from_nanos(ns));
+        }
+    }
 }
 
 fn read_clock() -> Nanos {

@@ -45,6 +45,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Clone, Debug, Default)]
 pub struct SimClock {
     now: Arc<AtomicU64>,
+    /// The time of day at zero, in milliseconds since 1970.
+    origin_ms: Option<u64>,
 }
 
 impl SimClock {
@@ -52,6 +54,12 @@ impl SimClock {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+    /// A clock at zero that knows the time of day, in milliseconds since 1970.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn dated(origin_ms: u64) -> Self {
+        Self { origin_ms: Some(origin_ms), ..Self::default() }
     }
     /// Moves time on.
     pub fn advance(&self, ns: u64) {
@@ -66,6 +74,10 @@ impl SimClock {
 impl Clock for SimClock {
     fn now(&self) -> Nanos {
         Nanos(self.now.load(Ordering::SeqCst))
+    }
+
+    fn wall_ms(&self) -> Option<u64> {
+        Some(self.origin_ms? + self.now().0 / 1_000_000)
     }
 }
 

@@ -1,0 +1,176 @@
+//! The map from times of day to revisions, and the notation of a point in the history.
+
+use crate::SequenceNumber;
+use crate::units::parse_duration;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+/// A typed time may be this far ahead, because the clocks of two machines differ.
+const FUTURE_MS: u64 = 60_000;
+const NOTATION: &str = "expected a sequence number, a time with its zone such as \
+                        2026-03-01T02:00Z or 2026-03-01T03:00+01:00, or an age such as '10m ago'";
+
+/// The leader had applied `seq` at this time, in milliseconds since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
+pub struct TimeMark {
+    pub seq: u64,
+    pub unix_ms: u64,
+}
+
+impl TimeMark {
+    pub(crate) const BYTES: usize = 16;
+
+    pub(crate) const fn encode(self) -> [u8; Self::BYTES] {
+        ((self.seq as u128) << 64 | self.unix_ms as u128).to_be_bytes()
+    }
+
+    pub(crate) const fn decode(bytes: &[u8; Self::BYTES]) -> Self {
+        let both = u128::from_be_bytes(*bytes);
+        Self { seq: (both >> 64) as u64, unix_ms: both as u64 }
+    }
+}
+
+/// A point in the history, as a person names it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Moment {
+    Revision(SequenceNumber),
+    /// In milliseconds since 1970.
+    Time(u64),
+}
+
+impl Moment {
+    /// Reads `4711`, `2026-03-01T02:00Z`, or `10m ago`.
+    pub fn parse(text: &str, now_ms: u64) -> Result<Self, String> {
+        if let Ok(seq) = text.parse() {
+            return Ok(Self::Revision(SequenceNumber(seq)));
+        }
+        if let Some(age) = text.strip_suffix("ago") {
+            let age = parse_duration(age.trim()).map_err(|error| error.to_string())?;
+            return Ok(Self::Time(now_ms.saturating_sub(age.as_millis() as u64)));
+        }
+
+        let time: Timestamp = text.parse().map_err(|_| NOTATION)?;
+        let unix_ms = u64::try_from(time.as_millisecond()).unwrap_or(0);
+        if unix_ms > now_ms + FUTURE_MS {
+            return Err(format!("this time is in the future; it is now {}", show_time(now_ms)));
+        }
+        Ok(Self::Time(unix_ms))
+    }
+
+    /// The argument of the [view](crate::query::Query::Timeline) that resolves it.
+    #[must_use]
+    pub const fn viewed_seq(self) -> SequenceNumber {
+        match self {
+            Self::Revision(seq) => seq,
+            Self::Time(_) => SequenceNumber::ZERO,
+        }
+    }
+}
+
+/// A time in UTC, as [`Moment::parse`] reads it.
+#[must_use]
+pub fn show_time(unix_ms: u64) -> String {
+    let time = Timestamp::from_millisecond(unix_ms.try_into().unwrap_or(i64::MAX));
+    format!("{:.3}", time.unwrap_or(Timestamp::MAX))
+}
+
+/// What a node or a backup knows about the times and the batches of its history.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+pub struct TimelineView {
+    /// Times and batches are recorded after this sequence number; `None` if they are not recorded.
+    pub since: Option<u64>,
+    /// The oldest sequence number that can be read.
+    pub oldest: u64,
+    /// The state that a read at the viewed sequence number sees.
+    pub whole: u64,
+    /// The marks from `oldest` on. Their numbers and their times ascend.
+    pub marks: Vec<TimeMark>,
+}
+
+/// The revision for a [`Moment`], and what the person should know about this choice.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Choice {
+    pub seq: SequenceNumber,
+    pub note: Option<String>,
+}
+
+impl TimelineView {
+    /// The earliest time at which this change is known to have been applied.
+    #[must_use]
+    pub fn time_of(&self, seq: SequenceNumber) -> Option<u64> {
+        if seq.0 <= self.since? || seq.0 < self.oldest {
+            return None;
+        }
+        Some(self.marks.get(self.marks.partition_point(|mark| mark.seq < seq.0))?.unix_ms)
+    }
+
+    /// Chooses a state that has no later change, and no part of a batch.
+    pub fn choose(&self, moment: Moment) -> Result<Choice, String> {
+        let (seq, note) = match moment {
+            Moment::Time(unix_ms) => {
+                let TimeMark { seq, unix_ms: marked_ms } = self.mark_before(unix_ms)?;
+                let [asked, marked] = [unix_ms, marked_ms].map(show_time);
+                (seq, Some(format!("using revision {seq}, written at {marked}, for {asked}")))
+            }
+            Moment::Revision(seq) => (self.whole, self.note_on(seq.0)),
+        };
+        Ok(Choice { seq: SequenceNumber(seq), note })
+    }
+
+    fn note_on(&self, seq: u64) -> Option<String> {
+        if self.whole != seq {
+            return Some(format!("using revision {}, because {seq} is inside a batch", self.whole));
+        }
+        let is_unrecorded = seq >= self.oldest && self.since.is_none_or(|since| seq < since);
+        is_unrecorded.then(|| {
+            format!(
+                "warning: revision {seq} may include only a part of a batch, because the cluster \
+                 did not record batches at that time"
+            )
+        })
+    }
+
+    fn mark_before(&self, unix_ms: u64) -> Result<TimeMark, String> {
+        let Some(first) = self.marks.first() else {
+            return Err("the history has no recorded times, as just after an upgrade; use a revision instead".into());
+        };
+        let mark = self.marks.iter().rfind(|mark| mark.unix_ms <= unix_ms);
+        mark.copied().ok_or_else(|| {
+            let [asked, earliest] = [unix_ms, first.unix_ms].map(show_time);
+            format!("{asked} is before the earliest time in the history, which is {earliest}")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TWO_AM: u64 = 1_772_330_400_000;
+
+    #[test]
+    fn notations_name_the_same_time() {
+        let parse = |text| Moment::parse(text, TWO_AM + 600_000);
+        let shown = show_time(TWO_AM);
+        for text in ["2026-03-01T02:00Z", "2026-03-01 03:00:00+01:00", "10m ago", &shown] {
+            assert_eq!(parse(text), Ok(Moment::Time(TWO_AM)), "{text}");
+        }
+        assert_eq!(parse("7"), Ok(Moment::Revision(SequenceNumber(7))));
+        for text in ["2026-03-01T02:00", "2026-03-01T03:00Z", "10 ago", "10m", "-1", ""] {
+            assert!(parse(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn time_selects_no_later_change() {
+        let marks = [(10, 1_000), (20, 2_000)].map(|(seq, unix_ms)| TimeMark { seq, unix_ms });
+        let view = TimelineView { since: Some(5), oldest: 1, whole: 3, marks: marks.into() };
+        let chosen =
+            [999, 1_000, 1_999, 9_000].map(|ms| Some(view.choose(Moment::Time(ms)).ok()?.seq.0));
+        assert_eq!(chosen, [None, Some(10), Some(10), Some(20)]);
+
+        let times = [5, 6, 11, 21].map(|seq| view.time_of(SequenceNumber(seq)));
+        assert_eq!(times, [None, Some(1_000), Some(2_000), None]);
+        assert!(view.note_on(3).unwrap().contains("only a part of a batch"));
+    }
+}

@@ -1,0 +1,133 @@
+//! What fills a database: the estimate for a node, and the exact sizes of keys.
+//!
+//! *Live* data is the newest value of each key. The *history* is the superseded versions that
+//! readers may still ask for. All other versions are *garbage*, which compactions remove.
+
+use crate::reader::Reader;
+use crate::{SequenceNumber, varint};
+use serde::{Deserialize, Serialize};
+
+/// The estimated bytes of a node's data, by kind.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Space {
+    pub live_bytes: u64,
+    pub history_bytes: u64,
+    pub garbage_bytes: u64,
+    /// The memtables, and the sstables that are not sampled yet.
+    pub unmeasured_bytes: u64,
+    pub log_bytes: u64,
+}
+
+impl Space {
+    /// Each kind with its name.
+    #[must_use]
+    pub const fn kinds(self) -> [(&'static str, u64); 5] {
+        [
+            ("live", self.live_bytes),
+            ("history", self.history_bytes),
+            ("garbage", self.garbage_bytes),
+            ("unmeasured", self.unmeasured_bytes),
+            ("log", self.log_bytes),
+        ]
+    }
+}
+
+/// The bytes of keys and values, before compression.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct Usage {
+    pub live_bytes: u64,
+    pub history_bytes: u64,
+    pub garbage_bytes: u64,
+    /// The stored versions, including tombstones.
+    pub versions: u64,
+}
+
+impl Usage {
+    #[must_use]
+    pub const fn bytes(self) -> u64 {
+        self.live_bytes + self.history_bytes + self.garbage_bytes
+    }
+}
+
+impl std::ops::AddAssign for Usage {
+    fn add_assign(&mut self, other: Self) {
+        self.live_bytes += other.live_bytes;
+        self.history_bytes += other.history_bytes;
+        self.garbage_bytes += other.garbage_bytes;
+        self.versions += other.versions;
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KeyUsage {
+    pub key: Vec<u8>,
+    pub usage: Usage,
+}
+
+/// Where a page begins.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct UsageCursor {
+    pub key: Vec<u8>,
+    /// The last version of this key that an earlier page has counted.
+    pub below: Option<SequenceNumber>,
+}
+
+impl UsageCursor {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        varint::put_slice(out, &self.key);
+        varint::put_u64(out, self.below.unwrap_or_default().0);
+    }
+
+    pub(crate) fn decode(r: &mut Reader<'_>) -> Option<Self> {
+        let key = r.slice(|_| Ok(())).ok()?.to_vec();
+        let seq = SequenceNumber(r.number().ok()?);
+        let below = (seq != SequenceNumber::ZERO).then_some(seq);
+        (seq <= SequenceNumber::MAX).then_some(Self { key, below })
+    }
+}
+
+/// Some keys of a range, in ascending order. The next page may continue the last one.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct UsagePage {
+    pub keys: Vec<KeyUsage>,
+    pub next: Option<UsageCursor>,
+}
+
+impl UsagePage {
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.next.clone().unwrap_or_default().encode(&mut out);
+        for KeyUsage { key, usage } in &self.keys {
+            varint::put_slice(&mut out, key);
+            for number in
+                [usage.live_bytes, usage.history_bytes, usage.garbage_bytes, usage.versions]
+            {
+                varint::put_u64(&mut out, number);
+            }
+        }
+        out
+    }
+
+    /// `None` if the bytes are not a page.
+    #[must_use]
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut r = Reader::new(bytes);
+        let next = Some(UsageCursor::decode(&mut r)?).filter(|next| !next.key.is_empty());
+
+        let mut keys = Vec::new();
+        while r.remaining() > 0 {
+            let key = r.slice(|_| Ok(())).ok()?.to_vec();
+            let usage = Usage {
+                live_bytes: r.number().ok()?,
+                history_bytes: r.number().ok()?,
+                garbage_bytes: r.number().ok()?,
+                versions: r.number().ok()?,
+            };
+            keys.push(KeyUsage { key, usage });
+        }
+        Some(Self { keys, next })
+    }
+}

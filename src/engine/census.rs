@@ -1,0 +1,163 @@
+//! [`Census`]: estimates the bytes of live data, history, and garbage in each sstable.
+//!
+//! No write knows what it supersedes. So a job [samples](crate::sampler) a few sstables at a time:
+//! first the new ones, and then those with the oldest samples. A sample keeps the sequence number
+//! at which its version ended. When the history floor rises, the estimate follows without a read.
+//!
+//! Invariant: the census never affects what a reader sees. A wrong estimate only causes a needless
+//! compaction, or delays one.
+
+use crate::context::Context;
+use crate::jobs::Output;
+use crate::sampler::{Sample, Sampler};
+use crate::version::LiveTable;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
+use beachdb_base::usage::Space;
+use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_env::Lane;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+const SAMPLES_PER_SECTION: u64 = 32;
+const TABLES_PER_JOB: usize = 8;
+/// The pause after a job.
+const PAUSE_NS: u64 = 1_000_000_000;
+/// The least time between two jobs that repeat earlier samples.
+const REPEAT_NS: u64 = 10_000_000_000;
+/// A memtable is flushed early if it hides this many times its own bytes.
+const FLUSH_GAIN: u64 = 4;
+
+/// The samples of one sstable. There are none if it could not be read.
+#[derive(Debug, Default)]
+pub(crate) struct TableSamples {
+    /// Each with the bytes that it represents.
+    samples: Vec<(Sample, u64)>,
+    /// The last sequence number in the sstables at that time.
+    as_of: SequenceNumber,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Census {
+    /// By file number.
+    tables: BTreeMap<u64, TableSamples>,
+    next_job: Nanos,
+    next_repeat: Nanos,
+    /// The next sstable to compare with the memtable.
+    next_compared: u64,
+}
+
+impl Census {
+    /// Starts a job if one is due.
+    #[inline]
+    pub fn tick(&mut self, cx: &mut Context, now: Nanos) {
+        if self.next_job <= now {
+            self.start(cx, now);
+            self.compare_with_memtable(cx);
+        }
+    }
+
+    /// A few small writes can hide large values. They may stay in the memtable for ever, where no
+    /// job sees them.
+    fn compare_with_memtable(&mut self, cx: &mut Context) {
+        let active = cx.memtables.active();
+        let unflushed = cx.frozen_seq().next()..=cx.horizon();
+        let mut tables = self.tables.range_mut(self.next_compared..);
+
+        let mut hidden_bytes = 0;
+        for (sample, bytes) in
+            tables.by_ref().take(TABLES_PER_JOB).flat_map(|(_, it)| &mut it.samples)
+        {
+            if sample.end.is_none() && !sample.key.starts_with(RESERVED_KEY_PREFIX) {
+                let newer = active.newest(&sample.key, SequenceNumber::MAX);
+                sample.end = newer.map(|entry| SequenceNumber(entry.trailer >> 8));
+            }
+            if sample.end.is_some_and(|end| unflushed.contains(&end)) {
+                hidden_bytes += *bytes;
+            }
+        }
+        self.next_compared = tables.next().map_or(0, |(number, _)| *number);
+
+        let least =
+            (FLUSH_GAIN * active.payload_bytes() as u64).max(cx.options.compaction.table_bytes / 4);
+        if hidden_bytes > least
+            && cx.memtables.frozen().is_empty()
+            && cx.options.compaction.automatic
+        {
+            cx.memtables.freeze(cx.versions.durable());
+        }
+    }
+
+    fn start(&mut self, cx: &Context, now: Nanos) {
+        let durable = cx.versions.durable();
+        self.tables.retain(|number, _| durable.tables.contains_key(number));
+        self.next_job = now.plus(PAUSE_NS);
+
+        // 1. Choose the sstables.
+        let (version, as_of) = (Arc::clone(cx.versions.current()), durable.last_seq);
+        let may_repeat = self.next_repeat <= now;
+        let sampled_at = |it: &LiveTable| self.tables.get(&it.meta.number).map(|it| it.as_of);
+        let is_due =
+            |it: &&Arc<LiveTable>| sampled_at(it).is_none_or(|at| may_repeat && at < as_of);
+        let mut due: Vec<_> = version.tables().filter(is_due).cloned().collect();
+        due.sort_by_cached_key(|sstable| sampled_at(sstable));
+        due.truncate(TABLES_PER_JOB);
+        if due.is_empty() {
+            return;
+        }
+        if may_repeat {
+            self.next_repeat = now.plus(REPEAT_NS);
+        }
+
+        // 2. Sample them. A reader or a compaction reports an error when it meets it.
+        self.next_job = Nanos::MAX;
+        let deletes = Arc::clone(cx.range_deletes.all());
+        cx.jobs.submit(Lane::Maintenance, move || {
+            let mut sampler = Sampler::new(&version, &deletes);
+            let sample = |sstable: Arc<LiveTable>| {
+                let samples = sampler.sections(&sstable, SAMPLES_PER_SECTION);
+                let samples = samples.map(|samples| TableSamples { samples, as_of });
+                (sstable.meta.number, samples.unwrap_or_default())
+            };
+            Output::Sampled(due.into_iter().map(sample).collect())
+        });
+    }
+
+    pub fn job_done(&mut self, tables: Vec<(u64, TableSamples)>, now: Nanos) {
+        self.tables.extend(tables);
+        self.next_job = now.plus(PAUSE_NS);
+    }
+
+    /// The bytes of an sstable that such samples represent; `None` without samples.
+    fn bytes(&self, sstable: &LiveTable, counts: impl Fn(&Sample) -> bool) -> Option<u64> {
+        let samples = &self.tables.get(&sstable.meta.number)?.samples;
+        let counted = samples.iter().filter(|(sample, _)| counts(sample));
+        (!samples.is_empty()).then(|| counted.map(|(_, bytes)| bytes).sum())
+    }
+
+    /// The bytes that a rewrite at `horizon` would free. A tombstone may have to stay.
+    pub fn hidden_bytes(&self, sstable: &LiveTable, horizon: SequenceNumber) -> u64 {
+        let is_hidden = |it: &Sample| !it.is_tombstone && it.end.is_some_and(|end| end <= horizon);
+        self.bytes(sstable, is_hidden).unwrap_or(0)
+    }
+
+    /// The totals, apart from the log.
+    pub fn space(&self, cx: &Context) -> Space {
+        let horizon = cx.horizon();
+        let mut space = Space::default();
+        let memtables = cx.memtables.newest_first().map(|it| it.payload_bytes() as u64);
+        space.unmeasured_bytes = memtables.sum();
+
+        for sstable in cx.versions.current().tables() {
+            let live = self.bytes(sstable, |it| it.end.is_none());
+            let needed = self.bytes(sstable, |it| it.end.is_none_or(|end| end > horizon));
+            let Some((live, needed)) = live.zip(needed) else {
+                space.unmeasured_bytes += sstable.meta.bytes;
+                continue;
+            };
+            space.live_bytes += live;
+            space.history_bytes += needed - live;
+            space.garbage_bytes += sstable.meta.bytes - needed;
+        }
+        space
+    }
+}
