@@ -1,6 +1,7 @@
 //! What the server needs beyond the released API.
 
 pub use crate::directory::import::import_members;
+pub use crate::directory::restore::restore_checkpoint_at;
 pub use crate::directory::target::revision_jump;
 
 use crate::{Action, Origin};

@@ -91,6 +91,7 @@ pub fn node(node: &Node<impl LogStore, impl StateMachine>, now: Nanos) -> Value 
             "memtable_limit": node.config().memtable_bytes,
             "frozen": [engine.frozen_memtables, engine.frozen_bytes],
             "levels": levels.collect::<Vec<_>>(),
+            "space": node.used_space().kinds(),
             "flush_state": engine.flush_state,
             "flushes": engine.flushes,
             "compaction": engine.compaction,

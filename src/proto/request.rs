@@ -19,6 +19,7 @@ use beachdb_base::limits::{
     MAX_ACCESS_CHANGE_BYTES, MAX_ADDRESS_BYTES, MAX_CHECKPOINT_PATH_BYTES, MAX_KEY_BYTES,
     MAX_SCAN_BYTES, MAX_SCAN_ENTRIES,
 };
+use beachdb_base::query::Query;
 use beachdb_base::{NodeId, SequenceNumber};
 use byteorder::{BigEndian, ByteOrder};
 
@@ -609,7 +610,7 @@ fn decode_get(body: &[u8]) -> Result<Request<'_>, RequestError> {
     };
     let snapshot = snapshot_field(opcode, u64::from_be_bytes(*snapshot))?;
     match check_key(key) {
-        Err(source) if BackupRead::of_key(key).is_none() => {
+        Err(source) if BackupRead::of_key(key).is_none() && Query::of_key(key).is_none() => {
             Err(RequestError::Key { opcode, source })
         }
         _ => Ok(Request::Get { key, snapshot }),

@@ -14,6 +14,7 @@ use super::{
     Action, Config, Entry, Event, HardState, IoId, LogView, Parameters, Persist, ProposeError,
     Role, Start,
 };
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -98,7 +99,7 @@ pub struct Raft {
     /// See [`Raft::trust_leases`].
     pub(super) trusts_leases: bool,
     /// See [`Raft::mark_creation`].
-    pub(super) marks_creation: bool,
+    pub(super) first_entry: fn() -> WriteBatch,
     /// See [`Raft::log_is_full`].
     pub(super) log_full: bool,
     /// It said [`Action::Fatal`] and is silent since.
@@ -143,7 +144,7 @@ impl Raft {
             sessions: 0,
             followed_in: 0,
             trusts_leases: true,
-            marks_creation: false,
+            first_entry: WriteBatch::no_op,
             log_full: false,
             failed: false,
         }

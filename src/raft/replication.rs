@@ -106,15 +106,21 @@ impl Raft {
         self.timers.heartbeat = ctx.now.plus(self.settings.heartbeat_ns);
         self.role_changed("a majority voted for it", ctx);
         self.follow_membership(ctx);
-        let is_creation = self.marks_creation && self.last.0 == LogIndex::ZERO;
-        let no_op = if is_creation { WriteBatch::creation() } else { WriteBatch::no_op() };
+        let is_creation = self.last.0 == LogIndex::ZERO;
+        let no_op = if is_creation { (self.first_entry)() } else { WriteBatch::no_op() };
         self.append(vec![Bytes::from(no_op.into_bytes())], ctx);
     }
 
     /// Whether a leader with an empty log begins it with [`WriteBatch::creation`] instead of a
     /// plain no-op. By default it does not.
     pub const fn mark_creation(&mut self, marks: bool) {
-        self.marks_creation = marks;
+        self.begin_log_with(if marks { WriteBatch::creation } else { WriteBatch::no_op });
+    }
+
+    /// Chooses the no-op with which a leader begins an empty log.
+    #[doc(hidden)]
+    pub const fn begin_log_with(&mut self, entry: fn() -> WriteBatch) {
+        self.first_entry = entry;
     }
 
     /// Everything that a leadership holds ends with it.

@@ -42,13 +42,16 @@ fn of_kind(data: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The file itself, or the first one of a kind. The first sstable is skipped, because it has the
-/// cluster's own rows, without which a node does not start.
+/// The file itself, or the first one of a kind. Of the sstables it is the largest, because that
+/// lacks the cluster's own rows, without which a node does not start.
 fn pick(data: &Path, what: &str) -> PathBuf {
     let named = [data.join(what), data.join("engine").join(what)].into_iter().find(|p| p.is_file());
     named.unwrap_or_else(|| {
-        let mut found = of_kind(data, what).into_iter();
-        found.nth(usize::from(what == "sst")).unwrap_or_else(|| panic!("no {what}"))
+        let mut found = of_kind(data, what);
+        if what == "sst" {
+            found.sort_by_key(|file| std::cmp::Reverse(file.metadata().expect("it exists").len()));
+        }
+        found.into_iter().next().unwrap_or_else(|| panic!("no {what}"))
     })
 }
 
@@ -183,7 +186,7 @@ fn a_newer_format_is_refused_with_the_version_it_has() {
     // In its header and in its footer: one of them alone is damage.
     let table = |bytes: &mut Vec<u8>| {
         let at = bytes.len() - 64;
-        (bytes[8], bytes[at + 48]) = (4, 4);
+        (bytes[8], bytes[at + 48]) = (5, 5);
         let sum = extend(crc32c(&(at as u64).to_be_bytes()), &bytes[at..at + 52]);
         let crc = extend(sum, &bytes[at + 56..]);
         bytes[at + 52..at + 56].copy_from_slice(&crc.to_be_bytes());
@@ -199,7 +202,7 @@ fn a_newer_format_is_refused_with_the_version_it_has() {
             _ => segment(bytes),
         });
         match what {
-            "sst" => assert_found_by_reading(&data, &name(&file), &["version", "4"]),
+            "sst" => assert_found_by_reading(&data, &name(&file), &["version", "5"]),
             "IDENTITY" => assert_refused(&data, &name(&file), &["version", "5"]),
             _ => assert_refused(&data, &name(&file), &["version", "2"]),
         }

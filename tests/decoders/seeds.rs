@@ -27,7 +27,13 @@ use std::time::Duration;
 /// The seeds of the target with this name.
 pub fn of(target: &str) -> Vec<Vec<u8>> {
     match target {
-        "batch" => hex_fields("batches.json", "batches"),
+        "batch" => {
+            let mark = WriteBatch::time_mark(beachdb_base::timeline::TimeMark {
+                seq: 7,
+                unix_ms: 1 << 40,
+            });
+            [hex_fields("batches.json", "batches"), vec![mark.into_bytes()]].concat()
+        }
         "built_batch" | "database" => plans(),
         "connection" => conversations(),
         "frame" => hex_fields("frames.json", "frames"),
@@ -142,6 +148,8 @@ fn conversations() -> Vec<Vec<u8>> {
         Request::Write { opcode: Opcode::Write, batch },
         Request::Status,
         get(b"gone"),
+        get(b"\0beach\0query\x01\x00"),
+        get(b"\0beach\0query\x02\x01a\x05z"),
         Request::Members,
     ];
     let mut frames = Vec::new();
@@ -241,7 +249,10 @@ fn internal_rows() -> Vec<Vec<u8>> {
     let lease = [&[1][..], &word(30_000), &word(90_000), &word(1 << 32 | 5), b"bob"].concat();
     let rows = [
         (b"a".to_vec(), vec![1]),
+        ([&b"b"[..], &word(0)].concat(), vec![0x0c, 0xff]),
         (b"c".to_vec(), word(4).to_vec()),
+        (b"d".to_vec(), word(1).to_vec()),
+        ([&b"e"[..], &word(20)].concat(), word(1 << 40).to_vec()),
         (b"f".to_vec(), word(beachdb_node::FEATURE_LEASES).to_vec()),
         ([&b"g"[..], &word(2)].concat(), b"\x01\x02\x01\x05\x01m\x00\x00\x01\x03a:1".to_vec()),
         ([&b"l"[..], &word(7)].concat(), lease),
@@ -492,6 +503,7 @@ fn tables() -> Vec<Vec<u8>> {
         table(60, 200, bloom),
         table_of_vector("sstable_table_lz4.json"),
         table_of_vector("sstable_table_dense.json"),
+        table_of_vector("sstable_table_sections.json"),
         table_of_a_transaction(TableBuilder::new),
         table_of_a_transaction(|file, options| {
             TableBuilder::dense(

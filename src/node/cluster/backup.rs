@@ -54,7 +54,7 @@ pub(crate) struct Backups {
     in_memory: Option<u64>,
 }
 
-fn value(value: Bytes, applied: SequenceNumber) -> Reply {
+pub(super) fn value(value: Bytes, applied: SequenceNumber) -> Reply {
     Reply::Done(Response::Value { seq: applied, applied, value })
 }
 

@@ -41,6 +41,7 @@ pub mod inquiry;
 pub mod leadership;
 pub mod maintenance;
 pub mod members;
+pub mod queries;
 pub mod readiness;
 pub mod regions;
 pub mod removals;
@@ -62,6 +63,7 @@ features! {
         record: StateRecord,
         pub maintenance: Maintenance,
         pub backups: Backups,
+        pub queries: queries::Queries,
         splits: Splits,
         hosting: Hosting,
     }

@@ -1,8 +1,10 @@
 //! Which format a node chooses for its sstables.
 
 use super::*;
-use crate::{FEATURE_DENSE_TABLES, LOG_FEATURES};
+use crate::testing::internal::Host;
+use crate::types::{FEATURE_DENSE_TABLES, FEATURE_TIMELINE, FEATURES, LOG_FEATURES};
 use beachdb_env::OpenMode;
+use beachdb_env::sim::SimClock;
 use beachdb_sstable::Table;
 
 /// Fills several memtables, and returns the format version of its newest sstable.
@@ -33,11 +35,34 @@ fn dense_tables_wait_for_every_member() {
     cluster.link(leader, follower, LOG_FEATURES & !FEATURE_DENSE_TABLES);
     assert_eq!(next_format(&mut cluster, leader), 1);
     cluster.link(leader, follower, LOG_FEATURES);
-    assert_eq!(next_format(&mut cluster, leader), 3);
+    assert_eq!(next_format(&mut cluster, leader), 4);
 }
 
 #[test]
 fn flushes_of_an_upgraded_cluster_allow_a_downgrade() {
     let (mut cluster, leader) = Cluster::upgraded(3, only_flushes);
     assert_eq!(next_format(&mut cluster, leader), 1);
+}
+
+#[test]
+fn timeline_waits_an_hour_after_the_last_upgrade() {
+    let (mut cluster, _) = Cluster::created_without(FEATURE_TIMELINE, 3, only_flushes);
+    for node in 1..=3 {
+        cluster.crash(node, CrashKind::Process);
+        let disk = cluster.host(node).disk.clone();
+        *cluster.host_mut(node) = Host::new(SimClock::dated(1 << 40), disk, node);
+        cluster.restart(node);
+    }
+
+    for (features, minutes, format) in
+        [(FEATURES & !FEATURE_TIMELINE, 61, 3), (FEATURES, 59, 3), (FEATURES, 1, 4)]
+    {
+        (1..=3).for_each(|node| cluster.link(node, node % 3 + 1, features));
+        cluster.pass(3_000);
+        cluster.advance(minutes * 60_000);
+        cluster.pass(5_000);
+        let leader = cluster.elect();
+        assert_eq!(next_format(&mut cluster, leader), format, "after {minutes} minutes");
+    }
+    cluster.same_state();
 }

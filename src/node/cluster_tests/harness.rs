@@ -110,6 +110,11 @@ impl Cluster {
     /// The same for a cluster that an earlier version has created. It has no history yet, and its
     /// rows take sequence numbers.
     pub fn upgraded(nodes: u64, change: fn(&mut NodeConfig)) -> (Self, u64) {
+        Self::created_without(crate::types::FEATURE_REVISIONS, nodes, change)
+    }
+
+    /// The same for a version that lacked these features.
+    pub fn created_without(lacked: u64, nodes: u64, change: fn(&mut NodeConfig)) -> (Self, u64) {
         let link_all = |cluster: &mut Self, without: u64| {
             for node in 1..=nodes {
                 for other in cluster.others(node) {
@@ -119,7 +124,7 @@ impl Cluster {
             }
         };
         let mut cluster = Self::of(nodes, change);
-        link_all(&mut cluster, crate::types::FEATURE_REVISIONS);
+        link_all(&mut cluster, lacked);
         let leader = cluster.elect();
         link_all(&mut cluster, 0);
         (cluster, leader)

@@ -7,6 +7,7 @@ use crate::replica::machine::{
 };
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
+use beachdb_base::usage::{Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term, txn};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
@@ -308,6 +309,8 @@ state_machine! {
         /// Chooses the format of new sstables. The owner calls it before
         /// [`StateMachine::maintain`].
         fn write_dense_tables(&mut self, _is_dense: bool) {};
+        #[doc(hidden)]
+        fn write_sections(&mut self, _has_sections: bool) {};
         /// Reports after each measurement whether writes are refused for lack of disk space.
         fn set_short_of_space(&mut self, _is_short: bool) {};
     }
@@ -322,5 +325,11 @@ state_machine! {
         fn stats(&self) -> serde_json::Value;
         /// The engine's numbers, for metrics; `None` if this machine has no engine.
         fn engine_stats(&self) -> Option<EngineStats> { None };
+        #[doc(hidden)]
+        fn space(&self) -> Space { Space::default() };
+        #[doc(hidden)]
+        fn usage(&self, _from: UsageCursor, _end: Option<Vec<u8>>) -> DiskRead<UsagePage> {
+            Box::new(|| Err(ReadFault::Failed("this node cannot measure its keys".into())))
+        };
     }
 }

@@ -10,6 +10,7 @@ use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use crate::region_dir;
 use beachdb_base::backup::{self, RegionHead, Section};
+use beachdb_base::timeline::Choice;
 use beachdb_base::{ClusterUid, RegionId};
 use beachdb_engine::checkpoint::write_manifest;
 use beachdb_engine::edit::State;
@@ -58,11 +59,25 @@ impl BackupFile {
         options: &RestoreOptions,
         random: &mut dyn Random,
     ) -> Result<(), RestoreError> {
+        self.restore_at(env, plan, options, random, &mut None)
+    }
+
+    /// The same. If the keys are rewound, `choice` gets their revision.
+    #[doc(hidden)]
+    pub fn restore_at(
+        &self,
+        env: &Env,
+        plan: &RestorePlan,
+        options: &RestoreOptions,
+        random: &mut dyn Random,
+        choice: &mut Option<Choice>,
+    ) -> Result<(), RestoreError> {
         options.check_for_backup(&plan.from)?;
         let [first, further @ ..] = &self.sections[..] else {
             unreachable!("a backup has a region")
         };
-        if !further.is_empty() && (options.at.is_some() || !options.planned_voters.is_empty()) {
+        if !further.is_empty() && (options.moment().is_some() || !options.planned_voters.is_empty())
+        {
             let why = "it has several regions, each with its own revisions and members, so --at \
                        and --initial-cluster are not possible";
             return Err(RestoreError::of_source(&plan.from, why));
@@ -72,9 +87,15 @@ impl BackupFile {
             let mut restore_all = || {
                 for section in further {
                     let plan = plan_of(section.head.region, plan, random)?;
-                    self.restore_region(env, section, &Target::begin(env, &plan)?, options)?;
+                    self.restore_region(
+                        env,
+                        section,
+                        &Target::begin(env, &plan)?,
+                        options,
+                        choice,
+                    )?;
                 }
-                self.restore_region(env, first, target, options)
+                self.restore_region(env, first, target, options, choice)
             };
             restore_all().inspect_err(|_| drop(target.clear_regions()))
         })
@@ -86,16 +107,18 @@ impl BackupFile {
         section: &Arc<Section>,
         target: &Target<'_>,
         options: &RestoreOptions,
+        choice: &mut Option<Choice>,
     ) -> Result<(), RestoreError> {
         let from = self.file.path();
-        let dir = if options.at.is_some() { target.scratch_dir() } else { target.engine_dir() };
+        let dir =
+            if options.moment().is_some() { target.scratch_dir() } else { target.engine_dir() };
         env.disk.create_dir_all(&dir)?;
         let copy = |number, sstable| copy(&*env.disk, &sstable, &dir.join(table_file_name(number)));
         let mut state =
             self.unpack(section, copy).map_err(|why| RestoreError::of_source(from, why))?;
-        if let Some(at) = options.at {
+        if let Some(at) = options.moment() {
             write_manifest(&env.disk, &dir, &state)?;
-            state = rewind(env, from, &dir, target.engine_dir(), at)?;
+            state = rewind(env, from, &dir, target.engine_dir(), at, choice)?;
         }
         target.finish(&state, section.head.members.clone(), options)
     }

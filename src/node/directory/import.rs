@@ -21,6 +21,7 @@ use crate::types::{
 use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::{MAX_LEASE_KEY_BYTES, MAX_LEASE_KEYS, MAX_LEASE_TTL_MS, MAX_SESSIONS};
+use beachdb_base::timeline::{Choice, Moment};
 use beachdb_base::{InternalOp, KeyVersion, LeaseId, LogIndex, Membership, SequenceNumber, Term};
 use beachdb_engine::edit::State;
 use beachdb_engine::{BulkLoad, Engine, EngineOptions, ScanOptions};
@@ -87,6 +88,10 @@ pub fn import(
     fill: impl FnOnce(&mut BulkLoad) -> Result<ImportedState, RestoreError>,
 ) -> Result<(), RestoreError> {
     let refuse = |why: String| RestoreError::of_source(&plan.from, why);
+    if options.at_unix_ms.is_some() {
+        return Err(refuse("it has no recorded times, so --at needs a revision".into()));
+    }
+
     Target::begin(env, plan)?.complete(|target| {
         target.clear_regions()?;
         let mut load =
@@ -120,14 +125,15 @@ pub fn import_members(
     add_rows(load, [first_members_row(members)], last_seq)
 }
 
-/// Writes sstables to `dir` that have the keys of the engine in `source` at sequence number `at`,
-/// and its last rows. `from` names the source in errors.
+/// Writes sstables to `dir` that have the keys of the engine in `source` at `moment`, and its last
+/// rows. `from` names the source in errors, and `choice` gets the revision of the keys.
 pub(super) fn rewind(
     env: &Env,
     from: &Path,
     source: &Path,
     dir: PathBuf,
-    at: SequenceNumber,
+    moment: Moment,
+    choice: &mut Option<Choice>,
 ) -> Result<State, RestoreError> {
     let engine = Engine::open_to_look(env, EngineOptions::new(source))?;
     let rows = engine.internal_rows()?;
@@ -136,6 +142,8 @@ pub(super) fn rewind(
     let last = engine.last_seq();
     let floor = replicated.floor().unwrap_or(last).max(replicated.history_from());
     let oldest = floor.max(engine.oldest_readable_seq()).min(last);
+    let chosen = replicated.timeline().view(moment.viewed_seq(), oldest, None).choose(moment);
+    let at = choice.insert(chosen.map_err(|why| RestoreError::of_source(from, why))?).seq;
     check_in_history(from, at, oldest..=last)?;
 
     let mut load = BulkLoad::new(Arc::clone(&env.disk), EngineOptions::new(dir));

@@ -15,6 +15,7 @@
 use super::import::rewind;
 use super::target::{Target, check_room};
 use crate::IdentityError;
+use beachdb_base::timeline::{Choice, Moment};
 use beachdb_base::{ClusterUid, LogIndex, MembershipError, NodeId, SequenceNumber};
 use beachdb_engine::checkpoint::{CheckpointError, Description, ENGINE_DIR, Origin, Transfer};
 use beachdb_engine::manifest::table_file_name;
@@ -140,8 +141,10 @@ impl From<EngineError> for RestoreError {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// The keys are rewound to this sequence number.
+    /// The keys are rewound to this sequence number, or to before the batch that it is inside.
     pub at: Option<SequenceNumber>,
+    /// Instead, the keys are rewound to this time, in milliseconds since 1970.
+    pub at_unix_ms: Option<u64>,
     /// No sequence numbers are skipped. Only an [import](super::import::import) supports this.
     pub keeps_revision: bool,
     /// This many further sequence numbers are skipped.
@@ -151,6 +154,11 @@ pub struct RestoreOptions {
 }
 
 impl RestoreOptions {
+    /// The point to which the keys are rewound.
+    pub(super) fn moment(&self) -> Option<Moment> {
+        self.at.map(Moment::Revision).or(self.at_unix_ms.map(Moment::Time))
+    }
+
     /// Refuses the options that a backup or a checkpoint does not support.
     pub(super) fn check_for_backup(&self, from: &Path) -> Result<(), RestoreError> {
         let why = "--keep-revision is only for a snapshot of etcd, because the cluster may have \
@@ -212,6 +220,16 @@ pub fn restore_checkpoint(
     plan: &RestorePlan,
     options: &RestoreOptions,
 ) -> Result<Restored, RestoreError> {
+    restore_checkpoint_at(env, plan, options, &mut None)
+}
+
+/// The same. If the keys are rewound, `choice` gets their revision.
+pub fn restore_checkpoint_at(
+    env: &Env,
+    plan: &RestorePlan,
+    options: &RestoreOptions,
+    choice: &mut Option<Choice>,
+) -> Result<Restored, RestoreError> {
     options.check_for_backup(&plan.from)?;
     let disk = &*env.disk;
     // All checks come before the first write, so that a refusal changes nothing.
@@ -235,9 +253,9 @@ pub fn restore_checkpoint(
 
     let target = Target::begin(env, plan)?;
     let engine = target.engine_dir();
-    if let Some(at) = options.at {
+    if let Some(at) = options.moment() {
         target.complete(|target| {
-            let state = rewind(env, &plan.from, &tables, engine, at)?;
+            let state = rewind(env, &plan.from, &tables, engine, at, choice)?;
             target.finish(&state, origin.members.clone(), options)
         })?;
         return Ok(Restored { description, origin, report, linked: 0, copied_bytes: 0 });

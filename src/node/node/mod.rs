@@ -448,6 +448,13 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         report::figures(&self.router, now)
     }
 
+    /// The estimated bytes of this node's data, by kind.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn used_space(&self) -> beachdb_base::usage::Space {
+        self.router.cx.replica.used_space()
+    }
+
     /// The number of the log group for which at most four requests wait. `None`: no group is in
     /// flight, more requests wait, or there are other members.
     ///

@@ -26,11 +26,17 @@ pub(super) struct StatusDocument {
     status: Status,
     state: &'static str,
     health: HealthStatus,
+    space: beachdb_base::usage::Space,
 }
 
 impl StatusDocument {
     pub fn new(node: &Router, status: Status) -> Self {
-        Self { status, state: node.cx.replica.state().name(), health: node.health.status(&node.cx) }
+        Self {
+            status,
+            state: node.cx.replica.state().name(),
+            health: node.health.status(&node.cx),
+            space: node.cx.replica.used_space(),
+        }
     }
 }
 
@@ -118,6 +124,7 @@ pub(super) fn stats(node: &Router, now: Nanos) -> Stats {
     // The pressure includes that of the followers, which the engine does not know.
     engine["write_pressure"] =
         node.requests.writes().throttle().pressure(&node.cx.replica).value().into();
+    engine["space"] = serde_json::json!(node.cx.replica.used_space());
     Stats {
         schema: 1,
         engine,

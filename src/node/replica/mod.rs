@@ -28,7 +28,9 @@ use apply::{
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::lease::Renewals;
 use beachdb_base::recorder::{TraceEvent, TraceRing};
+use beachdb_base::timeline::TimelineView;
 use beachdb_base::trace::StageStats;
+use beachdb_base::usage;
 use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
 };
@@ -37,6 +39,7 @@ use beachdb_raft::message::Body;
 use beachdb_raft::{
     Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, Raft, Role, Start,
 };
+use dating::Dating;
 use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
 use disk::space::Space;
@@ -55,6 +58,7 @@ pub mod apply;
 mod core;
 pub mod disk;
 
+mod dating;
 pub mod jobs;
 pub mod lifecycle;
 pub mod log_store;
@@ -106,6 +110,7 @@ pub(crate) struct Replica {
     fetches: Fetches,
     pub apply: Applier,
     shares: SharesProposal,
+    dating: Dating,
     pub sender: Sender,
     receiver: Receiver,
     retention: LogRetention,
@@ -159,6 +164,7 @@ impl Replica {
             fetches: Fetches::default(),
             apply: Applier::new(&mut core, committed, parts.users_changed),
             shares: SharesProposal::default(),
+            dating: Dating::default(),
             sender: Sender::new(core.config.snapshot_rate),
             receiver: Receiver::default(),
             retention: LogRetention::default(),
@@ -188,7 +194,9 @@ impl Replica {
         {
             self.core.raft.trust_leases(self.peers.keep_read_leases(&self.core));
             self.core.raft.log_is_full(self.space.log_is_full());
-            self.core.raft.mark_creation(self.peers.may_mark_creation(&self.core));
+            if self.core.log.last().0 == LogIndex::ZERO {
+                self.core.raft.begin_log_with(self.peers.first_entry(&self.core));
+            }
             let mut actions = self.io.step(&mut self.core, step.now, event);
             for action in actions.drain(..) {
                 self.carry_out(step, action);
@@ -292,6 +300,7 @@ impl Replica {
             peers: _,
             fetches: _,
             shares: _,
+            dating: _,
             neighbors: _,
         } = self;
         let timeout = core.config.raft.election_timeout_ns;
@@ -337,7 +346,7 @@ impl Replica {
     }
 
     /// Proposes the entries for which clients of this turn may wait: lease renewals, and the first
-    /// history floor.
+    /// history floor. A time mark shares the sync of these entries.
     pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
         let lacks_space = || self.space.is_read_only(&self.core);
@@ -348,6 +357,11 @@ impl Replica {
         }
         if self.apply.history.is_awaited(&self.core) {
             self.propose_due_floor(&mut step);
+        }
+        if let Some(entry) = self.dating.due(&self.core, &self.space, &self.peers, now)
+            && self.lifecycle().barrier().is_none()
+        {
+            self.propose_own(&mut step, entry);
         }
         self.kick_log(now);
         let core = &mut self.core;
@@ -517,6 +531,7 @@ impl Replica {
         }
         let dense = self.peers.allow_dense_tables(&self.core);
         self.core.machine.write_dense_tables(dense);
+        self.core.machine.write_sections(self.core.replicated.timeline().since().is_some());
         self.apply.maintain(&mut self.core, now, needs_space || self.sender.wants_flush());
         if !self.can_apply() {
             return None;
@@ -918,6 +933,19 @@ impl Replica {
             .unwrap_or_default()
             .min(self.core.machine.last_seq());
         self.core.machine.oldest_readable_seq().max(self.core.replicated.history_from()).max(floor)
+    }
+
+    /// The reply to a query of the timeline. It also dates the changes after the last mark.
+    pub fn timeline(&self, seq: SequenceNumber, now: Nanos) -> TimelineView {
+        let newest = self.dating.newest(&self.core, now);
+        self.core.replicated.timeline().view(seq, self.oldest_readable_seq(), newest)
+    }
+
+    /// The estimated bytes of this replica's data, by kind.
+    pub fn used_space(&self) -> usage::Space {
+        let mut space = self.core.machine.space();
+        space.log_bytes = self.core.log.stats().live_bytes;
+        space
     }
 
     /// The first sequence number whose changes a client may ask for.

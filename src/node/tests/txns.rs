@@ -223,7 +223,8 @@ fn txn_limits_are_checked_before_the_log_and_ranges_at_apply() {
     let deleted = world.txn(&all);
     let count = MAX_TXN_RANGE_KEYS as u64;
     assert_eq!(deleted.ops[0], OpResult::Deleted { count });
-    assert_eq!(world.driver.node.machine().live().count(), 2, "the rows of features and floor");
+    let mut left = world.driver.node.machine().live();
+    assert!(left.all(|it| it.0.starts_with(beachdb_base::batch::RESERVED_KEY_PREFIX)));
 }
 
 #[test]

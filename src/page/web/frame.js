@@ -49,6 +49,7 @@
  * @property {number} memtable_limit
  * @property {[number, number]} frozen Their number and their bytes.
  * @property {[number, number][]} levels The number and the bytes of the sstables of each level.
+ * @property {[string, number][]} [space] The estimated bytes of each kind of data.
  * @property {string} flush_state
  * @property {number} flushes
  * @property {{level: number, output: number, input_bytes: number, merged_bytes: number} | null}

@@ -22,6 +22,15 @@ function levelRows({ levels }) {
 }
 
 /** @param {Tree} tree */
+function spaceRows({ space }) {
+  if (!space) return [];
+  const total = space.reduce((sum, [, bytes]) => sum + bytes, 1);
+  const rows = space.map(([kind, bytes]) =>
+    barRow(kind.charAt(0).toUpperCase() + kind.slice(1), [band("fill", 0, bytes / total)], size(bytes)));
+  return [h("h3", {}, "Space", h("small", {}, "estimated from samples")), ...rows];
+}
+
+/** @param {Tree} tree */
 function workRows({ flush_state: flush, flushes, compaction, compactions }) {
   const merged = compaction ? compaction.merged_bytes / compaction.input_bytes : 0;
   return [
@@ -45,6 +54,7 @@ export function lsmPanel({ node, state, engine: tree }, chooser) {
     h("h3", {}, "On disk", h("small", {}, counted(tree.levels.reduce((sum, [tables]) => sum + tables, 0), "sstable"))),
     levelRows(tree),
     workRows(tree),
+    spaceRows(tree),
     h("h3", {}, capacity > 0 ? `Cache of ${size(capacity)}` : "Cache", h("small", {}, hitRate)),
     barRow("Used", [capacity > 0 && band("fill", 0, bytes / capacity)], size(bytes)),
     figures([["Write amplification", write], ["Read amplification", read], ["Space amplification", space]]));

@@ -34,6 +34,8 @@ pub struct Status {
     pub applied: Option<u64>,
     pub read_only: Option<String>,
     pub alarms: Vec<u64>,
+    #[doc(hidden)]
+    pub space: Option<beachdb_base::usage::Space>,
     pub disk_free_bytes: Option<u64>,
     pub disk_total_bytes: Option<u64>,
     pub data_dir_lost: Option<String>,

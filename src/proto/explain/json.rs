@@ -57,6 +57,9 @@ pub fn batch_json(batch: &BatchRef<'_>) -> Value {
                 Ok(txn) => json!({"op": "txn", "txn": to_text(&txn)}),
                 Err(error) => json!({"op": "txn", "error": error.to_string()}),
             },
+            Op::NoOp if let Some(mark) = batch.time_mark() => {
+                json!({"op": "no_op", "time_mark": mark})
+            }
             Op::NoOp => json!({"op": "no_op"}),
             Op::Register => json!({"op": "register"}),
             Op::Membership(encoded) => match Membership::decode(encoded) {

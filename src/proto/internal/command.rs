@@ -8,6 +8,7 @@ use crate::{
 use beachdb_base::access::{AccessEntry, AccessError};
 use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::BatchRef;
+use beachdb_base::query::Query;
 use beachdb_base::txn::TxnRef;
 use beachdb_base::{Nanos, SequenceNumber};
 
@@ -49,6 +50,7 @@ pub enum Operation<'a> {
     Lease(LeaseRequest<'a>),
     Watch(WatchCommand<'a>),
     Backup(BackupRead),
+    Query(Box<Query>),
     /// Changes users, roles, alarms, login tokens, or the roster. The node reports an invalid
     /// change only after it has checked the sender's rights.
     Change(Box<Result<AccessEntry, AccessError>>),
@@ -119,6 +121,9 @@ impl<'a> From<Request<'a>> for Operation<'a> {
             Request::Get { key, .. } if let Some(read) = BackupRead::of_key(key) => {
                 Self::Backup(read)
             }
+            Request::Get { key, .. } if let Some(query) = Query::of_key(key) => {
+                Self::Query(Box::new(query))
+            }
             Request::Get { key, snapshot } | Request::StaleGet { key, snapshot } => {
                 Self::Get { key, snapshot }
             }
@@ -162,7 +167,7 @@ impl Operation<'_> {
             Self::Hello(_) => Opcode::Hello,
             Self::Ping => Opcode::Ping,
             Self::Auth(_) => Opcode::Auth,
-            Self::Get { .. } | Self::Backup(_) => Opcode::Get,
+            Self::Get { .. } | Self::Backup(_) | Self::Query(_) => Opcode::Get,
             Self::MultiGet(_) => Opcode::MultiGet,
             Self::Scan(_) => Opcode::Scan,
             Self::Write { opcode, .. } => *opcode,

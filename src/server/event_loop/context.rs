@@ -145,6 +145,7 @@ impl Context {
         let node = self.service.node();
         let figures = node.figures(self.now);
         node_metrics(&mut out, &figures);
+        out.space(node.used_space());
         etcd::add_node(&mut out, &figures, node.config().reserve_bytes);
         process_metrics(&mut out, self.started);
         out.page()

@@ -14,9 +14,11 @@ use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::shell::shell_path;
-use beachdb_base::{ClusterUid, NodeId, RegionId, SequenceNumber};
+use beachdb_base::timeline::{Choice, Moment};
+use beachdb_base::{ClusterUid, NodeId, RegionId};
 use beachdb_env::os::{self, OsRandom, path_parser};
 use beachdb_env::{Disk, Env, Random};
+use beachdb_node::internal::restore_checkpoint_at;
 use beachdb_node::{
     self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
     VerifyError,
@@ -38,8 +40,8 @@ use std::sync::Arc;
     mut_arg("initial-cluster", |arg| {
         arg.help("Members of the new cluster, with this node first. It adds the others when they start on empty directories")
     }),
-    arg = Arg::new("at").long("at").value_name("REVISION").value_parser(clap::value_parser!(u64))
-        .display_order(0).help("Rewind the keys to this revision, which must be in the history"),
+    arg = Arg::new("at").long("at").value_name("REVISION").value_parser(parse_moment)
+        .display_order(0).help("Rewind the keys to this revision in the history, or to a time such as 2026-03-01T02:00Z or '10m ago'"),
     arg = Arg::new("keep-revision").long("keep-revision").action(ArgAction::SetTrue).conflicts_with("at")
         .display_order(0).help("For a snapshot of etcd whose writers have stopped: keep the history, so that watches continue"),
     arg = Arg::new("bump-revision").long("bump-revision").value_name("COUNT").conflicts_with("keep-revision")
@@ -82,10 +84,25 @@ pub struct RestoreArgs {
     pub settings: Values,
 }
 
+fn parse_moment(text: &str) -> Result<Moment, String> {
+    Moment::parse(text, os::wall_clock().as_millis() as u64)
+}
+
+/// Reports why a rewind has used its revision.
+fn note_choice(choice: Option<&Choice>, report: fn(&str)) {
+    if let Some(Choice { note: Some(note), .. }) = choice {
+        report(note);
+    }
+}
+
 /// The options that [`RestoreArgs`] has no fields for, because programs may name all of its fields.
 pub(crate) fn options_in(matches: &ArgMatches) -> RestoreOptions {
     let mut options = RestoreOptions::default();
-    options.at = matches.get_one("at").copied().map(SequenceNumber);
+    match matches.get_one("at") {
+        Some(Moment::Revision(seq)) => options.at = Some(*seq),
+        Some(Moment::Time(unix_ms)) => options.at_unix_ms = Some(*unix_ms),
+        None => {}
+    }
     options.keeps_revision = matches.get_flag("keep-revision");
     options.bump_revision = matches.get_one("bump-revision").copied().unwrap_or(0);
     options
@@ -148,18 +165,21 @@ pub fn run(
     let at = config.advertised(&config.addresses());
     let plan = plan(args, config, &at, random);
     let options = options(config);
+    let mut choice = None;
     if !files::is_file(&*env.disk, &plan.from) {
-        let done = node::restore_checkpoint(env, &plan, &options)?;
+        let done = restore_checkpoint_at(env, &plan, &options, &mut choice)?;
+        note_choice(choice.as_ref(), print_progress);
         warn_of_jump(env, &plan.data_dir, &options);
         crate::offline::etcd_dir::guard(&*env.disk, &plan.data_dir);
         return Ok(report(&*env.disk, &plan, &options, &done, out)?);
     }
-    let source = files::restore(env, &plan, &options, random, print_progress)?;
+    let source = files::restore(env, &plan, &options, random, print_progress, &mut choice)?;
+    note_choice(choice.as_ref(), print_progress);
     warn_of_jump(env, &plan.data_dir, &options);
     crate::offline::etcd_dir::guard(&*env.disk, &plan.data_dir);
     let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
     let (from, dir) = (from.display(), data_dir.display());
-    let revision = match (options.at, options.keeps_revision) {
+    let revision = match (choice.map(|choice| choice.seq).or(options.at), options.keeps_revision) {
         (Some(at), _) => format!("The keys are those of revision {at}. The revision jumps"),
         (None, true) => "The revision and the history continue".to_owned(),
         (None, false) => "The revision jumps, and older ones count as compacted".to_owned(),
@@ -228,9 +248,13 @@ pub(crate) fn before_start(
     let options = options(config);
     // The restore has its own helper threads, so that the loop never sees their jobs.
     let env = Env { disk, ..os::env() };
+    let mut choice = None;
+    let warn = |note: &str| log::warn!("restore: the keys are rewound note={note:?}");
     if files::is_file(&*env.disk, &plan.from) {
         let progress = |text: &str| log::info!("restore: in progress state={text:?}");
-        let source = files::restore(&env, &plan, &options, &mut OsRandom::new(), progress)?;
+        let source =
+            files::restore(&env, &plan, &options, &mut OsRandom::new(), progress, &mut choice)?;
+        note_choice(choice.as_ref(), warn);
         warn_of_jump(&env, &plan.data_dir, &options);
         log::info!(
             "restore: done, this node is the only member of a new cluster cluster={} uid={} source={source:?}",
@@ -240,7 +264,8 @@ pub(crate) fn before_start(
         return Ok(());
     }
     log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
-    let done = node::restore_checkpoint(&env, &plan, &options)?;
+    let done = restore_checkpoint_at(&env, &plan, &options, &mut choice)?;
+    note_choice(choice.as_ref(), warn);
     warn_of_jump(&env, &plan.data_dir, &options);
     let Restored { description, origin, report, linked, copied_bytes } = done;
     log::info!(

@@ -14,6 +14,9 @@ use beachdb_raft::Message;
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
+/// The time of day at which the clocks of the nodes start.
+const FIRST_DAY_MS: u64 = 1_800_000_000_000;
+
 /// The name of a simulated cluster, until a restore changes it.
 pub const CLUSTER: &str = "sim";
 
@@ -225,7 +228,7 @@ impl Slot {
             life: 0,
             state: SlotState::Down,
             last_stop: None,
-            host: Host::new(SimClock::new(), disk, random.next_u64()),
+            host: Host::new(SimClock::dated(FIRST_DAY_MS), disk, random.next_u64()),
             dir: PathBuf::from("data"),
             flags: Flags::new(number),
             clock: LocalClock::new(Nanos::ZERO, Nanos::ZERO, 1_000_000),
@@ -283,7 +286,11 @@ impl Slot {
         let rate = 1_000_000 - drift_ppm + self.random.below(2 * drift_ppm + 1);
         let origin = Nanos(self.random.below(3_600_000_000_000));
         self.clock = LocalClock::new(now, origin, rate);
-        self.host = Host::new(SimClock::new(), self.host.disk.clone(), self.random.next_u64());
+        self.host = Host::new(
+            SimClock::dated(FIRST_DAY_MS),
+            self.host.disk.clone(),
+            self.random.next_u64(),
+        );
         self.host.clock.advance_to(origin);
 
         self.lanes = Default::default();

@@ -7,10 +7,11 @@
 //! Invariant: a transaction is used only for an entry with the same bytes. So it does no harm if
 //! its proposal fails, or if another leader replaces its entry.
 
-use beachdb_base::LogIndex;
+use crate::replica::rows::Replicated;
 use beachdb_base::batch::{BatchError, BatchRef};
 use beachdb_base::region::{KeyRange, Misplaced};
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
+use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_raft::Entry;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -30,6 +31,8 @@ pub(crate) struct DecodedTxn {
     outline: Txn,
     /// Whether the client has sent it as a [large](beachdb_base::batch::WriteBatch::large_txn) one.
     pub is_large: bool,
+    /// Whether its historical reads may see a part of a batch.
+    cuts_batches: bool,
     /// The place of each put's value in the entry.
     places: Vec<Range<usize>>,
     /// The memory of the outline.
@@ -37,9 +40,19 @@ pub(crate) struct DecodedTxn {
 }
 
 impl DecodedTxn {
-    pub fn new(mut outline: Txn, is_large: bool, places: Vec<Range<usize>>) -> Arc<Self> {
+    pub fn new(
+        mut outline: Txn,
+        is_large: bool,
+        cuts_batches: bool,
+        places: Vec<Range<usize>>,
+    ) -> Arc<Self> {
         drop_put_values(&mut outline);
-        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, places })
+        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, cuts_batches, places })
+    }
+
+    /// The state that its read at `snapshot` sees.
+    pub fn state_at(&self, rows: &Replicated, snapshot: SequenceNumber) -> SequenceNumber {
+        if self.cuts_batches { snapshot } else { rows.timeline().whole_before(snapshot) }
     }
 
     /// For a transaction that borrows its values from `entry`.
@@ -48,7 +61,7 @@ impl DecodedTxn {
             let at = value.as_ptr().addr() - entry.as_bytes().as_ptr().addr();
             at..at + value.len()
         };
-        Self::new(txn.outline, entry.is_large_txn(), txn.values.iter().map(place).collect())
+        Self::new(txn.outline, entry.is_large_txn(), false, txn.values.iter().map(place).collect())
     }
 
     /// The values of its puts, in the order of the encoding.

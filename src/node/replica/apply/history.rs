@@ -166,6 +166,8 @@ impl History {
         if to <= floor {
             return None;
         }
+        // A read from here on may be rounded down to the state just before.
+        let to = core.replicated.timeline().whole_after(to.prev()).next();
         core.replicated.shorten_history(&mut *core.machine, to);
         Some(to)
     }
@@ -217,7 +219,8 @@ impl History {
         };
         let next = next.filter(|_| peers.lacks(core, FEATURE_HISTORY).is_none())?;
         self.next_try = now.plus(RETRY_NS);
-        Some(WriteBatch::floor(next))
+        // The apply step would round a number inside a batch down, and free too little.
+        Some(WriteBatch::floor(core.replicated.timeline().whole_after(next)))
     }
 }
 

@@ -9,6 +9,7 @@ use super::{
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::txn;
+use beachdb_base::usage::{Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
@@ -400,6 +401,7 @@ impl Background for EngineMachine {
 
     fn maintain(&mut self, now: Nanos, log_is_large: bool) {
         self.engine.tick(now);
+        self.engine.observe(now);
         self.note_freeze();
         let for_the_log = log_is_large && !self.engine.is_flushing() && !self.engine.is_flushed();
         if (self.engine.needs_flush() || for_the_log) && self.engine.start_flush() {
@@ -459,6 +461,10 @@ impl Tunable for EngineMachine {
         self.engine.write_dense_tables(is_dense);
     }
 
+    fn write_sections(&mut self, has_sections: bool) {
+        self.engine.write_sections(has_sections);
+    }
+
     fn set_short_of_space(&mut self, is_short: bool) {
         self.engine.set_short_of_space(is_short);
     }
@@ -479,6 +485,15 @@ impl Inspect for EngineMachine {
 
     fn engine_stats(&self) -> Option<EngineStats> {
         Some(self.engine.stats())
+    }
+
+    fn space(&self) -> Space {
+        self.engine.space()
+    }
+
+    fn usage(&self, from: UsageCursor, end: Option<Vec<u8>>) -> crate::DiskRead<UsagePage> {
+        let job = self.engine.usage(from, end);
+        Box::new(move || Ok(job.run()?))
     }
 }
 

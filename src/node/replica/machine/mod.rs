@@ -23,6 +23,7 @@
 
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
+use beachdb_base::usage::{Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term, txn};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
@@ -290,6 +291,8 @@ pub(crate) trait Tunable {
     fn set_max_open_tables(&mut self, most: usize);
     /// Chooses the format of new sstables. The owner calls it before [`Background::maintain`].
     fn write_dense_tables(&mut self, is_dense: bool);
+    /// Chooses whether dense sstables separate their superseded versions.
+    fn write_sections(&mut self, has_sections: bool);
     /// Reports after each measurement whether writes are refused for lack of disk space.
     fn set_short_of_space(&mut self, is_short: bool);
 }
@@ -305,4 +308,8 @@ pub(crate) trait Inspect {
     fn stats(&self) -> serde_json::Value;
     /// The engine's numbers, for metrics; `None` if this machine has no engine.
     fn engine_stats(&self) -> Option<EngineStats>;
+    /// The estimated live data, history, and garbage.
+    fn space(&self) -> Space;
+    /// The job that measures the first keys of a range without reserved keys.
+    fn usage(&self, from: UsageCursor, end: Option<Vec<u8>>) -> DiskRead<UsagePage>;
 }

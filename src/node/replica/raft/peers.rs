@@ -3,10 +3,11 @@
 use crate::replica::core::Core;
 use crate::types::{
     FEATURE_DENSE_TABLES, FEATURE_NEW_HISTORY, FEATURE_PRESSURE, FEATURE_PROPOSE,
-    FEATURE_REVISIONS, FEATURE_SESSIONS, LOG_FEATURES, PeerFacts,
+    FEATURE_REVISIONS, FEATURE_SESSIONS, FEATURE_TIMELINE, PeerFacts,
 };
+use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::NEW_CLUSTER_MS;
-use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_base::{Member, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_proto::peer::LEASE_SHIFT;
 use beachdb_raft::Raft;
 use std::collections::BTreeMap;
@@ -15,12 +16,8 @@ use std::collections::BTreeMap;
 pub(crate) const NO_LEADER_RETRY_MS: u32 = 100;
 
 /// The first entry of a new cluster uses one of these features. Every release that has one of them
-/// also has all features that a running cluster can begin to use.
+/// also has all earlier features that a running cluster can begin to use.
 const FOUNDING_FEATURES: u64 = FEATURE_REVISIONS | FEATURE_NEW_HISTORY;
-const _: () = assert!(
-    LOG_FEATURES < 2 * FEATURE_NEW_HISTORY,
-    "the first entry of a new cluster must record the new feature, because no older one implies it"
-);
 
 /// Why a feature cannot be used. The last one is the strongest reason.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -114,11 +111,14 @@ impl Peers {
         core.config.raft.lease_drift_ppm.is_some() && core.raft.membership().members().all(keeps)
     }
 
-    /// Whether the log is empty, and no member is known to lack the first entry of a new cluster.
-    /// A member that this node has not met does not count, because it may never return.
-    pub fn may_mark_creation(&self, core: &Core) -> bool {
-        core.log.last().0 == LogIndex::ZERO
-            && !matches!(self.lacks(core, FEATURE_REVISIONS), Some(Lack::Feature(_)))
+    /// The first entry of a new cluster. A member that this node has not met does not prevent a
+    /// creation, because it may never return. The timeline can begin later.
+    pub fn first_entry(&self, core: &Core) -> fn() -> WriteBatch {
+        match self.lacks(core, FEATURE_REVISIONS) {
+            Some(Lack::Feature(_)) => WriteBatch::no_op,
+            _ if self.lacks(core, FEATURE_TIMELINE).is_some() => WriteBatch::creation,
+            _ => WriteBatch::creation_with_timeline,
+        }
     }
 
     /// Whether new sstables may be dense. Any sstable can become part of a snapshot, so every
@@ -143,7 +143,8 @@ impl Peers {
         }
         let members = core.raft.membership().members().map(|member| member.replica);
         let others = members.filter(|replica| *replica != core.id());
-        let is_implied = core.replicated.features() & FOUNDING_FEATURES != 0;
+        let is_implied =
+            feature <= FEATURE_NEW_HISTORY && core.replicated.features() & FOUNDING_FEATURES != 0;
         let lack = others.map(|replica| match self.features.get(&replica) {
             Some(features) if features & feature != 0 => None,
             Some(_) => Some(Lack::Feature(replica)),

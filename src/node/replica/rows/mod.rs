@@ -8,8 +8,8 @@
 //! This file has the rows of the members, the features in use, the start of this history, and the
 //! history floor. The other rows are in [`sessions`](crate::replica::rows::sessions),
 //! [`leases`](crate::replica::rows::leases), [`region_rows`](crate::replica::rows::region_rows),
-//! [`users`](crate::replica::rows::users), [`alarms`](crate::replica::rows::alarms), and
-//! [`roster`](crate::replica::rows::roster).
+//! [`users`](crate::replica::rows::users), [`alarms`](crate::replica::rows::alarms),
+//! [`roster`](crate::replica::rows::roster), and [`timeline`](crate::replica::rows::timeline).
 //! `proto-spec/batch.md` has the layouts, in *Rows under the reserved prefix*.
 //!
 //! ```text
@@ -43,11 +43,12 @@ use crate::replica::rows::sessions::{
     KeptTxn, RowError, SESSION_ROWS, SessionOutcome, SessionRefusal, SessionStats, SessionWrite,
     Sessions, Verdict,
 };
+use crate::replica::rows::timeline::{CHUNK_ROWS, MARK_ROWS, SINCE_ROW, Timeline};
 use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS,
     FEATURE_LEASES, FEATURE_NEW_HISTORY, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
-    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TXNS, LOG_FEATURES,
+    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TIMELINE, FEATURE_TXNS, LOG_FEATURES,
 };
 use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
@@ -75,6 +76,7 @@ pub mod roles;
 pub mod roster;
 pub mod session_shares;
 pub mod sessions;
+pub mod timeline;
 pub mod users;
 
 pub(crate) mod regions;
@@ -276,6 +278,7 @@ pub struct Replicated {
     roster: Roster,
     leases: Leases,
     regions: RegionRows,
+    timeline: Timeline,
     /// The features that log entries have used, and that older software may lack.
     features: u64,
     /// The last sequence number that `beachd recover` or `restore` has skipped; 0 if neither
@@ -328,6 +331,9 @@ impl Replicated {
             Some([ROSTER_ROWS, node @ ..]) => self.roster.take_row(key, node, value)?,
             Some([LEASE_ROWS, ..] | [CLOCK_ROW]) => self.leases.take_row(key, value)?,
             Some([OTHER_ROWS, ..] | [OWN_ROW]) => self.regions.take_row(key, value)?,
+            Some(name @ [CHUNK_ROWS | MARK_ROWS | SINCE_ROW, ..]) => {
+                self.timeline.take_row(key, name, value)?
+            }
             Some([FEATURES_ROW]) => self.features = decode_features(key, value)?,
             Some([HISTORY_ROW]) => self.history_from = SequenceNumber(decode_number(key, value)?),
             Some([SESSION_OFFSET_ROW]) => self.sessions.set_offset(decode_number(key, value)?),
@@ -358,6 +364,11 @@ impl Replicated {
     /// The members' names, and the changes of the membership that wait.
     pub(crate) const fn roster(&self) -> &Roster {
         &self.roster
+    }
+
+    /// The ends and the times of the batches in the history.
+    pub(crate) const fn timeline(&self) -> &Timeline {
+        &self.timeline
     }
 
     /// The leases and their clock.
@@ -520,8 +531,11 @@ impl Replicated {
                 let last = machine.last_seq();
                 // Versions up to `last` may be gone on some nodes before there is a floor, but none
                 // is newer than this entry.
-                let floor =
-                    self.floor.map_or_else(|| last.next(), |floor| floor.max(asked.min(last)));
+                let mut floor = last.next();
+                if let Some(old) = self.floor {
+                    floor = old.max(self.timeline.whole_before(asked.min(last)));
+                    self.timeline.trim(old, floor, machine.oldest_readable_seq(), &mut self.rows);
+                }
                 self.set_floor(machine, floor);
                 // Its rows have one sequence number, that of the first floor.
                 machine.apply_txn(index, term, &[], &self.rows);
@@ -533,10 +547,18 @@ impl Replicated {
                 if !beachdb_base::planted!(HistoryBeginsLate) {
                     self.need_history(machine);
                 }
+                if batch.uses_timeline() {
+                    self.begin_timeline(machine.last_seq().next());
+                }
                 // These rows still take a number, so a new cluster is at revision 1.
                 machine.apply_txn(index, term, &[], &self.rows);
                 self.rows.clear();
                 Ok(Outcome::Changed { index, seq: machine.last_seq() })
+            }
+            Some(Op::NoOp) if let Some(mark) = batch.time_mark() => {
+                self.begin_timeline(machine.last_seq());
+                self.timeline.add_mark(mark, &mut self.rows);
+                Ok(Outcome::Changed { index, seq: self.apply_rows(machine, (index, term)) })
             }
             _ => {
                 self.note_features(&batch, judged);
@@ -549,6 +571,11 @@ impl Replicated {
                 Ok(Outcome::Written(SessionOutcome { index, first_seq, last_seq, failed }))
             }
         }
+    }
+
+    fn begin_timeline(&mut self, last: SequenceNumber) {
+        self.uses(FEATURE_TIMELINE);
+        self.timeline.begin(last, &mut self.rows);
     }
 
     fn set_floor(&mut self, machine: &mut dyn Writer, floor: SequenceNumber) {
@@ -619,7 +646,12 @@ impl Replicated {
         judged: &Judged,
     ) -> Applied {
         let applied = match judged {
-            Judged::Apply => machine.apply(index, term, Some(batch), &self.rows),
+            Judged::Apply => {
+                if batch.len() > 1 {
+                    self.timeline.add_batch(machine.last_seq().next(), batch.len(), &mut self.rows);
+                }
+                machine.apply(index, term, Some(batch), &self.rows)
+            }
             Judged::Failed(_) => machine.apply(index, term, None, &self.rows),
             Judged::Txn { verdict, .. } => {
                 self.need_history(machine);

@@ -800,7 +800,7 @@ fn check_snapshot(
         let fault = ReadFault::SnapshotTooOld { at: snapshot, oldest };
         return Err(Refusal::new(ErrorCode::SnapshotTooOld, E::None, fault.to_string()));
     }
-    Ok(Some(snapshot))
+    Ok(Some(cx.replica.rows().timeline().whole_before(snapshot)))
 }
 
 /// The answer to a read whose job failed.

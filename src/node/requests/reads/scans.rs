@@ -221,8 +221,10 @@ impl Scans {
                 plan.snapshot = cx.replica.machine_mut().snapshot();
                 Pin::Own
             }
-            Ok(Some(seq)) if self.wire.begin_use(seq, cx.now) => Pin::Wire,
-            Ok(Some(_)) => Pin::Nobody,
+            Ok(Some(seq)) => {
+                plan.snapshot = seq;
+                if self.wire.begin_use(seq, cx.now) { Pin::Wire } else { Pin::Nobody }
+            }
         };
         let applied = cx.replica.machine().last_seq();
         let entries = Vec::new();

@@ -28,9 +28,7 @@ use crate::replica::Replica;
 use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::apply::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
-use crate::replica::machine::{
-    DiskRead, Lookup, ReadFault, Retention, Scanner, SliceRange, VersionedSlice,
-};
+use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner, SliceRange, VersionedSlice};
 use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
 use crate::requests::admission::Ticket;
@@ -184,7 +182,7 @@ impl Txns {
                 cx.end(&ticket, refused);
                 continue;
             }
-            match TxnReply::begin(cx.replica.machine_mut(), &ticket, outcome, kept) {
+            match TxnReply::begin(&mut cx.replica, &ticket, outcome, kept) {
                 Ok(reply) => self.begin_reply(cx, reply),
                 Err(answer) => cx.end(&ticket, answer),
             }
@@ -346,7 +344,7 @@ impl TxnReply {
     /// Pins the states that the reads need. An error is the final reply, which is a success if
     /// there is nothing to read.
     fn begin(
-        machine: &mut dyn Retention,
+        replica: &mut Replica,
         ticket: &Ticket,
         outcome: SessionOutcome,
         kept: Option<KeptTxn>,
@@ -373,11 +371,11 @@ impl TxnReply {
         if !ops.has_reads() {
             return Err(Response::Txn(txn.result(after, &summary, Vec::new())).into());
         }
+        let oldest = ops.oldest_snapshot().map(|seq| txn.state_at(replica.rows(), seq));
+        let machine = replica.machine_mut();
         let shows_before = ops.has_reads_before_changes();
         let mut pins = Vec::new();
-        for seq in
-            [Some(after), Some(before).filter(|_| shows_before && changed), ops.oldest_snapshot()]
-        {
+        for seq in [Some(after), Some(before).filter(|_| shows_before && changed), oldest] {
             let Some(seq) = seq else { continue };
             if !machine.snapshot_at(seq) {
                 pins.into_iter().for_each(|seq| machine.release_snapshot(seq));
@@ -414,7 +412,8 @@ impl TxnReply {
                 ) {
                     Step::Decided(Ok(Decision { plan, .. })) => {
                         let ops = self.txn.executed_ops(&plan.summary).expect("its own summary");
-                        let snapshot = ops.oldest_snapshot();
+                        let snapshot =
+                            ops.oldest_snapshot().map(|seq| self.txn.state_at(replica.rows(), seq));
                         self.pins
                             .extend(snapshot.filter(|seq| replica.machine_mut().snapshot_at(*seq)));
                         self.stage = ReplyStage::Read(Reading::new(Arc::new(plan.summary)));
@@ -440,7 +439,7 @@ impl TxnReply {
         let at = match snapshot {
             SequenceNumber::ZERO if part.after => self.after,
             SequenceNumber::ZERO => self.before,
-            snapshot => snapshot,
+            snapshot => self.txn.state_at(replica.rows(), snapshot),
         };
         match reading.read_slice(replica.machine(), at) {
             Ok(Lookup::Ready(found)) => self.add(found),

@@ -35,7 +35,9 @@ use throttle::Throttle;
 use turn::Turn;
 use window::Window;
 
+use crate::requests::admission::fair_queue::UserId;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
+use beachdb_base::limits::MAX_USERS;
 use beachdb_base::trace::Stage;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_engine::WriteRoom;
@@ -77,6 +79,8 @@ pub(crate) struct Writes {
     unplaced_bytes: Option<usize>,
     turn: Turn,
     throttle: Throttle,
+    /// The bytes of the batches that each user has sent to this node since its start.
+    written: BTreeMap<UserId, u64>,
     /// The writes that Raft is about to get, in order. It is empty between events.
     offered: Vec<Ticket>,
     offered_bytes: usize,
@@ -152,11 +156,16 @@ impl Writes {
 
     /// Adds a checked write to this turn, or holds it until the window has room.
     pub fn add(&mut self, ticket: Ticket, batch: BatchRef<'_>) {
+        *self.written.entry(ticket.user).or_default() += batch.as_bytes().len() as u64;
         if self.held.is_empty() && self.has_room(batch.as_bytes().len()) {
             self.turn.add(ticket, batch);
         } else {
             self.held.push(Pending { ticket, batch: Bytes::copy_from_slice(batch.as_bytes()) });
         }
+    }
+
+    pub const fn written(&self) -> &BTreeMap<UserId, u64> {
+        &self.written
     }
 
     /// The bytes of the writes that wait to be proposed.
@@ -567,9 +576,13 @@ impl Feature for Writes {
         }
     }
 
-    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
+    fn connection_closed(&mut self, cx: &mut Context, conn: u64) {
         self.forwarding.redirect(conn, false);
         self.held.connection_closed(conn);
+        if self.written.len() > 2 * MAX_USERS {
+            let users = cx.replica.rows().users();
+            self.written.retain(|id, _| *id == UserId::default() || users.of_id(id.0).is_some());
+        }
     }
 }
 

@@ -127,9 +127,9 @@ impl EncodeLabelValue for LabelValue {
     }
 }
 
-/// The rows of both tables.
+/// The rows of all tables.
 fn rows() -> impl Iterator<Item = &'static Info> {
-    TABLE.iter().chain(ETCD_TABLE)
+    TABLE.iter().chain(ETCD_TABLE).chain([&table::SPACE])
 }
 
 #[derive(Clone, Debug)]
@@ -199,6 +199,15 @@ impl Scrape {
     /// Adds a histogram that was counted here.
     pub fn durations(&mut self, metric: Metric, durations: &Durations) {
         self.push(metric, [None; 2], durations.value());
+    }
+
+    /// Adds the bytes of each kind of data.
+    pub(crate) fn space(&mut self, space: beachdb_base::usage::Space) {
+        for (kind, bytes) in space.kinds() {
+            let labels = [Some(LabelValue::Plain(kind.into())), None, None, None];
+            let row = TABLE.len() + ETCD_TABLE.len();
+            self.samples.push(Sample { row, labels, value: Value::Whole(bytes) });
+        }
     }
 
     fn push(&mut self, metric: Metric, labels: [Option<Label>; 2], value: Value) {

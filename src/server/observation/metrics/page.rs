@@ -6,7 +6,7 @@ const HEAD: &str = "\
 # Metrics
 
 A node serves these metrics at `/metrics` on the HTTP port (`beachd --http`) and on the client port, in the text format of
-Prometheus. A dashboard and alerts are in `scripts/deploy/`. etcd's own alert rules read the metrics in the last section.
+Prometheus. A dashboard and alerts are in `scripts/deploy/`. etcd's own alert rules read the metrics with etcd's names.
 
 **This page is generated from `table.rs` and `etcd.rs` in `src/server/observation/metrics`.** Change these files, then run
 `BEACH_BLESS=1 cargo test -p beachdb-server --lib metrics`.

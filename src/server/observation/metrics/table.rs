@@ -231,3 +231,13 @@ table! {
         ProcessStart = Gauge "process_start_time_seconds" [] "Unix time at which the process started.";
     }
 }
+
+/// [`Metric`] gets no variant for this row, because programs may name all of them.
+pub(super) const SPACE: Info = Info {
+    group: "Space",
+    kind: Kind::Gauge,
+    name: "beachd_space_bytes",
+    labels: &["kind"],
+    help: "Estimated size of the node's data by kind: live, history, garbage, unmeasured (memtables \
+           and new tables), and log.",
+};

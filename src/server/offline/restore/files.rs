@@ -3,6 +3,7 @@
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::AccessChange;
 use beachdb_base::backup::MAGIC;
+use beachdb_base::timeline::Choice;
 use beachdb_engine::BulkLoad;
 use beachdb_env::{Clock, Disk, Env, File, IoResult, OpenMode, Random};
 use beachdb_etcd::{SnapshotFile, Source, StoredChange, is_snapshot};
@@ -139,6 +140,7 @@ pub(super) fn restore(
     options: &RestoreOptions,
     random: &mut dyn Random,
     report: fn(&str),
+    choice: &mut Option<Choice>,
 ) -> Result<String, RestoreError> {
     let refuse = |why: String| RestoreError::of_source(&plan.from, why);
     if plan.range_end.is_some() {
@@ -146,7 +148,7 @@ pub(super) fn restore(
     }
     match open(env, &plan.from, report).map_err(refuse)? {
         Opened::Backup(backup) => {
-            backup.restore(env, plan, options, random)?;
+            backup.restore_at(env, plan, options, random, choice)?;
             Ok(describe(&backup))
         }
         Opened::Etcd(file) => {

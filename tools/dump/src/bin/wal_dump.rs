@@ -5,6 +5,7 @@
 //! code 1, and the dump continues at the next valid group.
 
 use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::timeline::show_time;
 use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_base::{Member, Membership, ReplicaId};
 use beachdb_env::os::OsDisk;
@@ -527,6 +528,9 @@ fn batch_lines(batch: &BatchRef<'_>) -> Vec<String> {
                 txn_text(encoded, VALUE_SHOWN_BYTES)
             )
         }
+        Op::NoOp if let Some(mark) = batch.time_mark() => {
+            format!("time mark: sequence number {} at {}", mark.seq, show_time(mark.unix_ms))
+        }
         Op::NoOp => "no-op".to_owned(),
         Op::Register => "register a session".to_owned(),
         Op::Membership(encoded) => match Membership::decode(encoded) {
@@ -611,6 +615,9 @@ fn decode_json(record: &Record<'_>, doc: &mut Value) {
                     doc["conditions"] = conditions_json(&batch);
                 }
                 doc["ops"] = batch.ops().map(op_json).collect();
+                if let Some(mark) = batch.time_mark() {
+                    doc["ops"][0]["time_mark"] = json!(mark);
+                }
             }
             Err(error) => doc["not_a_batch"] = error.to_string().into(),
         },

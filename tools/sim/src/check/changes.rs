@@ -12,6 +12,7 @@ use crate::hooks::{Verdict, Violation};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
 use bytes::Bytes;
+use std::collections::BTreeMap;
 
 /// The model's changes, with which the replies to watches are compared.
 #[derive(Debug, Default)]
@@ -23,6 +24,10 @@ pub struct ChangeLog {
     floor: Option<SequenceNumber>,
     /// A node without disk space may have dropped its history before this number.
     shortened_to: SequenceNumber,
+    /// Whether the cluster records where its batches end.
+    pub has_timeline: bool,
+    /// The first number of each recorded batch, by its last number.
+    batches: BTreeMap<SequenceNumber, SequenceNumber>,
 }
 
 /// A range of keys; an empty `end` is past the last one.
@@ -38,6 +43,22 @@ impl ChangeLog {
     /// The next change.
     pub fn push(&mut self, change: Change) {
         self.changes.push(change);
+    }
+
+    /// The operations of one batch have got these numbers.
+    pub fn add_batch(&mut self, first: SequenceNumber, last: SequenceNumber) {
+        if self.has_timeline && first < last {
+            self.batches.insert(last, first);
+        }
+    }
+
+    /// The state that a historical read at `seq` must see.
+    #[must_use]
+    pub fn state_at(&self, seq: SequenceNumber) -> SequenceNumber {
+        match self.batches.range(seq.next()..).next() {
+            Some((_, first)) if *first <= seq => first.prev(),
+            _ => seq,
+        }
     }
 
     /// Every node has the history from this number on.
@@ -70,7 +91,7 @@ impl ChangeLog {
     pub fn raise_floor(&mut self, asked: SequenceNumber, last: SequenceNumber) {
         self.floor = Some(match self.floor {
             None => last,
-            Some(floor) => floor.max(asked.min(last)),
+            Some(floor) => floor.max(self.state_at(asked.min(last))),
         });
     }
 

@@ -240,6 +240,7 @@ impl Model {
         {
             self.dense_after.get_or_insert(last_seq);
         }
+        self.changes.has_timeline |= batch.uses_timeline();
         let write = match outcome {
             EntryOutcome::Refused(ErrorCode::UnknownSession | ErrorCode::SessionStale) => None,
             EntryOutcome::Written { .. } | EntryOutcome::Refused(_)
@@ -294,6 +295,7 @@ impl Model {
                     );
                     return Err(Violation::new("sequence-numbers", what));
                 }
+                self.changes.add_batch(first_seq, last_seq);
                 for (op, seq) in user.iter().zip(first_seq.0..) {
                     self.set(op, payload, SequenceNumber(seq));
                 }
@@ -393,7 +395,14 @@ impl Model {
 
     /// The state as of `at`, for a transaction that may read the snapshots from `floor` on.
     const fn before(&self, floor: SequenceNumber, at: SequenceNumber) -> Before<'_> {
-        Before { keys: &self.keys, leases: &self.leases, index: self.applied, floor, at }
+        Before {
+            keys: &self.keys,
+            leases: &self.leases,
+            changes: &self.changes,
+            index: self.applied,
+            floor,
+            at,
+        }
     }
 
     /// All changes of a transaction have one sequence number, and one without changes has none.

@@ -646,7 +646,7 @@ impl Client {
             (
                 What::Get { at: Some(at), .. },
                 Response::Value { applied, .. } | Response::NotFound { applied },
-            ) if at != applied => {
+            ) if history.model.changes.state_at(*at) != *applied => {
                 let what = format!(
                     "client {} read the state as of {at}, but got {response:?}",
                     self.number

@@ -153,7 +153,7 @@ impl Watcher {
             }
             (Response::Written { .. }, Some(seq)) => {
                 let floor = changes.floor();
-                let verdict = if floor >= Some(seq) {
+                let verdict = if floor >= Some(changes.state_at(seq)) {
                     Ok(())
                 } else {
                     let what =

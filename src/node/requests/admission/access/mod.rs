@@ -37,6 +37,7 @@ use account::Account;
 use beachdb_base::LogIndex;
 use beachdb_base::access::{AccessChange, Rights, SERVER_USER, Secret, User};
 use beachdb_base::batch::{BatchRef, Op, WriteBatch, prefix_end};
+use beachdb_base::query::Query;
 use beachdb_base::txn::{Compare, Txn, TxnOp};
 use beachdb_proto as proto;
 use beachdb_proto::internal::{Command, Operation, Refusal, Subject};
@@ -221,6 +222,11 @@ fn judge<'a>(user: Option<Account<'_>>, operation: &'a Operation<'_>) -> Result<
                 let end = prefix_end(prefix).unwrap_or_default();
                 may_range(user, READ, prefix, &end)
             }
+        },
+        Operation::Query(query) => match &**query {
+            Query::Usage { from, end } => may_range(user, READ, &from.key, end),
+            // These contain no keys. Only an admin sees what other users have written.
+            Query::Timeline(_) | Query::Written => Ok(()),
         },
         Operation::Watch(watch) => may_range(user, READ, watch.start, watch.end),
         Operation::Write { batch, .. } => may_write(user, batch),
