@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `compat` | Released items that the program no longer uses |
 //! | `shell` | [`main`], the prompt, scripts, and [`run`], which calls each command |
-//! | `inspect` | status, stats, doctor, top, clients, slowlog, monitor, trace, frame |
+//! | `inspect` | status, stats, usage, doctor, top, clients, slowlog, monitor, trace, frame |
 //! | `admin` | member, transfer-leader, region, user, auth, backup, checkpoint, verify, compact |
 //! | `table` | table: rows and columns, from and to CSV and NDJSON |
 //! | `bulk` | load, import, export |

@@ -31,6 +31,7 @@ mod failover;
 mod fair_shares;
 mod full_disk;
 mod health;
+mod history;
 mod http_requests;
 mod kill;
 mod leases;

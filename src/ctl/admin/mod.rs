@@ -1,6 +1,7 @@
 //! The commands that manage the cluster: members, regions, users, backups, and upkeep.
 
 pub mod backup;
+pub(crate) mod compaction;
 pub mod members;
 mod membership;
 pub mod region;

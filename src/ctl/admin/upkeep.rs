@@ -1,26 +1,27 @@
-//! checkpoint, verify, and compact: what the node that is asked does with its own files.
+//! checkpoint and verify: what the node that is asked does with its own files.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself and sleeps")]
 
-use crate::cli::args::{Checkpoint, Compact, Verify};
+pub use super::compaction::compact;
+
+use crate::cli::args::{Checkpoint, Verify};
 use crate::cluster::regions;
 use crate::cluster::session::Session;
-use crate::text::bytes::parse;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_client::{AdminRequest, Client};
-use beachdb_proto::documents::{self, Document, Stats, Status};
+use beachdb_proto::documents::{self, Document, Status};
 use beachdb_terminal::text::or_dash;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 /// The time between two requests for the progress.
-const PAUSE: Duration = Duration::from_millis(100);
+pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// How often progress is printed.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A client that stays with the session's current node, because another node would report its own
 /// files.
-fn this_node(session: &mut Session) -> Result<Client, Failure> {
+pub(super) fn this_node(session: &mut Session) -> Result<Client, Failure> {
     let endpoint = session.client()?.endpoint().to_owned();
     session.disconnect();
     Ok(session.connect(&endpoint)?)
@@ -34,7 +35,10 @@ fn status(client: &mut Client) -> Result<Document<Status>, Failure> {
 
 /// The STATUS of a node that has started some work. Fails if the node has restarted since, because
 /// it has then forgotten the work.
-fn status_since(client: &mut Client, begun: Instant) -> Result<Document<Status>, Failure> {
+pub(super) fn status_since(
+    client: &mut Client,
+    begun: Instant,
+) -> Result<Document<Status>, Failure> {
     let ms = begun.elapsed().as_millis() as u64;
     let status = status(client)?;
     if status.uptime_ms.is_some_and(|uptime| uptime < ms) {
@@ -168,73 +172,6 @@ fn verify_at(session: &Session, endpoint: &str, args: &Verify) -> Result<(), Fai
         if printed_at.elapsed() >= PROGRESS_INTERVAL {
             printed_at = Instant::now();
             eprintln!("beachctl: {bytes} bytes checked so far; the tables have {total} bytes");
-        }
-        std::thread::sleep(PAUSE);
-    }
-}
-
-/// The node's STATS.
-fn engine_stats(client: &mut Client) -> Result<Document<Stats>, Failure> {
-    let text = client.stats()?;
-    printable::parse(&text).map_err(|why| Failure::NotServed(format!("STATS is {why}")))
-}
-
-/// `compact`: each region of the node, one after the other.
-pub fn compact(session: &mut Session, args: &Compact) -> Result<(), Failure> {
-    let key = |name, text: &Option<String>| parse(name, text.as_deref().unwrap_or(""), args.hex);
-    let start = key("START", &args.start)?;
-    let end = key("END", &args.end)?;
-    if !end.is_empty() && end <= start {
-        return Err(Failure::Usage("END must be greater than START: this range is empty".into()));
-    }
-    let client = this_node(session)?;
-    let request = AdminRequest::Compact { start: &start, end: &end };
-    if client.server().and_then(|server| server.region()).is_none() {
-        return compact_at(session, client, &request, args);
-    }
-    regions::ports_of_node(session, client.endpoint())
-        .into_iter()
-        .try_for_each(|port| compact_at(session, session.connect(&port)?, &request, args))
-}
-
-fn compact_at(
-    session: &Session,
-    mut client: Client,
-    request: &AdminRequest<'_>,
-    args: &Compact,
-) -> Result<(), Failure> {
-    client.admin(request)?;
-    let begun = Instant::now();
-    let mut printed_at = Instant::now();
-    loop {
-        let stats = engine_stats(&mut client)?;
-        let engine = &stats.engine;
-        let state = engine.compaction_state.as_deref().unwrap_or("unknown");
-        let asked = engine.compaction_asked_for;
-        let answer = json!({
-            "done": !asked, "compaction_state": state, "table_bytes": engine.table_bytes,
-            "ms": begun.elapsed().as_millis() as u64,
-        });
-        if args.no_wait && asked {
-            return Ok(session.out.line(
-                "OK the compaction has started; beachctl stats shows its progress",
-                &answer,
-            )?);
-        }
-        if !asked {
-            status_since(&mut client, begun)?;
-            let ms = begun.elapsed().as_millis();
-            return Ok(session.out.line(&format!("OK compacted in {ms} ms"), &answer)?);
-        }
-        if matches!(state, "failed" | "waiting for space") {
-            return Err(Failure::Failed(format!(
-                "the compaction is not complete (state: {state}). It resumes automatically when there is space; the node's log has the reason"
-            )));
-        }
-        if printed_at.elapsed() >= PROGRESS_INTERVAL {
-            printed_at = Instant::now();
-            let merged = json!(engine.compaction.as_ref().map(|running| running.merged_bytes));
-            eprintln!("beachctl: {state}, {merged} bytes merged in this step");
         }
         std::thread::sleep(PAUSE);
     }

@@ -1,37 +1,75 @@
 //! export: the keys and values of a prefix as NDJSON, which [`import`](crate::bulk::import) reads.
 
+pub(crate) mod leases;
 pub(crate) mod line;
 
 use crate::cli::args::Export;
+use crate::cluster::queries;
 use crate::cluster::session::Session;
 use crate::keys::outcome::print_staleness;
 use crate::text::bytes::typed;
 use crate::text::document::Line;
 use crate::text::output::Failure;
-use beachdb_base::SequenceNumber;
+use beachdb_base::LeaseId;
+use beachdb_base::batch::prefix_end;
 use beachdb_client::ScanOptions;
+use leases::{LeaseLookup, LeasedKeys};
 use std::io::{self, BufWriter, Write};
 
 /// `export`.
 pub fn run(session: &mut Session, args: &Export) -> Result<(), Failure> {
+    run_with(session, args, false)
+}
+
+pub(crate) fn run_with(
+    session: &mut Session,
+    args: &Export,
+    skips_leased: bool,
+) -> Result<(), Failure> {
     let prefix = args.prefix.as_ref().or(args.prefix_option.as_ref()).map_or("", |p| p);
-    let options = ScanOptions {
-        snapshot: SequenceNumber(args.snapshot.unwrap_or(0)),
-        stale: args.stale,
-        ..ScanOptions::prefix(&typed("PREFIX", prefix, false, args.raw)?)
-    };
+    let prefix = typed("PREFIX", prefix, false, args.raw)?;
+    let snapshot = queries::snapshot(session, args.snapshot, &prefix, args.stale)?;
+    let options = ScanOptions { snapshot, stale: args.stale, ..ScanOptions::prefix(&prefix) };
+    // The lookup needs a leader, which a stale export must not wait for.
+    let mut leases = (skips_leased || !args.stale)
+        .then(|| LeaseLookup::new(session, prefix_end(&prefix).unwrap_or_default()));
+    let mut leased = LeasedKeys::default();
+
     let mut out = BufWriter::new(io::stdout().lock());
     let mut entries = session.regions()?.scan(options);
     let mut count = 0_u64;
-    for entry in entries.by_ref() {
-        let entry = entry.map_err(|error| match count {
+    while let Some(entry) = entries.next() {
+        let failure = |error| match count {
             0 => Failure::Client(error),
             _ => Failure::Noted(error, "the export is incomplete"),
-        })?;
-        writeln!(out, "{}", Line(&line::encode(&entry.key, &entry.value)))?;
+        };
+        let entry = entry.map_err(failure)?;
+        let mut document = line::encode(&entry.key, &entry.value);
+
+        match leases.as_mut().map(|leases| leases.next(&entry.key, entries.snapshot())) {
+            None | Some(Ok(LeaseId::ZERO)) => {}
+            Some(Ok(lease)) => {
+                leased.add(&entry.key);
+                if skips_leased {
+                    continue;
+                }
+                document["lease"] = lease.0.into();
+            }
+            Some(Err(error)) if skips_leased => return Err(failure(error)),
+            Some(Err(error)) => {
+                eprintln!(
+                    "beachctl: warning: leases are not marked from line {} on: {error}",
+                    count + 1
+                );
+                leases = None;
+            }
+        }
+        writeln!(out, "{}", Line(&document))?;
         count += 1;
     }
     out.flush()?;
+
+    leased.report(skips_leased);
     let source = match entries.has_one_snapshot() {
         true => format!("at snapshot {}", entries.snapshot()),
         false => format!("from {} regions, each at its own snapshot", entries.snapshots().len()),

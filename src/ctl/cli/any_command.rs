@@ -3,6 +3,7 @@
 //! A released enum gets no more variants, because programs may name all of them. A newer command
 //! adds its syntax to that enum's parser, and has its variant here.
 
+use super::additions::{Flags, UsageArgs};
 use super::args::Command;
 use super::member_update;
 use super::options::NodeAt;
@@ -10,24 +11,28 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 
 #[derive(Debug)]
 pub(crate) enum AnyCommand {
-    Released(Box<Command>),
+    Released(Box<Command>, Flags),
+    Usage(UsageArgs),
     MemberUpdate(NodeAt),
 }
 
 impl AnyCommand {
     pub fn released(&self) -> Option<&Command> {
         match self {
-            Self::Released(command) => Some(command),
-            Self::MemberUpdate(_) => None,
+            Self::Released(command, _) => Some(command),
+            Self::MemberUpdate(_) | Self::Usage(_) => None,
         }
     }
 }
 
 impl FromArgMatches for AnyCommand {
     fn from_arg_matches(line: &ArgMatches) -> Result<Self, clap::Error> {
+        if let Some(usage) = line.subcommand_matches("usage") {
+            return UsageArgs::from_arg_matches(usage).map(Self::Usage);
+        }
         match member_update::argument(line) {
             Some(member) => Ok(Self::MemberUpdate(member.clone())),
-            None => Ok(Self::Released(Box::new(Command::from_arg_matches(line)?))),
+            None => Ok(Self::Released(Box::new(Command::from_arg_matches(line)?), Flags::of(line))),
         }
     }
 
@@ -47,6 +52,6 @@ impl Subcommand for AnyCommand {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        Command::has_subcommand(name)
+        name == "usage" || Command::has_subcommand(name)
     }
 }

@@ -2,6 +2,7 @@
 
 pub use super::options::{Conditions, Sending, Wait};
 
+use super::additions::{UsageArgs, flag, parse_moment, parse_past_moment};
 use super::help;
 use super::options::{NodeAt, parse_address, parse_node_at};
 use super::table_args::Table;
@@ -11,7 +12,7 @@ use beachdb_base::units::{parse_bytes, parse_duration};
 use beachdb_client::{LoginArgs, TlsArgs};
 use beachdb_proto::monitor::Outcome;
 use beachdb_proto::{ErrorCode, Opcode};
-use clap::{Args as ClapArgs, Parser, Subcommand};
+use clap::{Args as ClapArgs, CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -70,7 +71,7 @@ pub struct Global {
 
 /// What to do.
 #[derive(Subcommand, Debug)]
-#[command(mut_subcommands(help::complete))]
+#[command(subcommands = [UsageArgs::command()], mut_subcommands(help::complete))]
 pub enum Command {
     /// Store a value under a key
     #[command(visible_alias = "set")]
@@ -366,8 +367,8 @@ pub struct Get {
     /// Print SEQ, a tab, and VALUE. SEQ is the sequence number of the write that set the key
     #[arg(long, conflicts_with = "prefix")]
     pub with_seq: bool,
-    /// Read the state as of this sequence number
-    #[arg(long, value_name = "SEQ")]
+    /// Read the state as of this sequence number or time
+    #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub snapshot: Option<u64>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
     #[arg(long, conflicts_with = "snapshot")]
@@ -406,8 +407,8 @@ pub struct Mget {
     /// The keys: text with escapes
     #[arg(required = true, value_name = "KEY")]
     pub keys: Vec<String>,
-    /// Read the state as of this sequence number
-    #[arg(long, value_name = "SEQ")]
+    /// Read the state as of this sequence number or time
+    #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub snapshot: Option<u64>,
     /// Use hexadecimal for the keys and for the output
     #[arg(long)]
@@ -477,8 +478,8 @@ pub struct Listing {
     /// Print only the number of entries
     #[arg(long)]
     pub count: bool,
-    /// Read the state as of this sequence number
-    #[arg(long, value_name = "SEQ")]
+    /// Read the state as of this sequence number or time
+    #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub snapshot: Option<u64>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
     #[arg(long)]
@@ -525,8 +526,8 @@ pub struct Watch {
     /// Watch all keys that begin with PREFIX
     #[arg(long)]
     pub prefix: Option<String>,
-    /// Start with the changes of this sequence number [default: the next change]
-    #[arg(long, value_name = "SEQ")]
+    /// Start with the changes of this sequence number or time [default: the next change]
+    #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub from: Option<u64>,
     /// Start with the oldest change that the history still has
     #[arg(long, conflicts_with = "from")]
@@ -545,6 +546,7 @@ pub struct Watch {
 /// `history`.
 #[derive(ClapArgs, Debug)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
+#[command(arg = flag("times", "Begin each line with the time of its change, in UTC"))]
 pub struct History {
     /// What to do instead.
     #[command(subcommand)]
@@ -568,8 +570,8 @@ pub struct History {
 pub enum HistoryAction {
     /// Drop the history before a sequence number, to reclaim disk space
     Trim {
-        /// The first sequence number to keep
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        /// The first sequence number to keep, or a time such as '1h ago'
+        #[arg(value_parser = parse_past_moment)]
         seq: u64,
     },
 }
@@ -703,14 +705,15 @@ pub struct Load {
 
 /// `export`.
 #[derive(ClapArgs, Debug)]
+#[command(arg = flag("skip-leased", "Leave out the keys that had a lease, such as those of locks"))]
 pub struct Export {
     /// Print only keys that begin with PREFIX: text with escapes [default: all keys]
     pub prefix: Option<String>,
     /// The same, as scan has it
     #[arg(long = "prefix", value_name = "PREFIX", conflicts_with = "prefix", hide = true)]
     pub prefix_option: Option<String>,
-    /// Read the state as of this sequence number
-    #[arg(long, value_name = "SEQ", value_parser = clap::value_parser!(u64).range(1..))]
+    /// Read the state as of this sequence number or time
+    #[arg(long, value_name = "SEQ", value_parser = parse_past_moment)]
     pub snapshot: Option<u64>,
     /// Read from any node, even if its data is stale; the age of the data is printed to stderr
     #[arg(long)]
@@ -722,6 +725,7 @@ pub struct Export {
 
 /// `import`.
 #[derive(ClapArgs, Debug)]
+#[command(arg = flag("skip-leased", "Leave out the keys that had a lease, such as those of locks"))]
 pub struct Import {
     /// The output of export; - is stdin
     pub file: PathBuf,
@@ -929,6 +933,7 @@ pub struct Verify {
 
 /// `compact`.
 #[derive(ClapArgs, Debug)]
+#[command(arg = flag("all-nodes", "Compact all members in turn, and report the freed space").conflicts_with("no_wait"))]
 pub struct Compact {
     /// The first key of the range: text with escapes [default: the first key in the database]
     pub start: Option<String>,

@@ -38,7 +38,10 @@ const GROUPS: [(&str, &[&str]); 7] = [
     ),
     ("Coordination", &["lease", "lock", "elect"]),
     ("Cluster", &["status", "member", "transfer-leader", "region"]),
-    ("Diagnosis", &["doctor", "top", "ping", "stats", "clients", "slowlog", "monitor", "trace"]),
+    (
+        "Diagnosis",
+        &["doctor", "top", "ping", "stats", "usage", "clients", "slowlog", "monitor", "trace"],
+    ),
     ("Maintenance", &["backup", "compact", "checkpoint", "verify"]),
     ("Security", &["user", "auth"]),
     ("Tools", &["frame", "completions"]),
@@ -70,7 +73,9 @@ const TEXT: &str = "\
 Keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes. With --raw, escapes are not decoded.";
 
 const SNAPSHOT: &str = "\
---snapshot reads the data as it was after the write with this sequence number, as far back as the history reaches.";
+--snapshot reads the data as it was after the write with this sequence number, as far back as the history reaches. \
+A number inside a batch selects the state before this batch. A time such as 2026-03-01T02:00Z or '10m ago' selects the \
+last revision that is recorded at or before it, which is printed to stderr.";
 
 const HOLDING: [&str; 2] = [
     "COMMAND runs in a process group of its own, with the variables BEACH_FENCE (the fencing number), BEACH_LEASE, and BEACH_LOCK_KEY. \
@@ -299,14 +304,16 @@ const PAGES: &[Page] = &[
     },
     Page {
         command: "history",
-        examples: &["beachctl history tide", "beachctl history tide --limit 3"],
+        examples: &["beachctl history tide", "beachctl history tide --limit 3", "beachctl history tide --times"],
         notes: &[
             "The lines are those of beachctl watch. The last one may be older than the history: it is what the key had when the history \
              started. To read all keys as of one of the others, use --snapshot SEQ with get or scan.",
             "The history starts when it is first used, and has the changes of a limited time (beachd --history).",
+            "A change was applied at or before its time. For recent changes, the difference is at most about a second. To undo a change, \
+             use its sequence number minus 1.",
             TEXT,
         ],
-        json: &[JSON_CHANGE, JSON_ENTRY],
+        json: &[JSON_CHANGE, "Each line also has \"time\", which is null if it is unknown.", JSON_ENTRY],
         no: "the history has no version of the key",
     },
     Page {
@@ -349,15 +356,15 @@ const PAGES: &[Page] = &[
         ],
         notes: &[
             "Prints one line of JSON for each key, from one snapshot in each region. beachctl import \
-             reads these lines. They have no leases, versions, history, or users; beachctl backup \
-             saves those. The number of keys and the snapshot are printed to stderr.",
+             reads these lines. They have no versions, history, or users, and only the ids of leases; \
+             beachctl backup saves those. The number of keys and the snapshot are printed to stderr.",
             SNAPSHOT,
             "To recover deleted keys, find the SEQ of the deletion with beachctl history KEY, and \
              subtract 1:
-  beachctl export user/ --snapshot 42 | beachctl import --if-absent -",
+  beachctl export user/ --snapshot 42 --skip-leased | beachctl import --if-absent -",
         ],
         json: &[
-            "The output is always JSON. Lines: {\"key\"|\"key_base64\",\"value\"|\"value_base64\"}",
+            "The output is always JSON. Lines: {\"key\"|\"key_base64\",\"value\"|\"value_base64\",\"lease\"?}",
             "\"key\" and \"value\" are the data without escapes. Data that is not UTF-8 is in base64.",
         ],
         no: "the snapshot is not in the history",
@@ -369,7 +376,8 @@ const PAGES: &[Page] = &[
             "Each line is {\"key\":…,\"value\":…}, as beachctl export prints it. For data that is not \
              UTF-8, use key_base64 or value_base64. Line endings, a byte-order mark, and blank lines \
              are ignored, and UTF-16 is converted.",
-            "Imported keys have no lease, so they never expire. They get new sequence numbers.",
+            "Imported keys have no lease, so they never expire. import warns about keys that had one. \
+             All keys get new sequence numbers.",
             "A line replaces the value of an existing key. With --if-absent, the line is skipped \
              instead. This option needs read access, too, and sends one batch at a time.",
             "Lines are sent in batches, as by beachctl load, so an import is not atomic. After an \
@@ -683,10 +691,28 @@ const PAGES: &[Page] = &[
         no: "",
     },
     Page {
+        command: "usage",
+        examples: &["beachctl usage", "beachctl usage user/ --limit 3"],
+        notes: &[
+            "One node measures all stored versions of the keys. The sizes are those of keys and values before compression. \
+             A listed prefix ends with / or :, and is at most three levels below PREFIX.",
+            "The written bytes are those of all write requests since each node's start, for any key.",
+            "You need read access to all keys with PREFIX. Only an admin sees what other users have written.",
+        ],
+        json: &[
+            "{SIZES,\"log_bytes\",\"prefixes\",\"largest_keys\",\"rewritten_keys\",\"users\":[{\"user\",\"written_bytes\"}]}",
+            "The three lists have {\"key\",SIZES}. SIZES is \"live_bytes\",\"history_bytes\",\"garbage_bytes\",\"versions\",\"keys\".",
+        ],
+        no: "",
+    },
+    Page {
         command: "compact",
-        examples: &["beachctl compact", "beachctl compact log/2025 log/2026"],
-        notes: &["Rewrites the tables of the connected node only. Use --endpoints to choose the node."],
-        json: &["{\"done\",\"compaction_state\",\"table_bytes\",\"ms\"}"],
+        examples: &["beachctl compact", "beachctl compact log/2025 log/2026", "beachctl compact --all-nodes"],
+        notes: &[
+            "Without --all-nodes, it rewrites the tables of the connected node only. Use --endpoints to choose the node.",
+            "A compaction keeps the history. To free that space too, run beachctl history trim first.",
+        ],
+        json: &["{\"done\",\"compaction_state\",\"table_bytes\",\"ms\"}", "With --all-nodes, each member has a line, which also has \"endpoint\" and \"freed_bytes\"."],
         no: "the compaction failed, or waits for disk space",
     },
     Page {

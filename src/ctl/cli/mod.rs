@@ -1,5 +1,6 @@
 //! The syntax of the commands, their help, and their completion. Nothing here sends a request.
 
+pub(crate) mod additions;
 pub(crate) mod any_command;
 pub mod args;
 pub mod completion;

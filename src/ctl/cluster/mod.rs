@@ -2,6 +2,7 @@
 
 pub(crate) mod answers;
 pub(crate) mod look;
+pub(crate) mod queries;
 pub(crate) mod regions;
 pub(crate) mod session;
 pub(crate) mod survey;

@@ -2,9 +2,11 @@
 
 use super::session::Session;
 use crate::text::output::Failure;
+use crate::text::printable::fetch;
 use beachdb_base::RegionId;
-use beachdb_base::region::{Region, RegionMap};
-use beachdb_client::{RegionRequest, RegionsReply};
+use beachdb_base::region::{KeyRange, Region, RegionMap};
+use beachdb_client::{Client, RegionRequest, RegionsReply};
+use beachdb_proto::documents::Status;
 
 /// Before a command: changes to the region of `--region`, or back to that of the endpoints.
 pub(crate) fn enter(session: &mut Session) -> Result<(), Failure> {
@@ -165,4 +167,31 @@ pub(crate) fn finish(failed: &[String], again: &str) -> Result<(), Failure> {
         [] => Ok(()),
         _ => Err(Failure::Partial(format!("{}\nbeachctl: {again}", failed.join("\nbeachctl: ")))),
     }
+}
+
+/// All regions with their keys, in key order. A lone or selected region gets all keys.
+pub(crate) fn chosen(session: &mut Session) -> Result<Vec<(RegionId, KeyRange)>, Failure> {
+    if !is_for_all(session)? {
+        return Ok(vec![(session.regions()?.home(), KeyRange::new(b"", b""))]);
+    }
+    Ok(discover(session)?.by_key().iter().map(|region| (region.id, region.range.clone())).collect())
+}
+
+/// The client addresses of their replicas, and the members whose address is unknown.
+pub(crate) fn replicas(session: &mut Session) -> Result<(Vec<String>, Vec<u64>), Failure> {
+    let (mut addresses, mut unknown) = (Vec::new(), Vec::new());
+    for (id, _) in chosen(session)? {
+        let client = session.regions()?.client(id)?;
+        let status = fetch::<Status>(client, Client::status)?;
+        for member in &status.members {
+            match &member.client_address[..] {
+                _ if status.node == Some(member.node) => {
+                    addresses.push(client.endpoint().to_owned())
+                }
+                "" => unknown.push(member.node),
+                address => addresses.push(address.to_owned()),
+            }
+        }
+    }
+    Ok((addresses, unknown))
 }

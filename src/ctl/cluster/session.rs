@@ -104,17 +104,20 @@ impl Session {
     /// A session like this one, for these endpoints of one region.
     pub(crate) fn at(&self, region: RegionId, endpoints: Vec<String>) -> Self {
         let global = Global { endpoints, region: Some(region.0), ..self.global.clone() };
-        let tls = self.tls.clone();
-        let login = self.login.clone();
+        Self { global, is_in_region: true, ..self.twin() }
+    }
+
+    /// A session like this one, with its own connections.
+    pub(crate) fn twin(&self) -> Self {
         Self {
-            global,
+            global: self.global.clone(),
             out: self.out,
             regions: None,
             mapped_at: Nanos::ZERO,
             clock: OsClock::new(),
-            is_in_region: true,
-            tls,
-            login,
+            is_in_region: self.is_in_region,
+            tls: self.tls.clone(),
+            login: self.login.clone(),
         }
     }
 

@@ -11,3 +11,4 @@ pub mod perfetto;
 pub mod top;
 pub mod trace;
 pub mod tree;
+pub(crate) mod usage;

@@ -4,11 +4,12 @@
 //! does not reply, it gets a row in the table. The command fails for a missing reply only if the
 //! node is an endpoint.
 
-use super::tree::picture;
+use super::tree::{contents, picture};
 use crate::cluster::answers::{Answer, all_answered, ask, finish_json};
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, table};
 use crate::text::printable::fetch;
+use crate::text::readable::is_terminal;
 use beachdb_client::Client;
 use beachdb_doctor::new_cluster;
 use beachdb_proto::documents::{Document, Stats, Status};
@@ -58,7 +59,10 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
             Ok(document) => {
                 rows.push(status_row(endpoint, document));
                 let state = document.state.clone().filter(|state| state != "serving");
+                // Scripts rely on the columns and on an empty stderr, so this is only for people.
+                let space = if is_terminal() { document.space.map(contents) } else { None };
                 for (name, why) in [
+                    ("space", &space),
                     ("state", &state),
                     ("not ready reason", &document.not_ready_reason),
                     ("read only", &document.read_only),

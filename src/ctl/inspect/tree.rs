@@ -24,6 +24,7 @@ pub fn picture(stats: &Stats) -> String {
         ("write amp", write_amp(engine)),
         ("read amp", read_amp(engine)),
         ("space amp", space_amp(engine)),
+        ("contents", or_dash(engine.space.map(contents))),
         ("filters", or_dash(engine.lookups.as_ref().map(filters))),
         ("cache", or_dash(engine.cache.as_ref().map(cache))),
         ("writers", writers(stats)),
@@ -148,6 +149,11 @@ fn space_amp(engine: &Engine) -> String {
         ratio(engine.space_amp),
         or_dash(engine.obsolete_bytes.map(size)),
     )
+}
+
+/// The estimated bytes of each kind of data.
+pub(super) fn contents(space: beachdb_base::usage::Space) -> String {
+    space.kinds().map(|(kind, bytes)| format!("{kind} {}", size(bytes))).join(", ")
 }
 
 fn filters(lookups: &Lookups) -> String {

@@ -6,6 +6,7 @@ use super::outcome::{
 };
 use super::{lease, scan};
 use crate::cli::args::{Del, DeleteRange, Get, Mget, Put, Target};
+use crate::cluster::queries;
 use crate::cluster::session::Session;
 use crate::text::bytes::{is_printable, read_all, typed};
 use crate::text::document::{Line, add_key, add_value};
@@ -124,7 +125,7 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
             return scan::get_prefix(session, get, &typed("PREFIX", prefix, get.hex, get.raw)?);
         }
     };
-    let snapshot = SequenceNumber(get.snapshot.unwrap_or(0));
+    let snapshot = queries::snapshot(session, get.snapshot, &key, false)?;
     let (found, staleness) = if get.stale {
         let (found, staleness) = session.regions()?.route(&key, |client| client.get_stale(&key))?;
         print_staleness(session, staleness)?;
@@ -181,7 +182,8 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
         .iter()
         .map(|key| typed("KEY", key, mget.hex, mget.raw))
         .collect::<Result<_, _>>()?;
-    let snapshot = SequenceNumber(mget.snapshot.unwrap_or(0));
+    let first = keys.first().map_or(&[][..], Vec::as_slice);
+    let snapshot = queries::snapshot(session, mget.snapshot, first, false)?;
     let wanted: Vec<&[u8]> = keys.iter().map(|key| &key[..]).collect();
     let reply = session.regions()?.multi_get_at(&wanted, snapshot)?;
     let mut out = BufWriter::new(io::stdout().lock());

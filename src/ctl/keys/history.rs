@@ -1,13 +1,16 @@
 //! history: the versions of a key that the cluster still has, and where the history starts.
 
-use super::watch::line;
+use super::watch::{document, text};
+use crate::cli::additions::moment_of;
 use crate::cli::args::{History, HistoryAction};
-use crate::cluster::regions;
 use crate::cluster::session::Session;
+use crate::cluster::{queries, regions};
 use crate::text::bytes::typed;
+use crate::text::document::Line;
 use crate::text::output::Failure;
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind};
+use beachdb_base::timeline::{Moment, TimelineView, show_time};
 use beachdb_client::{Client, ClientError, ErrorCode, WatchOptions};
 use serde_json::json;
 use std::collections::VecDeque;
@@ -18,14 +21,20 @@ const ATTEMPTS: u32 = 3;
 
 /// `history`.
 pub fn run(session: &mut Session, args: &History) -> Result<(), Failure> {
+    run_with(session, args, false)
+}
+
+pub(crate) fn run_with(session: &mut Session, args: &History, times: bool) -> Result<(), Failure> {
     match (&args.action, &args.key) {
-        (Some(HistoryAction::Trim { seq }), _) => trim(session, SequenceNumber(*seq)),
-        (None, Some(key)) => versions(session, args, &typed("KEY", key, args.hex, args.raw)?),
+        (Some(HistoryAction::Trim { seq }), _) => trim(session, moment_of(*seq)),
+        (None, Some(key)) => {
+            versions(session, args, &typed("KEY", key, args.hex, args.raw)?, times)
+        }
         (None, None) => Err(Failure::Usage("expected a KEY, or trim SEQ".into())),
     }
 }
 
-fn versions(session: &mut Session, args: &History, key: &[u8]) -> Result<(), Failure> {
+fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> Result<(), Failure> {
     let as_json = session.out.json;
     let most = args.limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
     let client = session.client_for(key)?;
@@ -38,9 +47,24 @@ fn versions(session: &mut Session, args: &History, key: &[u8]) -> Result<(), Fai
             result => break result?,
         }
     };
+    let timeline = if times || as_json {
+        queries::timeline(client, SequenceNumber::ZERO)?
+    } else {
+        TimelineView::default()
+    };
+
     let mut out = BufWriter::new(io::stdout().lock());
     for version in versions.iter().rev() {
-        out.write_all(&line(version, as_json, args.hex))?;
+        let time = timeline.time_of(version.seq).map(show_time);
+        if as_json {
+            let mut document = document(version, args.hex);
+            document["time"] = time.into();
+            writeln!(out, "{}", Line(&document))?;
+        } else if times {
+            writeln!(out, "{}\t{}", time.as_deref().unwrap_or("-"), text(version, args.hex))?;
+        } else {
+            writeln!(out, "{}", text(version, args.hex))?;
+        }
     }
     out.flush()?;
     if versions.is_empty() { Err(Failure::Silent) } else { Ok(()) }
@@ -88,8 +112,12 @@ fn read(client: &mut Client, key: &[u8], most: usize) -> Result<VecDeque<Change>
 }
 
 /// `history trim`.
-fn trim(session: &mut Session, seq: SequenceNumber) -> Result<(), Failure> {
+fn trim(session: &mut Session, moment: Moment) -> Result<(), Failure> {
     regions::require_one(session, "choose the region of this sequence number with --region N")?;
+    let seq = match moment {
+        Moment::Revision(seq) => seq,
+        Moment::Time(unix_ms) => queries::revision_at(session.client()?, unix_ms, false)?,
+    };
     let (index, floor) = session.client()?.trim_history(seq)?;
     let text = format!("OK the history starts at sequence number {floor} (log index {index})");
     Ok(session.out.line(&text, &json!({"history_floor": floor.0, "index": index.0}))?)

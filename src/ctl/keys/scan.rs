@@ -2,6 +2,7 @@
 
 use super::outcome::{aged, print_staleness};
 use crate::cli::args::{Get, Keys, Listing, Scan};
+use crate::cluster::queries;
 use crate::cluster::session::Session;
 use crate::text::bytes::{show, show_into, typed};
 use crate::text::document::{Line, add_key, add_value};
@@ -83,14 +84,16 @@ fn options(listing: &Listing, keys_only: bool) -> ScanOptions {
         limit: listing.limit,
         keys_only: keys_only || listing.count,
         reverse: listing.reverse,
-        snapshot: SequenceNumber(listing.snapshot.unwrap_or(0)),
         stale: listing.stale,
         ..ScanOptions::default()
     }
 }
 
 /// Prints the entries, or only their number; returns it.
-fn print(session: &mut Session, options: ScanOptions, how: &Listing) -> Result<u64, Failure> {
+fn print(session: &mut Session, mut options: ScanOptions, how: &Listing) -> Result<u64, Failure> {
+    let first = options.prefix.as_ref().unwrap_or(&options.start);
+    options.snapshot = queries::snapshot(session, how.snapshot, first, how.stale)?;
+
     let json_lines = session.out.json;
     let keys_only = options.keys_only;
     let mut out = BufWriter::new(io::stdout().lock());

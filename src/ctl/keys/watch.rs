@@ -1,7 +1,9 @@
 //! watch: the changes of a key, a prefix, or a range, as they happen; and how `watch` and `history`
 //! print a change.
 
+use crate::cli::additions::moment_of;
 use crate::cli::args::Watch as Args;
+use crate::cluster::queries;
 use crate::cluster::session::Session;
 use crate::process::system;
 use crate::text::bytes::typed;
@@ -9,11 +11,12 @@ use crate::text::document::{Line, add_end, add_key, add_value};
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
 use beachdb_base::change::{Change, ChangeKind};
+use beachdb_base::timeline::Moment;
 use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_client::WatchOptions;
 use beachdb_proto::inline::deletes_one_key;
 use nix::poll::PollFlags;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::{self, Write};
 use std::time::Duration;
 
@@ -22,8 +25,9 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     let options = options(args)?;
     let as_json = session.out.json;
     let client = session.client_for(options.start())?;
-    let from = match args.from {
-        Some(from) => SequenceNumber(from),
+    let from = match args.from.map(moment_of) {
+        Some(Moment::Revision(from)) => from,
+        Some(Moment::Time(unix_ms)) => queries::revision_at(client, unix_ms, false)?.next(),
         None if args.all => client.changes(&options)?.floor,
         None => SequenceNumber::ZERO,
     };
@@ -58,7 +62,12 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
                 break;
             }
             left -= 1;
-            out.write_all(&line(change, as_json, args.hex))?;
+            let line = if as_json {
+                Line(&document(change, args.hex)).to_string()
+            } else {
+                text(change, args.hex)
+            };
+            out.write_all((line + "\n").as_bytes())?;
             out.flush()?;
         }
         end_if_unread()?;
@@ -102,44 +111,46 @@ pub(super) fn end_if_unread() -> Result<(), Failure> {
     Ok(())
 }
 
-/// A change as a line of text or JSON, with its end.
-pub(super) fn line(change: &Change, as_json: bool, hex: bool) -> Vec<u8> {
-    let Change { seq, key, kind } = change;
-    let is_one_key = deletes_one_key(change);
-    let lease = match kind {
-        ChangeKind::Put { lease, .. } if *lease != LeaseId::ZERO => Some(*lease),
-        _ => None,
-    };
-    if !as_json {
-        let (op, rest) = match kind {
-            ChangeKind::Put { value, .. } => ("put", Some(value)),
-            ChangeKind::DeleteRange { end } if !is_one_key => ("delrange", Some(end)),
-            ChangeKind::Delete | ChangeKind::DeleteRange { .. } => ("del", None),
-        };
-        let rest = rest.map_or_else(String::new, |rest| format!("\t{}", show(rest, hex)));
-        let lease = lease.map_or_else(String::new, |lease| format!("\tlease={lease}"));
-        return format!("{seq}\t{op}\t{}{rest}{lease}\n", show(key, hex)).into_bytes();
+/// A change as a line of text, without its end.
+pub(super) fn text(change: &Change, hex: bool) -> String {
+    let (seq, key) = (change.seq, show(&change.key, hex));
+    match &change.kind {
+        ChangeKind::Put { value, lease: LeaseId::ZERO, .. } => {
+            format!("{seq}\tput\t{key}\t{}", show(value, hex))
+        }
+        ChangeKind::Put { value, lease, .. } => {
+            format!("{seq}\tput\t{key}\t{}\tlease={lease}", show(value, hex))
+        }
+        ChangeKind::DeleteRange { end } if !deletes_one_key(change) => {
+            format!("{seq}\tdelrange\t{key}\t{}", show(end, hex))
+        }
+        ChangeKind::Delete | ChangeKind::DeleteRange { .. } => format!("{seq}\tdel\t{key}"),
     }
+}
+
+/// A change as JSON.
+pub(super) fn document(change: &Change, hex: bool) -> Value {
+    let Change { seq, key, kind } = change;
     let mut document = json!({"seq": seq.0, "op": "del"});
     add_key(&mut document, key, hex);
     match kind {
-        ChangeKind::Put { value, version, created, .. } => {
+        ChangeKind::Put { value, version, created, lease } => {
             document["op"] = "put".into();
             // They are unknown for what a key had when the history started.
             if *version > 0 {
                 document["version"] = (*version).into();
                 document["created"] = created.0.into();
             }
-            if let Some(lease) = lease {
+            if *lease != LeaseId::ZERO {
                 document["lease"] = lease.0.into();
             }
             add_value(&mut document, value, hex);
         }
-        ChangeKind::DeleteRange { end } if !is_one_key => {
+        ChangeKind::DeleteRange { end } if !deletes_one_key(change) => {
             document["op"] = "delrange".into();
             add_end(&mut document, end, hex);
         }
         ChangeKind::Delete | ChangeKind::DeleteRange { .. } => {}
     }
-    format!("{}\n", Line(&document)).into_bytes()
+    document
 }

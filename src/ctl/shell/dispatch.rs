@@ -1,12 +1,13 @@
 //! Calls the function of each command.
 
-use crate::admin::{backup, members, region, upkeep, users};
+use crate::admin::{backup, compaction, members, region, upkeep, users};
 use crate::bulk::{export, import, load};
+use crate::cli::additions::Flags;
 use crate::cli::any_command::AnyCommand;
 use crate::cli::args::{Args, Command};
 use crate::cluster::regions;
 use crate::cluster::session::Session;
-use crate::inspect::{clients, doctor, explained, frames, monitor, nodes, top, trace};
+use crate::inspect::{clients, doctor, explained, frames, monitor, nodes, top, trace, usage};
 use crate::keys::{batch, data, elect, history, lease, lock, scan, txn, watch};
 use crate::table;
 use crate::text::output::Failure;
@@ -16,8 +17,12 @@ use std::io::Write;
 
 /// Runs one command, and explains it if that is wanted.
 pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
+    run_with(session, command, Flags::default())
+}
+
+fn run_with(session: &mut Session, command: &Command, flags: Flags) -> Result<(), Failure> {
     regions::enter(session)?;
-    let result = run_only(session, command);
+    let result = run_only(session, command, flags);
     let answered = match &result {
         Ok(()) | Err(Failure::Silent) => true,
         // A condition is judged when its write is applied, so that one has waited for as much as
@@ -31,7 +36,7 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
     result
 }
 
-fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
+fn run_only(session: &mut Session, command: &Command, flags: Flags) -> Result<(), Failure> {
     match command {
         Command::Put(put) => data::put(session, put),
         Command::Get(get) => data::get(session, get),
@@ -42,10 +47,10 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Batch(batch) => batch::run(session, batch),
         Command::Txn(txn) => txn::run(session, txn),
         Command::Watch(watch) => watch::run(session, watch),
-        Command::History(history) => history::run(session, history),
+        Command::History(history) => history::run_with(session, history, flags.times),
         Command::Load(load) => load::run(session, load),
-        Command::Export(export) => export::run(session, export),
-        Command::Import(import) => import::run(session, import),
+        Command::Export(export) => export::run_with(session, export, flags.skip_leased),
+        Command::Import(import) => import::run_with(session, import, flags.skip_leased),
         Command::Table(table) => table::run(session, table),
         Command::Lease(lease) => lease::run(session, lease),
         Command::Lock(lock) => lock::run(session, lock),
@@ -68,7 +73,8 @@ fn run_only(session: &mut Session, command: &Command) -> Result<(), Failure> {
         Command::Checkpoint(checkpoint) => upkeep::checkpoint(session, checkpoint),
         Command::Verify(verify) => upkeep::verify(session, verify),
         Command::DeleteRange(range) => data::delete_range(session, range),
-        Command::Compact(compact) => upkeep::compact(session, compact),
+        Command::Compact(compact) if flags.all_nodes => compaction::on_all_nodes(session, compact),
+        Command::Compact(compact) => compaction::compact(session, compact),
         Command::User(user) => users::run(session, user),
         Command::Auth(auth) => users::auth(session, auth),
     }
@@ -81,7 +87,11 @@ pub(super) fn print_completions(shell: pages::Shell) -> Result<(), Failure> {
 /// Like [`run`], but also for the commands that [`Command`] lacks.
 pub(super) fn run_any(session: &mut Session, command: &AnyCommand) -> Result<(), Failure> {
     match command {
-        AnyCommand::Released(command) => run(session, command),
+        AnyCommand::Released(command, flags) => run_with(session, command, *flags),
+        AnyCommand::Usage(args) => {
+            regions::enter(session)?;
+            usage::run(session, args)
+        }
         AnyCommand::MemberUpdate(member) => {
             regions::enter(session)?;
             members::update(session, member)

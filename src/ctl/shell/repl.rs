@@ -216,7 +216,7 @@ mod tests {
     use std::path::PathBuf;
 
     fn command(line: &str) -> Command {
-        let AnyCommand::Released(command) = any_command(line) else { panic!("{line}") };
+        let AnyCommand::Released(command, _) = any_command(line) else { panic!("{line}") };
         *command
     }
 

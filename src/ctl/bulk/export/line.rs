@@ -20,6 +20,7 @@ struct Fields {
     key_base64: Option<String>,
     value: Option<String>,
     value_base64: Option<String>,
+    lease: Option<u64>,
 }
 
 /// The document of one line.
@@ -34,8 +35,8 @@ pub fn encode(key: &[u8], value: &[u8]) -> Value {
     document
 }
 
-/// The key and the value of a line.
-pub fn decode(line: &[u8]) -> Result<[Vec<u8>; 2], String> {
+/// The key and the value of a line, and whether the key had a lease.
+pub fn decode(line: &[u8]) -> Result<([Vec<u8>; 2], bool), String> {
     if !line.trim_ascii_start().starts_with(b"{") {
         return Err(r#"expected {"key":…,"value":…}, as beachctl export writes it"#.into());
     }
@@ -45,7 +46,7 @@ pub fn decode(line: &[u8]) -> Result<[Vec<u8>; 2], String> {
         false => error.to_string().replace(" at line 1 column ", " at column "),
     })?;
     let key = bytes_of("key", fields.key, fields.key_base64)?;
-    Ok([key, bytes_of("value", fields.value, fields.value_base64)?])
+    Ok(([key, bytes_of("value", fields.value, fields.value_base64)?], fields.lease > Some(0)))
 }
 
 fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
@@ -70,7 +71,7 @@ mod tests {
         for bytes in texts.into_iter().chain([&all[..], &all[..128]]) {
             let line = Line(&encode(bytes, bytes)).to_string();
             assert!(!line.contains(['\n', '\r']), "{line}");
-            assert_eq!(decode(line.as_bytes()).unwrap(), [bytes, bytes]);
+            assert_eq!(decode(line.as_bytes()).unwrap().0, [bytes, bytes]);
         }
         assert_eq!(encode(b"a\\b", b"\xff\0"), json!({"key": "a\\b", "value_base64": "/wA="}));
     }

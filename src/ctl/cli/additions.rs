@@ -1,0 +1,71 @@
+//! The commands and options that the released types of [`args`](super::args) have no room for.
+
+use beachdb_base::SequenceNumber;
+use beachdb_base::timeline::Moment;
+use beachdb_env::os::wall_clock;
+use clap::{Arg, ArgAction, ArgMatches, Parser};
+
+/// The released fields store a moment as a `u64`. A time has this bit, which no revision has.
+const TIME_BIT: u64 = 1 << 63;
+
+/// Reads a sequence number or a time for such a field.
+pub(super) fn parse_moment(text: &str) -> Result<u64, String> {
+    Ok(match Moment::parse(text, wall_clock().as_millis() as u64)? {
+        Moment::Revision(seq) => seq.0.min(!TIME_BIT),
+        Moment::Time(unix_ms) => unix_ms | TIME_BIT,
+    })
+}
+
+/// The same, but 0 does not stand for the present.
+pub(super) fn parse_past_moment(text: &str) -> Result<u64, String> {
+    match parse_moment(text)? {
+        0 => Err("the first sequence number is 1".into()),
+        stored => Ok(stored),
+    }
+}
+
+pub(crate) const fn moment_of(stored: u64) -> Moment {
+    if stored & TIME_BIT == 0 {
+        Moment::Revision(SequenceNumber(stored))
+    } else {
+        Moment::Time(stored ^ TIME_BIT)
+    }
+}
+
+/// The newer flags of released commands.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Flags {
+    pub times: bool,
+    pub skip_leased: bool,
+    pub all_nodes: bool,
+}
+
+impl Flags {
+    pub(super) fn of(line: &ArgMatches) -> Self {
+        let Some((_, command)) = line.subcommand() else { return Self::default() };
+        let is_set = |name| matches!(command.try_get_one(name), Ok(Some(true)));
+        Self {
+            times: is_set("times"),
+            skip_leased: is_set("skip-leased"),
+            all_nodes: is_set("all-nodes"),
+        }
+    }
+}
+
+pub(super) fn flag(name: &'static str, help: &'static str) -> Arg {
+    Arg::new(name).long(name).action(ArgAction::SetTrue).help(help)
+}
+
+/// Show what fills the database: live data, history, prefixes, keys, and users
+#[derive(Parser, Debug)]
+#[command(name = "usage")]
+pub(crate) struct UsageArgs {
+    /// Measure only keys that begin with PREFIX: text with escapes [default: all keys]
+    pub prefix: Option<String>,
+    /// Show at most this many rows in each list
+    #[arg(long, value_name = "N", default_value_t = 10)]
+    pub limit: u16,
+    /// Do not decode escapes in PREFIX
+    #[arg(long)]
+    pub raw: bool,
+}

@@ -1,0 +1,91 @@
+//! Sends a [`Query`], and turns a time that the user has typed into a revision.
+
+use super::regions;
+use super::session::Session;
+use crate::cli::additions::moment_of;
+use crate::text::output::Failure;
+use beachdb_base::SequenceNumber;
+use beachdb_base::query::Query;
+use beachdb_base::timeline::{Moment, TimelineView};
+use beachdb_client::{Client, ClientError, Effect, ErrorCode};
+use beachdb_proto::{Request, Response};
+
+/// Sends a query, and decodes its answer.
+pub(crate) fn send<T>(
+    client: &mut Client,
+    query: &Query,
+    decode: fn(&[u8]) -> Option<T>,
+) -> Result<T, ClientError> {
+    let answer = match client
+        .call(&Request::Get { key: &query.key(), snapshot: SequenceNumber::ZERO })
+    {
+        Ok(Response::Value { value, .. }) => decode(&value),
+        Ok(_) => None,
+        Err(ClientError::Refused { endpoint, mut reply })
+            if reply.code == ErrorCode::ReservedKey =>
+        {
+            reply.message = "this node runs a version without usage and times: upgrade it".into();
+            return Err(ClientError::Refused { endpoint, reply });
+        }
+        Err(error) => return Err(error),
+    };
+    answer.ok_or_else(|| ClientError::Protocol {
+        endpoint: client.endpoint().to_owned(),
+        cause: "the reply to a query is not valid".into(),
+        effect: Effect::None,
+    })
+}
+
+/// The [view](Query::Timeline) of `seq`. It is empty if the node is too old to have a timeline.
+pub(crate) fn timeline(
+    client: &mut Client,
+    seq: SequenceNumber,
+) -> Result<TimelineView, ClientError> {
+    match send(client, &Query::Timeline(seq), |json| serde_json::from_slice(json).ok()) {
+        Err(error) if error.code() == Some(ErrorCode::ReservedKey) => {
+            Ok(TimelineView { whole: seq.0, ..TimelineView::default() })
+        }
+        other => other,
+    }
+}
+
+/// The revision for a time, which is also printed.
+pub(crate) fn revision_at(
+    client: &mut Client,
+    unix_ms: u64,
+    is_stale: bool,
+) -> Result<SequenceNumber, Failure> {
+    if !is_stale {
+        // After this read, the node has applied every acknowledged write.
+        client.txn().commit()?;
+    }
+    let view = timeline(client, SequenceNumber::ZERO)?;
+    let choice = view.choose(Moment::Time(unix_ms)).map_err(Failure::Failed)?;
+    choice.note.iter().for_each(|note| eprintln!("beachctl: {note}"));
+    Ok(choice.seq)
+}
+
+/// The sequence number for the option `--snapshot` of a read that begins at `key`.
+pub(crate) fn snapshot(
+    session: &mut Session,
+    stored: Option<u64>,
+    key: &[u8],
+    is_stale: bool,
+) -> Result<SequenceNumber, Failure> {
+    match moment_of(stored.unwrap_or(0)) {
+        Moment::Time(_) if regions::is_for_all(session)? => Err(Failure::Usage(
+            "each region has its own revision for this time; choose one with --region N".into(),
+        )),
+        Moment::Time(unix_ms) => revision_at(session.client_for(key)?, unix_ms, is_stale),
+        Moment::Revision(SequenceNumber::ZERO) => Ok(SequenceNumber::ZERO),
+        moment @ Moment::Revision(seq) => {
+            // The node rounds the number itself, and the read reports any error.
+            if let Ok(view) = timeline(session.client_for(key)?, seq)
+                && let Ok(Some(note)) = view.choose(moment).map(|choice| choice.note)
+            {
+                eprintln!("beachctl: {note}");
+            }
+            Ok(seq)
+        }
+    }
+}
