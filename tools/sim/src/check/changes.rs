@@ -11,6 +11,7 @@
 use crate::hooks::{Verdict, Violation};
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind, Changes};
+use beachdb_base::txn::{Txn, TxnOp};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
@@ -52,13 +53,27 @@ impl ChangeLog {
         }
     }
 
-    /// The state that a historical read at `seq` must see.
+    /// The state that a native read at `seq` must see.
     #[must_use]
     pub fn state_at(&self, seq: SequenceNumber) -> SequenceNumber {
         match self.batches.range(seq.next()..).next() {
             Some((_, first)) if *first <= seq => first.prev(),
             _ => seq,
         }
+    }
+
+    /// The same transaction, whose reads name these states.
+    #[must_use]
+    pub fn rounded(&self, txn: &Txn) -> Txn {
+        let mut txn = txn.clone();
+        for op in txn.then_ops.iter_mut().chain(&mut txn.else_ops) {
+            match op {
+                TxnOp::Read { snapshot, .. } => *snapshot = self.state_at(*snapshot),
+                TxnOp::Txn(inner) => *inner = self.rounded(inner),
+                _ => {}
+            }
+        }
+        txn
     }
 
     /// Every node has the history from this number on.

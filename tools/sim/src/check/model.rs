@@ -395,14 +395,7 @@ impl Model {
 
     /// The state as of `at`, for a transaction that may read the snapshots from `floor` on.
     const fn before(&self, floor: SequenceNumber, at: SequenceNumber) -> Before<'_> {
-        Before {
-            keys: &self.keys,
-            leases: &self.leases,
-            changes: &self.changes,
-            index: self.applied,
-            floor,
-            at,
-        }
+        Before { keys: &self.keys, leases: &self.leases, index: self.applied, floor, at }
     }
 
     /// All changes of a transaction have one sequence number, and one without changes has none.

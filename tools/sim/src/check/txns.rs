@@ -3,7 +3,6 @@
 //! The product decides all branches first, and reads later, in parts. So the two have nothing in
 //! common but the rules.
 
-use super::changes::ChangeLog;
 use super::leases::Leases;
 use super::versions::{Value, Versions};
 use beachdb_base::change::{Change, ChangeKind};
@@ -25,8 +24,6 @@ pub struct Before<'a> {
     pub keys: &'a Versions,
     /// All leases.
     pub leases: &'a Leases,
-    /// All batches.
-    pub changes: &'a ChangeLog,
     /// The transaction sees the leases after this entry.
     pub index: LogIndex,
     /// The oldest snapshot that may be read.
@@ -129,10 +126,7 @@ impl<'a> Execution<'a> {
             SequenceNumber::ZERO => Ok(self.entries(start, end)),
             _ if snapshot < self.before.floor => Err(ErrorCode::SnapshotTooOld),
             _ if snapshot > self.before.at => Err(ErrorCode::SnapshotTooNew),
-            _ => {
-                let at = self.before.changes.state_at(snapshot);
-                Ok(self.entries_at(start, end, at).into_values().collect())
-            }
+            _ => Ok(self.entries_at(start, end, snapshot).into_values().collect()),
         }
     }
 
@@ -259,9 +253,8 @@ mod tests {
             keys.set(key.into(), seq, Some(Value::first("old".into(), seq)));
         }
         let [floor, at, seq] = [1, 8, 9].map(SequenceNumber);
-        let changes = &ChangeLog::default();
         let mut execution = Execution::new(
-            Before { keys: &keys, leases: &leases, changes, index: LogIndex::ZERO, floor, at },
+            Before { keys: &keys, leases: &leases, index: LogIndex::ZERO, floor, at },
             seq,
         );
         (execution.run(txn), execution.into_changes())

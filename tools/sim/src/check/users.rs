@@ -638,9 +638,11 @@ impl Client {
                 history.end(id, Fate::Applied);
             }
             (What::Write { txn: Some(txn), .. }, Response::Txn(result)) => {
+                let txn = &history.model.changes.rounded(txn);
                 wrote_txn(history, id, (WriteId::of_built(&batch), floor), txn, result, call);
             }
             (What::ReadTxn(txn), Response::Txn(result)) => {
+                let txn = &history.model.changes.rounded(txn);
                 read_txn(history, (call, floor), txn, result);
             }
             (
