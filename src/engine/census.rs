@@ -20,6 +20,8 @@ use std::sync::Arc;
 
 const SAMPLES_PER_SECTION: u64 = 32;
 const TABLES_PER_JOB: usize = 8;
+/// After this time a job begins no further sstable, because other work waits in its lane.
+const JOB_NS: u64 = 50_000_000;
 /// The pause after a job.
 const PAUSE_NS: u64 = 1_000_000_000;
 /// The least time between two jobs that repeat earlier samples.
@@ -28,7 +30,7 @@ const REPEAT_NS: u64 = 10_000_000_000;
 const FLUSH_GAIN: u64 = 4;
 
 /// The samples of one sstable. There are none if it could not be read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct TableSamples {
     /// Each with the bytes that it represents.
     samples: Vec<(Sample, u64)>,
@@ -111,14 +113,20 @@ impl Census {
         // 2. Sample them. A reader or a compaction reports an error when it meets it.
         self.next_job = Nanos::MAX;
         let deletes = Arc::clone(cx.range_deletes.all());
+        let clock = Arc::clone(&cx.clock);
         cx.jobs.submit(Lane::Maintenance, move || {
             let mut sampler = Sampler::new(&version, &deletes);
-            let sample = |sstable: Arc<LiveTable>| {
-                let samples = sampler.sections(&sstable, SAMPLES_PER_SECTION);
-                let samples = samples.map(|samples| TableSamples { samples, as_of });
-                (sstable.meta.number, samples.unwrap_or_default())
-            };
-            Output::Sampled(due.into_iter().map(sample).collect())
+            let (mut tables, began) = (Vec::new(), clock.now());
+            for sstable in due {
+                let samples = sampler.sections(&sstable, SAMPLES_PER_SECTION).unwrap_or_default();
+                // After an error, the sstable stays due, but does not pass the others.
+                let as_of = if samples.is_empty() { as_of.prev() } else { as_of };
+                tables.push((sstable.meta.number, TableSamples { samples, as_of }));
+                if clock.now().since(began) > JOB_NS {
+                    break;
+                }
+            }
+            Output::Sampled(tables)
         });
     }
 

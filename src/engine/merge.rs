@@ -400,7 +400,7 @@ impl<'a> Merge<'a> {
     }
 
     /// From there, passes over the blocks below `end` that no other source overlaps. Returns the
-    /// number of their live keys. At 0, it has not moved.
+    /// number of their live keys. If it is 0, the position is unchanged.
     pub fn skip_blocks(&mut self, end: Option<&[u8]>) -> Result<u64, EngineError> {
         debug_assert!(!self.back && self.begins_block());
         let next = self.order.get(1).and_then(|next| self.sources[next.source].current());

@@ -196,7 +196,8 @@ impl TableIter {
     }
 
     /// From there, passes over the blocks whose keys are all below `end`, without reading them.
-    /// Returns the number of their keys whose newest version is a put. At 0, it has not moved.
+    /// Returns the number of their keys whose newest version is a put. If it is 0, the position
+    /// is unchanged.
     #[doc(hidden)]
     pub fn skip_blocks(&mut self, end: Option<&[u8]>) -> Result<u64, TableError> {
         self.place = Place::Present;

@@ -116,8 +116,8 @@ impl CompactJob {
     /// Does it. Blocks on the disk.
     pub fn run(mut self) -> Result<Compacted, Fault> {
         // 1. Refuse to start if the outputs would take the space that the log needs.
-        self.check_room(self.output_bytes)?;
         let borders = gap::skip(&mut self.pick).map_err(Fault::Input)?;
+        self.check_room(self.output_bytes.min(self.pick.bytes()))?;
         let mut outputs = Outputs {
             job: &self,
             borders,

@@ -187,7 +187,7 @@ impl Picker {
         if !waits && let Some(pick) = self.pick(cx) {
             return Some(Task::Compact(pick));
         }
-        if !waits && self.room.is_none() && self.may_collect(cx) {
+        if !waits && self.room.is_none() && cx.read_only.is_none() && self.may_collect(cx) {
             return self.reclaim.by_census(&self.view(cx), &self.census);
         }
         if is_first { None } else { self.pick_reclaim(cx) }

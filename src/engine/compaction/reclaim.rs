@@ -104,7 +104,7 @@ impl Reclaim {
     pub fn by_census(&self, view: &View<'_>, census: &Census) -> Option<Task> {
         let share = if view.quiet { IDLE_GAIN_SHARE } else { BUSY_GAIN_SHARE };
         let least = view.options.table_bytes.div_ceil(TABLE_SHARE);
-        // Only the versions in an unreadable sstable may hide that garbage.
+        // The newer versions that hide the garbage may be in an unreadable sstable.
         if !view.avoided.is_empty() {
             return None;
         }
