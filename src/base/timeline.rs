@@ -79,6 +79,8 @@ pub fn show_time(unix_ms: u64) -> String {
 pub struct TimelineView {
     /// Times and batches are recorded after this sequence number; `None` if they are not recorded.
     pub since: Option<u64>,
+    /// Later changes have no stored mark yet.
+    pub dated_to: Option<u64>,
     /// The oldest sequence number that can be read.
     pub oldest: u64,
     /// The state that a read at the viewed sequence number sees.
@@ -132,7 +134,9 @@ impl TimelineView {
 
     fn mark_before(&self, unix_ms: u64) -> Result<TimeMark, String> {
         let Some(first) = self.marks.first() else {
-            return Err("the history has no recorded times, as just after an upgrade; use a revision instead".into());
+            return Err("the history has no recorded times; use a revision instead. An upgraded \
+                        cluster begins to record them after one hour"
+                .into());
         };
         let mark = self.marks.iter().rfind(|mark| mark.unix_ms <= unix_ms);
         mark.copied().ok_or_else(|| {
@@ -164,7 +168,13 @@ mod tests {
     #[test]
     fn time_selects_no_later_change() {
         let marks = [(10, 1_000), (20, 2_000)].map(|(seq, unix_ms)| TimeMark { seq, unix_ms });
-        let view = TimelineView { since: Some(5), oldest: 1, whole: 3, marks: marks.into() };
+        let view = TimelineView {
+            since: Some(5),
+            dated_to: Some(20),
+            oldest: 1,
+            whole: 3,
+            marks: marks.into(),
+        };
         let chosen =
             [999, 1_000, 1_999, 9_000].map(|ms| Some(view.choose(Moment::Time(ms)).ok()?.seq.0));
         assert_eq!(chosen, [None, Some(10), Some(10), Some(20)]);

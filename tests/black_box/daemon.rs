@@ -81,6 +81,8 @@ fn a_text_session_reads_as_the_contract_says() {
         "QUIT",
     ] {
         let answer = netcat(daemon.listen, format!("{line}\n").as_bytes());
+        // Each time mark takes a log index, so it must have a fixed place.
+        daemon.wait_for_time_mark();
         transcript += &format!("> {line}\n{}", String::from_utf8(answer).expect("text"));
     }
     assert_golden("text_session.txt", &transcript);

@@ -76,6 +76,7 @@ fn a_cluster_names_the_node_that_completed_the_quorum() {
     let mut client = client(cluster.node(leader).listen);
     client.put(b"k", b"v").expect("a write");
     explanation(&mut client);
+    cluster.daemon(leader).wait_for_time_mark();
 
     let daemon = |id: u64| cluster.daemon(id);
     let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();

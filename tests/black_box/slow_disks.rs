@@ -56,6 +56,7 @@ fn hung_disk_without_a_successor_serves_reads() {
     cluster.put(b"k", b"v");
     cluster.settle();
     let leader = cluster.leader();
+    cluster.daemon(leader).wait_for_time_mark();
     let Some(_hung) = or_skip(slow_syncs(&cluster, &[leader], HANGS)) else { return };
     cluster.kill(cluster.follower());
     let mut writer = cluster.node(leader).connect();

@@ -58,6 +58,7 @@ fn a_failed_sync_stops_the_daemon_and_is_not_tried_again() {
     let mut daemon = Daemon::start(&data, ARGS);
     let mut client = daemon.connect();
     fill(&mut client, 0..50);
+    daemon.wait_for_time_mark();
     let Some(strace) = or_skip(Strace::inject(daemon.pid(), "fsync,fdatasync", "error=EIO", &[]))
     else {
         return;

@@ -526,7 +526,7 @@ pub struct Watch {
     /// Watch all keys that begin with PREFIX
     #[arg(long)]
     pub prefix: Option<String>,
-    /// Start with the changes of this sequence number or time [default: the next change]
+    /// Start at this sequence number, or after the revision of this time [default: the next change]
     #[arg(long, value_name = "SEQ", value_parser = parse_moment)]
     pub from: Option<u64>,
     /// Start with the oldest change that the history still has

@@ -75,7 +75,7 @@ Keys and values are text with \\xNN \\n \\r \\t \\\\ \\\" escapes. With --raw, e
 const SNAPSHOT: &str = "\
 --snapshot reads the data as it was after the write with this sequence number, as far back as the history reaches. \
 A number inside a batch selects the state before this batch. A time such as 2026-03-01T02:00Z or '10m ago' selects the \
-last revision that is recorded at or before it, which is printed to stderr.";
+last revision recorded at or before it. This revision is printed to stderr. With several regions, a time needs --region.";
 
 const HOLDING: [&str; 2] = [
     "COMMAND runs in a process group of its own, with the variables BEACH_FENCE (the fencing number), BEACH_LEASE, and BEACH_LOCK_KEY. \
@@ -694,7 +694,7 @@ const PAGES: &[Page] = &[
         command: "usage",
         examples: &["beachctl usage", "beachctl usage user/ --limit 3"],
         notes: &[
-            "One node measures all stored versions of the keys. The sizes are those of keys and values before compression. \
+            "One replica of each region measures all stored versions of the keys. The sizes are those of keys and values before compression. \
              A listed prefix ends with / or :, and is at most three levels below PREFIX.",
             "The written bytes are those of all write requests since each node's start, for any key.",
             "You need read access to all keys with PREFIX. Only an admin sees what other users have written.",

@@ -16,19 +16,19 @@ pub(crate) fn send<T>(
     query: &Query,
     decode: fn(&[u8]) -> Option<T>,
 ) -> Result<T, ClientError> {
-    let answer = match client
-        .call(&Request::Get { key: &query.key(), snapshot: SequenceNumber::ZERO })
-    {
-        Ok(Response::Value { value, .. }) => decode(&value),
-        Ok(_) => None,
-        Err(ClientError::Refused { endpoint, mut reply })
-            if reply.code == ErrorCode::ReservedKey =>
-        {
-            reply.message = "this node runs a version without usage and times: upgrade it".into();
-            return Err(ClientError::Refused { endpoint, reply });
-        }
-        Err(error) => return Err(error),
-    };
+    let answer =
+        match client.call(&Request::Get { key: &query.key(), snapshot: SequenceNumber::ZERO }) {
+            Ok(Response::Value { value, .. }) => decode(&value),
+            Ok(_) => None,
+            Err(ClientError::Refused { endpoint, mut reply })
+                if reply.code == ErrorCode::ReservedKey =>
+            {
+                reply.message =
+                    "this node's version does not support this command; upgrade the node".into();
+                return Err(ClientError::Refused { endpoint, reply });
+            }
+            Err(error) => return Err(error),
+        };
     answer.ok_or_else(|| ClientError::Protocol {
         endpoint: client.endpoint().to_owned(),
         cause: "the reply to a query is not valid".into(),

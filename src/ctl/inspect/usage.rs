@@ -139,7 +139,8 @@ impl Report {
         }
 
         let users = self.users.iter().map(|(user, bytes)| {
-            let name = if user.is_empty() { "(no login, or a former one)" } else { user };
+            let name =
+                if user.is_empty() { "(no login, deleted user, or replaced token)" } else { user };
             vec![size(*bytes), show(name.as_bytes(), false)]
         });
         print_list(&["WRITTEN SINCE START", "USER"], users)

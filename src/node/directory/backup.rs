@@ -62,7 +62,7 @@ impl BackupFile {
         self.restore_at(env, plan, options, random, &mut None)
     }
 
-    /// The same. If the keys are rewound, `choice` gets their revision.
+    /// Restores the backup. If the keys are rewound, `choice` gets their revision.
     #[doc(hidden)]
     pub fn restore_at(
         &self,

@@ -141,7 +141,7 @@ impl From<EngineError> for RestoreError {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct RestoreOptions {
-    /// The keys are rewound to this sequence number, or to before the batch that it is inside.
+    /// The keys are rewound to this sequence number. A number inside a batch is rounded down.
     pub at: Option<SequenceNumber>,
     /// Instead, the keys are rewound to this time, in milliseconds since 1970.
     pub at_unix_ms: Option<u64>,
@@ -223,7 +223,7 @@ pub fn restore_checkpoint(
     restore_checkpoint_at(env, plan, options, &mut None)
 }
 
-/// The same. If the keys are rewound, `choice` gets their revision.
+/// Restores a checkpoint. If the keys are rewound, `choice` gets their revision.
 pub fn restore_checkpoint_at(
     env: &Env,
     plan: &RestorePlan,

@@ -71,6 +71,7 @@ fn led_by_first(nodes: u64, wrap: &[String], calm: &[u64]) -> Cluster {
     cluster.form();
     move_leader(&cluster, 1);
     cluster.put(b"first", b"");
+    cluster.daemon(1).wait_for_time_mark();
     cluster.settle();
     cluster
 }

@@ -3,6 +3,9 @@
 use crate::{
     PATIENCE, Wire, beachd_program, files, happens_within, log_line, program, unique, wait_until,
 };
+use beachdb_base::SequenceNumber;
+use beachdb_base::query::Query;
+use beachdb_base::timeline::TimelineView;
 use beachdb_proto::{Request, Response};
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -255,6 +258,20 @@ impl Daemon {
             states.all(|state| engine[state] == "idle")
                 && engine["frozen_memtables"] == 0
                 && engine["tables"] == files(data).iter().filter(is_table).count()
+        });
+    }
+
+    /// Waits for the entry that dates the last change. The log then grows only by requests.
+    pub fn wait_for_time_mark(&self) {
+        let snapshot = SequenceNumber::ZERO;
+        let query = Request::Get { key: &Query::Timeline(snapshot).key(), snapshot };
+        let mut wire = self.connect();
+        wait_until("the time mark", || {
+            let Response::Value { value, applied, .. } = wire.ask(&query).response else {
+                panic!("no timeline");
+            };
+            let view: TimelineView = serde_json::from_slice(&value).expect("JSON");
+            view.dated_to.is_none_or(|dated| dated == applied.0)
         });
     }
 

@@ -13,7 +13,7 @@
 //!
 //! Invariants:
 //! - The numbers of the marks strictly ascend. In a view, their times never descend either.
-//! - The rows end with the history floor. In memory, a chunk stays while a pinned read may need it.
+//! - Rows below the history floor are deleted. A chunk stays in memory while a read may need it.
 
 use super::sessions::RowError;
 use beachdb_base::timeline::{TimeMark, TimelineView};
@@ -125,7 +125,8 @@ impl Timeline {
         }
 
         let whole = if seq < oldest { seq } else { self.whole_before(seq) };
-        TimelineView { since: self.since.map(|seq| seq.0), oldest: oldest.0, whole: whole.0, marks }
+        let [since, dated_to] = [self.since, self.dated_to()].map(|seq| Some(seq?.0));
+        TimelineView { since, dated_to, oldest: oldest.0, whole: whole.0, marks }
     }
 
     /// Begins to record after `last`, unless it already does.
