@@ -43,7 +43,9 @@ fn restore_on_each_member_gives_one_cluster() {
     }
 
     // A blank node joins the first restored member that calls it, so only one of them may be left.
-    assert!(hosts[0].reason().contains("Stop all of the others, and only then start them"));
+    // A member that was called during its replay counts as a rival for some seconds.
+    let advice = "Stop all of the others, and only then start them";
+    wait_until("the advice", || hosts[0].reason().contains(advice));
     let all = list(&hosts);
     hosts[1..].iter_mut().for_each(Host::wipe);
     for host in &mut hosts[1..] {
