@@ -19,7 +19,7 @@ pub(super) fn parse_moment(text: &str) -> Result<u64, String> {
 /// The same, but 0 does not stand for the present.
 pub(super) fn parse_past_moment(text: &str) -> Result<u64, String> {
     match parse_moment(text)? {
-        0 => Err("the first sequence number is 1".into()),
+        0 => Err("0 is not in the history, whose first sequence number is 1".into()),
         stored => Ok(stored),
     }
 }

@@ -31,8 +31,6 @@ pub(crate) struct DecodedTxn {
     outline: Txn,
     /// Whether the client has sent it as a [large](beachdb_base::batch::WriteBatch::large_txn) one.
     pub is_large: bool,
-    /// Whether its historical reads may see a part of a batch.
-    cuts_batches: bool,
     /// The place of each put's value in the entry.
     places: Vec<Range<usize>>,
     /// The memory of the outline.
@@ -40,19 +38,15 @@ pub(crate) struct DecodedTxn {
 }
 
 impl DecodedTxn {
-    pub fn new(
-        mut outline: Txn,
-        is_large: bool,
-        cuts_batches: bool,
-        places: Vec<Range<usize>>,
-    ) -> Arc<Self> {
+    pub fn new(mut outline: Txn, is_large: bool, places: Vec<Range<usize>>) -> Arc<Self> {
         drop_put_values(&mut outline);
-        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, cuts_batches, places })
+        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, places })
     }
 
-    /// The state that its read at `snapshot` sees.
+    /// The state that its read at `snapshot` sees. The large transactions of etcd's API cannot
+    /// report a rounded revision, so a client's next watch would miss events.
     pub fn state_at(&self, rows: &Replicated, snapshot: SequenceNumber) -> SequenceNumber {
-        if self.cuts_batches { snapshot } else { rows.timeline().whole_before(snapshot) }
+        if self.is_large { snapshot } else { rows.timeline().whole_before(snapshot) }
     }
 
     /// For a transaction that borrows its values from `entry`.
@@ -61,7 +55,7 @@ impl DecodedTxn {
             let at = value.as_ptr().addr() - entry.as_bytes().as_ptr().addr();
             at..at + value.len()
         };
-        Self::new(txn.outline, entry.is_large_txn(), false, txn.values.iter().map(place).collect())
+        Self::new(txn.outline, entry.is_large_txn(), txn.values.iter().map(place).collect())
     }
 
     /// The values of its puts, in the order of the encoding.

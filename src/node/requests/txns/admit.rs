@@ -22,8 +22,6 @@ pub(crate) fn admit(
     is_stale: bool,
 ) -> Result<(), Refusal> {
     let TxnCommand { txn, is_large, batch, .. } = command;
-    // etcd's API cannot report a rounded revision, so a client's next watch would miss events.
-    let cuts_batches = batch.is_none();
     let max_ops = cx.replica.config().max_txn_ops;
     match batch {
         Some(batch) if !batch.is_txn() => return Err(invalid(BatchError::Empty)),
@@ -36,7 +34,7 @@ pub(crate) fn admit(
     }
 
     if !txn.outline.has_changes() {
-        let work = ReadWork::Txn(DecodedTxn::new(txn.outline, is_large, cuts_batches, Vec::new()));
+        let work = ReadWork::Txn(DecodedTxn::new(txn.outline, is_large, Vec::new()));
         return reads.admit(cx, arrival, work, is_stale);
     }
     if is_stale {
@@ -62,10 +60,7 @@ pub(crate) fn admit(
             if let Some(batch) = batch.filter(|batch| batch.client_id() != 0) {
                 encoded.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
             }
-            (
-                BatchRef::of_valid(encoded.as_bytes()),
-                DecodedTxn::new(txn.outline, is_large, cuts_batches, places),
-            )
+            (BatchRef::of_valid(encoded.as_bytes()), DecodedTxn::new(txn.outline, is_large, places))
         }
     };
 
