@@ -638,7 +638,8 @@ impl Client {
                 history.end(id, Fate::Applied);
             }
             (What::Write { txn: Some(txn), .. }, Response::Txn(result)) => {
-                let txn = &history.model.changes.rounded(txn);
+                let is_exact = BatchRef::of_valid(batch.as_bytes()).is_large_txn();
+                let txn = if is_exact { &*txn } else { &history.model.changes.rounded(txn) };
                 wrote_txn(history, id, (WriteId::of_built(&batch), floor), txn, result, call);
             }
             (What::ReadTxn(txn), Response::Txn(result)) => {
