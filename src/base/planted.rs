@@ -184,7 +184,6 @@ bugs! {
     ProposalOvertakes: "a leader appends a pipelined proposal although the one before it was lost",
     SickNodeKeepsClients: "a node with a hung disk or a cut link stays ready, and keeps its clients",
     LeaderIgnoresLinks: "a leader that is far away or has lost a link keeps the leadership",
-    CountIgnoresChanges: "a count reuses a piece of an earlier one, although a key has changed",
     ReadCutsBatch: "a historical read sees a part of a batch",
 }
 

@@ -151,7 +151,7 @@ impl Pieces {
 
         // 2. Check the others against the changes.
         let checked = std::mem::replace(&mut self.checked, last);
-        if checked == last || beachdb_base::planted!(CountIgnoresChanges) {
+        if checked == last {
             return;
         }
         for (n, change) in active.since(checked.next()).enumerate() {
