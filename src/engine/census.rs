@@ -58,8 +58,8 @@ impl Census {
         }
     }
 
-    /// A few small writes can hide large values. They may stay in the memtable for ever, where no
-    /// job sees them.
+    /// A few small writes can hide large values. They may stay in the memtable indefinitely, where
+    /// no job sees them.
     fn compare_with_memtable(&mut self, cx: &mut Context) {
         let active = cx.memtables.active();
         let unflushed = cx.frozen_seq().next()..=cx.horizon();

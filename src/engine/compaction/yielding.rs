@@ -29,7 +29,7 @@ impl Traffic {
         now.since(self.measured_at) >= INTERVAL_NS
     }
 
-    /// Takes the running totals of the requests. With debt, the job yields only if nobody writes.
+    /// Takes the totals of the requests. With debt, the job yields only if no client writes.
     pub fn measure(&mut self, now: Nanos, reads: u64, writes: u64, has_debt: bool) {
         let elapsed_ns = now.since(std::mem::replace(&mut self.measured_at, now));
         let reads = reads - std::mem::replace(&mut self.reads, reads);

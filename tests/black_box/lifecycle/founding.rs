@@ -208,7 +208,7 @@ fn mistyped_member_update_spares_a_node_with_the_same_number() {
     wait_until("a call", || other.daemon.as_ref().unwrap().log().contains("peers: refused"));
     other.ctl("put k own").ok();
 
-    // A member that restarts still knows that nobody has answered there.
+    // A member that restarts still knows that no node has answered there.
     a.kill();
     a.start_alone();
     let is_refusal = |line: &str| line.contains("cannot reach") && line.contains(&peer.to_string());

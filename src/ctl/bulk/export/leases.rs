@@ -1,6 +1,6 @@
 //! Finds and reports the keys of an export that have a lease.
 //!
-//! An imported key never expires. If it belongs to a lock, nobody can take this lock again.
+//! An imported key never expires. If it belongs to a lock, no client can take this lock again.
 
 use crate::cluster::session::Session;
 use crate::text::readable::quote;
