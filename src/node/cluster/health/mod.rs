@@ -307,7 +307,7 @@ impl Health {
         let has_lagged = replica.lifecycle().unhealthy().is_some_and(|it| it.cause == Cause::Lag);
         let max_lag_ns = if has_lagged { limit_ns / 2 } else { limit_ns.saturating_mul(2) };
         let lag_ns = self.lag.ns(now) + JITTER_WEIGHT * link.map_or(0, Contact::jitter_ns);
-        let is_lossy = link.is_some_and(|it| it.tcp.loss_percent >= MAX_LOSS_PERCENT);
+        let is_lossy = link.is_some_and(|it| it.tcp.baseline_loss_percent >= MAX_LOSS_PERCENT);
         if self.lag.stalled_ns(now) >= limit_ns || lag_ns >= max_lag_ns || is_lossy {
             return Some(Cause::Lag);
         }
