@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// A typed time may be this far ahead, because the clocks of two machines differ.
 const FUTURE_MS: u64 = 60_000;
+/// If a later mark has an earlier time by more than this, a leader's clock was wrong.
+const SKEW_MS: u64 = 2_000;
 const NOTATION: &str = "expected a sequence number, a time with its zone such as \
                         2026-03-01T02:00Z or 2026-03-01T03:00+01:00, or an age such as '10m ago'";
 
@@ -85,7 +87,7 @@ pub struct TimelineView {
     pub oldest: u64,
     /// The state that a read at the viewed sequence number sees.
     pub whole: u64,
-    /// The marks from `oldest` on. Their numbers and their times ascend.
+    /// The marks from `oldest` on. Their numbers ascend, but a wrong clock can disorder the times.
     pub marks: Vec<TimeMark>,
 }
 
@@ -138,11 +140,30 @@ impl TimelineView {
                         cluster begins to record them after one hour"
                 .into());
         };
-        let mark = self.marks.iter().rfind(|mark| mark.unix_ms <= unix_ms);
+        let asked = show_time(unix_ms);
+        if let Some(marks) = self.dispute(unix_ms) {
+            let [ahead, behind] =
+                marks.map(|mark| format!("revision {} has {}", mark.seq, show_time(mark.unix_ms)));
+            return Err(format!(
+                "{asked} is ambiguous, because a leader's clock was wrong: {ahead}, but {behind}. \
+                 Find the change with beachctl history --times, and pass a revision"
+            ));
+        }
+
+        let mark = self.marks.iter().take_while(|mark| mark.unix_ms <= unix_ms).last();
         mark.copied().ok_or_else(|| {
-            let [asked, earliest] = [unix_ms, first.unix_ms].map(show_time);
+            let earliest = show_time(first.unix_ms);
             format!("{asked} is before the earliest time in the history, which is {earliest}")
         })
+    }
+
+    /// Two marks whose clocks disagree about this time. A slow clock would select later changes,
+    /// and a fast one would lose earlier ones, but the marks cannot show which clock was right.
+    fn dispute(&self, unix_ms: u64) -> Option<[TimeMark; 2]> {
+        let at = self.marks.iter().rposition(|mark| mark.unix_ms <= unix_ms)?;
+        let ahead = *self.marks[..at].iter().max_by_key(|mark| mark.unix_ms)?;
+        let behind = self.marks[at];
+        (ahead.unix_ms.saturating_sub(behind.unix_ms) > SKEW_MS).then_some([ahead, behind])
     }
 }
 
@@ -163,6 +184,18 @@ mod tests {
         for text in ["2026-03-01T02:00", "2026-03-01T03:00Z", "10 ago", "10m", "-1", ""] {
             assert!(parse(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn time_that_two_clocks_dispute_is_refused() {
+        let marks = [(2, 50), (3, 60), (4, 10), (5, 20), (6, 80), (7, 90), (8, 89)];
+        let marks = marks.map(|(seq, seconds)| TimeMark { seq, unix_ms: seconds * 1_000 });
+        let view = TimelineView { marks: marks.into(), ..TimelineView::default() };
+        for unix_ms in [15_000, 55_000, 70_000] {
+            assert!(view.choose(Moment::Time(unix_ms)).unwrap_err().contains("is ambiguous"));
+        }
+        let chosen = [89_500, 95_000].map(|ms| view.choose(Moment::Time(ms)).unwrap().seq.0);
+        assert_eq!(chosen, [6, 8]);
     }
 
     #[test]

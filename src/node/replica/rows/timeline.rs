@@ -12,7 +12,7 @@
 //! [leader](crate::replica::dating). `proto-spec/batch.md` has the layouts, in *Timeline*.
 //!
 //! Invariants:
-//! - The numbers of the marks strictly ascend. In a view, their times never descend either.
+//! - The numbers of the marks strictly ascend.
 //! - Rows below the history floor are deleted. A chunk stays in memory while a read may need it.
 
 use super::sessions::RowError;
@@ -117,11 +117,12 @@ impl Timeline {
     ) -> TimelineView {
         let mut marks = Vec::new();
         if seq == SequenceNumber::ZERO && self.since.is_some() {
-            marks.extend(
-                self.marks.iter().copied().filter(|mark| mark.seq >= oldest.0).chain(newest),
-            );
-            // With the mark of a slow clock, a time would select later changes.
-            marks.dedup_by(|mark, last| mark.seq <= last.seq || mark.unix_ms < last.unix_ms);
+            marks.extend(self.marks.iter().filter(|mark| mark.seq >= oldest.0));
+            // A slow clock of this node must not dispute the leader's marks.
+            let last: Option<TimeMark> = marks.last().copied();
+            marks.extend(newest.filter(|new| {
+                last.is_none_or(|last| last.seq < new.seq && last.unix_ms <= new.unix_ms)
+            }));
         }
 
         let whole = if seq < oldest { seq } else { self.whole_before(seq) };
@@ -237,14 +238,15 @@ mod tests {
     }
 
     #[test]
-    fn view_omits_the_marks_of_a_slow_clock() {
+    fn view_omits_the_mark_of_a_slow_follower() {
         let (mut timeline, mut rows) = (Timeline::default(), Vec::new());
         timeline.begin(SequenceNumber(1), &mut rows);
-        for (seq, unix_ms) in [(2, 500), (3, 600), (4, 100), (5, 200), (6, 900)] {
-            timeline.add_mark(TimeMark { seq, unix_ms }, &mut rows);
+        timeline.add_mark(TimeMark { seq: 2, unix_ms: 500 }, &mut rows);
+        for (unix_ms, marks) in [(100, 1), (900, 2)] {
+            let newest = Some(TimeMark { seq: 3, unix_ms });
+            let view = timeline.view(SequenceNumber::ZERO, SequenceNumber(1), newest);
+            assert_eq!(view.marks.len(), marks);
         }
-        let view = timeline.view(SequenceNumber::ZERO, SequenceNumber(1), None);
-        assert_eq!(Vec::from_iter(view.marks.iter().map(|mark| mark.seq)), [2, 3, 6]);
     }
 
     #[test]
