@@ -456,8 +456,9 @@ impl Node<RaftLog, EngineMachine> {
                 replica.lifecycle_mut().end_inquiry(None);
                 replica.lifecycle_mut().take_change();
                 replica.state_recorded();
+            } else {
+                node.router.cluster.inquiry = Inquiry::new(old);
             }
-            node.router.cluster.inquiry = Inquiry::new(old);
         }
         if node.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node

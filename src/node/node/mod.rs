@@ -123,8 +123,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Reports that a handshake has found a rival. Call it before the end of that handshake.
     #[doc(hidden)]
     pub fn found_rival(&mut self, now: Nanos, rival: NodeId, address: String) {
-        if self.is_inquiring() {
-            inquiry::yield_to(&mut self.router.cx, rival);
+        if self.router.cluster.inquiry.asks(&address) {
+            inquiry::found_rival(&mut self.router.cx, rival, &address);
         } else {
             self.router.cx.replica.lifecycle_mut().found_listed_rival(now, address);
         }

@@ -158,6 +158,30 @@ fn etcd_snapshot_on_each_member_without_a_list_gives_one_cluster() {
     restore_without_a_list(&file, hosts);
 }
 
+#[test]
+#[ignore = "long"]
+fn rival_that_was_down_is_reported() {
+    let mut hosts = super::three();
+    let file = back_up(&hosts[0], "backup");
+    hosts.iter_mut().for_each(Host::wipe);
+    let [first, second, _] = &mut hosts;
+    for host in [&*first, &*second] {
+        restore(host, &file, &format!("-- {}", host.flags(&list([host]), "new")));
+    }
+
+    first.start_alone();
+    first.wait_for("serving");
+    first.kill();
+    second.start_alone();
+    second.wait_for("serving");
+    first.start_alone();
+
+    wait_until("the error", || {
+        second.daemon.as_ref().unwrap().log().contains("both accept writes")
+    });
+    assert_eq!(second.status()["state"], "serving");
+}
+
 fn restore_without_a_list(file: &str, mut hosts: [Host; 3]) {
     for host in &mut hosts {
         host.wipe();
