@@ -44,9 +44,10 @@ pub const fn len_slice(bytes: &[u8]) -> usize {
 #[must_use]
 #[inline]
 pub fn get_u64(input: &[u8]) -> Option<(u64, usize)> {
-    match input.first() {
+    match *input {
         // Most lengths are short.
-        Some(&byte) if byte < 0x80 => Some((u64::from(byte), 1)),
+        [byte @ ..0x80, ..] => Some((u64::from(byte), 1)),
+        [low, high @ 1..0x80, ..] => Some((u64::from(low & 0x7f) | u64::from(high) << 7, 2)),
         _ => get_long_u64(input),
     }
 }

@@ -79,6 +79,15 @@ impl<'a> BatchRef<'a> {
     /// Validates all of `bytes` as one batch. Allocates nothing, except for a change of leases or
     /// regions.
     pub fn parse(bytes: &'a [u8]) -> Result<Self, BatchError> {
+        if is_single_put(bytes) {
+            let batch = Self { bytes, ops_at: BATCH_HEADER_BYTES };
+            debug_assert_eq!(Self::parse_any(bytes), Ok(batch));
+            return Ok(batch);
+        }
+        Self::parse_any(bytes)
+    }
+
+    fn parse_any(bytes: &'a [u8]) -> Result<Self, BatchError> {
         if bytes.len() > MAX_BATCH_BYTES {
             return Err(BatchError::TooLarge { ops: 0, bytes: bytes.len() as u64 });
         }
@@ -422,6 +431,18 @@ impl<'a> Iterator for Ops<'a> {
     }
 }
 
+/// Recognizes the most frequent batch: one valid put, without a session or conditions.
+fn is_single_put(bytes: &[u8]) -> bool {
+    const START: [u8; BATCH_HEADER_BYTES + 1] = {
+        let mut start = [0; _];
+        (start[0], start[7], start[BATCH_HEADER_BYTES]) = (BATCH_VERSION, 1, kind::PUT);
+        start
+    };
+    bytes.first_chunk() == Some(&START)
+        && bytes.len() <= MAX_BATCH_BYTES
+        && matches!(decode_put(bytes, BATCH_HEADER_BYTES), Ok((_, end)) if end == bytes.len())
+}
+
 /// The bytes after the last operation of a batch with these flags.
 const fn suffix_bytes(flags: u8) -> usize {
     match flags {
@@ -462,16 +483,19 @@ fn decode_conditions(bytes: &[u8]) -> Result<usize, BatchError> {
 }
 
 #[inline(always)]
+fn decode_put(bytes: &[u8], at: usize) -> Result<(Op<'_>, usize), BatchError> {
+    let (key, next) = decode_slice(bytes, at + 1, check_key_len)?;
+    let (value, next) = decode_slice(bytes, next, check_value_len)?;
+    Ok((Op::Put { key, value }, next))
+}
+
+#[inline(always)]
 fn decode_op(bytes: &[u8], at: usize) -> Result<(Op<'_>, usize), BatchError> {
     let Some(&kind_byte) = bytes.get(at) else {
         return Err(BatchError::Truncated { offset: at });
     };
     match kind_byte {
-        kind::PUT => {
-            let (key, next) = decode_slice(bytes, at + 1, check_key_len)?;
-            let (value, next) = decode_slice(bytes, next, check_value_len)?;
-            Ok((Op::Put { key, value }, next))
-        }
+        kind::PUT => decode_put(bytes, at),
         kind::DELETE => {
             let (key, next) = decode_slice(bytes, at + 1, check_key_len)?;
             Ok((Op::Delete { key }, next))
