@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # planted.sh: checks that the tests find planted bugs (src/base/planted.rs), and prints a table.
 #
-#   bash scripts/planted.sh                      with the simulator, at most 300 seconds each (all but three need less than 60). Bugs that only
-#                                                real nodes show are left out (`prey` in tools/sim/src/planted.rs)
+#   bash scripts/planted.sh                      with the simulator, at most 300 seconds each. Bugs that only
+#                                                real nodes show are left out (`prey` in tools/sim/src/planted/mod.rs)
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
 #   bash scripts/planted.sh --crash [--only LogNotSynced]
 #                                                with beach-crash: bugs that appear after SIGKILL or a power loss (as root) on a real file system

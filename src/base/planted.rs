@@ -29,9 +29,9 @@
 //!    `tests/cluster_history/planted.rs`.
 //!
 //! Which seed finds a bug changes with everything that is added to the simulated worlds.
-//! `LongerLogWins`, `LeadsWithHungDisk`, and `ChangeSurvivesTruncation` can need 300 s: they show
-//! only at certain moments, such as when a leader is cut off during a change of the members, and no
-//! fault aims at these moments.
+//! `LeadsWithHungDisk` and `ChangeSurvivesTruncation` can need 300 s, because no fault aims at the
+//! moments at which they show. `tools/sim/src/planted/seeds.rs` selects the seeds for other rare
+//! bugs.
 //!
 //! Unit tests find some of the bugs without the simulator, and `CompactionIgnoresPins`, which the
 //! simulator cannot see: `RUSTFLAGS='--cfg beach_planted' cargo test --target-dir target/planted -p

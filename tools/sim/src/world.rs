@@ -441,12 +441,7 @@ impl World {
         let events = root.fork();
         let mut users = root.fork();
         let connections = root.fork();
-        let mut shape = Shape::of(&mut shapes);
-        match options.begin {
-            Begin::Operator => super::lifecycle::adjust(&mut shape),
-            Begin::Regions => super::regions::adjust(&mut shape, &mut shapes),
-            Begin::Given | Begin::Forms | Begin::Recovers => {}
-        }
+        let shape = draw_shape(options, &mut shapes);
 
         let layout = options.layout();
         let nodes = layout.machines;
@@ -1082,6 +1077,22 @@ fn draw_plan(options: &RunOptions, shape: &Shape, random: &mut SimRandom) -> Vec
         plan.sort_by_key(|f| f.at_ms);
     }
     plan
+}
+
+/// The shape that a seed draws.
+#[cfg(beach_planted)]
+pub(crate) fn shape_of(options: &RunOptions) -> Shape {
+    draw_shape(options, &mut SimRandom::new(options.seed).fork())
+}
+
+fn draw_shape(options: &RunOptions, random: &mut SimRandom) -> Shape {
+    let mut shape = Shape::of(random);
+    match options.begin {
+        Begin::Operator => super::lifecycle::adjust(&mut shape),
+        Begin::Regions => super::regions::adjust(&mut shape, random),
+        Begin::Given | Begin::Forms | Begin::Recovers => {}
+    }
+    shape
 }
 
 /// The schedule that a seed draws for itself.

@@ -2,13 +2,10 @@
 //! faults, and checks that a swarm has. A bug that no seed finds is a hole in the simulator.
 //!
 //! Only in a build with `--cfg beach_planted`. Each bug has child processes of its own in which it
-//! is awake (`beach-sim worker --planted NAME`); the seeds are those of [`nodes_of`], from 1 on,
-//! until one of them breaks a rule. The same seed must break none without the bug, or else it has
-//! found something else.
+//! is awake (`beach-sim worker --planted NAME`). They run [`seeds`] until one breaks a rule. The
+//! same seed must break none without the bug, or else it has found something else.
 
 use super::child::{Job, Worker, elapsed};
-use super::shape::{Begin, RunOptions};
-use super::swarm::{begin_of, nodes_of};
 use beachdb_base::planted::Bug;
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
@@ -16,6 +13,8 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+mod seeds;
 
 /// A run that takes longer than this, in wall time, hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -107,21 +106,12 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
         seconds: 0.0,
         virtual_seconds: 0.0,
     };
-    while hunt.found_by.is_none() && elapsed(&clock, began) < options.time {
-        let seed = options.start_seed + hunt.seeds;
-        let nodes = nodes_of(seed);
-        let run = if super::regions::BUGS.contains(&bug) {
-            // Most of its faults are aimed at a few splits, so many short runs find more than a
-            // long one.
-            RunOptions { seed, nodes, minutes: options.minutes / 15.0, begin: Begin::Regions }
-        } else if super::lifecycle::BUGS.contains(&bug) {
-            RunOptions { seed, nodes, minutes: options.minutes / 4.0, begin: Begin::Operator }
-        } else {
-            // A node gets sick only at the end of a run, so short runs find this bug sooner.
-            let divisor = if bug == Bug::LeaderIgnoresLinks { 20.0 } else { 1.0 };
-            let minutes = options.minutes / divisor;
-            RunOptions { seed, nodes, minutes, begin: begin_of(seed, nodes) }
-        };
+    for seed in options.start_seed.. {
+        if hunt.found_by.is_some() || elapsed(&clock, began) >= options.time {
+            break;
+        }
+        let Some(run) = seeds::run_for(bug, seed, options.minutes) else { continue };
+
         let job = Job { options: run, plan: None };
         let report = worker.run(&job)?;
         hunt.seeds += 1;

@@ -1,0 +1,57 @@
+//! Selects the seeds of a hunt.
+//!
+//! Some bugs need a rare combination of settings and faults. A seed's world is known before it
+//! runs, so the hunt skips seeds that lack the combination.
+//!
+//! Invariant: a swarm with the same `--begin` and `--minutes` would make the same run.
+
+use crate::faults::{Fault, TimedFault};
+use crate::shape::{Begin, RunOptions};
+use crate::swarm::{begin_of, nodes_of};
+use crate::world::{plan_of, shape_of};
+use crate::{lifecycle, regions};
+use beachdb_base::planted::Bug;
+
+/// The run of `seed`, unless it is unlikely to show `bug`.
+pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
+    let nodes = nodes_of(seed);
+
+    // Many short runs find more than a long one if a bug needs a split, a start, or the ending.
+    let (begin, divisor) = match bug {
+        _ if regions::BUGS.contains(&bug) => (Begin::Regions, 15.0),
+        _ if lifecycle::BUGS.contains(&bug) => (Begin::Operator, 4.0),
+        Bug::BeginByRecovered => (Begin::Recovers, 1.0),
+        Bug::FormsBesideOthers => (Begin::Forms, 5.0),
+        Bug::LeaderIgnoresLinks | Bug::KeepsLogForNobody => (begin_of(seed, nodes), 20.0),
+        Bug::DamageIsCut | Bug::LeaseAfterTransfer | Bug::LongerLogWins => (Begin::Given, 3.0),
+        _ => (begin_of(seed, nodes), 1.0),
+    };
+
+    let run = RunOptions { seed, nodes, minutes: minutes / divisor, begin };
+    is_promising(bug, &run).then_some(run)
+}
+
+fn is_promising(bug: Bug, run: &RunOptions) -> bool {
+    let (shape, plan) = (shape_of(run), plan_of(run));
+    let count = |is_wanted: &dyn Fn(&Fault) -> bool| {
+        plan.iter().filter(|TimedFault { fault, .. }| is_wanted(fault)).count()
+    };
+    let election_ms = 2 * shape.election_timeout_ns / 1_000_000;
+
+    let is_suited = match bug {
+        Bug::BeginByRecovered => true,
+        Bug::DamageIsCut => count(&|it| matches!(it, Fault::BitRot { kind: 0, .. })) >= 2,
+        Bug::FormsBesideOthers => count(&|it| matches!(it, Fault::Wipe { slot: 0, .. })) >= 1,
+        Bug::KeepsLogForNobody => shape.log_tail_entries <= 10 && shape.memtable_bytes <= 32 << 10,
+        Bug::LeaseAfterTransfer => {
+            shape.lease && count(&|it| matches!(it, Fault::Transfer { .. })) >= 4
+        }
+        // A deposed leader with a long tail must return just when its successor is cut off.
+        Bug::LongerLogWins => {
+            count(&|it| matches!(it, Fault::CutOff { ms, .. } if *ms >= election_ms)) >= 6
+        }
+        Bug::SnapshotDuringSplit => shape.log_tail_entries <= 4 && shape.memtable_bytes <= 8 << 10,
+        _ => return true,
+    };
+    is_suited && run.nodes == 3
+}
