@@ -11,6 +11,7 @@ use beachdb_base::limits::{MAX_KEY_BYTES, MAX_LEASE_KEY_BYTES};
 use beachdb_base::txn::{OpResult, Txn, TxnOp};
 use beachdb_env::Lane;
 use beachdb_proto::{LeaseIds, LeaseReply, LeaseRequest};
+use beachdb_raft::message::Body;
 use std::ops::Range;
 
 fn leased(key: &str, lease: LeaseId) -> TxnOp {
@@ -584,4 +585,27 @@ fn lease_survives_while_its_renewal_waits_for_a_slow_round() {
     cluster.pass(3_000);
     followers.iter().for_each(|node| cluster.hold(*node, Lane::Log, false));
     assert_eq!(leases(cluster.answer(leader, renewal)).unwrap().leases[0].ttl_ms, 2_000);
+}
+
+#[test]
+fn renewal_does_not_wait_for_the_round_before_it() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let ids = [(); 2].map(|()| cluster.grant(leader, 60_000));
+    let follower = cluster.another(leader);
+    let timeout_ms = cluster.node(leader).config().raft.election_timeout_ns / 1_000_000;
+    cluster.pass(200);
+
+    // The leader receives both renewals, but its entries do not reach the follower yet.
+    cluster.intercept(|message| matches!(message.body, Body::Append(_)));
+    let renewals = ids.map(|id| {
+        let renewal = cluster.send_renewal(follower, id);
+        cluster.pass(timeout_ms / 3);
+        renewal
+    });
+
+    // No further round reaches the leader.
+    cluster.intercept(|message| matches!(message.body, Body::Propose(_)));
+    for renewal in renewals {
+        assert_eq!(leases(cluster.answer(follower, renewal)).unwrap().leases[0].ttl_ms, 60_000);
+    }
 }

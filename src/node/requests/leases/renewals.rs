@@ -6,13 +6,15 @@
 //!                                 └─ again after a while, or to a new leader
 //! ```
 //!
-//! One round is in flight at a time, and the requests that arrive meanwhile form the next one. A
-//! round may be in several entries, because a renewal only prolongs a lease. So a client does not
-//! notice a change of leaders.
+//! The requests that arrive during a round form the next one. It begins when that round ends, or is
+//! due to be sent again. So on a slow link, a renewal does not wait for two whole rounds. A round
+//! may be in several entries, because a renewal only prolongs a lease. So a client does not notice
+//! a change of leaders.
 //!
 //! Invariants:
-//! - A renewal is acknowledged only after an entry with its round is applied. A leader that fails
-//!   earlier may lose the renewal.
+//! - A round also renews the leases of all earlier rounds in flight.
+//! - A renewal is acknowledged only after an entry with its round or a later one is applied. A
+//!   leader that fails earlier may lose the renewal.
 //! - The reply describes the state at its sequence number: a lease that it reports as alive exists
 //!   there.
 
@@ -33,7 +35,7 @@ use beachdb_proto::internal::Refusal;
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseReply, Response};
 use std::collections::VecDeque;
 
-/// Most leases in a round. An entry has room for the rounds of several nodes.
+/// Most leases in flight. An entry has room for the rounds of several nodes.
 const ROUND_LEASES: usize = 3 * MAX_REQUEST_LEASES;
 /// A renewal gets `NOT_LEADER` after this many election timeouts without a leader, or without a
 /// leader that renews, so that its client can try another node in time.
@@ -64,11 +66,12 @@ struct Round {
     may_be_late: bool,
 }
 
-/// The renewals that wait for a round, and the round in flight.
+/// The renewals that wait for a round, and the rounds in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     next: VecDeque<Renewal>,
-    round: Option<Round>,
+    /// The oldest is first, and only the newest is sent.
+    in_flight: Vec<Round>,
     /// Rounds since the node started.
     begun: u64,
     /// Since when renewals wait without a leader.
@@ -77,31 +80,39 @@ pub(crate) struct Rounds {
 
 impl Rounds {
     fn is_idle(&self) -> bool {
-        self.round.is_none() && self.next.is_empty()
+        self.in_flight.is_empty() && self.next.is_empty()
     }
 
     fn take_all(&mut self) -> Vec<Renewal> {
-        let requests = self.round.take().into_iter().flat_map(|round| round.requests);
+        let requests = self.in_flight.drain(..).flat_map(|round| round.requests);
         requests.chain(self.next.drain(..)).collect()
     }
 
-    /// Begins a round. No other one may have the same number, not even after a restart, so it is a
-    /// hash that includes the node's seed.
+    fn requests_in_flight(&self) -> impl Iterator<Item = &Renewal> {
+        self.in_flight.iter().flat_map(|round| &round.requests)
+    }
+
+    /// Begins a round, if any waiting request fits. No other one may have the same number, not even
+    /// after a restart, so it is a hash that includes the node's seed.
     fn begin(&mut self, seed: [u64; 3]) {
-        self.begun += 1;
-        let number =
-            key_hash([seed[0], seed[1], seed[2], self.begun].map(u64::to_be_bytes).as_flattened());
         // Large requests of one client must not keep the small ones of others out of the round.
         self.next.make_contiguous().sort_by_key(|request| request.ids.len());
         let mut requests = Vec::new();
-        let mut leases = 0;
+        let mut leases: usize = self.requests_in_flight().map(|request| request.ids.len()).sum();
         while let Some(request) =
             self.next.pop_front_if(|next| leases + next.ids.len() <= ROUND_LEASES)
         {
             leases += request.ids.len();
             requests.push(request);
         }
-        self.round = Some(Round {
+        if requests.is_empty() {
+            return;
+        }
+
+        self.begun += 1;
+        let number =
+            key_hash([seed[0], seed[1], seed[2], self.begun].map(u64::to_be_bytes).as_flattened());
+        self.in_flight.push(Round {
             number,
             requests,
             repeat: (Nanos::ZERO, Term::ZERO),
@@ -110,16 +121,12 @@ impl Rounds {
         });
     }
 
-    /// The leases of the round. Those of the next requests are added, so that they do not expire
-    /// during a slow round.
+    /// The newest round, with all leases in flight.
     fn renewals(&self, cx: &Context) -> Renewals {
-        let round = self.round.as_ref().expect("it has begun");
+        let round = self.in_flight.last().expect("it has begun");
         let leases = cx.replica.rows().leases();
         let mut ids = Vec::new();
-        for Renewal { ticket, ids: requested } in round.requests.iter().chain(&self.next) {
-            if ids.len() + requested.len() > ROUND_LEASES {
-                break;
-            }
+        for Renewal { ticket, ids: requested } in self.requests_in_flight() {
             // This node may have applied grants, or changes of users, since the admission.
             let user = cx.lease_user(ticket.caller());
             let is_open =
@@ -164,7 +171,7 @@ impl Rounds {
                 self.leaderless_since.map_or(Nanos::ZERO, |since| since.plus(patience_ns)),
             );
         }
-        match &self.round {
+        match self.in_flight.last() {
             Some(Round { repeat: (at, term), .. }) if *term == cx.replica.raft().term() => {
                 Some(*at)
             }
@@ -191,30 +198,29 @@ impl Rounds {
             }
             return;
         }
-        if self.round.is_none() {
-            self.begin([cx.replica.config().seed, cx.replica.id().incarnation, cx.now.0]);
+
+        self.begin([cx.replica.config().seed, cx.replica.id().incarnation, cx.now.0]);
+        let term = cx.replica.raft().term();
+        for round in &mut self.in_flight {
+            if round.repeat.1 != term {
+                round.passed_at = cx.now;
+            }
+            round.repeat = (cx.now.plus(cx.replica.config().raft.election_timeout_ns / 2), term);
         }
-        let round = self.round.as_mut().expect("it has begun");
-        if round.repeat.1 != cx.replica.raft().term() {
-            round.passed_at = cx.now;
-        }
-        round.repeat = (
-            cx.now.plus(cx.replica.config().raft.election_timeout_ns / 2),
-            cx.replica.raft().term(),
-        );
+
         if !cx.replica.leads() {
             return self.send_round(cx);
         }
         cx.replica.take_renewals(&self.renewals(cx));
         if beachdb_base::planted!(RenewalAckedEarly) {
-            self.answer(cx);
+            self.answer(cx, self.in_flight.len());
         }
     }
 
     /// Sends the round to the leader, which passes it to
     /// [`Replica::take_renewals`](crate::replica::Replica::take_renewals).
     fn send_round(&mut self, cx: &mut Context) {
-        let round = self.round.as_ref().expect("it has begun");
+        let round = self.in_flight.first().expect("it has begun");
         let timeouts = if round.may_be_late { LATE_TIMEOUTS } else { LEADERLESS_TIMEOUTS };
         let patience_ns = timeouts * cx.replica.config().raft.election_timeout_ns;
         if !leadership::may_reach_leader(cx) || cx.now.since(round.passed_at) >= patience_ns {
@@ -224,7 +230,7 @@ impl Rounds {
         let renewals = self.renewals(cx);
         let entry = WriteBatch::lease(&LeaseChange::Clock { now_ms: 0, renewals });
         if !forwarding::request_entry(cx, entry)
-            && let Some(round) = &mut self.round
+            && let Some(round) = self.in_flight.last_mut()
         {
             round.repeat.0 =
                 cx.now.plus(cx.replica.config().raft.heartbeat_ns / TRIES_PER_HEARTBEAT);
@@ -244,10 +250,10 @@ impl Rounds {
         }
     }
 
-    /// Answers the requests of the round from the present state.
-    fn answer(&mut self, cx: &mut Context) {
-        let round = self.round.take();
-        for Renewal { ticket, ids } in round.into_iter().flat_map(|round| round.requests) {
+    /// Answers the requests of the oldest `count` rounds from the present state.
+    fn answer(&mut self, cx: &mut Context, count: usize) {
+        let rounds = self.in_flight.drain(..count);
+        for Renewal { ticket, ids } in rounds.flat_map(|round| round.requests) {
             let user = cx.lease_user(ticket.caller());
             let renewed = |id| match cx.replica.rows().leases().owned(id, user) {
                 Ok(lease) => lease_info(cx, id, lease),
@@ -267,10 +273,13 @@ impl Feature for Rounds {
     }
 
     fn applied(&mut self, cx: &mut Context, entry: &Applied) {
-        let Some(round) = &mut self.round else { return };
-        round.may_be_late |= !entry.rounds.is_empty();
-        if entry.rounds.contains(&round.number) {
-            self.answer(cx);
+        if entry.rounds.is_empty() {
+            return;
+        }
+
+        self.in_flight.iter_mut().for_each(|round| round.may_be_late = true);
+        if let Some(at) = self.in_flight.iter().rposition(|it| entry.rounds.contains(&it.number)) {
+            self.answer(cx, at + 1);
         }
     }
 
@@ -287,11 +296,11 @@ impl Feature for Rounds {
             false
         };
         self.next.retain(&mut waits);
-        if let Some(round) = &mut self.round {
-            round.requests.retain(waits);
+        for round in &mut self.in_flight {
+            round.requests.retain(&mut waits);
         }
         // A round without clients would keep leases alive whose holders have given up.
-        self.round.take_if(|round| round.requests.is_empty());
+        self.in_flight.retain(|round| !round.requests.is_empty());
         earliest
     }
 }
