@@ -185,6 +185,10 @@ fn strike(site: &mut Site, node: NodeId, fault: Aimed) {
             // A job that has failed may be reported a moment later.
             site.world.core.slots[machine].full_until = Nanos::from_millis(site.now_ms + ms + 50);
             site.note("the disk is full in a split");
+            // The node may then be offered a snapshot before it tries the split again.
+            if site.random.chance(1, 2) {
+                isolate(site, node, (ms, ms));
+            }
         }
         Aimed::SlowAndIsolated => {
             let ms = isolate(site, node, AIMED_MS);
