@@ -65,6 +65,6 @@ pub struct TcpQuality {
     pub round_trip_us: u64,
     /// The share of the recent segments that had to be sent again.
     pub loss_percent: u64,
-    /// The same outside of bursts, whose losses the node causes itself.
+    /// The loss rate outside bursts, because a burst causes its own losses.
     pub baseline_loss_percent: u64,
 }

@@ -154,11 +154,14 @@ impl LeaseClock {
     /// Takes renewals for the next entry. They are dropped if the entry is full, and their node
     /// repeats them.
     pub fn take_renewals(&mut self, renewals: &Renewals) {
-        let fits = self.rounds.len() + renewals.rounds.len() <= MAX_RENEWAL_ROUNDS
-            && self.ids.len() + renewals.ids.len() <= MAX_RENEWED_LEASES;
-        if fits {
+        if self.ids.len() + renewals.ids.len() > MAX_RENEWED_LEASES {
+            return;
+        }
+        self.ids.extend(renewals.ids.iter().filter(|id| **id != LeaseId::ZERO));
+
+        // During a long stall, the leases must be renewed even if the rounds no longer fit.
+        if self.rounds.len() + renewals.rounds.len() <= MAX_RENEWAL_ROUNDS {
             self.rounds.extend(&renewals.rounds);
-            self.ids.extend(renewals.ids.iter().filter(|id| **id != LeaseId::ZERO));
         }
     }
 

@@ -6,10 +6,10 @@
 //!                                 └─ again after a while, or to a new leader
 //! ```
 //!
-//! The requests that arrive during a round form the next one. It begins when that round ends, or is
-//! due to be sent again. So on a slow link, a renewal does not wait for two whole rounds. A round
-//! may be in several entries, because a renewal only prolongs a lease. So a client does not notice
-//! a change of leaders.
+//! The requests that arrive during a round form the next one. That begins when the newest round is
+//! answered or due to be sent again. So on a slow link, a renewal does not wait for two whole
+//! rounds. A round may be in several entries, because a renewal only prolongs a lease. So a client
+//! does not notice a change of leaders.
 //!
 //! Invariants:
 //! - A round also renews the leases of all earlier rounds in flight.
@@ -33,7 +33,7 @@ use beachdb_base::limits::MAX_REQUEST_LEASES;
 use beachdb_base::{LeaseId, Nanos, Term};
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{Effect, ErrorCode, LeaseInfo, LeaseReply, Response};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// Most leases in flight. An entry has room for the rounds of several nodes.
 const ROUND_LEASES: usize = 3 * MAX_REQUEST_LEASES;
@@ -52,6 +52,8 @@ const TRIES_PER_HEARTBEAT: u64 = 4;
 struct Renewal {
     ticket: Ticket,
     ids: Vec<LeaseId>,
+    /// The leases that a round has left out, because the user had no right to them.
+    denied: BTreeSet<LeaseId>,
 }
 
 #[derive(Debug)]
@@ -88,25 +90,26 @@ impl Rounds {
         requests.chain(self.next.drain(..)).collect()
     }
 
-    fn requests_in_flight(&self) -> impl Iterator<Item = &Renewal> {
-        self.in_flight.iter().flat_map(|round| &round.requests)
+    /// Whether the waiting requests may begin a round. It overlaps others only if all requests
+    /// fit, because a large one could otherwise starve.
+    fn may_begin(&self) -> bool {
+        let all = self.in_flight.iter().flat_map(|round| &round.requests).chain(&self.next);
+        let all_fit = all.map(|request| request.ids.len()).sum::<usize>() <= ROUND_LEASES;
+        !self.next.is_empty() && (self.in_flight.is_empty() || all_fit)
     }
 
-    /// Begins a round, if any waiting request fits. No other one may have the same number, not even
-    /// after a restart, so it is a hash that includes the node's seed.
+    /// Begins a round. Its number must be unique even across restarts, so it is a hash that
+    /// includes the node's seed.
     fn begin(&mut self, seed: [u64; 3]) {
         // Large requests of one client must not keep the small ones of others out of the round.
         self.next.make_contiguous().sort_by_key(|request| request.ids.len());
         let mut requests = Vec::new();
-        let mut leases: usize = self.requests_in_flight().map(|request| request.ids.len()).sum();
+        let mut leases = 0;
         while let Some(request) =
             self.next.pop_front_if(|next| leases + next.ids.len() <= ROUND_LEASES)
         {
             leases += request.ids.len();
             requests.push(request);
-        }
-        if requests.is_empty() {
-            return;
         }
 
         self.begun += 1;
@@ -121,22 +124,31 @@ impl Rounds {
         });
     }
 
-    /// The newest round, with all leases in flight.
-    fn renewals(&self, cx: &Context) -> Renewals {
-        let round = self.in_flight.last().expect("it has begun");
+    /// The newest round's number, and the leases of all rounds in flight. Those of waiting requests
+    /// are added if they fit, so that they do not expire during a slow round.
+    fn renewals(&mut self, cx: &Context) -> Renewals {
+        let number = self.in_flight.last().expect("it has begun").number;
         let leases = cx.replica.rows().leases();
+        let in_flight = self.in_flight.iter_mut().flat_map(|round| &mut round.requests);
         let mut ids = Vec::new();
-        for Renewal { ticket, ids: requested } in self.requests_in_flight() {
+        for Renewal { ticket, ids: requested, denied } in in_flight.chain(&mut self.next) {
+            if ids.len() + requested.len() > ROUND_LEASES {
+                break;
+            }
             // This node may have applied grants, or changes of users, since the admission.
             let user = cx.lease_user(ticket.caller());
-            let is_open =
-                |id: &&LeaseId| leases.get(**id).is_none_or(|lease| lease.is_open_to(user));
-            ids.extend(requested.iter().filter(|id| **id != LeaseId::ZERO).filter(is_open));
+            for &id in requested.iter().filter(|id| **id != LeaseId::ZERO) {
+                if leases.get(id).is_none_or(|lease| lease.is_open_to(user)) {
+                    ids.push(id);
+                } else {
+                    denied.insert(id);
+                }
+            }
         }
 
         ids.sort_unstable();
         ids.dedup();
-        Renewals { rounds: vec![round.number], ids }
+        Renewals { rounds: vec![number], ids }
     }
 
     pub fn admit(
@@ -157,7 +169,7 @@ impl Rounds {
             refused
         })?;
         let ticket = cx.admission.admit(cx.now, arrival)?;
-        self.next.push_back(Renewal { ticket, ids });
+        self.next.push_back(Renewal { ticket, ids, denied: BTreeSet::new() });
         Ok(())
     }
 
@@ -199,7 +211,9 @@ impl Rounds {
             return;
         }
 
-        self.begin([cx.replica.config().seed, cx.replica.id().incarnation, cx.now.0]);
+        if self.may_begin() {
+            self.begin([cx.replica.config().seed, cx.replica.id().incarnation, cx.now.0]);
+        }
         let term = cx.replica.raft().term();
         for round in &mut self.in_flight {
             if round.repeat.1 != term {
@@ -253,11 +267,11 @@ impl Rounds {
     /// Answers the requests of the oldest `count` rounds from the present state.
     fn answer(&mut self, cx: &mut Context, count: usize) {
         let rounds = self.in_flight.drain(..count);
-        for Renewal { ticket, ids } in rounds.flat_map(|round| round.requests) {
+        for Renewal { ticket, ids, denied } in rounds.flat_map(|round| round.requests) {
             let user = cx.lease_user(ticket.caller());
             let renewed = |id| match cx.replica.rows().leases().owned(id, user) {
-                Ok(lease) => lease_info(cx, id, lease),
-                Err(_) => LeaseInfo { id, ..LeaseInfo::default() },
+                Ok(lease) if !denied.contains(&id) => lease_info(cx, id, lease),
+                _ => LeaseInfo { id, ..LeaseInfo::default() },
             };
             let seq = cx.replica.machine().last_seq();
             let leases = ids.into_iter().map(renewed).collect();

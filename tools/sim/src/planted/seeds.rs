@@ -16,7 +16,7 @@ use beachdb_base::planted::Bug;
 pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
     let nodes = nodes_of(seed);
 
-    // Many short runs find more than a long one if a bug needs a split, a start, or the ending.
+    // Short runs find a bug sooner if it needs a split, a start, or a run's final phase.
     let (begin, divisor) = match bug {
         _ if regions::BUGS.contains(&bug) => (Begin::Regions, 15.0),
         _ if lifecycle::BUGS.contains(&bug) => (Begin::Operator, 4.0),
