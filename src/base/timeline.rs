@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// A typed time may be this far ahead, because the clocks of two machines differ.
 const FUTURE_MS: u64 = 60_000;
-/// If a later mark has an earlier time by more than this, a leader's clock was wrong.
+/// If the marks' times jump back by more than this, a leader's clock was wrong.
 const SKEW_MS: u64 = 2_000;
 const NOTATION: &str = "expected a sequence number, a time with its zone such as \
                         2026-03-01T02:00Z or 2026-03-01T03:00+01:00, or an age such as '10m ago'";
@@ -142,8 +142,8 @@ impl TimelineView {
         };
         let asked = show_time(unix_ms);
         if let Some(marks) = self.dispute(unix_ms) {
-            let [ahead, behind] =
-                marks.map(|mark| format!("revision {} has {}", mark.seq, show_time(mark.unix_ms)));
+            let [ahead, behind] = marks
+                .map(|mark| format!("revision {} is dated {}", mark.seq, show_time(mark.unix_ms)));
             return Err(format!(
                 "{asked} is ambiguous, because a leader's clock was wrong: {ahead}, but {behind}. \
                  Find the change with beachctl history --times, and pass a revision"
