@@ -10,12 +10,12 @@
 //! | `lease` | the id | the id and the TTL |
 //! | `meta` | the two names of the last compaction | its revision |
 //!
-//! etcd orders `key` by the revision of each change, and sorting would need all keys in memory. All
-//! keys are therefore filed under the snapshot's revision. Clients see only the `KeyValue`, which
-//! has the true revisions. The file lacks the deletes of its revision, so a watch must not start
-//! there. The compaction is therefore at the next revision, at which a restored cluster begins.
+//! etcd builds its index from the keys of the bucket `key`, so each record is filed under its own
+//! revision. The file lacks the deletes of its revision, so a watch must not start there. The
+//! compaction is therefore at the next revision, at which a restored cluster begins.
 
 mod access;
+mod by_revision;
 pub(crate) mod file;
 mod members;
 mod own_logins;
@@ -23,11 +23,12 @@ mod own_logins;
 use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};
 use crate::messages::{MemberListRequest, SnapshotResponse, StoredLease};
-use crate::range::{Read, after, key_value};
+use crate::range::key_value;
 use crate::{Code, Status, lease, outage, watch};
 use access::StoredAccess;
 use beachdb_base::SequenceNumber;
 use beachdb_base::txn::{Entry, Txn};
+use by_revision::ByRevision;
 use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, SHA256};
@@ -112,30 +113,20 @@ impl Snapshot<'_> {
         self.write_access(&mut file);
         self.members.iter().for_each(|(id, member)| file.put(id.clone(), member.clone()));
         file.end_bucket(members::OWN_BUCKET);
-        let mut read = Read::all((Vec::new(), Some(Vec::new())), self.revision);
-        let mut position = 0;
-        loop {
-            // This node has applied the revision, so a stale read is exact.
-            let page = match read.page(self.call, true).await {
-                Err(status) if [Status::TOO_MANY_REQUESTS, Status::TIMED_OUT].contains(&status) => {
-                    self.call.sleep().await;
-                    continue;
-                }
-                result => result?.0,
-            };
-            let next = page.entries.last().filter(|_| page.more).map(after);
+        let mut keys = ByRevision::new(self.call, self.revision);
+        let (mut revision, mut position) = (SequenceNumber::ZERO, 0);
+        while let Some(entries) = keys.next_page().await? {
             // The writer may keep the last value, so the page is counted until it is sent.
-            let _page = self.call.hold(page.entries.iter().map(Entry::reply_bytes).sum());
-            for entry in page.entries {
+            let _page = self.call.hold(entries.iter().map(Entry::reply_bytes).sum());
+            for entry in entries {
                 if entry.lease.0 != 0 {
                     self.add_lease(entry.lease.0, ENDED_TTL_S);
                 }
-                file.put(revision_key(self.revision, position), key_value(entry).encode_to_vec());
-                position += 1;
+                position = if entry.modified == revision { position + 1 } else { 0 };
+                revision = entry.modified;
+                file.put(revision_key(revision, position), key_value(entry).encode_to_vec());
             }
             self.send(&mut file, download.as_deref_mut()).await;
-            let Some(next) = next else { break };
-            read.keys.0 = next;
         }
         file.end_bucket("key");
         for (&id, &ttl) in &self.leases {

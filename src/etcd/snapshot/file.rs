@@ -205,7 +205,7 @@ fn change(
             value.len()
         ));
     }
-    // BeachDB files all keys under the snapshot's revision, so a put has its own.
+    // BeachDB 0.2.0 filed all keys under the snapshot's revision, so a put has its own.
     let revision = if is_delete { filed_at.0 as i64 } else { mod_revision };
     let is_valid = (1..=filed_at.0 as i64).contains(&revision)
         && (is_delete || version >= 1 && (1..=revision).contains(&create_revision));
