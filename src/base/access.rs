@@ -243,7 +243,7 @@ impl Rights {
 /// A user who may log in.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct User {
-    /// 1 to [`MAX_USER_NAME_BYTES`] bytes of printable ASCII without spaces.
+    /// 1 to [`MAX_USER_NAME_BYTES`] bytes of UTF-8 without control characters.
     pub name: String,
     /// He may do everything.
     pub admin: bool,
@@ -333,6 +333,17 @@ fn text(r: &mut Reader<'_>, len: usize, field: &'static str) -> Result<String, A
     match bytes.iter().position(|byte| !byte.is_ascii_graphic()) {
         None => Ok(bytes.iter().copied().map(char::from).collect()),
         Some(at) => Err(bad(field, "printable ASCII without spaces", bytes[at].into())),
+    }
+}
+
+/// The name of a user or role. A control character in it could change an operator's terminal.
+fn name(r: &mut Reader<'_>, len: usize, field: &'static str) -> Result<String, AccessError> {
+    let invalid = |found| bad(field, "UTF-8 without control characters", found);
+    let bytes = take(r, len, field)?;
+    let name = str::from_utf8(bytes).map_err(|e| invalid(bytes[e.valid_up_to()].into()))?;
+    match name.chars().find(|found| found.is_control()) {
+        None => Ok(name.to_owned()),
+        Some(found) => Err(invalid(found as usize)),
     }
 }
 
@@ -482,14 +493,14 @@ impl AccessChange {
                 count,
             ));
         }
-        let user = text(r, name_len.into(), "name")?;
+        let user = name(r, name_len.into(), "name")?;
         let has_token = kind == TOKEN || kind == ADD && flags & FLAG_TOKEN != 0;
         let token = if has_token {
             Some(Verifier { salt: array(r, "token")?, hash: array(r, "token")? })
         } else {
             None
         };
-        let certificate = text(r, certificate_len, "certificate")?;
+        let certificate = name(r, certificate_len, "certificate")?;
         if let Some(byte) = certificate.bytes().find(u8::is_ascii_uppercase) {
             return Err(bad("certificate", "a name in lower case", byte.into()));
         }

@@ -220,10 +220,13 @@ fn read_number(
 fn read_name(reader: &mut Reader<'_>) -> Result<Option<String>, BatchError> {
     let offset = reader.offset();
     let name = reader.slice(|_| Ok(()))?;
-    if name.len() > MAX_USER_NAME_BYTES || !name.iter().all(u8::is_ascii_graphic) {
-        return Err(BatchError::LeaseField { field: "user", offset });
+    match str::from_utf8(name) {
+        Ok("") => Ok(None),
+        Ok(name) if name.len() <= MAX_USER_NAME_BYTES && !name.contains(char::is_control) => {
+            Ok(Some(name.to_owned()))
+        }
+        _ => Err(BatchError::LeaseField { field: "user", offset }),
     }
-    Ok((!name.is_empty()).then(|| name.iter().copied().map(char::from).collect()))
 }
 
 fn read_renewals(reader: &mut Reader<'_>) -> Result<Renewals, BatchError> {

@@ -71,7 +71,7 @@ impl Credentials {
     /// Returns `None` if the name or the password is invalid.
     pub fn new(user: &[u8], password: &[u8]) -> Option<Self> {
         let is_valid = (1..=MAX_USER_NAME_BYTES).contains(&user.len())
-            && user.iter().all(u8::is_ascii_graphic)
+            && !user.iter().any(u8::is_ascii_control)
             && (1..=MAX_TOKEN_BYTES).contains(&password.len());
         let user = String::from_utf8(user.to_vec()).ok().filter(|_| is_valid)?;
         Some(Self { user, password: password.to_vec() })

@@ -173,6 +173,8 @@ pub const FEATURE_NEW_HISTORY: u64 = 1 << 21;
 pub(crate) const FEATURE_PIPELINE: u64 = 1 << 23;
 /// The feature of nodes that record times and batches, and read sstables of format version 4.
 pub(crate) const FEATURE_TIMELINE: u64 = 1 << 24;
+/// Names of users and roles with spaces, or with characters outside ASCII.
+pub(crate) const FEATURE_UNICODE_NAMES: u64 = 1 << 25;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -194,7 +196,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_BCRYPT
     | FEATURE_ROSTER
     | FEATURE_NEW_HISTORY
-    | FEATURE_TIMELINE;
+    | FEATURE_TIMELINE
+    | FEATURE_UNICODE_NAMES;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 =
     LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE | FEATURE_PULSES | FEATURE_PIPELINE;

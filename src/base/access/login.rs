@@ -3,7 +3,7 @@
 //!
 //! Layout: `proto-spec/admin-and-users.md`, *Login tokens*.
 
-use super::{AccessError, FIXED_BYTES, FLAG_ON, FLAG_TOKEN, VERSION, Verifier, array, bad, text};
+use super::{AccessError, FIXED_BYTES, FLAG_ON, FLAG_TOKEN, VERSION, Verifier, array, bad, name};
 use crate::limits::MAX_USER_NAME_BYTES;
 use crate::reader::Reader;
 use ring::digest;
@@ -120,7 +120,7 @@ impl TokenUse {
             return Err(bad("name length", "1 to 64", name_len.into()));
         }
         let token = Self {
-            user: text(r, name_len.into(), "name")?,
+            user: name(r, name_len.into(), "name")?,
             rehashed: match flags & FLAG_TOKEN {
                 0 => None,
                 _ => Some(Verifier { salt: array(r, "token")?, hash: array(r, "token")? }),

@@ -3,7 +3,7 @@
 //!
 //! Layout: `proto-spec/batch.md`, *Roles*. In every kind, a flags byte of 0 means a removal.
 
-use super::{AccessError, FIXED_BYTES, Rights, VERSION, array, bad, short, take, text};
+use super::{AccessError, FIXED_BYTES, Rights, VERSION, array, bad, name, short, take};
 use crate::limits::{MAX_PERMISSION_BOUND_BYTES, MAX_USER_NAME_BYTES};
 use crate::reader::Reader;
 use crate::region::KeyRange;
@@ -18,7 +18,7 @@ pub const ADMIN_ROLE: &str = "root";
 /// A change of one role: its existence, a permission, or an assignment to a user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RoleChange {
-    /// The name of the role: 1 to [`MAX_USER_NAME_BYTES`] bytes of printable ASCII without spaces.
+    /// The name of the role: 1 to [`MAX_USER_NAME_BYTES`] bytes of UTF-8 without control characters.
     pub role: String,
     /// What changes.
     pub step: RoleStep,
@@ -86,8 +86,8 @@ impl RoleChange {
         if zero != [0, 0] {
             return Err(bad("reserved bytes", "0", u16::from_be_bytes(zero).into()));
         }
-        let user = text(r, user_len, "name")?;
-        let role = text(r, role_len, "role")?;
+        let user = name(r, user_len, "name")?;
+        let role = name(r, role_len, "role")?;
         let step = match (kind, flags, Rights::of_byte(flags)) {
             (ROLE, 0, _) => RoleStep::Delete,
             (ROLE, 1, _) => RoleStep::Add,

@@ -1,7 +1,7 @@
 //! [`SnapshotFile`]: reads a snapshot of etcd 3.4 to 3.6, or one that BeachDB wrote in this format.
 //!
-//! Invariant: everything that it returns is within BeachDB's limits, and comes from a file whose
-//! SHA-256 matches. Each error is a message for the operator.
+//! Invariant: everything that it returns is within BeachDB's limits. Each error is a message for
+//! the operator.
 
 use super::access::StoredAccess;
 use super::{AUTH_ENABLED, COMPACTIONS, members, own_logins};
@@ -14,6 +14,8 @@ use beachdb_base::{KeyVersion, LeaseId, Membership, SequenceNumber};
 use bytes::Bytes;
 use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 /// bbolt's magic number, and its offset in the file.
 const MAGIC: (usize, [u8; 4]) = (16, crate::bolt::MAGIC.to_le_bytes());
@@ -37,7 +39,7 @@ pub struct StoredChange {
     pub put: Option<(KeyVersion, Bytes)>,
 }
 
-/// A snapshot whose checksum matches.
+/// A snapshot, or the database in a directory of etcd.
 pub struct SnapshotFile<'a, S: ?Sized> {
     bolt: BoltReader<'a, S>,
 }
@@ -71,7 +73,8 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         if len % SECTOR_BYTES != SHA256_OUTPUT_LEN as u64 {
             return Err(
                 "the snapshot is truncated, or it is a copy of etcd's file `db`, which has no \
-                        checksum; make a new one with etcdctl snapshot save"
+                        checksum; make a new one with etcdctl snapshot save, or restore such a copy \
+                        with --skip-hash-check"
                     .into(),
             );
         }
@@ -95,6 +98,28 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
         Ok(Self { bolt: BoltReader::open(source, len)? })
     }
 
+    /// Ignores the checksum, which etcd's own file `db` lacks.
+    #[doc(hidden)]
+    pub fn open_unchecked(source: &'a S) -> Result<Self, String> {
+        Ok(Self { bolt: BoltReader::open(source, source.bytes())? })
+    }
+
+    /// A hash of the keys, leases, and users. It does not depend on the layout of the pages.
+    #[doc(hidden)]
+    pub fn content_hash(&self) -> Result<u64, String> {
+        let mut hash = Context::new(&SHA256);
+        for bucket in ["key", "lease", "auth", "authRoles", "authUsers", own_logins::BUCKET] {
+            self.bolt.each::<String>(bucket, |key, value| {
+                for part in [bucket.as_bytes(), key, value] {
+                    hash.update(&(part.len() as u64).to_be_bytes());
+                    hash.update(part);
+                }
+                Ok(())
+            })?;
+        }
+        Ok(u64::from_be_bytes(*hash.finish().as_ref().first_chunk().expect("it has 32 bytes")))
+    }
+
     /// The oldest revision that etcd could still read. It is at least 1.
     pub fn compacted(&self) -> Result<SequenceNumber, String> {
         let mut floor = SequenceNumber(1);
@@ -111,9 +136,21 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
     /// Calls `visit` with each version of each key, and returns the last revision.
     pub fn each_change<E: From<String>>(
         &self,
-        mut visit: impl FnMut(StoredChange) -> Result<(), E>,
+        visit: impl FnMut(StoredChange) -> Result<(), E>,
     ) -> Result<SequenceNumber, E> {
-        let mut last = self.compacted()?;
+        Ok(*self.read_history(visit)?.end())
+    }
+
+    /// The same, but it returns the revisions whose state is complete. A version that exceeds a
+    /// limit is skipped if a later change has replaced it, and the history then begins there.
+    #[doc(hidden)]
+    pub fn read_history<E: From<String>>(
+        &self,
+        mut visit: impl FnMut(StoredChange) -> Result<(), E>,
+    ) -> Result<RangeInclusive<SequenceNumber>, E> {
+        let mut floor = self.compacted()?;
+        let mut last = floor;
+        let mut unfit = BTreeMap::new();
         self.bolt.each("key", |filed_under, value| {
             let (revision, position, is_delete) = parse_revision(filed_under)?;
             last = last.max(revision);
@@ -121,9 +158,26 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
             if value.is_empty() {
                 return Ok(());
             }
-            visit(change(decode("key", value)?, revision, position, is_delete)?)
+
+            let kv: KeyValue = decode("key", value)?;
+            if unfit.remove(&kv.key).is_some() {
+                floor = floor.max(revision);
+            }
+            match check_limits(&kv) {
+                Ok(()) => return visit(change(kv, revision, position, is_delete)?),
+                Err(_) if is_delete => {}
+                Err(why) => drop(unfit.insert(kv.key, why)),
+            }
+            Ok(())
         })?;
-        Ok(last)
+
+        if let Some((key, why)) = unfit.pop_first() {
+            let key = quote(&key);
+            return Err(
+                format!("key {key} {why}; delete it in etcd, and make a new snapshot").into()
+            );
+        }
+        Ok(floor..=last)
     }
 
     /// Each lease with its TTL in milliseconds.
@@ -176,6 +230,25 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
     }
 }
 
+fn quote(key: &[u8]) -> String {
+    let more = if key.len() > SHOWN_KEY_BYTES { "…" } else { "" };
+    format!("\"{}{more}\"", key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii())
+}
+
+fn check_limits(KeyValue { key, value, .. }: &KeyValue) -> Result<(), String> {
+    if !(1..=MAX_KEY_BYTES).contains(&key.len()) {
+        return Err(format!("has {} bytes, but a key has 1 to {MAX_KEY_BYTES}", key.len()));
+    }
+    if key.starts_with(RESERVED_KEY_PREFIX) {
+        return Err("begins with the prefix that BeachDB reserves".into());
+    }
+    if value.len() > MAX_VALUE_BYTES {
+        let bytes = value.len();
+        return Err(format!("has a value of {bytes} bytes, but the limit is {MAX_VALUE_BYTES}"));
+    }
+    Ok(())
+}
+
 fn change(
     kv: KeyValue,
     filed_at: SequenceNumber,
@@ -183,34 +256,12 @@ fn change(
     is_delete: bool,
 ) -> Result<StoredChange, String> {
     let KeyValue { key, create_revision, mod_revision, version, value, lease } = kv;
-    let name = || {
-        let more = if key.len() > SHOWN_KEY_BYTES { "…" } else { "" };
-        format!("\"{}{more}\"", key[..key.len().min(SHOWN_KEY_BYTES)].escape_ascii())
-    };
-    let refuse = |why: String| {
-        Err(format!(
-            "key {} {why}; delete it in etcd, compact the history, and make a new snapshot",
-            name()
-        ))
-    };
-    if !(1..=MAX_KEY_BYTES).contains(&key.len()) {
-        return refuse(format!("has {} bytes, but a key has 1 to {MAX_KEY_BYTES}", key.len()));
-    }
-    if key.starts_with(RESERVED_KEY_PREFIX) {
-        return refuse("begins with the prefix that BeachDB reserves".into());
-    }
-    if value.len() > MAX_VALUE_BYTES {
-        return refuse(format!(
-            "has a value of {} bytes, but the limit is {MAX_VALUE_BYTES}",
-            value.len()
-        ));
-    }
     // BeachDB 0.2.0 filed all keys under the snapshot's revision, so a put has its own.
     let revision = if is_delete { filed_at.0 as i64 } else { mod_revision };
     let is_valid = (1..=filed_at.0 as i64).contains(&revision)
         && (is_delete || version >= 1 && (1..=revision).contains(&create_revision));
     if !is_valid {
-        return Err(format!("the snapshot has invalid revisions for key {}", name()));
+        return Err(format!("the snapshot has invalid revisions for key {}", quote(&key)));
     }
     let revision = SequenceNumber(revision as u64);
     let created = SequenceNumber(create_revision as u64);
@@ -237,7 +288,7 @@ mod tests {
     }
 
     /// A database in which each key is put in its own revision, from 2 on. An empty key stands for
-    /// an empty record.
+    /// an empty record, and the value `deleted` for a delete.
     fn database(entries: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         let write = |file_bytes| {
             let mut file = BoltWriter::new(file_bytes);
@@ -252,7 +303,8 @@ mod tests {
                     lease: 0,
                 };
                 let record = if kv.key.is_empty() { Vec::new() } else { kv.encode_to_vec() };
-                file.put([&revision.to_be_bytes()[..], b"_", &[0; 8]].concat(), record);
+                let mark: &[u8] = if kv.value == "deleted" { b"t" } else { b"" };
+                file.put([&revision.to_be_bytes()[..], b"_", &[0; 8], mark].concat(), record);
             }
             file.end_bucket("key");
             (file.finish(), file.take_output())
@@ -274,6 +326,17 @@ mod tests {
     fn long_key_is_refused_by_name() {
         let error = read(&seal(database(&[(vec![b'k'; 8_193], vec![])]))).unwrap_err();
         assert!(error.starts_with("key \"kkk") && error.contains("has 8193 bytes"), "{error}");
+    }
+
+    #[test]
+    fn deleted_long_key_only_shortens_the_history() {
+        let long = |value: &str| (vec![b'k'; 8_193], value.into());
+        let entries = [long("v"), long("deleted"), (b"k".to_vec(), vec![1])];
+        let file = seal(database(&entries));
+
+        assert_eq!(read(&file).unwrap(), entries[2..]);
+        let history = SnapshotFile::open(&file[..]).unwrap().read_history::<String>(|_| Ok(()));
+        assert_eq!(history, Ok(SequenceNumber(3)..=SequenceNumber(4)));
     }
 
     #[test]

@@ -18,6 +18,7 @@ use crate::clients::connection::Connection;
 use crate::net::listeners::Listeners;
 use crate::net::transport::Transport;
 use crate::observation::counters::CloseReason;
+use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_node::{Event, NodeState};
@@ -253,8 +254,9 @@ fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients) -> bool {
         return false;
     };
     log::warn!(
-        "clients: closed a connection of a user who has almost all of them client={} user={user}",
-        clients[key].caller.address
+        "clients: closed a connection of a user who has almost all of them client={} user={}",
+        clients[key].caller.address,
+        field_value(&user)
     );
     cx.counters.refused += 1;
     clients.close(cx, key, CloseReason::Killed);

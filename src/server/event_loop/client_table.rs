@@ -5,6 +5,7 @@ use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
 use crate::observation::counters::{CloseReason, Gauges};
+use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
 use beachdb_base::limits::reserve_for_others;
 use beachdb_node::Event;
@@ -239,7 +240,7 @@ impl Clients {
             key.number(),
             connection.output().len(),
             caller.address,
-            caller.user.as_deref().unwrap_or("\"no login\"")
+            field_value(caller.user.as_deref().unwrap_or("no login"))
         );
         self.close(cx, key, CloseReason::SlowReader);
     }

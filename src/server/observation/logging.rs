@@ -53,6 +53,11 @@ pub(crate) fn tag_thread(region: RegionId) {
     REGION.set(Some(region));
 }
 
+/// The value of a field, in quotes if it needs them.
+pub(crate) fn field_value(text: &str) -> String {
+    if text.contains([' ', '"']) { format!("{text:?}") } else { text.to_owned() }
+}
+
 /// Prints a line on stdout. The node keeps serving if stdout is closed or blocked. In the latter
 /// case, a thread waits for it.
 pub(crate) fn print_line(line: String) {

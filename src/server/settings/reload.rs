@@ -10,7 +10,7 @@
 //!
 //! This module applies only the log's filter. The event loop applies the other settings.
 
-use crate::observation::logging::Logging;
+use crate::observation::logging::{Logging, field_value};
 use crate::settings::config::{Config, Given, Problems};
 use beachdb_env::{Completion, Disk, JobId, Jobs, Lane};
 use std::sync::Arc;
@@ -119,10 +119,7 @@ impl Reloader {
             let list = if old.is_live { &mut changed } else { &mut later };
             let name = old.name;
             let change = format!("{}->{}", show(old.value), show(new.value));
-            list.push(match change.contains([' ', '"']) {
-                true => format!("{name}={change:?}"),
-                false => format!("{name}={change}"),
-            });
+            list.push(format!("{name}={}", field_value(&change)));
         }
         if !later.is_empty() {
             let fields = later.join(" ");

@@ -482,7 +482,7 @@ fn decode_session(id: u64, value: &[u8]) -> Option<(LogIndex, Option<Box<str>>)>
         }
         _ => return None,
     };
-    let name = std::str::from_utf8(name).ok().filter(|name| name.is_ascii())?;
+    let name = std::str::from_utf8(name).ok()?;
     Some((LogIndex(index), (!name.is_empty()).then(|| name.into())))
 }
 

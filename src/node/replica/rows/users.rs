@@ -17,7 +17,8 @@ use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
 use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
 use crate::types::{
-    FEATURE_BCRYPT, FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_ROSTER, FEATURE_USERS,
+    FEATURE_BCRYPT, FEATURE_LOGIN_TOKENS, FEATURE_ROLES, FEATURE_ROSTER, FEATURE_UNICODE_NAMES,
+    FEATURE_USERS,
 };
 use beachdb_base::NodeId;
 use beachdb_base::access::{
@@ -401,6 +402,20 @@ impl Users {
 
 /// The features that every member needs to apply a change.
 pub(crate) fn features_of(entry: &AccessEntry) -> u64 {
+    let names: [&str; 2] = match entry {
+        AccessEntry::Change(AccessChange::Add(user)) => {
+            [&user.name, user.certificate.as_deref().unwrap_or_default()]
+        }
+        AccessEntry::Change(change @ AccessChange::Role(role)) => [change.user(), &role.role],
+        AccessEntry::Change(change) => [change.user(), ""],
+        AccessEntry::TokenUse(used) => [&used.user, ""],
+        AccessEntry::Roster(_) => ["", ""],
+    };
+    let is_ascii = names.into_iter().flat_map(str::bytes).all(|byte| byte.is_ascii_graphic());
+    features_of_kind(entry) | if is_ascii { 0 } else { FEATURE_UNICODE_NAMES }
+}
+
+fn features_of_kind(entry: &AccessEntry) -> u64 {
     let change = match entry {
         AccessEntry::Change(change) => change,
         AccessEntry::TokenUse(_) => return FEATURE_USERS | FEATURE_LOGIN_TOKENS,

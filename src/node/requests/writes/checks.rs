@@ -9,7 +9,9 @@ use crate::requests::admission::session_pace::Registrant;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::barrier;
 use crate::requests::context::Context;
-use crate::types::{FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER};
+use crate::types::{
+    FEATURE_BCRYPT, FEATURE_LARGE_TXNS, FEATURE_LOGIN_TOKENS, FEATURE_ROSTER, FEATURE_UNICODE_NAMES,
+};
 use crate::{
     FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LEASES, FEATURE_RANGE_DELETES, FEATURE_REGIONS,
     FEATURE_ROLES, FEATURE_SESSIONS, FEATURE_TXNS, FEATURE_USERS, NodeConfig,
@@ -76,6 +78,7 @@ pub(super) fn check(
                     ("login tokens", FEATURE_LOGIN_TOKENS),
                     ("roles and alarms", FEATURE_ROLES),
                     ("bcrypt passwords", FEATURE_BCRYPT),
+                    ("names with spaces or non-ASCII characters", FEATURE_UNICODE_NAMES),
                     ("planned members and changes of addresses", FEATURE_ROSTER),
                 ]
                 .into_iter()

@@ -183,7 +183,8 @@ fn read_snapshot(
     let (floor, leases, access) = (snapshot.compacted()?, snapshot.leases()?, snapshot.access()?);
     let state = ImportedState { last_seq: floor, floor, leases, access };
     state.check()?;
-    Ok(ImportedState { last_seq: snapshot.each_change(visit)?, ..state })
+    let (floor, last_seq) = snapshot.read_history(visit)?.into_inner();
+    Ok(ImportedState { floor, last_seq, ..state })
 }
 
 fn load_snapshot(
