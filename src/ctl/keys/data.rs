@@ -28,6 +28,17 @@ pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
         (None, Some(value)) => typed("VALUE", value, put.hex, put.raw)?,
         (None, None) => return Err(Failure::Usage("put needs a VALUE or --file".into())),
     };
+    if let Some(text) = &put.value
+        && !put.hex
+        && text.as_bytes() != value
+        && serde_json::from_str::<serde::de::IgnoredAny>(text).is_ok()
+    {
+        eprintln!(
+            "beachctl: warning: VALUE is JSON, but its escapes were decoded; use --raw to store it \
+             unchanged"
+        );
+    }
+
     let expect = expected(&put.conditions);
     if put.lease.is_some() || put.ttl.is_some() {
         return lease::put(session, put, (key, value), expect);

@@ -247,8 +247,11 @@ impl<'a> Survey<'a> {
                 ));
             }
             if let (ColumnType::Text, Some((line, cell))) = (column_type, evidence.exception()) {
+                // A cell with digits is a code, such as the postcode 01067, not a missing value.
+                let is_code = cell.contains(|found: char| found.is_ascii_digit());
+                let advice = if is_code { "" } else { "; if that means no value, use --null" };
                 remarks.push(format!(
-                    "column {name:?} is text, because line {line} has {cell}; if that means no value, use --null"
+                    "column {name:?} is text, because line {line} has {cell}{advice}"
                 ));
             }
             self.sheet.set_type(index, column_type);

@@ -263,7 +263,8 @@ impl Config {
         memory: Option<u64>,
     ) -> Result<Self, Vec<ConfigError>> {
         let mut settings = given.clone();
-        let warnings = addresses::warnings(given);
+        let mut warnings = addresses::warnings(given);
+        warnings.extend(tiny_cache_warning(given));
         let s = &mut settings;
         s.add_defaults();
         let heartbeat = s.get(&HEARTBEAT);
@@ -457,6 +458,12 @@ impl Config {
 fn cache(memory: Option<u64>) -> u64 {
     const MOST: u64 = 1 << 30;
     ((memory.unwrap_or_default() >> 24) << 20).clamp(limits::DEFAULT_CACHE_BYTES, MOST)
+}
+
+/// A size without a unit means bytes. The ranges of all other sizes exclude this mistake.
+fn tiny_cache_warning(given: &Values) -> Option<String> {
+    let bytes = given.find(&CACHE).filter(|bytes| (1..=16 << 10).contains(bytes))?;
+    Some(format!("the cache has only {bytes} bytes; if you mean mebibytes, write {bytes}MiB"))
 }
 
 /// The default is half of the memory, in whole MiB. The other half is for memtables, the cache, and

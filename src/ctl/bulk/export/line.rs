@@ -6,6 +6,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use beachdb_base::limits::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use beachdb_proto::text::without_controls;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -43,10 +44,19 @@ pub fn decode(line: &[u8]) -> Result<([Vec<u8>; 2], bool), String> {
     let fields: Fields = serde_json::from_slice(line).map_err(|error| match error.is_eof() {
         true => "the line is incomplete; check that the file is complete".to_owned(),
         // The parser has seen only this line, so its line number would mislead.
-        false => error.to_string().replace(" at line 1 column ", " at column "),
+        false => shorten(&error.to_string().replace(" at line 1 column ", " at column ")),
     })?;
     let key = bytes_of("key", fields.key, fields.key_base64)?;
     Ok(([key, bytes_of("value", fields.value, fields.value_base64)?], fields.lease > Some(0)))
+}
+
+/// Makes a message of the parser safe for a terminal. It may quote any text of the file.
+fn shorten(message: &str) -> String {
+    const KEPT_BYTES: usize = 150;
+    let head = message.floor_char_boundary(KEPT_BYTES);
+    let tail = message.floor_char_boundary(message.len().saturating_sub(KEPT_BYTES)).max(head);
+    let gap = if head < tail { "…" } else { "" };
+    without_controls(&[&message[..head], gap, &message[tail..]].concat()).into_owned()
 }
 
 fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
@@ -74,6 +84,13 @@ mod tests {
             assert_eq!(decode(line.as_bytes()).unwrap().0, [bytes, bytes]);
         }
         assert_eq!(encode(b"a\\b", b"\xff\0"), json!({"key": "a\\b", "value_base64": "/wA="}));
+    }
+
+    #[test]
+    fn text_of_the_file_is_escaped_and_shortened() {
+        let line = format!(r#"{{"\u001b{}":1}}"#, "é".repeat(10_000));
+        let why = decode(line.as_bytes()).unwrap_err();
+        assert!(why.len() < 400 && !why.contains('\x1b') && why.contains("at column"), "{why}");
     }
 
     #[test]

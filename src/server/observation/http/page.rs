@@ -91,6 +91,8 @@ impl Page {
             ("X-Content-Type-Options", for_browser("nosniff")),
             ("Allow", if self.status == 405 || is_options { METHODS } else { "" }),
             ("Cache-Control", "no-store"),
+            // nginx would otherwise collect the events in its buffer.
+            ("X-Accel-Buffering", if self.content_type == EVENTS { "no" } else { "" }),
             ("Connection", if closes { "close" } else { "keep-alive" }),
         ];
         let mut bytes = Vec::new();

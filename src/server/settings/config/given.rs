@@ -181,10 +181,11 @@ impl Given {
             config.iter_mut().for_each(|config| config.restore_options.clone_from(options));
             let lacks_name = settings.origin(CLUSTER_ID.setting.name) == Origin::Default;
             if lacks_name && !restore::files::is_file(disk, from) {
-                let from = from.display();
-                let why = format!(
-                    "{from} is not a file, and the restore of a checkpoint needs --cluster-id NAME"
-                );
+                let problem = match disk.exists(from) {
+                    Ok(false) => "does not exist; correct --from",
+                    _ => "is not a file, and the restore of a checkpoint needs --cluster-id NAME",
+                };
+                let why = format!("{} {problem}", from.display());
                 errors.push(ConfigError::BadForm(why));
             }
         }
