@@ -10,7 +10,7 @@ use crate::codec::{Input, MessageLimits, error_json};
 use crate::deflection::{Availability, DEFLECTED, Deflections};
 use crate::login::{self, CallLogin, Logins};
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
-use crate::observer::{CallStart, EndedCalls};
+use crate::observer::{CallReports, CallStart};
 use crate::range::CountCache;
 use crate::route::Method;
 use crate::{Code, Codec, Condition, NodeView, Opening, Output, Status};
@@ -156,7 +156,7 @@ pub(crate) struct Shared {
     pub availability: Availability,
     pub deflections: Deflections,
     pub has_new_probe: bool,
-    pub ended_calls: EndedCalls,
+    pub reports: CallReports,
 }
 
 impl Shared {
@@ -246,7 +246,7 @@ impl Shared {
     fn take_call(&mut self, id: CallId, code: Option<Code>) -> Option<Box<CallState>> {
         let call = self.calls.get_mut(id)?.take()?;
         if let Some(start) = call.opened {
-            self.ended_calls.add(start, code);
+            self.reports.end(start, code);
         }
         self.held_bytes -= call.input.len() + call.deferred_bytes;
         self.reply_bytes -= call.deferred_bytes;

@@ -120,6 +120,7 @@ impl Calls {
         let is_deflectable = !is_json && is_deflectable(opening.method);
         let login = shared.logins.open(id, opening.token.take());
         let opened = Some(CallStart::new(&opening, now));
+        shared.reports.start(opening.method);
         shared.has_new_probe |= matches!(opening.method, Method::HttpHealth(_));
         let first_task = shared.add_task(id, Box::pin(serve(call, opening)));
         let state = CallState {
@@ -228,8 +229,8 @@ impl Calls {
             if std::mem::take(&mut shared.has_new_probe) {
                 shared.condition = node.condition();
             }
-            if shared.ended_calls.observer.is_none() {
-                shared.ended_calls.observer = node.observer();
+            if shared.reports.observer.is_none() {
+                shared.reports.observer = node.observer();
             }
             Logins::run(&mut shared, node);
         }
@@ -243,7 +244,7 @@ impl Calls {
         //    queue a detached request or abandon a watch.
         self.drop_ended();
         let shared = &mut *self.shared.borrow_mut();
-        shared.ended_calls.report(now);
+        shared.reports.report(now);
         // 3. Send the requests. The node writes a document immediately, and it can have megabytes,
         //    so a run asks for at most one.
         let mut has_asked_for_document = false;
@@ -419,7 +420,7 @@ impl Drop for Calls {
     fn drop(&mut self) {
         self.cancel_all();
         let now = self.shared.borrow().now;
-        self.shared.borrow_mut().ended_calls.report(now);
+        self.shared.borrow_mut().reports.report(now);
         // The tasks and the shared state refer to each other, so the cycle must be broken.
         let tasks = std::mem::take(&mut self.shared.borrow_mut().tasks);
         drop(tasks);

@@ -12,6 +12,18 @@ use std::rc::Rc;
 pub struct GrpcMethod(Method);
 
 impl GrpcMethod {
+    /// The methods whose series etcd's dashboard needs even before their first call.
+    #[doc(hidden)]
+    pub const ON_DASHBOARD: [Self; 3] =
+        [Self(Method::Range), Self(Method::Watch), Self(Method::LeaseKeepAlive)];
+
+    /// Whether it waits for another client, so that its duration is no sign of a slow server.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn waits_for_lock(self) -> bool {
+        matches!(self.0, Method::Lock | Method::Campaign)
+    }
+
     /// A small number that differs for each method.
     #[must_use]
     pub fn index(self) -> usize {
@@ -44,6 +56,9 @@ impl GrpcMethod {
 
 /// Counts the calls of all connections.
 pub trait CallObserver {
+    /// A call has begun.
+    #[doc(hidden)]
+    fn started(&self, _method: GrpcMethod) {}
     /// A call has ended after `ns` nanoseconds. `code` is `None` if its client has canceled it
     /// before its deadline.
     fn handled(&self, method: GrpcMethod, code: Option<Code>, ns: u64);
@@ -72,22 +87,34 @@ impl CallStart {
     }
 }
 
-/// The calls of one connection that have ended and are not reported yet. They wait for the end of
-/// the run, because a transport cancels calls without a time.
+/// The starts and ends of one connection's calls that are not reported yet. They wait for the end
+/// of the run, because a transport cancels calls without a time.
 #[derive(Default)]
-pub(crate) struct EndedCalls {
+pub(crate) struct CallReports {
     pub observer: Option<Rc<dyn CallObserver>>,
+    started: Vec<Method>,
     calls: Vec<(CallStart, Option<Code>)>,
 }
 
-impl EndedCalls {
-    pub fn add(&mut self, start: CallStart, code: Option<Code>) {
+impl CallReports {
+    pub fn start(&mut self, method: Method) {
+        if method.grpc().is_some() {
+            self.started.push(method);
+        }
+    }
+
+    pub fn end(&mut self, start: CallStart, code: Option<Code>) {
         if start.method.grpc().is_some() {
             self.calls.push((start, code));
         }
     }
 
     pub fn report(&mut self, now: Nanos) {
+        for method in self.started.drain(..) {
+            if let Some(observer) = &self.observer {
+                observer.started(GrpcMethod(method));
+            }
+        }
         for (start, code) in self.calls.drain(..) {
             if let Some(observer) = &self.observer {
                 let ns = now.since(start.at);
@@ -96,6 +123,7 @@ impl EndedCalls {
             }
         }
         // A burst of calls must not leave its memory behind.
+        self.started.shrink_to(64);
         self.calls.shrink_to(64);
     }
 }
@@ -114,8 +142,8 @@ mod tests {
     /// The reported code of a call with a timeout of 1,000 ns that ends after `ns`.
     fn reported(method: Method, code: Option<Code>, ns: u64) -> Option<Code> {
         let seen = Rc::new(Cell::new(Some(Code::Internal)));
-        let mut ended = EndedCalls { observer: Some(seen.clone()), calls: Vec::new() };
-        ended.add(CallStart { method, at: Nanos::ZERO, timeout_ns: 1_000 }, code);
+        let mut ended = CallReports { observer: Some(seen.clone()), ..CallReports::default() };
+        ended.end(CallStart { method, at: Nanos::ZERO, timeout_ns: 1_000 }, code);
         ended.report(Nanos::ZERO.plus(ns));
         seen.get()
     }

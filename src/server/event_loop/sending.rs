@@ -63,6 +63,9 @@ fn send(cx: &mut Context, clients: &mut Clients, key: ClientKey, batched: io::Re
     let sent = unsent - output.len();
     client.usage.total.sent_bytes += sent as u64;
     cx.counters.bytes_out += sent as u64;
+    if client.connection.speaks_etcd() {
+        cx.counters.etcd_bytes.sent += sent as u64;
+    }
     if client.socket.take_progress() || sent > 0 {
         client.connection.taken(cx.now);
     }

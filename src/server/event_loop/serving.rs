@@ -178,6 +178,9 @@ impl EventLoop {
                 } else {
                     client.connection.receive(arrived, bytes, &mut front);
                 }
+                if client.connection.speaks_etcd() {
+                    front.cx.counters.etcd_bytes.received += n as u64;
+                }
             }
             Ok(None) => {}
             Err(e) => {

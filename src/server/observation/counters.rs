@@ -52,6 +52,8 @@ pub struct Counters {
     pub bytes_in: u64,
     /// Bytes sent to clients.
     pub bytes_out: u64,
+    /// The part of these bytes that belongs to etcd's API.
+    pub etcd_bytes: etcd::ByteCounts,
     /// How long the turns took.
     pub turn_time: Durations,
     /// How late the loop woke up for a timer.
@@ -98,6 +100,7 @@ impl Counters {
         }
         out.durations(Metric::TurnTime, &self.turn_time);
         out.durations(Metric::WakeLag, &self.wake_lag);
+        etcd::add_clients(out, self.etcd_bytes);
         etcd::add_commits(out, &self.manifest_time);
     }
 }

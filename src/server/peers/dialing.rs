@@ -32,6 +32,7 @@ use super::tcp_meter::TcpMeter;
 use super::{Happened, Kind, Peers, Socket, Standing};
 use crate::net::transport::Transport;
 use crate::observation::metrics::Durations;
+use crate::observation::metrics::etcd::ByteCounts;
 use crate::peers::link::PeerLink;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::limits::MAX_MEMBERS;
@@ -205,6 +206,7 @@ pub struct Peer {
     slots: [Slot; 2],
     /// The round trips of the pings on the lane `raft`.
     pub round_trips: Durations,
+    pub bytes: ByteCounts,
     pub tcp_meter: TcpMeter,
 }
 

@@ -200,6 +200,17 @@ enum Kind {
     Accepted { address: SocketAddr, from: Option<PeerHello> },
 }
 
+impl Kind {
+    /// The node at the other end, or 0 if it is unknown.
+    const fn node(&self) -> NodeId {
+        match self {
+            Self::Dialed { purpose: Purpose::Lane(node, _), .. } => *node,
+            Self::Accepted { from: Some(hello), .. } => hello.replica.node,
+            _ => NodeId::ZERO,
+        }
+    }
+}
+
 /// Counts since the start of the process.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
@@ -436,6 +447,9 @@ impl Peers {
             self.ready.push_back(token);
         }
         self.counts.bytes_in += total as u64;
+        if let Some(peer) = self.peers.get_mut(&socket.kind.node()) {
+            peer.bytes.received += total as u64;
+        }
         for received in received.drain(..) {
             self.on_received(now, token, received, standing);
         }
@@ -753,6 +767,9 @@ impl Peers {
                 // When it would block, the next writable edge makes it dirty again.
                 Ok(n) => {
                     self.counts.bytes_out += n as u64;
+                    if let Some(peer) = self.peers.get_mut(&socket.kind.node()) {
+                        peer.bytes.sent += n as u64;
+                    }
                     if socket.link.is_over()
                         && !socket.stream.is_unsent()
                         && let Err(e) = socket.stream.shutdown()

@@ -85,7 +85,7 @@ impl Peers {
         for (node, peer) in self.peers.iter().filter(|(node, _)| standing.known(**node) != 0) {
             let slots = Lane::ALL.into_iter().map(|lane| peer.slot(lane));
             let failures = slots.map(|it| it.dropped + it.dropped_no_link + it.dials_failed).sum();
-            etcd::add_peer(out, *node, failures, &peer.round_trips);
+            etcd::add_peer(out, *node, failures, &peer.round_trips, peer.bytes);
         }
 
         for link in self.status(now).iter().filter(|link| standing.known(NodeId(link.node)) != 0) {

@@ -37,6 +37,13 @@ impl<'a, H: etcd::Head> Handshake<'a, H> {
         self.0.header("sec-websocket-protocol")?.strip_prefix("Bearer,").map(str::trim)
     }
 
+    /// Some libraries send the server's address as their origin. No web page has this origin,
+    /// because the port serves none. A name does not count, because DNS could have changed it.
+    fn is_own_origin(&self, origin: &str) -> bool {
+        let Some(("http" | "https", address)) = origin.split_once("://") else { return false };
+        self.0.header("host") == Some(address) && etcd::host_name(address).is_none()
+    }
+
     /// Appends the response that opens the WebSocket.
     pub fn accept(&self, out: &mut Vec<u8>) -> Result<WebSocket, Refusal> {
         let head = self.0;
@@ -70,6 +77,7 @@ impl<H: etcd::Head> etcd::Head for Handshake<'_, H> {
             cookies.find_map(|cookie| cookie.trim().strip_prefix("token="))
         };
         match name {
+            "origin" => self.0.header(name).filter(|origin| !self.is_own_origin(origin)),
             "authorization" => self.0.header(name).or_else(|| self.bearer()).or_else(cookie),
             _ => self.0.header(name),
         }

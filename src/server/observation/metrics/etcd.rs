@@ -1,4 +1,4 @@
-//! The metrics that etcd's alert rules read, under etcd's names and with its labels.
+//! The metrics that etcd's alert rules and dashboard read, with etcd's names and labels.
 
 use super::{BOUNDS, Durations, Info, Kind, Label, LabelValue, Sample, Scrape, TABLE, Value};
 use beachdb_base::NodeId;
@@ -6,7 +6,7 @@ use beachdb_base::trace::Stage;
 use beachdb_etcd::{CallObserver, Code, ETCD_VERSION, GrpcMethod};
 use beachdb_node::Figures;
 use beachdb_raft::Role;
-use std::cell::RefCell;
+use std::cell::{RefCell, RefMut};
 
 macro_rules! table {
     ($($metric:ident = $kind:ident $name:literal [$($label:literal),*] $help:literal;)+) => {
@@ -27,6 +27,9 @@ table! {
     LeaderChanges = Counter "etcd_server_leader_changes_seen" [] "Leader changes that this node observed.";
     ProposalsFailed = Counter "etcd_server_proposals_failed" [] "Calls of etcd's API that may change keys or leases, and that timed \
         out, found no leader, or were canceled.";
+    ProposalsCommitted = Counter "etcd_server_proposals_committed" [] "The commit index.";
+    ProposalsApplied = Counter "etcd_server_proposals_applied" [] "The index of the last applied entry.";
+    ProposalsPending = Gauge "etcd_server_proposals_pending" [] "Entries in this node's log that are not applied yet.";
     Quota = Gauge "etcd_server_quota_backend_bytes" [] "The size of the database at which puts would be refused: its present size plus \
         the free disk space beyond the reserve.";
     Size = Gauge "etcd_mvcc_db_total_size_in_bytes" [] "Bytes of tables and memtables, as in etcdctl endpoint status.";
@@ -38,11 +41,16 @@ table! {
     SendFailures = Counter "etcd_network_peer_sent_failures" ["To"] "Messages to a member that were dropped, and failed attempts to \
         connect to it. The label is its node number in hexadecimal.";
     RoundTrip = Histogram "etcd_network_peer_round_trip_time_seconds" ["To"] "Round trips of the pings to a member, one each second.";
+    PeerSent = Counter "etcd_network_peer_sent_bytes" ["To"] "Bytes sent to a member.";
+    PeerReceived = Counter "etcd_network_peer_received_bytes" ["From"] "Bytes received from a member.";
+    ClientSent = Counter "etcd_network_client_grpc_sent_bytes" [] "Bytes sent to clients of etcd's API.";
+    ClientReceived = Counter "etcd_network_client_grpc_received_bytes" [] "Bytes received from clients of etcd's API.";
+    Started = Counter "grpc_server_started" ["grpc_method", "grpc_service", "grpc_type"] "Calls of etcd's API that have begun.";
     Handled = Counter "grpc_server_handled" ["grpc_code", "grpc_method", "grpc_service", "grpc_type"] "Calls of etcd's API that have \
-        ended, in gRPC or JSON. A series begins with its first call. A call that its client cancels at its \
-        deadline counts as DeadlineExceeded.";
+        ended, in gRPC or JSON. Most series begin with their first call. A call that its client cancels at its \
+        deadline counts as DeadlineExceeded. A Lock or Campaign call that reaches its deadline counts as Canceled.";
     HandlingTime = Histogram "grpc_server_handling_seconds" ["grpc_method", "grpc_service", "grpc_type"] "Time from the turn of the \
-        event loop that receives a call to the turn that ends it.";
+        event loop that receives a call to the turn that ends it. Lock and Campaign calls are not measured, because they wait for other clients.";
 }
 
 /// The names of gRPC's status codes, by their numbers.
@@ -83,6 +91,9 @@ pub fn add_node(out: &mut Scrape, figures: &Figures<'_>, reserve_bytes: u64) {
     set(EtcdMetric::HasLeader, figures.raft.leader.is_some().into());
     set(EtcdMetric::IsLeader, (figures.raft.role == Role::Leader).into());
     set(EtcdMetric::LeaderChanges, figures.tally.leader_changes);
+    set(EtcdMetric::ProposalsCommitted, figures.raft.commit.0);
+    set(EtcdMetric::ProposalsApplied, figures.applied.0);
+    set(EtcdMetric::ProposalsPending, figures.raft.last.0.0.saturating_sub(figures.applied.0));
     if let Some(engine) = &figures.engine {
         let size = engine.table_bytes + engine.memtable_bytes + engine.frozen_bytes;
         set(EtcdMetric::Size, size);
@@ -102,17 +113,39 @@ pub fn add_commits(out: &mut Scrape, durations: &Durations) {
     add(out, EtcdMetric::CommitTime, &[], durations.value());
 }
 
+/// The bytes in both directions.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ByteCounts {
+    pub sent: u64,
+    pub received: u64,
+}
+
+/// Adds the traffic of etcd's API.
+pub fn add_clients(out: &mut Scrape, bytes: ByteCounts) {
+    add(out, EtcdMetric::ClientSent, &[], Value::Whole(bytes.sent));
+    add(out, EtcdMetric::ClientReceived, &[], Value::Whole(bytes.received));
+}
+
 /// Adds the figures of the links to a member.
-pub fn add_peer(out: &mut Scrape, node: NodeId, failures: u64, round_trips: &Durations) {
+pub fn add_peer(
+    out: &mut Scrape,
+    node: NodeId,
+    failures: u64,
+    round_trips: &Durations,
+    bytes: ByteCounts,
+) {
     let to = [LabelValue::Hex(node.0)];
     add(out, EtcdMetric::SendFailures, &to, Value::Whole(failures));
     add(out, EtcdMetric::RoundTrip, &to, round_trips.value());
+    add(out, EtcdMetric::PeerSent, &to, Value::Whole(bytes.sent));
+    add(out, EtcdMetric::PeerReceived, &to, Value::Whole(bytes.received));
 }
 
-/// The ended calls of one method.
+/// The calls of one method.
 #[derive(Debug)]
 struct MethodCounts {
     method: GrpcMethod,
+    started: u64,
     by_code: [u64; CODES.len()],
     durations: Durations,
 }
@@ -122,30 +155,56 @@ struct MethodCounts {
 pub struct CallCounts(RefCell<Vec<Option<MethodCounts>>>);
 
 impl CallObserver for CallCounts {
-    fn handled(&self, method: GrpcMethod, code: Option<Code>, ns: u64) {
-        let all = &mut *self.0.borrow_mut();
-        let index = method.index();
-        if all.len() <= index {
-            all.resize_with(index + 1, || None);
+    fn started(&self, method: GrpcMethod) {
+        self.of(method).started += 1;
+    }
+
+    fn handled(&self, method: GrpcMethod, mut code: Option<Code>, ns: u64) {
+        let mut counts = self.of(method);
+        // etcd's rules would report a lock that is held for long as a slow or failed request.
+        if method.waits_for_lock() {
+            code.take_if(|code| *code == Code::DeadlineExceeded);
+        } else {
+            counts.durations.record(ns);
         }
-        let counts = all[index].get_or_insert_with(|| MethodCounts {
-            method,
-            by_code: [0; CODES.len()],
-            durations: Durations::default(),
-        });
         counts.by_code[code.map_or(CANCELED, |code| code as usize)] += 1;
-        counts.durations.record(ns);
     }
 }
 
 impl CallCounts {
+    fn of(&self, method: GrpcMethod) -> RefMut<'_, MethodCounts> {
+        RefMut::map(self.0.borrow_mut(), |all| {
+            let index = method.index();
+            if all.len() <= index {
+                all.resize_with(index + 1, || None);
+            }
+            all[index].get_or_insert_with(|| MethodCounts {
+                method,
+                started: 0,
+                by_code: [0; CODES.len()],
+                durations: Durations::default(),
+            })
+        })
+    }
+
     /// Adds the counts to a scrape.
     pub fn write(&self, out: &mut Scrape) {
+        for method in GrpcMethod::ON_DASHBOARD {
+            self.of(method);
+        }
+
         let mut failed_proposals = 0;
-        for MethodCounts { method, by_code, durations } in self.0.borrow().iter().flatten() {
+        for MethodCounts { method, started, by_code, durations } in self.0.borrow().iter().flatten()
+        {
             let (service, name) = method.names();
             let [name, service, kind] = [name, service, method.kind()].map(word);
-            for (code, count) in CODES.into_iter().zip(*by_code).filter(|(_, count)| *count > 0) {
+            add(out, EtcdMetric::Started, &[name, service, kind], Value::Whole(*started));
+
+            // The dashboard's sums of failures and of open streams need at least one series.
+            let is_needed =
+                |code| code == "Unavailable" && GrpcMethod::ON_DASHBOARD.contains(method);
+            let counts = CODES.into_iter().zip(*by_code);
+            for (code, count) in counts.filter(|(code, count)| *count > 0 || is_needed(*code)) {
                 let labels = [word(code), name, service, kind];
                 add(out, EtcdMetric::Handled, &labels, Value::Whole(count));
             }
