@@ -6,14 +6,16 @@
 //! | This one | The configuration of a server or a client, shared by all of its connections |
 //! | [`Session`] | One connection: plaintext in and out, with bounded buffers |
 //! | `names` | The names in a certificate |
+//! | `policy` | Further limits on versions, ciphers, and names |
+//! | `issue` | Creates a CA and certificates |
 //! | `explain` | The wording of errors |
 //! | [`SessionError`] | Why a session has failed, and whose certificate was refused |
 //! | `revocations` | Checks that a CA has signed a revocation list |
 //! | `pem` | Reads certificates and keys from files, and explains a file that has none |
 //!
 //! Invariants:
-//! - Nodes and BeachDB's clients use TLS 1.3. Other clients may use TLS 1.2, for which rustls has
-//!   only ciphers with forward secrecy and AEAD.
+//! - Nodes use TLS 1.3. Clients may also use TLS 1.2, for which rustls has only ciphers with
+//!   forward secrecy and AEAD.
 //! - There are no tickets, no resumption, and no early data. Every connection proves its
 //!   identity, so a replaced or expired certificate stops working, and nothing can be replayed.
 //! - No private key reaches a log or an error message: errors name files.
@@ -21,8 +23,10 @@
 //! What it does not do: open sockets, watch files, or decide what a name may do.
 
 mod explain;
+mod issue;
 mod names;
 mod pem;
+mod policy;
 mod refusal;
 mod revocations;
 mod session;
@@ -33,30 +37,32 @@ pub use explain::explain;
 pub use refusal::{CertificateFault, SessionError};
 pub use session::Session;
 
+/// Items for the other crates of BeachDB. They may change in any release.
+#[doc(hidden)]
+pub mod internal {
+    pub use crate::issue::{Authority, Issued, self_signed};
+    pub use crate::policy::{AllowedNames, Policy, check_cipher_suite};
+
+    /// The default name in the certificates of nodes.
+    pub const NODE_NAME: &str = "beachdb-node";
+}
+
 use beachdb_base::hash::key_hash;
 use beachdb_env::{Disk, IoError};
 use names::ClientVerifier;
 use pem::{bad, read_certificates, read_key, read_revocations};
+use policy::{NodeVerifier, Policy};
 use refusal::RefusedName;
-use rustls::client::Resumption;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection,
-    SupportedProtocolVersion,
-};
+use rustls::{ClientConfig, ClientConnection, RootCertStore, ServerConfig, ServerConnection};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use webpki::KeyUsage;
-
-/// The protocol versions between BeachDB's own programs.
-const VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
-/// The versions that clients may use. etcd's Go client up to 3.5.7 offers at most TLS 1.2.
-const CLIENT_VERSIONS: &[&SupportedProtocolVersion] =
-    &[&rustls::version::TLS13, &rustls::version::TLS12];
 
 /// In [`Clients::name`]: the clients are nodes, and their certificates may have any name.
 pub const ANY_NAME: &str = "*";
@@ -134,13 +140,26 @@ impl ServerTls {
         identity: &Identity,
         clients: Option<Clients<'_>>,
     ) -> Result<Self, TlsError> {
+        let is_node = clients.is_some_and(|clients| clients.name.is_some());
+        let policy = Policy { refuses_1_2: is_node, ..Policy::default() };
+        Self::load_with(disk, identity, clients, &policy)
+    }
+
+    /// The same with further limits.
+    #[doc(hidden)]
+    pub fn load_with(
+        disk: &dyn Disk,
+        identity: &Identity,
+        clients: Option<Clients<'_>>,
+        policy: &Policy,
+    ) -> Result<Self, TlsError> {
         let client_name = clients.and_then(|clients| clients.name);
         let (chain, key) = read_identity(disk, identity)?;
-        // Nodes have one name, and show the same certificate when they connect to each other.
-        check_usage(&chain[0], &identity.cert, client_name.is_some())?;
+        // By default, a node shows the same certificate when it dials another one.
+        check_usage(&chain[0], &identity.cert, client_name.is_some() && policy.dials_as.is_none())?;
         let not_after_s = chain.iter().filter_map(not_after_s).min();
-        let builder = ServerConfig::builder_with_provider(provider())
-            .with_protocol_versions(if client_name.is_some() { VERSIONS } else { CLIENT_VERSIONS })
+        let builder = ServerConfig::builder_with_provider(policy.provider())
+            .with_protocol_versions(&policy.versions())
             .map_err(|e| bad(&identity.cert, &e))?;
         let refused = RefusedName::default();
         let mut has_list = BTreeMap::new();
@@ -172,6 +191,7 @@ impl ServerTls {
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     authority,
                     name,
+                    allowed: policy.names.clone(),
                     refused,
                 }))
             }
@@ -242,7 +262,7 @@ impl ClientTls {
         };
         let bad_roots = |e: rustls::Error| bad(ca.unwrap_or(Path::new("TLS")), &e);
         let builder = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(VERSIONS)
+            .with_safe_default_protocol_versions()
             .map_err(bad_roots)?
             .with_root_certificates(roots);
         let mut config = match identity {
@@ -254,6 +274,30 @@ impl ClientTls {
         };
         config.resumption = Resumption::disabled();
         Ok(Self { config: Arc::new(config), name, called: BTreeMap::new() })
+    }
+
+    /// Reads the files with which a node dials the others.
+    #[doc(hidden)]
+    pub fn of_node(
+        disk: &dyn Disk,
+        identity: &Identity,
+        nodes: Clients<'_>,
+        policy: &Policy,
+    ) -> Result<Self, TlsError> {
+        let Clients { ca, crl, name } = nodes;
+        let identity = policy.dials_as.as_ref().unwrap_or(identity);
+        let mut tls =
+            Self::load(disk, Some(ca), Some(identity), name.filter(|name| *name != ANY_NAME))?;
+
+        let roots = Arc::new(read_authorities(disk, ca)?);
+        let lists = crl.map(|path| read_revocations(disk, path)).transpose()?.unwrap_or_default();
+        let authority = WebPkiServerVerifier::builder_with_provider(roots, provider());
+        let authority = authority.with_crls(lists).only_check_end_entity_revocation();
+        let authority = authority.build().map_err(|e| bad(crl.unwrap_or(ca), &e))?;
+
+        let verifier = Arc::new(NodeVerifier { authority, policy: policy.clone() });
+        Arc::make_mut(&mut tls.config).dangerous().set_certificate_verifier(verifier);
+        Ok(tls)
     }
 
     /// For callers that resolve names themselves: the server at `address` is `endpoint`,

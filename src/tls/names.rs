@@ -1,5 +1,6 @@
 //! The names in a certificate, and the verifier of clients.
 
+use super::policy::AllowedNames;
 use super::refusal::RefusedName;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -60,6 +61,7 @@ fn first(certificate: &CertificateDer<'_>) -> Option<String> {
 pub(super) struct ClientVerifier {
     pub(super) authority: Arc<dyn ClientCertVerifier>,
     pub(super) name: Option<ServerName<'static>>,
+    pub(super) allowed: AllowedNames,
     pub(super) refused: RefusedName,
 }
 
@@ -76,6 +78,7 @@ impl ClientCertVerifier for ClientVerifier {
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.authority.verify_client_cert(own, others, now);
         let verified = verified.and_then(|ok| super::explain::check_key(own).map(|()| ok));
+        let verified = verified.and_then(|ok| self.allowed.check(own).map(|()| ok));
         let verified = verified.inspect_err(|_| drop(self.refused.replace(first(own))))?;
         let Some(name) = &self.name else { return Ok(verified) };
         let own = webpki::EndEntityCert::try_from(own).map_err(|_| Bad::BadEncoding)?;

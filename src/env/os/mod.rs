@@ -21,6 +21,8 @@ mod in_place;
 mod jobs;
 mod lane_limit;
 mod name_lookup;
+#[doc(hidden)]
+pub mod special_files;
 #[cfg(target_os = "linux")]
 mod turns;
 mod usage;
