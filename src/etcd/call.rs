@@ -8,6 +8,7 @@
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::deflection::{Availability, DEFLECTED, Deflections};
+use crate::internal::RequestLimits;
 use crate::login::{self, CallLogin, Logins};
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
 use crate::observer::{CallReports, CallStart};
@@ -154,6 +155,7 @@ pub(crate) struct Shared {
     /// See [`Health::barrier`](crate::internal::Health::barrier).
     pub barrier: Option<&'static str>,
     pub availability: Availability,
+    pub limits: RequestLimits,
     pub deflections: Deflections,
     pub has_new_probe: bool,
     pub reports: CallReports,
@@ -465,10 +467,17 @@ impl Call {
         };
         let Some(call) = shared.call(self.id) else { return Ok(None) };
         let before = call.input.len();
-        let message = call.input.next(self.codec, limits);
+        let message = call.input.next::<M>(self.codec, limits);
         let taken = before - call.input.len();
         shared.held_bytes -= taken;
         shared.decoded_bytes += taken;
+
+        if let (Some(most), Ok(Some((request, _)))) = (shared.limits.bytes, &message)
+            && self.method.has_values()
+            && request.encoded_len() as u64 > most
+        {
+            return Err(Status::TOO_LARGE);
+        }
         message
     }
 

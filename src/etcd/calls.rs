@@ -358,6 +358,11 @@ impl Calls {
         self.shared.borrow_mut().availability = availability;
     }
 
+    #[doc(hidden)]
+    pub fn set_limits(&mut self, limits: crate::internal::RequestLimits) {
+        self.shared.borrow_mut().limits = limits;
+    }
+
     fn end_all(&mut self, is_meant: fn(&CallState) -> bool) {
         let shared = &mut *self.shared.borrow_mut();
         for id in shared.calls.keys().collect::<Vec<CallId>>() {

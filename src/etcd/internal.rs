@@ -8,6 +8,15 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_proto::internal::Command;
 use std::rc::Rc;
 
+/// The limits that an operator has set, besides those of BeachDB.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RequestLimits {
+    /// The encoded size of a request with values.
+    pub bytes: Option<u64>,
+    /// The length of each list of a transaction.
+    pub txn_ops: Option<usize>,
+}
+
 /// The node, as one connection sees it.
 pub trait NodePort: Accounts + Health {
     /// Its state now.

@@ -140,7 +140,8 @@ fn body(
 
 async fn txn(call: &Call, request: TxnRequest) -> Result<(TxnResponse, Lists), Status> {
     let NodeView { max_txn_ops, max_held_bytes, .. } = call.view();
-    check_lists(&request, max_txn_ops)?;
+    let configured = call.shared().limits.txn_ops.unwrap_or(usize::MAX);
+    check_lists(&request, max_txn_ops.min(configured))?;
     let list_bytes = list_bytes(&request);
     let mut held = call.hold(list_bytes);
     if list_bytes > FEW_OPS_BYTES && call.shared().held_bytes > max_held_bytes {

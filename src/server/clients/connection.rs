@@ -159,6 +159,15 @@ pub trait Sink {
     fn login_time_s(&self) -> u64 {
         beachdb_env::os::wall_clock().as_secs()
     }
+    /// Whether this connection uses TLS.
+    #[doc(hidden)]
+    fn uses_tls(&self) -> bool {
+        self.view().is_tls
+    }
+    #[doc(hidden)]
+    fn rules(&self) -> Option<&super::rules::ClientRules> {
+        None
+    }
     /// Whether clients reach this node under this host name.
     fn is_own_name(&self, _name: &str) -> bool {
         false

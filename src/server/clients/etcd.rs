@@ -21,13 +21,17 @@ mod websocket;
 
 use crate::clients::connection::Sink;
 use crate::clients::output::Output;
+use crate::clients::rules::ClientRules;
 use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
 use beachdb_etcd::internal::{Accounts, Availability, Health, NodePort};
-use beachdb_etcd::{CallObserver, Calls, Condition, LoginInputs, NodeView, is_etcd_path};
+use beachdb_etcd::{
+    CallObserver, Calls, Codec, Condition, Head, LoginInputs, NodeView, Opening, Refusal,
+    is_etcd_path,
+};
 use beachdb_node::NodeState;
 use beachdb_proto::internal::{Command, Reply};
 use http1::Http1;
@@ -69,15 +73,35 @@ trait Transport: std::fmt::Debug {
 
 /// What a transport asks of the server about a request.
 trait Host {
-    /// Whether a JSON request may call the server by this name.
-    fn accepts_name(&self, name: &str) -> bool;
+    /// Whether the connection needs TLS or a login, so that no web page can use it.
+    fn is_guarded(&self) -> bool;
+    fn has_name(&self, name: &str) -> bool;
+    fn client_rules(&self) -> Option<&ClientRules>;
 }
 
 impl<S: Sink> Host for S {
-    fn accepts_name(&self, name: &str) -> bool {
-        let view = self.view();
-        view.is_tls || view.requires_login || self.is_own_name(name)
+    fn is_guarded(&self) -> bool {
+        self.uses_tls() || self.view().requires_login
     }
+
+    fn has_name(&self, name: &str) -> bool {
+        self.is_own_name(name)
+    }
+
+    fn client_rules(&self) -> Option<&ClientRules> {
+        self.rules()
+    }
+}
+
+/// The call that a request makes, if the server allows it.
+fn route(head: &impl Head, host: &dyn Host) -> Result<Opening, Refusal> {
+    let opening = beachdb_etcd::route(head, |name| host.is_guarded() || host.has_name(name))?;
+    if opening.codec == Codec::Json
+        && let Some(rules) = host.client_rules()
+    {
+        rules.check_json(head, host.is_guarded())?;
+    }
+    Ok(opening)
 }
 
 /// Adapts a sink to the node interface of the crate `etcd`.
@@ -188,6 +212,7 @@ impl EtcdPort {
         }
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
             self.calls.set_availability(sink.availability());
+            self.calls.set_limits(sink.rules().map(|rules| rules.limits).unwrap_or_default());
             self.transport.receive(now, &mut self.calls, sink);
         }
         if self.is_winding_down {

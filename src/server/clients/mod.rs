@@ -11,3 +11,4 @@ pub mod output;
 pub mod password_lane;
 pub mod refused_clients;
 pub mod request_records;
+pub mod rules;

@@ -1,5 +1,6 @@
 //! Builds and runs the event loop of one region: its ports, its node, its links to other nodes.
 
+use crate::clients::rules::ClientRules;
 use crate::daemon::last_look::LastLook;
 use crate::daemon::regions::Regions;
 use crate::event_loop::{self, Context, EventLoop, Limits, LoopConfig, Ports, RegionHandle};
@@ -97,8 +98,9 @@ impl Unopened {
         env.jobs.submit(Lane::Settings, Box::new(|| Box::new(())));
         env.jobs.wait(Duration::MAX);
         env.jobs.poll(&mut Vec::new());
-        let fingerprint = reloader.config().tls.fingerprint(&*env.disk);
-        let certificates = reloader.config().tls.load(&*env.disk)?;
+        let Config { tls, tls_options, .. } = reloader.config();
+        let fingerprint = tls.fingerprint(&*env.disk, tls_options);
+        let certificates = tls.load_with(&*env.disk, tls_options)?;
         Ok(Self { poll, waker, ports, signals, env, certificates, fingerprint })
     }
 
@@ -180,9 +182,10 @@ impl Unopened {
             data_dir: place.dir.display().to_string(),
             prints_ready,
             on_terminal: process.on_terminal,
-            tls: tls.polling(fingerprint),
+            tls: tls.polling(config.tls_options.clone(), fingerprint),
             io_uring: config.get(&settings::IO_URING),
-            exits_when_removed: is_etcd_member,
+            is_etcd_member,
+            rules: ClientRules::of(config),
         };
         regions.subscribe(&waker);
         let region = Some(RegionHandle::new(Arc::clone(regions), place.further));
@@ -267,14 +270,19 @@ fn run_further(
         Ok::<_, ServerError>(SocketAddr::new(address.ip(), port))
     };
     let all_moved = |all: &[SocketAddr]| all.iter().copied().map(moved).collect::<Result<_, _>>();
-    let Addresses { listen, peer, http } = &regions.first_ports;
-    let at =
-        Addresses { listen: all_moved(listen)?, peer: all_moved(peer)?, http: all_moved(http)? };
+    let Addresses { listen, peer, http, is_dual_stack, .. } = &regions.first_ports;
+    let at = Addresses {
+        listen: all_moved(listen)?,
+        peer: all_moved(peer)?,
+        http: all_moved(http)?,
+        is_dual_stack: *is_dual_stack,
+        ..Addresses::default()
+    };
     let Some(unopened) = bind_patiently(regions, &reloader, &at)? else { return Ok(()) };
     let moved = |address: &str| first.address_of(region, address).unwrap_or_default();
     let Advertised { client, peer } = &regions.first_advertised;
     let advertised = Advertised { client: moved(client), peer: moved(peer) };
-    log::info!("regions: starting listen={} dir={dir:?}", at.listen[0]);
+    log::info!("regions: starting listen={} dir={dir:?}", at.first_for_clients());
     let place = Place {
         further: Some(region),
         dir,

@@ -15,7 +15,7 @@ use super::context::Context;
 use super::service::Node;
 use crate::clients::client::{Client, ClientKey, EVENTS};
 use crate::clients::connection::Connection;
-use crate::net::listeners::Listeners;
+use crate::net::listeners::{Accepted, Listeners};
 use crate::net::transport::Transport;
 use crate::observation::counters::CloseReason;
 use crate::observation::logging::field_value;
@@ -23,9 +23,7 @@ use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_node::{Event, NodeState};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
-use mio::net::TcpStream;
 use std::cmp::Reverse;
-use std::net::SocketAddr;
 
 /// The most connections that one turn accepts.
 const ACCEPTS_PER_TURN: usize = 256;
@@ -115,9 +113,9 @@ impl Acceptor {
 
         for _ in 0..ACCEPTS_PER_TURN {
             match self.listeners.as_mut().map(|listeners| listeners.accept_due(cx.now)) {
-                Some(Ok(Some((socket, peer)))) => {
+                Some(Ok(Some(accepted))) => {
                     self.is_failing = false;
-                    self.open(cx, clients, socket, peer, is_draining);
+                    self.open(cx, clients, accepted, is_draining);
                 }
                 Some(Ok(None)) | None => break,
                 Some(Err(error)) => {
@@ -141,11 +139,13 @@ impl Acceptor {
         &mut self,
         cx: &mut Context,
         clients: &mut Clients,
-        socket: TcpStream,
-        peer: SocketAddr,
+        Accepted { socket, from: peer, is_tls }: Accepted,
         is_draining: bool,
     ) {
-        if cx.settings.tls.is_full() && !self.make_room(cx, clients, |one| one.is_handshaking) {
+        if is_tls
+            && cx.settings.tls.is_full()
+            && !self.make_room(cx, clients, |one| one.is_handshaking)
+        {
             cx.counters.refused += 1;
             return log::warn!(
                 "clients: closed a new connection, too many TLS handshakes are incomplete client={peer} limit={MAX_TLS_HANDSHAKES}"
@@ -166,7 +166,9 @@ impl Acceptor {
         if let Err(e) = socket.set_nodelay(true) {
             log::debug!("clients: cannot set TCP_NODELAY client={peer} error={:?}", e.to_string());
         }
-        let tls = if cx.service.node().sends_clients_away() {
+        let tls = if !is_tls {
+            Ok(None)
+        } else if cx.service.node().sends_clients_away() {
             cx.settings.tls.accept_preferring_http1()
         } else {
             cx.settings.tls.accept()
@@ -256,7 +258,7 @@ fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients) -> bool {
     log::warn!(
         "clients: closed a connection of a user who has almost all of them client={} user={}",
         clients[key].caller.address,
-        field_value(&user)
+        field_value(user)
     );
     cx.counters.refused += 1;
     clients.close(cx, key, CloseReason::Killed);

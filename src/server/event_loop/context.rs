@@ -4,6 +4,7 @@ use super::reloading::Limits;
 use super::service::Service;
 use crate::clients::login_clock::LoginClock;
 use crate::clients::request_records::RequestRecords;
+use crate::clients::rules::ClientRules;
 use crate::nanos;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{Counters, Gauges, process_metrics};
@@ -40,8 +41,10 @@ pub struct LoopConfig {
     pub tls: TlsConfig,
     /// Whether to try a [`SocketBatch`].
     pub io_uring: bool,
-    /// Whether the process ends after the removal of its node, as etcd does.
-    pub exits_when_removed: bool,
+    /// Whether this is the first region under etcd's flags. The process then ends after the removal
+    /// of its node, as etcd does.
+    pub is_etcd_member: bool,
+    pub rules: ClientRules,
 }
 
 /// The time, the node, its peers, the settings, and the counters. It holds no part of the loop, so

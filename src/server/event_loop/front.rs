@@ -5,6 +5,7 @@ use super::context::{Context, wall_ms};
 use super::logins::Logins;
 use super::recording::Recording;
 use crate::clients::connection::{Incoming, LoginStep, Sink};
+use crate::clients::rules::ClientRules;
 use crate::observation::counters::Gauges;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
@@ -31,6 +32,7 @@ pub(super) struct Front<'a> {
     pub at: Nanos,
     pub conn: u64,
     pub address: SocketAddr,
+    pub uses_tls: bool,
     /// The client has logged in, or has shown a certificate.
     pub has_new_user: bool,
     /// The decision about the last AUTH.
@@ -96,7 +98,8 @@ impl Sink for Front<'_> {
             max_held_bytes: node.config().request_memory.input_bytes / 2,
             further_region: Some(node.region_id()).filter(|id| *id != RegionId::FIRST),
             has_other_regions: node.has_other_regions(),
-            is_tls: self.cx.settings.tls.is_on_for_clients(),
+            is_tls: self.cx.settings.tls.is_on_for_clients()
+                && !self.cx.settings.rules.advertises_plain,
             is_peer_tls: self.cx.settings.tls.has_peer_tls(),
         }
     }
@@ -120,6 +123,14 @@ impl Sink for Front<'_> {
 
     fn login_time_s(&self) -> u64 {
         self.cx.login_clock.unix_s(self.at, wall_ms())
+    }
+
+    fn uses_tls(&self) -> bool {
+        self.uses_tls
+    }
+
+    fn rules(&self) -> Option<&ClientRules> {
+        Some(&self.cx.settings.rules)
     }
 
     fn is_own_name(&self, name: &str) -> bool {
@@ -169,7 +180,7 @@ impl Front<'_> {
 
     /// The client has shown a certificate with these names.
     pub fn introduce(&mut self, names: Vec<String>) {
-        if !names.is_empty() {
+        if !names.is_empty() && !self.cx.settings.rules.ignores_names {
             let event = Event::Certificate { conn: self.conn, names };
             self.cx.step(self.at, event);
             self.has_new_user = true;

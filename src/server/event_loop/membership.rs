@@ -5,7 +5,7 @@ use super::context::Context;
 use crate::ServerError;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_etcd::internal::Availability;
-use beachdb_node::{NodeState, OpenError};
+use beachdb_node::{NodeState, OpenError, PeerFacts};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
@@ -57,12 +57,20 @@ impl Leaving {
             availability == Availability::Closed && cx.service.state() == NodeState::Removed;
         if !is_removed {
             self.exit_at = None;
-        } else if !self.is_removed && cx.settings.exits_when_removed {
+        } else if !self.is_removed && cx.settings.is_etcd_member {
             self.exit_at = Some(cx.now.plus(EXIT_DELAY_NS));
         }
 
         *self = Self { availability, is_removed, ..*self };
         self.exit_at.take_if(|at| *at <= cx.now).is_some()
+    }
+}
+
+/// Logs etcd's words for a link between members, because Bitnami's start script waits for them.
+pub(super) fn log_link(cx: &Context, peer: &PeerFacts) {
+    if cx.settings.is_etcd_member && peer.known == cx.service.node().replica().incarnation {
+        let node = peer.replica.node;
+        log::info!("peers: established TCP streaming connection with remote peer node={node}");
     }
 }
 

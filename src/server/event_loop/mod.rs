@@ -152,10 +152,11 @@ impl EventLoop {
         region: Option<RegionHandle>,
     ) -> io::Result<Self> {
         cx.poll.registry().register(&mut signals, Token(SIGNAL), Interest::READABLE)?;
-        let http_address = http.as_ref().map(|http| http.listeners().local_addr()).transpose()?;
+        let listen = listener.addresses().next();
+        let http_address = http.as_ref().and_then(|http| http.listeners().addresses().next());
         Ok(Self {
             clients: Clients::default(),
-            readiness: Readiness::new(listener.local_addr()?, http_address),
+            readiness: Readiness::new(listen, http_address),
             acceptor: Acceptor::new(cx.now, listener),
             logins: Logins::default(),
             shedder: Shedder::default(),
@@ -265,7 +266,11 @@ impl EventLoop {
         }
         self.cx.step(self.cx.clock.now(), Event::EndOfTurn);
         if self.leaving.follow_state(&mut self.cx, &mut self.clients) && self.regions() <= 1 {
-            log::warn!("drain: exiting, because this member was removed from its cluster");
+            // Bitnami's start script waits for etcd's words.
+            log::warn!(
+                "drain: exiting, because this member was removed from its cluster \
+                 reason=\"the member has been permanently removed from the cluster\""
+            );
             self.stopping.begin_drain(&mut self.cx, &mut self.clients);
         }
         if self.stopping.continue_drain(&mut self.cx, &self.clients) {
@@ -453,6 +458,7 @@ impl EventLoop {
                     self.carry_out()?;
                     // The link may have ended before the node learned of it.
                     if self.cx.peers.activate(self.cx.now, token, facts.replica) {
+                        membership::log_link(&self.cx, &facts);
                         self.cx.step(read_at, Event::PeerUp(facts));
                     }
                 }

@@ -1,14 +1,13 @@
 //! The listening sockets. They are bound before anything else is done.
 
 use super::{HTTP, LISTEN};
-use crate::net::listeners::Listeners;
+use crate::net::listeners::{Endpoint, LOCAL, Listeners, Place};
 use crate::observation::http::HttpPort;
 use crate::settings::config::Addresses;
 use crate::{ServerError, peers};
-use beachdb_env::os::deepen_backlog;
-use mio::net::TcpListener;
-use mio::{Interest, Poll, Token};
-use std::net::SocketAddr;
+use mio::{Poll, Token};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
 
 /// The sockets that are open before the node is.
 pub struct Ports {
@@ -18,42 +17,51 @@ pub struct Ports {
     pub peer: Listeners,
     /// The HTTP port.
     pub http: Option<HttpPort>,
+    /// Where they listen, with the ports that the system has picked.
+    pub addresses: Addresses,
 }
 
 impl Ports {
     /// Binds all, so that a port in use is found before the data directory is touched.
     pub fn bind(poll: &Poll, at: &Addresses) -> Result<Self, ServerError> {
-        let open_one = |what, address, token| -> Result<TcpListener, ServerError> {
-            let failed = |source| ServerError::Bind { what, address, source };
-            let mut listener = TcpListener::bind(address).map_err(failed)?;
-            if token != HTTP
-                && let Err(e) = deepen_backlog(&listener)
-            {
-                log::warn!("start: cannot enlarge the listen queue error={:?}", e.to_string());
+        let open = |what, token, addresses: &mut Vec<SocketAddr>, urls: &[Endpoint]| {
+            let own = addresses
+                .iter()
+                .map(|at| Endpoint { place: Place::Tcp(*at), is_tls: token != HTTP });
+            let mut listeners = Listeners::default();
+            for endpoint in own.chain(urls.iter().cloned()) {
+                let bound = listeners.bind(endpoint.clone(), poll.registry(), Token(token));
+                let bound = bound.map_err(|source| bind_error(what, &endpoint, source))?;
+                if at.is_dual_stack {
+                    add_ipv6(&mut listeners, bound, poll, Token(token));
+                }
             }
-            poll.registry().register(&mut listener, Token(token), Interest::READABLE)?;
-            Ok(listener)
+            *addresses = listeners.addresses().take(addresses.len()).collect();
+            Ok::<_, ServerError>(listeners)
         };
-        let open = |what, addresses: &[SocketAddr], token| {
-            let sockets = addresses.iter().map(|address| open_one(what, *address, token));
-            sockets.collect::<Result<_, _>>().map(Listeners::new)
-        };
-        let listener = open("client port (--listen)", &at.listen, LISTEN)?;
-        let peer = open("peer port (--peer-listen)", &at.peer, peers::LISTEN)?;
-        let http = match at.http.is_empty() {
-            true => None,
-            false => Some(HttpPort::new(open("HTTP port (--http)", &at.http, HTTP)?, HTTP)),
-        };
-        Ok(Self { listener, peer, http })
-    }
 
-    /// Where they listen, with the ports that the system has picked.
-    pub fn addresses(&self) -> std::io::Result<Addresses> {
-        let http = self.http.as_ref().map(|http| http.listeners().local_addrs()).transpose()?;
-        Ok(Addresses {
-            listen: self.listener.local_addrs()?,
-            peer: self.peer.local_addrs()?,
-            http: http.unwrap_or_default(),
-        })
+        let mut addresses = at.clone();
+        let listener =
+            open("client port (--listen)", LISTEN, &mut addresses.listen, &at.listen_urls)?;
+        let peer = open("peer port (--peer-listen)", peers::LISTEN, &mut addresses.peer, &[])?;
+        let http = open("HTTP port (--http)", HTTP, &mut addresses.http, &at.http_urls)?;
+        let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
+        Ok(Self { listener, peer, http, addresses })
     }
+}
+
+/// Extends 0.0.0.0 to IPv6. The node also starts on a machine without IPv6.
+fn add_ipv6(listeners: &mut Listeners, bound: Endpoint, poll: &Poll, token: Token) {
+    let Some(address) = bound.tcp().filter(|at| at.ip() == Ipv4Addr::UNSPECIFIED) else { return };
+    let endpoint = Endpoint { place: Place::AnyIpv6(address.port()), ..bound };
+    if let Err(error) = listeners.bind(endpoint, poll.registry(), token) {
+        log::info!("start: a port has only IPv4 at={address} error={:?}", error.to_string());
+    }
+}
+
+fn bind_error(what: &'static str, at: &Endpoint, mut source: io::Error) -> ServerError {
+    if let Place::Unix(path) = &at.place {
+        source = io::Error::new(source.kind(), format!("Unix socket {}: {source}", path.display()));
+    }
+    ServerError::Bind { what, address: at.tcp().unwrap_or(LOCAL), source }
 }

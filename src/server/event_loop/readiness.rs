@@ -1,6 +1,7 @@
 //! [`Readiness`]: prints the `ready` line, and logs why the node is not ready.
 
 use super::context::Context;
+use crate::net::systemd;
 use crate::observation::logging::print_line;
 use beachdb_base::Nanos;
 use std::net::SocketAddr;
@@ -10,7 +11,7 @@ const EXPLAIN: u64 = 10_000_000_000;
 
 /// What the loop has reported about the node's readiness.
 pub(super) struct Readiness {
-    listen: SocketAddr,
+    listen: Option<SocketAddr>,
     http: Option<SocketAddr>,
     is_announced: bool,
     /// When the loop next logs why the node is not ready.
@@ -18,7 +19,7 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    pub const fn new(listen: SocketAddr, http: Option<SocketAddr>) -> Self {
+    pub const fn new(listen: Option<SocketAddr>, http: Option<SocketAddr>) -> Self {
         Self { listen, http, is_announced: false, explain_at: None }
     }
 
@@ -45,11 +46,12 @@ impl Readiness {
         }
 
         let role = cx.service.node().role().name();
-        let listen = self.listen;
+        let [listen, http] =
+            [self.listen, self.http].map(|at| at.map_or("off".into(), |at| at.to_string()));
         if !cx.settings.prints_ready {
             return log::info!("regions: ready role={role} listen={listen}");
         }
-        let http = self.http.as_ref().map_or("off".into(), ToString::to_string);
+        systemd::notify_ready();
         print_line(format!(
             "beachd ready node={} role={role} listen={listen} http={http} data={}",
             cx.settings.node_id, cx.settings.data_dir

@@ -131,6 +131,7 @@ impl EventLoop {
             at,
             conn: key.number(),
             address: client.caller.address,
+            uses_tls: client.socket.is_tls(),
             has_new_user: false,
             login_step: LoginStep::Check,
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),

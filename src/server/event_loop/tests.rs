@@ -210,8 +210,8 @@ fn assemble(
     let env = Env { clock, ..sim::env(1).0 };
     let poll = Poll::new().unwrap();
     let ports = bind_any(&poll);
-    let listen = ports.listener.local_addr().unwrap();
-    let peer = ports.peer.local_addr().unwrap();
+    let listen = ports.listener.addresses().next().unwrap();
+    let peer = ports.peer.addresses().next().unwrap();
 
     let me = Me {
         replica: ReplicaId { node: NodeId(1), incarnation: 1 },
@@ -239,7 +239,8 @@ fn assemble(
         on_terminal: false,
         tls: TlsConfig::new(Default::default(), Arc::clone(&env.disk), tls),
         io_uring: true,
-        exits_when_removed: false,
+        is_etcd_member: false,
+        rules: Default::default(),
     };
 
     let service = Box::new(Scripted::new(Rc::clone(&small)));
@@ -255,7 +256,7 @@ fn bind_any(poll: &Poll) -> Ports {
     static HOST: AtomicU8 = AtomicU8::new(1);
     let any = vec![SocketAddr::from(([127, 0, 200, HOST.fetch_add(1, Ordering::Relaxed)], 0))];
     let at =
-        crate::settings::config::Addresses { listen: any.clone(), peer: any, http: Vec::new() };
+        crate::settings::config::Addresses { listen: any.clone(), peer: any, ..Default::default() };
     Ports::bind(poll, &at).unwrap()
 }
 

@@ -48,7 +48,13 @@ impl Website {
     pub fn serve(&mut self, cx: &mut Context, token: usize, gauges: Gauges, is_draining: bool) {
         let Some(http) = &mut self.http else { return };
         cx.update_links();
-        http.on_event(token, cx.now, cx.poll.registry(), &View { cx, gauges, is_draining });
+        http.on_event(
+            token,
+            cx.now,
+            cx.poll.registry(),
+            &cx.settings.tls,
+            &View { cx, gauges, is_draining },
+        );
         cx.plan_sweep();
     }
 

@@ -5,17 +5,58 @@
 
 use crate::net::accept;
 use beachdb_base::Nanos;
-use mio::net::{TcpListener, TcpStream};
-use std::io;
-use std::net::SocketAddr;
+use beachdb_env::os::deepen_backlog;
+use beachdb_env::os::special_files::remove_socket;
+use mio::net::TcpStream;
+use mio::unix::SourceFd;
+use mio::{Interest, Registry, Token};
+use socket2::{Domain, SockAddr, Socket, Type};
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 
+/// Stands for the address of a Unix socket, and of its clients.
+pub const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 /// The pause after an error, which is usually a lack of descriptors or memory.
 const PAUSE: u64 = 100_000_000;
 
-/// At least one listening socket.
-#[derive(Debug)]
+/// The address of a listening socket.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Place {
+    Tcp(SocketAddr),
+    /// This port on every IPv6 address, but on no IPv4 address.
+    AnyIpv6(u16),
+    Unix(PathBuf),
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Endpoint {
+    pub place: Place,
+    /// Whether its connections use TLS, if the port has a certificate.
+    pub is_tls: bool,
+}
+
+impl Endpoint {
+    pub const fn tcp(&self) -> Option<SocketAddr> {
+        if let Place::Tcp(address) = self.place { Some(address) } else { None }
+    }
+}
+
+/// A new connection.
+pub struct Accepted {
+    /// It may be a Unix socket, which takes the same calls except for the options of TCP.
+    pub socket: TcpStream,
+    pub from: SocketAddr,
+    /// As in its [`Endpoint`].
+    pub is_tls: bool,
+}
+
+#[derive(Debug, Default)]
 pub struct Listeners {
-    sockets: Vec<TcpListener>,
+    /// The endpoints have the ports that the system has picked.
+    sockets: Vec<(Socket, Endpoint)>,
     /// The socket that was tried last. They take turns, so that a busy one does not starve another.
     last: usize,
     /// The time of the next attempt. mio reports only the edge, so it is set until accept blocks.
@@ -23,20 +64,34 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Takes sockets that are registered under the same token.
-    pub fn new(sockets: Vec<TcpListener>) -> Self {
-        assert!(!sockets.is_empty(), "a port has an address");
-        Self { sockets, last: 0, due: Some(Nanos::ZERO) }
+    /// Opens one more socket, and returns its endpoint.
+    pub fn bind(
+        &mut self,
+        mut at: Endpoint,
+        registry: &Registry,
+        token: Token,
+    ) -> io::Result<Endpoint> {
+        let socket = bind(&at.place)?;
+        // This call also begins to listen.
+        deepen_backlog(&socket)?;
+        socket.set_nonblocking(true)?;
+        registry.register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE)?;
+
+        if let Place::Tcp(address) = &mut at.place {
+            *address = socket.local_addr()?.as_socket().expect("it is an IP socket");
+        }
+        self.sockets.push((socket, at.clone()));
+        self.due = Some(Nanos::ZERO);
+        Ok(at)
     }
 
-    /// The first address, with the port that the system has picked.
-    pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.sockets[0].local_addr()
+    pub const fn is_empty(&self) -> bool {
+        self.sockets.is_empty()
     }
 
-    /// All addresses.
-    pub fn local_addrs(&self) -> io::Result<Vec<SocketAddr>> {
-        self.sockets.iter().map(TcpListener::local_addr).collect()
+    /// The TCP addresses, in the order in which they were bound.
+    pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.sockets.iter().filter_map(|(_, endpoint)| endpoint.tcp())
     }
 
     /// mio has reported a socket. This does not end a pause.
@@ -60,7 +115,7 @@ impl Listeners {
     }
 
     /// Calls [`Listeners::accept`] if an attempt is due. An error starts a pause.
-    pub fn accept_due(&mut self, now: Nanos) -> io::Result<Option<(TcpStream, SocketAddr)>> {
+    pub fn accept_due(&mut self, now: Nanos) -> io::Result<Option<Accepted>> {
         if self.due.is_none_or(|at| at > now) {
             return Ok(None);
         }
@@ -75,13 +130,39 @@ impl Listeners {
     }
 
     /// Returns the next connection, or `None` if no socket has one.
-    pub fn accept(&mut self) -> io::Result<Option<(TcpStream, SocketAddr)>> {
+    pub fn accept(&mut self) -> io::Result<Option<Accepted>> {
         for _ in 0..self.sockets.len() {
             self.last = (self.last + 1) % self.sockets.len();
-            if let Some(accepted) = accept::next(|| self.sockets[self.last].accept())? {
-                return Ok(Some(accepted));
+            let (listener, endpoint) = &self.sockets[self.last];
+            if let Some((socket, from)) = accept::next(|| listener.accept())? {
+                socket.set_nonblocking(true)?;
+                let socket = TcpStream::from_std(socket.into());
+                let from = from.as_socket().unwrap_or(LOCAL);
+                return Ok(Some(Accepted { socket, from, is_tls: endpoint.is_tls }));
             }
         }
         Ok(None)
     }
+}
+
+fn bind(place: &Place) -> io::Result<Socket> {
+    let address = match place {
+        Place::Tcp(address) => SockAddr::from(*address),
+        Place::AnyIpv6(port) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, *port)).into(),
+        Place::Unix(path) => {
+            // The file of a socket outlives its process.
+            if UnixStream::connect(path).is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused) {
+                remove_socket(path)?;
+            }
+            SockAddr::unix(path)?
+        }
+    };
+
+    let socket = Socket::new(address.domain(), Type::STREAM, None)?;
+    socket.set_reuse_address(address.domain() != Domain::UNIX)?;
+    if let Place::AnyIpv6(_) = place {
+        socket.set_only_v6(true)?;
+    }
+    socket.bind(&address)?;
+    Ok(socket)
 }

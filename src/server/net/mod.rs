@@ -4,5 +4,7 @@ pub mod accept;
 pub mod http_framing;
 pub mod listeners;
 pub mod socket_batch;
+pub mod systemd;
 pub mod tls_config;
 pub mod transport;
+pub mod url;

@@ -12,16 +12,15 @@ use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_env::os::wall_clock;
 use beachdb_env::{Completion, Disk, JobId, JobOutput, Jobs, Lane};
 use beachdb_node::CertificateExpiry;
-use beachdb_tls::{
-    ANY_NAME, ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates,
-};
+use beachdb_tls::internal::{NODE_NAME, Policy};
+use beachdb_tls::{ClientTls, Clients, Identity, ServerTls, Session, TlsError, check_dates};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// The default name in the certificates of nodes. It is not an address, because the address of a
 /// node can change.
-pub const PEER_NAME: &str = "beachdb-node";
+pub const PEER_NAME: &str = NODE_NAME;
 
 /// The time between two comparisons of the files.
 const POLL_NS: u64 = 1_000_000_000;
@@ -61,6 +60,16 @@ pub struct PeerPort {
     pub name: String,
 }
 
+/// The TLS settings besides the [`TlsFiles`].
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TlsOptions {
+    pub client: Policy,
+    pub peer: Policy,
+    pub peer_crl: Option<PathBuf>,
+    /// The certificates that the start creates.
+    pub self_signed: Vec<Identity>,
+}
+
 /// TLS between nodes: each side sends a certificate of the same CA.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
@@ -69,6 +78,10 @@ pub struct PeerTls {
 }
 
 impl PeerTls {
+    pub(crate) const fn dialing(&self) -> &ClientTls {
+        &self.client
+    }
+
     /// For a connection that another node has opened.
     pub fn accept(&self) -> Result<Session, String> {
         self.server.accept().map_err(|e| e.to_string())
@@ -129,38 +142,44 @@ impl TlsFiles {
     }
 
     /// A hash of their contents.
-    pub(crate) fn fingerprint(&self, disk: &dyn Disk) -> u64 {
+    pub(crate) fn fingerprint(&self, disk: &dyn Disk, options: &TlsOptions) -> u64 {
         let client =
             self.client.iter().flat_map(|ClientPort { identity, client_ca, client_crl }| {
                 [&identity.cert, &identity.key].into_iter().chain(client_ca).chain(client_crl)
             });
         let peer =
             self.peer.iter().flat_map(|port| [&port.identity.cert, &port.identity.key, &port.ca]);
-        beachdb_tls::fingerprint(disk, client.chain(peer).map(PathBuf::as_path))
+        let dialing = options.peer.dials_as.iter().flat_map(|own| [&own.cert, &own.key]);
+        let all = client.chain(peer).chain(dialing).chain(&options.peer_crl);
+        beachdb_tls::fingerprint(disk, all.map(PathBuf::as_path))
     }
 
     /// Reads all of them.
     pub fn load(&self, disk: &dyn Disk) -> Result<Certificates, TlsError> {
+        self.load_with(disk, &TlsOptions::default())
+    }
+
+    pub(crate) fn load_with(
+        &self,
+        disk: &dyn Disk,
+        options: &TlsOptions,
+    ) -> Result<Certificates, TlsError> {
         let client = |port: &ClientPort| {
             let clients = port
                 .client_ca
                 .as_deref()
                 .map(|ca| Clients { crl: port.client_crl.as_deref(), ..Clients::of(ca) });
-            ServerTls::load(disk, &port.identity, clients)
+            ServerTls::load_with(disk, &port.identity, clients, &options.client)
                 .map(|tls| tls.with_protocols(&["h2", "http/1.1"]))
         };
         let peer = |port: &PeerPort| -> Result<PeerTls, TlsError> {
-            let identity = &port.identity;
-            let ca = port.ca.as_path();
-            let name = port.name.as_str();
-            let shared_name = Some(name).filter(|name| *name != ANY_NAME);
+            let policy = &Policy { refuses_1_2: true, ..options.peer.clone() };
+            let nodes =
+                Clients { ca: &port.ca, crl: options.peer_crl.as_deref(), name: Some(&port.name) };
+            let callers = if policy.trusts_all_nodes { None } else { Some(nodes) };
             Ok(PeerTls {
-                server: ServerTls::load(
-                    disk,
-                    identity,
-                    Some(Clients { name: Some(name), ..Clients::of(ca) }),
-                )?,
-                client: ClientTls::load(disk, Some(ca), Some(identity), shared_name)?,
+                server: ServerTls::load_with(disk, &port.identity, callers, policy)?,
+                client: ClientTls::of_node(disk, &port.identity, nodes, policy)?,
             })
         };
         Ok(Certificates {
@@ -200,6 +219,7 @@ struct Fingerprints {
 /// certificates.
 pub struct TlsConfig {
     files: TlsFiles,
+    options: TlsOptions,
     disk: Arc<dyn Disk>,
     /// Each [`Place`] holds a clone, so the reference count gives the number of handshakes.
     places: Arc<()>,
@@ -226,6 +246,7 @@ impl TlsConfig {
     pub fn new(files: TlsFiles, disk: Arc<dyn Disk>, client: Option<ServerTls>) -> Self {
         Self {
             files,
+            options: TlsOptions::default(),
             disk,
             places: Arc::default(),
             client,
@@ -237,7 +258,8 @@ impl TlsConfig {
 
     /// Reloads the files whenever they change. They had this fingerprint before they were loaded.
     #[must_use]
-    pub(crate) fn polling(mut self, fingerprint: u64) -> Self {
+    pub(crate) fn polling(mut self, options: TlsOptions, fingerprint: u64) -> Self {
+        self.options = options;
         self.fingerprints.loaded = fingerprint;
         self.poll_at = (self.files != TlsFiles::default()).then_some(Nanos::ZERO);
         self
@@ -271,6 +293,11 @@ impl TlsConfig {
         self.begin(self.client.clone().map(|tls| tls.with_protocols(&["http/1.1", "h2"])).as_ref())
     }
 
+    /// Starts TLS on the HTTP port, which has its own limit on connections.
+    pub(crate) fn accept_http(&self) -> Option<Session> {
+        self.client.clone()?.with_protocols(&["http/1.1"]).accept().ok()
+    }
+
     fn begin(&self, tls: Option<&ServerTls>) -> Result<Option<(Session, Place)>, String> {
         let Some(tls) = tls else { return Ok(None) };
         let session = tls.accept().map_err(|e| e.to_string())?;
@@ -285,14 +312,15 @@ impl TlsConfig {
     }
 
     fn read(&mut self, jobs: &dyn Jobs, is_requested: bool) {
-        let files = self.files.clone();
+        let (files, options) = (self.files.clone(), self.options.clone());
         let disk = Arc::clone(&self.disk);
         let Fingerprints { loaded, seen, .. } = self.fingerprints;
         let job = Box::new(move || -> JobOutput {
-            let fingerprint = files.fingerprint(&*disk);
+            let fingerprint = files.fingerprint(&*disk, &options);
             let is_due = is_requested || fingerprint != loaded && fingerprint == seen;
-            let certificates =
-                is_due.then(|| files.check_dates(&*disk).and_then(|()| files.load(&*disk)));
+            let certificates = is_due.then(|| {
+                files.check_dates(&*disk).and_then(|()| files.load_with(&*disk, &options))
+            });
             Box::new(Reading { fingerprint, certificates, is_requested })
         });
         self.reading.push(jobs.submit(Lane::Settings, job));

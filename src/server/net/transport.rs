@@ -77,6 +77,10 @@ impl Transport {
         self.tls.is_none().then(|| self.socket.as_fd())
     }
 
+    pub const fn is_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
     /// Whether the other side does not use TLS, although this port requires it.
     pub const fn is_plain_on_tls(&self) -> bool {
         self.plain_on_tls

@@ -33,7 +33,9 @@ mod exchange;
 pub(crate) mod page;
 mod request;
 
-use crate::net::listeners::Listeners;
+use crate::net::listeners::{Accepted, Listeners};
+use crate::net::tls_config::TlsConfig;
+use crate::net::transport::Transport;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_HTTP_CONNECTIONS;
 use beachdb_etcd::Condition;
@@ -107,12 +109,19 @@ impl HttpPort {
     }
 
     /// Something happened at one of our tokens.
-    pub fn on_event(&mut self, token: usize, now: Nanos, registry: &Registry, pages: &dyn Pages) {
+    pub fn on_event(
+        &mut self,
+        token: usize,
+        now: Nanos,
+        registry: &Registry,
+        tls: &TlsConfig,
+        pages: &dyn Pages,
+    ) {
         if token == self.token {
             for slot in std::mem::take(&mut self.waiting) {
                 self.drive(slot, now, pages);
             }
-            self.accept_all(now, registry, pages);
+            self.accept_all(now, registry, tls, pages);
         } else {
             self.drive(token - self.token - 1, now, pages);
         }
@@ -156,12 +165,12 @@ impl HttpPort {
         self.stalled || self.connections.iter().any(Option::is_some)
     }
 
-    fn accept_all(&mut self, now: Nanos, registry: &Registry, pages: &dyn Pages) {
+    fn accept_all(&mut self, now: Nanos, registry: &Registry, tls: &TlsConfig, pages: &dyn Pages) {
         self.stalled = false;
         self.has_more = false;
         for _ in 0..ACCEPTS_PER_TURN {
-            let socket = match self.listeners.accept() {
-                Ok(Some((socket, _))) => socket,
+            let Accepted { socket, is_tls, .. } = match self.listeners.accept() {
+                Ok(Some(accepted)) => accepted,
                 Ok(None) => return,
                 Err(e) => {
                     // Usually no descriptor is left. The next sweep or the next event retries.
@@ -174,6 +183,13 @@ impl HttpPort {
                 log::debug!("http: dropped a connection limit={MAX_HTTP_CONNECTIONS}");
                 continue;
             };
+            // A refusal is not worth a handshake.
+            let session = if is_tls { tls.accept_http() } else { None };
+            if is_tls && (session.is_none() || free >= MAX_HTTP_CONNECTIONS) {
+                continue;
+            }
+
+            let socket = Transport::accepted(now, socket, session);
             match Exchange::new(socket, Token(self.token + 1 + free), now, registry) {
                 Ok(mut exchange) => {
                     // The last slots are for connections that only receive a refusal.

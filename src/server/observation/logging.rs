@@ -13,6 +13,8 @@
 //! A separate thread writes the lines ([`Lines`]), because stderr can block for any length of time:
 //! a stopped terminal, a pipe without a reader, or a file on a busy disk.
 
+use super::log_outputs::Outputs;
+use crate::settings::config::Config;
 use beachdb_base::Nanos;
 use beachdb_base::RegionId;
 use beachdb_env::os::{self, OsJobs};
@@ -23,7 +25,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::fmt::Arguments;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
@@ -90,15 +92,25 @@ impl Logging {
     /// # Errors
     /// There is one already.
     pub fn start(filter: &str, clock: Arc<dyn Clock>) -> Result<Self, log::SetLoggerError> {
-        let logging = Self::new(filter, clock);
-        log::set_boxed_logger(Box::new(logging.clone()))?;
-        logging.set_filter(filter);
-        Ok(logging)
+        Self::new(filter, clock, Outputs::default()).install(filter)
     }
 
-    fn new(filter: &str, clock: Arc<dyn Clock>) -> Self {
+    /// The same with the filter and the destinations in the settings.
+    #[doc(hidden)]
+    pub fn start_for(config: &Config, clock: Arc<dyn Clock>) -> Result<Self, log::SetLoggerError> {
+        let filter = &config.log();
+        Self::new(filter, clock, Outputs::of(config)).install(filter)
+    }
+
+    fn install(self, filter: &str) -> Result<Self, log::SetLoggerError> {
+        log::set_boxed_logger(Box::new(self.clone()))?;
+        self.set_filter(filter);
+        Ok(self)
+    }
+
+    fn new(filter: &str, clock: Arc<dyn Clock>, outputs: Outputs) -> Self {
         let jobs = Arc::new(OsJobs::new(Arc::clone(&clock), Arc::new(|| {})));
-        let lines = Lines::new(jobs, Arc::clone(&clock));
+        let lines = Lines { outputs: Arc::new(outputs), ..Lines::new(jobs, Arc::clone(&clock)) };
         let logger = RwLock::new(logger(filter, &lines));
         Self(Arc::new(Shared { clock, lines, logger, repeats: Mutex::default() }))
     }
@@ -193,12 +205,13 @@ struct Lines {
     /// A wait for room has timed out, and more than half of the lines are still waiting.
     is_stuck: bool,
     lost: Arc<AtomicU64>,
+    outputs: Arc<Outputs>,
 }
 
 impl Lines {
     /// The caller must not use `jobs` for anything else.
     fn new(jobs: Arc<dyn Jobs>, clock: Arc<dyn Clock>) -> Self {
-        Self { jobs, clock, is_stuck: false, lost: Arc::default() }
+        Self { jobs, clock, is_stuck: false, lost: Arc::default(), outputs: Arc::default() }
     }
 
     /// How many wait.
@@ -241,10 +254,10 @@ impl Write for Lines {
         if self.is_stuck {
             self.lost.fetch_add(1, Ordering::Relaxed);
         } else {
-            let bytes = line.to_vec();
+            let text = String::from_utf8_lossy(line).into_owned();
+            let outputs = Arc::clone(&self.outputs);
             let write = move || -> JobOutput {
-                // The error cannot be reported anywhere.
-                drop(io::stderr().write_all(&bytes));
+                outputs.write(text);
                 Box::new(())
             };
             self.jobs.submit(Lane::Maintenance, Box::new(write));
@@ -306,7 +319,7 @@ fn logger(filter: &str, lines: &Lines) -> env_logger::Logger {
     // `env_logger` cannot tell whether our writer supports colors.
     let knows_colors = std::env::var_os("TERM").is_some_and(|term| term != "dumb")
         && std::env::var_os("NO_COLOR").is_none();
-    let has_colors = knows_colors && io::stderr().is_terminal();
+    let has_colors = knows_colors && lines.outputs.is_terminal();
     env_logger::Builder::new()
         .parse_filters(filter)
         .format_timestamp_millis()
@@ -355,7 +368,7 @@ mod tests {
 
     #[test]
     fn the_filter_decides_what_is_logged_and_can_change() {
-        let logging = Logging::new("warn", beachdb_env::sim::env(1).0.clock);
+        let logging = Logging::new("warn", beachdb_env::sim::env(1).0.clock, Outputs::default());
         let debug = Metadata::builder().level(Level::Debug).target("beachdb").build();
         assert!(!logging.enabled(&debug));
         *logging.0.logger.write().unwrap() = logger("warn,beachdb=debug", &logging.0.lines);
@@ -366,7 +379,11 @@ mod tests {
     fn a_module_is_named_as_part_of_beachdb() {
         assert_eq!(public_module("beachdb_raft::core"), "beachdb::raft::core");
         assert_eq!(public_module("mio"), "mio");
-        let logging = Logging::new("warn,beachdb::raft=debug", beachdb_env::sim::env(1).0.clock);
+        let logging = Logging::new(
+            "warn,beachdb::raft=debug",
+            beachdb_env::sim::env(1).0.clock,
+            Outputs::default(),
+        );
         let of = |target| Metadata::builder().level(Level::Debug).target(target).build();
         assert!(logging.enabled(&of("beachdb_raft::core")));
         assert!(!logging.enabled(&of("beachdb_engine")));

@@ -2,6 +2,7 @@
 
 pub mod counters;
 pub mod http;
+mod log_outputs;
 pub mod logging;
 pub mod metrics;
 pub mod recorder;

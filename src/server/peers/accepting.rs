@@ -42,7 +42,7 @@ impl Peers {
     pub(super) fn accept(&mut self, now: Nanos) {
         for _ in 0..ACCEPTS_PER_TURN {
             match self.listener.accept_due(now) {
-                Ok(Some((stream, address))) => self.admit(now, stream, address),
+                Ok(Some(accepted)) => self.admit(now, accepted.socket, accepted.from),
                 Ok(None) => return,
                 Err(e) => {
                     let error = e.to_string();

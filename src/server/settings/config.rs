@@ -22,17 +22,19 @@ pub(crate) mod form;
 mod given;
 pub(crate) mod settings;
 mod show;
+mod tls;
 mod values;
 
 #[doc(hidden)]
 pub use crate::compat::config::{Loaded, Settings};
 pub(crate) use addresses::Addresses;
+pub(crate) use given::read_text;
 pub use given::{Given, Problem, Problems};
 pub use settings::manual;
 pub use show::{ShowArgs, ShowError, check_config, print_config};
 pub use values::{Origin, Shown, Values};
 
-use crate::net::tls_config::TlsFiles;
+use crate::net::tls_config::{TlsFiles, TlsOptions};
 use crate::offline::health::HealthArgs;
 use crate::offline::recover::RecoverArgs;
 use crate::offline::rejoin::RejoinArgs;
@@ -45,8 +47,8 @@ use beachdb_env::os::path_parser;
 use beachdb_node::RestoreOptions;
 use form::{FromValue, Value};
 use settings::{
-    ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, INSECURE, Key,
-    LISTEN, LOG, PEER_LISTEN, PEER_TLS_NAME, REQUEST_MEMORY,
+    ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, HTTP_URLS, INSECURE,
+    Key, LISTEN, LISTEN_URLS, LOG, PEER_LISTEN, PEER_TLS_NAME, REQUEST_MEMORY,
 };
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -173,6 +175,7 @@ pub struct Config {
     pub advertise_peer: Option<String>,
     /// All addresses as they were given. The public fields override the first ones.
     addresses: Addresses,
+    pub(crate) tls_options: TlsOptions,
     warnings: Vec<String>,
     restore_options: RestoreOptions,
     has_etcd_flags: bool,
@@ -288,13 +291,18 @@ impl Config {
         if purpose != Purpose::RestoreOnly {
             checks.0.extend(addresses::check_apart([client, peer, http]).err());
         }
-        let listen = checks.take(addresses::listens(client, resolve));
+        let [listen_urls, http_urls] = [&LISTEN_URLS, &HTTP_URLS]
+            .map(|key| checks.take(addresses::endpoints(s, key, resolve)).unwrap_or_default());
+        let listen = match client {
+            (_, "off") if !listen_urls.is_empty() => Some(Vec::new()),
+            port => checks.take(addresses::listens(port, resolve)),
+        };
         let peer_listen = checks.take(addresses::listens(peer, resolve));
         let http = match http {
             (_, "off") => Some(Vec::new()),
             port => checks.take(addresses::listens(port, resolve)),
         };
-        let tls = checks.take(exposure::tls_files(s));
+        let tls = checks.take(tls::read(s));
         checks.0.extend(s.errors(is_timing));
         let election_timeout = s.get(&ELECTION_TIMEOUT);
         if election_timeout < 4 * heartbeat {
@@ -307,13 +315,25 @@ impl Config {
         }
         checks.0.extend(s.errors(|name| name != "node-id" && !is_timing(name)));
         // The advertised addresses follow from these.
-        let (Some((formation, listed)), Some(listen), Some(peer_listen), Some(http), Some(tls)) =
-            (formation, listen, peer_listen, http, tls)
+        let (
+            Some((formation, listed)),
+            Some(listen),
+            Some(peer_listen),
+            Some(http),
+            Some((tls, tls_options)),
+        ) = (formation, listen, peer_listen, http, tls)
         else {
             return Err(checks.0);
         };
-        let at = Addresses { listen, peer: peer_listen, http };
-        let (listen, peer_listen) = (at.listen[0], at.peer[0]);
+        let at = Addresses {
+            listen,
+            peer: peer_listen,
+            http,
+            listen_urls,
+            http_urls,
+            is_dual_stack: false,
+        };
+        let (listen, peer_listen) = (at.first_for_clients(), at.peer[0]);
         let several = formation != Formation::Alone;
         let client = ("advertise", "listen");
         let given = s.find(&ADVERTISE);
@@ -325,7 +345,9 @@ impl Config {
         if purpose != Purpose::RestoreOnly {
             let insecure = s.get(&INSECURE);
             let auth = s.get(&AUTH);
-            checks.0.extend(exposure::check_exposure(insecure, auth, &tls, &at).err());
+            checks
+                .0
+                .extend(exposure::check_exposure(insecure, auth, &tls, &tls_options, &at).err());
         }
         let (Some(advertise), Some(advertise_peer), true) =
             (advertise, advertise_peer, checks.0.is_empty())
@@ -343,6 +365,7 @@ impl Config {
             http: at.http.first().copied(),
             addresses: at,
             tls,
+            tls_options,
             formation,
             advertise,
             advertise_peer,
@@ -358,9 +381,14 @@ impl Config {
             std::iter::once(first).chain(all.iter().skip(1).copied()).collect::<Vec<_>>()
         };
         Addresses {
-            listen: with(self.listen, &self.addresses.listen),
+            listen: match &self.addresses.listen[..] {
+                [] => Vec::new(),
+                all => with(self.listen, all),
+            },
             peer: with(self.peer_listen, &self.addresses.peer),
             http: self.http.map(|first| with(first, &self.addresses.http)).unwrap_or_default(),
+            is_dual_stack: self.has_etcd_flags,
+            ..self.addresses.clone()
         }
     }
 
@@ -373,7 +401,7 @@ impl Config {
             None => listen.to_string(),
         };
         Advertised {
-            client: address(&self.advertise, at.listen[0]),
+            client: address(&self.advertise, at.first_for_clients()),
             peer: address(&self.advertise_peer, at.peer[0]),
         }
     }
@@ -413,6 +441,11 @@ impl Config {
     /// The value of a setting that has a default. For addresses and certificates, use the fields.
     pub(crate) fn get<T: FromValue>(&self, key: &Key<T>) -> T {
         self.settings.get(key)
+    }
+
+    /// The values of all settings, including those without a default.
+    pub(crate) const fn values(&self) -> &Values {
+        &self.settings
     }
 
     /// Warnings about accepted settings that look like mistakes, one sentence each.

@@ -147,8 +147,8 @@ impl Http1 {
         let body = head.body(Syntax::Lenient).map_err(|_| BAD_REQUEST)?;
         let handshake = Handshake::of(&head);
         let opening = match &handshake {
-            Some(handshake) => etcd::route(handshake, |name| host.accepts_name(name))?,
-            None => etcd::route(&head, |name| host.accepts_name(name))?,
+            Some(handshake) => super::route(handshake, host)?,
+            None => super::route(&head, host)?,
         };
         if opening.codec == Codec::Grpc {
             return Err(NEEDS_HTTP2);

@@ -461,7 +461,7 @@ impl Http2 {
     ) {
         self.accepted_bytes -= head_bytes(&request);
         let (parts, request) = request.into_parts();
-        let routed = etcd::route(&RequestHead::new(&parts), |name| host.accepts_name(name));
+        let routed = super::route(&RequestHead::new(&parts), host);
         let content_type = routed.as_ref().map_or("text/plain", Opening::content_type);
         let (id, codec) = match routed {
             Ok(opening @ Opening { codec, .. }) => {

@@ -2,12 +2,11 @@
 
 use super::Pages;
 use super::page::{Answer, Page, answer};
+use crate::net::transport::Transport;
 use beachdb_base::Nanos;
 use bytes::Bytes;
-use mio::net::TcpStream;
 use mio::{Interest, Registry, Token};
 use std::io::{self, Read, Write};
-use std::net::Shutdown;
 
 /// From the first byte of a request until its answer was taken, in nanoseconds.
 const EXCHANGE_DEADLINE: u64 = 5_000_000_000;
@@ -22,7 +21,7 @@ const MAX_LINGER_BYTES: usize = 64 << 10;
 /// One connection of the HTTP port, with its socket and buffers.
 #[derive(Debug)]
 pub struct Exchange {
-    socket: TcpStream,
+    socket: Transport,
     /// Bytes of requests without an answer.
     input: Vec<u8>,
     output: Bytes,
@@ -62,7 +61,7 @@ pub enum Left {
 }
 
 impl Exchange {
-    pub fn new(mut socket: TcpStream, token: Token, now: Nanos, to: &Registry) -> io::Result<Self> {
+    pub fn new(mut socket: Transport, token: Token, now: Nanos, to: &Registry) -> io::Result<Self> {
         to.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
         Ok(Self {
             socket,
@@ -132,7 +131,8 @@ impl Exchange {
                 Ok(true) => return Left::More,
                 Ok(false) => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => return Left::Waits,
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
+                // TLS has done enough for one turn.
+                Err(e) if e.kind() == io::ErrorKind::Interrupted => return Left::More,
                 Err(e) => {
                     log::debug!("http: a connection failed error={:?}", e.to_string());
                     return Left::Nothing;
@@ -145,6 +145,7 @@ impl Exchange {
     /// Sends the rest of the event. After that, it only notices the end of the connection.
     fn stream(&mut self) -> io::Result<bool> {
         if self.sent == self.output.len() {
+            self.socket.flush()?;
             return self.linger();
         }
         self.sent += self.socket.write(&self.output[self.sent..])?;
@@ -169,7 +170,7 @@ impl Exchange {
         }
         let mut chunk = [0; 2048];
         let n = self.socket.read(&mut chunk)?;
-        if n == 0 {
+        if n == 0 || self.socket.is_plain_on_tls() {
             self.state = State::Over;
         } else if std::mem::take(&mut self.is_kept) {
             self.since = now;
@@ -180,14 +181,17 @@ impl Exchange {
 
     /// True when the answer has left and the connection stays open.
     fn write(&mut self, now: Nanos) -> io::Result<bool> {
-        self.sent += self.socket.write(&self.output[self.sent..])?;
         if self.sent < self.output.len() {
+            self.sent += self.socket.write(&self.output[self.sent..])?;
             return Ok(false);
         }
+        self.socket.flush()?;
         self.output = Bytes::new();
         if self.closes {
             self.input = Vec::new();
-            self.socket.shutdown(Shutdown::Write)?;
+            if !self.socket.shutdown()? {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
             self.state = State::Lingering;
             return Ok(false);
         }
@@ -220,7 +224,7 @@ mod tests {
         let (socket, _) = listener.accept().unwrap();
         socket.set_nonblocking(true).unwrap();
         let poll = mio::Poll::new().unwrap();
-        let socket = TcpStream::from_std(socket);
+        let socket = Transport::accepted(Nanos(0), mio::net::TcpStream::from_std(socket), None);
         let mut exchange = Exchange::new(socket, Token(0), Nanos(0), poll.registry()).unwrap();
         exchange.state = State::Streaming;
 

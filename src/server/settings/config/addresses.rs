@@ -3,8 +3,11 @@
 
 use super::settings::{
     ADVERTISE, ADVERTISE_PEER, HTTP, INITIAL_CLUSTER, JOIN, Key, LISTEN, NODE_ID, PEER_LISTEN,
+    TLS_AUTO, TLS_CERT,
 };
 use super::{ConfigError, Formation, Values};
+use crate::net::listeners::{Endpoint, LOCAL, Place};
+use crate::net::url::Url;
 use beachdb_base::NodeId;
 use beachdb_base::address::{Address, AddressError};
 use beachdb_base::limits;
@@ -14,7 +17,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 /// Resolves an address to an IP address.
 pub(super) type Resolve = fn(&Address<'_>) -> Result<SocketAddr, String>;
 
-/// Where the ports listen. The client port and the peer port have at least one address.
+/// Where the ports listen. The peer port has at least one address.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Addresses {
     /// For clients.
@@ -23,6 +26,20 @@ pub struct Addresses {
     pub peer: Vec<SocketAddr>,
     /// For the HTTP pages; empty if they are off.
     pub http: Vec<SocketAddr>,
+    /// The sockets of `--listen-urls`. Only the first region has them.
+    pub listen_urls: Vec<Endpoint>,
+    /// The same for `--http-urls`.
+    pub http_urls: Vec<Endpoint>,
+    /// Whether 0.0.0.0 includes IPv6, as in Go.
+    pub is_dual_stack: bool,
+}
+
+impl Addresses {
+    /// The first TCP address for clients. Its port is 0 if there is none.
+    pub fn first_for_clients(&self) -> SocketAddr {
+        let further = self.listen_urls.iter().filter_map(Endpoint::tcp);
+        self.listen.iter().copied().chain(further).next().unwrap_or(LOCAL)
+    }
 }
 
 fn bad(setting: &'static str, value: &str, why: &dyn ToString) -> ConfigError {
@@ -42,6 +59,34 @@ pub(super) fn listens(
         let address = listens_at(setting, text, resolve)?;
         if address.port() == 0 || !all.contains(&address) {
             all.push(address);
+        }
+    }
+    Ok(all)
+}
+
+/// The sockets in a list of URLs.
+pub(super) fn endpoints(
+    s: &Values,
+    key: &Key<String>,
+    resolve: Resolve,
+) -> Result<Vec<Endpoint>, ConfigError> {
+    let setting = key.setting.name;
+    let mut all = Vec::new();
+    for text in s.list(key) {
+        let Url { is_tls, is_unix, address } =
+            Url::parse(&text).map_err(|why| bad(setting, &text, &why))?;
+        if is_tls && s.find(&TLS_CERT).is_none() && !s.get(&TLS_AUTO) {
+            return Err(bad(setting, &text, &"this URL requires --tls-cert and --tls-key"));
+        }
+
+        let place = if is_unix {
+            Place::Unix(address.into())
+        } else {
+            Place::Tcp(listens_at(setting, &address, resolve)?)
+        };
+        let endpoint = Endpoint { place, is_tls };
+        if !all.contains(&endpoint) {
+            all.push(endpoint);
         }
     }
     Ok(all)

@@ -1,62 +1,11 @@
-//! Which certificates the ports use, and on which addresses a port may listen without any.
+//! On which addresses a port may listen without authentication.
 
-use super::settings::{
-    ALLOW_HOSTS, INSECURE, Key, PEER_TLS_CA, PEER_TLS_CERT, PEER_TLS_KEY, PEER_TLS_NAME, TLS_CERT,
-    TLS_CLIENT_CA, TLS_CLIENT_CRL, TLS_KEY,
-};
-use super::{Addresses, Config, ConfigError, Values};
-use crate::net::tls_config::{ClientPort, PeerPort, TlsFiles};
+use super::settings::{ALLOW_HOSTS, INSECURE};
+use super::{Addresses, Config, ConfigError};
+use crate::net::listeners::Endpoint;
+use crate::net::tls_config::{ClientPort, TlsFiles, TlsOptions};
 use beachdb_node::Logins;
-use beachdb_tls::Identity;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-
-/// The files that the settings name.
-pub(super) fn tls_files(s: &Values) -> Result<TlsFiles, ConfigError> {
-    let client = identity(s, &TLS_CERT, &TLS_KEY)?;
-    let client_ca = s.find(&TLS_CLIENT_CA);
-    let client_crl = s.find(&TLS_CLIENT_CRL);
-    if let (None, Some(crl)) = (&client_ca, &client_crl) {
-        return Err(lacks(&TLS_CLIENT_CRL, crl, "--tls-client-ca"));
-    }
-    let client = match (client, client_ca) {
-        (Some(identity), client_ca) => Some(ClientPort { identity, client_ca, client_crl }),
-        (None, Some(ca)) => return Err(lacks(&TLS_CLIENT_CA, &ca, "--tls-cert and --tls-key")),
-        (None, None) => None,
-    };
-    let peer = identity(s, &PEER_TLS_CERT, &PEER_TLS_KEY)?;
-    let peer = match (peer, s.find(&PEER_TLS_CA)) {
-        (Some(identity), Some(ca)) => Some(PeerPort { identity, ca, name: s.get(&PEER_TLS_NAME) }),
-        (Some(identity), None) => {
-            let what = "--peer-tls-ca, because nodes verify each other's certificates";
-            return Err(lacks(&PEER_TLS_CERT, &identity.cert, what));
-        }
-        (None, Some(ca)) => {
-            return Err(lacks(&PEER_TLS_CA, &ca, "--peer-tls-cert and --peer-tls-key"));
-        }
-        (None, None) => None,
-    };
-    Ok(TlsFiles { client, peer })
-}
-
-fn identity(
-    s: &Values,
-    cert_key: &Key<PathBuf>,
-    key_key: &Key<PathBuf>,
-) -> Result<Option<Identity>, ConfigError> {
-    let needs = |key: &Key<PathBuf>| format!("--{}", key.setting.name);
-    match (s.find(cert_key), s.find(key_key)) {
-        (Some(cert), Some(key)) => Ok(Some(Identity { cert, key })),
-        (Some(cert), None) => Err(lacks(cert_key, &cert, &needs(key_key))),
-        (None, Some(key)) => Err(lacks(key_key, &key, &needs(cert_key))),
-        (None, None) => Ok(None),
-    }
-}
-
-fn lacks(key: &Key<PathBuf>, value: &Path, what: &str) -> ConfigError {
-    let why = format!("this setting requires {what}");
-    ConfigError::BadValue { setting: key.setting.name, value: value.display().to_string(), why }
-}
 
 /// Whether the operator allows JSON calls to this host name without TLS or logins.
 pub(crate) fn allows_host(config: &Config, name: &str) -> bool {
@@ -77,20 +26,26 @@ pub(crate) fn is_away(at: SocketAddr) -> bool {
 pub(crate) fn open_ports(
     auth: Logins,
     tls: &TlsFiles,
+    options: &TlsOptions,
     at: &Addresses,
 ) -> Vec<(&'static str, SocketAddr, &'static str)> {
     let mut open = Vec::new();
     let away = |all: &[SocketAddr]| all.iter().copied().find(|at| is_away(*at));
     // A token that is sent without TLS can be read by every machine on the way.
     let asks = |port: &ClientPort| port.client_ca.is_some() || auth == Logins::Required;
+    let is_guarded = tls.client.as_ref().is_some_and(asks);
     if let Some(listen) = away(&at.listen)
-        && !tls.client.as_ref().is_some_and(asks)
+        && !is_guarded
     {
         let what = "--tls-cert, --tls-key, and either --tls-client-ca or --auth on";
         open.push(("listen", listen, what));
     }
+    let unguarded = at.listen_urls.iter().filter(|url| !(url.is_tls && is_guarded));
+    if let Some(listen) = unguarded.filter_map(Endpoint::tcp).find(|at| is_away(*at)) {
+        open.push(("listen-urls", listen, "https, and either --tls-client-ca or --auth on"));
+    }
     if let Some(peer_listen) = away(&at.peer)
-        && tls.peer.is_none()
+        && (tls.peer.is_none() || options.peer.trusts_all_nodes)
     {
         let what = "--peer-tls-cert, --peer-tls-key, and --peer-tls-ca";
         open.push(("peer-listen", peer_listen, what));
@@ -103,9 +58,10 @@ pub(super) fn check_exposure(
     insecure: bool,
     auth: Logins,
     tls: &TlsFiles,
+    options: &TlsOptions,
     at: &Addresses,
 ) -> Result<(), ConfigError> {
-    match open_ports(auth, tls, at).first() {
+    match open_ports(auth, tls, options, at).first() {
         Some((setting, at, what)) if !insecure => {
             let why = format!(
                 "without authentication, every client or node that reaches this address could read and change all data; set \

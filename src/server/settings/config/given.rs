@@ -260,7 +260,7 @@ fn read_file(path: &Path, disk: &dyn Disk, problems: &mut Vec<Problem>) -> Value
     settings
 }
 
-fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigError> {
+pub(crate) fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigError> {
     let bad =
         |what: String| ConfigError::BadForm(format!("config file {}: {what}", path.display()));
     let file = disk.open(path, OpenMode::Read)?;

@@ -20,6 +20,7 @@ use beachdb_base::limits::LOG_RESERVE_BYTES;
 use beachdb_base::units::show_duration;
 use beachdb_node::Logins;
 use beachdb_sstable::Compression;
+use beachdb_tls::internal::check_cipher_suite;
 use clap::{Arg, ValueHint};
 use std::marker::PhantomData;
 use std::path::PathBuf;
@@ -109,6 +110,13 @@ const GENERAL: Setting = Setting {
 };
 const SECURITY: Setting = Setting { heading: Some("Security"), ..GENERAL };
 const FILE: Setting = Setting { form: Path, metavar: "FILE", ..SECURITY };
+const OF_ETCD: Setting = Setting { heading: Some("Mainly for deployments of etcd"), ..GENERAL };
+const ETCD_FILE: Setting = Setting { form: Path, metavar: "FILE", ..OF_ETCD };
+const ETCD_LIST: Setting = Setting { metavar: "NAME,...", ..OF_ETCD };
+const ETCD_SWITCH: Setting =
+    Setting { form: Switch, metavar: "BOOL", default: Fixed("false"), ..OF_ETCD };
+const TLS_VERSION: Setting =
+    Setting { metavar: "TLS1.2|TLS1.3", check: check_tls_version, ..OF_ETCD };
 const TUNING: Setting = Setting { heading: Some("Tuning"), ..GENERAL };
 const SIZE: Setting = Setting { form: Bytes, metavar: "SIZE", ..TUNING };
 const TIME: Setting = Setting { form: Time, metavar: "TIME", ..TUNING };
@@ -241,6 +249,56 @@ settings! {
     P99_BOUND: Duration = { name: "p99-bound", default: Fixed("1s"),
         help: "If more than 1 % of the requests take longer than this, write the node's last events to a file in the data directory, at \
                most once every ten minutes; `off` disables this", ..THRESHOLD }
+
+    LISTEN_URLS: String = { name: "listen-urls", metavar: "URL,...",
+        help: "Further sockets for clients, each with its scheme: http, https, unix, or unixs. With them, --listen may be `off`", ..OF_ETCD }
+    HTTP_URLS: String = { name: "http-urls", metavar: "URL,...",
+        help: "Further sockets for the pages of --http, with the same schemes and the TLS settings for clients", ..OF_ETCD }
+    RAFT_DIR: PathBuf = { name: "raft-dir", metavar: "DIR",
+        help: "Keep the Raft log of the first region in this directory, for example on another disk",
+        manual: "Keep the Raft log of the first region in [another directory](#a-separate-disk-for-the-log)", ..ETCD_FILE }
+    LOG_OUTPUTS: String = { name: "log-outputs", metavar: "stderr|stdout|FILE,...", default: Fixed("stderr"),
+        help: "Destinations of the lines of --log, separated by commas: stderr, stdout, or files", ..OF_ETCD }
+    TLS_MIN_VERSION: String = { name: "tls-min-version", default: Fixed("TLS1.2"), help: "Oldest TLS version for clients", ..TLS_VERSION }
+    TLS_MAX_VERSION: String = { name: "tls-max-version", default: Fixed("TLS1.3"),
+        help: "Newest TLS version for clients; nodes always use TLS 1.3", ..TLS_VERSION }
+    TLS_CIPHER_SUITES: String = { name: "tls-cipher-suites", check: |list| items(list).try_for_each(check_cipher_suite),
+        help: "Allow only these cipher suites in TLS 1.2; those without forward secrecy or AEAD are never used", ..ETCD_LIST }
+    TLS_CLIENT_LOGINS: bool = { name: "tls-client-logins", default: Fixed("true"),
+        help: "Treat the name in a client's certificate as a login", ..ETCD_SWITCH }
+    TLS_CLIENT_HOSTS: String = { name: "tls-client-hosts", help: "Accept only client certificates for one of these hosts", ..ETCD_LIST }
+    TLS_CLIENT_COMMON_NAMES: String = { name: "tls-client-common-names",
+        help: "Accept only client certificates with one of these common names", ..ETCD_LIST }
+    TLS_AUTO: bool = { name: "tls-auto",
+        help: "Without --tls-cert, use TLS for clients with a self-signed certificate in the data directory", ..ETCD_SWITCH }
+    PEER_TLS_HOSTS: String = { name: "peer-tls-hosts", help: "Accept only node certificates for one of these hosts", ..ETCD_LIST }
+    PEER_TLS_COMMON_NAMES: String = { name: "peer-tls-common-names",
+        help: "Accept only node certificates with one of these common names", ..ETCD_LIST }
+    PEER_TLS_CRL: PathBuf = { name: "peer-tls-crl", help: "Refuse the node certificates that are revoked in this file", ..ETCD_FILE }
+    PEER_TLS_CLIENT_CERT: PathBuf = { name: "peer-tls-client-cert",
+        help: "Separate certificate for the connections that this node dials", ..ETCD_FILE }
+    PEER_TLS_CLIENT_KEY: PathBuf = { name: "peer-tls-client-key", help: "Private key of --peer-tls-client-cert", ..ETCD_FILE }
+    PEER_TLS_AUTO: bool = { name: "peer-tls-auto",
+        help: "Without --peer-tls-cert, encrypt the links between nodes, but authenticate no node", ..ETCD_SWITCH }
+    ETCD_MAX_REQUEST_SIZE: u64 = { name: "etcd-max-request-size", form: Bytes, metavar: "SIZE", range: (1, u64::MAX, "1 or more"),
+        help: "Refuse larger writes in etcd's API; this cannot raise a limit", ..OF_ETCD }
+    ETCD_MAX_TXN_OPS: usize = { name: "etcd-max-txn-ops", form: Count, metavar: "N", range: (1, u64::MAX, "1 or more"),
+        help: "Refuse transactions with more operations in etcd's API; this cannot raise a limit", ..OF_ETCD }
+    ETCD_JSON: bool = { name: "etcd-json", default: Fixed("true"), help: "Serve etcd's API as JSON, besides gRPC", ..ETCD_SWITCH }
+    ETCD_JSON_HOSTS: String = { name: "etcd-json-hosts",
+        help: "Without TLS or logins, accept only these names and addresses in the Host header of JSON calls and probes on the client port", ..ETCD_LIST }
+}
+
+/// The items of a list with commas.
+pub(crate) fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim_ascii).filter(|item| !item.is_empty())
+}
+
+fn check_tls_version(name: &str) -> Result<(), String> {
+    match name {
+        "TLS1.2" | "TLS1.3" => Ok(()),
+        _ => Err("expected TLS1.2 or TLS1.3".into()),
+    }
 }
 
 fn check_cluster_id(name: &str) -> Result<(), String> {

@@ -69,7 +69,11 @@ fn check_certificates(
     disk: &dyn Disk,
     warnings: &mut Vec<String>,
 ) -> Result<(), Problems> {
-    let TlsFiles { client, peer } = config.tls.clone();
+    let TlsFiles { mut client, mut peer } = config.tls.clone();
+    // The start creates the self-signed certificates.
+    let options = &config.tls_options;
+    client.take_if(|port| options.self_signed.contains(&port.identity));
+    peer.take_if(|port| options.self_signed.contains(&port.identity));
     let ports = [TlsFiles { client, peer: None }, TlsFiles { client: None, peer }];
     // The problem of the setting that has this value.
     let problem = |value: &str, why: String| {
@@ -78,8 +82,9 @@ fn check_certificates(
         Problem { origin, error: ConfigError::BadForm(format!("{name} = {value}: {why}")) }
     };
     let mut problems = Vec::new();
-    for error in
-        ports.iter().filter_map(|port| port.load(disk).and_then(|_| port.check_dates(disk)).err())
+    for error in ports
+        .iter()
+        .filter_map(|port| port.load_with(disk, options).and_then(|_| port.check_dates(disk)).err())
     {
         match error {
             TlsError::Unreadable(e) if e.kind() == io::ErrorKind::PermissionDenied => {

@@ -2,7 +2,7 @@
 
 use super::ConfigError;
 use super::form::{FromValue, Value};
-use super::settings::{ALL, DefaultValue, Key, Setting};
+use super::settings::{ALL, DefaultValue, Key, Setting, items};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 use serde::Serialize;
@@ -75,6 +75,11 @@ impl Values {
     /// The value of a setting that always has one after [`Values::add_defaults`].
     pub(crate) fn get<T: FromValue>(&self, key: &Key<T>) -> T {
         self.find(key).expect("the setting has a default")
+    }
+
+    /// The items of a list; none if the setting has no value.
+    pub(crate) fn list(&self, key: &Key<String>) -> Vec<String> {
+        items(&self.find(key).unwrap_or_default()).map(str::to_owned).collect()
     }
 
     /// The value of the setting with this name, if it has one.

@@ -1,0 +1,74 @@
+//! [`ClientRules`]: the settings that restrict what a connection may do.
+
+use crate::net::listeners::Endpoint;
+use crate::settings::config::{Config, settings};
+use beachdb_base::address::Address;
+use beachdb_etcd::internal::RequestLimits;
+use beachdb_etcd::{Head, Refusal};
+use std::net::SocketAddr;
+
+const NO_JSON: Refusal =
+    Refusal { status: (404, "Not Found"), body: "The JSON calls are turned off. Use gRPC.\n" };
+const WRONG_HOST: Refusal = Refusal {
+    status: (421, "Misdirected Request"),
+    body: "The Host header is not among the hosts that this server allows.\n",
+};
+
+/// The default restricts nothing.
+#[derive(Debug, Default)]
+pub struct ClientRules {
+    pub limits: RequestLimits,
+    /// Whether the name in a certificate is no login.
+    pub ignores_names: bool,
+    /// Whether the advertised address has no TLS, although others have.
+    pub advertises_plain: bool,
+    refuses_json: bool,
+    /// The allowed values of `Host`, or none for all.
+    json_hosts: Vec<String>,
+}
+
+impl ClientRules {
+    pub(crate) fn of(config: &Config) -> Self {
+        let values = config.values();
+        Self {
+            limits: RequestLimits {
+                bytes: values.find(&settings::ETCD_MAX_REQUEST_SIZE),
+                txn_ops: values.find(&settings::ETCD_MAX_TXN_OPS),
+            },
+            ignores_names: !values.get(&settings::TLS_CLIENT_LOGINS),
+            advertises_plain: advertises_plain(config),
+            refuses_json: !values.get(&settings::ETCD_JSON),
+            json_hosts: values.list(&settings::ETCD_JSON_HOSTS),
+        }
+    }
+
+    /// Checks a request that is not gRPC. It `is_guarded` if it needs TLS or a login.
+    pub(crate) fn check_json(&self, head: &impl Head, is_guarded: bool) -> Result<(), Refusal> {
+        if self.refuses_json && head.path().starts_with("/v3") {
+            return Err(NO_JSON);
+        }
+
+        let host = head.header("host").unwrap_or_default();
+        let host = Address::parse(host).map_or(host, |address| address.host);
+        let allows = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(host);
+        if is_guarded || self.json_hosts.is_empty() || self.json_hosts.iter().any(allows) {
+            return Ok(());
+        }
+        Err(WRONG_HOST)
+    }
+}
+
+/// A name is matched by its port, because it may not resolve on this machine.
+fn advertises_plain(config: &Config) -> bool {
+    let advertised = config.advertise.clone().unwrap_or_else(|| config.listen.to_string());
+    let port = Address::parse(&advertised).map_or(0, |address| address.port);
+    let at = config.addresses();
+    let urls = |is_tls| {
+        at.listen_urls.iter().filter(move |url| url.is_tls == is_tls).filter_map(Endpoint::tcp)
+    };
+
+    let with_tls: Vec<SocketAddr> = at.listen.iter().copied().chain(urls(true)).collect();
+    let has_tls_port = with_tls.iter().any(|at| at.port() == port);
+    with_tls.is_empty()
+        || urls(false).any(|at| at.to_string() == advertised || at.port() == port && !has_tls_port)
+}

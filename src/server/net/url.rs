@@ -1,0 +1,45 @@
+//! [`Url`]: a socket with its scheme, as etcd writes it.
+
+use beachdb_base::address::Address;
+use std::fmt;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Url {
+    pub is_tls: bool,
+    pub is_unix: bool,
+    /// `HOST:PORT`, or the path of a Unix socket.
+    pub address: String,
+}
+
+impl Url {
+    pub fn parse(url: &str) -> Result<Self, String> {
+        let url = url.trim_ascii();
+        let (scheme, address) = url.split_once("://").unwrap_or_default();
+        let is_tls = scheme.ends_with('s');
+        match scheme {
+            "unix" | "unixs" if !address.is_empty() => {
+                Ok(Self { is_tls, is_unix: true, address: address.to_owned() })
+            }
+            "http" | "https" => {
+                // Go listens on every address if the host is empty.
+                let host = if address.starts_with(':') { "0.0.0.0" } else { "" };
+                let address = format!("{host}{address}");
+                let address = Address::parse(&address).map_err(|e| format!("{url}: {e}"))?;
+                Ok(Self { is_tls, is_unix: false, address: address.to_string() })
+            }
+            _ => Err(format!("expected http://HOST:PORT or https://HOST:PORT, found `{url}`")),
+        }
+    }
+
+    /// Reads one or more URLs that are separated by commas.
+    pub fn parse_list(list: &str) -> Result<Vec<Self>, String> {
+        list.split(',').map(Self::parse).collect()
+    }
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.is_unix { "unix" } else { "http" };
+        write!(f, "{kind}{}://{}", if self.is_tls { "s" } else { "" }, self.address)
+    }
+}
