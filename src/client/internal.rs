@@ -1,5 +1,7 @@
 //! Items for the other crates of BeachDB. They may change in any release.
 
+pub use crate::survey::{SurveyError, survey};
+
 use crate::{Attempt, Client, ClientError, ClientOptions, Effect};
 
 /// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses

@@ -96,6 +96,7 @@ mod route;
 mod scan;
 pub mod session;
 mod socket;
+mod survey;
 pub mod table;
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the scripted server is a thread with its own clock")]

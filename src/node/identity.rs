@@ -16,6 +16,8 @@
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
 
+use crate::directory::rejoin::DAMAGED;
+use crate::replica::disk::region_dirs::REGIONS_DIR;
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, checksum};
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
@@ -44,7 +46,18 @@ pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 pub(crate) const LOST_FOUND: &str = "lost+found";
 /// Names that do not count as data: the files of an interrupted first start and of a new ext4,
 /// and the reserved space.
-const NOTHING: [&str; 4] = [LOCK_NAME, TEMP_NAME, LOST_FOUND, beachdb_env::RESERVE_FILE_NAME];
+const NOTHING: [&str; 7] = [
+    LOCK_NAME,
+    TEMP_NAME,
+    LOST_FOUND,
+    beachdb_env::RESERVE_FILE_NAME,
+    SEED_DIR,
+    CHOSEN_SEED_DIR,
+    "fixtures",
+];
+/// The two states of a [seed](crate::directory::seed).
+pub(crate) const SEED_DIR: &str = "beachdb-seed";
+pub(crate) const CHOSEN_SEED_DIR: &str = "beachdb-seed.chosen";
 /// The plain file that keeps etcd out of the directory. It is no data either.
 const ETCD_GUARD: &str = "member";
 /// Longest file that is read.
@@ -62,13 +75,20 @@ pub fn is_cluster_id(id: &str) -> bool {
     !id.is_empty() && id.len() <= MAX_CLUSTER_ID_BYTES && id.iter().all(u8::is_ascii_graphic)
 }
 
-/// The name of some data in the data directory `dir`; `None` if it has no data.
+/// The name of some data in the data directory `dir`; `None` if it has no data. Files of other
+/// programs count as data, unless [`ETCD_GUARD`] shows that the directory is meant for a node.
 pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, IoError> {
-    for entry in disk.list(dir)? {
-        let is_nothing = match entry.is_dir && PARTS.contains(&entry.name.as_str()) {
-            true => is_empty_part(disk, &dir.join(&entry.name))?,
-            false if entry.name == ETCD_GUARD => !entry.is_dir,
-            false => NOTHING.contains(&entry.name.as_str()),
+    let entries = disk.list(dir)?;
+    let has_guard = entries.iter().any(|entry| entry.name == ETCD_GUARD && !entry.is_dir);
+    for entry in entries {
+        let is_nothing = match entry.name.as_str() {
+            // A part may be a link to a directory.
+            name if PARTS.contains(&name) => match is_empty_part(disk, &dir.join(name)) {
+                Err(_) if !entry.is_dir => false,
+                is_empty => is_empty?,
+            },
+            name if name == NAME || name == REGIONS_DIR || name.starts_with(DAMAGED) => false,
+            name => has_guard || NOTHING.contains(&name),
         };
         if !is_nothing {
             return Ok(Some(entry.name));

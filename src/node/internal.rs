@@ -2,6 +2,7 @@
 
 pub use crate::directory::import::import_members;
 pub use crate::directory::restore::restore_checkpoint_at;
+pub use crate::directory::seed::Seed;
 pub use crate::directory::target::revision_jump;
 
 use crate::{Action, Origin};

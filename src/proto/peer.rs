@@ -28,6 +28,7 @@ mod decode;
 mod encode;
 pub(crate) mod pulse;
 mod report;
+pub(crate) mod survey;
 
 #[cfg(test)]
 mod tests;

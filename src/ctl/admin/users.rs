@@ -73,7 +73,7 @@ fn change(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Fail
     change_users(session, change)
 }
 
-fn new_token() -> (Token, Verifier) {
+pub(super) fn new_token() -> (Token, Verifier) {
     let mut random = OsRandom::new();
     let token = Token::new(|| random.next_u64());
     let verifier = Verifier::new(&token, || random.next_u64());

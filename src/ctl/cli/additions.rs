@@ -1,9 +1,11 @@
 //! The commands and options that the released types of [`args`](super::args) have no room for.
 
+use super::options::{NodeAt, parse_node_at};
 use beachdb_base::SequenceNumber;
 use beachdb_base::timeline::Moment;
 use beachdb_env::os::wall_clock;
 use clap::{Arg, ArgAction, ArgMatches, Parser};
+use std::path::PathBuf;
 
 /// The released fields store a moment as a `u64`. A time has this bit, which no revision has.
 const TIME_BIT: u64 = 1 << 63;
@@ -68,4 +70,40 @@ pub(crate) struct UsageArgs {
     /// Do not decode escapes in PREFIX
     #[arg(long)]
     pub raw: bool,
+}
+
+/// Found a cluster on nodes that wait with --join
+#[derive(Parser, Debug)]
+#[command(name = "init")]
+pub(crate) struct InitArgs {
+    /// The number and the peer port of each member
+    #[arg(required = true, value_name = "N=HOST:PEERPORT", value_delimiter = ',', value_parser = parse_node_at)]
+    pub members: Vec<NodeAt>,
+    /// Add this admin, and require logins [default: admin, with TLS or with beachd --auth on]
+    #[arg(long, value_name = "NAME")]
+    pub admin: Option<String>,
+    /// How long to wait until all members vote
+    #[arg(long, value_parser = beachdb_base::units::parse_duration, default_value = "1m")]
+    pub wait: std::time::Duration,
+}
+
+/// Create a certificate authority, and certificates for nodes and clients
+#[derive(Parser, Debug)]
+#[command(name = "cert")]
+pub(crate) struct CertArgs {
+    /// Directory for all files; created if it does not exist
+    #[arg(value_parser = beachdb_env::os::path_parser())]
+    pub dir: PathBuf,
+    /// The name or IP address of each node; further names of one node follow after commas
+    #[arg(value_name = "HOST")]
+    pub nodes: Vec<String>,
+    /// Create a certificate for this client; repeatable. A new CA always gets one for admin
+    #[arg(long, value_name = "NAME")]
+    pub client: Vec<String>,
+    /// Lifetime of the new certificates
+    #[arg(long, default_value_t = 730, value_parser = clap::value_parser!(u32).range(1..=7_300))]
+    pub days: u32,
+    /// Replace the named certificates if they exist; the CA stays
+    #[arg(long)]
+    pub renew: bool,
 }

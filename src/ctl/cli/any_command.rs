@@ -3,7 +3,7 @@
 //! A released enum gets no more variants, because programs may name all of them. A newer command
 //! adds its syntax to that enum's parser, and has its variant here.
 
-use super::additions::{Flags, UsageArgs};
+use super::additions::{CertArgs, Flags, InitArgs, UsageArgs};
 use super::args::Command;
 use super::member_update;
 use super::options::NodeAt;
@@ -13,6 +13,8 @@ use clap::{ArgMatches, FromArgMatches, Subcommand};
 pub(crate) enum AnyCommand {
     Released(Box<Command>, Flags),
     Usage(UsageArgs),
+    Init(InitArgs),
+    Cert(CertArgs),
     MemberUpdate(NodeAt),
 }
 
@@ -20,15 +22,18 @@ impl AnyCommand {
     pub fn released(&self) -> Option<&Command> {
         match self {
             Self::Released(command, _) => Some(command),
-            Self::MemberUpdate(_) | Self::Usage(_) => None,
+            _ => None,
         }
     }
 }
 
 impl FromArgMatches for AnyCommand {
     fn from_arg_matches(line: &ArgMatches) -> Result<Self, clap::Error> {
-        if let Some(usage) = line.subcommand_matches("usage") {
-            return UsageArgs::from_arg_matches(usage).map(Self::Usage);
+        match line.subcommand() {
+            Some(("usage", own)) => return UsageArgs::from_arg_matches(own).map(Self::Usage),
+            Some(("init", own)) => return InitArgs::from_arg_matches(own).map(Self::Init),
+            Some(("cert", own)) => return CertArgs::from_arg_matches(own).map(Self::Cert),
+            _ => {}
         }
         match member_update::argument(line) {
             Some(member) => Ok(Self::MemberUpdate(member.clone())),
@@ -52,6 +57,6 @@ impl Subcommand for AnyCommand {
     }
 
     fn has_subcommand(name: &str) -> bool {
-        name == "usage" || Command::has_subcommand(name)
+        ["usage", "init", "cert"].contains(&name) || Command::has_subcommand(name)
     }
 }

@@ -2,7 +2,7 @@
 
 pub use super::options::{Conditions, Sending, Wait};
 
-use super::additions::{UsageArgs, flag, parse_moment, parse_past_moment};
+use super::additions::{CertArgs, InitArgs, UsageArgs, flag, parse_moment, parse_past_moment};
 use super::help;
 use super::options::{NodeAt, parse_address, parse_node_at};
 use super::table_args::Table;
@@ -71,7 +71,7 @@ pub struct Global {
 
 /// What to do.
 #[derive(Subcommand, Debug)]
-#[command(subcommands = [UsageArgs::command()], mut_subcommands(help::complete))]
+#[command(subcommands = [UsageArgs::command(), InitArgs::command(), CertArgs::command()], mut_subcommands(help::complete))]
 pub enum Command {
     /// Store a value under a key
     #[command(visible_alias = "set")]

@@ -37,13 +37,13 @@ const GROUPS: [(&str, &[&str]); 7] = [
         ],
     ),
     ("Coordination", &["lease", "lock", "elect"]),
-    ("Cluster", &["status", "member", "transfer-leader", "region"]),
+    ("Cluster", &["status", "init", "member", "transfer-leader", "region"]),
     (
         "Diagnosis",
         &["doctor", "top", "ping", "stats", "usage", "clients", "slowlog", "monitor", "trace"],
     ),
     ("Maintenance", &["backup", "compact", "checkpoint", "verify"]),
-    ("Security", &["user", "auth"]),
+    ("Security", &["cert", "user", "auth"]),
     ("Tools", &["frame", "completions"]),
 ];
 
@@ -688,6 +688,27 @@ const PAGES: &[Page] = &[
         examples: &["beachctl transfer-leader", "beachctl transfer-leader 2"],
         notes: &[],
         json: &["{\"leader\"}"],
+        no: "",
+    },
+    Page {
+        command: "init",
+        examples: &["beachctl init 1=10.0.0.1:7401 2=10.0.0.2:7401 3=10.0.0.3:7401"],
+        notes: &[
+            "All members must run with --join on empty directories. The command uses their peer ports, so with TLS it needs \
+             the certificate of a node. It is safe to repeat.",
+            "If all nodes have --tls-client-ca, the admin logs in with a certificate for its name. Otherwise stdout shows its token once.",
+        ],
+        json: &["{\"user\",\"token\"}, if there is a token", "{\"uid\",\"members\",\"founded\"}"],
+        no: "a node cannot be a member",
+    },
+    Page {
+        command: "cert",
+        examples: &["beachctl cert certs 10.0.0.1 10.0.0.2 10.0.0.3", "beachctl cert certs --client app"],
+        notes: &[
+            "The command needs no server. It writes NAME.pem and NAME.key for the CA (ca), for each node, and for each client. \
+             It keeps existing files. Copy ca.key to no node, because it can create any certificate.",
+        ],
+        json: &["{\"certificate\",\"key\",\"created\"} for each one"],
         no: "",
     },
     Page {

@@ -1,6 +1,6 @@
 //! Calls the function of each command.
 
-use crate::admin::{backup, compaction, members, region, upkeep, users};
+use crate::admin::{backup, cert, compaction, init, members, region, upkeep, users};
 use crate::bulk::{export, import, load};
 use crate::cli::additions::Flags;
 use crate::cli::any_command::AnyCommand;
@@ -88,6 +88,8 @@ pub(super) fn print_completions(shell: pages::Shell) -> Result<(), Failure> {
 pub(super) fn run_any(session: &mut Session, command: &AnyCommand) -> Result<(), Failure> {
     match command {
         AnyCommand::Released(command, flags) => run_with(session, command, *flags),
+        AnyCommand::Init(args) => init::run(session, args),
+        AnyCommand::Cert(args) => cert::run(session.out, args),
         AnyCommand::Usage(args) => {
             regions::enter(session)?;
             usage::run(session, args)

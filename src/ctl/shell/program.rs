@@ -26,6 +26,11 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
     if let Some(&Command::Completions { shell }) = command.as_ref().and_then(AnyCommand::released) {
         return print_completions(shell).map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);
     }
+    // This command may have to create those files first.
+    if let Some(AnyCommand::Cert(args)) = &command {
+        return crate::admin::cert::run(out, args)
+            .map_or_else(|e| e.report(out), |()| ExitCode::SUCCESS);
+    }
     let mut session = match Session::new(global) {
         Ok(session) => session,
         Err(failure) => return failure.report(out),

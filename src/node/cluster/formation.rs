@@ -36,6 +36,11 @@
 //!   other cluster, even one with the same name. Only a node that is still blank when it restarts
 //!   belongs to none.
 //!
+//! # With imported data
+//! A node with a [seed](crate::directory::seed) never forms an empty cluster. The hash of its data
+//! is part of the list's checksum, so it has links only to the blank nodes with the same data. If
+//! these are a majority of the list, the one with the lowest number chooses its seed.
+//!
 //! # What it does not do
 //! It does not add nodes to an existing cluster: that is a change of the membership
 //! ([`members`](crate::cluster::members)). If two nodes were started with *different* lists, the
@@ -60,8 +65,13 @@ use crate::{Action, Bootstrap, NodeState};
 use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, ReplicaId,
 };
+use beachdb_proto::internal::SurveyReply;
 use beachdb_raft as raft;
 use std::collections::BTreeMap;
+
+/// How long a bare majority with seeds waits for the rest of the list. A node with a lower number
+/// may be about to connect, or to restart with its own seed.
+const SEED_PATIENCE_NS: u64 = 5_000_000_000;
 
 /// The state of a node that may have to form or join a cluster.
 #[derive(Debug, Default)]
@@ -69,6 +79,8 @@ pub(crate) struct Formation {
     /// The last reason not to form the cluster that was logged.
     logged_reason: String,
     listening: Listening,
+    /// When this node chooses its seed, unless its links change first.
+    choice_at: Option<Nanos>,
 }
 
 /// The wait for the members of an existing cluster.
@@ -100,6 +112,51 @@ impl Formation {
     pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
         if self.listening != Listening::Over {
             self.try_to_form(cx, requests);
+        }
+        if cx.replica.lifecycle().seed_hash().is_some() {
+            self.choice_at = self.plan_choice(cx);
+        }
+    }
+
+    fn plan_choice(&self, cx: &Context) -> Option<Nanos> {
+        let list = founding_list(&cx.replica)?;
+        let linked = list.keys().filter_map(|node| cx.replica.peers().linked().get(node));
+        let alike: Vec<_> = linked.filter(|facts| facts.blank && facts.cluster.is_none()).collect();
+
+        let is_first = alike.iter().all(|facts| cx.replica.id() < facts.replica);
+        let is_free = cx.replica.cluster_uid().is_none() && cx.replica.phase() == Phase::Running;
+        let agreeing = 1 + alike.len();
+        if !is_first || !is_free || 2 * agreeing <= list.len() {
+            return None;
+        }
+        if agreeing == list.len() {
+            return Some(cx.now);
+        }
+        self.choice_at.or(Some(cx.now.plus(SEED_PATIENCE_NS)))
+    }
+
+    pub fn is_seed_due(&self, cx: &Context) -> bool {
+        self.choice_at.is_some_and(|at| at <= cx.now) && cx.replica.is_blank()
+    }
+
+    /// The node's part of the reply to SURVEY.
+    pub fn survey(&mut self, replica: &Replica, now: Nanos) -> SurveyReply {
+        let is_called = replica.lifecycle().claim().is_some()
+            || !replica.cluster_uid().is_none()
+            || replica.peers().linked().values().any(|facts| !facts.blank);
+        let waits = replica.state() == NodeState::Joining && replica.phase() == Phase::Running;
+        SurveyReply {
+            node: replica.id().node.0,
+            cluster: replica.identity().cluster_id.clone(),
+            uid: replica.cluster_uid().0,
+            state: replica.state().name().to_owned(),
+            is_free: waits && replica.is_blank() && !is_called,
+            is_listening: waits && !self.has_listened(now),
+            has_leader: super::inquiry::has_running_cluster(replica),
+            voters: replica.raft().membership().voters().map(|voter| voter.node.0).collect(),
+            awaited: replica.rows().roster().awaited().map(|(node, _)| node.0).collect(),
+            requires_login: replica.requires_login(),
+            has_certificate_logins: false,
         }
     }
 
@@ -164,7 +221,7 @@ impl Formation {
 
     /// Forms the cluster, if this node has to do that and every other node is connected.
     pub fn try_to_form(&mut self, cx: &mut Context, requests: &mut Requests) {
-        if !self.has_listened(cx.now) {
+        if !self.has_listened(cx.now) || cx.replica.lifecycle().seed_hash().is_some() {
             return;
         }
         let Some(list) = founding_list(&cx.replica) else { return };
@@ -260,7 +317,7 @@ impl Formation {
 impl Feature for Formation {
     fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         let due = match self.listening {
-            Listening::Over => return None,
+            Listening::Over => self.choice_at.filter(|at| *at > cx.now)?,
             Listening::For(_) => Nanos::ZERO,
             Listening::Until(end) => end,
         };
@@ -296,7 +353,8 @@ pub(crate) fn wants_links(replica: &Replica) -> impl Iterator<Item = (NodeId, &s
 /// cluster from that list. Otherwise it is 0.
 pub(crate) fn list_check(replica: &Replica) -> u32 {
     let Some(list) = founding_list(replica) else { return 0 };
-    let numbers: Vec<u8> = list.keys().flat_map(|node| node.0.to_be_bytes()).collect();
+    let numbers = list.keys().map(|node| node.0).chain(replica.lifecycle().seed_hash());
+    let numbers: Vec<u8> = numbers.flat_map(u64::to_be_bytes).collect();
     checksum::crc32c(&numbers).max(1)
 }
 

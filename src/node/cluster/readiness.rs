@@ -20,6 +20,9 @@ pub(crate) fn waits_to_belong(cx: &Context) -> Option<String> {
     if cx.replica.state() == NodeState::Blank {
         return Some(LISTENING.to_owned());
     }
+    if let Some(hash) = cx.replica.lifecycle().seed_hash() {
+        return Some(waits_with_seed(cx, hash));
+    }
     if let Some(claim) = cx.replica.lifecycle().claim() {
         return Some(format!(
             "this node is member {} of an existing cluster, uid {}, but {} has no data. If its \
@@ -57,7 +60,9 @@ pub(crate) fn waits_to_belong(cx: &Context) -> Option<String> {
     let list = match &cx.replica.config().bootstrap {
         Bootstrap::Initial(list) if cx.replica.state() == NodeState::Forming => list,
         bootstrap if *bootstrap == Bootstrap::Join || cx.replica.identity().joining => {
-            return Some(format!("waiting to be added to cluster {cluster}: run {add}"));
+            return Some(format!(
+                "waiting to be added to cluster {cluster}: run {add}, or beachctl init for a new cluster"
+            ));
         }
         _ => {
             return Some(format!(
@@ -85,6 +90,17 @@ pub(crate) fn waits_to_belong(cx: &Context) -> Option<String> {
         names(&missing),
         why_not_reached(cx, &missing)
     ))
+}
+
+fn waits_with_seed(cx: &Context, hash: u64) -> String {
+    let mut missing: Vec<_> = super::formation::wants_links(&cx.replica).collect();
+    missing.retain(|(node, _)| !cx.replica.peers().linked().contains_key(node));
+    format!(
+        "this node has imported data with the hash {hash:016x}, and waits for a majority of its \
+         members with the same data. Restore the same snapshot with the same member list on each \
+         of them. To join a cluster that still runs, remove this member and add it again{}",
+        why_not_reached(cx, &missing)
+    )
 }
 
 /// Why there is no leader, as far as this node can tell.

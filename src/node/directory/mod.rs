@@ -7,5 +7,6 @@ pub mod open;
 pub mod recover;
 pub mod rejoin;
 pub mod restore;
+pub mod seed;
 pub mod target;
 pub mod verify;

@@ -23,6 +23,7 @@
 //!   lost, and the hard state with it.
 //! - The log is *missing*, whatever the engine contains. IDENTITY records whether there was one.
 
+use super::seed::Seed;
 use super::target::initial_voter;
 use crate::StateMachine;
 use crate::cluster::inquiry::{self, Inquiry};
@@ -334,6 +335,7 @@ impl Node<RaftLog, EngineMachine> {
         // 1. Take the lock first, because the later steps write to the directory.
         env.disk.create_dir_all(&dir)?;
         let lock = identity::lock(&*env.disk, &dir, |path| OpenError::Locked { path })?;
+        Seed::of(&*env.disk, &dir).install_if_chosen()?;
         // 2. Check the identity, or write it before any data exists. A missing log is refused here,
         //    because opening the log would create an empty one.
         let wanted = Identity {

@@ -147,6 +147,9 @@ pub struct RestoreOptions {
     pub at_unix_ms: Option<u64>,
     /// No sequence numbers are skipped. Only an [import](super::import::import) supports this.
     pub keeps_revision: bool,
+    /// A snapshot of etcd needs no checksum.
+    #[doc(hidden)]
+    pub skips_hash_check: bool,
     /// This many further sequence numbers are skipped.
     pub bump_revision: u64,
     /// The node adds these nodes when they respond at their peer addresses, and promotes them.

@@ -241,7 +241,7 @@ fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
     }
 }
 
-fn remove_tree(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+pub(super) fn remove_tree(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
     if !disk.exists(dir)? {
         return Ok(());
     }

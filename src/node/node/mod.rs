@@ -138,6 +138,33 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         replica.lifecycle().has_founded_recently(replica.env().clock.now())
     }
 
+    /// Reports that the directory has a seed whose data has this hash. Call it before the first
+    /// step.
+    #[doc(hidden)]
+    pub fn set_seed_hash(&mut self, hash: u64) {
+        self.router.cx.replica.lifecycle_mut().set_seed_hash(hash);
+    }
+
+    /// Whether the driver must now choose that seed.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_seed_due(&self) -> bool {
+        self.router.cluster.formation.is_seed_due(&self.router.cx)
+    }
+
+    /// The reply to SURVEY, without the driver's settings.
+    #[doc(hidden)]
+    pub fn survey(&mut self, now: Nanos) -> proto::internal::SurveyReply {
+        self.router.cluster.formation.survey(&self.router.cx.replica, now)
+    }
+
+    /// The advice for a node that requires logins, although no admin exists.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lockout_advice(&self) -> Option<&'static str> {
+        access::lockout_advice(&self.router.cx.replica)
+    }
+
     /// Gives the data directory of a blank node another number, and stops the node. The driver then
     /// opens the directory again. Blocks.
     ///

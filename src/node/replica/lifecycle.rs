@@ -155,6 +155,8 @@ pub(crate) struct Lifecycle {
     /// The state while the node knows no members.
     without_members: NodeState,
     origin: Option<Origin>,
+    /// The hash of the imported data, if the directory has a seed.
+    seed_hash: Option<u64>,
     /// When this process has founded or formed the cluster.
     founded_at: Option<Nanos>,
     /// An inquiry has found no rival. The node serves only after IDENTITY records this, because it
@@ -187,6 +189,7 @@ impl Lifecycle {
         Self {
             without_members,
             origin: None,
+            seed_hash: None,
             founded_at: None,
             awaits_record: false,
             has_changed: false,
@@ -274,6 +277,14 @@ impl Lifecycle {
 
     pub const fn claim(&self) -> Option<Claim> {
         self.claim
+    }
+
+    pub const fn seed_hash(&self) -> Option<u64> {
+        self.seed_hash
+    }
+
+    pub const fn set_seed_hash(&mut self, hash: u64) {
+        self.seed_hash = Some(hash);
     }
 
     pub const fn was_founded_empty(&self) -> bool {

@@ -83,6 +83,11 @@ pub(super) fn take_number(cx: &mut Context, node: NodeId) -> Result<(), ServerEr
 
     cx.service.node_mut().renumber(node).map_err(OpenError::from)?;
     log::info!("cluster: restarting with the number that the leader has planned node={node}");
+    restart()
+}
+
+/// Starts the program again in the same process. It returns only if that fails.
+pub(super) fn restart() -> Result<(), ServerError> {
     log::logger().flush();
 
     let mut words = std::env::args_os();

@@ -37,6 +37,7 @@ mod admin;
 mod client_table;
 mod context;
 mod draining;
+mod founding;
 mod front;
 mod logins;
 mod membership;
@@ -265,6 +266,9 @@ impl EventLoop {
             self.cx.step(self.cx.clock.now(), Event::Tick);
         }
         self.cx.step(self.cx.clock.now(), Event::EndOfTurn);
+        if self.cx.service.node().is_seed_due() && !self.stopping.is_asked() {
+            founding::restart_with_seed(&mut self.cx)?;
+        }
         if self.leaving.follow_state(&mut self.cx, &mut self.clients) && self.regions() <= 1 {
             // Bitnami's start script waits for etcd's words.
             log::warn!(
@@ -451,7 +455,10 @@ impl EventLoop {
                 Happened::Rival { node, address } => {
                     self.cx.service.node_mut().found_rival(read_at, node, address)
                 }
-                Happened::Offered(_) if self.stopping.is_asked() => {}
+                Happened::Offered(_) | Happened::Survey { .. } if self.stopping.is_asked() => {}
+                Happened::Survey { token, survey } => {
+                    founding::answer_survey(&mut self.cx, token, survey)?
+                }
                 Happened::Offered(node) => membership::take_number(&mut self.cx, node)?,
                 Happened::Up { token, facts } => {
                     // Messages from before the node knew this link must not be sent on it.

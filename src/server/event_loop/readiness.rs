@@ -51,6 +51,12 @@ impl Readiness {
         if !cx.settings.prints_ready {
             return log::info!("regions: ready role={role} listen={listen}");
         }
+        if let Some(advice) = cx.service.node().lockout_advice() {
+            log::warn!("start: this node requires logins, but cannot be managed reason={advice:?}");
+        }
+        if cx.settings.is_etcd_member {
+            super::founding::remove_seed(cx);
+        }
         systemd::notify_ready();
         print_line(format!(
             "beachd ready node={} role={role} listen={listen} http={http} data={}",

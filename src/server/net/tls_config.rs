@@ -237,6 +237,10 @@ impl TlsConfig {
         self.files.peer.is_some()
     }
 
+    pub(crate) fn verifies_clients(&self) -> bool {
+        self.files.client.as_ref().is_some_and(|port| port.client_ca.is_some())
+    }
+
     /// Whether clients must use TLS.
     pub const fn is_on_for_clients(&self) -> bool {
         self.client.is_some()

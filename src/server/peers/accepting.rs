@@ -24,6 +24,7 @@ use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::PeerLink;
 use beachdb_base::{Nanos, NodeId};
+use beachdb_proto::internal::SurveyReply;
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use mio::net::TcpStream;
@@ -76,6 +77,18 @@ impl Peers {
                 log::warn!("peers: cannot register a connection from={address} error={error:?}");
             }
         }
+    }
+
+    /// Answers a [`Happened::Survey`].
+    pub fn answer_survey(&mut self, now: Nanos, token: usize, reply: Result<SurveyReply, String>) {
+        let Some(socket) = self.sockets.get_mut(&token) else { return };
+        match reply {
+            Ok(reply) => socket.link.answer_survey(now, &reply),
+            Err(why) => socket
+                .link
+                .refuse(now, ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, why)),
+        }
+        self.mark_dirty(token);
     }
 
     /// Answers HELLO.
@@ -202,7 +215,7 @@ impl Peers {
                 ErrorCode::WrongCluster,
                 format!(
                     "node {} and the connecting node, node {}, were started with different nodes in --initial-cluster: here {}; give \
-                     every node the same list",
+                     every node the same list. After etcdutl snapshot restore, all also need the same snapshot",
                     me.replica.node,
                     hello.replica.node,
                     nodes.join(", ")

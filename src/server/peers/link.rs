@@ -30,7 +30,7 @@ pub use outbound::{Class, NotTaken};
 
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
-use beachdb_proto::internal::Pulse;
+use beachdb_proto::internal::{Pulse, Survey, SurveyReply};
 use beachdb_proto::peer::{
     self, PeerFrame, PeerHello, PeerMessage, PeerPong, PeerWelcome, ReportFrame,
 };
@@ -89,6 +89,8 @@ enum Stage {
 /// An event on a link, which `peers` handles or passes to the node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Received {
+    /// A question in place of HELLO. It needs [`PeerLink::answer_survey`] or a refusal.
+    Survey(Survey),
     /// The peer dialed us: answer with [`PeerLink::welcome`] or [`PeerLink::refuse`].
     Hello(PeerHello),
     /// The peer answered our HELLO: the link is up.
@@ -233,6 +235,13 @@ impl PeerLink {
                 received.push(Received::Pulse(pulse));
                 continue;
             }
+            if (self.side, self.stage) == (Side::Accepted, Stage::Greeting)
+                && let Some(survey) = Survey::decode(&frame)
+            {
+                self.stage = Stage::Judging;
+                received.push(Received::Survey(survey));
+                continue;
+            }
             let frame = peer::decode(frame).map_err(|e| self.nonsense(now, e.reply()))?;
             self.take(now, frame, received)?;
         }
@@ -340,16 +349,24 @@ impl PeerLink {
         self.enter(now, Stage::Closing);
     }
 
-    /// Closes a connection that sends no frames, with a line that names the other ports.
-    fn refuse_text(&mut self, now: Nanos) -> Broken {
-        let queued = self.out.push(Class::Urgent, NOT_FOR_TEXT.len(), |out| {
-            out.extend_from_slice(NOT_FOR_TEXT);
-            true
-        });
-        if queued.is_err() {
+    /// Sends the reply; then the link ends.
+    pub fn answer_survey(&mut self, now: Nanos, reply: &SurveyReply) {
+        self.close_with(now, |out| reply.encode(out).is_ok());
+    }
+
+    fn close_with(&mut self, now: Nanos, encode: impl FnOnce(&mut Vec<u8>) -> bool) {
+        if self.out.push(Class::Urgent, 1_024, encode).is_err() {
             log::debug!("peers: no room for the last message on a connection");
         }
         self.enter(now, Stage::Closing);
+    }
+
+    /// Closes a connection that sends no frames, with a line that names the other ports.
+    fn refuse_text(&mut self, now: Nanos) -> Broken {
+        self.close_with(now, |out| {
+            out.extend_from_slice(NOT_FOR_TEXT);
+            true
+        });
         Broken::Nonsense("it does not speak a protocol of BeachDB".into())
     }
 

@@ -79,7 +79,7 @@ use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::internal::Pulse;
+use beachdb_proto::internal::{Pulse, Survey};
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -170,6 +170,8 @@ pub enum Happened {
     Pulse { from: ReplicaId, pulse: Pulse, is_returned: bool },
     /// A restored node looks for a rival. The loop must call [`Peers::answer_inquiry`].
     Inquiry { token: usize, asker: ReplicaId, address: String },
+    /// The loop must call [`Peers::answer_survey`].
+    Survey { token: usize, survey: Survey },
     /// This node's own inquiry or claim has found a rival.
     Rival { node: NodeId, address: String },
     /// A leader wants to add this node under another number.
@@ -529,6 +531,7 @@ impl Peers {
             {
                 self.reports.insert((from.replica.node, frame.is_request()), frame);
             }
+            (Received::Survey(survey), _) => self.happened.push(Happened::Survey { token, survey }),
             (Received::Pulse(pulse), _) => self.take_pulse(token, pulse),
             (Received::Part | Received::Report(_), _) => {}
             // The link takes each of these only after the handshake that decides it.

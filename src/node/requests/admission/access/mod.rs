@@ -319,6 +319,15 @@ fn may_range<'a>(
     allowed.then_some(()).ok_or(denied)
 }
 
+/// The advice for a node that requires logins, although no admin exists.
+pub(crate) fn lockout_advice(replica: &crate::replica::Replica) -> Option<&'static str> {
+    let lacks_admin = !replica.rows().users().all().any(|known| known.user.admin);
+    (lacks_admin && replica.requires_login() && replica.is_ready()).then_some(
+        "no admin exists: restart one node with --auth off and a local --listen address, and run \
+         beachctl user add NAME --admin",
+    )
+}
+
 impl Denied<'_> {
     fn refusal(&self, user: Option<Account<'_>>, opcode: Opcode) -> Refusal {
         let name = user.map_or("", Account::name);

@@ -1,0 +1,234 @@
+//! [`Seed`]: the complete first state of a new cluster, which waits inside a data directory.
+//!
+//! ```text
+//!  a restore, or     DATA/beachdb-seed      DATA/beachdb-seed.chosen      DATA
+//!  `beachctl init` ─▶ the node is blank ──▶ the node restarts ──────────▶ it adds the others
+//!                            └─ another seed's cluster adds the node, and the seed is removed
+//! ```
+//!
+//! Invariants:
+//! - Only a blank node chooses its seed, so the files that the seed replaces contain no promise.
+//! - The choice is one rename. Each later start repeats the installation until it is complete.
+//! - The cluster of a seed serves only after a majority of its listed nodes has joined it, and a
+//!   node joins only one cluster. So at most one seed of a list ever serves, even if several are
+//!   chosen.
+
+use super::recover::only;
+use super::target::{initial_voter, remove_tree};
+use crate::identity::{self, CHOSEN_SEED_DIR, IdentityFile, NAME, PARTS, SEED_DIR};
+use crate::replica::Phase;
+use crate::replica::disk::region_dirs::{REGIONS_DIR, append_entries, empty};
+use crate::{EngineMachine, Identity, IdentityError, Node, OpenError};
+use beachdb_base::access::{AccessChange, Secret};
+use beachdb_base::address::Address;
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_base::{LogIndex, Member, MemberRole, Nanos, NodeId, Term};
+use beachdb_env::{Disk, Env, IoResult, LockGuard, OpenMode};
+use beachdb_proto::internal::Founding;
+use beachdb_raft::LogStore;
+use beachdb_raft_log::RaftLog;
+use bytes::Bytes;
+use std::path::{Path, PathBuf};
+
+/// The seed of one data directory, which may not exist. All methods block.
+pub struct Seed<'a> {
+    disk: &'a dyn Disk,
+    data_dir: &'a Path,
+}
+
+impl<'a> Seed<'a> {
+    /// Reads nothing yet.
+    pub const fn of(disk: &'a dyn Disk, data_dir: &'a Path) -> Self {
+        Self { disk, data_dir }
+    }
+
+    /// Keeps nodes out of the data directory.
+    pub fn lock(&self) -> Result<Box<dyn LockGuard>, OpenError> {
+        identity::lock(self.disk, self.data_dir, |path| OpenError::Locked { path })
+    }
+
+    /// A restore into this directory creates the seed.
+    #[must_use]
+    pub fn dir(&self) -> PathBuf {
+        self.data_dir.join(SEED_DIR)
+    }
+
+    /// Its directory after the choice.
+    #[must_use]
+    pub fn chosen_dir(&self) -> PathBuf {
+        self.data_dir.join(CHOSEN_SEED_DIR)
+    }
+
+    /// The next start replaces the node's files with the seed. The node must be blank.
+    pub fn choose(&self) -> IoResult<()> {
+        self.disk.rename(&self.dir(), &self.chosen_dir())?;
+        self.disk.sync_dir(self.data_dir)
+    }
+
+    /// Removes the seed, whether it is chosen or not.
+    pub fn remove(&self) -> IoResult<()> {
+        for dir in [self.dir(), self.chosen_dir()] {
+            if !self.disk.exists(&dir)? {
+                continue;
+            }
+            // Without its IDENTITY, the remains of a seed are never installed.
+            empty(self.disk, &dir)?;
+            remove_tree(self.disk, &dir)?;
+            self.disk.sync_dir(self.data_dir)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the node blank. Returns the directory that has its files now, if it had any.
+    pub fn move_data_aside(&self) -> IoResult<Option<PathBuf>> {
+        let Self { disk, data_dir } = *self;
+        if !disk.exists(&data_dir.join(NAME))? {
+            return Ok(None);
+        }
+
+        // IDENTITY moves last, so that a repetition after a crash finds the same directory.
+        let mut aside = PathBuf::new();
+        for number in 1.. {
+            aside = data_dir.join(format!("replaced-{number}"));
+            if !disk.exists(&aside.join(NAME))? {
+                break;
+            }
+        }
+        disk.create_dir_all(&aside)?;
+        let entries = disk.list(data_dir)?;
+        for name in PARTS.into_iter().chain([REGIONS_DIR]).chain(given_up(&entries)).chain([NAME]) {
+            if entries.iter().any(|entry| entry.name == name) {
+                disk.rename(&data_dir.join(name), &aside.join(name))?;
+                disk.sync_dir(&aside)?;
+                disk.sync_dir(data_dir)?;
+            }
+        }
+        Ok(Some(aside))
+    }
+
+    pub(super) fn install_if_chosen(&self) -> Result<(), IdentityError> {
+        let Self { disk, data_dir } = *self;
+        let chosen = self.chosen_dir();
+        if !disk.exists(&chosen)? {
+            return Ok(());
+        }
+
+        if disk.exists(&chosen.join(NAME))? {
+            // The process that has chosen may have ended before its sync.
+            disk.sync_dir(data_dir)?;
+            let identity = IdentityFile::read(disk, &chosen.join(NAME))?;
+            for part in PARTS {
+                replace_files(disk, &chosen.join(part), &data_dir.join(part))?;
+            }
+            identity.write(disk, data_dir)?;
+        }
+        Ok(self.remove()?)
+    }
+}
+
+/// The directories of `beachd rejoin`.
+fn given_up(entries: &[beachdb_env::DirEntry]) -> impl Iterator<Item = &str> {
+    entries
+        .iter()
+        .map(|entry| &entry.name[..])
+        .filter(|name| name.starts_with(super::rejoin::DAMAGED))
+}
+
+/// `to` may be a mount point or a link, so the files move one by one.
+fn replace_files(disk: &dyn Disk, from: &Path, to: &Path) -> IoResult<()> {
+    disk.create_dir_all(to)?;
+    empty(disk, to)?;
+    for entry in disk.list(from)? {
+        let (from, to) = (from.join(&entry.name), to.join(&entry.name));
+        match disk.hard_link(&from, &to) {
+            Err(error) if error.needs_copy() => copy(disk, &from, &to, entry.len)?,
+            linked => linked?,
+        }
+    }
+    disk.sync_dir(to)
+}
+
+fn copy(disk: &dyn Disk, from: &Path, to: &Path, len: u64) -> IoResult<()> {
+    const CHUNK_BYTES: u64 = 1 << 20;
+    let (from, to) = (disk.open(from, OpenMode::Read)?, disk.open(to, OpenMode::CreateNew)?);
+    for offset in (0..len).step_by(CHUNK_BYTES as usize) {
+        let mut chunk = vec![0; CHUNK_BYTES.min(len - offset) as usize];
+        from.read_exact_at(offset, &mut chunk)?;
+        to.write_at(offset, &chunk)?;
+    }
+    to.sync_data()
+}
+
+#[doc(hidden)]
+impl Node<RaftLog, EngineMachine> {
+    /// Chooses the seed, and stops the node. The driver then opens the directory again. Blocks.
+    pub fn choose_seed(&mut self) -> IoResult<()> {
+        assert!(self.is_blank(), "the seed replaces the log");
+        let replica = &mut self.router.cx.replica;
+        replica.set_phase(Phase::Stopped);
+        Seed::of(&*replica.env().disk, &replica.config().dir).choose()
+    }
+
+    /// Writes the seed of `beachctl init`, which the driver then chooses. Blocks.
+    pub fn prepare_founding(
+        &mut self,
+        now: Nanos,
+        founding: &Founding,
+        env: &Env,
+    ) -> Result<(), String> {
+        let state = self.survey(now);
+        if !state.is_free || state.is_listening {
+            return Err("this node is not blank and unclaimed, or does not wait with --join".into());
+        }
+
+        let config = self.config();
+        let me = Member {
+            replica: self.replica(),
+            role: MemberRole::Voter,
+            peer_address: config.peer_address.clone(),
+            client_address: config.client_address.clone(),
+        };
+        me.check().map_err(|error| error.to_string())?;
+        self.write_seed(env, &me, first_entries(&me, founding)?).map_err(|error| error.to_string())
+    }
+
+    fn write_seed(&self, env: &Env, me: &Member, entries: Vec<Bytes>) -> Result<(), OpenError> {
+        let config = self.config();
+        let seed = Seed::of(&*env.disk, &config.dir);
+        seed.remove()?;
+        env.disk.create_dir_all(&seed.dir().join("engine"))?;
+
+        let (mut log, _) = RaftLog::open(env, &seed.dir().join("raft"), config.segment_bytes)?;
+        log.bootstrap(only(me));
+        append_entries(&mut log, config.new_cluster, (LogIndex(1), Term(1)), entries);
+        log.close_blocking()?;
+
+        let identity = Identity { joining: false, ..self.identity().clone() };
+        Ok(IdentityFile::settled(identity).write(&*env.disk, &seed.dir())?)
+    }
+}
+
+/// The log of a cluster that waits for the other members, and has its admin from the beginning.
+fn first_entries(me: &Member, founding: &Founding) -> Result<Vec<Bytes>, String> {
+    let Founding { members, admin } = founding;
+    if members.len() > MAX_MEMBERS || members.keys().next() != Some(&me.replica.node.0) {
+        return Err(format!("expected at most {MAX_MEMBERS} members, with this node first"));
+    }
+
+    let entry = |batch: WriteBatch| Bytes::from(batch.into_bytes());
+    let mut entries = vec![entry(WriteBatch::creation_with_timeline()), only(me).to_entry()];
+    if let Some(encoded) = admin {
+        match AccessChange::decode(encoded).map_err(|error| error.to_string())? {
+            AccessChange::Add(user) if user.admin => {}
+            _ => return Err("the first user must be an admin".into()),
+        }
+        entries.push(entry(WriteBatch::access(Secret(encoded))));
+        entries.push(entry(WriteBatch::access(Secret(&AccessChange::Require(true).encode()))));
+    }
+    for (node, address) in members.iter().skip(1) {
+        let address = Address::parse_remote(address).map_err(|error| error.to_string())?;
+        entries.push(entry(initial_voter(NodeId(*node), &address.to_string())));
+    }
+    Ok(entries)
+}
