@@ -55,19 +55,23 @@ fn run() -> i32 {
     };
     let config = match given.load(&OsDisk::new()) {
         Ok(config) => config,
-        Err(e) => return wrong(&e),
+        Err(e) => return refuse(&Vec::from_iter(e.0.iter().map(|problem| line.reword(problem)))),
     };
-    warn(config.warnings());
-    if let Err(e) = etcd_dir::check(&OsDisk::new(), &config.data_dir()) {
-        return code(Err(e));
+    warn(&Vec::from_iter(config.warnings().iter().map(|warning| line.reword(warning))));
+    let checked = match restore {
+        Some(_) => etcd_dir::check(&OsDisk::new(), &config.data_dir()),
+        None => etcd_dir::check_start(&OsDisk::new(), &config),
+    };
+    if checked.is_err() {
+        return code(checked);
     }
-    let logging = match Logging::start(&config.log(), Arc::new(OsClock::new())) {
+    let logging = match Logging::start_for(&config, Arc::new(OsClock::new())) {
         Ok(logging) => logging,
         Err(e) => return code(Err(format!("cannot start the log: {e}"))),
     };
     line.log_ignored();
     let reloader = server::Reloader::new(given, config, logging, Arc::new(OsDisk::new()));
-    code(server::run(reloader, restore))
+    code(server::run(reloader, restore).map_err(|e| line.reword(&e)))
 }
 
 /// The commands that run no daemon.

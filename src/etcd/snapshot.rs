@@ -19,6 +19,7 @@ mod by_revision;
 pub(crate) mod file;
 mod members;
 mod own_logins;
+pub(crate) mod restored_wal;
 
 use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};

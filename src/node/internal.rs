@@ -69,3 +69,13 @@ pub struct TcpQuality {
     /// The loss rate outside bursts, because a burst causes its own losses.
     pub baseline_loss_percent: u64,
 }
+
+/// The identity in a data directory, even if a recovery was interrupted there. Blocks.
+pub fn stored_identity(
+    disk: &dyn beachdb_env::Disk,
+    dir: &std::path::Path,
+) -> Option<crate::Identity> {
+    use crate::identity::{IdentityFile, NAME};
+    let file = IdentityFile::read(disk, &dir.join(NAME)).ok()?;
+    (!file.removed && !file.restoring).then_some(file.identity)
+}

@@ -194,9 +194,14 @@ impl<'a, S: Source + ?Sized> SnapshotFile<'a, S> {
     /// The members of the cluster that has saved it.
     #[doc(hidden)]
     pub fn members(&self) -> Result<Membership, String> {
-        // etcd's snapshot may still have an outdated copy of BeachDB's bucket.
+        // etcd's snapshot may still have an outdated copy of BeachDB's bucket. That copy is only
+        // useful if etcdutl has replaced the members with a single one.
         let of_etcd = self.members_in(members::ETCD_BUCKET)?;
-        if of_etcd.is_empty() { self.members_in(members::OWN_BUCKET) } else { Ok(of_etcd) }
+        if of_etcd.members().count() > 1 {
+            Ok(of_etcd)
+        } else {
+            self.members_in(members::OWN_BUCKET)
+        }
     }
 
     fn members_in(&self, bucket: &str) -> Result<Membership, String> {

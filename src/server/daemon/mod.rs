@@ -1,6 +1,7 @@
 //! The process: it starts one event loop for each region, and waits until all have ended.
 
 mod last_look;
+mod preparation;
 mod region_loop;
 pub mod regions;
 
@@ -61,15 +62,19 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
         lacks_ready_line: AtomicBool::new(false),
     };
 
-    // 2. Bind the ports before the data directory is touched, so that a port in use fails fast.
+    // 2. Bind the ports before any data is touched, so that a port in use fails fast.
+    preparation::create_certificates(&*disk, config)
+        .map_err(|why| preparation::refusal(config, why))?;
     let first = Unopened::bind(&process, &reloader, &config.addresses(), signals)?;
-    let bound = first.ports.addresses()?;
+    let bound = first.ports.addresses.clone();
     let advertised = config.advertised(&bound);
     first.certificates.warn_of_expiry(os::wall_clock());
     warn_of_little_memory(config, memory_limit(&*disk));
     warn_of_open_ports(config);
 
     // 3. A restore needs the advertised addresses, because it writes the new membership.
+    let tls = first.certificates.peer.as_ref();
+    preparation::prepare_directory(Arc::clone(&disk), config, &advertised, tls)?;
     if let Some(args) = restore {
         restore::before_start(args, config, &advertised, Arc::clone(&disk))?;
     }
@@ -106,8 +111,14 @@ fn warn_of_open_ports(config: &Config) {
         );
     }
     let addresses = config.addresses();
-    let open = exposure::open_ports(auth, &config.tls, &addresses);
+    let open = exposure::open_ports(auth, &config.tls, &config.tls_options, &addresses);
     for (port, at, what) in open {
+        if config.has_etcd_flags() {
+            log::warn!(
+                "start: a port accepts connections without authentication, use https with a trusted CA port={port} at={at}"
+            );
+            continue;
+        }
         log::warn!(
             "start: a port accepts connections without authentication, because of --insecure port={port} at={at} what_helps={what:?}"
         );

@@ -2,10 +2,13 @@
 
 use crate::clients::rules::ClientRules;
 use crate::daemon::last_look::LastLook;
+use crate::daemon::preparation::refusal;
 use crate::daemon::regions::Regions;
 use crate::event_loop::{self, Context, EventLoop, Limits, LoopConfig, Ports, RegionHandle};
 use crate::net::tls_config::{Certificates, TlsConfig};
 use crate::observation::recorder::{self, Dumper};
+use crate::offline::etcd_import::Record;
+use crate::offline::{etcd_dir, forced_start};
 use crate::peers::{LISTEN_NS, Me, Peers};
 use crate::settings::budget::Budget;
 use crate::settings::config::{Addresses, Advertised, Config, Formation, settings};
@@ -120,7 +123,13 @@ impl Unopened {
         // 1. Recover the node. This may take long, and clients wait in the listen queue.
         let mut node = open_node(config, budget, &place, &env)?;
         if place.further.is_none() {
-            crate::offline::etcd_dir::guard(&*env.disk, &place.dir);
+            etcd_dir::guard(&*env.disk, &place.dir);
+            forced_start::record(&*env.disk, config).map_err(OpenError::from)?;
+            let import =
+                Record::read(&*env.disk, &place.dir).map_err(|why| refusal(config, why))?;
+            if let Some(import) = import {
+                node.set_seed_hash(import.hash);
+            }
         }
         let last_look = LastLook::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());

@@ -3,13 +3,16 @@
 //! etcd has all of its data in the subdirectory `member`. Without one, it would serve an empty
 //! database. It exits if `member` is a plain file, so each start of `beachd` creates that file.
 
+use super::etcd_import;
+use crate::settings::config::Config;
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::{Disk, OpenMode};
+use beachdb_node::{Home, IdentityError};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-const MEMBER: &str = "member";
+pub(super) const MEMBER: &str = "member";
 
 /// The directory has files of etcd.
 #[derive(Debug, thiserror::Error)]
@@ -37,6 +40,8 @@ impl fmt::Display for BelongsToEtcd {
   beachd restore --from etcd.db --data-dir NEW --no-start    on one member only; to keep etcd's settings, add `--` and its flags
 Then start that member with --data-dir NEW, and with all members in --initial-cluster. Start the others on empty directories,
 with --initial-cluster-state existing.
+If etcd no longer runs, restore from member/snap/db with --skip-hash-check, which may lose its last writes.
+If etcdutl snapshot restore has just written the directory, `beachd etcd` imports it.
 If the cluster already runs BeachDB, start this node on an empty directory instead."
         )
     }
@@ -54,6 +59,34 @@ pub(crate) fn guard(disk: &dyn Disk, dir: &Path) {
             "start: cannot create the file that keeps etcd out of the data directory error={:?}",
             error.to_string()
         );
+    }
+}
+
+/// Under etcd's flags, scripts may keep their own files in a new data directory. The parent of
+/// another data directory is still refused, because the path is probably wrong.
+pub(crate) fn accept_other_files(disk: &dyn Disk, config: &Config) {
+    let dir = &config.data_dir();
+    if !config.has_etcd_flags()
+        || !matches!(Home::read(disk, dir), Err(IdentityError::Missing { .. }))
+    {
+        return;
+    }
+
+    let entries = disk.list(dir).unwrap_or_default();
+    let mut inner = entries
+        .iter()
+        .flat_map(|entry| [NODE_FILE, MEMBER].map(|name| dir.join(&entry.name).join(name)));
+    if !inner.any(|path| disk.exists(&path).unwrap_or(false)) {
+        guard(disk, dir);
+    }
+}
+
+/// Like [`check`], but it accepts a directory that the start will import.
+#[doc(hidden)]
+pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
+    match etcd_import::due(disk, config) {
+        Some(_) => Ok(()),
+        None => check(disk, &config.data_dir()),
     }
 }
 

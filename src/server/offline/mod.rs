@@ -1,8 +1,11 @@
 //! The commands and checks that run without an event loop.
 
 pub mod etcd_dir;
+pub(crate) mod etcd_import;
+pub(crate) mod forced_start;
 pub mod health;
 pub mod next_steps;
+pub(crate) mod raft_dir;
 pub mod recover;
 pub mod rejoin;
 pub mod restore;

@@ -89,6 +89,7 @@ pub fn run(
     input: &mut dyn BufRead,
     out: &mut dyn Write,
 ) -> Result<(), RecoverCommandError> {
+    super::raft_dir::check_link(&*env.disk, &args.data_dir)?;
     let request = NewCluster {
         cluster_id: args.new_cluster_id.clone(),
         node_id: args.node_id.map(NodeId),

@@ -47,6 +47,9 @@ use std::sync::Arc;
     arg = Arg::new("bump-revision").long("bump-revision").value_name("COUNT").conflicts_with("keep-revision")
         .value_parser(clap::value_parser!(u64).range(..NewHistory::MAX_BASE.0))
         .display_order(0).help("Skip this many extra revisions. Use it if beachctl doctor or an earlier restore has recommended it"),
+    arg = Arg::new("skip-hash-check").long("skip-hash-check").num_args(0..=1).require_equals(true)
+        .default_missing_value("true").value_parser(clap::value_parser!(bool)).value_name("BOOL").conflicts_with("keep-revision")
+        .display_order(0).help("Accept a copy of etcd's file member/snap/db. It has no checksum, and may lack the last writes"),
     // Refused here.
     mut_arg("join", |arg| arg.hide(true)),
     after_help = "\
@@ -104,6 +107,7 @@ pub(crate) fn options_in(matches: &ArgMatches) -> RestoreOptions {
         None => {}
     }
     options.keeps_revision = matches.get_flag("keep-revision");
+    options.skips_hash_check = matches.get_one("skip-hash-check") == Some(&true);
     options.bump_revision = matches.get_one("bump-revision").copied().unwrap_or(0);
     options
 }
@@ -162,6 +166,8 @@ pub fn run(
     random: &mut dyn Random,
     out: &mut dyn Write,
 ) -> Result<(), RestoreCommandError> {
+    super::raft_dir::prepare(&*env.disk, config)?;
+    super::etcd_dir::accept_other_files(&*env.disk, config);
     let at = config.advertised(&config.addresses());
     let plan = plan(args, config, &at, random);
     let options = options(config);
@@ -201,7 +207,7 @@ Next, start the node with the settings of this command. {others}."
 }
 
 /// The options of the command line, and the other members in `--initial-cluster`.
-fn options(config: &Config) -> RestoreOptions {
+pub(super) fn options(config: &Config) -> RestoreOptions {
     let mut options = config.restore_options().clone();
     if let Formation::Together(members) = &config.formation {
         let others = members.iter().filter(|(node, _)| node.0 != config.get(&NODE_ID));
@@ -231,6 +237,10 @@ pub(crate) fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
     }
 }
 
+pub(super) fn log_progress(text: &str) {
+    log::info!("restore: in progress state={text:?}");
+}
+
 /// A closed stderr is no reason to stop.
 fn print_progress(text: &str) {
     drop(writeln!(io::stderr(), "beachd: {text}"));
@@ -251,9 +261,8 @@ pub(crate) fn before_start(
     let mut choice = None;
     let warn = |note: &str| log::warn!("restore: the keys are rewound note={note:?}");
     if files::is_file(&*env.disk, &plan.from) {
-        let progress = |text: &str| log::info!("restore: in progress state={text:?}");
         let source =
-            files::restore(&env, &plan, &options, &mut OsRandom::new(), progress, &mut choice)?;
+            files::restore(&env, &plan, &options, &mut OsRandom::new(), log_progress, &mut choice)?;
         note_choice(choice.as_ref(), warn);
         warn_of_jump(&env, &plan.data_dir, &options);
         log::info!(
@@ -288,9 +297,19 @@ fn plan(
     at: &Advertised,
     random: &mut dyn Random,
 ) -> RestorePlan {
+    let range_end = args.range_end.as_deref().map(<[u8]>::to_vec);
+    RestorePlan { range_end, ..whole_plan(&args.from, config, at, random) }
+}
+
+pub(super) fn whole_plan(
+    from: &Path,
+    config: &Config,
+    at: &Advertised,
+    random: &mut dyn Random,
+) -> RestorePlan {
     RestorePlan {
-        from: args.from.clone(),
-        range_end: args.range_end.as_deref().map(<[u8]>::to_vec),
+        from: from.into(),
+        range_end: None,
         data_dir: config.get(&DATA_DIR),
         cluster_id: config.get(&CLUSTER_ID),
         node_id: NodeId(config.get(&NODE_ID)),

@@ -59,6 +59,8 @@ pub const RESERVED_DESCRIPTORS: u64 = 1_024;
 
 /// The hidden flag that marks a command line as a translation of etcd's flags.
 pub(crate) const TRANSLATED: &str = "translated-from-etcd";
+/// The hidden flag for etcd's `--force-new-cluster`. Plain `beachd` has `recover` instead.
+pub(crate) const FORCED: &str = "forced-by-etcd-flag";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -101,6 +103,7 @@ Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
     about = "The BeachDB daemon: a durable key-value database over TCP",
     after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
     arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
+    arg = clap::Arg::new(FORCED).long(FORCED).action(clap::ArgAction::SetTrue).hide(true),
     args_conflicts_with_subcommands = true,
     subcommands = [
         <DemoArgs as clap::CommandFactory>::command(),
@@ -179,6 +182,7 @@ pub struct Config {
     warnings: Vec<String>,
     restore_options: RestoreOptions,
     has_etcd_flags: bool,
+    forces_new_cluster: bool,
 }
 
 /// The addresses at which others reach a region on this node; empty if they are unknown.
@@ -372,6 +376,7 @@ impl Config {
             warnings,
             restore_options: RestoreOptions::default(),
             has_etcd_flags: false,
+            forces_new_cluster: false,
         })
     }
 
@@ -409,6 +414,10 @@ impl Config {
     /// Whether the settings were translated from etcd's flags.
     pub(crate) const fn has_etcd_flags(&self) -> bool {
         self.has_etcd_flags
+    }
+
+    pub(crate) const fn forces_new_cluster(&self) -> bool {
+        self.forces_new_cluster
     }
 
     /// Whether etcd's flags name no peer address for a member, so that this one is only a guess.

@@ -12,21 +12,31 @@
 //! | `flags` | Reads flags and variables with the syntax of Go |
 //! | `words` | The settings that result from the flags |
 //! | `members` | The node's number, and how it becomes a member |
-//! | `urls` | Lists of URLs |
+//! | `ports`, `urls` | The sockets, and their certificates |
+//! | `config_file` | Reads `--config-file` |
+//! | `etcdutl` | The arguments of `etcdutl snapshot restore` |
+//! | `advice` | The reverse translation, for messages |
 //!
 //! Invariants:
 //! - No flag is dropped silently. It is translated, refused, or named in one line of the log.
 //! - The result passes through all checks of [`config`](crate::settings::config).
-//! - Nothing is written. The only file that is read is the `IDENTITY` of the data directory.
+//! - Nothing is written. The data directory is read to find the node's number and members.
 
+mod advice;
+mod config_file;
+mod etcdutl;
 mod flags;
 mod members;
+mod ports;
 mod table;
 #[cfg(test)]
 mod tests;
 mod urls;
 mod words;
 
+pub(crate) use advice::with_etcd_flags;
+
+use crate::settings::config::{FORCED, TRANSLATED, settings};
 use beachdb_env::Disk;
 use beachdb_etcd::ETCD_VERSION;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -58,9 +68,18 @@ pub struct CommandLine {
     pub warnings: Vec<String>,
     /// The flags and variables that have no effect.
     ignored: Vec<String>,
+    /// The command takes only etcd's flags.
+    is_etcd: bool,
 }
 
 impl CommandLine {
+    /// A message that names only the flags that this command takes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reword(&self, message: &dyn ToString) -> String {
+        if self.is_etcd { with_etcd_flags(&message.to_string()) } else { message.to_string() }
+    }
+
     /// Logs the flags and variables that have no effect, in one line.
     pub fn log_ignored(&self) {
         if !self.ignored.is_empty() {
@@ -83,12 +102,22 @@ pub fn translate(
     variables: impl IntoIterator<Item = (OsString, OsString)>,
     disk: &dyn Disk,
 ) -> Invocation {
-    let words: Vec<OsString> = words.into_iter().collect();
+    let mut words: Vec<OsString> = words.into_iter().collect();
+    let variables: Vec<_> = variables.into_iter().collect();
+    if words.get(1).is_some_and(|command| command == "restore") {
+        words = [&words[..1], &etcdutl::rewrite(&words[1..])].concat();
+    }
+
     let Some((own, of_etcd)) = split(&words) else {
         let warnings = variables_warning(variables).into_iter().collect();
-        return Invocation::Run(CommandLine { words, warnings, ignored: Vec::new() });
+        return Invocation::Run(CommandLine {
+            words,
+            warnings,
+            ignored: Vec::new(),
+            is_etcd: false,
+        });
     };
-    let mut flags = match Flags::read(of_etcd, variables) {
+    let mut flags = match Flags::read(of_etcd, variables.clone(), disk) {
         Reading::Flags(flags) => flags,
         Reading::Help => return Invocation::Print(table::help()),
         Reading::Version => {
@@ -97,7 +126,9 @@ pub fn translate(
         }
     };
     let is_restore = own.first().is_some_and(|command| command == "restore");
-    let settings = words::settings(&mut flags, is_restore, disk);
+    let mut settings = words::settings(&mut flags, is_restore, disk);
+    let is_forced = flags.is_on("force-new-cluster") && own.is_empty();
+    let mut warnings = std::mem::take(&mut flags.warnings);
     let ignored = match flags.finish() {
         Ok(ignored) => ignored,
         Err(problems) => return Invocation::Refuse(problems),
@@ -107,11 +138,25 @@ pub fn translate(
         let flags = own.iter().filter_map(|word| word.to_str()?.strip_prefix("--"));
         flags.filter_map(|flag| flag.split('=').next()).any(|given| given == name)
     };
-    let settings = settings.into_iter().filter(|(name, _)| !is_given(name));
-    let settings = settings.map(|(name, value)| format!("--{name}={value}").into());
-    let settings = settings.chain([format!("--{}", crate::settings::config::TRANSLATED).into()]);
-    let words = ["beachd".into()].into_iter().chain(own.iter().cloned()).chain(settings).collect();
-    Invocation::Run(CommandLine { words, warnings: Vec::new(), ignored })
+    settings.retain(|(name, _)| !is_given(name));
+    warnings.extend(
+        settings.iter().filter_map(|(name, value)| override_warning(name, value, &variables)),
+    );
+
+    let mut words = [&["beachd".into()], own].concat();
+    words.extend(settings.iter().map(|(name, value)| format!("--{name}={value}").into()));
+    words.push(format!("--{TRANSLATED}").into());
+    if is_forced {
+        words.push(format!("--{FORCED}").into());
+    }
+    Invocation::Run(CommandLine { words, warnings, ignored, is_etcd: own.is_empty() })
+}
+
+/// The warning about a `BEACHD_*` variable that a translated value replaces.
+fn override_warning(name: &str, value: &str, variables: &[(OsString, OsString)]) -> Option<String> {
+    let variable = settings::ALL.iter().find(|setting| setting.name == name)?.variable;
+    variables.iter().find(|(own, given)| own == variable && given != value)?;
+    Some(format!("{variable} is ignored, because etcd's flags and defaults set it to {value}"))
 }
 
 /// The words of `beachd` without the program, and those of etcd; `None` if all are of `beachd`.
@@ -155,7 +200,9 @@ pub(crate) fn add_hint(mut error: clap::Error) -> clap::Error {
             error.remove(ContextKind::SuggestedArg);
             format!("this is a flag of etcd; use {ours}, or run `beachd etcd` with etcd's flags")
         }
-        Rule::Ignored => "this is a flag of etcd, which `beachd etcd` accepts and ignores".into(),
+        Rule::Ignored | Rule::Differs { .. } => {
+            "this is a flag of etcd, which `beachd etcd` accepts and ignores".into()
+        }
         Rule::Refused { advice, .. } => format!("this flag of etcd is not supported; {advice}"),
     };
     error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint.into()]));

@@ -133,8 +133,16 @@ pub(super) fn verify(env: &Env, path: &Path, report: fn(&str)) -> Result<String,
     }
 }
 
+/// The hash of the keys, leases, and users in etcd's file `db`.
+pub(crate) fn content_hash(env: &Env, path: &Path, report: fn(&str)) -> Result<u64, String> {
+    match open(env, path, report)? {
+        Opened::Etcd(file) => SnapshotFile::open_unchecked(&file)?.content_hash(),
+        Opened::Backup(_) => Err("this is not a database of etcd".into()),
+    }
+}
+
 /// Restores the file `plan.from`, and describes it.
-pub(super) fn restore(
+pub(crate) fn restore(
     env: &Env,
     plan: &RestorePlan,
     options: &RestoreOptions,
@@ -152,7 +160,12 @@ pub(super) fn restore(
             Ok(describe(&backup))
         }
         Opened::Etcd(file) => {
-            let snapshot = SnapshotFile::open(&file).map_err(refuse)?;
+            let snapshot = if options.skips_hash_check {
+                SnapshotFile::open_unchecked(&file)
+            } else {
+                SnapshotFile::open(&file)
+            };
+            let snapshot = snapshot.map_err(refuse)?;
             let mut description = String::new();
             beachdb_node::import(env, plan, options, |load| {
                 let state = load_snapshot(&snapshot, load, options.at).map_err(refuse)?;

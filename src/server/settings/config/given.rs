@@ -78,6 +78,7 @@ pub struct Given {
     /// The source and the options of a restore.
     restore: Option<(PathBuf, RestoreOptions)>,
     has_etcd_flags: bool,
+    forces_new_cluster: bool,
 }
 
 impl Given {
@@ -117,7 +118,8 @@ impl Given {
             _ => Self::of(&cli.settings, cli.config.as_ref()),
         };
         let has_etcd_flags = own_matches.get_flag(super::TRANSLATED);
-        Ok((cli, Self { has_etcd_flags, ..given }))
+        let forces_new_cluster = matches.get_flag(super::FORCED);
+        Ok((cli, Self { has_etcd_flags, forces_new_cluster, ..given }))
     }
 
     fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
@@ -176,6 +178,7 @@ impl Given {
             checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
         if let Some(config) = &mut config {
             config.has_etcd_flags = self.has_etcd_flags;
+            config.forces_new_cluster = self.forces_new_cluster;
         }
         if let Some((from, options)) = self.restore.as_ref().filter(|_| purpose != Purpose::Run) {
             config.iter_mut().for_each(|config| config.restore_options.clone_from(options));

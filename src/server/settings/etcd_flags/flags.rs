@@ -3,8 +3,11 @@
 //! As in Go, a flag has one or two dashes, and the last of two equal flags counts. Its value
 //! follows `=`, or is the next word. A switch never takes the next word.
 
+use super::config_file;
 use super::table::{self, Rule};
+use super::words::Settings;
 use beachdb_base::nearest;
+use beachdb_env::Disk;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
@@ -28,8 +31,9 @@ struct Value {
 #[derive(Default)]
 pub struct Flags {
     values: BTreeMap<String, Value>,
-    /// The variables that begin with `ETCD_` and are no settings.
-    unknown_variables: Vec<String>,
+    /// Unknown variables and keys, and the values that a config file has replaced.
+    dropped: Vec<String>,
+    pub warnings: Vec<String>,
     problems: Vec<String>,
 }
 
@@ -57,6 +61,7 @@ impl Flags {
     pub fn read(
         words: &[OsString],
         variables: impl IntoIterator<Item = (OsString, OsString)>,
+        disk: &dyn Disk,
     ) -> Reading {
         let mut flags = Self::default();
         for (variable, value) in variables {
@@ -67,7 +72,7 @@ impl Flags {
                     let text = flags.text_of(&value);
                     flags.set(&name, rule, variable, text);
                 }
-                None => flags.unknown_variables.push(variable),
+                None => flags.dropped.push(variable),
             }
         }
         let words: Vec<String> = words.iter().map(|word| flags.text_of(word)).collect();
@@ -93,6 +98,10 @@ impl Flags {
             };
             // The table does not know which ignored flags are switches.
             let value = value.or_else(|| match rule {
+                // Earlier versions ignored these two switches, and took a value in the next word.
+                _ if matches!(name, "enable-grpc-gateway" | "enable-log-rotation") => {
+                    words.next_if(|next| !is_flag(next)).or_else(|| Some("true".into()))
+                }
                 Some(rule) if rule.is_switch() => Some("true".into()),
                 Some(Rule::Ignored) | None => {
                     words.next_if(|next| !is_flag(next)).or_else(|| Some("true".into()))
@@ -111,8 +120,24 @@ impl Flags {
                 }
             }
         }
+        flags.read_file(disk);
         flags.check();
         Reading::Flags(flags)
+    }
+
+    /// As in etcd, a config file replaces all flags and variables, and may have unknown keys.
+    fn read_file(&mut self, disk: &dyn Disk) {
+        let read = |path: &str| config_file::read(disk, path.as_ref());
+        let Some(entries) = self.parse("config-file", read) else { return };
+        let replaced = std::mem::take(&mut self.values).into_values();
+        self.dropped.extend(replaced.filter(|value| !value.is_used).map(|value| value.origin));
+
+        for config_file::Entry { key, flag, value } in entries {
+            match table::find(&flag) {
+                Some(rule) => self.set(&flag, rule, key, value),
+                None => self.dropped.push(key),
+            }
+        }
     }
 
     fn text_of(&mut self, word: &OsString) -> String {
@@ -140,6 +165,12 @@ impl Flags {
                 };
                 *text = on.to_string();
             }
+            if let Rule::Differs { harmless, warning } = rule {
+                *is_used = true;
+                if !harmless.contains(&text.as_str()) {
+                    self.warnings.push(format!("{origin} has no effect: {warning}"));
+                }
+            }
             if let Rule::Refused { harmless, advice } = rule {
                 *is_used = true;
                 if !harmless.contains(&text.as_str()) {
@@ -156,6 +187,18 @@ impl Flags {
         let value = self.values.get_mut(name)?;
         value.is_used = true;
         Some(value.text.clone())
+    }
+
+    /// Takes a switch that is off by default.
+    pub fn is_on(&mut self, name: &str) -> bool {
+        self.take(name).as_deref() == Some("true")
+    }
+
+    /// Passes the values of these flags to their settings in the table.
+    pub fn copy(&mut self, names: &[&str], out: &mut Settings) {
+        for name in names {
+            out.extend(self.take(name).map(|value| (table::setting_of(name), value)));
+        }
     }
 
     /// The value of a flag that may still be ignored.
@@ -186,8 +229,8 @@ impl Flags {
         if !self.problems.is_empty() {
             return Err(self.problems);
         }
-        self.unknown_variables.sort();
+        self.dropped.sort();
         let unused = self.values.into_values().filter(|value| !value.is_used);
-        Ok(unused.map(|value| value.origin).chain(self.unknown_variables).collect())
+        Ok(unused.map(|value| value.origin).chain(self.dropped).collect())
     }
 }

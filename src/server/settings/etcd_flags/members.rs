@@ -8,16 +8,20 @@
 //! | is empty | `new` | forms a cluster with the list |
 //! | is empty | `existing` | waits until the leader adds it |
 //! | is newly restored | either | plans the others in the list as members |
+//! | is from etcdutl | either | uses the list that etcdutl was given |
 //! | has an `IDENTITY` | either | keeps its number and its cluster, and takes only addresses |
 
 use super::flags::Flags;
+use super::ports::DEFAULT_PEER_ADDRESS;
 use super::urls::Urls;
-use super::words::{DEFAULT_PEER_ADDRESS, Settings};
+use super::words::Settings;
 use beachdb_base::NodeId;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
 use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_etcd::internal::RestoredMembers;
 use beachdb_node::Identity;
+use std::net::ToSocketAddrs;
 
 /// A member in `--initial-cluster`, with its first URL.
 struct Entry {
@@ -38,11 +42,11 @@ fn parse_list(list: &str, listen: &Urls) -> Result<Vec<Entry>, String> {
         let Some((name, url)) = element.split_once('=') else {
             return Err(format!("expected NAME=URL, found `{element}`"));
         };
-        let address = Urls::parse_like(url, listen)?.addresses.remove(0);
-        let node = node_at(&address)?;
         if entries.iter().any(|entry| entry.name == name) {
             continue;
         }
+        let address = Urls::parse_like(url, listen)?.addresses.remove(0);
+        let node = node_at(&address)?;
         if let Some(other) = entries.iter().find(|entry| entry.node == node) {
             return Err(format!("{} and {name} need different URLs", other.name));
         }
@@ -54,6 +58,13 @@ fn parse_list(list: &str, listen: &Urls) -> Result<Vec<Entry>, String> {
     Ok(entries)
 }
 
+/// Whether two addresses resolve to the same socket. Blocks.
+fn resolve_alike(one: &str, other: &str) -> bool {
+    let [one, other] = [one, other]
+        .map(|address| address.to_socket_addrs().map(Vec::from_iter).unwrap_or_default());
+    one.iter().any(|address| other.contains(address))
+}
+
 /// Finds this node in the list. Its URL must be one of the advertised ones, if there are any.
 fn own_entry<'a>(
     list: &'a [Entry],
@@ -62,7 +73,8 @@ fn own_entry<'a>(
 ) -> Result<&'a Entry, String> {
     let own = list.iter().find(|entry| entry.name == name);
     let own = own.ok_or_else(|| format!("this member, --name {name}, is not in the list"))?;
-    let is_own = |address: &String| node_at(address) == Ok(own.node);
+    let is_own =
+        |address: &String| node_at(address) == Ok(own.node) || resolve_alike(address, &own.address);
     match advertised.is_none_or(|urls| urls.addresses.iter().any(is_own)) {
         true => Ok(own),
         false => Err(format!("the URL of {name} is not in --initial-advertise-peer-urls")),
@@ -76,13 +88,14 @@ pub struct Member<'a> {
     pub listen: &'a Urls,
     /// From its data directory.
     pub identity: Option<Identity>,
+    pub imported: Option<RestoredMembers>,
     pub is_restore: bool,
 }
 
 impl Member<'_> {
     /// Adds the node's number, its peer address, and either the list or `--join`.
     pub fn translate(self, flags: &mut Flags, out: &mut Settings) {
-        let Self { name, listen, identity, is_restore } = self;
+        let Self { name, listen, identity, imported, is_restore } = self;
         let advertised =
             flags.parse("initial-advertise-peer-urls", |list| Urls::parse_like(list, listen));
         let address = match &advertised {
@@ -93,8 +106,14 @@ impl Member<'_> {
             "new" | "existing" => Ok(state == "existing"),
             _ => Err("expected new or existing".into()),
         });
-        let joins = is_existing == Some(true) && !is_restore;
-        let list = flags.take("initial-cluster");
+        let joins = is_existing == Some(true) && !is_restore && imported.is_none();
+        let mut list = flags.take("initial-cluster");
+        if let Some(imported) = &imported {
+            // A single member often has etcdutl's default URL, so it takes the one in the flags.
+            let is_alone = imported.list.len() == 1 || flags.is_on("force-new-cluster");
+            list = if is_alone { None } else { Some(imported.list.join(",")) };
+        }
+        let name = imported.as_ref().map_or(name, |imported| &imported.name);
         let is_address_given = advertised.is_some() || list.is_some();
         let list = match list {
             Some(list) => parse_list(&list, listen),

@@ -5,6 +5,8 @@
 pub enum Rule {
     /// It becomes these flags of `beachd`. A switch needs no value.
     Translated { ours: &'static str, is_switch: bool },
+    /// It is accepted with this warning, unless it has one of the `harmless` values.
+    Differs { harmless: &'static [&'static str], warning: &'static str },
     /// It tunes something that BeachDB lacks, or turns off a protection that BeachDB keeps.
     Ignored,
     /// Ignoring it would be unsafe, unless it is empty or has one of the `harmless` values.
@@ -17,7 +19,7 @@ impl Rule {
         match self {
             Self::Translated { is_switch, .. } => is_switch,
             Self::Ignored => false,
-            Self::Refused { harmless, .. } => harmless == OFF,
+            Self::Refused { harmless, .. } | Self::Differs { harmless, .. } => harmless == OFF,
         }
     }
 }
@@ -37,12 +39,15 @@ const fn refused(harmless: &'static [&'static str], advice: &'static str) -> Rul
 }
 
 const NO_DISCOVERY: Rule = refused(&[], "list the members in --initial-cluster");
-const NO_AUTO_TLS: Rule = refused(OFF, "create certificates with a CA of your own");
-const NO_ALLOWED_NAMES: Rule = refused(&[], "use a CA that signs only the allowed certificates");
-const ONE_PEER_CERTIFICATE: Rule =
-    refused(&[], "give --peer-cert-file a certificate for both serverAuth and clientAuth");
+const ONLY_V3: &str = "only version 3 of the API is served, so clients of version 2 fail";
+const OWN_TOKENS: &str = "BeachDB issues its own login tokens, which work on every node and expire \
+    after about an hour without use; it accepts no JWT";
 
-/// The flags that are translated or refused.
+const fn differs(harmless: &'static [&'static str], warning: &'static str) -> Rule {
+    Rule::Differs { harmless, warning }
+}
+
+/// The flags that are not ignored.
 #[rustfmt::skip]
 const RULES: &[(&str, Rule)] = &[
     ("name", to("--node-id and --node-name")),
@@ -69,44 +74,51 @@ const RULES: &[(&str, Rule)] = &[
     ("auto-compaction-retention", to("--history")),
     ("auto-compaction-mode", to("--history")),
     ("log-level", to("--log")),
+    ("log-outputs", to("--log-outputs")),
+    ("config-file", to("--config")),
+    ("wal-dir", to("--raft-dir")),
+    ("force-new-cluster", switch("beachd recover")),
+    ("auto-tls", switch("--tls-auto")),
+    ("peer-auto-tls", switch("--peer-tls-auto")),
+    ("cipher-suites", to("--tls-cipher-suites")),
+    ("tls-min-version", to("--tls-min-version")),
+    ("tls-max-version", to("--tls-max-version")),
+    ("client-cert-allowed-cn", to("--tls-client-common-names")),
+    ("client-cert-allowed-hostname", to("--tls-client-hosts")),
+    ("peer-cert-allowed-cn", to("--peer-tls-common-names")),
+    ("peer-cert-allowed-hostname", to("--peer-tls-hosts")),
+    ("peer-crl-file", to("--peer-tls-crl")),
+    ("peer-client-cert-file", to("--peer-tls-client-cert")),
+    ("peer-client-key-file", to("--peer-tls-client-key")),
+    ("host-whitelist", to("--etcd-json-hosts")),
+    ("enable-grpc-gateway", switch("--etcd-json")),
+    ("max-request-bytes", to("--etcd-max-request-size")),
+    ("max-txn-ops", to("--etcd-max-txn-ops")),
 
-    ("config-file", refused(&[], "pass its settings as flags or as ETCD_* variables")),
-    ("wal-dir", refused(&[], "the log is always in the data directory")),
-    ("force-new-cluster", refused(OFF, "run beachd recover --force-new-cluster once")),
+    ("auth-token", differs(&["simple"], OWN_TOKENS)),
+    ("auth-token-ttl", differs(&[], OWN_TOKENS)),
+    ("enable-v2", differs(OFF, ONLY_V3)),
+    ("experimental-enable-v2v3", differs(&[], ONLY_V3)),
+    ("enable-log-rotation", differs(OFF, "BeachDB does not rotate its log files; use logrotate")),
+
     ("discovery", NO_DISCOVERY),
     ("discovery-srv", NO_DISCOVERY),
     ("discovery-token", NO_DISCOVERY),
     ("discovery-endpoints", NO_DISCOVERY),
-    ("auto-tls", NO_AUTO_TLS),
-    ("peer-auto-tls", NO_AUTO_TLS),
-    ("cipher-suites", refused(&[], "all ciphers that beachd offers have forward secrecy and AEAD")),
-    ("tls-min-version", refused(&["TLS1.2"], "clients may always use TLS 1.2 or 1.3")),
-    ("tls-max-version", refused(&["TLS1.3"], "clients may always use TLS 1.2 or 1.3")),
-    ("client-cert-allowed-hostname", NO_ALLOWED_NAMES),
-    ("peer-cert-allowed-cn", NO_ALLOWED_NAMES),
-    ("peer-cert-allowed-hostname", NO_ALLOWED_NAMES),
-    ("peer-crl-file", refused(&[], "replace the CA to revoke the certificate of a node")),
-    ("peer-client-cert-file", ONE_PEER_CERTIFICATE),
-    ("peer-client-key-file", ONE_PEER_CERTIFICATE),
-    ("host-whitelist", refused(&["*"], "use TLS, or plain beachd with --allow-hosts")),
-    ("auth-token", refused(&["simple"], "beachd issues its own tokens, which work on every node")),
-    ("enable-v2", refused(OFF, "only version 3 of the API is served")),
-    ("experimental-enable-v2v3", refused(&[], "only version 3 of the API is served")),
     ("proxy", refused(&["off"], "every node accepts all requests, so connect to a node")),
 ];
 
 /// The flags that are ignored, separated by white space. `*` stands for any text.
 const IGNORED: &str = "
-    auth-token-ttl backend-* bcrypt-cost bootstrap-defrag-threshold-megabytes client-cert-file
-    client-key-file compact-hash-check-time compaction-* corrupt-check-time cors debug discovery-*
-    distributed-tracing-* downgrade-check-time enable-distributed-tracing enable-grpc-gateway
-    enable-log-rotation enable-pprof experimental-* feature-gates grpc-keepalive-*
-    initial-cluster-token initial-election-tick-advance log-format log-output log-outputs
-    log-package-levels log-rotation-config-json logger max-concurrent-streams max-learners
-    max-request-bytes max-snapshots max-txn-ops max-wals memory-mlock metrics
-    peer-skip-client-san-verification pre-vote proxy-* quota-backend-bytes raft-read-timeout
-    raft-write-timeout self-signed-cert-validity snapshot-catchup-entries snapshot-count
-    socket-reuse-* strict-reconfig-check unsafe-no-fsync v2-deprecation warning-*
+    backend-* bcrypt-cost bootstrap-defrag-threshold-megabytes client-cert-file client-key-file
+    compact-hash-check-time compaction-* corrupt-check-time cors debug discovery-*
+    distributed-tracing-* downgrade-check-time enable-distributed-tracing enable-pprof
+    experimental-* feature-gates grpc-keepalive-* initial-cluster-token
+    initial-election-tick-advance log-format log-output log-package-levels
+    log-rotation-config-json logger max-concurrent-streams max-learners max-snapshots max-wals
+    memory-mlock metrics peer-skip-client-san-verification pre-vote proxy-* quota-backend-bytes
+    raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries
+    snapshot-count socket-reuse-* strict-reconfig-check unsafe-no-fsync v2-deprecation warning-*
     watch-progress-notify-interval";
 
 /// The rule of a flag, whose name has no leading dashes; `None` if etcd has no such flag.
@@ -119,6 +131,20 @@ pub fn find(name: &str) -> Option<Rule> {
     listed.or_else(|| IGNORED.split_whitespace().any(matches).then_some(Rule::Ignored))
 }
 
+/// The setting that takes the value of a translated flag.
+pub fn setting_of(name: &str) -> &'static str {
+    match find(name) {
+        Some(Rule::Translated { ours, .. }) => ours.trim_start_matches('-'),
+        _ => unreachable!("--{name} is not translated"),
+    }
+}
+
+/// The first flag of etcd that is translated into this one, which has its dashes.
+pub fn flag_for(own: &str) -> Option<&'static str> {
+    let is_it = |rule: &Rule| matches!(rule, Rule::Translated { ours, .. } if *ours == own);
+    RULES.iter().find(|(_, rule)| is_it(rule)).map(|(name, _)| *name)
+}
+
 /// The names of all flags that the table spells out.
 pub fn names() -> impl Iterator<Item = &'static str> {
     let ignored = IGNORED.split_whitespace().filter(|name| !name.ends_with('*'));
@@ -128,6 +154,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 /// The text of `--help`.
 pub fn help() -> String {
     let mut translated = String::new();
+    let mut different = String::new();
     let mut refused = String::new();
     for (name, rule) in RULES {
         match rule {
@@ -136,6 +163,7 @@ pub fn help() -> String {
                 let unless = harmless.iter().map(|value| format!("unless `{value}`: "));
                 refused += &format!("  --{name:<30}{}{advice}\n", unless.collect::<String>());
             }
+            Rule::Differs { warning, .. } => different += &format!("  --{name:<30}{warning}\n"),
             Rule::Ignored => {}
         }
     }
@@ -151,6 +179,8 @@ A flag overrides its variable, such as ETCD_DATA_DIR. Set other settings of beac
 
 Translated:
 {translated}
+Accepted, with a warning:
+{different}
 Refused:
 {refused}
 Ignored, with one line in the log:{ignored}

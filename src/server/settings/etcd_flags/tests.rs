@@ -136,23 +136,24 @@ fn unused_settings_are_named() {
 fn problems_name_their_flag() {
     let tls = "etcd --listen-client-urls https://a:1 --cert-file c";
     for (command, expected) in [
-        ("etcd --force-new-cluster", "--force-new-cluster is not supported; run beachd recover"),
-        ("ETCD_CIPHER_SUITES=x etcd", "ETCD_CIPHER_SUITES is not supported"),
-        ("etcd --tls-min-version TLS1.3", "--tls-min-version is not supported"),
+        ("ETCD_PROXY=on etcd", "ETCD_PROXY is not supported"),
+        ("etcd --config-file nowhere", "--config-file=nowhere: cannot read"),
+        (
+            "etcd --listen-peer-urls https://a:1 --peer-auto-tls --peer-trusted-ca-file ca",
+            "cannot verify",
+        ),
         ("etcd --discovery-token x", "--discovery-token is not supported"),
         ("etcd --auto-tls=no", "--auto-tls=no: expected true or false"),
         ("etcd --client-cert-auth false", "`false` is not a flag"),
         ("etcd grpc-proxy", "`grpc-proxy` is not a flag"),
         ("etcd --name", "--name needs a value"),
         ("etcd --data-dirs x", "--data-dirs is not a flag of etcd; did you mean --data-dir?"),
-        ("etcd --listen-client-urls http://a:1,https://a:2", "both http and https"),
         ("etcd --listen-peer-urls unix://a:1", "--listen-peer-urls=unix://a:1: Unix sockets"),
         ("etcd --listen-client-urls a:1", "expected http://HOST:PORT"),
-        ("etcd --listen-metrics-urls https://a:1", "this port has no TLS"),
+        ("etcd --listen-metrics-urls https://a:1 --key-file k", "--cert-file: this flag"),
         ("etcd --advertise-client-urls https://a:1", "the port listens with http;"),
         (tls, "--key-file: this flag is required"),
         (&format!("{tls} --key-file k --client-cert-auth"), "in --trusted-ca-file"),
-        (&format!("{tls} --key-file k --trusted-ca-file ca"), "add --client-cert-auth"),
         (&KUBEADM.replace("--peer-trusted-ca-file=/ca.crt", ""), "--peer-trusted-ca-file: this"),
         ("etcd --initial-cluster a=http://a:1", "--name default, is not in the list"),
         ("etcd --initial-cluster default=http://a:1,b=http://A:1", "need different URLs"),
@@ -164,7 +165,7 @@ fn problems_name_their_flag() {
         let problems = problems(command);
         assert!(problems.len() == 1 && problems[0].contains(expected), "{command}: {problems:?}");
     }
-    assert_eq!(problems("etcd --auto-tls --wal-dir w --log-level x").len(), 3);
+    assert_eq!(problems("etcd --proxy on --discovery d --log-level x").len(), 3);
 }
 
 #[test]
@@ -207,10 +208,7 @@ fn table_names_settings_that_exist() {
         assert_eq!(table::names().filter(|other| *other == name).count(), 1, "{name}");
         let Some(Rule::Translated { ours, .. }) = table::find(name) else { continue };
         for flag in ours.split(' ').filter_map(|word| word.strip_prefix("--")) {
-            assert!(
-                crate::settings::config::settings::ALL.iter().any(|it| it.name == flag),
-                "{flag}"
-            );
+            assert!(flag == "config" || settings::ALL.iter().any(|it| it.name == flag), "{flag}");
         }
     }
 }
@@ -222,4 +220,72 @@ fn plain_beachd_names_its_own_settings() {
     assert!(plain.warnings.len() == 1 && plain.warnings[0].ends_with("ignored: ETCD_NAME"));
     let error = read(["beachd", "--cert-file=c"]).unwrap_err().to_string();
     assert!(error.contains("use --tls-cert,"), "{error}");
+}
+
+#[test]
+fn config_file_replaces_flags_and_variables() {
+    let disk = sim::env(1).1.disk;
+    let text = "\u{feff}name: m1\nwal-dir:\nproxy: off\nheartbeat-interval: 250\nsocket-options: {a: b}
+listen-client-urls: https://127.0.0.1:1\nlisten-peer-urls: https://127.0.0.1:2\nlog-outputs: [default, f]
+client-transport-security: &tls {cert-file: c, key-file: k, trusted-ca-file: ca, client-cert-auth: no}
+peer-transport-security:\r\n  <<: *tls\r\n  client-cert-auth: yes\r\n  allowed-cn: [a, b]\r\n";
+    disk.write_file("/etcd.yml", text.as_bytes());
+    let line = line_on("ETCD_DATA_DIR=d etcd --name x --config-file /etcd.yml", &disk);
+
+    assert_eq!(line.ignored, ["--name", "ETCD_DATA_DIR", "socket-options"]);
+    for (name, value) in [
+        ("data-dir", "m1.etcd"),
+        ("heartbeat", "250ms"),
+        ("log-outputs", "stderr,f"),
+        ("tls-client-logins", "false"),
+        ("peer-tls-ca", "ca"),
+    ] {
+        assert_eq!(setting(&line, name).as_deref(), Some(value));
+    }
+    assert_eq!(load(&line).tls_options.peer.names.common, ["a", "b"]);
+}
+
+#[test]
+fn auto_tls_never_weakens_a_ca() {
+    let config = load(&line(&format!("{KUBEADM} --peer-auto-tls --auto-tls")));
+    assert!(!config.tls_options.peer.trusts_all_nodes && config.tls_options.self_signed.is_empty());
+}
+
+#[test]
+fn differences_and_overridden_variables_are_named() {
+    let line =
+        line("BEACHD_HTTP=h:1 BEACHD_INSECURE=true etcd --enable-v2 --auth-token jwt,ttl=1m");
+    let names: Vec<_> = line.warnings.iter().filter_map(|text| text.split(' ').next()).collect();
+    assert_eq!(names, ["--auth-token", "--enable-v2", "BEACHD_HTTP"]);
+}
+
+#[test]
+fn listed_name_may_resolve_to_the_advertised_address() {
+    let flags = "etcd --initial-cluster default=http://localhost:1 --initial-advertise-peer-urls";
+    let line = line(&format!("{flags} http://127.0.0.1:1"));
+    assert_eq!(setting(&line, "node-id"), Some(node_at("localhost:1").to_string()));
+    assert_eq!(problems(&format!("{flags} http://127.0.0.1:2")).len(), 1);
+}
+
+#[test]
+fn restore_takes_the_arguments_of_etcdutl() {
+    let line = line(
+        "beachd restore --skip-hash-check s.db --name a --initial-cluster a=https://127.0.0.1:1 \
+         --initial-advertise-peer-urls=https://127.0.0.1:1 --bump-revision 5 --mark-compacted",
+    );
+    let own = "beachd restore --skip-hash-check --from s.db --bump-revision 5 --no-start";
+    assert!(line.words[..8].iter().eq(own.split(' ')), "{line:?}");
+    assert_eq!(setting(&line, "data-dir").as_deref(), Some("a.etcd"));
+    assert_eq!(setting(&line, "advertise-peer").as_deref(), Some("127.0.0.1:1"));
+    read(&line.words).unwrap();
+}
+
+#[test]
+fn messages_name_the_flags_of_their_command() {
+    let message =
+        "run beachd recover --node-id 1, or use --join and --tls-cert (--cache) in a--log";
+    let expected = "run beachd recover --node-id 1, or use --initial-cluster-state=existing and \
+                    --cert-file (BEACHD_CACHE) in a--log";
+    assert_eq!(line("etcd").reword(&message), expected);
+    assert_eq!(line("beachd").reword(&message), message);
 }

@@ -2,13 +2,13 @@
 
 use super::flags::Flags;
 use super::members::Member;
-use super::urls::Urls;
+use super::{ports, table};
+use crate::offline::etcd_import::{Record, restored_members};
+use crate::settings::config::settings::items;
 use beachdb_env::Disk;
 use beachdb_env::os::expand_home;
-use beachdb_node::Home;
-
-const DEFAULT_CLIENT_ADDRESS: &str = "localhost:2379";
-pub const DEFAULT_PEER_ADDRESS: &str = "localhost:2380";
+use beachdb_node::internal::stored_identity;
+use std::path::{Path, PathBuf};
 
 /// Names of settings, with their values.
 pub type Settings = Vec<(&'static str, String)>;
@@ -18,92 +18,60 @@ pub fn settings(flags: &mut Flags, is_restore: bool, disk: &dyn Disk) -> Setting
     let name = flags.take("name").unwrap_or_else(|| "default".into());
     let dir = flags.take("data-dir").unwrap_or_else(|| format!("{name}.etcd"));
     // The start reports a directory that cannot be read.
-    let home = expand_home(dir.as_str().into()).ok().map(|dir| Home::read(disk, &dir));
-    let identity = match home {
-        Some(Ok(Home::Replica(identity))) if !is_restore => Some(identity),
-        _ => None,
-    };
+    let path = expand_home(dir.as_str().into()).unwrap_or_default();
     // etcd opens any port without authentication.
     let mut out = vec![("node-name", name.clone()), ("data-dir", dir), ("insecure", "true".into())];
-    client_port(flags, &mut out);
-    if let Some(listen) = listen_urls(flags, "listen-peer-urls", DEFAULT_PEER_ADDRESS) {
-        out.push(("peer-listen", listen.addresses.join(",")));
-        if listen.is_tls {
-            peer_certificates(flags, &mut out);
+    let wal_dir = wal_dir(flags, &path, &mut out);
+
+    // A directory of etcdutl replaces the node's data, and its members replace those in the flags.
+    let (identity, imported) = match restored_members(disk, &path, wal_dir.as_deref()) {
+        _ if is_restore => (None, None),
+        Some(members) => (None, Some(members)),
+        None => {
+            let record = Record::read(disk, &path).ok().flatten();
+            (stored_identity(disk, &path), record.map(|record| record.members))
         }
-        Member { name: &name, listen: &listen, identity, is_restore }.translate(flags, &mut out);
+    };
+
+    ports::for_clients(flags, &mut out);
+    if let Some(listen) = ports::for_peers(flags, &mut out) {
+        Member { name: &name, listen: &listen, identity, imported, is_restore }
+            .translate(flags, &mut out);
     }
-    let metrics = flags.parse("listen-metrics-urls", |list| match Urls::parse(list)? {
-        urls if urls.is_tls => {
-            Err("this port has no TLS; use http, or scrape the client port".into())
-        }
-        urls => Ok(urls.addresses.join(",")),
-    });
-    out.push(("http", metrics.unwrap_or_else(|| "off".into())));
+    limits(flags, &mut out);
     tuning(flags, &mut out);
     out
 }
 
-/// Returns `None` if the flag is refused, so that no further problems follow from it.
-fn listen_urls(flags: &mut Flags, name: &str, default: &str) -> Option<Urls> {
-    match flags.peek(name) {
-        Some(_) => flags.parse(name, Urls::parse),
-        None => Some(Urls::plain(default)),
-    }
+/// A path in `member` means the default place, because BeachDB keeps a plain file there.
+fn wal_dir(flags: &mut Flags, data_dir: &Path, out: &mut Settings) -> Option<PathBuf> {
+    let dir =
+        flags.take("wal-dir").filter(|dir| !Path::new(dir).starts_with(data_dir.join("member")))?;
+    out.push(("raft-dir", dir.clone()));
+    expand_home(dir.into()).ok()
 }
 
-fn client_port(flags: &mut Flags, out: &mut Settings) {
-    let Some(mut listen) = listen_urls(flags, "listen-client-urls", DEFAULT_CLIENT_ADDRESS) else {
-        return;
-    };
-    // Every address serves both gRPC and HTTP.
-    let for_http = flags.parse("listen-client-http-urls", |list| Urls::parse_like(list, &listen));
-    listen.addresses.extend(for_http.into_iter().flat_map(|urls| urls.addresses));
-    out.push(("listen", listen.addresses.join(",")));
-    let advertised = flags.parse("advertise-client-urls", |list| Urls::parse_like(list, &listen));
-    let advertised = advertised.map(|mut urls| urls.addresses.remove(0));
-    out.push(("advertise", advertised.unwrap_or_else(|| listen.reachable(DEFAULT_CLIENT_ADDRESS))));
-    if !listen.is_tls {
-        return;
-    }
-    required(flags, "cert-file", "tls-cert", out);
-    required(flags, "key-file", "tls-key", out);
-    let ca = flags.take("trusted-ca-file");
-    match (flags.take("client-cert-auth").is_some_and(|on| on == "true"), ca.is_some()) {
-        (true, false) => {
-            flags.refuse("client-cert-auth", "name the CA of the clients in --trusted-ca-file");
+fn limits(flags: &mut Flags, out: &mut Settings) {
+    flags.copy(&["cipher-suites", "tls-min-version", "tls-max-version"], out);
+    flags.copy(&["enable-grpc-gateway", "host-whitelist"], out);
+    for name in ["max-request-bytes", "max-txn-ops"] {
+        // Helm writes large numbers with an exponent.
+        let parse = |text: &str| text.parse::<f64>().map_err(|_| "expected a number".into());
+        if let Some(limit @ 1..) = flags.parse(name, parse).map(|limit| limit as u64) {
+            out.push((table::setting_of(name), limit.to_string()));
         }
-        (false, true) => flags.refuse(
-            "trusted-ca-file",
-            "BeachDB treats the name in a client's certificate as a login; to accept this, add \
-             --client-cert-auth",
-        ),
-        _ => {}
-    }
-    out.extend(ca.map(|file| ("tls-client-ca", file)));
-    out.extend(flags.take("client-crl-file").map(|file| ("tls-client-crl", file)));
-}
-
-fn peer_certificates(flags: &mut Flags, out: &mut Settings) {
-    required(flags, "peer-cert-file", "peer-tls-cert", out);
-    required(flags, "peer-key-file", "peer-tls-key", out);
-    required(flags, "peer-trusted-ca-file", "peer-tls-ca", out);
-    // Nodes always verify each other, so `false` is reported as ignored.
-    if flags.peek("peer-client-cert-auth") == Some("true") {
-        flags.take("peer-client-cert-auth");
-    }
-    out.push(("peer-tls-name", beachdb_tls::ANY_NAME.into()));
-}
-
-/// Translates a file that a port with TLS needs.
-fn required(flags: &mut Flags, name: &str, ours: &'static str, out: &mut Settings) {
-    match flags.take(name) {
-        Some(file) => out.push((ours, file)),
-        None => flags.refuse(name, "this flag is required, because the port's URLs use https"),
     }
 }
 
 fn tuning(flags: &mut Flags, out: &mut Settings) {
+    if let Some(list) = flags.take("log-outputs") {
+        // Under systemd, stderr is the journal.
+        let outputs = items(&list).map(|output| match output {
+            "default" | "systemd/journal" => "stderr",
+            other => other,
+        });
+        out.push(("log-outputs", outputs.collect::<Vec<_>>().join(",")));
+    }
     for (name, ours) in
         [("heartbeat-interval", "heartbeat"), ("election-timeout", "election-timeout")]
     {

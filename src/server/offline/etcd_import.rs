@@ -1,0 +1,139 @@
+//! Turns a directory that `etcdutl snapshot restore` has just written into a [`Seed`].
+//!
+//! ```text
+//!  member/snap/db ─▶ the seed ─▶ its IMPORT ─▶ older data moves aside ─▶ member becomes member.etcd
+//! ```
+//!
+//! Invariants:
+//! - etcd's files are only read and renamed.
+//! - The last rename completes the import. After an earlier crash, the next start begins again.
+
+use super::etcd_dir::MEMBER;
+use super::restore::{self, files, log_progress};
+use crate::settings::config::{Advertised, Config, Formation, read_text, settings};
+use beachdb_env::os::OsRandom;
+use beachdb_env::{Disk, Env, IoResult, OpenMode};
+use beachdb_etcd::internal::RestoredMembers;
+use beachdb_node::internal::Seed;
+use beachdb_node::{RestoreError, RestorePlan};
+use std::path::Path;
+
+const RECORD_NAME: &str = "IMPORT";
+const RECORD_VERSION: u32 = 1;
+const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
+/// The records of a restore are much shorter.
+const WAL_BYTES: usize = 1 << 20;
+
+/// The file `IMPORT` in a seed.
+#[derive(serde::Serialize, serde::Deserialize)]
+pub(crate) struct Record {
+    version: u32,
+    pub hash: u64,
+    pub members: RestoredMembers,
+}
+
+impl Record {
+    /// Returns `None` if the data directory has no imported seed.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Self>, String> {
+        let seed = Seed::of(disk, dir);
+        let paths = [seed.dir(), seed.chosen_dir()].map(|dir| dir.join(RECORD_NAME));
+        let Some(path) = paths.iter().find(|path| disk.exists(path).unwrap_or(false)) else {
+            return Ok(None);
+        };
+        match serde_json::from_str(&read_text(path, disk).map_err(|error| error.to_string())?) {
+            Ok(record @ Self { version: RECORD_VERSION, .. }) => Ok(Some(record)),
+            _ => Err(format!(
+                "{} is damaged, or from a newer version; restore again",
+                path.display()
+            )),
+        }
+    }
+
+    fn write(&self, disk: &dyn Disk, seed_dir: &Path) -> IoResult<()> {
+        let file = disk.open(&seed_dir.join(RECORD_NAME), OpenMode::CreateNew)?;
+        file.write_at(0, &serde_json::to_vec(self).expect("it has a form in JSON"))?;
+        file.sync_data()?;
+        disk.sync_dir(seed_dir)
+    }
+}
+
+/// The members in a directory that etcdutl has restored, unless etcd has written to it since.
+pub(crate) fn restored_members(
+    disk: &dyn Disk,
+    dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Option<RestoredMembers> {
+    if !disk.exists(&dir.join("member/snap/db")).ok()? {
+        return None;
+    }
+    let inner = dir.join("member/wal");
+    let mut logs = Vec::new();
+    for wal_dir in wal_dir.into_iter().chain([inner.as_path()]) {
+        let files = disk.list(wal_dir).unwrap_or_default().into_iter();
+        logs.extend(
+            files.filter(|file| file.name.ends_with(".wal")).map(|file| wal_dir.join(file.name)),
+        );
+    }
+    if logs.len() != 1 || !logs[0].ends_with(FIRST_WAL) {
+        return None;
+    }
+
+    let mut bytes = vec![0; WAL_BYTES];
+    let len = disk.open(&logs[0], OpenMode::Read).ok()?.read_at(0, &mut bytes).ok()?;
+    RestoredMembers::of_wal(&bytes[..len])
+}
+
+/// The same, if a start with these settings imports the directory.
+pub(crate) fn due(disk: &dyn Disk, config: &Config) -> Option<RestoredMembers> {
+    if !config.has_etcd_flags() {
+        return None;
+    }
+    restored_members(disk, &config.data_dir(), config.values().find(&settings::RAFT_DIR).as_deref())
+}
+
+/// Imports the directory if that is due. The caller holds its lock. Blocks.
+pub(crate) fn run(env: &Env, config: &Config, at: &Advertised) -> Result<(), RestoreError> {
+    let (disk, dir) = (&*env.disk, &config.data_dir());
+    let Some(members) = due(disk, config) else { return Ok(()) };
+    let database = dir.join("member/snap/db");
+    log::info!("restore: importing the directory that etcdutl has restored from={database:?}");
+
+    // 1. Build the seed. A refusal leaves the directory as it was.
+    let seed = Seed::of(disk, dir);
+    seed.remove()?;
+    let random = &mut OsRandom::new();
+    let plan =
+        RestorePlan { data_dir: seed.dir(), ..restore::whole_plan(&database, config, at, random) };
+    let mut options = restore::options(config);
+    options.skips_hash_check = true;
+    let hash = files::content_hash(env, &database, log_progress)
+        .map_err(|why| RestoreError::of_source(&database, why))?;
+    let source = files::restore(env, &plan, &options, random, log_progress, &mut None)?;
+    restore::warn_of_jump(env, &seed.dir(), &options);
+    Record { version: RECORD_VERSION, hash, members }.write(disk, &seed.dir())?;
+
+    // 2. Many runbooks replace only `member`, so the directory may still have the node's data.
+    if let Some(aside) = seed.move_data_aside()? {
+        log::warn!(
+            "restore: the import replaces the data of this node, which is kept in={aside:?}"
+        );
+    }
+    if config.formation == Formation::Alone {
+        seed.choose()?;
+    }
+
+    // 3. Complete the import.
+    let mut aside = dir.join("member.etcd");
+    for number in 2.. {
+        if !disk.exists(&aside)? {
+            break;
+        }
+        aside = dir.join(format!("member.etcd-{number}"));
+    }
+    disk.rename(&dir.join(MEMBER), &aside)?;
+    disk.sync_dir(dir)?;
+    log::info!(
+        "restore: imported, etcd's files are kept in={aside:?} hash={hash:016x} source={source:?}"
+    );
+    Ok(())
+}
