@@ -451,3 +451,32 @@ fn damage_in_any_file_is_found_online_and_offline_and_an_unreadable_one_too() {
     }
     assert!(checked > 3, "{checked}");
 }
+
+/// Guarantee: B16
+#[test]
+fn chosen_seed_survives_a_crash_at_any_step_of_its_installation() {
+    let base = copied();
+    let mut blank = host_of(&base);
+    let mut config = NodeConfig::new(NEW_DIR, &plan(7).cluster_id, plan(7).node_id, 5);
+    config.bootstrap = Bootstrap::Join;
+    config.segment_bytes = 64 << 10;
+    blank.start(config).unwrap();
+    blank.driver().settle();
+    let data_dir = internal::Seed::of(&base, NEW_DIR.as_ref()).dir();
+    restore(&env_of(&base), &RestorePlan { data_dir, ..plan(7) }).unwrap();
+    blank.node_mut().unwrap().choose_seed().unwrap();
+    blank.crash(CrashKind::PowerLoss);
+
+    for (step, (seed, kind)) in (0..).zip(CRASHES.into_iter().cycle()) {
+        let disk = base.fork(seed);
+        disk.crash_at(disk.op_count() + step);
+        let is_done = internal::Seed::of(&disk, NEW_DIR.as_ref()).install_if_chosen().is_ok();
+        disk.crash(kind);
+        disk.restart();
+        check_restored(&disk, 7, &format!("step {step}, {kind:?}"));
+        if is_done {
+            assert!(step > 10);
+            break;
+        }
+    }
+}

@@ -107,7 +107,7 @@ impl<'a> Seed<'a> {
         Ok(Some(aside))
     }
 
-    pub(super) fn install_if_chosen(&self) -> Result<(), IdentityError> {
+    pub(crate) fn install_if_chosen(&self) -> Result<(), IdentityError> {
         let Self { disk, data_dir } = *self;
         let chosen = self.chosen_dir();
         if !disk.exists(&chosen)? {

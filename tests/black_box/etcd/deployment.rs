@@ -1,5 +1,8 @@
 //! `beachd etcd`: etcd's flags, variables, certificates, and changes of members.
 
+mod recovery;
+mod settings;
+
 use super::probes::get;
 use super::{etcdctl_command, has_etcdctl};
 use std::fs;
@@ -71,12 +74,12 @@ fn link_named_etcd_reads_flags_and_variables() {
 fn unsupported_flag_creates_nothing() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let line = format!(
-        "etcd --listen-client-urls http://{} --listen-peer-urls http://{} --force-new-cluster",
+        "etcd --listen-client-urls http://{} --listen-peer-urls http://{} --proxy=on",
         reserve_address(),
         reserve_address()
     );
     let (code, said) = run(&mut beachd(dir.path(), &line));
-    assert!(code == Some(2) && said.contains("--force-new-cluster is not supported"), "{said}");
+    assert!(code == Some(2) && said.contains("--proxy is not supported"), "{said}");
     assert_eq!(fs::read_dir(dir.path()).expect("it exists").count(), 0);
 }
 

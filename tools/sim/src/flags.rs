@@ -19,6 +19,8 @@ pub struct Flags {
     pub bootstrap: Option<Bootstrap>,
     /// `--name`, which only `beachd etcd` has.
     pub member_name: Option<String>,
+    /// The hash of the data that the node has imported as its seed.
+    pub seed_hash: Option<u64>,
 }
 
 /// An address on the machine of this slot.
@@ -32,7 +34,13 @@ impl Flags {
     #[must_use]
     pub fn new(slot: usize) -> Self {
         let peer_address = peer_address(slot, 1);
-        Self { cluster_name: CLUSTER, peer_address, bootstrap: None, member_name: None }
+        Self {
+            cluster_name: CLUSTER,
+            peer_address,
+            bootstrap: None,
+            member_name: None,
+            seed_hash: None,
+        }
     }
 
     /// Whether `--initial-cluster` has this address.
@@ -46,6 +54,9 @@ impl Flags {
     pub fn apply(&self, node: &mut SimNode) {
         if matches!(self.bootstrap, Some(Bootstrap::Initial(_))) {
             node.listen_for_claims(LISTEN_NS);
+        }
+        if let Some(hash) = self.seed_hash {
+            node.set_seed_hash(hash);
         }
         node.watch_health(true);
         if let Some(name) = &self.member_name {

@@ -25,9 +25,13 @@ pub fn found(site: &mut Site, tools: Tools, voters: usize, one_dies: bool) -> Ve
     let voters = voters.clamp(1, site.world.core.slots.len());
     site.tools = tools;
     site.members = match tools {
-        Tools::Native => (0..voters).collect(),
+        Tools::Native | Tools::Init => (0..voters).collect(),
         Tools::Kubeadm => vec![0],
     };
+    if tools == Tools::Init {
+        site.tools = Tools::Native;
+        return super::seeds::init(site);
+    }
     for slot in site.members.clone() {
         site.start(slot, site.list(&site.members))?;
     }
@@ -138,7 +142,9 @@ pub fn add(site: &mut Site, slot: usize) -> Verdict {
         match (role, site.tools) {
             (Some(MemberRole::Voter), _) => return Ok(Some(())),
             (None, _) => request_addition(site, slot, as_learner)?,
-            (_, Tools::Native) => site.command(AdminRequest::Promote(replica.node))?,
+            (_, Tools::Native | Tools::Init) => {
+                site.command(AdminRequest::Promote(replica.node))?
+            }
             (_, Tools::Kubeadm) if as_learner => change_roster(site, replica, RosterStep::Promote)?,
             // The leader promotes a planned voter by itself.
             (_, Tools::Kubeadm) => {}
@@ -170,7 +176,7 @@ pub fn remove(site: &mut Site, slot: usize) -> Verdict {
             return Ok(Some(()));
         };
         match site.tools {
-            Tools::Native => site.command(AdminRequest::Remove(replica.node))?,
+            Tools::Native | Tools::Init => site.command(AdminRequest::Remove(replica.node))?,
             Tools::Kubeadm => change_roster(site, replica, RosterStep::Remove)?,
         }
         Ok(None)
@@ -185,7 +191,7 @@ pub fn remove_planned(site: &mut Site, slot: usize) -> Verdict {
             return Ok(Some(()));
         }
         match site.tools {
-            Tools::Native => site.command(AdminRequest::Remove(node))?,
+            Tools::Native | Tools::Init => site.command(AdminRequest::Remove(node))?,
             Tools::Kubeadm => {
                 change_roster(site, ReplicaId { node, incarnation: 0 }, RosterStep::Remove)?
             }

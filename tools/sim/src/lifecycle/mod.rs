@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `tasks` | The tasks, and the schedule that a seed draws |
 //! | `site` | What the operator can do: start, stop, send a command, and wait |
-//! | `members`, `mistakes`, `restores` | The steps of each task |
+//! | `members`, `mistakes`, `restores`, `seeds` | The steps of each task |
 //! | `wall_clock` | The time of day that restores and recoveries read |
 //! | `clients` | Clients that keep their sessions, leases, and revisions |
 //! | `timeline` | The model of one cluster, and the rules for its entries and replies |
@@ -27,6 +27,7 @@ mod judge;
 mod members;
 mod mistakes;
 mod restores;
+mod seeds;
 mod site;
 mod states;
 mod tasks;
@@ -89,7 +90,7 @@ pub fn run(
     let verdict = operate(&mut site);
 
     let mut marks = Marks::default();
-    for name in [&members::MARKS[..], &mistakes::MARKS, &restores::MARKS].concat() {
+    for name in [&members::MARKS[..], &mistakes::MARKS, &restores::MARKS, &seeds::MARKS].concat() {
         marks.add(name, 0);
     }
     marks.merge(&site.marks);

@@ -3,7 +3,7 @@
 
 use super::site::Site;
 use super::timeline::Source;
-use super::{Restore, broken, members};
+use super::{Restore, Tools, broken, members};
 use crate::hooks::{SimNode, Verdict, Violation, WorldView};
 use crate::operator::node_of;
 use crate::recover::recover_directory;
@@ -55,7 +55,7 @@ pub struct Backup {
     lacks_bump: bool,
 }
 
-fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
+pub fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
     Env {
         clock: site.wall_clock.of_command(site.world.core.now, behind_ms),
         ..site.slot(slot).host.env()
@@ -118,6 +118,9 @@ pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verd
     if others.is_empty() || how == Restore::OnEachWithoutList {
         return restore_without_list(site, backup);
     }
+    if how == Restore::AsSeeds {
+        return super::seeds::restore(site, backup);
+    }
     let list = site.members.clone();
     site.cluster = restore_node(site, list[0], backup, &list)?;
     if how == Restore::OnEach {
@@ -131,7 +134,7 @@ pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verd
 
     match how {
         Restore::OnOne | Restore::OnEach => start_empty(site, &others)?,
-        Restore::OnEachWithoutList => unreachable!("it has its own steps"),
+        Restore::OnEachWithoutList | Restore::AsSeeds => unreachable!("it has its own steps"),
         Restore::WithoutOthers => give_up(site, &others)?,
         Restore::ThenRecover => {
             site.members.truncate(1);
@@ -183,6 +186,22 @@ fn restore_node(
     backup: usize,
     list: &[usize],
 ) -> Result<ClusterUid, Violation> {
+    let (plan, source) = prepare_machine(site, slot, backup)?;
+    run_restore(site, slot, &plan, list)?;
+
+    site.world.core.note(format_args!("=== n{} is restored from {source:?}", slot + 1));
+    site.judge.borrow_mut().clusters.derive(plan.cluster, source, list.len());
+    let joins = list.len() == 1 && site.random.chance(2, 3);
+    site.start(slot, if joins { Bootstrap::Join } else { site.list(list) })?;
+    Ok(plan.cluster)
+}
+
+/// Gives a machine a new disk that has only the backup.
+pub fn prepare_machine(
+    site: &mut Site,
+    slot: usize,
+    backup: usize,
+) -> Result<(RestorePlan, Source), Violation> {
     site.erase(slot)?;
     let data_dir = format!("data-{}", site.next_number());
     let backup = &site.backups[backup];
@@ -204,13 +223,7 @@ fn restore_node(
         client_address: String::new(),
         range_end: None,
     };
-    run_restore(site, slot, &plan, list)?;
-
-    site.world.core.note(format_args!("=== n{} is restored from {source:?}", slot + 1));
-    site.judge.borrow_mut().clusters.derive(plan.cluster, source, list.len());
-    let joins = list.len() == 1 && site.random.chance(2, 3);
-    site.start(slot, if joins { Bootstrap::Join } else { site.list(list) })?;
-    Ok(plan.cluster)
+    Ok((plan, source))
 }
 
 /// Runs `beachd restore`, with or without the list of members.
@@ -242,7 +255,7 @@ fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan, list: &[usize])
 }
 
 /// Starts the other members of a restored cluster on empty directories.
-fn start_empty(site: &mut Site, others: &[usize]) -> Verdict {
+pub fn start_empty(site: &mut Site, others: &[usize]) -> Verdict {
     // All stop first, because any restored node would add an empty one to its own cluster.
     for slot in others {
         site.erase(*slot)?;
@@ -296,11 +309,29 @@ pub fn recover(site: &mut Site) -> Verdict {
     let slot = site.any_member();
     site.cut_off(slot, 1_000);
     site.pause_up_to(1_000)?;
+    if site.tools == Tools::Kubeadm {
+        stop_objectors(site, slot)?;
+    }
 
     site.cluster = recover_node(site, slot)?;
     site.members = vec![slot];
     site.marks.add(RECOVERED, 1);
     site.await_write()
+}
+
+/// `--force-new-cluster` surveys the old members. The operator stops those that have a leader.
+fn stop_objectors(site: &mut Site, forcing: usize) -> Verdict {
+    for slot in site.members.clone().into_iter().filter(|slot| *slot != forcing) {
+        let Some(reply) = site.survey(slot) else { continue };
+        let is_leading =
+            site.leader().is_some_and(|(leader, node)| leader == slot && node.is_ready());
+        if reply.has_leader {
+            site.stop(slot)?;
+        } else if is_leading {
+            broken("leaders-object-to-forcing", format!("n{} replies {reply:?}", slot + 1))?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs `beachd recover`, and starts the node with its old flags.

@@ -20,6 +20,7 @@ use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_node::testing::internal::newest_leader;
 use beachdb_node::{Bootstrap, NodeState};
+use beachdb_proto::internal::SurveyReply;
 use beachdb_proto::{AdminRequest, Request, Response};
 
 /// The time between two checks of a condition.
@@ -80,6 +81,15 @@ impl Site {
 
     pub fn node(&self, slot: usize) -> Option<&SimNode> {
         self.slot(slot).node()
+    }
+
+    pub fn node_mut(&mut self, slot: usize) -> Option<&mut SimNode> {
+        self.world.core.slots[slot].host.node_mut()
+    }
+
+    pub fn survey(&mut self, slot: usize) -> Option<SurveyReply> {
+        let now = self.slot(slot).host.env().clock.now();
+        Some(self.node_mut(slot)?.survey(now))
     }
 
     pub fn state(&self, slot: usize) -> Option<NodeState> {

@@ -15,6 +15,8 @@ const INTERVAL_MS: u64 = 2_500;
 pub enum Tools {
     /// All first members have the same list, and `beachctl` changes the members.
     Native,
+    /// The first members wait with `--join` for `beachctl init`.
+    Init,
     /// The first member lists only itself, and the roster changes the members.
     Kubeadm,
 }
@@ -39,6 +41,8 @@ pub enum Restore {
     OnEach,
     /// On each member, which then starts with `--join` and without a list.
     OnEachWithoutList,
+    /// On each member as a seed, as after `etcdutl snapshot restore`.
+    AsSeeds,
     /// On one member. The others never start, and the operator removes them.
     WithoutOthers,
     /// On one member. The others never start, and the operator runs `beachd recover`.
@@ -77,7 +81,7 @@ pub fn add_tasks(plan: &mut Vec<TimedFault>, random: &mut SimRandom, options: &R
     plan.retain(|timed| is_temporary(&timed.fault));
 
     let mut task = Task::Found {
-        tools: pick(random, &[Tools::Native, Tools::Kubeadm]),
+        tools: pick(random, &[Tools::Native, Tools::Init, Tools::Kubeadm, Tools::Kubeadm]),
         voters: pick(random, &[1, 2, 3, 3, 3, 4]),
         one_dies: random.chance(1, 3),
     };
@@ -128,6 +132,7 @@ fn draw(random: &mut SimRandom) -> Task {
                 &[
                     Restore::OnOne,
                     Restore::OnEach,
+                    Restore::AsSeeds,
                     Restore::OnEachWithoutList,
                     Restore::WithoutOthers,
                     Restore::ThenRecover,

@@ -89,6 +89,13 @@ fn restores_make_one_cluster_each() {
     }
 }
 
+/// Guarantee: B16
+#[test]
+fn seeds_make_one_cluster() {
+    let restore = Task::Restore { age: 0, voters: 3, how: Restore::AsSeeds };
+    check(&[found(Tools::Init), restore], &[seeds::INITIALIZED, seeds::IMPORTED]);
+}
+
 /// Guarantee: B15
 #[test]
 fn restores_without_a_list_make_one_cluster() {

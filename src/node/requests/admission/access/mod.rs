@@ -323,7 +323,7 @@ fn may_range<'a>(
 pub(crate) fn lockout_advice(replica: &crate::replica::Replica) -> Option<&'static str> {
     let lacks_admin = !replica.rows().users().all().any(|known| known.user.admin);
     (lacks_admin && replica.requires_login() && replica.is_ready()).then_some(
-        "no admin exists: restart one node with --auth off and a local --listen address, and run \
+        "no admin exists: restart the nodes with --auth off and a local --listen address, and run \
          beachctl user add NAME --admin",
     )
 }
@@ -389,6 +389,11 @@ pub(crate) fn check(
     if requires_login {
         let user = cx.access.who(arrival.caller(), cx.replica.rows().users());
         verdict = judge(user, &command.operation).map_err(|denied| denied.refusal(user, opcode));
+        if let Err(refusal) = &mut verdict
+            && let Some(advice) = lockout_advice(&cx.replica)
+        {
+            refusal.error.message += &format!(". However, {advice}");
+        }
     }
     if verdict.is_ok() && can_wait(command) || cx.replica.knows_users() {
         return verdict;

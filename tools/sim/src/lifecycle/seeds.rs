@@ -1,0 +1,115 @@
+//! The tasks that begin with a [`Seed`]: `beachctl init`, and the import after etcdutl.
+//!
+//! The operator also does the server's part, and restarts a node that has chosen its seed. Each
+//! restart is a kill or a power loss.
+
+use super::broken;
+use super::restores::{command_env, prepare_machine};
+use super::site::Site;
+use crate::hooks::{Verdict, Violation};
+use crate::operator::node_of;
+use beachdb_base::ClusterUid;
+use beachdb_node::internal::Seed;
+use beachdb_node::{Bootstrap, RestoreOptions, restore_checkpoint};
+use beachdb_proto::internal::Founding;
+use std::collections::BTreeSet;
+
+pub const INITIALIZED: &str = "operator: founded a cluster with init";
+pub const IMPORTED: &str = "operator: imported a seed on each member";
+pub const CHOSEN_TWICE: &str = "two nodes chose their seeds";
+pub const MARKS: [&str; 3] = [INITIALIZED, IMPORTED, CHOSEN_TWICE];
+
+/// After a disk error, the choice may still count. The next start shows that.
+fn choose(site: &mut Site, slot: usize) -> Verdict {
+    drop(site.node_mut(slot).expect("it runs").choose_seed());
+    site.stop(slot)?;
+    site.start_again(slot)
+}
+
+pub fn init(site: &mut Site) -> Verdict {
+    let slots = site.members.clone();
+    for slot in &slots {
+        site.start(*slot, Bootstrap::Join)?;
+    }
+
+    let members = slots.iter().map(|slot| (node_of(*slot).0, site.address(*slot))).collect();
+    let founding = Founding { members, admin: None };
+    site.cluster = site.repeat("cluster-forms", |site| {
+        let (mut env, _) = beachdb_env::sim::env(1);
+        env.disk = site.slot(slots[0]).host.env().disk;
+        let now = site.slot(slots[0]).host.env().clock.now();
+        let Some(node) = site.node_mut(slots[0]) else { return Ok(None) };
+        if node.is_ready() {
+            return Ok(Some(node.cluster()));
+        }
+
+        // The command is repeated until the cluster serves, so the node must refuse repetitions.
+        if node.prepare_founding(now, &founding, &env).is_ok() {
+            choose(site, slots[0])?;
+        }
+        Ok(None)
+    })?;
+    site.marks.add(INITIALIZED, 1);
+    site.await_write()
+}
+
+pub fn restore(site: &mut Site, backup: usize) -> Verdict {
+    let slots = site.members.clone();
+    let mut clusters = Vec::new();
+    for slot in &slots {
+        clusters.push(write_seed(site, *slot, backup)?);
+    }
+    for slot in slots.iter().rev() {
+        site.world.core.slots[*slot].flags.seed_hash = Some(1);
+        site.start(*slot, site.list(&slots))?;
+        site.pause_up_to(500)?;
+    }
+
+    // Without their link, the first two nodes may each find a majority.
+    if slots.len() == 3 && site.random.chance(1, 3) {
+        site.world.core.block(vec![(slots[0], slots[1]), (slots[1], slots[0])], 12_000);
+    }
+    let mut chosen = BTreeSet::new();
+    site.cluster = site.repeat("seeds-become-a-cluster", |site| {
+        for slot in &slots {
+            if site.node(*slot).is_some_and(|node| node.is_seed_due()) {
+                chosen.insert(*slot);
+                choose(site, *slot)?;
+            }
+        }
+        let mut nodes = slots.iter().filter_map(|slot| site.node(*slot));
+        Ok(nodes
+            .find(|node| node.is_ready() && clusters.contains(&node.cluster()))
+            .map(|node| node.cluster()))
+    })?;
+
+    for (slot, cluster) in slots.into_iter().zip(clusters) {
+        site.world.core.slots[slot].flags.seed_hash = None;
+        // The loser waits for a majority that never comes, until the operator empties it.
+        if chosen.contains(&slot)
+            && cluster != site.cluster
+            && site.node(slot).is_none_or(|node| node.cluster() != site.cluster)
+        {
+            site.marks.add(CHOSEN_TWICE, 1);
+            site.erase(slot)?;
+            site.start(slot, Bootstrap::Join)?;
+        }
+    }
+    site.marks.add(IMPORTED, 1);
+    site.await_write()
+}
+
+fn write_seed(site: &mut Site, slot: usize, backup: usize) -> Result<ClusterUid, Violation> {
+    let (mut plan, source) = prepare_machine(site, slot, backup)?;
+    let env = command_env(site, slot, 0);
+    plan.data_dir = Seed::of(&*env.disk, &plan.data_dir).dir();
+
+    let others = site.members.iter().filter(|other| **other != slot);
+    let mut options = RestoreOptions::default();
+    options.planned_voters = others.map(|other| (node_of(*other), site.address(*other))).collect();
+    if let Err(error) = restore_checkpoint(&env, &plan, &options) {
+        broken("checkpoints-can-be-restored", format!("n{}: {error}", slot + 1))?;
+    }
+    site.judge.borrow_mut().clusters.derive(plan.cluster, source, site.members.len());
+    Ok(plan.cluster)
+}
