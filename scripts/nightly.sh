@@ -23,6 +23,8 @@
 #           rolling upgrades from all releases, and the incidents for doctor
 # dist      the files of a release are built, and each way to install BeachDB is tested (as root, in a clean checkout)
 # kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back
+# kubeadm   kubeadm and real kubelets use the image that dist has built (as root)
+# storage   the storage tests of Kubernetes
 # coverage  the tests must cover 90 % of all lines
 # browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
 #
@@ -36,7 +38,7 @@ export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets
 . "$(dirname "$0")/lib/script.sh"
 cd "$ROOT" || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras dist kube coverage browser)
+ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras dist kube kubeadm storage coverage browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
 HOURS=1 SEED=$((RANDOM + 1)) DRY=no PARTS=()
@@ -134,6 +136,8 @@ part_kube() { # .ci/run reports a skip only in its summary
   execute bash .ci/run kubernetes_full || return 1
   [ $DRY = yes ] || ! grep SKIPPED target/skips.log || return 3
 }
+part_kubeadm() { execute bash scripts/compat/kubeadm.sh; }
+part_storage() { execute bash scripts/compat/kube-storage.sh; }
 part_coverage() {
   if [ $DRY = no ]; then rustup component add llvm-tools || { echo "this part needs rustup, to install llvm-tools"; return 3; }; fi
   execute bash scripts/coverage.sh

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# release.sh: builds the files of a release from a clean checkout: an archive, a Debian package, a container image, and SHA256SUMS.
+# release.sh: builds the files of a release from a clean checkout: an archive, a Debian package, two container images, and SHA256SUMS.
 #
 #   bash scripts/release.sh                  write them to target/dist; they match this machine's architecture
 #   sudo bash scripts/release/test.sh        test them
@@ -29,7 +29,8 @@ bash scripts/release/tree.sh "$tree"
 reproducible_tar -C "${tree%/*}" "${tree##*/}" | gzip -9n > "$out/$ARCHIVE"
 bash scripts/release/package.sh "$tree" "$out/$PACKAGE"
 bash scripts/release/image.sh "$tree" "$out/$IMAGE"
-(cd $out && sha256sum "$ARCHIVE" "$PACKAGE" "$IMAGE" | tee SHA256SUMS)
+bash scripts/release/image.sh "$tree" "$out/$ETCD_IMAGE" etcd
+(cd $out && sha256sum "$ARCHIVE" "$PACKAGE" "$IMAGE" "$ETCD_IMAGE" | tee SHA256SUMS)
 
 # A failed run leaves no partial release.
 mv -T $out target/dist

@@ -111,7 +111,10 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         Command::CheckConfig(args) => {
             shown(config::check_config(given, args.json, &disk, &mut out))
         }
-        Command::Health(args) => code(server::health::run(args)),
+        Command::Health(args) => match server::PodNode::find_unless("--http", "BEACHD_HTTP") {
+            Some(node) => code(node.ping()),
+            None => code(server::health::run(args)),
+        },
         Command::PrintConfig(args) => {
             shown(config::print_config(given, args.json, &disk, &mut out))
         }

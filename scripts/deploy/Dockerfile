@@ -29,6 +29,15 @@ COPY target/release/beachd target/release/beachctl /bin/
 FROM prebuilt AS release
 COPY licenses.tar.gz /
 
+# The replacement for etcd's image (docs/kubernetes.md). Like that image, it runs as root, because only root can read kubeadm's keys.
+# scripts/release/image.sh adds the link `etcd` to the programs.
+FROM scratch AS etcd
+COPY target/release/ /usr/local/bin/
+COPY licenses.tar.gz /
+EXPOSE 2379 2380
+HEALTHCHECK --interval=10s --timeout=5s --start-period=60s CMD ["beachd", "health"]
+CMD ["/usr/local/bin/etcd"]
+
 FROM rust:1.95-slim-bookworm AS build
 WORKDIR /src
 COPY . .

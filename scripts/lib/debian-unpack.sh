@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# debian-unpack.sh: downloads one package of any Debian release from this system's mirror, and unpacks it. It installs nothing.
+# debian-unpack.sh: downloads packages of any Debian release from this system's mirror, and unpacks them. It installs nothing.
 #
-#   bash scripts/lib/debian-unpack.sh RELEASE PACKAGE DIRECTORY
+#   bash scripts/lib/debian-unpack.sh RELEASE 'PACKAGE…' DIRECTORY
 set -euo pipefail
 . "$(dirname "$0")/script.sh"
 [ $# = 3 ] || usage
@@ -13,5 +13,7 @@ echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $1 
 options=(-qq -o "Dir::Etc::SourceList=$PWD/sources.list" -o Dir::Etc::SourceParts=/dev/null -o "Dir::State::Lists=$PWD/lists"
   -o Dir::State::status=/dev/null -o "Dir::Cache=$PWD")
 apt-get "${options[@]}" update
-apt-get "${options[@]}" download "$2"
-dpkg -x "$2"_*.deb .
+xargs apt-get "${options[@]}" download <<< "$2"
+for package in $2; do
+  dpkg --fsys-tarfile "$package"_*.deb | tar -x --exclude=testdata --exclude='*corpus*' --exclude='./usr/share/go-*/test'
+done

@@ -1,24 +1,30 @@
 #!/usr/bin/env bash
 # image.sh: makes the image of scripts/deploy/Dockerfile, as an OCI archive. scripts/release.sh calls it, and sets SOURCE_DATE_EPOCH.
 #
-#   bash scripts/release/image.sh TREE FILE    TREE is the result of tree.sh
+#   bash scripts/release/image.sh TREE FILE         TREE is the result of tree.sh
+#   bash scripts/release/image.sh TREE FILE etcd    the image that replaces etcd's
 #
 # It needs no container engine, no base image, and no network.
 set -euo pipefail
 . "$(dirname "$0")/../lib/launch.sh"
 . "$(dirname "$0")/names.sh"
 help_if_asked "$@"
-[ $# = 2 ] || usage
+case $#:${3:-} in
+  2:) stage=release tag=$IMAGE_TAG full_name=docker.io/library/$IMAGE_TAG ;;
+  3:etcd) stage=etcd tag=$ETCD_IMAGE_TAG full_name=$ETCD_IMAGE_TAG ;;
+  *) usage ;;
+esac
 out=$(realpath -m "$2")
 make_work_dir "${TMPDIR:-/tmp}"
 install -D -t "$WORK_DIR/context/target/release" "$1"/bin/{beachd,beachctl}
+ln -s beachd "$WORK_DIR/context/target/release/etcd"
 reproducible_tar -C "$1/share/doc/beachdb" LICENSE licenses | gzip -9n > "$WORK_DIR/context/licenses.tar.gz"
 cd "$WORK_DIR"
 
 store() { buildah --root "$WORK_DIR/store" --runroot "$WORK_DIR/run" --storage-driver vfs "$@"; }
 store build --quiet --isolation chroot --format docker --timestamp "$SOURCE_DATE_EPOCH" --identity-label=false \
-  --target release --tag beachdb --file "$ROOT/scripts/deploy/Dockerfile" context > /dev/null
-store push --quiet beachdb "oci:layout:$IMAGE_TAG"
+  --target "$stage" --tag beachdb --file "$ROOT/scripts/deploy/Dockerfile" context > /dev/null
+store push --quiet beachdb "oci:layout:$tag"
 health_check=$(store inspect --type image beachdb | jq -e .Docker.config.Healthcheck)
 store rmi --all > /dev/null # without root, rm could not remove the files of the image's user
 cd layout
@@ -42,10 +48,10 @@ manifest=$(blob index.json '.manifests[0]')
 edit "$(blob "$manifest" .config)" ".config.Healthcheck = $health_check | del(.history[].comment)"
 rehash "$manifest" .config
 # Without containerd, `docker load` reads this file instead of index.json.
-blob "$manifest" '.layers[]' | jq -Rnc --arg config "$(blob "$manifest" .config)" --arg tag "$IMAGE_TAG" \
+blob "$manifest" '.layers[]' | jq -Rnc --arg config "$(blob "$manifest" .config)" --arg tag "$tag" \
   '[{Config: $config, RepoTags: [$tag], Layers: [inputs]}]' > manifest.json
 rehash index.json '.manifests[0]'
 # containerd stores this name as it is, but `docker run` expands a short name before it searches.
-edit index.json ".manifests[0].annotations[\"io.containerd.image.name\"] = \"docker.io/library/$IMAGE_TAG\""
+edit index.json ".manifests[0].annotations[\"io.containerd.image.name\"] = \"$full_name\""
 
 reproducible_tar --mode=u=rwX,go=rX -- * > "$out"

@@ -26,7 +26,7 @@ crates=$(cargo metadata --locked --format-version 1 --filter-platform "$(rustc -
   .packages[] | select(.source and ("\(.name) v\(.version)" | IN($linked | split("\n")[]))) | [.name, .version, .license, .manifest_path] | @tsv')
 while IFS=$'\t' read -r name version license manifest; do
   source=${manifest%/*}
-  mapfile -t files < <(find "$source" -type f -iregex '.*/\(licen[cs]e\|unlicense\|copying\|copyright\|notice\)[^/]*' -printf '%P\n')
+  mapfile -t files < <(find "$source" -type f -iregex '.*/\([a-z]*-\)?\(licen[cs]e\|unlicense\|copying\|copyright\|notice\)[^/]*' -printf '%P\n')
   [ ${#files[@]} -gt 0 ] || { say "$name $version has no license file"; exit 1; }
   # A crate may contain code of others, with a license in a subdirectory.
   for file in "${files[@]}"; do install -Dm644 "$source/$file" "$out/$name-$version/$file"; done

@@ -10,19 +10,20 @@
 # upgrade       the package over the data and the unit of commit 70f3bfb
 # backup        the timer for nightly backups
 # lookup        host names, on a system that has a further NSS module
+# etcd-unit     Debian's own unit of etcd, with beachd as its program
 # image         the container image
 # git           cargo install from a git URL
 # crates        cargo install from the packaged crates
 # reproducible  a second build gives the same bytes
 #
-# The last three tests compile everything. The first five run once for each of $SUITES (bookworm trixie), which are Debian 12 and 13.
+# The last three tests compile everything. The first six run once for each of $SUITES (bookworm trixie), which are Debian 12 and 13.
 # They need the packages debootstrap and systemd-container, and keep the empty systems in $DEBIAN (target/debian).
 # They install nothing on this machine. The release is in $DIST (target/dist).
 # The last line is `N passed, N failed`. The exit code is 1 if a test failed, and 3 if the tests cannot run here.
 set -euo pipefail
 . "$(dirname "$0")/../lib/script.sh"
 help_if_asked "$@"
-ALL=(archive package upgrade backup lookup image git crates reproducible)
+ALL=(archive package upgrade backup lookup etcd-unit image git crates reproducible)
 [ $# -gt 0 ] || set -- "${ALL[@]}"
 for test; do [[ " ${ALL[*]} " = *" $test "* ]] || usage; done
 DIST=$(realpath -m "${DIST:-$ROOT/target/dist}") DEBIAN=$(realpath -m "${DEBIAN:-$ROOT/target/debian}")

@@ -34,6 +34,8 @@ pub use net::tls_config;
 pub use observation::http::Pages;
 pub use observation::logging::Logging;
 pub use observation::metrics;
+#[doc(hidden)]
+pub use offline::pod::PodNode;
 pub use offline::{etcd_dir, health, recover, rejoin, restore};
 pub use settings::config::{Cli, Config, ConfigError};
 pub use settings::process::{end_by_signals, keep_files_from_others};

@@ -5,6 +5,7 @@ pub(crate) mod etcd_import;
 pub(crate) mod forced_start;
 pub mod health;
 pub mod next_steps;
+pub(crate) mod pod;
 pub(crate) mod raft_dir;
 pub mod recover;
 pub mod rejoin;

@@ -69,7 +69,7 @@ pub struct CommandLine {
     /// The flags and variables that have no effect.
     ignored: Vec<String>,
     /// The command takes only etcd's flags.
-    is_etcd: bool,
+    pub(crate) is_etcd: bool,
 }
 
 impl CommandLine {
