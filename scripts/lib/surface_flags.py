@@ -34,7 +34,8 @@ def etcd_flags_in(text: str) -> set[str]:
     """The flags that `beachd etcd` accepts. A translated flag has a second entry, so that it cannot become an ignored one."""
     translated = re.findall(r"^  (--[\w-]+)", text.split("\nTranslated:")[1].split("\n\n")[0], re.MULTILINE)
     ignored = text.split("\nIgnored")[1].split(":\n", 1)[1].split("\n\n")[0].split()
-    return {*translated, *(f"{flag}=translated" for flag in translated), *(f"--{name}" for name in ignored)}
+    different = re.findall(r"^  (--[\w-]+)", text.partition("\nAccepted,")[2].split("\n\n")[0], re.MULTILINE)
+    return {*translated, *different, *(f"{flag}=translated" for flag in translated), *(f"--{name}" for name in ignored)}
 
 
 def list_flags(programs: Path) -> dict[str, set[str]]:

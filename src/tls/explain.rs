@@ -102,7 +102,7 @@ fn bad(why: &Bad) -> String {
         }
         Bad::Revoked => "is revoked".into(),
         Bad::UnknownRevocationStatus => {
-            "cannot be checked: --tls-client-crl has no revocation list from its CA".into()
+            "cannot be checked: --peer-tls-crl or --tls-client-crl has no revocation list from its CA".into()
         }
         Bad::NotValidForName => "is for another name".into(),
         Bad::InvalidPurposeContext { required: ExtendedKeyPurpose::ClientAuth, .. } => {

@@ -157,7 +157,10 @@ impl ServerTls {
         let (chain, key) = read_identity(disk, identity)?;
         // By default, a node shows the same certificate when it dials another one.
         check_usage(&chain[0], &identity.cert, client_name.is_some() && policy.dials_as.is_none())?;
-        let not_after_s = chain.iter().filter_map(not_after_s).min();
+        let dialing =
+            policy.dials_as.as_ref().map(|own| read_certificates(disk, &own.cert)).transpose()?;
+        let not_after_s =
+            chain.iter().chain(dialing.iter().flatten()).filter_map(not_after_s).min();
         let builder = ServerConfig::builder_with_provider(policy.provider())
             .with_protocol_versions(&policy.versions())
             .map_err(|e| bad(&identity.cert, &e))?;

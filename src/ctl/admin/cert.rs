@@ -47,6 +47,12 @@ pub(crate) fn run(out: Output, args: &CertArgs) -> Result<(), Failure> {
         if all[..at].iter().any(|(other, _)| other == name) {
             return Err(Failure::Usage(format!("two certificates would have the file {name}.pem")));
         }
+        let [has_cert, has_key] = paths(&args.dir, name).map(|path| path.exists());
+        if !args.renew && (has_cert != has_key || has_cert && is_new) {
+            return Err(Failure::Failed(format!(
+                "the files of {name} are incomplete, or from another CA; --renew replaces them"
+            )));
+        }
     }
 
     fs::create_dir_all(&args.dir).map_err(|e| Failure::cannot("create", &args.dir, e))?;

@@ -21,7 +21,6 @@ mod websocket;
 
 use crate::clients::connection::Sink;
 use crate::clients::output::Output;
-use crate::clients::rules::ClientRules;
 use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
@@ -50,7 +49,7 @@ trait Transport: std::fmt::Debug {
     /// Bytes of the client have arrived.
     fn feed(&mut self, bytes: &[u8]);
     /// Passes what has arrived to the calls.
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Host);
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink);
     /// Appends what the calls have for the client.
     fn send(&mut self, calls: &mut Calls, output: &mut Output);
     /// Takes no further calls, and ends when the open ones have ended.
@@ -71,35 +70,15 @@ trait Transport: std::fmt::Debug {
     fn blocked_bytes(&self) -> usize;
 }
 
-/// What a transport asks of the server about a request.
-trait Host {
-    /// Whether the connection needs TLS or a login, so that no web page can use it.
-    fn is_guarded(&self) -> bool;
-    fn has_name(&self, name: &str) -> bool;
-    fn client_rules(&self) -> Option<&ClientRules>;
-}
-
-impl<S: Sink> Host for S {
-    fn is_guarded(&self) -> bool {
-        self.uses_tls() || self.view().requires_login
-    }
-
-    fn has_name(&self, name: &str) -> bool {
-        self.is_own_name(name)
-    }
-
-    fn client_rules(&self) -> Option<&ClientRules> {
-        self.rules()
-    }
-}
-
 /// The call that a request makes, if the server allows it.
-fn route(head: &impl Head, host: &dyn Host) -> Result<Opening, Refusal> {
-    let opening = beachdb_etcd::route(head, |name| host.is_guarded() || host.has_name(name))?;
+fn route(head: &impl Head, sink: &dyn Sink) -> Result<Opening, Refusal> {
+    let accepts_name =
+        |name: &str| sink.uses_tls() || sink.view().requires_login || sink.is_own_name(name);
+    let opening = beachdb_etcd::route(head, accepts_name)?;
     if opening.codec == Codec::Json
-        && let Some(rules) = host.client_rules()
+        && let Some(rules) = sink.rules()
     {
-        rules.check_json(head, host.is_guarded())?;
+        rules.check_json(head, sink.uses_tls())?;
     }
     Ok(opening)
 }

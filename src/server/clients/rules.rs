@@ -1,6 +1,6 @@
 //! [`ClientRules`]: the settings that restrict what a connection may do.
 
-use crate::net::listeners::Endpoint;
+use crate::net::listeners::{Endpoint, Security};
 use crate::settings::config::{Config, settings};
 use beachdb_base::address::Address;
 use beachdb_etcd::internal::RequestLimits;
@@ -42,8 +42,8 @@ impl ClientRules {
         }
     }
 
-    /// Checks a request that is not gRPC. It `is_guarded` if it needs TLS or a login.
-    pub(crate) fn check_json(&self, head: &impl Head, is_guarded: bool) -> Result<(), Refusal> {
+    /// Checks a request that is not gRPC.
+    pub(crate) fn check_json(&self, head: &impl Head, uses_tls: bool) -> Result<(), Refusal> {
         if self.refuses_json && head.path().starts_with("/v3") {
             return Err(NO_JSON);
         }
@@ -51,7 +51,7 @@ impl ClientRules {
         let host = head.header("host").unwrap_or_default();
         let host = Address::parse(host).map_or(host, |address| address.host);
         let allows = |allowed: &String| allowed == "*" || allowed.eq_ignore_ascii_case(host);
-        if is_guarded || self.json_hosts.is_empty() || self.json_hosts.iter().any(allows) {
+        if uses_tls || self.json_hosts.is_empty() || self.json_hosts.iter().any(allows) {
             return Ok(());
         }
         Err(WRONG_HOST)
@@ -63,12 +63,13 @@ fn advertises_plain(config: &Config) -> bool {
     let advertised = config.advertise.clone().unwrap_or_else(|| config.listen.to_string());
     let port = Address::parse(&advertised).map_or(0, |address| address.port);
     let at = config.addresses();
-    let urls = |is_tls| {
-        at.listen_urls.iter().filter(move |url| url.is_tls == is_tls).filter_map(Endpoint::tcp)
+    let urls = |security| {
+        at.listen_urls.iter().filter(move |url| url.security == security).filter_map(Endpoint::tcp)
     };
 
-    let with_tls: Vec<SocketAddr> = at.listen.iter().copied().chain(urls(true)).collect();
+    let with_tls: Vec<SocketAddr> = at.listen.iter().copied().chain(urls(Security::Tls)).collect();
     let has_tls_port = with_tls.iter().any(|at| at.port() == port);
     with_tls.is_empty()
-        || urls(false).any(|at| at.to_string() == advertised || at.port() == port && !has_tls_port)
+        || urls(Security::Plain)
+            .any(|at| at.to_string() == advertised || at.port() == port && !has_tls_port)
 }

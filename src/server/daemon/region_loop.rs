@@ -5,6 +5,7 @@ use crate::daemon::last_look::LastLook;
 use crate::daemon::preparation::refusal;
 use crate::daemon::regions::Regions;
 use crate::event_loop::{self, Context, EventLoop, Limits, LoopConfig, Ports, RegionHandle};
+use crate::net::listeners::Endpoint;
 use crate::net::tls_config::{Certificates, TlsConfig};
 use crate::observation::recorder::{self, Dumper};
 use crate::offline::etcd_import::Record;
@@ -14,7 +15,7 @@ use crate::settings::budget::Budget;
 use crate::settings::config::{Addresses, Advertised, Config, Formation, settings};
 use crate::settings::reload::Reloader;
 use crate::{ServerError, nanos};
-use beachdb_base::limits::LEASE_DRIFT_PPM;
+use beachdb_base::limits::{LEASE_DRIFT_PPM, MAX_BATCH_OPS};
 use beachdb_base::{ClusterUid, NodeId, RegionId};
 use beachdb_env::os::{self, LaneLimit};
 use beachdb_env::{Disk, Env, Lane, Random};
@@ -279,13 +280,16 @@ fn run_further(
         Ok::<_, ServerError>(SocketAddr::new(address.ip(), port))
     };
     let all_moved = |all: &[SocketAddr]| all.iter().copied().map(moved).collect::<Result<_, _>>();
-    let Addresses { listen, peer, http, is_dual_stack, .. } = &regions.first_ports;
+    let Addresses { listen, peer, http, listen_urls, is_dual_stack, .. } = &regions.first_ports;
+    let urls = listen_urls.iter().filter_map(|url| Some((url.tcp()?, url.security)));
+    let urls = urls.map(|(at, security)| moved(at).map(|at| Endpoint::of_tcp(at, security)));
     let at = Addresses {
         listen: all_moved(listen)?,
         peer: all_moved(peer)?,
         http: all_moved(http)?,
         is_dual_stack: *is_dual_stack,
-        ..Addresses::default()
+        listen_urls: urls.collect::<Result<_, _>>()?,
+        http_urls: Vec::new(),
     };
     let Some(unopened) = bind_patiently(regions, &reloader, &at)? else { return Ok(()) };
     let moved = |address: &str| first.address_of(region, address).unwrap_or_default();
@@ -348,6 +352,9 @@ fn open_node(
     node.new_cluster = ClusterUid::drawn(os::OsRandom::new().next_u64());
     node.compression = config.get(&settings::COMPRESSION);
     node.logins = config.get(&settings::AUTH);
+    // A lower limit applies only to etcd's API.
+    let txn_ops = config.values().find(&settings::ETCD_MAX_TXN_OPS).unwrap_or(0);
+    node.max_txn_ops = txn_ops.clamp(node.max_txn_ops, MAX_BATCH_OPS);
     node.boot_id = os::boot_id();
     node.segment_bytes = budget.segment_bytes();
     let tuning = budget.tuning();

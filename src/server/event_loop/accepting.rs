@@ -15,7 +15,7 @@ use super::context::Context;
 use super::service::Node;
 use crate::clients::client::{Client, ClientKey, EVENTS};
 use crate::clients::connection::Connection;
-use crate::net::listeners::{Accepted, Listeners};
+use crate::net::listeners::{Accepted, Listeners, Security};
 use crate::net::transport::Transport;
 use crate::observation::counters::CloseReason;
 use crate::observation::logging::field_value;
@@ -139,9 +139,10 @@ impl Acceptor {
         &mut self,
         cx: &mut Context,
         clients: &mut Clients,
-        Accepted { socket, from: peer, is_tls }: Accepted,
+        Accepted { socket, from: peer, security }: Accepted,
         is_draining: bool,
     ) {
+        let is_tls = security != Security::Plain;
         if is_tls
             && cx.settings.tls.is_full()
             && !self.make_room(cx, clients, |one| one.is_handshaking)
@@ -181,7 +182,7 @@ impl Acceptor {
                 );
             }
         };
-        let socket = Transport::greeted(cx.now, socket, tls);
+        let socket = Transport::greeted(cx.now, socket, tls).with_security(security);
         let is_local = peer.ip().to_canonical().is_loopback();
         let mut connection = Connection::new(cx.now, is_local).within(&cx.limits.memory);
         if is_draining {

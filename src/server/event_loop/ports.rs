@@ -1,7 +1,7 @@
 //! The listening sockets. They are bound before anything else is done.
 
 use super::{HTTP, LISTEN};
-use crate::net::listeners::{Endpoint, LOCAL, Listeners, Place};
+use crate::net::listeners::{Endpoint, LOCAL, Listeners, Place, Security};
 use crate::observation::http::HttpPort;
 use crate::settings::config::Addresses;
 use crate::{ServerError, peers};
@@ -25,16 +25,18 @@ impl Ports {
     /// Binds all, so that a port in use is found before the data directory is touched.
     pub fn bind(poll: &Poll, at: &Addresses) -> Result<Self, ServerError> {
         let open = |what, token, addresses: &mut Vec<SocketAddr>, urls: &[Endpoint]| {
-            let own = addresses
-                .iter()
-                .map(|at| Endpoint { place: Place::Tcp(*at), is_tls: token != HTTP });
+            let security = if token == HTTP { Security::Plain } else { Security::Tls };
+            let own = addresses.iter().map(|at| Endpoint::of_tcp(*at, security));
             let mut listeners = Listeners::default();
-            for endpoint in own.chain(urls.iter().cloned()) {
-                let bound = listeners.bind(endpoint.clone(), poll.registry(), Token(token));
-                let bound = bound.map_err(|source| bind_error(what, &endpoint, source))?;
-                if at.is_dual_stack {
-                    add_ipv6(&mut listeners, bound, poll, Token(token));
-                }
+            let mut bound = Vec::new();
+            for endpoint in merge(own.chain(urls.iter().cloned())) {
+                let result = listeners.bind(endpoint.clone(), poll.registry(), Token(token));
+                bound.push(result.map_err(|source| bind_error(what, &endpoint, source))?);
+            }
+
+            // This comes last, so that a listed IPv6 address keeps its port.
+            if at.is_dual_stack {
+                bound.into_iter().for_each(|own| add_ipv6(&mut listeners, own, poll, Token(token)));
             }
             *addresses = listeners.addresses().take(addresses.len()).collect();
             Ok::<_, ServerError>(listeners)
@@ -48,6 +50,20 @@ impl Ports {
         let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
         Ok(Self { listener, peer, http, addresses })
     }
+}
+
+/// Gives each place one socket.
+fn merge(endpoints: impl Iterator<Item = Endpoint>) -> Vec<Endpoint> {
+    let mut merged: Vec<Endpoint> = Vec::new();
+    for new in endpoints {
+        let is_fixed = new.tcp().is_none_or(|at| at.port() != 0);
+        match merged.iter_mut().find(|old| is_fixed && old.place == new.place) {
+            Some(old) if old.security != new.security => old.security = Security::Either,
+            Some(_) => {}
+            None => merged.push(new),
+        }
+    }
+    merged
 }
 
 /// Extends 0.0.0.0 to IPv6. The node also starts on a machine without IPv6.

@@ -174,6 +174,8 @@ impl EventLoop {
                     front.introduce(client.socket.take_names());
                 }
                 self.shedder.note_input(n);
+                // The first byte may have decided this.
+                front.uses_tls = client.socket.is_tls();
                 if client.socket.is_plain_on_tls() {
                     client.connection.ask_for_tls(now, bytes);
                 } else {

@@ -34,11 +34,23 @@ pub enum Place {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
     pub place: Place,
-    /// Whether its connections use TLS, if the port has a certificate.
-    pub is_tls: bool,
+    pub security: Security,
+}
+
+/// Whether connections use TLS, if their port has a certificate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Security {
+    Plain,
+    Tls,
+    /// The address is listed with both schemes, so the client's first byte decides.
+    Either,
 }
 
 impl Endpoint {
+    pub const fn of_tcp(address: SocketAddr, security: Security) -> Self {
+        Self { place: Place::Tcp(address), security }
+    }
+
     pub const fn tcp(&self) -> Option<SocketAddr> {
         if let Place::Tcp(address) = self.place { Some(address) } else { None }
     }
@@ -49,8 +61,7 @@ pub struct Accepted {
     /// It may be a Unix socket, which takes the same calls except for the options of TCP.
     pub socket: TcpStream,
     pub from: SocketAddr,
-    /// As in its [`Endpoint`].
-    pub is_tls: bool,
+    pub security: Security,
 }
 
 #[derive(Debug, Default)]
@@ -138,7 +149,7 @@ impl Listeners {
                 socket.set_nonblocking(true)?;
                 let socket = TcpStream::from_std(socket.into());
                 let from = from.as_socket().unwrap_or(LOCAL);
-                return Ok(Some(Accepted { socket, from, is_tls: endpoint.is_tls }));
+                return Ok(Some(Accepted { socket, from, security: endpoint.security }));
             }
         }
         Ok(None)

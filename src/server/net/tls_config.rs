@@ -70,6 +70,13 @@ pub(crate) struct TlsOptions {
     pub self_signed: Vec<Identity>,
 }
 
+impl TlsOptions {
+    /// Checks the certificate that [`TlsFiles::check_dates`] does not know.
+    pub fn check_dates(&self, disk: &dyn Disk) -> Result<(), TlsError> {
+        self.peer.dials_as.iter().try_for_each(|own| check_dates(disk, &own.cert, wall_clock()))
+    }
+}
+
 /// TLS between nodes: each side sends a certificate of the same CA.
 #[derive(Clone, Debug)]
 pub struct PeerTls {
@@ -323,7 +330,10 @@ impl TlsConfig {
             let fingerprint = files.fingerprint(&*disk, &options);
             let is_due = is_requested || fingerprint != loaded && fingerprint == seen;
             let certificates = is_due.then(|| {
-                files.check_dates(&*disk).and_then(|()| files.load_with(&*disk, &options))
+                files
+                    .check_dates(&*disk)
+                    .and(options.check_dates(&*disk))
+                    .and_then(|()| files.load_with(&*disk, &options))
             });
             Box::new(Reading { fingerprint, certificates, is_requested })
         });

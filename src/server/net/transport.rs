@@ -4,6 +4,7 @@
 //! caller must wait for the next edge. If a client does not use TLS on a TLS port, only its first
 //! bytes are read. They select the protocol of the error ([`Transport::is_plain_on_tls`]).
 
+use crate::net::listeners::Security;
 use crate::net::tls_config::Place;
 use beachdb_base::Nanos;
 use beachdb_base::access::COMMON_NAME;
@@ -27,6 +28,7 @@ pub struct Transport {
     /// TLS is expected, and nothing was read yet.
     awaits_first_byte: bool,
     plain_on_tls: bool,
+    allows_plain: bool,
     /// [`Transport::take_names`] has returned the names.
     introduced: bool,
     opened_at: Nanos,
@@ -44,6 +46,7 @@ impl Transport {
             tls,
             awaits_first_byte,
             plain_on_tls: false,
+            allows_plain: false,
             introduced: false,
             opened_at: now,
             place: None,
@@ -55,6 +58,11 @@ impl Transport {
     pub fn greeted(now: Nanos, socket: TcpStream, tls: Option<(Session, Place)>) -> Self {
         let (tls, place) = tls.unzip();
         Self { place, ..Self::accepted(now, socket, tls) }
+    }
+
+    /// Lets the client omit TLS if its endpoint has both schemes.
+    pub fn with_security(self, security: Security) -> Self {
+        Self { allows_plain: security == Security::Either, ..self }
     }
 
     /// When it was accepted, or begun.
@@ -182,7 +190,7 @@ impl Read for Transport {
             let mut first = [0];
             if self.socket.peek(&mut first)? > 0 && first[0] != TLS_HANDSHAKE {
                 self.tls = None;
-                self.plain_on_tls = true;
+                self.plain_on_tls = !self.allows_plain;
             }
             self.awaits_first_byte = false;
         }

@@ -14,7 +14,10 @@ pub struct Url {
 impl Url {
     pub fn parse(url: &str) -> Result<Self, String> {
         let url = url.trim_ascii();
-        let (scheme, address) = url.split_once("://").unwrap_or_default();
+        let (scheme, address) = match url.split_once("://") {
+            None if url.starts_with("unix") => url.split_once(':').unwrap_or_default(),
+            parts => parts.unwrap_or_default(),
+        };
         let is_tls = scheme.ends_with('s');
         match scheme {
             "unix" | "unixs" if !address.is_empty() => {

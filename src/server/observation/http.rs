@@ -33,7 +33,7 @@ mod exchange;
 pub(crate) mod page;
 mod request;
 
-use crate::net::listeners::{Accepted, Listeners};
+use crate::net::listeners::{Accepted, Listeners, Security};
 use crate::net::tls_config::TlsConfig;
 use crate::net::transport::Transport;
 use beachdb_base::Nanos;
@@ -169,7 +169,7 @@ impl HttpPort {
         self.stalled = false;
         self.has_more = false;
         for _ in 0..ACCEPTS_PER_TURN {
-            let Accepted { socket, is_tls, .. } = match self.listeners.accept() {
+            let Accepted { socket, security, .. } = match self.listeners.accept() {
                 Ok(Some(accepted)) => accepted,
                 Ok(None) => return,
                 Err(e) => {
@@ -184,12 +184,13 @@ impl HttpPort {
                 continue;
             };
             // A refusal is not worth a handshake.
+            let is_tls = security != Security::Plain;
             let session = if is_tls { tls.accept_http() } else { None };
             if is_tls && (session.is_none() || free >= MAX_HTTP_CONNECTIONS) {
                 continue;
             }
 
-            let socket = Transport::accepted(now, socket, session);
+            let socket = Transport::accepted(now, socket, session).with_security(security);
             match Exchange::new(socket, Token(self.token + 1 + free), now, registry) {
                 Ok(mut exchange) => {
                     // The last slots are for connections that only receive a refusal.

@@ -6,7 +6,7 @@
 //! may also turn the connection into a [`WebSocket`].
 
 use super::websocket::{Handshake, WebSocket, write_close};
-use super::{Host, Transport};
+use super::{Sink, Transport};
 use crate::clients::output::Output;
 use crate::net::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
 use beachdb_base::Nanos;
@@ -97,7 +97,7 @@ fn has_header(head: &impl etcd::Head, name: &str, value: &str) -> bool {
 
 impl Http1 {
     /// Takes the next part of a request. Returns `Ok(false)` if it has not arrived yet.
-    fn step(&mut self, now: Nanos, calls: &mut Calls, host: &dyn Host) -> Result<bool, Refusal> {
+    fn step(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink) -> Result<bool, Refusal> {
         if let Some(websocket) = &mut self.websocket {
             let step = websocket.step(&mut self.input, (calls, self.call), &mut self.own);
             return Ok(step.unwrap_or_else(|code| {
@@ -112,7 +112,7 @@ impl Http1 {
                 self.reading = Reading::Head;
             }
             Reading::Done => return Ok(false),
-            Reading::Head => return self.take_head(now, calls, host),
+            Reading::Head => return self.take_head(now, calls, sink),
             Reading::Body(body) => {
                 let Some(part) = body.next(&self.input).map_err(|_| BAD_REQUEST)? else {
                     return self.wait_for_input();
@@ -137,7 +137,7 @@ impl Http1 {
         &mut self,
         now: Nanos,
         calls: &mut Calls,
-        host: &dyn Host,
+        sink: &dyn Sink,
     ) -> Result<bool, Refusal> {
         let mut fields = field_space();
         let mut head = Head::new(&mut fields);
@@ -147,8 +147,8 @@ impl Http1 {
         let body = head.body(Syntax::Lenient).map_err(|_| BAD_REQUEST)?;
         let handshake = Handshake::of(&head);
         let opening = match &handshake {
-            Some(handshake) => super::route(handshake, host)?,
-            None => super::route(&head, host)?,
+            Some(handshake) => super::route(handshake, sink)?,
+            None => super::route(&head, sink)?,
         };
         if opening.codec == Codec::Grpc {
             return Err(NEEDS_HTTP2);
@@ -195,12 +195,12 @@ impl Transport for Http1 {
         self.input.extend_from_slice(bytes);
     }
 
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, host: &dyn Host) {
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink) {
         if std::mem::take(&mut self.waits_for_room) {
             calls.has_room(self.call);
         }
         while !self.is_stuck && !self.is_finished() {
-            match self.step(now, calls, host) {
+            match self.step(now, calls, sink) {
                 Ok(has_moved) => self.is_stuck = !has_moved,
                 Err(Refusal { status, body }) => {
                     // The start of the next request cannot be found after an error.

@@ -11,7 +11,7 @@
 //!   streams that it keeps.
 
 use super::authority::AuthorityFilter;
-use super::{Host, Transport};
+use super::{Sink, Transport};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
@@ -457,11 +457,11 @@ impl Http2 {
         request: http::Request<RecvStream>,
         reply: SendResponse<Counted>,
         calls: &mut Calls,
-        host: &dyn Host,
+        sink: &dyn Sink,
     ) {
         self.accepted_bytes -= head_bytes(&request);
         let (parts, request) = request.into_parts();
-        let routed = super::route(&RequestHead::new(&parts), host);
+        let routed = super::route(&RequestHead::new(&parts), sink);
         let content_type = routed.as_ref().map_or("text/plain", Opening::content_type);
         let (id, codec) = match routed {
             Ok(opening @ Opening { codec, .. }) => {
@@ -511,7 +511,7 @@ impl Transport for Http2 {
         *readable += filter.filter(&mut input[*readable..]);
     }
 
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, host: &dyn Host) {
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink) {
         if self.accepted.is_empty() || self.has_fresh_input {
             self.accepted_at = now;
         }
@@ -523,7 +523,7 @@ impl Transport for Http2 {
         }
         for _ in 0..CALLS_PER_ROUND {
             let Some((request, reply)) = self.accepted.pop_front() else { break };
-            self.open(request, reply, calls, host);
+            self.open(request, reply, calls, sink);
         }
         let woken = std::mem::take(&mut *self.woken.streams());
         for id in woken {

@@ -81,7 +81,13 @@ fn samples_come_in_the_order_of_the_table_with_labels_and_cumulative_buckets() {
 #[test]
 fn labels_of_members_are_hexadecimal() {
     let mut scrape = Scrape::default();
-    etcd::add_peer(&mut scrape, beachdb_base::NodeId(0xbeac4), 7, &Durations::default());
+    etcd::add_peer(
+        &mut scrape,
+        beachdb_base::NodeId(0xbeac4),
+        7,
+        &Durations::default(),
+        Default::default(),
+    );
     let page = scrape.page();
     assert!(page.contains("\netcd_network_peer_sent_failures_total{To=\"beac4\"} 7\n"), "{page}");
 }

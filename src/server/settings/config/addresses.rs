@@ -6,7 +6,7 @@ use super::settings::{
     TLS_AUTO, TLS_CERT,
 };
 use super::{ConfigError, Formation, Values};
-use crate::net::listeners::{Endpoint, LOCAL, Place};
+use crate::net::listeners::{Endpoint, LOCAL, Place, Security};
 use crate::net::url::Url;
 use beachdb_base::NodeId;
 use beachdb_base::address::{Address, AddressError};
@@ -26,9 +26,9 @@ pub struct Addresses {
     pub peer: Vec<SocketAddr>,
     /// For the HTTP pages; empty if they are off.
     pub http: Vec<SocketAddr>,
-    /// The sockets of `--listen-urls`. Only the first region has them.
+    /// The sockets of `--listen-urls`. Only the first region has those for Unix.
     pub listen_urls: Vec<Endpoint>,
-    /// The same for `--http-urls`.
+    /// The sockets of `--http-urls`, which only the first region has.
     pub http_urls: Vec<Endpoint>,
     /// Whether 0.0.0.0 includes IPv6, as in Go.
     pub is_dual_stack: bool,
@@ -84,10 +84,10 @@ pub(super) fn endpoints(
         } else {
             Place::Tcp(listens_at(setting, &address, resolve)?)
         };
-        let endpoint = Endpoint { place, is_tls };
-        if !all.contains(&endpoint) {
-            all.push(endpoint);
-        }
+        all.push(Endpoint {
+            place,
+            security: if is_tls { Security::Tls } else { Security::Plain },
+        });
     }
     Ok(all)
 }

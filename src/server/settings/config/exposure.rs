@@ -2,7 +2,7 @@
 
 use super::settings::{ALLOW_HOSTS, INSECURE};
 use super::{Addresses, Config, ConfigError};
-use crate::net::listeners::Endpoint;
+use crate::net::listeners::{Endpoint, Security};
 use crate::net::tls_config::{ClientPort, TlsFiles, TlsOptions};
 use beachdb_node::Logins;
 use std::net::SocketAddr;
@@ -40,7 +40,8 @@ pub(crate) fn open_ports(
         let what = "--tls-cert, --tls-key, and either --tls-client-ca or --auth on";
         open.push(("listen", listen, what));
     }
-    let unguarded = at.listen_urls.iter().filter(|url| !(url.is_tls && is_guarded));
+    let unguarded =
+        at.listen_urls.iter().filter(|url| !(url.security == Security::Tls && is_guarded));
     if let Some(listen) = unguarded.filter_map(Endpoint::tcp).find(|at| is_away(*at)) {
         open.push(("listen-urls", listen, "https, and either --tls-client-ca or --auth on"));
     }

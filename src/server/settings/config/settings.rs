@@ -283,10 +283,10 @@ settings! {
     ETCD_MAX_REQUEST_SIZE: u64 = { name: "etcd-max-request-size", form: Bytes, metavar: "SIZE", range: (1, u64::MAX, "1 or more"),
         help: "Refuse larger writes in etcd's API; this cannot raise a limit", ..OF_ETCD }
     ETCD_MAX_TXN_OPS: usize = { name: "etcd-max-txn-ops", form: Count, metavar: "N", range: (1, u64::MAX, "1 or more"),
-        help: "Refuse transactions with more operations in etcd's API; this cannot raise a limit", ..OF_ETCD }
+        help: "Most operations of a transaction in etcd's API, in place of 128; a higher value counts for both APIs, and all nodes need it", ..OF_ETCD }
     ETCD_JSON: bool = { name: "etcd-json", default: Fixed("true"), help: "Serve etcd's API as JSON, besides gRPC", ..ETCD_SWITCH }
     ETCD_JSON_HOSTS: String = { name: "etcd-json-hosts",
-        help: "Without TLS or logins, accept only these names and addresses in the Host header of JSON calls and probes on the client port", ..ETCD_LIST }
+        help: "Without TLS, accept only these names and addresses in the Host header of JSON calls and probes on the client port", ..ETCD_LIST }
 }
 
 /// The items of a list with commas.

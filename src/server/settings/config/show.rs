@@ -82,10 +82,9 @@ fn check_certificates(
         Problem { origin, error: ConfigError::BadForm(format!("{name} = {value}: {why}")) }
     };
     let mut problems = Vec::new();
-    for error in ports
-        .iter()
-        .filter_map(|port| port.load_with(disk, options).and_then(|_| port.check_dates(disk)).err())
-    {
+    let [client, peer] =
+        ports.map(|port| port.load_with(disk, options).and_then(|_| port.check_dates(disk)));
+    for error in [client, peer.and(options.check_dates(disk))].into_iter().filter_map(Result::err) {
         match error {
             TlsError::Unreadable(e) if e.kind() == io::ErrorKind::PermissionDenied => {
                 warnings.push(format!("the certificates were not checked: {e}"))

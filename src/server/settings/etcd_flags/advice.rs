@@ -48,6 +48,8 @@ fn replacement(flag: &str) -> Option<String> {
         "--node-id" => "initial-advertise-peer-urls",
         "--listen-urls" => "listen-client-urls",
         "--http-urls" => "listen-metrics-urls",
+        // The data directory determines the name.
+        "--cluster-id" => return Some("the cluster's name".into()),
         "--config" => return Some("BEACHD_CONFIG".into()),
         _ if let Some(name) = table::flag_for(flag) => name,
         _ => return Some(ALL.iter().find(|setting| setting.name == &flag[2..])?.variable.into()),

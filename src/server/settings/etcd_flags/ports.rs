@@ -25,9 +25,13 @@ pub fn for_clients(flags: &mut Flags, out: &mut Settings) {
     let Some(mut clients) = listen_urls(flags, "listen-client-urls", DEFAULT_CLIENT_ADDRESS) else {
         return;
     };
-    // Every socket serves both gRPC and HTTP.
-    clients.extend(flags.parse("listen-client-http-urls", Url::parse_list).unwrap_or_default());
     let mut metrics = flags.parse("listen-metrics-urls", Url::parse_list).unwrap_or_default();
+    // Without the JSON calls, these sockets must serve no keys.
+    let for_http = flags.parse("listen-client-http-urls", Url::parse_list).unwrap_or_default();
+    match flags.peek("enable-grpc-gateway") {
+        Some("false") => metrics.extend(for_http),
+        _ => clients.extend(for_http),
+    }
     out.extend(advertised(flags, &clients).map(|address| ("advertise", address)));
 
     let has_tls = clients.iter().chain(&metrics).any(|url| url.is_tls);

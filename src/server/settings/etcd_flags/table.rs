@@ -119,7 +119,9 @@ const IGNORED: &str = "
     memory-mlock metrics peer-skip-client-san-verification pre-vote proxy-* quota-backend-bytes
     raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries
     snapshot-count socket-reuse-* strict-reconfig-check unsafe-no-fsync v2-deprecation warning-*
-    watch-progress-notify-interval";
+    watch-progress-notify-interval
+    cluster-active-size cluster-remove-delay cluster-sync-interval max-result-buffer
+    max-retry-attempts peer-election-timeout peer-heartbeat-interval retry-interval snapshot v vv";
 
 /// The rule of a flag, whose name has no leading dashes; `None` if etcd has no such flag.
 pub fn find(name: &str) -> Option<Rule> {

@@ -5,6 +5,7 @@ use super::members::Member;
 use super::{ports, table};
 use crate::offline::etcd_import::{Record, restored_members};
 use crate::settings::config::settings::items;
+use beachdb_base::limits::{MAX_BATCH_OPS, MAX_VALUE_BYTES};
 use beachdb_env::Disk;
 use beachdb_env::os::expand_home;
 use beachdb_node::internal::stored_identity;
@@ -54,11 +55,17 @@ fn wal_dir(flags: &mut Flags, data_dir: &Path, out: &mut Settings) -> Option<Pat
 fn limits(flags: &mut Flags, out: &mut Settings) {
     flags.copy(&["cipher-suites", "tls-min-version", "tls-max-version"], out);
     flags.copy(&["enable-grpc-gateway", "host-whitelist"], out);
-    for name in ["max-request-bytes", "max-txn-ops"] {
+    for (name, most, unit) in [
+        ("max-request-bytes", MAX_VALUE_BYTES, "bytes in a value"),
+        ("max-txn-ops", MAX_BATCH_OPS, "operations"),
+    ] {
         // Helm writes large numbers with an exponent.
         let parse = |text: &str| text.parse::<f64>().map_err(|_| "expected a number".into());
         if let Some(limit @ 1..) = flags.parse(name, parse).map(|limit| limit as u64) {
             out.push((table::setting_of(name), limit.to_string()));
+            if limit > most as u64 {
+                flags.warnings.push(format!("--{name} cannot raise the limit of {most} {unit}"));
+            }
         }
     }
 }

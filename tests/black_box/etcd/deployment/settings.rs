@@ -63,7 +63,7 @@ fn each_socket_has_its_scheme_and_a_ca_alone_logs_no_user_in() {
     let member @ Member { client, peer, metrics, .. } = ca.member("a", 1);
     let plain = reserve_address();
     let line = format!(
-        "etcd --listen-client-urls=https://{client},http://{plain},unixs://tls:0,unix://plain
+        "etcd --listen-client-urls=https://{client},http://{plain},https://{plain},unixs://tls:0,unix:plain
          --listen-peer-urls=http://{peer} --listen-metrics-urls=https://{metrics}
          --cert-file=a.crt --key-file=key --trusted-ca-file=ca --tls-max-version=TLS1.2
          --cipher-suites=TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,TLS_RSA_WITH_AES_128_CBC_SHA"
@@ -79,6 +79,7 @@ fn each_socket_has_its_scheme_and_a_ca_alone_logs_no_user_in() {
         (format!("http://{metrics}/metrics"), "000"),
         (format!("{tls} --unix-socket tls:0 https://{client}/health"), "200"),
         (format!("--unix-socket plain http://{client}/health"), "200"),
+        (format!("{tls} https://{plain}/health"), "200"),
         (format!("--cacert ca https://{client}/health"), "000"),
         (format!("{tls} --tlsv1.3 https://{client}/health"), "000"),
         (format!("{tls} --ciphers ECDHE-RSA-AES256-GCM-SHA384 https://{client}/health"), "000"),
