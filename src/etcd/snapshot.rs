@@ -129,6 +129,10 @@ impl Snapshot<'_> {
             }
             self.send(&mut file, download.as_deref_mut()).await;
         }
+        // etcdutl takes the file's revision from the last record, and itself writes an empty one.
+        if revision < self.revision {
+            file.put(revision_key(self.revision, 0), Vec::new());
+        }
         file.end_bucket("key");
         for (&id, &ttl) in &self.leases {
             file.put(id.to_be_bytes().into(), StoredLease { id: id as i64, ttl }.encode_to_vec());

@@ -4,7 +4,7 @@
 //! That node adds the others by itself. So a repeated command only has to wait for them.
 #![allow(clippy::disallowed_methods, reason = "a tool times itself")]
 
-use super::users::new_token;
+use super::users::{check_login_name, new_token};
 use crate::cli::additions::InitArgs;
 use crate::cluster::session::Session;
 use crate::text::output::{Failure, Output};
@@ -59,6 +59,7 @@ pub(crate) fn run(session: &Session, args: &InitArgs) -> Result<(), Failure> {
 
 /// A token is printed before the founding, because the command may not survive until its end.
 fn first_admin(out: Output, name: &str, replies: &[SurveyReply]) -> Result<Vec<u8>, Failure> {
+    check_login_name(name)?;
     let (token, verifier) = new_token();
     let mut user =
         User { name: name.into(), admin: true, token: None, certificate: None, grants: [].into() };

@@ -73,6 +73,14 @@ fn change(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Fail
     change_users(session, change)
 }
 
+/// Refuses a name that only etcd's API could use for a login.
+pub(super) fn check_login_name(name: &str) -> Result<(), Failure> {
+    if name.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Ok(());
+    }
+    Err(Failure::Usage(format!("name {name:?}: expected printable ASCII without spaces")))
+}
+
 pub(super) fn new_token() -> (Token, Verifier) {
     let mut random = OsRandom::new();
     let token = Token::new(|| random.next_u64());
@@ -87,6 +95,8 @@ const fn rights(grant: &UserGrant) -> Rights {
 }
 
 fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
+    check_login_name(&add.name)?;
+    add.certificate.as_deref().map_or(Ok(()), check_login_name)?;
     let mut grants: BTreeMap<Vec<u8>, Rights> = BTreeMap::new();
     for prefix in &add.read {
         grants.entry(bytes::parse("--read", prefix, false)?).or_default().read = true;

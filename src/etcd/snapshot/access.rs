@@ -195,7 +195,8 @@ impl StoredAccess {
 fn role_for(user: &str, is_used: impl Fn(&str) -> bool) -> String {
     let numbered = (2_u64..).map(|number| format!("user{number}:{user}"));
     let names = std::iter::once(format!("user:{user}")).chain(numbered);
-    let mut names = names.map(|name| name.chars().take(MAX_USER_NAME_BYTES).collect::<String>());
+    let mut names =
+        names.map(|name| name[..name.floor_char_boundary(MAX_USER_NAME_BYTES)].to_owned());
     names.find(|name| !is_used(name)).expect("the names never end")
 }
 
@@ -213,6 +214,7 @@ mod tests {
     fn role_for_grants_is_new_and_short() {
         assert_eq!(role_for("app", |name| name == "user:app"), "user2:app");
         assert_eq!(role_for(&"a".repeat(64), |_| false).len(), 64);
+        assert_eq!(role_for(&"é".repeat(32), |_| false).len(), 63);
     }
 
     #[test]

@@ -14,6 +14,7 @@
 //!   chosen.
 
 use super::recover::only;
+use super::rejoin::{DAMAGED, has_data};
 use super::target::{initial_voter, remove_tree};
 use crate::identity::{self, CHOSEN_SEED_DIR, IdentityFile, NAME, PARTS, SEED_DIR};
 use crate::replica::Phase;
@@ -83,7 +84,8 @@ impl<'a> Seed<'a> {
     /// Makes the node blank. Returns the directory that has its files now, if it had any.
     pub fn move_data_aside(&self) -> IoResult<Option<PathBuf>> {
         let Self { disk, data_dir } = *self;
-        if !disk.exists(&data_dir.join(NAME))? {
+        let has = |name| disk.exists(&data_dir.join(name));
+        if !has(NAME)? && !has(REGIONS_DIR)? && !has_data(disk, data_dir)? {
             return Ok(None);
         }
 
@@ -98,7 +100,10 @@ impl<'a> Seed<'a> {
         disk.create_dir_all(&aside)?;
         let entries = disk.list(data_dir)?;
         for name in PARTS.into_iter().chain([REGIONS_DIR]).chain(given_up(&entries)).chain([NAME]) {
-            if entries.iter().any(|entry| entry.name == name) {
+            // An empty part may be a mount point.
+            let is_empty = PARTS.contains(&name)
+                && identity::is_empty_part(disk, &data_dir.join(name)).unwrap_or(false);
+            if !is_empty && entries.iter().any(|entry| entry.name == name) {
                 disk.rename(&data_dir.join(name), &aside.join(name))?;
                 disk.sync_dir(&aside)?;
                 disk.sync_dir(data_dir)?;
@@ -107,7 +112,8 @@ impl<'a> Seed<'a> {
         Ok(Some(aside))
     }
 
-    pub(crate) fn install_if_chosen(&self) -> Result<(), IdentityError> {
+    /// Replaces the node's files with a chosen seed. The caller holds the lock.
+    pub fn install_if_chosen(&self) -> Result<(), IdentityError> {
         let Self { disk, data_dir } = *self;
         let chosen = self.chosen_dir();
         if !disk.exists(&chosen)? {
@@ -129,10 +135,7 @@ impl<'a> Seed<'a> {
 
 /// The directories of `beachd rejoin`.
 fn given_up(entries: &[beachdb_env::DirEntry]) -> impl Iterator<Item = &str> {
-    entries
-        .iter()
-        .map(|entry| &entry.name[..])
-        .filter(|name| name.starts_with(super::rejoin::DAMAGED))
+    entries.iter().map(|entry| &entry.name[..]).filter(|name| name.starts_with(DAMAGED))
 }
 
 /// `to` may be a mount point or a link, so the files move one by one.

@@ -235,7 +235,10 @@ fn check_empty(disk: &dyn Disk, dir: &Path) -> Result<(), RestoreError> {
     if disk.exists(&path)? && IdentityFile::read(disk, &path).is_ok_and(|file| file.restoring) {
         return Ok(());
     }
-    match identity::first_data(disk, dir)? {
+    // A start could replace the restored data with a seed.
+    let is_seed = |name: &String| name.starts_with(identity::SEED_DIR);
+    let seed = disk.list(dir)?.into_iter().map(|entry| entry.name).find(is_seed);
+    match identity::first_data(disk, dir)?.or(seed) {
         None => Ok(()),
         Some(entry) => Err(RestoreError::NotEmpty { dir: dir.to_path_buf(), entry }),
     }

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! - etcd's files are only read and renamed.
-//! - The last rename completes the import. After an earlier crash, the next start begins again.
+//! - The rename of `member` completes the import. After an earlier crash, it begins again.
 
 use super::etcd_dir::MEMBER;
 use super::restore::{self, files, log_progress};
@@ -113,7 +113,13 @@ pub(crate) fn run(env: &Env, config: &Config, at: &Advertised) -> Result<(), Res
     Record { version: RECORD_VERSION, hash, members }.write(disk, &seed.dir())?;
 
     // 2. Many runbooks replace only `member`, so the directory may still have the node's data.
-    if let Some(aside) = seed.move_data_aside()? {
+    let moved = seed.move_data_aside().map_err(|error| {
+        RestoreError::of_source(
+            dir,
+            format!("{error}; move these older files away, and start again"),
+        )
+    });
+    if let Some(aside) = moved? {
         log::warn!(
             "restore: the import replaces the data of this node, which is kept in={aside:?}"
         );
@@ -132,6 +138,11 @@ pub(crate) fn run(env: &Env, config: &Config, at: &Advertised) -> Result<(), Res
     }
     disk.rename(&dir.join(MEMBER), &aside)?;
     disk.sync_dir(dir)?;
+    if let Some(wal) = config.values().find(&settings::RAFT_DIR).map(|dir| dir.join(FIRST_WAL))
+        && disk.exists(&wal)?
+    {
+        disk.rename(&wal, &wal.with_added_extension("imported"))?;
+    }
     log::info!(
         "restore: imported, etcd's files are kept in={aside:?} hash={hash:016x} source={source:?}"
     );

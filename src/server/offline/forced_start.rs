@@ -7,17 +7,19 @@
 //! The file `FORCED` records that the flag has acted. Only a start without the flag removes it, so
 //! a flag that stays in a unit does not split the cluster after it has grown again.
 
+use super::etcd_import::Record;
 use super::restore::warn_of_jump;
-use crate::settings::config::{Config, settings};
+use crate::settings::config::{Config, Formation, settings};
 use beachdb_base::shell::shell_path;
-use beachdb_base::{ClusterUid, Member};
+use beachdb_base::{ClusterUid, MemberRole};
 use beachdb_client::internal::{SurveyError, survey};
 use beachdb_env::os::OsRandom;
 use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
 use beachdb_node::internal::Seed;
-use beachdb_node::{NewCluster, RecoverError, Recovery};
+use beachdb_node::{NewCluster, RecoverError, Recovery, RecoveryPlan};
 use beachdb_proto::internal::Survey;
 use beachdb_tls::ClientTls;
+use std::collections::BTreeMap;
 use std::error::Error;
 
 const MARK: &str = "FORCED";
@@ -29,7 +31,7 @@ pub(crate) fn run(
     tls: Option<&ClientTls>,
 ) -> Result<(), Box<dyn Error>> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
-    if !config.forces_new_cluster() || disk.exists(&Seed::of(disk, dir).chosen_dir())? {
+    if !config.forces_new_cluster() {
         return Ok(());
     }
     if disk.exists(&dir.join(MARK))? {
@@ -39,32 +41,35 @@ pub(crate) fn run(
 
     let mut random = OsRandom::new();
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
-    let recovery = match Recovery::prepare(env, dir, fresh, &NewCluster::default()) {
+    let prepare = || Recovery::prepare(env, dir, fresh, &NewCluster::default());
+    let seed = Seed::of(disk, dir);
+    if disk.exists(&seed.chosen_dir())? {
+        let _lock = seed.lock()?;
+        seed.install_if_chosen()?;
+    }
+
+    let recovery = match prepare() {
+        // The only data is an import that still waits for its majority.
+        Err(RecoverError::NoData { .. }) if Record::read(disk, dir)?.is_some() => {
+            let lock = seed.lock()?;
+            ask(&old_members(config, None), ClusterUid::NONE, config, tls)?;
+            seed.move_data_aside()?;
+            seed.choose()?;
+            seed.install_if_chosen()?;
+            drop(lock);
+            prepare()?
+        }
         Err(RecoverError::NoData { .. }) => {
             log::warn!("start: --force-new-cluster is ignored, because this node has no data");
             return Ok(());
         }
-        prepared => prepared?,
-    };
-
-    let mut addresses: Vec<&str> = recovery
-        .plan()
-        .others
-        .members()
-        .map(|Member { peer_address, .. }| &peer_address[..])
-        .collect();
-    addresses.retain(|address| Some(*address) != config.advertise_peer.as_deref());
-    for address in addresses {
-        if let Some(objection) = objection(address, config, tls) {
-            return Err(format!(
-                "--force-new-cluster is refused, because the old member at {address} {objection}. \
-                 Nothing was changed. Remove the flag, or stop that member. To override this \
-                 check, run `beachd recover --force-new-cluster --data-dir {}`",
-                shell_path(dir)
-            )
-            .into());
+        prepared => {
+            let recovery = prepared?;
+            let plan = recovery.plan();
+            ask(&old_members(config, Some(plan)), plan.old_cluster, config, tls)?;
+            recovery
         }
-    }
+    };
 
     let plan = recovery.carry_out()?;
     warn_of_jump(env, dir, &Default::default());
@@ -77,14 +82,51 @@ pub(crate) fn run(
     Ok(())
 }
 
-fn objection(address: &str, config: &Config, tls: Option<&ClientTls>) -> Option<String> {
-    match survey(address, tls, &Survey::default()) {
-        Ok(reply) if reply.has_leader && reply.cluster == config.get(&settings::CLUSTER_ID) => {
-            Some("has a leader".into())
-        }
-        Ok(_) | Err(SurveyError::Unreachable(_)) => None,
-        Err(error) => Some(format!("runs, and may be forcing too ({error})")),
+/// The addresses of the other nodes in the log and in the flags, each with whether it votes.
+fn old_members<'a>(config: &'a Config, plan: Option<&'a RecoveryPlan>) -> BTreeMap<&'a str, bool> {
+    let mut members = BTreeMap::new();
+    if let Formation::Together(list) = &config.formation {
+        members.extend(list.values().map(|address| (address.as_str(), plan.is_none())));
     }
+    for member in plan.iter().flat_map(|plan| plan.others.members()) {
+        members.insert(member.peer_address.as_str(), member.role == MemberRole::Voter);
+    }
+    members.remove(config.advertise_peer.as_deref().unwrap_or_default());
+    members
+}
+
+/// Refuses if the old members serve, could elect a leader without this node, or may be forcing.
+fn ask(
+    members: &BTreeMap<&str, bool>,
+    old: ClusterUid,
+    config: &Config,
+    tls: Option<&ClientTls>,
+) -> Result<(), String> {
+    let mut running = 0;
+    for (address, is_voter) in members {
+        let objection = match survey(address, tls, &Survey::default()) {
+            Err(SurveyError::Unreachable(_)) => continue,
+            Err(error) => format!("runs, and may be forcing too ({error})"),
+            Ok(reply) if reply.cluster != config.get(&settings::CLUSTER_ID) => continue,
+            Ok(reply) if reply.has_leader => "has a leader".to_owned(),
+            Ok(reply) => {
+                running += usize::from(*is_voter && reply.uid == old.0 && !reply.is_free);
+                let voters =
+                    if reply.voters.is_empty() { members.len() + 1 } else { reply.voters.len() };
+                if 2 * running <= voters {
+                    continue;
+                }
+                "belongs to a running majority".to_owned()
+            }
+        };
+        return Err(format!(
+            "--force-new-cluster is refused, because the old member at {address} {objection}. \
+             Remove the flag, or stop that member. To override this check, run `beachd recover \
+             --force-new-cluster --data-dir {}`",
+            shell_path(&config.data_dir())
+        ));
+    }
+    Ok(())
 }
 
 /// Records whether this start has the flag. Call it before the opened node takes its first step.

@@ -110,7 +110,14 @@ impl Member<'_> {
         let mut list = flags.take("initial-cluster");
         if let Some(imported) = &imported {
             // A single member often has etcdutl's default URL, so it takes the one in the flags.
-            let is_alone = imported.list.len() == 1 || flags.is_on("force-new-cluster");
+            let is_alone = imported.list.len() == 1;
+            if is_alone && list.is_some_and(|list| list.contains(',')) {
+                flags.warnings.push(
+                    "etcdutl was given only one member, so this node forms a cluster without the \
+                     others in --initial-cluster; add them again with empty directories"
+                        .into(),
+                );
+            }
             list = if is_alone { None } else { Some(imported.list.join(",")) };
         }
         let name = imported.as_ref().map_or(name, |imported| &imported.name);

@@ -147,6 +147,36 @@ fn forcing_acts_once_and_on_one_member() {
     }
 }
 
+/// Guarantee: B17
+#[test]
+fn forcing_is_refused_beside_a_majority_without_a_leader() {
+    let Some(site) = Site::new() else { return };
+    let list = format!("--initial-cluster={}", list_of(&site.members));
+    let mut all = [0, 1, 2].map(|at| site.start(at, &list));
+    all.iter_mut().for_each(|daemon| wait_for_page(daemon, "/readyz"));
+    all.into_iter().for_each(Daemon::kill);
+
+    let mut electing = [1, 2].map(|at| site.start(at, "--election-timeout=60000"));
+    electing.iter_mut().for_each(|daemon| wait_for_page(daemon, "/healthz"));
+    let (code, said) = run(&mut site.command(0, "--force-new-cluster"));
+    assert!(code == Some(1) && said.contains("a running majority"), "{said}");
+}
+
+#[test]
+fn forcing_ends_the_wait_of_an_import() {
+    let Some(site) = Site::new() else { return };
+    site.save_snapshots().kill();
+    let (list, peer) = (list_of(&site.members), site.members[0].peer);
+    let flags = format!("--initial-cluster={list} --initial-advertise-peer-urls=https://{peer}");
+    site.etcdctl(0, &format!("snapshot restore old --name=a {flags}"));
+    let mut waiting = site.start(0, "");
+    wait_for_page(&mut waiting, "/healthz");
+    waiting.kill();
+
+    let _daemon = site.serve(0, "--force-new-cluster");
+    assert_eq!(site.etcdctl(0, "get k"), "k\nold\n");
+}
+
 #[test]
 fn unicode_names_survive_a_restore() {
     let Some(site) = Site::new() else { return };
