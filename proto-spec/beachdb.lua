@@ -367,6 +367,9 @@ fields({{"uint8", "pulse.flags", "Health", base.HEX,
 table.insert(LAYOUTS[0x52], {7})
 table.insert(LAYOUTS[0x52], {1, "flags", "pulse.flags"})
 
+-- The bodies of SURVEY are JSON.
+PEER_OPCODES[0x53] = "SURVEY"
+
 local HEADER = 24
 local CHANGES = { [1] = "add", [2] = "delete", [3] = "grant", [4] = "token", [5] = "require", [6] = "session",
   [7] = "role", [8] = "permit", [9] = "assign", [10] = "require for", [11] = "alarm" }

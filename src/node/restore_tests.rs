@@ -467,14 +467,24 @@ fn chosen_seed_survives_a_crash_at_any_step_of_its_installation() {
     blank.node_mut().unwrap().choose_seed().unwrap();
     blank.crash(CrashKind::PowerLoss);
 
+    let install = |disk: &SimDisk| internal::Seed::of(disk, NEW_DIR.as_ref()).install_if_chosen();
+    let contents = |disk: &SimDisk| {
+        let lists = ["new/engine", "new/raft"].map(|dir| disk.list(dir.as_ref()).unwrap());
+        (disk.read_file("new/IDENTITY").unwrap(), lists)
+    };
+    let whole = base.fork(0);
+    install(&whole).unwrap();
+
     for (step, (seed, kind)) in (0..).zip(CRASHES.into_iter().cycle()) {
         let disk = base.fork(seed);
         disk.crash_at(disk.op_count() + step);
-        let is_done = internal::Seed::of(&disk, NEW_DIR.as_ref()).install_if_chosen().is_ok();
+        let is_done = install(&disk).is_ok();
         disk.crash(kind);
         disk.restart();
-        check_restored(&disk, 7, &format!("step {step}, {kind:?}"));
+        install(&disk).unwrap();
+        assert_eq!(contents(&disk), contents(&whole), "step {step}, {kind:?}");
         if is_done {
+            check_restored(&disk, 7, "installed");
             assert!(step > 10);
             break;
         }

@@ -794,7 +794,10 @@ fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
             return Err(bad("node", 8, "0, because users belong to the whole cluster", 1));
         }
         ADMIN_ACCESS => return Ok(AdminRequest::Access(Secret(rest))),
-        ADMIN_CHECKPOINT => return decode_checkpoint(rest),
+        ADMIN_CHECKPOINT => return Ok(AdminRequest::Checkpoint { dir: admin_text("path", rest)? }),
+        ADMIN_DISCONNECT if node.0 == BY_USER => {
+            return Ok(AdminRequest::Disconnect(ClientFilter::User(admin_text("user", rest)?)));
+        }
         ADMIN_COMPACT => return decode_compact(rest, node.0),
         _ => {}
     }
@@ -816,7 +819,6 @@ fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
         ADMIN_TRIM_HISTORY => Err(bad("sequence number", 8, "from 1 to 2^56 - 1", node.0 as usize)),
         ADMIN_DISCONNECT => match node.0 {
             BY_ADDRESS => Ok(AdminRequest::Disconnect(ClientFilter::Address(peer_address))),
-            BY_USER => Ok(AdminRequest::Disconnect(ClientFilter::User(peer_address))),
             other => Err(bad("filter", 8, "1 (address) or 2 (user)", other as usize)),
         },
         other => {
@@ -826,15 +828,16 @@ fn decode_admin(body: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
     }
 }
 
-fn decode_checkpoint(path: &[u8]) -> Result<AdminRequest<'_>, RequestError> {
+/// The content of an ADMIN request as text without control characters.
+fn admin_text<'a>(field: &'static str, content: &'a [u8]) -> Result<&'a str, RequestError> {
     let bad = bad_body(Opcode::Admin);
-    let dir = std::str::from_utf8(path)
-        .map_err(|e| bad("path", ADMIN_FIXED_BYTES, "UTF-8", e.valid_up_to()))?;
-    match dir.char_indices().find(|(_, c)| c.is_control()) {
-        None => Ok(AdminRequest::Checkpoint { dir }),
+    let text = std::str::from_utf8(content)
+        .map_err(|e| bad(field, ADMIN_FIXED_BYTES, "UTF-8", e.valid_up_to()))?;
+    match text.char_indices().find(|(_, c)| c.is_control()) {
+        None => Ok(text),
         Some((at, _)) => {
             let expected = "text without control characters";
-            Err(bad("path", ADMIN_FIXED_BYTES + at, expected, path[at].into()))
+            Err(bad(field, ADMIN_FIXED_BYTES + at, expected, content[at].into()))
         }
     }
 }

@@ -18,7 +18,7 @@ pub const ADMIN_ROLE: &str = "root";
 /// A change of one role: its existence, a permission, or an assignment to a user.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RoleChange {
-    /// The name of the role: 1 to [`MAX_USER_NAME_BYTES`] bytes of UTF-8 without control characters.
+    /// Its name: 1 to [`MAX_USER_NAME_BYTES`] bytes of UTF-8 without control characters.
     pub role: String,
     /// What changes.
     pub step: RoleStep,

@@ -72,7 +72,7 @@ pub(crate) struct UsageArgs {
     pub raw: bool,
 }
 
-/// Found a cluster on nodes that wait with --join
+/// Create a cluster on nodes that wait with --join
 #[derive(Parser, Debug)]
 #[command(name = "init")]
 pub(crate) struct InitArgs {

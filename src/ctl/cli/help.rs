@@ -706,7 +706,7 @@ const PAGES: &[Page] = &[
         examples: &["beachctl cert certs 10.0.0.1 10.0.0.2 10.0.0.3", "beachctl cert certs --client app"],
         notes: &[
             "The command needs no server. It writes NAME.pem and NAME.key for the CA (ca), for each node, and for each client. \
-             It keeps existing files. Copy ca.key to no node, because it can create any certificate.",
+             It keeps existing files. Do not copy ca.key to a node, because it can sign any certificate.",
         ],
         json: &["{\"certificate\",\"key\",\"created\"} for each one"],
         no: "",

@@ -470,7 +470,10 @@ impl Node<RaftLog, EngineMachine> {
         if !is_restored {
             formation::compare_list(&node.router.cx.replica);
         }
+        // A node with a seed has its own reason, which the driver logs.
+        let disk = &*node.router.cx.replica.env().disk;
         if node.state() != crate::NodeState::Blank
+            && !disk.exists(&Seed::of(disk, &dir).dir())?
             && let Some(waits) = readiness::waits_to_belong(&node.router.cx)
         {
             log::warn!("cluster: this node is not a member of a cluster yet reason={waits:?}");

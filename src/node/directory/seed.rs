@@ -182,7 +182,7 @@ impl Node<RaftLog, EngineMachine> {
     ) -> Result<(), String> {
         let state = self.survey(now);
         if !state.is_free || state.is_listening {
-            return Err("this node is not blank and unclaimed, or does not wait with --join".into());
+            return Err("this node belongs to a cluster, has just started, or lacks --join".into());
         }
 
         let config = self.config();

@@ -271,9 +271,9 @@ impl EventLoop {
         }
         if self.leaving.follow_state(&mut self.cx, &mut self.clients) && self.regions() <= 1 {
             // Bitnami's start script waits for etcd's words.
+            let reason = "the member has been permanently removed from the cluster";
             log::warn!(
-                "drain: exiting, because this member was removed from its cluster \
-                 reason=\"the member has been permanently removed from the cluster\""
+                "drain: exiting, because this member was removed from its cluster reason={reason:?}"
             );
             self.stopping.begin_drain(&mut self.cx, &mut self.clients);
         }
@@ -439,6 +439,9 @@ impl EventLoop {
         let read_at = self.cx.clock.now();
         let mut happened = std::mem::take(&mut self.happened);
         for what in happened.drain(..) {
+            if let Happened::Up { facts, .. } | Happened::Event(Event::PeerUp(facts)) = &what {
+                membership::log_link(&self.cx, facts);
+            }
             match what {
                 Happened::Event(event) => self.cx.step(read_at, event),
                 Happened::Died(peer) => self.cx.service.node_mut().peer_died(read_at, peer),
@@ -465,7 +468,6 @@ impl EventLoop {
                     self.carry_out()?;
                     // The link may have ended before the node learned of it.
                     if self.cx.peers.activate(self.cx.now, token, facts.replica) {
-                        membership::log_link(&self.cx, &facts);
                         self.cx.step(read_at, Event::PeerUp(facts));
                     }
                 }

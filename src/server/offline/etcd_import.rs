@@ -1,7 +1,7 @@
 //! Turns a directory that `etcdutl snapshot restore` has just written into a [`Seed`].
 //!
 //! ```text
-//!  member/snap/db ─▶ the seed ─▶ its IMPORT ─▶ older data moves aside ─▶ member becomes member.etcd
+//!  member/snap/db ─▶ seed ─▶ IMPORT ─▶ older data moves aside ─▶ member becomes member.etcd
 //! ```
 //!
 //! Invariants:

@@ -283,7 +283,7 @@ settings! {
     ETCD_MAX_REQUEST_SIZE: u64 = { name: "etcd-max-request-size", form: Bytes, metavar: "SIZE", range: (1, u64::MAX, "1 or more"),
         help: "Refuse larger writes in etcd's API; this cannot raise a limit", ..OF_ETCD }
     ETCD_MAX_TXN_OPS: usize = { name: "etcd-max-txn-ops", form: Count, metavar: "N", range: (1, u64::MAX, "1 or more"),
-        help: "Most operations of a transaction in etcd's API, in place of 128; a higher value counts for both APIs, and all nodes need it", ..OF_ETCD }
+        help: "Maximum operations per transaction in etcd's API, instead of 128; a higher value also applies to BeachDB's protocol, so set it on all nodes", ..OF_ETCD }
     ETCD_JSON: bool = { name: "etcd-json", default: Fixed("true"), help: "Serve etcd's API as JSON, besides gRPC", ..ETCD_SWITCH }
     ETCD_JSON_HOSTS: String = { name: "etcd-json-hosts",
         help: "Without TLS, accept only these names and addresses in the Host header of JSON calls and probes on the client port", ..ETCD_LIST }

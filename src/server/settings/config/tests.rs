@@ -317,8 +317,11 @@ fn manual_has_the_table_of_settings() {
 #[test]
 fn restore_takes_the_settings_of_the_daemon_and_needs_a_name_for_the_cluster() {
     let words = ["beachd", "restore", "--from", "/copy", "--listen", "127.0.0.1:1"];
-    let e = read(words).unwrap().1.load(&sim::env(1).1.disk).unwrap_err().to_string();
-    assert!(e.contains("needs --cluster-id NAME"), "{e}");
+    let disk = sim::env(1).1.disk;
+    let error = || read(words).unwrap().1.load(&disk).unwrap_err().to_string();
+    assert!(error().contains("/copy does not exist"), "{}", error());
+    disk.write_file(Path::new("/copy/IDENTITY"), b"");
+    assert!(error().contains("needs --cluster-id NAME"), "{}", error());
     let (cli, given) = read(words.iter().chain(&["--cluster-id", "lake"])).unwrap();
     let Some(Command::Restore(args)) = cli.command else { panic!("{cli:?}") };
     assert_eq!((args.from.as_path(), args.no_start), (Path::new("/copy"), false));

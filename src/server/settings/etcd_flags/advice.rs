@@ -43,7 +43,7 @@ fn is_in_command(before: &str) -> bool {
 
 fn replacement(flag: &str) -> Option<String> {
     let name = match flag {
-        "--join" => "initial-cluster-state=existing",
+        "--join" => "initial-cluster-state existing",
         "--node-name" => "name",
         "--node-id" => "initial-advertise-peer-urls",
         "--listen-urls" => "listen-client-urls",

@@ -284,7 +284,7 @@ fn restore_takes_the_arguments_of_etcdutl() {
 fn messages_name_the_flags_of_their_command() {
     let message =
         "run beachd recover --node-id 1, or use --join and --tls-cert (--cache) in a--log";
-    let expected = "run beachd recover --node-id 1, or use --initial-cluster-state=existing and \
+    let expected = "run beachd recover --node-id 1, or use --initial-cluster-state existing and \
                     --cert-file (BEACHD_CACHE) in a--log";
     assert_eq!(line("etcd").reword(&message), expected);
     assert_eq!(line("beachd").reword(&message), message);

@@ -59,16 +59,17 @@ pub fn restore(site: &mut Site, backup: usize) -> Verdict {
     for slot in &slots {
         clusters.push(write_seed(site, *slot, backup)?);
     }
+
+    // Without their link, the first two nodes may each find a majority.
+    if slots.len() == 3 && site.random.chance(1, 3) {
+        site.world.core.block(vec![(slots[0], slots[1]), (slots[1], slots[0])], 12_000);
+    }
     for slot in slots.iter().rev() {
         site.world.core.slots[*slot].flags.seed_hash = Some(1);
         site.start(*slot, site.list(&slots))?;
         site.pause_up_to(500)?;
     }
 
-    // Without their link, the first two nodes may each find a majority.
-    if slots.len() == 3 && site.random.chance(1, 3) {
-        site.world.core.block(vec![(slots[0], slots[1]), (slots[1], slots[0])], 12_000);
-    }
     let mut chosen = BTreeSet::new();
     site.cluster = site.repeat("seeds-become-a-cluster", |site| {
         for slot in &slots {
