@@ -332,7 +332,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Whether to poll for the log group in flight, because a sleep and a wakeup would double a
+    /// Whether to poll for the log group in flight, because a sleep and a wakeup add to a
     /// single client's latency. The loop polls only while few requests wait, and at most [`AWAKE`]
     /// for each group. Many requests keep it busy anyway.
     fn stays_awake(&mut self, now: Nanos) -> bool {
