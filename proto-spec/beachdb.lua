@@ -368,7 +368,11 @@ table.insert(LAYOUTS[0x52], {7})
 table.insert(LAYOUTS[0x52], {1, "flags", "pulse.flags"})
 
 -- The bodies of SURVEY are JSON.
-PEER_OPCODES[0x53] = "SURVEY"
+fields({{"string", "survey.json", "JSON"}})
+for opcode, name in pairs({[0x53] = "SURVEY", [0xd3] = "SURVEY reply"}) do
+  PEER_OPCODES[opcode] = name
+  LAYOUTS[opcode] = {{"text", "json", "survey.json"}}
+end
 
 local HEADER = 24
 local CHANGES = { [1] = "add", [2] = "delete", [3] = "grant", [4] = "token", [5] = "require", [6] = "session",
