@@ -274,7 +274,7 @@ mod tests {
         for (bytes, name) in [
             (&b"\x01\x00\x00\x00"[..], "TTL"),
             (b"\x04\x7f\x01\x00", "base"),
-            (b"\x02\x01\x01 ", "user"),
+            (b"\x02\x01\x01\t", "user"),
             (b"\x03\x00\x00\x02\x07\x00", "id"),
             (b"\x03\x00\xff\x7f", "number of rounds"),
         ] {

@@ -70,11 +70,11 @@ pub(crate) struct Credentials {
 impl Credentials {
     /// Returns `None` if the name or the password is invalid.
     pub fn new(user: &[u8], password: &[u8]) -> Option<Self> {
+        let user = str::from_utf8(user).ok()?;
         let is_valid = (1..=MAX_USER_NAME_BYTES).contains(&user.len())
-            && !user.iter().any(u8::is_ascii_control)
+            && !user.contains(char::is_control)
             && (1..=MAX_TOKEN_BYTES).contains(&password.len());
-        let user = String::from_utf8(user.to_vec()).ok().filter(|_| is_valid)?;
-        Some(Self { user, password: password.to_vec() })
+        is_valid.then(|| Self { user: user.to_owned(), password: password.to_vec() })
     }
 
     fn masked(mut self, verifier: &Verifier, expiry_s: u64) -> Self {

@@ -38,12 +38,12 @@ impl<'a> AuthRequest<'a> {
             return Err(("text bytes", FIXED_BYTES, "the two lengths added", rest.len()));
         }
         let (user, token) = rest.split_at(user_len);
-        if let Some(at) = user.iter().position(|byte| !byte.is_ascii_graphic()) {
-            let expected = "printable ASCII without spaces";
-            return Err(("name", FIXED_BYTES + at, expected, user[at].into()));
-        }
         let user = std::str::from_utf8(user)
             .map_err(|e| ("name", FIXED_BYTES, "UTF-8", e.valid_up_to()))?;
+        if let Some(at) = user.find(char::is_control) {
+            let expected = "text without control characters";
+            return Err(("name", FIXED_BYTES + at, expected, rest[at].into()));
+        }
         Ok(Self { user, token: Secret(token) })
     }
 

@@ -73,7 +73,7 @@ fn change(session: &mut Session, change: &AccessChange) -> Result<LogIndex, Fail
     change_users(session, change)
 }
 
-/// Refuses a name that only etcd's API could use for a login.
+/// Refuses a name with which a user of the text protocol could not log in.
 pub(super) fn check_login_name(name: &str) -> Result<(), Failure> {
     if name.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Ok(());
