@@ -60,9 +60,7 @@ pub(crate) fn waits_to_belong(cx: &Context) -> Option<String> {
     let list = match &cx.replica.config().bootstrap {
         Bootstrap::Initial(list) if cx.replica.state() == NodeState::Forming => list,
         bootstrap if *bootstrap == Bootstrap::Join || cx.replica.identity().joining => {
-            return Some(format!(
-                "waiting to be added to cluster {cluster}: run {add}, or beachctl init for a new cluster"
-            ));
+            return Some(format!("waiting to be added to cluster {cluster}: run {add}"));
         }
         _ => {
             return Some(format!(
