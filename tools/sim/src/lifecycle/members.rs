@@ -135,7 +135,7 @@ pub fn add(site: &mut Site, slot: usize) -> Verdict {
     let replica = site.slot(slot).replica;
     let as_learner = site.random.chance(1, 2);
     site.members.push(slot);
-    site.marks.add(if site.tools == Tools::Native { ADDED } else { PLANNED }, 1);
+    site.marks.add(if site.tools == Tools::Kubeadm { PLANNED } else { ADDED }, 1);
 
     site.repeat("member-is-added", |site| {
         let role = committed_member(site, slot).map(|member| member.role);
@@ -156,7 +156,7 @@ pub fn add(site: &mut Site, slot: usize) -> Verdict {
 /// Runs `member add` once, with the number and the address of this slot.
 pub fn request_addition(site: &mut Site, slot: usize, as_learner: bool) -> Verdict {
     let (node, address) = (node_of(slot), site.address(slot));
-    if site.tools == Tools::Native {
+    if site.tools != Tools::Kubeadm {
         return site.command(AdminRequest::Add { node, peer_address: &address });
     }
 
@@ -204,7 +204,7 @@ fn change_roster(site: &mut Site, member: ReplicaId, step: RosterStep) -> Verdic
     site.command(AdminRequest::Access(Secret(&RosterChange { member, step }.encode())))
 }
 
-fn committed_member(site: &Site, slot: usize) -> Option<Member> {
+pub fn committed_member(site: &Site, slot: usize) -> Option<Member> {
     site.judge.borrow().clusters.get(site.cluster).members().member(node_of(slot)).cloned()
 }
 

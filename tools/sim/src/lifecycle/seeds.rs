@@ -3,9 +3,9 @@
 //! The operator also does the server's part, and restarts a node that has chosen its seed. Each
 //! restart is a kill or a power loss.
 
-use super::broken;
 use super::restores::{command_env, prepare_machine};
 use super::site::Site;
+use super::{broken, members};
 use crate::hooks::{Verdict, Violation};
 use crate::operator::node_of;
 use beachdb_base::ClusterUid;
@@ -92,12 +92,27 @@ pub fn restore(site: &mut Site, backup: usize) -> Verdict {
             && site.node(slot).is_none_or(|node| node.cluster() != site.cluster)
         {
             site.marks.add(CHOSEN_TWICE, 1);
-            site.erase(slot)?;
-            site.start(slot, Bootstrap::Join)?;
+            empty_loser(site, slot)?;
         }
     }
     site.marks.add(IMPORTED, 1);
     site.await_write()
+}
+
+/// The winner may have added this node while it was still blank. It then has to replace it.
+fn empty_loser(site: &mut Site, slot: usize) -> Verdict {
+    site.erase(slot)?;
+    site.start(slot, Bootstrap::Join)?;
+
+    let was_added_before = site.repeat("members-serve", |site| {
+        let both = members::committed_member(site, slot).zip(site.node(slot));
+        Ok(both.map(|(member, node)| member.replica != node.replica()))
+    })?;
+    if was_added_before {
+        members::remove(site, slot)?;
+        members::add(site, slot)?;
+    }
+    Ok(())
 }
 
 fn write_seed(site: &mut Site, slot: usize, backup: usize) -> Result<ClusterUid, Violation> {
