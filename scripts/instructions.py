@@ -23,7 +23,7 @@ from lib.launch import Launcher
 from lib.script import TARGET, help_if_asked, need
 
 # For CI's build, which has no link-time optimization, and with a history.
-STORED = {"put": 11_750, "get": 6_400, "txn": 66_220, "range": 49_050}
+STORED = {"put": 11_460, "get": 6_400, "txn": 66_220, "range": 49_050}
 ALLOWED_RATIO = 1.1
 REQUESTS = 12_800
 # For a single put, the loop would wait awake for the sync, and the count would depend on its duration.
