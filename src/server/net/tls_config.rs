@@ -55,7 +55,7 @@ pub struct PeerPort {
     pub identity: Identity,
     /// The CA that signs the certificates of nodes.
     pub ca: PathBuf,
-    /// The name that every node's certificate must have. With [`ANY_NAME`], a dialed node's
+    /// The name that every node's certificate must have. With `*`, a dialed node's
     /// certificate must have the dialed host instead.
     pub name: String,
 }
