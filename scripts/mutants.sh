@@ -29,7 +29,7 @@ command -v cargo-mutants > /dev/null || cargo install --quiet --locked --debug -
 
 declare -A FILES=([raft]="raft/*.rs" [wal]="wal/*.rs" [engine]="engine/{recovery,manifest,edit,version,visible,gc}.rs")
 # Only those of the engine's tests that take a second or two.
-declare -A TESTS=([raft]="" [wal]="" [engine]="$(echo tests::{compaction,core,covered,figures,lazy,levels,manifests,open,ranges,snapshot,versions}) gc edit db::tests::api db::tests::unsynced")
+declare -A TESTS=([raft]="" [wal]="" [engine]="$(echo tests::{compaction,core,counts,covered,figures,lazy,levels,manifests,open,ranges,snapshot,versions}) gc edit db::tests::api db::tests::unsynced")
 all=0; for s in "${share[@]}"; do all=$((all + s)); done
 caught=0 missed=0
 for i in "${!groups[@]}"; do

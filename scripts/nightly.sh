@@ -190,7 +190,7 @@ count() { # PART LOG…
     faults) awk '/^test result: / { p += $4; f += $6 } /SKIPPED / { s++ } END { if (p + f) printf "%d tests passed, %d failed, %d skipped", p - s, f, s }' "$@" ;;
     miri) awk '/^[0-9]+ passed, [0-9]+ failed$/ { p += $1; f += $3 } END { if (p + f) printf "%d passed, %d failed", p, f }' "$@" ;;
     coverage) awk '/^\| [a-z].* % \|$/ { each = each ", " $2 " " $6 } /^\| \*\*all\*\* / { gsub(/[*|]/, ""); printf "%s %% of %s lines%s", $3, $2, each }' "$@" ;;
-    planted | wire) awk '/^[0-9]+ found, [0-9]+ not found$/ { some += $1; none += $3 } END { if (some + none) printf "%d found, %d not found", some, none }' "$@" ;;
+    planted | wire) awk '/^[0-9]+ found, [0-9]+ not found(,|$)/ { some += $1; none += $3 } END { if (some + none) printf "%d found, %d not found", some, none }' "$@" ;;
   esac
 }
 

@@ -183,6 +183,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         | Bug::FloorNotInstalled
         | Bug::ChangesLostAfterJob
         | Bug::ProgressOvertakesChange => "these clients neither watch nor read the past",
+        Bug::ReadCutsBatch => "these clients read only at the end of a batch",
         Bug::RowTakesRevision | Bug::HistoryBeginsLate => {
             "these clients do not count revisions, and watch only from the present"
         }
