@@ -4,15 +4,18 @@
 //! ```text
 //!  any node:    room in the process, free space ─▶ job: can sstables get hard links?
 //!  the leader:  check the members ─▶ search the child's keys for those of transactions
-//!               ─▶ flush ─▶ check the members again ─▶ propose
+//!               ─▶ flush ─▶ hold new writes, apply earlier ones ─▶ check again ─▶ propose
 //! ```
 //!
 //! A check ends after the flush, also on a follower. Flushing in advance shortens the flush during
 //! the split, so writes pause for less time.
 //!
-//! Invariant: no key of the child was last written by a transaction, because versions, leases, and
-//! etcd's revisions stay with the parent. The search reads a pinned snapshot. Apply reports the
-//! later transactions, and the leader reads the rest of its log.
+//! Invariants:
+//! - No key of the child was last written by a transaction, because versions, leases, and etcd's
+//!   revisions stay with the parent. The search reads a pinned snapshot, and apply reports the
+//!   later transactions.
+//! - All writes before the split's entry are committed when it is proposed. So a child has no
+//!   uncommitted write, even if `beachd recover` has committed the split.
 //!
 //! The search runs backwards, so that a refusal names the last such key. A split after that key
 //! passes this check. Naming the key is safe, because only admins can split and they may read all
@@ -71,14 +74,20 @@ enum Stage {
     Reading(JobId, Vec<u8>),
     /// Until everything up to this entry is durable.
     Flushing(LogIndex),
+    /// Until this entry is applied. New writes are held.
+    Applying(LogIndex),
 }
 
 impl SplitRequest {
     /// When the request needs the next turn.
-    const fn next_wakeup(&self) -> Nanos {
+    fn next_wakeup(&self, applied: LogIndex) -> Nanos {
         match self.stage {
+            // A turn applies its entries after the step of the split.
+            Stage::Applying(last) if last <= applied => Nanos::ZERO,
             Stage::Searching(_) => Nanos::ZERO,
-            Stage::Probing(_) | Stage::Reading(..) | Stage::Flushing(_) => self.ticket.deadline,
+            Stage::Probing(_) | Stage::Reading(..) | Stage::Flushing(_) | Stage::Applying(_) => {
+                self.ticket.deadline
+            }
         }
     }
 
@@ -187,8 +196,18 @@ impl Splits {
         requests: &mut Requests,
         maintenance: &Maintenance,
     ) {
+        if self.request.is_none() {
+            return;
+        }
+
+        // The checks of a step must not mistake this hold for a change of leaders.
+        requests.writes_mut().hold_for_split(false);
         match self.step_split(cx, requests, maintenance) {
-            Ok(None) => {}
+            Ok(None) => {
+                let is_applying =
+                    matches!(self.request, Some(SplitRequest { stage: Stage::Applying(_), .. }));
+                requests.writes_mut().hold_for_split(is_applying);
+            }
             Ok(Some(change)) => {
                 let Some(ticket) = self.take_split(cx) else { return };
 
@@ -261,12 +280,20 @@ impl Splits {
                     },
                 );
             }
-            (Stage::Flushing(_), _, Some(child)) => {
+            (Stage::Flushing(_), _, Some(_)) => {
+                split.stage = Stage::Applying(cx.replica.log().last().0);
+                return self.step_split(cx, requests, maintenance);
+            }
+            (Stage::Applying(last), _, Some(child))
+                if cx.replica.machine().applied().0 >= *last =>
+            {
                 let key = split.key.clone();
                 check_admin_again(cx, requests, &split.ticket)?;
                 check_node(cx, &key)?;
                 check_members(cx, requests, maintenance)?;
-                check_unapplied(cx, &key)?;
+                if let Some(written) = cx.replica.apply.split.last_written() {
+                    return Err(written_by_txn(written));
+                }
                 return describe(cx, &key, child)
                     .map(|split| Some(KeysChange::Split(Box::new(split))));
             }
@@ -292,8 +319,8 @@ impl Splits {
 }
 
 impl Feature for Splits {
-    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
-        self.request.as_ref().map(SplitRequest::next_wakeup)
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+        self.request.as_ref().map(|split| split.next_wakeup(cx.replica.machine().applied().0))
     }
 
     /// Takes the completion of the probe, or of a step of the search.
@@ -370,30 +397,6 @@ fn check_node(cx: &Context, key: &[u8]) -> Result<(), Refusal> {
         Some(why) => Err(refusal(format!("node {node} has no room for another region: {why}"))),
         None => Ok(()),
     }
-}
-
-/// Refuses if a transaction after the search has written a key from `key` on, or if an entry that
-/// is not applied yet may do so.
-fn check_unapplied(cx: &mut Context, key: &[u8]) -> Result<(), Refusal> {
-    if let Some(written) = cx.replica.apply.split.last_written() {
-        return Err(written_by_txn(written));
-    }
-    let kept = KeyRange::new(b"", key);
-    let mut next = cx.replica.machine().applied().0.next();
-    let last = cx.replica.log().last().0;
-    while next <= last {
-        let entries =
-            cx.replica.log().entries(next, last, usize::MAX).filter(|some| !some.is_empty());
-        let entries = entries.ok_or_else(|| not_now(cx, "the leader has not applied its log"))?;
-        for entry in &entries {
-            let txn = cx.replica.apply.decoded_txns_mut().look_ahead(entry);
-            if txn.is_some_and(|txn| txn.check_logged_keys(&kept).is_err()) {
-                return Err(not_now(cx, "a transaction uses a key that would move"));
-            }
-        }
-        next = LogIndex(next.0 + entries.len() as u64);
-    }
-    Ok(())
 }
 
 /// The entry of a split.

@@ -234,7 +234,7 @@ impl Router {
         let Self { cx, requests, cluster, .. } = self;
 
         // 1. All entries of the turn are proposed before the log's job starts, so that they share
-        //    one sync. A split follows the clients' writes, because it checks them.
+        //    one sync. A split follows the clients' writes, because it waits for them.
         requests.propose_turn(cx);
         cluster.end_turn(cx, requests);
         requests.flush_turn(cx);
@@ -382,7 +382,7 @@ impl Router {
             return;
         }
         // The writes of this turn are already admitted. Raft replicates them before it transfers
-        // leadership.
+        // leadership, unless they are held.
         requests.propose_last_turn(cx);
         cx.replica.set_phase(Phase::Draining);
         cluster.members.cancel_introduction(cx);

@@ -73,6 +73,7 @@ fn share_txn(cx: &mut Context, index: LogIndex, ticket: &Ticket, batch: &Bytes) 
 #[derive(Default)]
 pub(crate) struct Writes {
     held: Held,
+    is_held_for_split: bool,
     window: Window,
     /// As of the last turn: the bytes that forwarding has yet to place in a log. It is `None` on
     /// the only voter, which needs no window.
@@ -202,7 +203,7 @@ impl Writes {
     }
 
     /// Whether writes wait until the node knows the leader, its own state, the users' rights, or
-    /// the outcomes of earlier writes.
+    /// the outcomes of earlier writes. They also wait shortly before a split.
     pub fn are_held(&self, cx: &Context) -> bool {
         let replica = &cx.replica;
         let is_sure = || {
@@ -214,7 +215,12 @@ impl Writes {
         // A write of an earlier term may have to be proposed again, before the later ones of its
         // connection.
         cx.leadership.is_moving()
+            || self.is_held_for_split
             || replica.leads() && (!is_sure() || self.forwarding.has_undecided())
+    }
+
+    pub const fn hold_for_split(&mut self, is_held: bool) {
+        self.is_held_for_split = is_held;
     }
 
     /// Whether another node may have acknowledged a change of users that this leader has not
