@@ -3,8 +3,7 @@
 //! simulator's (`tools`).
 
 use crate::test_requests::{
-    delete_batch, error, get_request, looked_up, put_batch, txn_request, value_of, write_as,
-    write_request,
+    delete_batch, error, get_request, put_batch, txn_request, value_of, write_as, write_request,
 };
 use beachdb_base::LogIndex;
 use beachdb_base::Nanos;
@@ -30,6 +29,7 @@ mod pressure;
 mod ranges;
 mod reads;
 mod recover;
+mod renumber;
 mod restarts;
 mod roles;
 mod roster;

@@ -7,7 +7,7 @@ use crate::SliceRange;
 use crate::SnapshotSink;
 use crate::SnapshotSource;
 use crate::StateMachine;
-use crate::test_requests::{looked_up, put_batch};
+use crate::test_requests::put_batch;
 use crate::testing::map_machine::MapMachine;
 use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch};
 use beachdb_base::{
@@ -115,7 +115,7 @@ impl<M: Kind> Place<M> {
     }
 
     fn get(&self, key: &[u8], at: Option<SequenceNumber>) -> Result<Option<Bytes>, ReadFault> {
-        let found = looked_up(self.machine.get(key, at)?)?;
+        let found = self.machine.get(key, at)?.wait()?;
         Ok(found.map(|(_, value)| value))
     }
 
@@ -133,7 +133,7 @@ impl<M: Kind> Place<M> {
             at,
             cached: 2,
         };
-        let slice = looked_up(self.machine.scan(&range).unwrap()).unwrap();
+        let slice = self.machine.scan(&range).unwrap().wait().unwrap();
         assert_eq!(slice.resume, None);
         slice.entries.into_iter().map(|e| (e.key, e.value)).collect()
     }

@@ -1,6 +1,7 @@
 //! A new cluster of one, crashed at every step, and what is refused.
 
 use super::*;
+use crate::identity::IdentityFile;
 use crate::rejoin_tests::{CRASHES, NEW, OLD, env_of, files, identity, open, used};
 use crate::restore_tests::{ask, has};
 use crate::test_requests::{get_request, put_batch};
@@ -9,9 +10,11 @@ use beachdb_base::LogIndex;
 use beachdb_base::Membership;
 use beachdb_base::ReplicaId;
 use beachdb_base::SequenceNumber;
-use beachdb_base::batch::BatchRef;
+use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::lease::LeaseChange;
 use beachdb_base::limits::{RECOVERED_SEQ_STEP, RECOVERED_TERM_STEP};
-use beachdb_base::{NodeId, Term};
+use beachdb_base::txn::{Txn, TxnOp};
+use beachdb_base::{LeaseId, NodeId, Term};
 use beachdb_env::Disk;
 use beachdb_env::sim::{CrashKind, FailKind, FailOn, FailPoint, OpKind, SimDisk};
 use beachdb_proto as proto;
@@ -412,4 +415,35 @@ fn a_node_that_was_removed_is_told_so() {
     assert_eq!((plan.role, plan.others.voter_count()), (None, 2));
     recover(&disk, NEW).unwrap();
     check_serves(&disk, NEW, false, "removed");
+}
+
+/// A run may be interrupted between the two entries that renumber a key with a lease.
+/// Guarantee: B7
+#[test]
+fn resumed_recovery_writes_the_missing_entries() {
+    let disk = minority();
+    let lease = LeaseId(9);
+    let grant = WriteBatch::lease(&LeaseChange::Grant { id: lease, ttl_ms: 60_000, owner: None });
+    let put = TxnOp::Put { key: "lock".into(), value: "held".into(), lease };
+    let lock = WriteBatch::txn(&Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
+    let last = append(&disk, vec![grant.into_bytes().into(), lock.into_bytes().into()]);
+
+    let raft_dir = dir().join("raft");
+    let written = |disk: &SimDisk| LogImage::read_after(&env_of(disk), &raft_dir, last).unwrap();
+    let plan = recover(&disk, NEW).unwrap();
+    let whole = written(&disk);
+    assert_eq!(whole.len(), 8, "the membership, five plain keys, and the lock twice");
+
+    for first_lost in &whole[1..] {
+        let disk = disk.fork(1);
+        let (mut log, _) = RaftLog::open(&env_of(&disk), &raft_dir, SEGMENT_BYTES).unwrap();
+        let truncate_from = Some(first_lost.index);
+        log.submit(Persist { io: IoId(1), hard_state: None, truncate_from, entries: Vec::new() });
+        log.close_blocking().unwrap();
+        let settled = IdentityFile::settled(plan.identity.clone());
+        IdentityFile { recovering: Some(OLD), ..settled }.write(&disk, dir()).unwrap();
+
+        assert!(recover(&disk, 99).unwrap().resumed);
+        assert_eq!(written(&disk), whole);
+    }
 }

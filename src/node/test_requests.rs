@@ -1,7 +1,6 @@
 //! The batches and requests that the tests of this crate send, and the parts of replies that they
 //! check.
 
-use crate::{Lookup, ReadFault};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_proto::{ErrorReply, Opcode, Request, Response};
@@ -48,13 +47,5 @@ pub fn value_of(response: Response) -> Option<String> {
         Response::Value { value, .. } => Some(String::from_utf8(value.to_vec()).unwrap()),
         Response::NotFound { .. } => None,
         other => panic!("{other:?}"),
-    }
-}
-
-/// The result of a lookup. If the lookup needs the disk, this runs its job.
-pub fn looked_up<T>(lookup: Lookup<T>) -> Result<T, ReadFault> {
-    match lookup {
-        Lookup::Ready(found) => Ok(found),
-        Lookup::Disk(job) => job(),
     }
 }

@@ -2,9 +2,7 @@
 //! loses every n-th message, or cuts links.
 
 use crate::internal::OutgoingPulse;
-use crate::test_requests::{
-    delete_batch, get_request, looked_up, put_batch, value_of, write_request,
-};
+use crate::test_requests::{delete_batch, get_request, put_batch, value_of, write_request};
 use crate::testing::internal::{Links, SimCluster, newest_leader};
 use crate::{
     Admin, Bootstrap, Event, NewCluster, NodeConfig, OpenError, Origin, PeerFacts, RecoverError,
@@ -583,7 +581,7 @@ impl Cluster {
                 at: node.last_seq(),
                 cached: 0,
             };
-            looked_up(node.machine().scan(&range).unwrap()).unwrap()
+            node.machine().scan(&range).unwrap().wait().unwrap()
         };
         let nodes = self.running();
         let first = rows(self, nodes[0]);

@@ -26,12 +26,12 @@ impl Cluster {
         }
     }
 
-    /// The keys that transactions change, as this node has them.
-    fn txn_keys(&self, node: u64) -> Keys {
+    /// The keys of a range, as this node has them.
+    pub(super) fn versions(&self, node: u64, start: &str, end: &str) -> VersionedSlice {
         let node = self.node(node);
         let range = SliceRange {
-            start: b"txn-",
-            end: Some(b"txn."),
+            start: start.as_bytes(),
+            end: Some(end.as_bytes()),
             limit: 1_000,
             max_bytes: 1 << 20,
             keys_only: false,
@@ -39,7 +39,12 @@ impl Cluster {
             at: node.last_seq(),
             cached: 0,
         };
-        let slice = looked_up(node.machine().scan_versioned(&range).unwrap()).unwrap();
+        node.machine().scan_versioned(&range).unwrap().wait().unwrap()
+    }
+
+    /// The keys that transactions change.
+    fn txn_keys(&self, node: u64) -> Keys {
+        let slice = self.versions(node, "txn-", "txn.");
         let entry = |entry: beachdb_base::txn::Entry| {
             (entry.key.to_vec(), (entry.key_version(), entry.value.to_vec()))
         };

@@ -32,7 +32,7 @@
 //! - Every replica skips [a range](NewHistory) of sequence numbers
 //!   after the new membership. Lost writes had some of them, and a client that has kept one must
 //!   not confuse it with a new write. Replicas recognize the entry by its term, which is far above
-//!   the previous one. The keys of uncommitted entries then get [new numbers](Renumbering).
+//!   the previous one. The keys of uncommitted entries then get [new numbers](super::renumber).
 //! - The cluster gets a new uid. So the node and the members that it adds refuse the rest of the
 //!   old cluster, even if both clusters have the same name.
 //!
@@ -45,7 +45,7 @@
 
 use crate::directory::open::superseded;
 use crate::directory::rejoin::{DAMAGED, has_data};
-use crate::directory::renumber::Renumbering;
+use crate::directory::renumber::UncommittedTail;
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
 use crate::replica::disk::region_dirs::append_entries;
@@ -55,13 +55,13 @@ use beachdb_base::limits::{
     DEFAULT_SEGMENT_BYTES, MAX_SESSIONS, MAX_STORED_INDEX, RECOVERED_TERM_STEP,
 };
 use beachdb_base::new_history::NewHistory;
-use beachdb_base::region::{KeyRange, KeysChange};
+use beachdb_base::region::KeysChange;
 use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, MembershipError, NodeId, ReplicaId, Term,
 };
 use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::{Disk, Env, IoError, LockGuard};
-use beachdb_raft::{Entry, LogStore, LogView};
+use beachdb_raft::{LogStore, LogView};
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
@@ -216,7 +216,8 @@ pub struct Recovery {
     reset: Option<(LogIndex, Membership)>,
     /// An earlier run has already written the new membership to the log.
     logged: bool,
-    renumbering: Renumbering,
+    tail: Option<UncommittedTail>,
+    max_sessions: usize,
     _lock: Box<dyn LockGuard>,
 }
 
@@ -267,8 +268,7 @@ impl Recovery {
                 "there is no data in engine/ and raft/: they are not mounted, or this node has never been started{given_up}"
             )));
         }
-        let StoredState { image, applied, superseded, unflushed, range } =
-            StoredState::read(env, dir)?;
+        let StoredState { image, applied, superseded } = StoredState::read(env, dir)?;
         let mut memberships = image.recovery.memberships.clone();
         let mut first = image.first_index();
         let mut last = image.last();
@@ -305,20 +305,11 @@ impl Recovery {
         if role.is_some() {
             members.remove(before.node);
         }
-        // 5. Find the keys of the entries that the lost majority may have replaced.
-        let resumed_at = if logged { memberships.last().map(|(at, _)| *at) } else { None };
-        let committed =
-            if beachdb_base::planted!(RecoveryKeepsNumbers) { last.0 } else { image.committed() };
-        let renumbering = Renumbering::new(&unflushed, &range, committed, resumed_at);
-        // 6. Check that the new entries fit now, because a failure after the first write would
-        //    leave a directory that cannot start.
-        let hard_state = image.recovery.hard_state;
-        let highest = hard_state.term.max(last.1);
-        if last.0.0 + renumbering.keys() >= MAX_STORED_INDEX
-            || highest.0 > MAX_STORED_INDEX - RECOVERED_TERM_STEP
-        {
-            return Err(RecoverError::NoRoom { dir: dir.into(), last: (last.0, highest) });
-        }
+        // 5. Find the entries that the lost majority may have replaced.
+        let committed = image.committed().max(applied.0);
+        let tail = UncommittedTail::find(&memberships, committed, last.0, me);
+
+        let highest = image.recovery.hard_state.term.max(last.1);
         let plan = RecoveryPlan {
             before,
             role,
@@ -335,14 +326,15 @@ impl Recovery {
             member,
             range_end: settings.range_end.clone(),
         };
-        let reset = superseded;
+        check_room(dir, &plan, 0)?;
         Ok(Self {
             env: env.clone(),
             dir: dir.into(),
             plan,
-            reset,
+            reset: superseded,
             logged,
-            renumbering,
+            tail,
+            max_sessions: MAX_SESSIONS,
             _lock: lock,
         })
     }
@@ -353,10 +345,30 @@ impl Recovery {
         &self.plan
     }
 
+    /// For tests that change [`NodeConfig::max_sessions`](crate::NodeConfig::max_sessions).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_max_sessions(self, max_sessions: usize) -> Self {
+        Self { max_sessions, ..self }
+    }
+
     /// Carries out the plan. Blocks. After an error or a crash, prepare again: the next run
     /// finishes the recovery.
     pub fn carry_out(self) -> Result<RecoveryPlan, RecoverError> {
-        let Self { env, dir, plan, reset, logged, renumbering, _lock } = self;
+        let Self { env, dir, plan, reset, logged, tail, max_sessions, _lock } = self;
+
+        // A failure after the first write leaves a directory that cannot start. So the entries that
+        // follow the new membership are built first.
+        let mut further = Vec::new();
+        if let Some(tail) = tail {
+            further = tail.renumber(&env, &dir, max_sessions).map_err(|fault| {
+                RecoverError::Unreadable { dir: dir.clone(), part: "engine and raft log", fault }
+            })?;
+        }
+        further
+            .extend(plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end))));
+        check_room(&dir, &plan, further.len())?;
+
         let settled = IdentityFile::settled(plan.identity.clone());
         // 1. Mark IDENTITY before the log changes, so that no node starts from a partial recovery.
         if !plan.resumed {
@@ -364,8 +376,6 @@ impl Recovery {
             IdentityFile { recovering, ..settled.clone() }.write(&*env.disk, &dir)?;
         }
         // 2. Append the new membership and the entries after it, durably.
-        let shrink = plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end)));
-        let further = shrink.into_iter().chain(renumbering.into_entries());
         if logged {
             finish_log(&env, &dir, &plan, further)?;
         } else {
@@ -375,6 +385,17 @@ impl Recovery {
         settled.write(&*env.disk, &dir)?;
         Ok(plan)
     }
+}
+
+/// Checks that the log can take the new term, the membership, and `further` entries.
+fn check_room(dir: &Path, plan: &RecoveryPlan, further: usize) -> Result<(), RecoverError> {
+    let (index, term) = (plan.last.0, plan.highest);
+    if index.0 + further as u64 >= MAX_STORED_INDEX
+        || term.0 > MAX_STORED_INDEX - RECOVERED_TERM_STEP
+    {
+        return Err(RecoverError::NoRoom { dir: dir.into(), last: (index, term) });
+    }
+    Ok(())
 }
 
 /// Where `beachd rejoin` has put what was in `dir`, as the end of a message.
@@ -394,7 +415,7 @@ fn write_log(
     dir: &Path,
     plan: &RecoveryPlan,
     reset: Option<(LogIndex, Membership)>,
-    further: impl Iterator<Item = WriteBatch>,
+    further: Vec<WriteBatch>,
 ) -> Result<(), RecoverError> {
     if reset.is_some() {
         make_engine_durable(env, dir)?;
@@ -412,10 +433,10 @@ fn finish_log(
     env: &Env,
     dir: &Path,
     plan: &RecoveryPlan,
-    further: impl Iterator<Item = WriteBatch>,
+    further: Vec<WriteBatch>,
 ) -> Result<(), RaftLogError> {
     let (mut log, _) = RaftLog::open(env, &dir.join("raft"), DEFAULT_SEGMENT_BYTES)?;
-    let payloads = further.map(|batch| batch.into_bytes().into()).collect();
+    let payloads = further.into_iter().map(|batch| batch.into_bytes().into()).collect();
     append_entries(&mut log, plan.cluster, (plan.last.0.next(), plan.highest), payloads);
     log.close_blocking()
 }
@@ -468,10 +489,6 @@ struct StoredState {
     applied: (LogIndex, Term),
     /// The membership at `applied`, when that came with a snapshot and the log does not reach it.
     superseded: Option<(LogIndex, Membership)>,
-    /// The entries after `applied`, unless the log is superseded.
-    unflushed: Vec<Entry>,
-    /// The keys of the region at `applied`.
-    range: KeyRange,
 }
 
 impl StoredState {
@@ -490,14 +507,7 @@ impl StoredState {
         let memberships = &image.recovery.memberships;
         let superseded = superseded(&image, applied, installed, &replicated, memberships)
             .map_err(|fault| unreadable("engine and raft log", fault.into()))?;
-
-        let mut unflushed = Vec::new();
-        if superseded.is_none() {
-            unflushed = LogImage::read_after(env, &dir.join("raft"), applied.0)
-                .map_err(|error| unreadable("raft log", error.into()))?;
-        }
-        let range = replicated.regions().range().clone();
-        Ok(Self { image, applied, superseded, unflushed, range })
+        Ok(Self { image, applied, superseded })
     }
 }
 

@@ -7,147 +7,119 @@
 //!  chosen log      … committed │ k = replaced, number 7 │ MEMBERSHIP │ k again, a new number
 //! ```
 //!
-//! Otherwise, a client that has read number 7 could swap a value that it has never seen.
-//! The old entries must keep their numbers, because they may be acknowledged, and the conditions of
-//! later ones depend on them.
+//! Otherwise, a client that has read number 7 could swap a value that it has never seen, and two
+//! holders of a lock could have the same fencing number. The old entries must keep their numbers,
+//! because they may be acknowledged, and the conditions of later ones depend on them.
+//!
+//! A [`DryRun`] shows what these entries do. A split moves none of their keys, because the leader
+//! commits all earlier writes before it [proposes one](crate::cluster::split).
 
-use beachdb_base::LogIndex;
-use beachdb_base::batch::{BatchError, BatchRef, Op, WriteBatch};
+use crate::replica::apply::dry_run::{DryRun, DryRunError, PutKind};
+use beachdb_base::batch::{BatchError, WriteBatch};
 use beachdb_base::conditions::Expect;
-use beachdb_base::region::{KeyRange, KeysChange};
-use beachdb_base::txn::{Txn, TxnOp};
-use beachdb_raft::Entry;
+use beachdb_base::txn::{self, Txn, TxnOp};
+use beachdb_base::{LogIndex, Membership, ReplicaId, SequenceNumber};
+use beachdb_env::Env;
+use beachdb_raft_log::LogImage;
 use std::collections::BTreeMap;
+use std::path::Path;
 
-/// The keys that need new numbers. Each has its value, if this is certain without applying the log.
-#[derive(Default)]
-pub(super) struct Renumbering(BTreeMap<Vec<u8>, Option<Vec<u8>>>);
+/// The entries that the lost majority may have replaced.
+#[derive(Clone, Copy)]
+pub(super) struct UncommittedTail {
+    committed: LogIndex,
+    /// The last entry of the old cluster. Any later ones are from an interrupted recovery.
+    last: LogIndex,
+}
 
-impl Renumbering {
-    /// `entries` follow the last flush, at which the region had `range`. `resumed_at` is the index
-    /// of the membership that an interrupted recovery has written. The entries after it have
-    /// already renumbered their keys.
-    pub fn new(
-        entries: &[Entry],
-        range: &KeyRange,
+impl UncommittedTail {
+    /// The tail of a log with these `memberships`, if it has one. `me` is the recovered replica.
+    pub fn find(
+        memberships: &[(LogIndex, Membership)],
         committed: LogIndex,
-        resumed_at: Option<LogIndex>,
-    ) -> Self {
-        let (mut needed, mut done) = (Self::default(), Self::default());
-        let mut has_same_range = true;
-        for entry in entries {
-            // The apply step reports an invalid entry.
-            let Ok(batch) = BatchRef::parse(&entry.payload) else { continue };
-            has_same_range &=
-                matches!(batch.keys(), None | Some(KeysChange::Reserve(_) | KeysChange::Locate(_)));
+        last: LogIndex,
+        me: ReplicaId,
+    ) -> Option<Self> {
+        let resumed = memberships.iter().find(|(_, members)| members.replica(me).is_some());
+        let last = resumed.map_or(last, |(at, _)| at.prev());
 
-            // A condition may fail, a write in a session may be a retry, and a batch is refused if
-            // one of its keys has moved.
-            let is_applied = !batch.has_conditions()
-                && batch.client_id() == 0
-                && has_same_range
-                && range.check_batch(&batch).is_ok();
-            if resumed_at.is_some_and(|at| entry.index > at) {
-                done.add_batch(batch, false);
-            } else if entry.index > committed {
-                needed.add_batch(batch, is_applied);
+        // Only another voter can replace an entry.
+        let in_force = memberships.iter().rposition(|(at, _)| *at <= committed).unwrap_or(0);
+        let mut voters = memberships[in_force..].iter().flat_map(|(_, members)| members.voters());
+        let is_replaceable = committed < last && voters.any(|voter| voter.node != me.node);
+        if !is_replaceable || beachdb_base::planted!(RecoveryKeepsNumbers) {
+            return None;
+        }
+        Some(Self { committed, last })
+    }
+
+    /// The entries that put the tail's keys again. Changes nothing in `dir`. Blocks.
+    pub fn renumber(
+        self,
+        env: &Env,
+        dir: &Path,
+        max_sessions: usize,
+    ) -> Result<Vec<WriteBatch>, DryRunError> {
+        // 1. Replay the committed entries. Each of their numbers has only one meaning.
+        let mut replay = DryRun::open(env, dir.join("engine"), max_sessions)?;
+        let log = LogImage::read_after(env, &dir.join("raft"), replay.machine().applied().0)?;
+        let mut log = log.into_iter().peekable();
+        while let Some(entry) = log.next_if(|entry| entry.index <= self.committed) {
+            replay.apply(&entry, |_, _| {})?;
+        }
+        let committed_seq = replay.machine().last_seq();
+
+        // 2. Replay the tail, and read those of its keys that still exist.
+        let mut last_puts = BTreeMap::new();
+        while let Some(entry) = log.next_if(|entry| entry.index <= self.last) {
+            replay.apply(&entry, |key, kind| _ = last_puts.insert(key.to_vec(), kind))?;
+        }
+        let mut existing = Vec::new();
+        for (key, kind) in last_puts {
+            if let Some((version, value)) =
+                replay.machine().get_versioned(&key, None, true)?.wait()?
+            {
+                existing.push((txn::Entry::new(key.into(), version, value), kind));
             }
         }
-        needed.0.retain(|key, _| !done.0.contains_key(key));
-        needed
-    }
 
-    fn add_batch(&mut self, batch: BatchRef<'_>, is_applied: bool) {
-        if let Some(txn) = batch.txn() {
-            self.add_txn(txn);
+        // 3. Put them again in the order of their creation, because the oldest key holds a lock.
+        existing.sort_by_key(|(stored, _)| stored.created);
+        let mut puts = Vec::new();
+        for (stored, kind) in existing {
+            puts.extend(put_again(&stored, kind, committed_seq)?);
         }
-        for op in batch.ops() {
-            if let Op::Put { key, value } = op {
-                self.0.insert(key.to_vec(), is_applied.then(|| value.to_vec()));
-            }
+
+        // 4. Skip the entries that an interrupted run has written.
+        let mut puts = puts.into_iter().peekable();
+        for written in log {
+            puts.next_if(|put| put.as_bytes() == written.payload);
         }
-    }
-
-    fn add_txn(&mut self, txn: Txn) {
-        for op in txn.then_ops.into_iter().chain(txn.else_ops) {
-            match op {
-                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } => {
-                    self.0.insert(key, None);
-                }
-                TxnOp::Txn(nested) => self.add_txn(nested),
-                TxnOp::Delete { .. } | TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
-            }
-        }
-    }
-
-    pub fn keys(&self) -> u64 {
-        self.0.len() as u64
-    }
-
-    /// The apply step refuses a whole entry if its key is missing or in another region, so each key
-    /// gets an entry of its own.
-    pub fn into_entries(self) -> impl Iterator<Item = WriteBatch> {
-        self.0.into_iter().map(|(key, value)| put_again(key, value).expect("it was in an entry"))
+        Ok(puts.collect())
     }
 }
 
-/// Only a transaction can keep an unknown value and a lease. However, a split does not move the
-/// keys of transactions, so a known value gets a plain put.
-fn put_again(key: Vec<u8>, value: Option<Vec<u8>>) -> Result<WriteBatch, BatchError> {
-    let Some(value) = value else {
-        let update = TxnOp::Update { key, value: None, lease: None };
-        return WriteBatch::txn(&Txn { then_ops: vec![update], ..Txn::default() });
-    };
+fn put_again(
+    stored: &txn::Entry,
+    kind: PutKind,
+    committed_seq: SequenceNumber,
+) -> Result<Vec<WriteBatch>, BatchError> {
+    let mut entries = Vec::new();
 
-    let mut batch = WriteBatch::new();
-    batch.require(&key, Expect::Exists)?;
-    batch.put(&key, &value)?;
-    Ok(batch)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::test_requests::put_batch;
-    use beachdb_base::Term;
-
-    /// Each key with its known value, after a log whose first entry is committed.
-    fn renumbered(log: Vec<WriteBatch>, resumed_at: Option<LogIndex>) -> String {
-        let entry = |(index, batch): (u64, WriteBatch)| Entry {
-            index: LogIndex(index),
-            term: Term(1),
-            payload: batch.into_bytes().into(),
-        };
-        let entries: Vec<Entry> = (1..).zip(log).map(entry).collect();
-        let keys = Renumbering::new(&entries, &KeyRange::default(), LogIndex(1), resumed_at).0;
-        let words =
-            keys.into_iter().map(|(key, value)| [key, value.unwrap_or(b"?".into())].join(&b'='));
-        String::from_utf8(words.collect::<Vec<_>>().join(&b' ')).unwrap()
+    // A plain put also replaces the number of the key's creation, but it removes the lease.
+    if stored.created > committed_seq {
+        let mut put = WriteBatch::new();
+        put.require(&stored.key, Expect::Seq(stored.modified))?;
+        put.put(&stored.key, &stored.value)?;
+        entries.push(put);
     }
 
-    #[test]
-    fn only_applied_puts_have_known_values() {
-        let mut in_session = put_batch("session", "1");
-        in_session.set_client(1, 1, 1);
-        let log = vec![
-            put_batch("committed", "1"),
-            put_batch("plain", "1"),
-            put_batch("plain", "2"),
-            put_batch("condition", "1"),
-            put_again(b"condition".into(), Some(b"2".into())).unwrap(),
-            in_session,
-            put_again(b"txn".into(), None).unwrap(),
-            WriteBatch::keys(&KeysChange::Shrink(b"z".into())),
-            put_batch("late", "1"),
-        ];
-        assert_eq!(renumbered(log, None), "condition=? late=? plain=2 session=? txn=?");
+    // An update keeps that number, and sets the lease. A plain key gets no update, because a split
+    // refuses to move the keys of transactions.
+    if kind == PutKind::Txn {
+        let update =
+            TxnOp::Update { key: stored.key.to_vec(), value: None, lease: Some(stored.lease) };
+        entries.push(WriteBatch::txn(&Txn { then_ops: vec![update], ..Txn::default() })?);
     }
-
-    #[test]
-    fn resumed_run_skips_renumbered_keys() {
-        let done = put_again(b"a".into(), Some(b"1".into())).unwrap();
-        let no_op = WriteBatch::no_op;
-        let log = vec![no_op(), put_batch("a", "1"), put_batch("b", "1"), no_op(), done];
-        assert_eq!(renumbered(log, Some(LogIndex(4))), "b=1");
-    }
+    Ok(entries)
 }

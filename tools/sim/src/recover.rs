@@ -33,11 +33,13 @@ const LOOKS: u64 = 1_000;
 pub(super) fn recover_directory(
     s: &Slot,
     env: &Env,
+    max_sessions: usize,
     random: &mut SimRandom,
 ) -> (Result<RecoveryPlan, RecoverError>, bool) {
     s.run_offline(random, 2, |random| {
         let fresh = (random.next_u64() | 1, ClusterUid::drawn(random.next_u64()));
-        Recovery::prepare(env, &s.dir, fresh, &NewCluster::default())?.carry_out()
+        let recovery = Recovery::prepare(env, &s.dir, fresh, &NewCluster::default())?;
+        recovery.with_max_sessions(max_sessions).carry_out()
     })
 }
 
@@ -67,7 +69,8 @@ impl World {
         let kind = if random.chance(1, 2) { CrashKind::PowerLoss } else { CrashKind::Process };
         self.stop(slot, StopKind::Crash(kind), kind, 1 + random.below(500))?;
         let s = &mut self.core.slots[slot];
-        let (plan, crashed) = recover_directory(s, &s.host.env(), &mut random);
+        let (plan, crashed) =
+            recover_directory(s, &s.host.env(), self.core.shape.max_sessions, &mut random);
         let plan = match plan {
             Ok(plan) => plan,
             // What it had begun was not durable.

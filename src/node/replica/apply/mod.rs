@@ -55,7 +55,7 @@ use history::History;
 use lease_clock::LeaseClock;
 use split::Splitting;
 use std::sync::Arc;
-use txns::Txns;
+use txns::{EntryState, Txns};
 use user_changes::UserChanges;
 
 pub mod change_buffer;
@@ -63,6 +63,7 @@ pub mod condition_keys;
 pub mod conditions;
 pub mod decoded;
 pub mod disk_wait;
+pub mod dry_run;
 pub mod history;
 pub mod history_budget;
 pub mod lease_clock;
@@ -326,33 +327,12 @@ impl Applier {
             return Err(Need::Child);
         }
 
-        // A transaction has its own checks, and may have to read keys to choose its branch.
-        if batch.is_txn() {
-            let judged = self.txns.judge_txn(core, &entries[0], batch);
-            return judged
-                .map_err(|read| Need::Job(self.txns.job_for(&mut core.jobs, index, read)));
-        }
-
-        // The region's key range may have changed since the entry was proposed.
-        if let Err(why) = core.replicated.regions().range().check_batch(batch)
-            && let Some(outcome) = core.replicated.misplaced(index, batch, why)
-        {
-            return Ok(Judged::Misplaced(outcome));
-        }
-
-        // A plain write needs no reads. Neither does a write that its session rejects or has
-        // already applied.
-        let depends_on_state = batch.has_conditions() || batch.is_lease();
-        if !depends_on_state || !core.replicated.takes(index, batch) {
-            return Ok(Judged::Apply);
-        }
-
-        // A lease that ends deletes its keys, so those must be known.
-        if let Some(change) = batch.lease() {
-            return match self.txns.judge_leases(core, self.lease_clock.now_ms(now), &change) {
-                Ok(endings) => Ok(Judged::Leases(change, endings)),
-                Err(read) => Err(Need::Job(self.txns.job_for(&mut core.jobs, index, read))),
-            };
+        // A plain write is decided at once. A transaction, or the end of a lease, may need a read.
+        let clock_ms = || self.lease_clock.now_ms(now);
+        match self.txns.judge(EntryState::of(core), &entries[0], batch, clock_ms) {
+            Ok(Some(judged)) => return Ok(judged),
+            Ok(None) => {}
+            Err(read) => return Err(Need::Job(self.txns.job_for(&mut core.jobs, index, read))),
         }
 
         // A conditional write needs the current version of each key in its conditions.

@@ -24,11 +24,10 @@ use crate::replica::apply::txn_facts::{Answers, Before, ReadAnswers, Step, TxnFa
 use crate::replica::core::Core;
 use crate::replica::jobs::JobOwner;
 use crate::replica::jobs::OwnedJobs;
-use crate::replica::rows::leases::Ending;
-use crate::replica::rows::{Judged, Outcome};
+use crate::replica::machine::Machine;
+use crate::replica::rows::{Judged, Outcome, Replicated};
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BATCH_HEADER_BYTES, BatchRef, Op, kind};
-use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_engine::AheadKey;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
@@ -115,42 +114,65 @@ impl Txns {
         *self = Self { ahead: self.ahead, ..Self::default() };
     }
 
-    /// The verdict on the transaction in the next entry to apply, or the read that it still needs.
-    pub fn judge_txn(
+    /// The verdict on the next entry to apply, or the read that it still needs. `None`: its
+    /// [conditions](super::conditions) decide.
+    #[inline]
+    pub fn judge(
         &mut self,
-        core: &Core,
+        state: EntryState<'_>,
+        entry: &Entry,
+        batch: &BatchRef<'_>,
+        clock_ms: impl FnOnce() -> u64,
+    ) -> Result<Option<Judged>, ReadAnswers> {
+        // A transaction has its own checks, and may have to read keys to choose its branch.
+        if batch.is_txn() {
+            return self.judge_txn(state, entry, batch).map(Some);
+        }
+
+        // The region's key range may have changed since the entry was proposed.
+        if let Err(why) = state.rows.regions().range().check_batch(batch)
+            && let Some(outcome) = state.rows.misplaced(entry.index, batch, why)
+        {
+            return Ok(Some(Judged::Misplaced(outcome)));
+        }
+
+        // A plain write needs no reads. Neither does a write that its session rejects or has
+        // already applied.
+        let depends_on_state = batch.has_conditions() || batch.is_lease();
+        if !depends_on_state || !state.rows.takes(entry.index, batch) {
+            return Ok(Some(Judged::Apply));
+        }
+
+        // A lease that ends deletes its keys, so those must be known.
+        let Some(change) = batch.lease() else { return Ok(None) };
+        let ended = state.rows.leases().ended_by(&change, clock_ms());
+        let step = self.facts.keys_of(&ended, &state.before());
+        Ok(Some(Judged::Leases(change, self.decided(step)?)))
+    }
+
+    fn judge_txn(
+        &mut self,
+        state: EntryState<'_>,
         entry: &Entry,
         batch: &BatchRef<'_>,
     ) -> Result<Judged, ReadAnswers> {
-        if !core.replicated.takes(entry.index, batch) {
+        if !state.rows.takes(entry.index, batch) {
             return Ok(Judged::Apply);
         }
 
         let txn = self.decoded.get(entry.index, batch).expect("the caller has looked");
-        if let Err(why) = txn.check_logged_keys(core.replicated.regions().range())
-            && let Some(outcome) = core.replicated.misplaced(entry.index, batch, why)
+        if let Err(why) = txn.check_logged_keys(state.rows.regions().range())
+            && let Some(outcome) = state.rows.misplaced(entry.index, batch, why)
         {
             return Ok(Judged::Misplaced(outcome));
         }
 
         let values = txn.values(&entry.payload);
-        let step = self.facts.plan(&txn, &values, batch.is_large_txn(), &state_before_entry(core));
+        let step = self.facts.plan(&txn, &values, batch.is_large_txn(), &state.before());
         if matches!(step, Step::Read(_)) {
             self.decoded.keep(entry.index, &entry.payload, &txn);
         }
         Ok(Judged::Txn { verdict: self.decided(step)?, uses_leases: txn.uses_leases() })
-    }
-
-    /// The same for an entry about leases: those that it ends, with their keys.
-    pub fn judge_leases(
-        &mut self,
-        core: &Core,
-        clock_ms: u64,
-        change: &LeaseChange,
-    ) -> Result<Vec<Ending>, ReadAnswers> {
-        let ids = core.replicated.leases().ended_by(change, clock_ms);
-        let step = self.facts.keys_of(&ids, &state_before_entry(core));
-        self.decided(step)
     }
 
     /// Keeps the knowledge of stale attachments up to date with an entry that was applied.
@@ -236,8 +258,12 @@ impl Txns {
     /// Takes the completion of the read that the next entry waits for.
     pub fn read_done(&mut self, done: Completion) -> Result<(), ReadFault> {
         let answers = done.output.downcast::<Result<Answers, ReadFault>>();
-        self.facts.add((*answers.expect("the output of a transaction's read"))?);
+        self.add_answers((*answers.expect("the output of a transaction's read"))?);
         Ok(())
+    }
+
+    pub fn add_answers(&mut self, answers: Answers) {
+        self.facts.add(answers);
     }
 }
 
@@ -247,11 +273,28 @@ fn may_be_txn(payload: &[u8]) -> bool {
     payload.get(BATCH_HEADER_BYTES) == Some(&kind::TXN)
 }
 
-/// All nodes must judge alike. So only the replicated floor counts, even if this node can still
-/// read older states.
-fn state_before_entry(core: &Core) -> Before<'_> {
-    let last = core.machine.last_seq();
-    let oldest = core.replicated.floor().unwrap_or(last).max(core.replicated.history_from());
-    let at = if beachdb_base::planted!(BranchAtPropose) { last.prev().max(oldest) } else { last };
-    core.state_at(at, oldest)
+/// The state by which the next entry is judged.
+#[derive(Clone, Copy)]
+pub(crate) struct EntryState<'a> {
+    pub machine: &'a dyn Machine,
+    pub rows: &'a Replicated,
+    pub max_tombstones: usize,
+}
+
+impl<'a> EntryState<'a> {
+    pub fn of(core: &'a Core) -> Self {
+        let Core { machine, replicated, max_tombstones, .. } = core;
+        Self { machine: &**machine, rows: replicated, max_tombstones: *max_tombstones }
+    }
+
+    /// All nodes must judge alike. So only the replicated floor counts, even if this node can still
+    /// read older states.
+    fn before(self) -> Before<'a> {
+        let Self { machine, rows, max_tombstones } = self;
+        let last = machine.last_seq();
+        let oldest = rows.floor().unwrap_or(last).max(rows.history_from());
+        let at =
+            if beachdb_base::planted!(BranchAtPropose) { last.prev().max(oldest) } else { last };
+        Before { machine, leases: rows.leases(), at, oldest, max_tombstones }
+    }
 }

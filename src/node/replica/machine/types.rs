@@ -21,6 +21,14 @@ pub enum Lookup<T> {
 }
 
 impl<T: 'static> Lookup<T> {
+    /// The answer. Blocks on the disk, so the event loop must not call this.
+    pub(crate) fn wait(self) -> Result<T, ReadFault> {
+        match self {
+            Self::Ready(found) => Ok(found),
+            Self::Disk(read) => read(),
+        }
+    }
+
     /// Converts the answer, now or at the end of the job.
     pub(crate) fn map<U>(self, convert: impl FnOnce(T) -> U + Send + 'static) -> Lookup<U> {
         match self {

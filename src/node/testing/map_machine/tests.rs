@@ -2,7 +2,6 @@
 
 use super::MapMachine;
 use crate::machine_tests::{Kind, Place};
-use crate::test_requests::looked_up;
 use crate::{EngineMachine, ReadFault, StateMachine};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, ChangesOf};
@@ -27,7 +26,7 @@ fn changes<M: Kind>(
             through: SequenceNumber::MAX,
             max_bytes,
         };
-        let found = looked_up(place.machine.changes(&of)?)?;
+        let found = place.machine.changes(&of)?.wait()?;
         assert!(found.through >= from && found.through <= last);
         all.extend(found.changes);
         from = found.through.next();
@@ -48,7 +47,7 @@ fn write<M: Kind>(place: &mut Place<M>, round: u8) {
     let user = BatchRef::parse(batch.as_bytes()).unwrap();
     let row = [InternalOp::put(b"row", vec![round])];
     machine.apply(next(machine.applied()), Term(1), Some(user), &row);
-    let before = looked_up(machine.get_versioned(b"x", None, false).unwrap()).unwrap();
+    let before = machine.get_versioned(b"x", None, false).unwrap().wait().unwrap();
     let put = txn::Change::Put {
         value: vec![round; 3],
         before: before.map(|(version, _)| version),

@@ -77,7 +77,13 @@ pub fn back_up(site: &mut Site) -> Verdict {
         let seed = site.random.next_u64();
         let disk = site.slot(slot).host.disk.fork(seed);
         let taken_at = site.world.core.fastest_clock();
-        let source = Source { cluster: site.cluster, committed: index, last: index, taken_at };
+        let source = Source {
+            cluster: site.cluster,
+            committed: index,
+            last: index,
+            was_only_voter: false,
+            taken_at,
+        };
         Ok(Some(Backup {
             disk,
             dir,
@@ -339,7 +345,8 @@ pub fn recover_node(site: &mut Site, slot: usize) -> Result<ClusterUid, Violatio
     site.stop(slot)?;
     let env = command_env(site, slot, 0);
     let s = &mut site.world.core.slots[slot];
-    let (plan, _) = recover_directory(s, &env, &mut site.random);
+    let (plan, _) =
+        recover_directory(s, &env, site.world.core.shape.max_sessions, &mut site.random);
     let plan =
         plan.map_err(|error| Violation::new("recover-refused", format!("n{}: {error}", slot + 1)))?;
     let before = std::mem::replace(&mut s.replica, plan.identity.replica());
@@ -352,8 +359,11 @@ pub fn recover_node(site: &mut Site, slot: usize) -> Result<ClusterUid, Violatio
     }
 
     let taken_at = site.world.core.fastest_clock();
-    let source =
-        Source { cluster, committed: synced.max(plan.applied.0), last: plan.last.0, taken_at };
+    let committed = synced.max(plan.applied.0);
+    let members = site.judge.borrow().clusters.get(cluster).members().clone();
+    let was_only_voter =
+        members.voters().chain(plan.others.voters()).all(|it| it.node == before.node);
+    let source = Source { cluster, committed, last: plan.last.0, was_only_voter, taken_at };
     site.world.core.note(format_args!("=== n{} is recovered from {source:?}", slot + 1));
     site.judge.borrow_mut().clusters.derive(plan.cluster, source, 1);
     site.start_again(slot)?;

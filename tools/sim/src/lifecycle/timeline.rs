@@ -24,6 +24,8 @@ pub struct Source {
     pub committed: LogIndex,
     /// Its last entry. The lost majority may have replaced the entries after `committed`.
     pub last: LogIndex,
+    /// No other node could replace these entries.
+    pub was_only_voter: bool,
     pub taken_at: Nanos,
 }
 
@@ -76,6 +78,7 @@ pub struct Timeline {
     renewals: Vec<Renewal>,
     /// The last entry that comes from the source.
     inherited: LogIndex,
+    is_from_only_voter: bool,
     /// The index and the hash of each entry that an earlier cluster had committed.
     committed_earlier: BTreeSet<(LogIndex, u64)>,
     /// The revisions of the other inherited entries. The source may give them to different writes.
@@ -89,7 +92,11 @@ fn number(value: &[u8]) -> Option<u64> {
 impl Timeline {
     /// The timeline with which a cluster begins that is made from this one.
     pub fn prefix(&self, source: Source) -> Self {
-        let mut prefix = Self { inherited: source.last, ..self.clone() };
+        let mut prefix = Self {
+            inherited: source.last,
+            is_from_only_voter: source.was_only_voter,
+            ..self.clone()
+        };
         prefix
             .committed_earlier
             .extend(self.entries.iter().map(|(index, (hash, _))| (*index, *hash)));
@@ -148,8 +155,16 @@ impl Timeline {
         let Some(write) = self.write_of(batch, seq) else { return Ok(None) };
         self.check_session(batch.client_id(), &write)?;
 
+        // A transaction that changes an existing lock keeps its fencing number.
+        if batch.is_txn()
+            && let Some((earlier, Write { value: Some(_), .. })) = self.latest(&write.key, seq)
+            && self.ambiguous.contains(&earlier)
+        {
+            self.ambiguous.insert(seq);
+        }
+
         if index <= self.inherited {
-            if !self.committed_earlier.contains(&(index, entry.0)) {
+            if !self.is_from_only_voter && !self.committed_earlier.contains(&(index, entry.0)) {
                 self.ambiguous.insert(seq);
             }
             self.revisions.insert(seq, Revision { write, index, visible_at: Nanos::ZERO });
@@ -173,7 +188,10 @@ impl Timeline {
                 TxnOp::Put { key, value, lease } => {
                     Some(Write { key, value: number(&value), lease })
                 }
-                TxnOp::Update { key, .. } => Some(self.latest(&key, seq)?.1.clone()),
+                TxnOp::Update { key, lease, .. } => {
+                    let (_, earlier) = self.latest(&key, seq)?;
+                    Some(Write { lease: lease.unwrap_or(earlier.lease), ..earlier.clone() })
+                }
                 _ => None,
             };
         }
@@ -270,8 +288,18 @@ impl Timeline {
         }
     }
 
-    /// When a recovered cluster serves, no key may still have an ambiguous revision.
+    /// When a recovered cluster serves, no key may still have an ambiguous revision. The lock must
+    /// have kept its lease.
     fn check_renumbered(&self) -> Verdict {
+        if let Some((seq, Write { value: Some(_), lease: LeaseId::ZERO, .. })) =
+            self.latest(LOCK, SequenceNumber::MAX)
+        {
+            return broken(
+                "recovery-keeps-the-log",
+                format!("the lock has lost its lease at revision {seq}"),
+            );
+        }
+
         for seq in &self.ambiguous {
             let Some(Revision { write, .. }) = self.revisions.get(seq) else { continue };
             let is_latest = self.latest(&write.key, SequenceNumber::MAX) == Some((*seq, write));

@@ -1,0 +1,100 @@
+//! [`DryRun`]: applies log entries to the state of a stopped node, only in memory.
+//!
+//! It reaches the same state as the [`Applier`](super::Applier), but it blocks on the disk, and a
+//! split creates no child.
+
+use super::txns::{EntryState, Txns};
+use crate::replica::machine::{Machine, ReadFault};
+use crate::replica::rows::{Judged, Outcome};
+use crate::{EngineMachine, Replicated};
+use beachdb_base::batch::{BatchRef, Op};
+use beachdb_base::conditions::first_failed;
+use beachdb_base::limits::MAX_TXN_RANGE_KEYS;
+use beachdb_base::txn::Change;
+use beachdb_engine::{Engine, EngineOptions};
+use beachdb_env::Env;
+use beachdb_raft::Entry;
+use std::path::PathBuf;
+
+/// The engine cannot be read, or an entry is invalid.
+pub(crate) type DryRunError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Only the put of a transaction continues a key's versions, and can set a lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PutKind {
+    Plain,
+    Txn,
+}
+
+pub(crate) struct DryRun {
+    machine: Box<dyn Machine>,
+    rows: Replicated,
+}
+
+impl DryRun {
+    /// Begins at the engine's last flush.
+    pub fn open(env: &Env, engine_dir: PathBuf, max_sessions: usize) -> Result<Self, DryRunError> {
+        let engine = Engine::open_to_look(env, EngineOptions::new(engine_dir))?;
+        let rows = engine.each_internal_row().map(|row| row.map_err(DryRunError::from));
+        let rows = Replicated::read(max_sessions, rows)?;
+
+        let mut machine: Box<dyn Machine> = Box::new(EngineMachine::new(engine));
+        machine.keep_history(rows.floor());
+        Ok(Self { machine, rows })
+    }
+
+    pub fn machine(&self) -> &dyn Machine {
+        &*self.machine
+    }
+
+    /// Applies the next entry, and calls `on_put` for each key that it puts.
+    pub fn apply(
+        &mut self,
+        entry: &Entry,
+        mut on_put: impl FnMut(&[u8], PutKind),
+    ) -> Result<(), DryRunError> {
+        let batch = BatchRef::parse(&entry.payload).map_err(|e| super::not_a_batch(entry, &e))?;
+        let judged = self.judge(entry, &batch)?;
+        let outcome =
+            self.rows.apply(&mut *self.machine, (entry.index, entry.term), batch, &judged)?;
+
+        match (outcome, judged) {
+            (Outcome::Written(_), Judged::Apply) => {
+                for op in batch.ops() {
+                    if let Op::Put { key, .. } = op {
+                        on_put(key, PutKind::Plain);
+                    }
+                }
+            }
+            (Outcome::Written(_), Judged::Txn { verdict: Ok(decision), .. }) => {
+                for (key, change) in &decision.plan.changes {
+                    if matches!(change, Change::Put { .. }) {
+                        on_put(key, PutKind::Txn);
+                    }
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn judge(&self, entry: &Entry, batch: &BatchRef<'_>) -> Result<Judged, ReadFault> {
+        let machine = self.machine();
+        let state = EntryState { machine, rows: &self.rows, max_tombstones: MAX_TXN_RANGE_KEYS };
+        let mut txns = Txns::default();
+        loop {
+            // Only a planted bug reads the clock.
+            match txns.judge(state, entry, batch, || 0) {
+                Ok(Some(judged)) => return Ok(judged),
+                Ok(None) => break,
+                Err(read) => txns.add_answers(read()?),
+            }
+        }
+
+        let seq_of = |key: &[u8]| Ok(machine.get(key, None)?.wait()?.map(|(seq, _)| seq));
+        match first_failed::<ReadFault>(batch, seq_of)? {
+            Some(condition) => Ok(Judged::Failed(condition)),
+            None => Ok(Judged::Apply),
+        }
+    }
+}
