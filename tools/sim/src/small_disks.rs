@@ -5,6 +5,7 @@
 //! writes for longer than `REFUSAL_NS`. Nobody restarts a node, or gives it more space.
 
 use super::hooks::{SimNode, Verdict, Violation};
+use super::shape::Shape;
 use super::world::World;
 use beachdb_base::Nanos;
 use std::collections::BTreeMap;
@@ -28,17 +29,21 @@ const LOOK_EVERY_NS: u64 = 100_000_000;
 /// The mark of a node that had no space, and made some by itself.
 pub const MADE_ROOM: &str = "small disk full of history, and freed again";
 
+/// Whether a world gets small disks.
+pub(crate) const fn is_suited(shape: &Shape) -> bool {
+    shape.history_ns.is_some()
+        && shape.memtable_bytes <= MEMTABLE_BYTES_MAX
+        && shape.compaction.table_bytes >= TABLE_BYTES_MIN
+        && shape.quality.bandwidth == 0
+}
+
 impl World {
     /// Makes disks small if the world is suited; `core` is a quorum without faults.
     pub(super) fn maybe_small_disks(&mut self, core: &[usize]) -> Verdict {
-        let (shape, random) = (&self.core.shape, &mut self.core.random);
-        let is_suited = shape.history_ns.is_some()
-            && shape.memtable_bytes <= MEMTABLE_BYTES_MAX
-            && shape.compaction.table_bytes >= TABLE_BYTES_MIN
-            && shape.quality.bandwidth == 0;
-        if !is_suited {
+        if !is_suited(&self.core.shape) {
             return Ok(());
         }
+        let random = &mut self.core.random;
         let one = random.below(core.len() as u64) as usize;
         let small = if random.chance(1, 2) { core } else { &core[one..=one] };
         self.small_disks(small)

@@ -9,7 +9,7 @@ use crate::faults::{Fault, TimedFault};
 use crate::shape::{Begin, RunOptions};
 use crate::swarm::{begin_of, nodes_of};
 use crate::world::{plan_of, shape_of};
-use crate::{lifecycle, regions};
+use crate::{lifecycle, regions, small_disks};
 use beachdb_base::planted::Bug;
 
 /// The run of `seed`, unless it is unlikely to show `bug`.
@@ -22,7 +22,9 @@ pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
         _ if lifecycle::BUGS.contains(&bug) => (Begin::Operator, 4.0),
         Bug::BeginByRecovered => (Begin::Recovers, 1.0),
         Bug::FormsBesideOthers => (Begin::Forms, 5.0),
-        Bug::LeaderIgnoresLinks | Bug::KeepsLogForNobody => (begin_of(seed, nodes), 20.0),
+        Bug::LeaderIgnoresLinks | Bug::KeepsLogForNobody | Bug::NeedsRoomForGarbage => {
+            (begin_of(seed, nodes), 20.0)
+        }
         Bug::DamageIsCut | Bug::LeaseAfterTransfer | Bug::LongerLogWins => (Begin::Given, 3.0),
         _ => (begin_of(seed, nodes), 1.0),
     };
@@ -50,6 +52,7 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
         Bug::LongerLogWins => {
             count(&|it| matches!(it, Fault::CutOff { ms, .. } if *ms >= election_ms)) >= 6
         }
+        Bug::NeedsRoomForGarbage => return small_disks::is_suited(&shape),
         Bug::SnapshotDuringSplit => shape.log_tail_entries <= 4 && shape.memtable_bytes <= 8 << 10,
         _ => return true,
     };
