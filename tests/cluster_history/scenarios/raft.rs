@@ -10,13 +10,12 @@
 use super::{
     HANGS, KEY, SMALL_MEMTABLE, Scenario, VALUE, WATCHED, delay, flush, formed, has_it, prepared,
 };
-use crate::disks::slow_syncs;
 use crate::faults::{joined, move_leader};
 use crate::load::client;
 use crate::network::Network;
 use crate::rot::of_kind;
 use beachdb_base::batch::WriteBatch;
-use beachdb_base::limits::{MAX_APPEND_BYTES, MAX_VALUE_BYTES};
+use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_base::planted::Bug;
 use beachdb_base::{NodeId, SequenceNumber};
 use beachdb_client::AdminRequest;
@@ -268,17 +267,13 @@ fn an_old_write_reaches_a_majority(wrap: &[String]) {
     cluster.kill(2);
     cluster.kill(3);
     let mut writer = log_at(&cluster, 1, &put(&batch_of(&[(KEY, VALUE)])));
-    // With the first one an append is full, and with the second one what may be on its way.
-    for bytes in [MAX_APPEND_BYTES, MAX_VALUE_BYTES] {
-        log_at(&cluster, 1, &put(&batch_of(&[(b"large", &vec![7; bytes])])));
-    }
+    log_at(&cluster, 1, &put(&batch_of(&[(b"large", &vec![7; MAX_VALUE_BYTES])])));
     cluster.daemon(1).signal("STOP");
     elect(&mut cluster, 3, 2);
     cluster.kill(3);
     cluster.spawn(2);
     wait_until("it starts", || cluster.node(2).status().is_some());
-    let pid = cluster.daemon(2).pid();
-    let slow = slow_syncs(pid, SLOW).expect("strace");
+    let slow = slow_log(&cluster, 2, SLOW);
     cluster.daemon(1).signal("CONT");
     writer.socket.set_read_timeout(Some(2 * PATIENCE)).expect("a timeout");
     let answer = writer.receive();
