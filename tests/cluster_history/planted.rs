@@ -135,7 +135,6 @@ const STALLS: [&str; 5] = [
 /// How many nodes, and which faults, a bug needs to do harm.
 fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
     let killed = |some: &[u64]| Fault::Killed(some.iter().copied().map(Who::Node).collect());
-    let all = || vec![Who::Node(1), Who::Node(2), Who::Node(3)];
     let leader_dies = || Fault::Killed(vec![Who::Leader]);
     let unheard = Fault::Both(Break::Unanswered(Who::Leader), Box::new(leader_dies()));
     let leader_apart = || Break::Apart(vec![Who::Leader]);
@@ -148,7 +147,6 @@ fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
         Bug::CommitOnAppend | Bug::CommitUnverified | Bug::OrphanTakesAnyEntry => {
             (3, vec![Fault::LeadsOnAlone(1), Fault::Network(leader_apart())])
         }
-        Bug::AckBeforeSync | Bug::OutboxIgnoresGates => (3, vec![Fault::KilledInSync(all())]),
         Bug::ProposesAgainEarly => (3, vec![unheard]),
         Bug::SessionsNotInstalled => {
             (3, vec![Fault::FellBehind(Who::Node(1)), Fault::LeadMoved(1), unheard])
@@ -156,7 +154,7 @@ fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
         Bug::ExpiredSaysNotApplied => {
             (3, vec![Fault::Paused(vec![Who::Node(2), Who::Node(3)]), Fault::LeadsOnAlone(1)])
         }
-        Bug::TruncationNotLogged | Bug::ReadBeforeOwnCommit => {
+        Bug::TruncationNotLogged => {
             let both = Fault::Both(leader_apart(), Box::new(killed(&[1, 2, 3])));
             (3, vec![both, Fault::Network(leader_apart()), leader_dies()])
         }

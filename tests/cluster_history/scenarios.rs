@@ -93,6 +93,13 @@ fn delay(node: &Node, calls: &str, by: Duration, files: &[PathBuf]) -> Strace {
     Strace::inject(pid, calls, &what, files).expect("strace")
 }
 
+/// A killed process remains until strace releases it. Its delayed call never runs.
+fn kill_delayed(cluster: &mut Cluster, node: u64, delay: Strace) {
+    cluster.daemon(node).signal("KILL");
+    delay.kill();
+    cluster.kill(node);
+}
+
 /// Has this node flush what it has applied.
 fn flush(node: &Node) {
     let at = node.listen.to_string();
@@ -164,8 +171,7 @@ fn a_follower_whose_log_hangs_is_killed(wrap: &[String]) {
     cluster.put(b"third", b"");
     wait_until("it knows that", || commit(victim) >= second);
     flush(node);
-    cluster.kill(victim);
-    drop(hung);
+    kill_delayed(&mut cluster, victim, hung);
     cluster.spawn(victim);
     cluster.wait_ready(&[victim]);
     has_it(&cluster, victim);
@@ -263,6 +269,8 @@ fn blank_nodes_meet_a_recovered_one(wrap: &[String]) {
         cluster.spawn(node);
     }
     nobody_begins_anew(&cluster);
+    // In the old cluster, they would learn that they were removed, and would not serve either.
+    assert_eq!(cluster.node(1).field("term"), "0", "the term of a blank node");
 }
 
 /// The other nodes ignore one that has forgotten its cluster.

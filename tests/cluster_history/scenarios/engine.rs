@@ -3,22 +3,25 @@
 //! Where the moment counts, `strace` holds the one system call that must not come too early: an
 //! edit of the manifest, say.
 
-use super::{KEY, SMALL_MEMTABLE, Scenario, VALUE, delay, formed, has_it, in_session, prepared};
+use super::{
+    KEY, SMALL_MEMTABLE, Scenario, VALUE, WATCHED, delay, formed, has_it, in_session, prepared,
+};
 use crate::faults::{fall_behind, installed};
 use crate::load::client;
 use crate::rot::of_kind;
 use beachdb_base::batch::WriteBatch;
+use beachdb_base::conditions::Expect;
 use beachdb_base::limits::LOG_TAIL_ENTRIES;
 use beachdb_base::planted::Bug;
 use beachdb_client::AdminRequest;
-use beachdb_proto::{ErrorCode, Request, Response};
+use beachdb_proto::{ErrorCode, Opcode, Request, Response};
 use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
 use testkit::cluster::{Cluster, Node};
 use testkit::preload::{LITTLE_SPACE, preload};
 use testkit::strace::Strace;
-use testkit::{batch_of, wait_until};
+use testkit::{batch_of, batch_ref, frame_of, happens_within, wait_until};
 
 /// Bytes of a value that fills a small memtable.
 const LARGE: usize = 2 << 20;
@@ -38,6 +41,7 @@ pub fn of(bug: Bug) -> Option<Scenario> {
         Bug::ReleaseAboveFlushed => much_is_written_during_a_flush,
         Bug::ResetLosesHardState => a_voter_installs_a_snapshot,
         Bug::TrimsOneTooMany => a_write_that_was_applied_is_sent_again,
+        Bug::ReadAheadIgnoresWrites => a_key_changes_while_it_is_read_ahead,
         _ => return None,
     };
     Some(scenario)
@@ -124,10 +128,10 @@ fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
 }
 
 /// A node with little space looks for garbage in each sstable by itself, the newest first. The
-/// tombstone is not garbage, because the last level has its key.
+/// tombstone is not garbage, because the last level has its key. There is no room to merge the two.
 fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     let mut cluster = without_history(wrap);
-    cluster.put(KEY, &vec![7_u8; 3 * LARGE]);
+    cluster.put(KEY, VALUE);
     cluster.ctl(&["compact"]).ok();
     cluster.kill(1);
     let library = preload(cluster.dir.path(), LITTLE_SPACE).expect("a C compiler");
@@ -136,11 +140,9 @@ fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     cluster.wait_ready(&[1]);
     cluster.node(1).connect().delete(KEY).written();
     // What is applied is flushed every second while there is little space.
-    wait_until("a compaction", || {
-        let stats = engine_stats(&cluster);
-        ["compactions", "tables_dropped"].iter().any(|count| stats[count].as_u64() > Some(0))
-    });
-    assert!(cluster.get(1, KEY).is_none(), "a deleted key is there again");
+    wait_until("a flush", || engine_stats(&cluster)["flushes"].as_u64() > Some(0));
+    let has_returned = happens_within(WATCHED, &mut || cluster.get(1, KEY).is_some());
+    assert!(!has_returned, "a deleted key is there again");
 }
 
 /// The key is in a table already when the range delete is flushed.
@@ -230,4 +232,29 @@ fn a_write_that_was_applied_is_sent_again(wrap: &[String]) {
     wire.put(KEY, b"newer").written();
     wire.write(&batch).written();
     assert_eq!(wire.get(KEY).as_deref(), Some(&b"newer"[..]), "after a write was sent again");
+}
+
+/// A delete is applied while the disk reads its key for the condition of the next write.
+fn a_key_changes_while_it_is_read_ahead(wrap: &[String]) {
+    let mut cluster = formed(1, wrap);
+    cluster.put(KEY, b"old");
+    cluster.ctl(&["compact"]).ok();
+    // A restart empties the cache.
+    cluster.kill(1);
+    cluster.spawn(1);
+    cluster.wait_ready(&[1]);
+    let node = cluster.node(1);
+    let _slow = delay(node, "pread64,preadv2", HELD / 20, &of_kind(&node.data, "sst"));
+
+    let mut delete = WriteBatch::new();
+    delete.delete(KEY).expect("a valid key");
+    let mut create = batch_of(&[(KEY, VALUE)]);
+    create.require(KEY, Expect::Absent).expect("one condition");
+    let frame = |batch, id| {
+        frame_of(&Request::Write { opcode: Opcode::Write, batch: batch_ref(batch) }, id)
+    };
+    let mut wire = node.connect();
+    wire.send_raw(&[frame(&delete, 1), frame(&create, 2)].concat());
+    wire.reply().written();
+    wire.reply().written();
 }

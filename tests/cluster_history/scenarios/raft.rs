@@ -8,7 +8,8 @@
 //! moment, and then the scenario passes.
 
 use super::{
-    HANGS, KEY, SMALL_MEMTABLE, Scenario, VALUE, WATCHED, delay, flush, formed, has_it, prepared,
+    HANGS, KEY, SMALL_MEMTABLE, Scenario, VALUE, WATCHED, delay, flush, formed, has_it,
+    kill_delayed, prepared,
 };
 use crate::faults::{joined, move_leader};
 use crate::load::client;
@@ -50,6 +51,9 @@ pub fn of(bug: Bug) -> Option<Scenario> {
         Bug::CommitOldTermByCount => an_old_write_reaches_a_majority,
         Bug::OldWriteProvesNew => what_is_being_written_is_cut_off,
         Bug::AnyAnswerConfirms => an_old_answer_comes_late,
+        Bug::ReadBeforeOwnCommit => a_new_leader_is_read_at_once,
+        Bug::ReadBeforeApplied => a_slow_follower_is_read,
+        Bug::AckBeforeSync | Bug::OutboxIgnoresGates => the_only_follower_cannot_write,
         Bug::LearnersCount => a_learner_dies,
         Bug::TwoChangesAtOnce => the_others_are_removed_by_one_alone,
         Bug::ChangeBeforeOwnCommit => a_new_leader_removes_the_old_one,
@@ -60,9 +64,20 @@ pub fn of(bug: Bug) -> Option<Scenario> {
     Some(scenario)
 }
 
+fn prepared_in(network: &Network, wrap: &[String]) -> Cluster {
+    let mut cluster = Cluster::at(network.places());
+    for node in &mut cluster.nodes {
+        node.wrap.extend_from_slice(wrap);
+    }
+    cluster
+}
+
 /// Node 1 leads, and all have the same.
 fn led_by_first(nodes: u64, wrap: &[String], calm: &[u64]) -> Cluster {
-    let mut cluster = prepared(nodes, wrap);
+    form_led_by_first(prepared(nodes, wrap), calm)
+}
+
+fn form_led_by_first(mut cluster: Cluster, calm: &[u64]) -> Cluster {
     cluster.args = SETTINGS.map(str::to_owned).to_vec();
     for node in calm {
         cluster.nodes[*node as usize - 1].own = CALM.map(str::to_owned).to_vec();
@@ -127,10 +142,15 @@ fn acknowledges(cluster: &Cluster, node: u64) -> bool {
     matches!(answer, Response::Written { .. })
 }
 
-/// Whether a node has applied the write, whatever the others have.
+/// Whether a node has applied the write. A `Client` would ask a different node if this one is cut
+/// off.
 fn has_applied_it(cluster: &Cluster, node: u64) -> bool {
-    let at = cluster.node(node).listen.to_string();
-    client(&[at]).get_stale(KEY).is_ok_and(|(found, _)| found.is_some())
+    let mut wire =
+        send_to(cluster, node, &Request::StaleGet { key: KEY, snapshot: SequenceNumber::ZERO });
+    let Ok(Some(Reply { response: Response::Stale { answer, .. }, .. })) = wire.receive() else {
+        return false;
+    };
+    matches!(*answer, Response::Value { .. })
 }
 
 /// Whether all links of one node to another are up.
@@ -153,6 +173,17 @@ fn gets_it(cluster: &Cluster, member: u64) {
 fn slow_log(cluster: &Cluster, node: u64, by: Duration) -> Strace {
     let node = cluster.node(node);
     delay(node, "pwrite64", by, &of_kind(&node.data, "rlog"))
+}
+
+/// Kills node 3, and sends a write to node 1, whose log hangs until the `Strace` is dropped.
+fn write_to_node_2_only(cluster: &mut Cluster) -> (Wire, Strace) {
+    let hung = slow_log(cluster, 1, HANGS);
+    cluster.kill(3);
+    // The leader's log may hang in an earlier write, and then never begins this one.
+    let end = end_of_log(cluster, 2);
+    let writer = send_to(cluster, 1, &put(&batch_of(&[(KEY, VALUE)])));
+    wait_until("node 2 has it", || end_of_log(cluster, 2) > end);
+    (writer, hung)
 }
 
 /// Two nodes that were down come back, and one is elected by the other, which is killed before it
@@ -240,21 +271,31 @@ fn a_leader_that_was_left_alone_returns(wrap: &[String]) {
 /// no client may read it there.
 fn a_leader_dies_whose_log_hangs(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[1]);
-    let hung = slow_log(&cluster, 1, HANGS);
-    cluster.kill(3);
-    // The leader's log may hang in an earlier write, and then never begins this one.
-    let end = end_of_log(&cluster, 2);
-    let _writer = send_to(&cluster, 1, &put(&batch_of(&[(KEY, VALUE)])));
-    wait_until("node 2 has it", || end_of_log(&cluster, 2) > end);
+    let (_writer, hung) = write_to_node_2_only(&mut cluster);
     let is_read = happens_within(WATCHED, &mut || cluster.get(2, KEY).is_some());
-    cluster.kill(1);
+    kill_delayed(&mut cluster, 1, hung);
     cluster.kill(2);
-    drop(hung);
     if is_read {
         cluster.spawn(1);
         cluster.spawn(3);
         cluster.wait_ready(&[3]);
         has_it(&cluster, 3);
+    }
+}
+
+/// Node 3 is down, and node 2 cannot write its log. So only the leader has the entry.
+fn the_only_follower_cannot_write(wrap: &[String]) {
+    let mut cluster = led_by_first(3, wrap, &[1]);
+    cluster.kill(3);
+    let hung = slow_log(&cluster, 2, HANGS);
+    let acknowledged = acknowledges(&cluster, 1);
+    cluster.kill(1);
+    kill_delayed(&mut cluster, 2, hung);
+    if acknowledged {
+        cluster.spawn(2);
+        cluster.spawn(3);
+        cluster.wait_ready(&[2]);
+        has_it(&cluster, 2);
     }
 }
 
@@ -328,10 +369,7 @@ fn what_is_being_written_is_cut_off(wrap: &[String]) {
 fn an_old_answer_comes_late(wrap: &[String]) {
     let network = Network::open(3).expect("a network that can be broken");
     network.inside(|| {
-        let mut cluster = Cluster::at(network.places());
-        for node in &mut cluster.nodes {
-            node.wrap.extend_from_slice(wrap);
-        }
+        let mut cluster = prepared_in(&network, wrap);
         cluster.nodes[0].own = CALM.map(str::to_owned).to_vec();
         cluster.form();
         move_leader(&cluster, 1);
@@ -358,6 +396,36 @@ fn an_old_answer_comes_late(wrap: &[String]) {
             assert_eq!(&value[..], VALUE, "a read that began after the write");
         }
     });
+}
+
+/// Node 2 has the write, but has not learned that it is committed. It is then elected, and node 3
+/// is slow to store the first entry of the new term.
+fn a_new_leader_is_read_at_once(wrap: &[String]) {
+    let network = Network::open(3).expect("a network that can be broken");
+    network.inside(|| {
+        let mut cluster = form_led_by_first(prepared_in(&network, wrap), &[1, 3]);
+        let (mut writer, hung) = write_to_node_2_only(&mut cluster);
+        network.cut(1, 2);
+        drop(hung);
+        writer.reply().written();
+        cluster.kill(1);
+
+        cluster.daemon(2).signal("STOP");
+        cluster.spawn(3);
+        wait_until("it starts", || cluster.node(3).status().is_some());
+        let _slow = slow_log(&cluster, 3, SLOW);
+        cluster.daemon(2).signal("CONT");
+        wait_until("an election", || cluster.node(2).field("role") == "leader");
+        has_it(&cluster, 2);
+    });
+}
+
+/// Node 2 cannot apply the write before its own log has it.
+fn a_slow_follower_is_read(wrap: &[String]) {
+    let cluster = led_by_first(3, wrap, &[]);
+    let _slow = slow_log(&cluster, 2, SLOW);
+    cluster.node(1).connect().put(KEY, VALUE).written();
+    has_it(&cluster, 2);
 }
 
 /// It does not vote, so no majority needs it.

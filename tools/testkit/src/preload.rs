@@ -20,12 +20,13 @@ long pwrite64(int file, const void *bytes, unsigned long len, long at) {
 }
 "#;
 
-/// Every file system says that 8 MiB of it are free.
+/// Every file system says that 1 MiB of it is free. It has only 4 MiB, which keeps a node's reserve
+/// file small.
 pub const LITTLE_SPACE: &str = r#"
 #include <sys/statvfs.h>
 
 int statvfs(const char *path, struct statvfs *space) {
-  *space = (struct statvfs){.f_frsize = 4096, .f_blocks = 1 << 25, .f_bavail = 2048};
+  *space = (struct statvfs){.f_frsize = 4096, .f_blocks = 1024, .f_bavail = 256};
   return 0;
 }
 "#;

@@ -55,6 +55,11 @@ impl Strace {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         log.lines().filter(|line| line.contains("(INJECTED")).map(str::to_owned).collect()
     }
+
+    /// Ends `strace` after its process was killed. A drop would hang while it tries to detach.
+    pub fn kill(mut self) {
+        drop(self.child.kill());
+    }
 }
 
 /// Whether somebody traces every thread of a process.
