@@ -93,7 +93,7 @@ fn delay(node: &Node, calls: &str, by: Duration, files: &[PathBuf]) -> Strace {
     Strace::inject(pid, calls, &what, files).expect("strace")
 }
 
-/// A killed process remains until strace releases it. Its delayed call never runs.
+/// Kills a node before its delayed call runs. The process exits only after strace releases it.
 fn kill_delayed(cluster: &mut Cluster, node: u64, delay: Strace) {
     cluster.daemon(node).signal("KILL");
     delay.kill();
@@ -269,7 +269,10 @@ fn blank_nodes_meet_a_recovered_one(wrap: &[String]) {
         cluster.spawn(node);
     }
     nobody_begins_anew(&cluster);
-    // In the old cluster, they would learn that they were removed, and would not serve either.
+
+    // If they had restarted the old cluster, they would learn of their removal, and not serve
+    // either. Only the term reveals this.
+    wait_until("it starts", || cluster.node(1).status().is_some());
     assert_eq!(cluster.node(1).field("term"), "0", "the term of a blank node");
 }
 

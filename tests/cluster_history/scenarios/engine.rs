@@ -128,7 +128,7 @@ fn a_compaction_is_killed_before_its_edit(wrap: &[String]) {
 }
 
 /// A node with little space looks for garbage in each sstable by itself, the newest first. The
-/// tombstone is not garbage, because the last level has its key. There is no room to merge the two.
+/// tombstone is not garbage, because the last level has its key. A merge would not fit on the disk.
 fn a_key_is_deleted_while_there_is_little_space(wrap: &[String]) {
     let mut cluster = without_history(wrap);
     cluster.put(KEY, VALUE);

@@ -300,9 +300,9 @@ fn the_only_follower_cannot_write(wrap: &[String]) {
 }
 
 /// Figure 8 of the paper. Node 1 has the write alone, and node 3 an entry of the next term in its
-/// place. Node 1 leads again, and node 2 gets the write from it, but not yet the first entry of the
-/// new term, which waits until a large one is answered. A majority has the write then, and yet node
-/// 3 can be elected, and cuts it off.
+/// place. Node 1 leads again, and node 2 stores the write. The first entry of the new term waits
+/// behind a large one, and node 2 dies before its slow log has it. A majority has the write then,
+/// and yet node 3 can be elected, and cuts it off.
 fn an_old_write_reaches_a_majority(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[2]);
     cluster.kill(2);
@@ -405,6 +405,7 @@ fn a_new_leader_is_read_at_once(wrap: &[String]) {
     network.inside(|| {
         let mut cluster = form_led_by_first(prepared_in(&network, wrap), &[1, 3]);
         let (mut writer, hung) = write_to_node_2_only(&mut cluster);
+        wait_until("node 2 has synced it", || log_of(&cluster, 2)["pending_bytes"] == 0);
         network.cut(1, 2);
         drop(hung);
         writer.reply().written();

@@ -20,8 +20,7 @@ long pwrite64(int file, const void *bytes, unsigned long len, long at) {
 }
 "#;
 
-/// Every file system says that 1 MiB of it is free. It has only 4 MiB, which keeps a node's reserve
-/// file small.
+/// Every file system reports 1 MiB free out of 4 MiB. The small total limits a node's reserve file.
 pub const LITTLE_SPACE: &str = r#"
 #include <sys/statvfs.h>
 

@@ -56,7 +56,7 @@ impl Strace {
         log.lines().filter(|line| line.contains("(INJECTED")).map(str::to_owned).collect()
     }
 
-    /// Ends `strace` after its process was killed. A drop would hang while it tries to detach.
+    /// Kills `strace` after the traced process was killed. A drop would hang in the detach.
     pub fn kill(mut self) {
         drop(self.child.kill());
     }
