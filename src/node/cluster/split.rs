@@ -14,7 +14,7 @@
 //! - No key of the child was last written by a transaction, because versions, leases, and etcd's
 //!   revisions stay with the parent. The search reads a pinned snapshot, and apply reports the
 //!   later transactions.
-//! - All writes before the split's entry are committed when it is proposed. So a child has no
+//! - The leader proposes the split only after all earlier writes are committed. So a child has no
 //!   uncommitted write, even if `beachd recover` has committed the split.
 //!
 //! The search runs backwards, so that a refusal names the last such key. A split after that key
@@ -82,7 +82,7 @@ impl SplitRequest {
     /// When the request needs the next turn.
     fn next_wakeup(&self, applied: LogIndex) -> Nanos {
         match self.stage {
-            // A turn applies its entries after the step of the split.
+            // A turn applies entries after `end_turn`, so the split needs another turn.
             Stage::Applying(last) if last <= applied => Nanos::ZERO,
             Stage::Searching(_) => Nanos::ZERO,
             Stage::Probing(_) | Stage::Reading(..) | Stage::Flushing(_) | Stage::Applying(_) => {
@@ -200,7 +200,7 @@ impl Splits {
             return;
         }
 
-        // The checks of a step must not mistake this hold for a change of leaders.
+        // Release the hold first, because `check_members` would mistake it for a leader change.
         requests.writes_mut().hold_for_split(false);
         match self.step_split(cx, requests, maintenance) {
             Ok(None) => {

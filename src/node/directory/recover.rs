@@ -111,7 +111,7 @@ pub enum RecoverError {
     Unreadable {
         /// The directory.
         dir: PathBuf,
-        /// `engine` or `raft log`.
+        /// `engine`, `raft log`, or `engine and raft log`.
         part: &'static str,
         /// What is wrong with it.
         fault: Box<dyn std::error::Error + Send + Sync>,

@@ -11,8 +11,8 @@
 //! holders of a lock could have the same fencing number. The old entries must keep their numbers,
 //! because they may be acknowledged, and the conditions of later ones depend on them.
 //!
-//! A [`DryRun`] shows what these entries do. A split moves none of their keys, because the leader
-//! commits all earlier writes before it [proposes one](crate::cluster::split).
+//! A [`DryRun`] shows what these entries do. The keys that a split moves need no new numbers,
+//! because the leader commits all earlier writes before it [proposes one](crate::cluster::split).
 
 use crate::replica::apply::dry_run::{DryRun, DryRunError, PutKind};
 use beachdb_base::batch::{BatchError, WriteBatch};
@@ -106,7 +106,7 @@ fn put_again(
 ) -> Result<Vec<WriteBatch>, BatchError> {
     let mut entries = Vec::new();
 
-    // A plain put also replaces the number of the key's creation, but it removes the lease.
+    // A plain put gives the key a new creation number, but removes its lease.
     if stored.created > committed_seq {
         let mut put = WriteBatch::new();
         put.require(&stored.key, Expect::Seq(stored.modified))?;

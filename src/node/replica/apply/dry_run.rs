@@ -19,13 +19,14 @@ use std::path::PathBuf;
 /// The engine cannot be read, or an entry is invalid.
 pub(crate) type DryRunError = Box<dyn std::error::Error + Send + Sync>;
 
-/// Only the put of a transaction continues a key's versions, and can set a lease.
+/// How an entry has put a key. Only a transaction continues the key's versions, or sets a lease.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum PutKind {
     Plain,
     Txn,
 }
 
+/// The state of a stopped node, with the entries that were applied in memory.
 pub(crate) struct DryRun {
     machine: Box<dyn Machine>,
     rows: Replicated,

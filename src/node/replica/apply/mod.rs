@@ -327,7 +327,7 @@ impl Applier {
             return Err(Need::Child);
         }
 
-        // A plain write is decided at once. A transaction, or the end of a lease, may need a read.
+        // A plain write is decided at once. A transaction or a lease entry may need a read.
         let clock_ms = || self.lease_clock.now_ms(now);
         match self.txns.judge(EntryState::of(core), &entries[0], batch, clock_ms) {
             Ok(Some(judged)) => return Ok(judged),

@@ -1,4 +1,5 @@
-//! Judges transactions and lease expiries at apply, without blocking the event loop on the disk.
+//! Judges entries at apply, except for their [conditions](super::conditions). Transactions and
+//! lease expiries may need the disk, but never block the event loop.
 //!
 //! ```text
 //!  append  41 txn ─▶ a job reads its keys ahead, so that apply need not search the sstables
@@ -114,8 +115,8 @@ impl Txns {
         *self = Self { ahead: self.ahead, ..Self::default() };
     }
 
-    /// The verdict on the next entry to apply, or the read that it still needs. `None`: its
-    /// [conditions](super::conditions) decide.
+    /// The verdict on the next entry to apply, or the read that it still needs. Returns `None` if
+    /// the entry's [conditions](super::conditions) decide.
     #[inline]
     pub fn judge(
         &mut self,
