@@ -443,7 +443,22 @@ fn resumed_recovery_writes_the_missing_entries() {
         let settled = IdentityFile::settled(plan.identity.clone());
         IdentityFile { recovering: Some(OLD), ..settled }.write(&disk, dir()).unwrap();
 
+        let nameless = disk.fork(2);
         assert!(recover(&disk, 99).unwrap().resumed);
         assert_eq!(written(&disk), whole);
+
+        // Without IDENTITY, the second run also adds a membership of its own.
+        nameless.remove(&dir().join("IDENTITY")).unwrap();
+        let named = NewCluster {
+            node_id: Some(NodeId(3)),
+            cluster_id: Some("new".into()),
+            ..NewCluster::default()
+        };
+        Recovery::prepare(&env_of(&nameless), dir(), fresh(99), &named)
+            .unwrap()
+            .carry_out()
+            .unwrap();
+        let puts = written(&nameless).into_iter().filter(|entry| entry.index != first_lost.index);
+        assert!(puts.map(|entry| entry.payload).eq(whole.iter().map(|entry| &entry.payload)));
     }
 }

@@ -28,7 +28,7 @@ use std::path::Path;
 #[derive(Clone, Copy)]
 pub(super) struct UncommittedTail {
     committed: LogIndex,
-    /// The last entry of the old cluster. Any later ones are from an interrupted recovery.
+    /// The last entry of the old cluster. Any later ones are from an earlier recovery.
     last: LogIndex,
 }
 
@@ -37,11 +37,19 @@ impl UncommittedTail {
     pub fn find(
         memberships: &[(LogIndex, Membership)],
         committed: LogIndex,
-        last: LogIndex,
+        mut last: LogIndex,
         me: ReplicaId,
     ) -> Option<Self> {
-        let resumed = memberships.iter().find(|(_, members)| members.replica(me).is_some());
-        let last = resumed.map_or(last, |(at, _)| at.prev());
+        // Exclude the entries of earlier runs. Each has made a new incarnation the only member,
+        // which differs from `me` if IDENTITY was lost since.
+        for [(_, old), (at, new)] in memberships.array_windows().rev() {
+            let is_recovered =
+                |it: ReplicaId| it == me || (it.node == me.node && old.replica(it).is_none());
+            if !new.members().all(|member| is_recovered(member.replica)) {
+                break;
+            }
+            last = at.prev();
+        }
 
         // Only another voter can replace an entry.
         let in_force = memberships.iter().rposition(|(at, _)| *at <= committed).unwrap_or(0);

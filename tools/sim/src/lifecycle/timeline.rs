@@ -140,6 +140,11 @@ impl Timeline {
             return Ok(None);
         }
 
+        // The entries of a recovery that never started exist only in this log.
+        let is_uncommitted = !self.committed_earlier.contains(&(index, entry.0));
+        let batch = BatchRef::of_valid(payload);
+        self.is_from_only_voter |= is_uncommitted && batch.new_history().is_some();
+
         if let EntryOutcome::Registered { client_id, .. } = outcome {
             self.sessions.insert(client_id, index);
         }
@@ -147,7 +152,6 @@ impl Timeline {
             EntryOutcome::Written { first_seq, last_seq } if first_seq <= last_seq => last_seq,
             _ => return Ok(None),
         };
-        let batch = BatchRef::of_valid(payload);
         // An entry about leases reports the last revision even if it has deleted no key.
         if batch.is_lease() && self.revision_before(index) == Some(seq) {
             return Ok(None);
@@ -164,7 +168,7 @@ impl Timeline {
         }
 
         if index <= self.inherited {
-            if !self.is_from_only_voter && !self.committed_earlier.contains(&(index, entry.0)) {
+            if !self.is_from_only_voter && is_uncommitted {
                 self.ambiguous.insert(seq);
             }
             self.revisions.insert(seq, Revision { write, index, visible_at: Nanos::ZERO });
