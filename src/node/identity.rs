@@ -45,12 +45,13 @@ pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 /// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
 /// Names that do not count as data: the files of an interrupted first start and of a new ext4,
-/// and the reserved space.
-const NOTHING: [&str; 7] = [
+/// the reserved space, and the file that a recovery leaves for a future region.
+const NOTHING: [&str; 8] = [
     LOCK_NAME,
     TEMP_NAME,
     LOST_FOUND,
     beachdb_env::RESERVE_FILE_NAME,
+    crate::directory::moved_keys::NAME,
     SEED_DIR,
     CHOSEN_SEED_DIR,
     "fixtures",

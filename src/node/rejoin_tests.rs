@@ -17,7 +17,7 @@ const ASIDE: &str = "data/damaged-0000000000000007";
 pub(super) const CRASHES: [(u64, CrashKind); 3] =
     [(1, CrashKind::Process), (2, CrashKind::PowerLoss), (3, CrashKind::PowerLoss)];
 
-fn config() -> NodeConfig {
+pub(super) fn config() -> NodeConfig {
     let new = NodeConfig::new("data", "beach", NodeId(3), OLD);
     NodeConfig { memtable_bytes: 4 << 10, segment_bytes: 8 << 10, reserve_bytes: 0, ..new }
 }

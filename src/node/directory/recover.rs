@@ -17,10 +17,10 @@
 //! Invariants:
 //! - [`Recovery::prepare`] only reads the engine and the log. It refuses them if they are damaged
 //!   or do not fit.
-//! - Steps 1 and 3 are one rename each, and step 2 only appends to the log. A crash before step 1
-//!   leaves the old node. After step 1, [`Node::open`](crate::Node::open) refuses with
-//!   [`IdentityError::Unrecovered`] until a run has finished. A later run keeps the incarnation
-//!   that the first one chose.
+//! - Steps 1 and 3 are one rename each. Step 2 appends to the log, and passes on the
+//!   [`MovedKeys`]. A crash before step 1 leaves the old node. After step 1,
+//!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrecovered`] until a run has
+//!   finished. A later run keeps the incarnation that the first one chose.
 //! - A log that an installed snapshot has superseded restarts after the snapshot, once that is
 //!   durable. Every open does the same.
 //! - No other entry or row is removed. The new membership follows the last entry. It is in force at
@@ -43,9 +43,10 @@
 //! cannot prevent them from returning with their old data, as the old cluster. The output and the
 //! questions to the operator are in `server::recover`.
 
+use crate::directory::moved_keys::{self, MovedKey, MovedKeys};
 use crate::directory::open::superseded;
 use crate::directory::rejoin::{DAMAGED, has_data};
-use crate::directory::renumber::UncommittedTail;
+use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
 use crate::replica::disk::region_dirs::append_entries;
@@ -111,7 +112,7 @@ pub enum RecoverError {
     Unreadable {
         /// The directory.
         dir: PathBuf,
-        /// `engine`, `raft log`, or `engine and raft log`.
+        /// `engine`, `raft log`, `engine and raft log`, or `MOVED`.
         part: &'static str,
         /// What is wrong with it.
         fault: Box<dyn std::error::Error + Send + Sync>,
@@ -217,6 +218,8 @@ pub struct Recovery {
     /// An earlier run has already written the new membership to the log.
     logged: bool,
     tail: Option<UncommittedTail>,
+    /// The keys that this region has from its parent's tail.
+    inherited: Vec<MovedKey>,
     max_sessions: usize,
     _lock: Box<dyn LockGuard>,
 }
@@ -308,6 +311,7 @@ impl Recovery {
         // 5. Find the entries that the lost majority may have replaced.
         let committed = image.committed().max(applied.0);
         let tail = UncommittedTail::find(&memberships, committed, last.0, me);
+        let inherited = MovedKeys::read(&*env.disk, dir, &image)?;
 
         let highest = image.recovery.hard_state.term.max(last.1);
         let plan = RecoveryPlan {
@@ -334,6 +338,7 @@ impl Recovery {
             reset: superseded,
             logged,
             tail,
+            inherited,
             max_sessions: MAX_SESSIONS,
             _lock: lock,
         })
@@ -355,15 +360,20 @@ impl Recovery {
     /// Carries out the plan. Blocks. After an error or a crash, prepare again: the next run
     /// finishes the recovery.
     pub fn carry_out(self) -> Result<RecoveryPlan, RecoverError> {
-        let Self { env, dir, plan, reset, logged, tail, max_sessions, _lock } = self;
+        let Self { env, dir, plan, reset, logged, tail, inherited, max_sessions, _lock } = self;
 
         // A failure after the first write leaves a directory that cannot start. So the entries that
         // follow the new membership are built first.
-        let mut further = Vec::new();
-        if let Some(tail) = tail {
-            further = tail.renumber(&env, &dir, max_sessions).map_err(|fault| {
-                RecoverError::Unreadable { dir: dir.clone(), part: "engine and raft log", fault }
-            })?;
+        let unreadable = |part, fault| RecoverError::Unreadable { dir: dir.clone(), part, fault };
+        let Renumbering { puts: mut further, children } = match tail {
+            Some(tail) => tail
+                .renumber(&env, &dir, max_sessions)
+                .map_err(|fault| unreadable("engine and raft log", fault))?,
+            None => Renumbering::default(),
+        };
+        for MovedKey { seq, key, value } in inherited {
+            let put = put_if_unchanged(&key, seq, &value);
+            further.push(put.map_err(|fault| unreadable(moved_keys::NAME, fault.into()))?);
         }
         further
             .extend(plan.range_end.clone().map(|end| WriteBatch::keys(&KeysChange::Shrink(end))));
@@ -375,12 +385,17 @@ impl Recovery {
             let recovering = Some(plan.before.incarnation);
             IdentityFile { recovering, ..settled.clone() }.write(&*env.disk, &dir)?;
         }
-        // 2. Append the new membership and the entries after it, durably.
+        // 2. Append the new membership and the entries after it, durably. Then write the files for
+        //    the children, and remove the parent's, whose keys are now in the log.
         if logged {
             finish_log(&env, &dir, &plan, further)?;
         } else {
             write_log(&env, &dir, &plan, reset, further)?;
         }
+        for (child, keys) in children {
+            keys.write(&*env.disk, &dir, child)?;
+        }
+        MovedKeys::remove(&*env.disk, &dir)?;
         // 3. Remove the mark last, because this allows the node to start.
         settled.write(&*env.disk, &dir)?;
         Ok(plan)
@@ -428,7 +443,8 @@ fn write_log(
 }
 
 /// Step 2, if an interrupted run has written the membership. Opening the log makes that entry
-/// durable. A crash may have cut off the `further` entries. A repeated shrink changes nothing.
+/// durable. A crash may have cut off the `further` entries. A repeated shrink or conditional put
+/// changes nothing.
 fn finish_log(
     env: &Env,
     dir: &Path,

@@ -11,14 +11,16 @@
 //! holders of a lock could have the same fencing number. The old entries must keep their numbers,
 //! because they may be acknowledged, and the conditions of later ones depend on them.
 //!
-//! A [`DryRun`] shows what these entries do. The keys that a split moves need no new numbers,
-//! because the leader commits all earlier writes before it [proposes one](crate::cluster::split).
+//! A [`DryRun`] shows what these entries do. If one of them is a split, the child's recovery
+//! renumbers the [`MovedKeys`].
 
+use super::moved_keys::{MovedKey, MovedKeys};
 use crate::replica::apply::dry_run::{DryRun, DryRunError, PutKind};
-use beachdb_base::batch::{BatchError, WriteBatch};
+use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
+use beachdb_base::region::{KeyRange, KeysChange};
 use beachdb_base::txn::{self, Txn, TxnOp};
-use beachdb_base::{LogIndex, Membership, ReplicaId, SequenceNumber};
+use beachdb_base::{LogIndex, Membership, RegionId, ReplicaId, SequenceNumber};
 use beachdb_env::Env;
 use beachdb_raft_log::LogImage;
 use std::collections::BTreeMap;
@@ -30,6 +32,15 @@ pub(super) struct UncommittedTail {
     committed: LogIndex,
     /// The last entry of the old cluster. Any later ones are from an earlier recovery.
     last: LogIndex,
+}
+
+/// What a recovery writes to renumber the keys of a tail.
+#[derive(Default)]
+pub(super) struct Renumbering {
+    /// The entries that put the keys again.
+    pub puts: Vec<WriteBatch>,
+    /// The keys that each split in the tail gives to its child.
+    pub children: Vec<(RegionId, MovedKeys)>,
 }
 
 impl UncommittedTail {
@@ -61,13 +72,13 @@ impl UncommittedTail {
         Some(Self { committed, last })
     }
 
-    /// The entries that put the tail's keys again. Changes nothing in `dir`. Blocks.
+    /// Finds the tail's keys. Changes nothing in `dir`. Blocks.
     pub fn renumber(
         self,
         env: &Env,
         dir: &Path,
         max_sessions: usize,
-    ) -> Result<Vec<WriteBatch>, DryRunError> {
+    ) -> Result<Renumbering, DryRunError> {
         // 1. Replay the committed entries. Each of their numbers has only one meaning.
         let mut replay = DryRun::open(env, dir.join("engine"), max_sessions)?;
         let log = LogImage::read_after(env, &dir.join("raft"), replay.machine().applied().0)?;
@@ -77,19 +88,24 @@ impl UncommittedTail {
         }
         let committed_seq = replay.machine().last_seq();
 
-        // 2. Replay the tail, and read those of its keys that still exist.
+        // 2. Replay the tail. Read its keys before a split deletes them, and at the end.
         let mut last_puts = BTreeMap::new();
+        let mut children = Vec::new();
         while let Some(entry) = log.next_if(|entry| entry.index <= self.last) {
+            if let Ok(batch) = BatchRef::parse(&entry.payload)
+                && let Some(KeysChange::Split(split)) = batch.keys()
+            {
+                let child = split.birth.child;
+                let mut keys = Vec::new();
+                for (stored, _) in read_existing(&replay, &last_puts, &child.range)? {
+                    let txn::Entry { modified: seq, key, value, .. } = stored;
+                    keys.push(MovedKey { seq, key: key.into(), value: value.into() });
+                }
+                children.push((child.id, MovedKeys { split: (entry.index, entry.term), keys }));
+            }
             replay.apply(&entry, |key, kind| _ = last_puts.insert(key.to_vec(), kind))?;
         }
-        let mut existing = Vec::new();
-        for (key, kind) in last_puts {
-            if let Some((version, value)) =
-                replay.machine().get_versioned(&key, None, true)?.wait()?
-            {
-                existing.push((txn::Entry::new(key.into(), version, value), kind));
-            }
-        }
+        let mut existing = read_existing(&replay, &last_puts, &KeyRange::default())?;
 
         // 3. Put them again in the order of their creation, because the oldest key holds a lock.
         existing.sort_by_key(|(stored, _)| stored.created);
@@ -103,8 +119,35 @@ impl UncommittedTail {
         for written in log {
             puts.next_if(|put| put.as_bytes() == written.payload);
         }
-        Ok(puts.collect())
+        Ok(Renumbering { puts: puts.collect(), children })
     }
+}
+
+/// Reads those keys of `last_puts` that are in `range` and still exist.
+fn read_existing(
+    replay: &DryRun,
+    last_puts: &BTreeMap<Vec<u8>, PutKind>,
+    range: &KeyRange,
+) -> Result<Vec<(txn::Entry, PutKind)>, DryRunError> {
+    let mut existing = Vec::new();
+    for (key, kind) in last_puts.iter().filter(|(key, _)| range.contains(key)) {
+        if let Some((version, value)) = replay.machine().get_versioned(key, None, true)?.wait()? {
+            existing.push((txn::Entry::new(key.clone().into(), version, value), *kind));
+        }
+    }
+    Ok(existing)
+}
+
+/// A plain put that applies only if the key still has the number `seq`.
+pub(super) fn put_if_unchanged(
+    key: &[u8],
+    seq: SequenceNumber,
+    value: &[u8],
+) -> Result<WriteBatch, BatchError> {
+    let mut put = WriteBatch::new();
+    put.require(key, Expect::Seq(seq))?;
+    put.put(key, value)?;
+    Ok(put)
 }
 
 fn put_again(
@@ -116,10 +159,7 @@ fn put_again(
 
     // A plain put gives the key a new creation number, but removes its lease.
     if stored.created > committed_seq {
-        let mut put = WriteBatch::new();
-        put.require(&stored.key, Expect::Seq(stored.modified))?;
-        put.put(&stored.key, &stored.value)?;
-        entries.push(put);
+        entries.push(put_if_unchanged(&stored.key, stored.modified, &stored.value)?);
     }
 
     // An update keeps that number, and sets the lease. A plain key gets no update, because a split

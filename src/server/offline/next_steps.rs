@@ -9,7 +9,7 @@ use beachdb_base::{RegionId, SequenceNumber};
 use beachdb_engine::checkpoint::{self, ENGINE_DIR};
 use beachdb_engine::manifest::table_file_name;
 use beachdb_env::{Disk, OpenMode};
-use beachdb_node::{Home, Identity, region_dir};
+use beachdb_node::{Home, Identity, further_region, region_dir};
 use beachdb_sstable::{Fetch, Probe, Table, Wanted};
 use std::path::{Path, PathBuf};
 
@@ -30,8 +30,7 @@ impl Host {
     pub fn of(disk: &dyn Disk, dir: &Path, own: &Identity) -> Self {
         let flags =
             |of: &Identity| format!(" --node-id {} --cluster-id {}", of.node_id, of.cluster_id);
-        let absolute = || further_region(&std::path::absolute(dir).ok()?);
-        let Some((root, region)) = further_region(dir).or_else(absolute) else {
+        let Some((root, region)) = further_region(dir) else {
             let regions = region_dir(dir, RegionId::FIRST);
             let is_split = regions.parent().is_some_and(|all| disk.exists(all).unwrap_or(false));
             let region = RegionId::in_name(&own.cluster_id).unwrap_or(RegionId::FIRST);
@@ -92,13 +91,4 @@ pub(crate) fn split_region(disk: &dyn Disk, checkpoint: &Path) -> Option<RegionI
     }
     let region = fields.region().ok()?;
     (region.range != Region::whole().range).then_some(region.id)
-}
-
-/// `DATA` and `N`, if `dir` is `DATA/regions/N`.
-fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
-    let region = RegionId(dir.file_name()?.to_str()?.parse().ok()?);
-    let root = dir.parent()?.parent()?;
-    let is_further = region.is_valid() && region_dir(root, region) == dir;
-    let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
-    is_further.then(|| (root.to_path_buf(), region))
 }

@@ -106,6 +106,20 @@ pub fn region_dir(root: &Path, region: RegionId) -> PathBuf {
     root.join(REGIONS_DIR).join(region.to_string())
 }
 
+/// `DATA` and `N`, if `dir` is `DATA/regions/N`.
+#[doc(hidden)]
+#[must_use]
+pub fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
+    let parse = |dir: &Path| {
+        let region = RegionId(dir.file_name()?.to_str()?.parse().ok()?);
+        let root = dir.parent()?.parent()?;
+        let is_further = region.is_valid() && region_dir(root, region) == dir;
+        let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
+        is_further.then(|| (root.to_path_buf(), region))
+    };
+    parse(dir).or_else(|| parse(&std::path::absolute(dir).ok()?))
+}
+
 /// The regions that have a replica in `root/regions`. Also finishes the removals that a crash has
 /// interrupted. Blocks.
 pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> {
@@ -190,10 +204,15 @@ fn write_log(env: &Env, dir: &Path, child: &NewChild) -> Result<(), RaftLogError
     let payloads = vec![begin.into_bytes().into(), child.split.child_members().to_entry()];
     let (mut log, _) = RaftLog::open(env, &dir.join("raft"), child.segment_bytes)?;
     log.reset(child.baseline, child.members.clone());
-    let first = (child.baseline.0.next(), Term(child.term.0 + RECOVERED_TERM_STEP));
+    let first = (child.baseline.0.next(), child_term(child.term));
     append_entries(&mut log, child.split.uid, first, payloads);
     log.commit_all();
     log.close_blocking()
+}
+
+/// The term of a child's first entries, if its split has the term `split`.
+pub(crate) const fn child_term(split: Term) -> Term {
+    Term(split.0 + RECOVERED_TERM_STEP)
 }
 
 /// Submits the entries with which the history of `cluster` begins, from this index on and in this

@@ -1,0 +1,124 @@
+//! A recovery of a log in which a split follows uncommitted writes, as a 0.2.0 leader wrote it.
+
+use super::*;
+use crate::rejoin_tests::{config, host_of};
+use beachdb_base::RegionId;
+use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
+
+const CHILD_DIR: &str = "data/regions/2";
+const FILE: &str = "data/regions/2/MOVED";
+
+/// The split moves the last committed key and all uncommitted ones.
+fn uncommitted_split(padding: usize) -> SimDisk {
+    let region = |id, start: &[u8], end: &[u8]| Region {
+        id: RegionId(id),
+        range: KeyRange::new(start, end),
+        epoch: 1,
+        ..Region::default()
+    };
+    let birth = Birth {
+        parent: region(1, b"", b"key60"),
+        child: region(2, b"key60", b""),
+        first_leader: NodeId(3),
+        first_uid: ClusterUid(1),
+    };
+    let members = Membership::of_voters([replica(1, 1), replica(2, 2), replica(3, OLD)]);
+    let split = KeysChange::Split(Box::new(Split { birth, uid: ClusterUid(2), members }));
+
+    let disk = minority();
+    let mut entries = vec![put("kept"); padding];
+    entries.push(WriteBatch::keys(&split).into_bytes().into());
+    append(&disk, entries);
+    disk
+}
+
+/// Starts the recovered parent, which applies the split.
+fn create_child(disk: &SimDisk) {
+    let mut host = open(disk).unwrap();
+    host.driver().pass(100);
+    host.crash(CrashKind::PowerLoss);
+}
+
+fn unrecovered_child(padding: usize) -> SimDisk {
+    let disk = uncommitted_split(padding);
+    recover(&disk, NEW).unwrap();
+    create_child(&disk);
+    disk
+}
+
+fn recover_child(disk: &SimDisk, incarnation: u64) -> Result<RecoveryPlan, RecoverError> {
+    let settings = NewCluster::default();
+    Recovery::prepare(&env_of(disk), CHILD_DIR.as_ref(), fresh(incarnation), &settings)?.carry_out()
+}
+
+/// How many of the five uncommitted keys have a new number in the recovered child.
+fn renumbered_keys(disk: &SimDisk) -> usize {
+    let mut config = config();
+    config.dir = CHILD_DIR.into();
+    config.cluster_id = RegionId(2).name(&config.cluster_id);
+    let mut host = host_of(disk);
+    host.start(config).unwrap();
+    host.driver().pass(100);
+
+    assert!(has(&mut host, "key60"));
+    assert_eq!(disk.read_file(FILE), None);
+    let is_renumbered = |n: &u32| match ask(&mut host, get_request(&format!("tail{n}"))) {
+        Response::Value { seq, value, .. } if value == "tail" => seq.0 > RECOVERED_SEQ_STEP,
+        other => panic!("tail{n}: {other:?}"),
+    };
+    (0..5).filter(is_renumbered).count()
+}
+
+/// Cuts the power at each step of a recovery, runs it again if it failed, and calls `check`.
+fn crash_at_each_step(
+    base: &SimDisk,
+    recover: fn(&SimDisk, u64) -> Result<RecoveryPlan, RecoverError>,
+    check: impl Fn(&SimDisk),
+) {
+    for step in 0.. {
+        let disk = base.fork(step);
+        disk.crash_at(disk.op_count() + step);
+        let is_finished = recover(&disk, NEW).is_ok();
+        disk.crash(CrashKind::PowerLoss);
+        disk.restart();
+        if is_finished {
+            return check(&disk);
+        }
+        recover(&disk, 99).unwrap();
+        check(&disk);
+    }
+}
+
+/// Guarantee: B3
+#[test]
+fn moved_keys_survive_a_crash_of_the_parents_recovery() {
+    crash_at_each_step(&uncommitted_split(0), recover, |disk| {
+        create_child(disk);
+        recover_child(disk, NEW).unwrap();
+        assert_eq!(renumbered_keys(disk), 5);
+    });
+}
+
+/// Guarantee: B3
+#[test]
+fn moved_keys_survive_a_crash_of_the_childs_recovery() {
+    crash_at_each_step(&unrecovered_child(0), recover_child, |disk| {
+        assert_eq!(renumbered_keys(disk), 5);
+    });
+}
+
+#[test]
+fn file_of_another_split_is_ignored() {
+    let disk = unrecovered_child(1);
+    disk.write_file(FILE, &unrecovered_child(0).read_file(FILE).unwrap());
+    recover_child(&disk, NEW).unwrap();
+    assert_eq!(renumbered_keys(&disk), 0);
+}
+
+#[test]
+fn damaged_file_is_refused() {
+    let disk = unrecovered_child(0);
+    disk.flip(Path::new(FILE), 6, 1);
+    let error = recover_child(&disk, NEW).unwrap_err().to_string();
+    assert!(error.contains("MOVED: the file is damaged"), "{error}");
+}
