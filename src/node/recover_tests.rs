@@ -464,3 +464,18 @@ fn resumed_recovery_writes_the_missing_entries() {
         assert!(puts.map(|entry| entry.payload).eq(whole.iter().map(|entry| &entry.payload)));
     }
 }
+
+/// Older versions did not renumber, so a client's write can directly follow their membership.
+#[test]
+fn second_recovery_leaves_a_rewritten_key_alone() {
+    let disk = minority();
+    let put = TxnOp::Put { key: "again".into(), value: "tail".into(), lease: LeaseId::ZERO };
+    let txn = WriteBatch::txn(&Txn { then_ops: vec![put], ..Txn::default() }).unwrap();
+    let txn = bytes::Bytes::from(txn.into_bytes());
+    let recovered = Membership::of_voters([replica(3, 99)]).to_entry();
+    let last = append(&disk, vec![txn.clone(), recovered, txn]);
+
+    recover(&disk, NEW).unwrap();
+    let written = LogImage::read_after(&env_of(&disk), &dir().join("raft"), last).unwrap();
+    assert_eq!(written.len(), 6, "the membership, and the five other keys");
+}

@@ -1,4 +1,4 @@
-//! [`MovedKeys`]: the file in which a parent's recovery tells its child's recovery which keys need
+//! [`MovedKeys`]: the file in which a parent's recovery lists the child's keys that need
 //! [new numbers](super::renumber). Normative: `proto-spec/regions.md`.
 //!
 //! A leader of version 0.2.0 can propose a split directly after uncommitted writes. The child gets
@@ -37,9 +37,12 @@ impl MovedKeys {
     /// Writes the file for `child`, durably. A crash may tear it, but the parent cannot start until
     /// another run of its recovery has written it again. Blocks.
     pub fn write(&self, disk: &dyn Disk, parent_dir: &Path, child: RegionId) -> IoResult<()> {
-        let root = further_region(parent_dir).map_or_else(|| parent_dir.into(), |(root, _)| root);
-        let dir = region_dir(&root, child);
-        // Only a committed split has a child already.
+        // The path of a data directory may resemble that of a region.
+        let dir = match further_region(parent_dir) {
+            Some((root, _)) if disk.exists(&root.join(identity::NAME))? => region_dir(&root, child),
+            _ => region_dir(parent_dir, child),
+        };
+        // If the child exists, the split was committed before this recovery.
         if self.keys.is_empty() || disk.exists(&dir.join(identity::NAME))? {
             return Ok(());
         }
@@ -67,13 +70,18 @@ impl MovedKeys {
         let mut bytes = vec![0; file.len()? as usize];
         file.read_exact_at(0, &mut bytes)?;
         let Some(Self { split: (index, term), keys }) = Self::decode(&bytes) else {
-            let fault = "the file is damaged, or is from a newer version".into();
-            return Err(RecoverError::Unreadable { dir: dir.into(), part: NAME, fault });
+            let problem = format!(
+                "the file {NAME} is damaged, or is from a newer version. To continue, remove it. \
+                 The keys that were written just before the split then keep their old sequence \
+                 numbers, so clients must read them again before a conditional write"
+            );
+            return Err(RecoverError::NoData { dir: dir.into(), problem });
         };
 
         // A snapshot or a restore may have replaced the child's state. The same numbers can then
-        // belong to other values, which must not be overwritten.
-        let is_from_split = log.term(index) == Some(child_term(term));
+        // belong to other values, which must not be overwritten. Until the child has a leader, its
+        // second entry is the last one, so the log always knows its term.
+        let is_from_split = log.term(index.next()) == Some(child_term(term));
         Ok(if is_from_split { keys } else { Vec::new() })
     }
 

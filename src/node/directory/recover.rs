@@ -17,7 +17,7 @@
 //! Invariants:
 //! - [`Recovery::prepare`] only reads the engine and the log. It refuses them if they are damaged
 //!   or do not fit.
-//! - Steps 1 and 3 are one rename each. Step 2 appends to the log, and passes on the
+//! - Steps 1 and 3 are one rename each. Step 2 appends to the log, and writes each child's
 //!   [`MovedKeys`]. A crash before step 1 leaves the old node. After step 1,
 //!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrecovered`] until a run has
 //!   finished. A later run keeps the incarnation that the first one chose.
@@ -87,7 +87,7 @@ pub enum RecoverError {
     /// The identity cannot be read, or something else is under way.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The directory has no data with which a cluster could begin.
+    /// The directory lacks data that a new cluster needs.
     #[error("{}: {problem}; nothing was changed", dir.display())]
     NoData {
         /// The directory.
@@ -218,7 +218,7 @@ pub struct Recovery {
     /// An earlier run has already written the new membership to the log.
     logged: bool,
     tail: Option<UncommittedTail>,
-    /// The keys that this region has from its parent's tail.
+    /// The keys that this region inherited from its parent's uncommitted writes.
     inherited: Vec<MovedKey>,
     max_sessions: usize,
     _lock: Box<dyn LockGuard>,
@@ -385,8 +385,8 @@ impl Recovery {
             let recovering = Some(plan.before.incarnation);
             IdentityFile { recovering, ..settled.clone() }.write(&*env.disk, &dir)?;
         }
-        // 2. Append the new membership and the entries after it, durably. Then write the files for
-        //    the children, and remove the parent's, whose keys are now in the log.
+        // 2. Append the new membership and the entries after it, durably. Then write each child's
+        //    MOVED. Remove this region's own, because its keys are now in the log.
         if logged {
             finish_log(&env, &dir, &plan, further)?;
         } else {

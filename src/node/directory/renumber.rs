@@ -23,7 +23,7 @@ use beachdb_base::txn::{self, Txn, TxnOp};
 use beachdb_base::{LogIndex, Membership, RegionId, ReplicaId, SequenceNumber};
 use beachdb_env::Env;
 use beachdb_raft_log::LogImage;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 
 /// The entries that the lost majority may have replaced.
@@ -51,8 +51,8 @@ impl UncommittedTail {
         mut last: LogIndex,
         me: ReplicaId,
     ) -> Option<Self> {
-        // Exclude the entries of earlier runs. Each has made a new incarnation the only member,
-        // which differs from `me` if IDENTITY was lost since.
+        // Exclude the entries of earlier runs. Each run made a new incarnation the only member.
+        // That incarnation differs from `me` if IDENTITY was lost after the run.
         for [(_, old), (at, new)] in memberships.array_windows().rev() {
             let is_recovered =
                 |it: ReplicaId| it == me || (it.node == me.node && old.replica(it).is_none());
@@ -72,7 +72,8 @@ impl UncommittedTail {
         Some(Self { committed, last })
     }
 
-    /// Finds the tail's keys. Changes nothing in `dir`. Blocks.
+    /// Builds the puts that renumber the tail's keys, and lists the keys that its splits move.
+    /// Changes nothing in `dir`. Blocks.
     pub fn renumber(
         self,
         env: &Env,
@@ -88,7 +89,8 @@ impl UncommittedTail {
         }
         let committed_seq = replay.machine().last_seq();
 
-        // 2. Replay the tail. Read its keys before a split deletes them, and at the end.
+        // 2. Replay the tail. Before each split, read the keys that it moves. Read the remaining
+        //    keys after the last entry.
         let mut last_puts = BTreeMap::new();
         let mut children = Vec::new();
         while let Some(entry) = log.next_if(|entry| entry.index <= self.last) {
@@ -109,17 +111,26 @@ impl UncommittedTail {
 
         // 3. Put them again in the order of their creation, because the oldest key holds a lock.
         existing.sort_by_key(|(stored, _)| stored.created);
-        let mut puts = Vec::new();
-        for (stored, kind) in existing {
-            puts.extend(put_again(&stored, kind, committed_seq)?);
+        let mut puts = VecDeque::new();
+        for (stored, kind) in &existing {
+            for put in put_again(stored, *kind, committed_seq)? {
+                puts.push_back((&stored.key[..], put));
+            }
         }
 
-        // 4. Skip the entries that an interrupted run has written.
-        let mut puts = puts.into_iter().peekable();
-        for written in log {
-            puts.next_if(|put| put.as_bytes() == written.payload);
+        // 4. Skip the entries that an interrupted run has written. If a run of an older version
+        //    has finished, also skip the keys that clients have written since.
+        let mut rewritten = BTreeSet::new();
+        for entry in log {
+            if puts.front().is_some_and(|(_, put)| put.as_bytes() == entry.payload) {
+                puts.pop_front();
+                replay.apply(&entry, |_, _| {})?;
+            } else {
+                replay.apply(&entry, |key, _| _ = rewritten.insert(key.to_vec()))?;
+            }
         }
-        Ok(Renumbering { puts: puts.collect(), children })
+        puts.retain(|(key, _)| !rewritten.contains(*key));
+        Ok(Renumbering { puts: puts.into_iter().map(|(_, put)| put).collect(), children })
     }
 }
 

@@ -8,7 +8,8 @@ use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
 const CHILD_DIR: &str = "data/regions/2";
 const FILE: &str = "data/regions/2/MOVED";
 
-/// The split moves the last committed key and all uncommitted ones.
+/// The split moves the last committed key and all uncommitted ones. `padding` entries raise its
+/// index.
 fn uncommitted_split(padding: usize) -> SimDisk {
     let region = |id, start: &[u8], end: &[u8]| Region {
         id: RegionId(id),
@@ -69,7 +70,7 @@ fn renumbered_keys(disk: &SimDisk) -> usize {
     (0..5).filter(is_renumbered).count()
 }
 
-/// Cuts the power at each step of a recovery, runs it again if it failed, and calls `check`.
+/// Cuts the power at each step of a recovery, repeats the recovery if it failed, and calls `check`.
 fn crash_at_each_step(
     base: &SimDisk,
     recover: fn(&SimDisk, u64) -> Result<RecoveryPlan, RecoverError>,
@@ -109,7 +110,7 @@ fn moved_keys_survive_a_crash_of_the_childs_recovery() {
 
 #[test]
 fn file_of_another_split_is_ignored() {
-    let disk = unrecovered_child(1);
+    let disk = unrecovered_child(2);
     disk.write_file(FILE, &unrecovered_child(0).read_file(FILE).unwrap());
     recover_child(&disk, NEW).unwrap();
     assert_eq!(renumbered_keys(&disk), 0);
@@ -120,5 +121,10 @@ fn damaged_file_is_refused() {
     let disk = unrecovered_child(0);
     disk.flip(Path::new(FILE), 6, 1);
     let error = recover_child(&disk, NEW).unwrap_err().to_string();
-    assert!(error.contains("MOVED: the file is damaged"), "{error}");
+    assert!(error.contains("the file MOVED is damaged"), "{error}");
+
+    // The error recommends this.
+    disk.remove(FILE.as_ref()).unwrap();
+    recover_child(&disk, NEW).unwrap();
+    assert_eq!(renumbered_keys(&disk), 0);
 }
