@@ -16,11 +16,12 @@ use crate::load::client;
 use crate::network::Network;
 use crate::rot::of_kind;
 use beachdb_base::batch::WriteBatch;
+use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_VALUE_BYTES;
 use beachdb_base::planted::Bug;
 use beachdb_base::{NodeId, SequenceNumber};
 use beachdb_client::AdminRequest;
-use beachdb_proto::{Opcode, Request, Response};
+use beachdb_proto::{Effect, Opcode, Request, Response};
 use serde_json::Value;
 use std::time::Duration;
 use testkit::cluster::Cluster;
@@ -47,7 +48,9 @@ pub fn of(bug: Bug) -> Option<Scenario> {
         Bug::SpeakBeforeSync | Bug::VoteNotPersisted => a_voter_dies_after_its_vote,
         Bug::VoteTwice => two_candidates_ask_in_one_term,
         Bug::LongerLogWins => a_leader_that_was_left_alone_returns,
-        Bug::LeaderCountsUnsynced => a_leader_dies_whose_log_hangs,
+        Bug::LeaderCountsUnsynced | Bug::CommitOnAppend => a_leader_dies_whose_log_hangs,
+        Bug::CommitUnverified | Bug::TruncationNotLogged => an_entry_is_replaced,
+        Bug::ProposesAgainEarly => a_forwarded_write_outlives_its_leader,
         Bug::CommitOldTermByCount => an_old_write_reaches_a_majority,
         Bug::OldWriteProvesNew => what_is_being_written_is_cut_off,
         Bug::AnyAnswerConfirms => an_old_answer_comes_late,
@@ -119,7 +122,11 @@ fn end_of_log(cluster: &Cluster, node: u64) -> u64 {
 }
 
 fn send_to(cluster: &Cluster, leader: u64, request: &Request<'_>) -> Wire {
-    let (mut wire, mut frame) = (cluster.node(leader).connect_redirected(), Vec::new());
+    send_on(cluster.node(leader).connect_redirected(), request)
+}
+
+fn send_on(mut wire: Wire, request: &Request<'_>) -> Wire {
+    let mut frame = Vec::new();
     request.encode(&mut frame, 1, DEADLINE_MS).expect("it fits");
     wire.send_raw(&frame);
     wire
@@ -272,7 +279,7 @@ fn a_leader_that_was_left_alone_returns(wrap: &[String]) {
 fn a_leader_dies_whose_log_hangs(wrap: &[String]) {
     let mut cluster = led_by_first(3, wrap, &[1]);
     let (_writer, hung) = write_to_node_2_only(&mut cluster);
-    let is_read = happens_within(WATCHED, &mut || cluster.get(2, KEY).is_some());
+    let is_read = happens_within(WATCHED, &mut || has_applied_it(&cluster, 2));
     kill_delayed(&mut cluster, 1, hung);
     cluster.kill(2);
     if is_read {
@@ -280,6 +287,47 @@ fn a_leader_dies_whose_log_hangs(wrap: &[String]) {
         cluster.spawn(3);
         cluster.wait_ready(&[3]);
         has_it(&cluster, 3);
+    }
+}
+
+/// Node 1 returns with an entry that the others have replaced. The first heartbeat must not commit
+/// it, and the next restart must not revive it.
+fn an_entry_is_replaced(wrap: &[String]) {
+    let mut cluster = led_by_first(3, wrap, &[1]);
+    cluster.kill(2);
+    cluster.kill(3);
+    log_at(&cluster, 1, &put(&batch_of(&[(KEY, b"replaced")])));
+    cluster.kill(1);
+    cluster.spawn(2);
+    cluster.spawn(3);
+    cluster.leader();
+    cluster.put(KEY, VALUE);
+    for _ in 0..2 {
+        cluster.spawn(1);
+        cluster.wait_ready(&[1]);
+        has_it(&cluster, 1);
+        cluster.kill(1);
+    }
+}
+
+/// Node 2 forwards a write, and has its only copy when the leader dies. Node 2 is elected, and
+/// commits it. A second proposal would fail its condition.
+fn a_forwarded_write_outlives_its_leader(wrap: &[String]) {
+    let mut cluster = led_by_first(3, wrap, &[1, 3]);
+    let hung = slow_log(&cluster, 1, HANGS);
+    cluster.kill(3);
+    let mut batch = batch_of(&[(KEY, VALUE)]);
+    batch.require(KEY, Expect::Absent).expect("one condition");
+    let write = Request::Write { opcode: Opcode::Write, batch: batch_ref(&batch) };
+    let end = end_of_log(&cluster, 2);
+    let mut writer = send_on(cluster.node(2).connect(), &write);
+    wait_until("node 2 has it", || end_of_log(&cluster, 2) > end);
+
+    kill_delayed(&mut cluster, 1, hung);
+    cluster.spawn(3);
+    wait_until("node 2 applies it", || has_applied_it(&cluster, 2));
+    if let Ok(Some(Reply { response: Response::Error(error), .. })) = writer.receive() {
+        assert_ne!(error.effect, Effect::NotApplied, "the answer to an applied write: {error}");
     }
 }
 
