@@ -19,6 +19,7 @@ use beachdb_base::planted::Bug;
 use std::any::Any;
 use std::collections::BTreeSet;
 use std::fs;
+use std::sync::Mutex;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -29,6 +30,8 @@ const OPERATIONS: u64 = 800;
 const FAULTS: u64 = 6;
 /// Tries without a bug that a busy machine may stall.
 const STALLED: u64 = 3;
+/// A hunt mostly waits for timeouts, so two cores are enough for this many.
+const PARALLEL_HUNTS: usize = 3;
 
 #[test]
 #[ignore = "it needs a build with planted bugs: bash scripts/planted.sh --wire"]
@@ -46,53 +49,72 @@ fn planted_bugs_are_seen_over_the_wire() {
         true => unseen(**bug).is_none(),
         false => only.split(',').any(|name| name == bug.name()),
     };
-    let (mut table, mut missed, mut sound) = (String::new(), Vec::new(), BTreeSet::new());
-    for bug in Bug::ALL.iter().filter(wanted) {
-        let (scenario, faults) = (scenarios::of(*bug), provoke(*bug));
-        let look = |seed: u64, wrap: &[String]| match scenario {
-            Some(scenario) => seen_in(scenario, wrap),
-            None => seen(seed, wrap, &faults),
-        };
-        let how = match scenario {
-            Some(_) => format!("the scenario of {}", bug.name()),
-            None => format!("{faults:?}"),
-        };
-        if !sound.contains(&how) {
-            assert_sound(&program, &how, look);
-            sound.insert(how);
-        }
-        let wrap = [&program, "--planted", bug.name(), "beachd"].map(str::to_owned);
-        let (begin, mut found, mut seed) = (Instant::now(), None, 0);
-        while found.is_none() && begin.elapsed() < Duration::from_secs(seconds) {
-            seed += 1;
-            match look(seed, &wrap) {
-                Some(seen) if is_stall(&seen) => {
-                    println!("{} may have stalled it: {seen}", bug.name());
-                }
-                seen => found = seen,
-            }
-        }
-        let what = found.clone().unwrap_or_else(|| "**not found**".to_owned());
-        let row = format!(
-            "| {} | {} | {what} | {seed} | {:.0} |\n",
-            bug.name(),
-            bug.what(),
-            begin.elapsed().as_secs_f32()
-        );
-        print!("{row}");
-        table.push_str(&row);
-        if found.is_none() {
-            missed.push(bug.name());
-        }
+
+    let bugs = Mutex::new(Bug::ALL.iter().filter(wanted));
+    let next_bug = || bugs.lock().unwrap().next().copied();
+    let sound = Mutex::default();
+    let hunt_some = || -> Vec<Hunt> {
+        std::iter::from_fn(next_bug).map(|bug| hunt(bug, &program, seconds, &sound)).collect()
+    };
+    let mut hunts: Vec<Hunt> = thread::scope(|scope| {
+        let threads = [(); PARALLEL_HUNTS].map(|()| scope.spawn(hunt_some));
+        threads.into_iter().flat_map(|thread| thread.join().expect("a sound test")).collect()
+    });
+    hunts.sort_by_key(|hunt| hunt.bug.name());
+
+    println!("| bug | what is wrong | seen | tries | seconds |\n|---|---|---|---|---|");
+    for hunt in &hunts {
+        println!("{}", hunt.row);
     }
-    println!("| bug | what is wrong | seen | tries | seconds |\n|---|---|---|---|---|\n{table}");
+    println!();
     for bug in Bug::ALL {
         if let Some(why) = unseen(*bug) {
             println!("not hunted: {}: {why}", bug.name());
         }
     }
-    println!("{} found, {} not found", table.lines().count() - missed.len(), missed.len());
+    let missed: Vec<&str> =
+        hunts.iter().filter(|it| !it.is_found).map(|it| it.bug.name()).collect();
+    println!("{} found, {} not found", hunts.len() - missed.len(), missed.len());
     assert!(missed.is_empty(), "not found: {missed:?}");
+}
+
+/// The result of the search for one bug.
+struct Hunt {
+    bug: Bug,
+    is_found: bool,
+    row: String,
+}
+
+/// `sound` has the tests that some hunt already runs without a bug.
+fn hunt(bug: Bug, program: &str, seconds: u64, sound: &Mutex<BTreeSet<String>>) -> Hunt {
+    let (scenario, faults) = (scenarios::of(bug), provoke(bug));
+    let look = |seed: u64, wrap: &[String]| match scenario {
+        Some(scenario) => seen_in(scenario, wrap),
+        None => seen(seed, wrap, &faults),
+    };
+    let how = match scenario {
+        Some(_) => format!("the scenario of {}", bug.name()),
+        None => format!("{faults:?}"),
+    };
+    if sound.lock().unwrap().insert(how.clone()) {
+        assert_sound(program, &how, look);
+    }
+
+    let wrap = [program, "--planted", bug.name(), "beachd"].map(str::to_owned);
+    let (begin, mut found, mut seed) = (Instant::now(), None, 0);
+    while found.is_none() && begin.elapsed() < Duration::from_secs(seconds) {
+        seed += 1;
+        match look(seed, &wrap) {
+            Some(seen) if is_stall(&seen) => println!("{} may have stalled it: {seen}", bug.name()),
+            seen => found = seen,
+        }
+    }
+
+    let what = found.as_deref().unwrap_or("**not found**");
+    let took = begin.elapsed().as_secs();
+    let row = format!("| {} | {} | {what} | {seed} | {took} |", bug.name(), bug.what());
+    println!("{row}");
+    Hunt { bug, is_found: found.is_some(), row }
 }
 
 /// What is wrong in a round under these faults, if anything is.
@@ -144,19 +166,14 @@ fn provoke(bug: Bug) -> (u64, Vec<Fault>) {
             (4, [2, 3, 4].map(|with| Fault::Network(halves(with))).to_vec())
         }
         Bug::ReadUnconfirmed | Bug::FollowerReadsAlone => (3, vec![Fault::LeadsOnAlone(1)]),
-        Bug::CommitOnAppend | Bug::CommitUnverified | Bug::OrphanTakesAnyEntry => {
+        Bug::OrphanTakesAnyEntry => {
             (3, vec![Fault::LeadsOnAlone(1), Fault::Network(leader_apart())])
         }
-        Bug::ProposesAgainEarly => (3, vec![unheard]),
         Bug::SessionsNotInstalled => {
             (3, vec![Fault::FellBehind(Who::Node(1)), Fault::LeadMoved(1), unheard])
         }
         Bug::ExpiredSaysNotApplied => {
             (3, vec![Fault::Paused(vec![Who::Node(2), Who::Node(3)]), Fault::LeadsOnAlone(1)])
-        }
-        Bug::TruncationNotLogged => {
-            let both = Fault::Both(leader_apart(), Box::new(killed(&[1, 2, 3])));
-            (3, vec![both, Fault::Network(leader_apart()), leader_dies()])
         }
         // Tables, and what is read from them after a restart.
         _ => (3, vec![killed(&[1, 2, 3]), Fault::FellBehind(Who::Node(1)), leader_dies()]),
