@@ -132,3 +132,19 @@ fn take_bytes(rest: &mut &[u8]) -> Option<Vec<u8>> {
     let len = usize::try_from(take_number(rest)?).ok()?;
     rest.split_off(..len).map(<[u8]>::to_vec)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_sample_opens() {
+        let sample = include_bytes!("../../../tests/released/MOVED-1");
+        let moved = MovedKeys::decode(sample).unwrap();
+        assert_eq!(moved.split, (LogIndex(300), Term(2)));
+        assert_eq!(moved.keys.len(), 5);
+        for (n, MovedKey { seq, key, value }) in (0..).zip(moved.keys) {
+            assert_eq!((seq.0, key, value), (200 + n, format!("tail{n}").into(), "tail".into()));
+        }
+    }
+}
