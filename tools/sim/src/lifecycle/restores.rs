@@ -4,7 +4,7 @@
 use super::site::Site;
 use super::timeline::Source;
 use super::{Restore, Tools, broken, members};
-use crate::hooks::{SimNode, Verdict, Violation, WorldView};
+use crate::hooks::{Verdict, Violation, WorldView};
 use crate::operator::node_of;
 use crate::recover::recover_directory;
 use crate::slot::{CLUSTER, repair};
@@ -284,16 +284,21 @@ fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
         site.cut_off(slot, LONGEST_WAIT_MS);
     }
     site.start(slot, site.list(&[slot]))?;
-    let cluster = site.repeat("member-is-added", |site| {
-        let node = site.node(slot).filter(|node| !node.is_blank());
-        Ok(node.map(SimNode::cluster))
-    })?;
+    let has_joined = |site: &mut Site| {
+        site.repeat("member-is-added", |site| {
+            let node = site.node(slot).filter(|node| !node.is_blank());
+            Ok(node.map(|node| node.cluster() == site.cluster))
+        })
+    };
 
-    if cluster == site.cluster {
+    if !has_joined(site)? {
+        site.pause(LONGEST_WAIT_MS)?;
+    }
+    // A crash during the pause may have undone the founding, so that the node could still join.
+    if has_joined(site)? {
         site.marks.add(INVITED, 1);
         return Ok(());
     }
-    site.pause(LONGEST_WAIT_MS)?;
     site.marks.add(TOO_EARLY, (site.state(slot) == Some(NodeState::Conflict)).into());
     site.rejoin(slot)?;
     site.start_again(slot)

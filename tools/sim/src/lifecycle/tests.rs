@@ -132,3 +132,11 @@ fn node_that_chose_its_seed_after_it_was_added_is_replaced() {
     assert_eq!(report.violation, None);
     assert!(report.marks.0[seeds::CHOSEN_TWICE] > 0);
 }
+
+#[test]
+fn node_that_joins_after_a_crash_in_its_founding_is_kept() {
+    let options = RunOptions { seed: 9_974_513, nodes: 5, minutes: 0.25, begin: Begin::Operator };
+    let report = run(&options, None, false, None);
+    assert_eq!(report.violation, None);
+    assert!(report.marks.0[restores::INVITED] > 0);
+}
