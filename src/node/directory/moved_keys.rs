@@ -5,7 +5,7 @@
 //! these writes in its tables, so its own log does not show them.
 //!
 //! ```text
-//!  recover the parent ─▶ regions/n/MOVED ─▶ start: the split creates n ─▶ recover n ─▶ no MOVED
+//!  recover the parent ─▶ regions/n/MOVED ─▶ the split creates n ─▶ recover n
 //! ```
 
 use crate::replica::disk::region_dirs::{child_term, further_region, region_dir};
