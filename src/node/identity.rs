@@ -16,6 +16,7 @@
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
 
+use crate::directory::moved_keys;
 use crate::directory::rejoin::DAMAGED;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
 use beachdb_base::shell::shell_path;
@@ -44,14 +45,13 @@ pub(crate) const LOCK_NAME: &str = "LOCK";
 pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 /// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
-/// Names that do not count as data: the files of an interrupted first start and of a new ext4,
-/// the reserved space, and the file that a recovery leaves for a future region.
-const NOTHING: [&str; 8] = [
+/// Names that do not count as data: the files of an interrupted first start and of a new ext4, and
+/// the reserved space.
+const NOTHING: [&str; 7] = [
     LOCK_NAME,
     TEMP_NAME,
     LOST_FOUND,
     beachdb_env::RESERVE_FILE_NAME,
-    crate::directory::moved_keys::NAME,
     SEED_DIR,
     CHOSEN_SEED_DIR,
     "fixtures",
@@ -89,7 +89,7 @@ pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
                 is_empty => is_empty?,
             },
             name if name == NAME || name == REGIONS_DIR || name.starts_with(DAMAGED) => false,
-            name => has_guard || NOTHING.contains(&name),
+            name => has_guard || NOTHING.contains(&name) || moved_keys::is_name(name),
         };
         if !is_nothing {
             return Ok(Some(entry.name));

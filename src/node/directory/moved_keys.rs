@@ -5,29 +5,32 @@
 //! these writes in its tables, so its own log does not show them.
 //!
 //! ```text
-//!  recover the parent ─▶ regions/n/MOVED ─▶ the split creates n ─▶ recover n
+//!  recover the parent ─▶ its MOVED-n ─▶ split ─▶ regions/n/MOVED ─▶ recover n
 //! ```
+//!
+//! Only the running node can find the child's directory. A recovery may reach the parent's
+//! directory through a link or a mount, so it writes nothing outside of it.
 
-use crate::replica::disk::region_dirs::{child_term, further_region, region_dir};
+use crate::replica::disk::region_dirs::{child_term, region_dir};
 use crate::{RecoverError, identity};
 use beachdb_base::checksum::crc32c;
 use beachdb_base::{LogIndex, RegionId, SequenceNumber, Term, varint};
 use beachdb_env::{Disk, IoResult, OpenMode};
 use beachdb_raft::LogView;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(crate) const NAME: &str = "MOVED";
 const VERSION: u8 = 1;
 
 /// The keys of uncommitted writes that one split moves to its child.
-pub(super) struct MovedKeys {
+pub(crate) struct MovedKeys {
     /// The split's entry in the parent's log.
     pub split: (LogIndex, Term),
     pub keys: Vec<MovedKey>,
 }
 
 /// A key as the child inherits it.
-pub(super) struct MovedKey {
+pub(crate) struct MovedKey {
     pub seq: SequenceNumber,
     pub key: Vec<u8>,
     pub value: Vec<u8>,
@@ -37,22 +40,34 @@ impl MovedKeys {
     /// Writes the file for `child`, durably. A crash may tear it, but the parent cannot start until
     /// another run of its recovery has written it again. Blocks.
     pub fn write(&self, disk: &dyn Disk, parent_dir: &Path, child: RegionId) -> IoResult<()> {
-        // The path of a data directory may resemble that of a region.
-        let dir = match further_region(parent_dir) {
-            Some((root, _)) if disk.exists(&root.join(identity::NAME))? => region_dir(&root, child),
-            _ => region_dir(parent_dir, child),
-        };
-        // If the child exists, the split was committed before this recovery.
-        if self.keys.is_empty() || disk.exists(&dir.join(identity::NAME))? {
+        if self.keys.is_empty() {
             return Ok(());
         }
+        write_file(disk, &path_in_parent(parent_dir, child), &self.encode())?;
+        disk.sync_dir(parent_dir)
+    }
 
-        disk.create_dir_all(&dir)?;
-        Self::remove(disk, &dir)?;
-        let file = disk.open(&dir.join(NAME), OpenMode::CreateNew)?;
-        file.write_at(0, &self.encode())?;
-        file.sync_data()?;
-        disk.sync_dir(&dir)
+    /// Moves the parent's `MOVED-n`, if any, to the child's directory below `root`. A split calls
+    /// this before it creates the child, and again after a crash. Blocks.
+    pub fn hand_over(
+        disk: &dyn Disk,
+        parent_dir: &Path,
+        root: &Path,
+        child: RegionId,
+    ) -> IoResult<()> {
+        let source = path_in_parent(parent_dir, child);
+        let Some(bytes) = read_file(disk, &source)? else { return Ok(()) };
+
+        // If the child exists, the split was committed before the recovery.
+        let dir = region_dir(root, child);
+        if !disk.exists(&dir.join(identity::NAME))? {
+            disk.create_dir_all(&dir)?;
+            write_file(disk, &dir.join(NAME), &bytes)?;
+            disk.sync_dir(&dir)?;
+        }
+
+        disk.remove(&source)?;
+        disk.sync_dir(parent_dir)
     }
 
     /// The keys that the region in `dir`, with this `log`, has inherited. Blocks.
@@ -61,14 +76,7 @@ impl MovedKeys {
         dir: &Path,
         log: &impl LogView,
     ) -> Result<Vec<MovedKey>, RecoverError> {
-        let path = dir.join(NAME);
-        if !disk.exists(&path)? {
-            return Ok(Vec::new());
-        }
-
-        let file = disk.open(&path, OpenMode::Read)?;
-        let mut bytes = vec![0; file.len()? as usize];
-        file.read_exact_at(0, &mut bytes)?;
+        let Some(bytes) = read_file(disk, &dir.join(NAME))? else { return Ok(Vec::new()) };
         let Some(Self { split: (index, term), keys }) = Self::decode(&bytes) else {
             let problem = format!(
                 "the file {NAME} is damaged, or is from a newer version. To continue, remove it. \
@@ -87,8 +95,7 @@ impl MovedKeys {
 
     /// Removes the file from `dir`, if it exists. Blocks.
     pub fn remove(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-        let path = dir.join(NAME);
-        if disk.exists(&path)? { disk.remove(&path) } else { Ok(()) }
+        remove_file(disk, &dir.join(NAME))
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -120,6 +127,37 @@ impl MovedKeys {
         }
         Some(Self { split, keys })
     }
+}
+
+/// Whether `name` is `MOVED` or `MOVED-n`.
+pub(crate) fn is_name(name: &str) -> bool {
+    let is_in_parent = |(stem, child): (&str, &str)| stem == NAME && child.parse::<u64>().is_ok();
+    name == NAME || name.split_once('-').is_some_and(is_in_parent)
+}
+
+fn path_in_parent(parent_dir: &Path, child: RegionId) -> PathBuf {
+    parent_dir.join(format!("{NAME}-{child}"))
+}
+
+fn read_file(disk: &dyn Disk, path: &Path) -> IoResult<Option<Vec<u8>>> {
+    if !disk.exists(path)? {
+        return Ok(None);
+    }
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut bytes = vec![0; file.len()? as usize];
+    file.read_exact_at(0, &mut bytes)?;
+    Ok(Some(bytes))
+}
+
+fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> IoResult<()> {
+    remove_file(disk, path)?;
+    let file = disk.open(path, OpenMode::CreateNew)?;
+    file.write_at(0, bytes)?;
+    file.sync_data()
+}
+
+fn remove_file(disk: &dyn Disk, path: &Path) -> IoResult<()> {
+    if disk.exists(path)? { disk.remove(path) } else { Ok(()) }
 }
 
 fn take_number(rest: &mut &[u8]) -> Option<u64> {

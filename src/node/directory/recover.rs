@@ -385,8 +385,8 @@ impl Recovery {
             let recovering = Some(plan.before.incarnation);
             IdentityFile { recovering, ..settled.clone() }.write(&*env.disk, &dir)?;
         }
-        // 2. Append the new membership and the entries after it, durably. Then write each child's
-        //    MOVED. Remove this region's own, because its keys are now in the log.
+        // 2. Append the new membership and the entries after it, durably. Then list each child's
+        //    moved keys. Remove this region's own list, because its keys are now in the log.
         if logged {
             finish_log(&env, &dir, &plan, further)?;
         } else {

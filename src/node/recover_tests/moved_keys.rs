@@ -1,6 +1,7 @@
 //! A recovery of a log in which a split follows uncommitted writes, as a 0.2.0 leader wrote it.
 
 use super::*;
+use crate::directory::moved_keys::MovedKeys;
 use crate::rejoin_tests::{config, host_of};
 use beachdb_base::RegionId;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
@@ -106,6 +107,52 @@ fn moved_keys_survive_a_crash_of_the_childs_recovery() {
     crash_at_each_step(&unrecovered_child(0), recover_child, |disk| {
         assert_eq!(renumbered_keys(disk), 5);
     });
+}
+
+/// Guarantee: B3
+#[test]
+fn moved_keys_survive_a_crash_of_the_hand_over() {
+    let base = uncommitted_split(0);
+    recover(&base, NEW).unwrap();
+    for step in 0.. {
+        let disk = base.fork(step);
+        disk.crash_at(disk.op_count() + step);
+        let data = Path::new("data");
+        let is_finished = MovedKeys::hand_over(&disk, data, data, RegionId(2)).is_ok();
+        disk.crash(CrashKind::PowerLoss);
+        disk.restart();
+
+        create_child(&disk);
+        recover_child(&disk, NEW).unwrap();
+        assert_eq!(renumbered_keys(&disk), 5);
+        assert_eq!(disk.read_file("data/MOVED-2"), None);
+        if is_finished {
+            break;
+        }
+    }
+}
+
+/// The parent is a further region, and `recover` saw it under another path, as with a mount.
+#[test]
+fn path_of_the_parents_recovery_does_not_matter() {
+    let disk = uncommitted_split(0);
+    disk.rename("data".as_ref(), "mount".as_ref()).unwrap();
+    let settings = NewCluster::default();
+    let recovery = Recovery::prepare(&env_of(&disk), "mount".as_ref(), fresh(NEW), &settings);
+    recovery.unwrap().carry_out().unwrap();
+
+    let mut config = config();
+    config.root = Some("data".into());
+    config.dir = "data/regions/1".into();
+    disk.create_dir_all("data/regions".as_ref()).unwrap();
+    disk.rename("mount".as_ref(), &config.dir).unwrap();
+    let mut host = host_of(&disk);
+    host.start(config).unwrap();
+    host.driver().pass(100);
+    host.stop();
+
+    recover_child(&disk, NEW).unwrap();
+    assert_eq!(renumbered_keys(&disk), 5);
 }
 
 #[test]

@@ -18,6 +18,7 @@
 //! A failed job is repeated every second, and apply waits until it succeeds. The node reports that
 //! it is not ready.
 
+use crate::directory::moved_keys::MovedKeys;
 use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::region_dirs::{self, HomeError, NewChild};
@@ -166,7 +167,7 @@ impl Splitting {
     fn creates(&self, core: &Core, split: &Split, term: Term) -> bool {
         // `beachd recover` changes the incarnation. Its only member must create the child, or no
         // copy of the child's keys remains.
-        let is_recovered = core.log.last().1.0 >= term.0 + RECOVERED_TERM_STEP
+        let is_recovered = is_recovered_since(core, term)
             && core.raft.membership().members().map(|member| member.replica).eq([core.id()]);
         let listed = split.members.member(core.id().node).filter(|member| {
             member.replica == core.id()
@@ -213,7 +214,13 @@ impl Splitting {
         };
         let env = core.env.clone();
         let root = core.config.root().to_path_buf();
-        let create = move || region_dirs::create_child(&env, &root, &child);
+        let recovered_dir = is_recovered_since(core, at.1).then(|| core.config.dir.clone());
+        let create = move || {
+            if let Some(dir) = recovered_dir {
+                MovedKeys::hand_over(&*env.disk, &dir, &root, child.split.birth.child.id)?;
+            }
+            region_dirs::create_child(&env, &root, &child)
+        };
         core.jobs.spawn(JobOwner::of::<Self>(), Lane::Flush, create);
     }
 
@@ -233,4 +240,9 @@ impl Splitting {
         }
         self.first_campaign = Some(FirstCampaign { next, ..campaign });
     }
+}
+
+/// Whether `beachd recover` has continued the log after an entry of this term.
+fn is_recovered_since(core: &Core, term: Term) -> bool {
+    core.log.last().1.0 >= term.0 + RECOVERED_TERM_STEP
 }
