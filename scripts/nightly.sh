@@ -18,7 +18,7 @@
 # faults    failing system calls, full or slow disks, and corrupted data, with real nodes (some only as root)
 # planted   the simulator and real crashes must find planted bugs
 # wire      clients of real nodes must find planted bugs (as root)
-# miri      unit tests in Miri, to find undefined behavior
+# miri      unit tests in Miri, to find undefined behavior (in the background, while other parts wait)
 # extras    the load generators for etcd and for other engines, a short run of the benchmarks,
 #           rolling upgrades from all releases, and the incidents for doctor
 # dist      the files of a release are built, and each way to install BeachDB is tested (as root, in a clean checkout)
@@ -29,7 +29,7 @@
 # browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
 #
 # The first seven parts share the time. They run every hour, with new seeds. The other parts run once, in addition to that time, and take at most two
-# hours each. A step fails if it takes two hours more than twice its time. Results are in $OUT/SEED (target/nightly/SEED): a directory for each
+# hours each, except for miri. A step fails if it takes two hours more than twice its time. Results are in $OUT/SEED (target/nightly/SEED): a directory for each
 # step, and `summary.md` with the results and the reasons why steps could not run. A finished step has a file `verdict` and is not repeated, even if
 # it failed. To repeat it, remove its directory. A failed step does not stop the others. The last line is `N passed, N failed, N could not run`, and
 # the exit code is 1 if a step failed.
@@ -126,7 +126,7 @@ part_wire() {
   fi
   execute bash scripts/planted.sh --wire
 }
-part_miri() { execute bash scripts/miri.sh; }
+part_miri() { execute chrt --idle 0 bash scripts/miri.sh; }
 part_extras() { execute bash .ci/run peers bench upgrade && execute python3 -B scripts/incidents.py --seed "$SEED"; }
 part_dist() {
   [ $DRY = yes ] || unshare --net --mount --pid --fork true || { echo "this part needs root, and namespaces"; return 3; }
@@ -209,12 +209,13 @@ if [ $DRY = no ]; then
   [ "${BUILD:-yes}" = no ] || cargo build --locked --release --workspace --bins || exit 1
 fi
 
-running=
+running='' background=''
+trap 'kill $background 2>/dev/null' EXIT
 trap 'kill $running 2>/dev/null; echo "nightly.sh: interrupted; to continue: $again"; exit 130' INT TERM
 export SEED DRY CRASH_CYCLES
 export -f execute crash "${ALL[@]/#/part_}"
 
-step() { # HOUR PART
+step() { # HOUR PART [MORE_SECONDS]
   local dir seconds verdict start=$SECONDS
   dir=$state/$(printf '%03d' "$1")-$2
   seconds=$((TOTAL / ROUNDS * ${SHARE[$2]:-0} / (shares > 0 ? shares : 1)))
@@ -223,7 +224,7 @@ step() { # HOUR PART
   printf '%s: ' "$dir"
   rm -rf "$dir" && mkdir -p "$dir" || exit 1
   # In the background, so that this shell can handle signals.
-  timeout --kill-after=60 $((2 * seconds + 7200)) bash -uc '. scripts/lib/launch.sh; "part_$@"' "$SCRIPT" "$2" "$dir" "$seconds" "$1" > "$dir/log" 2>&1 &
+  timeout --kill-after=60 $((2 * seconds + 7200 + ${3:-0})) bash -uc '. scripts/lib/launch.sh; "part_$@"' "$SCRIPT" "$2" "$dir" "$seconds" "$1" > "$dir/log" 2>&1 &
   running=$!
   wait $running
   case $? in
@@ -235,11 +236,18 @@ step() { # HOUR PART
   echo "$verdict in $((SECONDS - start)) s"
   echo "$verdict $((SECONDS - start))" > "$dir/verdict.new" && mv "$dir/verdict.new" "$dir/verdict" || exit 1
 }
+# Miri's tests have no deadlines, so they can run whenever a processor is idle. That may be late in the night, so the step has more time.
+if [[ " ${PARTS[*]} " = *" miri "* ]]; then
+  exec 3< <(trap 'kill $running; exit' INT TERM; step 1 miri $((TOTAL + 7200)))
+  background=$!
+fi
 for hour in $(seq "$ROUNDS"); do
   for part in "${PARTS[@]}"; do
-    [ "$hour" -gt 1 ] && [ -z "${SHARE[$part]:-}" ] || step "$hour" "$part"
+    [ "$part" != miri ] || continue
+    [ "$hour" -gt 1 ] && [ -z "${SHARE[$part]:-}" ] || step "$hour" "$part" 3<&-
   done
 done
+[ -z "$background" ] || { wait "$background" && background='' && cat <&3; } || exit 1
 [ $DRY = no ] || exit 0
 
 # Prints the commands that repeat a failure, and the end of the log. A part may continue for a long time after a failure.

@@ -20,6 +20,8 @@ flags=(-Ctarget-feature=+crt-static -Cstrip=symbols "--remap-path-prefix=$ROOT=/
 flags+=('--cfg=getrandom_backend="linux_getrandom"')
 # The caller's settings must not change a release. For example, .ci/run turns LTO off.
 unset "${!CARGO_PROFILE_@}" CARGO_INCREMENTAL CFLAGS
+# C code gets a fixed build date. Otherwise, each commit would recompile that code and every crate that uses it.
+export SOURCE_DATE_EPOCH=0
 CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f'; echo "${flags[*]}")
 export CARGO_ENCODED_RUSTFLAGS
 

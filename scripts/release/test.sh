@@ -42,21 +42,39 @@ make_debian() { # SUITE
   mv "$partial" "$DEBIAN/$1"
 }
 
+# The tests under systemd mostly wait, so the second build runs meanwhile.
+start_second_build() {
+  build_log=$(mktemp)
+  set -m # a process group of its own, so that it can be ended with its compilers
+  chrt --idle 0 bash reproducible.sh < /dev/null > "$build_log" 2>&1 &
+  build=$!
+  set +m
+  trap 'rm -f "$build_log"; ! jobs -rp | grep -qx "$build" || kill -- -"$build"' EXIT
+}
+finish_second_build() {
+  local status=0
+  wait "$build" || status=$?
+  cat "$build_log"
+  return $status
+}
+[[ " $* " != *" reproducible "* ]] || start_second_build
+
 passed=0 failed=0
-run_test() { # TITLE SCRIPT ARGUMENT…
+run_test() { # TITLE COMMAND…
   echo "=== $1"
-  if bash "${@:2}"; then passed=$((passed + 1)); else failed=$((failed + 1)); echo "$1 FAILED"; fi
+  if "${@:2}"; then passed=$((passed + 1)); else failed=$((failed + 1)); echo "$1 FAILED"; fi
 }
 
 for test; do
   case $test in
-    git | crates) run_test "$test" cargo.sh "$test" ;;
-    image | reproducible) run_test "$test" "$test.sh" ;;
+    git | crates) run_test "$test" bash cargo.sh "$test" ;;
+    image) run_test "$test" bash image.sh ;;
+    reproducible) run_test "$test" finish_second_build ;;
     *)
       need debootstrap systemd-nspawn
       for suite in ${SUITES:-bookworm trixie}; do
         [ -d "$DEBIAN/$suite" ] || make_debian "$suite"
-        SUITE=$suite run_test "$test on $suite" "$test.sh"
+        SUITE=$suite run_test "$test on $suite" bash "$test.sh"
       done
       ;;
   esac
