@@ -28,15 +28,17 @@ if [ $# = 0 ] || [ "$1" = --lib ]; then
   export LLVM_PROFILE_FILE=$PWD/$OUT/profiles/%8m.profraw
   test=(cargo test --locked -p beachdb -p 'beachdb-*' "${tests[@]}")
   "${test[@]}" --no-run --message-format=json 2> $OUT/build.log > $OUT/build.json || { tail -n 40 $OUT/build.log; exit 1; }
-  "${test[@]}" > $OUT/tests.log 2>&1 || { tail -n 60 $OUT/tests.log; exit 1; }
-  [ $# != 0 ] || cargo test --locked -p beachdb -p 'beachdb-*' --test black_box -- --ignored --skip ::measure_ >> $OUT/tests.log 2>&1 ||
-    { tail -n 60 $OUT/tests.log; exit 1; }
+  failed=no
+  "${test[@]}" --no-fail-fast > $OUT/tests.log 2>&1 || failed=yes
+  [ $# != 0 ] || cargo test --locked -p beachdb -p 'beachdb-*' --test black_box -- --ignored --skip ::measure_ >> $OUT/tests.log 2>&1 || failed=yes
+  [ $failed = no ] || { grep -aE 'FAILED|panicked|^error' $OUT/tests.log || true; echo "the output is in $OUT/tests.log"; exit 1; }
   mapfile -t programs < <(python3 -c '
 import json, sys
 for line in open(sys.argv[1]):
     program = json.loads(line).get("executable")
     if program: print(f"--object={program}")' $OUT/build.json)
-  tool profdata merge --sparse $OUT/profiles -o $OUT/all.profdata
+  # A process that is killed while it exits can damage a profile. Its lines then count as not run.
+  tool profdata merge --failure-mode=all --sparse $OUT/profiles -o $OUT/all.profdata
   tool cov export --format=lcov --instr-profile=$OUT/all.profdata "${programs[@]}" --sources src > $OUT/lines.info
   set --
 fi
