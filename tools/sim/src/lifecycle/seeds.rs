@@ -60,11 +60,19 @@ pub fn restore(site: &mut Site, backup: usize) -> Verdict {
         clusters.push(write_seed(site, *slot, backup)?);
     }
 
-    // Without their link, the first two nodes may each find a majority.
-    if slots.len() == 3 && site.random.chance(1, 3) {
-        site.world.core.block(vec![(slots[0], slots[1]), (slots[1], slots[0])], 12_000);
+    // A node chooses its seed only if it reaches no node with a lower number. So the two lowest
+    // nodes may both choose if their link is cut. They must choose at the same time, so the node
+    // that gives both their majority starts last.
+    let mut starts: Vec<_> = slots.iter().rev().collect();
+    let mut sorted = slots.clone();
+    sorted.sort_unstable();
+    if let [first, second, third] = sorted[..]
+        && site.random.chance(2, 3)
+    {
+        site.world.core.block(vec![(first, second), (second, first)], 12_000);
+        starts.sort_by_key(|slot| **slot == third);
     }
-    for slot in slots.iter().rev() {
+    for slot in starts {
         site.world.core.slots[*slot].flags.seed_hash = Some(1);
         site.start(*slot, site.list(&slots))?;
         site.pause_up_to(500)?;
