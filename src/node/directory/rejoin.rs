@@ -139,6 +139,9 @@ pub fn rejoin(
         move_all(disk, dir, &to, &|name| !PARTS.contains(&name)).map_err(|e| apart(e, dir, &to))?;
         let done = IdentityFile::settled(begun.identity.clone());
         IdentityFile { beginning: true, ..done }.write(disk, dir)?;
+    } else {
+        // An earlier run may have ended between its last rename and the sync.
+        disk.sync_dir(dir)?;
     }
     Ok(Rejoined { identity: begun.identity, moved_to: begun.moving.map(|to| dir.join(to)) })
 }

@@ -134,6 +134,13 @@ fn node_that_chose_its_seed_after_it_was_added_is_replaced() {
 }
 
 #[test]
+fn repeated_rejoin_survives_a_power_loss() {
+    let options =
+        RunOptions { seed: 5_009_001_192, nodes: 5, minutes: 0.25, begin: Begin::Operator };
+    assert_eq!(run(&options, None, false, None).violation, None);
+}
+
+#[test]
 fn node_that_joins_after_a_crash_in_its_founding_is_kept() {
     let options = RunOptions { seed: 9_974_513, nodes: 5, minutes: 0.25, begin: Begin::Operator };
     let report = run(&options, None, false, None);
