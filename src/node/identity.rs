@@ -16,8 +16,8 @@
 //! - A directory with data but without the file is refused. So is one with neither *beginning* nor
 //!   a log, because the log held the promises of this incarnation.
 
-use crate::directory::moved_keys;
 use crate::directory::rejoin::DAMAGED;
+use crate::replica::disk::moved_keys;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, checksum};

@@ -3,7 +3,6 @@
 
 pub mod backup;
 pub mod import;
-pub mod moved_keys;
 pub mod open;
 pub mod recover;
 pub mod rejoin;

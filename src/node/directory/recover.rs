@@ -43,12 +43,12 @@
 //! cannot prevent them from returning with their old data, as the old cluster. The output and the
 //! questions to the operator are in `server::recover`.
 
-use crate::directory::moved_keys::{self, MovedKey, MovedKeys};
 use crate::directory::open::superseded;
 use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
+use crate::replica::disk::moved_keys::{self, MovedKey, MovedKeys};
 use crate::replica::disk::region_dirs::append_entries;
 use crate::{Identity, IdentityError, Replicated};
 use beachdb_base::batch::WriteBatch;
@@ -311,7 +311,13 @@ impl Recovery {
         // 5. Find the entries that the lost majority may have replaced.
         let committed = image.committed().max(applied.0);
         let tail = UncommittedTail::find(&memberships, committed, last.0, me);
-        let inherited = MovedKeys::read(&*env.disk, dir, &image)?;
+        let Some(inherited) = MovedKeys::read(&*env.disk, dir, &image)? else {
+            return Err(no_data(
+                "the file MOVED is damaged, or is from a newer version. To continue, remove it. \
+                 The keys that were written just before the split then keep their old sequence \
+                 numbers, so clients must read them again before a conditional write",
+            ));
+        };
 
         let highest = image.recovery.hard_state.term.max(last.1);
         let plan = RecoveryPlan {

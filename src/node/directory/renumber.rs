@@ -14,8 +14,8 @@
 //! A [`DryRun`] shows what these entries do. If one of them is a split, the child's recovery
 //! renumbers the [`MovedKeys`].
 
-use super::moved_keys::{MovedKey, MovedKeys};
 use crate::replica::apply::dry_run::{DryRun, DryRunError, PutKind};
+use crate::replica::disk::moved_keys::{MovedKey, MovedKeys};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::region::{KeyRange, KeysChange};

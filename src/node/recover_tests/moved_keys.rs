@@ -1,8 +1,8 @@
 //! A recovery of a log in which a split follows uncommitted writes, as a 0.2.0 leader wrote it.
 
 use super::*;
-use crate::directory::moved_keys::MovedKeys;
 use crate::rejoin_tests::{config, host_of};
+use crate::replica::disk::moved_keys::MovedKeys;
 use beachdb_base::RegionId;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
 

@@ -18,9 +18,9 @@
 //! A failed job is repeated every second, and apply waits until it succeeds. The node reports that
 //! it is not ready.
 
-use crate::directory::moved_keys::MovedKeys;
 use crate::replica::Phase;
 use crate::replica::core::Core;
+use crate::replica::disk::moved_keys::MovedKeys;
 use crate::replica::disk::region_dirs::{self, HomeError, NewChild};
 use crate::replica::jobs::JobOwner;
 use crate::replica::step::Step;

@@ -1,6 +1,7 @@
 //! The disk of a node: its free space, its directories, and its read errors.
 
 pub mod data_dir;
+pub mod moved_keys;
 pub mod read_faults;
 pub mod region_dirs;
 pub mod space;

@@ -1,5 +1,5 @@
 //! [`MovedKeys`]: the file in which a parent's recovery lists the child's keys that need
-//! [new numbers](super::renumber). Normative: `proto-spec/regions.md`.
+//! new numbers. Normative: `proto-spec/regions.md`.
 //!
 //! A leader of version 0.2.0 can propose a split directly after uncommitted writes. The child gets
 //! these writes in its tables, so its own log does not show them.
@@ -11,8 +11,8 @@
 //! Only the running node can find the child's directory. A recovery may reach the parent's
 //! directory through a link or a mount, so it writes nothing outside of it.
 
-use crate::replica::disk::region_dirs::{child_term, region_dir};
-use crate::{RecoverError, identity};
+use super::region_dirs::{child_term, region_dir};
+use crate::identity;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::{LogIndex, RegionId, SequenceNumber, Term, varint};
 use beachdb_env::{Disk, IoResult, OpenMode};
@@ -70,27 +70,23 @@ impl MovedKeys {
         disk.sync_dir(parent_dir)
     }
 
-    /// The keys that the region in `dir`, with this `log`, has inherited. Blocks.
+    /// The keys that the region in `dir`, with this `log`, has inherited; `None` if the file
+    /// cannot be decoded. Blocks.
     pub fn read(
         disk: &dyn Disk,
         dir: &Path,
         log: &impl LogView,
-    ) -> Result<Vec<MovedKey>, RecoverError> {
-        let Some(bytes) = read_file(disk, &dir.join(NAME))? else { return Ok(Vec::new()) };
+    ) -> IoResult<Option<Vec<MovedKey>>> {
+        let Some(bytes) = read_file(disk, &dir.join(NAME))? else { return Ok(Some(Vec::new())) };
         let Some(Self { split: (index, term), keys }) = Self::decode(&bytes) else {
-            let problem = format!(
-                "the file {NAME} is damaged, or is from a newer version. To continue, remove it. \
-                 The keys that were written just before the split then keep their old sequence \
-                 numbers, so clients must read them again before a conditional write"
-            );
-            return Err(RecoverError::NoData { dir: dir.into(), problem });
+            return Ok(None);
         };
 
         // A snapshot or a restore may have replaced the child's state. The same numbers can then
         // belong to other values, which must not be overwritten. Until the child has a leader, its
         // second entry is the last one, so the log always knows its term.
         let is_from_split = log.term(index.next()) == Some(child_term(term));
-        Ok(if is_from_split { keys } else { Vec::new() })
+        Ok(Some(if is_from_split { keys } else { Vec::new() }))
     }
 
     /// Removes the file from `dir`, if it exists. Blocks.
@@ -177,7 +173,7 @@ mod tests {
 
     #[test]
     fn released_sample_opens() {
-        let sample = include_bytes!("../../../tests/released/MOVED-1");
+        let sample = include_bytes!("../../../../tests/released/MOVED-1");
         let moved = MovedKeys::decode(sample).unwrap();
         assert_eq!(moved.split, (LogIndex(300), Term(2)));
         assert_eq!(moved.keys.len(), 5);
