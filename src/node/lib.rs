@@ -126,9 +126,7 @@ pub use last_syncs::LogSync;
 pub use node::{Node, Parts};
 pub use replica::apply::ReplayStatus;
 pub use replica::apply::conditions::ConditionStats;
-pub use replica::disk::region_dirs::{
-    Home, HomeError, clear_removed, further_region, hosted, region_dir,
-};
+pub use replica::disk::region_dirs::{Home, HomeError, clear_removed, hosted, region_dir};
 pub use replica::lifecycle::NodeState;
 pub use replica::machine::engine::EngineMachine;
 pub use replica::machine::{

@@ -9,9 +9,21 @@ use beachdb_base::{RegionId, SequenceNumber};
 use beachdb_engine::checkpoint::{self, ENGINE_DIR};
 use beachdb_engine::manifest::table_file_name;
 use beachdb_env::{Disk, OpenMode};
-use beachdb_node::{Home, Identity, further_region, region_dir};
+use beachdb_node::{Home, Identity, region_dir};
 use beachdb_sstable::{Fetch, Probe, Table, Wanted};
 use std::path::{Path, PathBuf};
+
+/// `DATA` and `N`, if `dir` is `DATA/regions/N`.
+fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
+    let parse = |dir: &Path| {
+        let region = RegionId(dir.file_name()?.to_str()?.parse().ok()?);
+        let root = dir.parent()?.parent()?;
+        let is_further = region.is_valid() && region_dir(root, region) == dir;
+        let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
+        is_further.then(|| (root.to_path_buf(), region))
+    };
+    parse(dir).or_else(|| parse(&std::path::absolute(dir).ok()?))
+}
 
 /// How the replica in a directory is started.
 pub(crate) struct Host {

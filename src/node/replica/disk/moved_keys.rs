@@ -11,7 +11,7 @@
 //! Only the running node can find the child's directory. A recovery may reach the parent's
 //! directory through a link or a mount, so it writes nothing outside of it.
 
-use super::region_dirs::{child_term, region_dir};
+use super::region_dirs::{child_term, region_dir, remove_if_present};
 use crate::identity;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::{LogIndex, RegionId, SequenceNumber, Term, varint};
@@ -91,7 +91,7 @@ impl MovedKeys {
 
     /// Removes the file from `dir`, if it exists. Blocks.
     pub fn remove(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-        remove_file(disk, &dir.join(NAME))
+        remove_if_present(disk, &dir.join(NAME))
     }
 
     fn encode(&self) -> Vec<u8> {
@@ -146,14 +146,10 @@ fn read_file(disk: &dyn Disk, path: &Path) -> IoResult<Option<Vec<u8>>> {
 }
 
 fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> IoResult<()> {
-    remove_file(disk, path)?;
+    remove_if_present(disk, path)?;
     let file = disk.open(path, OpenMode::CreateNew)?;
     file.write_at(0, bytes)?;
     file.sync_data()
-}
-
-fn remove_file(disk: &dyn Disk, path: &Path) -> IoResult<()> {
-    if disk.exists(path)? { disk.remove(path) } else { Ok(()) }
 }
 
 fn take_number(rest: &mut &[u8]) -> Option<u64> {

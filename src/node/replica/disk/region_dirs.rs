@@ -106,20 +106,6 @@ pub fn region_dir(root: &Path, region: RegionId) -> PathBuf {
     root.join(REGIONS_DIR).join(region.to_string())
 }
 
-/// `DATA` and `N`, if `dir` is `DATA/regions/N`.
-#[doc(hidden)]
-#[must_use]
-pub fn further_region(dir: &Path) -> Option<(PathBuf, RegionId)> {
-    let parse = |dir: &Path| {
-        let region = RegionId(dir.file_name()?.to_str()?.parse().ok()?);
-        let root = dir.parent()?.parent()?;
-        let is_further = region.is_valid() && region_dir(root, region) == dir;
-        let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
-        is_further.then(|| (root.to_path_buf(), region))
-    };
-    parse(dir).or_else(|| parse(&std::path::absolute(dir).ok()?))
-}
-
 /// The regions that have a replica in `root/regions`. Also finishes the removals that a crash has
 /// interrupted. Blocks.
 pub fn hosted(disk: &dyn Disk, root: &Path) -> Result<Vec<RegionId>, HomeError> {
@@ -291,10 +277,14 @@ pub(crate) fn probe_links(disk: &dyn Disk, root: &Path, dir: &Path, own: RegionI
     let parent = if disk.exists(&parent)? { parent } else { root.to_path_buf() };
     let from = dir.join(ENGINE_DIR).join(PROBE_NAME);
     let to = parent.join(format!("{PROBE_NAME}-{own}"));
-    let remove = |path: &Path| if disk.exists(path)? { disk.remove(path) } else { Ok(()) };
+    let remove = |path: &Path| remove_if_present(disk, path);
     remove(&from).and_then(|()| remove(&to))?;
     let linked = disk.open(&from, OpenMode::CreateNew).and_then(|_| disk.hard_link(&from, &to));
     remove(&from).and_then(|()| remove(&to)).and(linked)
+}
+
+pub(super) fn remove_if_present(disk: &dyn Disk, path: &Path) -> IoResult<()> {
+    if disk.exists(path)? { disk.remove(path) } else { Ok(()) }
 }
 
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn LockGuard>, HomeError> {
