@@ -16,7 +16,8 @@ SKIP=(access:: hash:: lease::tests::links_of_a_lease)
 # Each of these takes more than five minutes in Miri.
 SKIP+=(internal_key::tests::heads_sort_like_keys text_reader::tests::text_is_the_same txn::tests::{all_changes_of,depth_and_number})
 SKIP+=(backup::tests::sections_locate_their_bytes txn::tests::measure_finds_the_errors)
-rustup toolchain install nightly --profile minimal --component miri,rust-src > /dev/null 2>&1 && cargo +nightly miri --version > /dev/null ||
+has_miri() { [ "$(rustup component list --installed --toolchain nightly 2> /dev/null | grep -cE '^(miri-|rust-src)')" = 2 ]; }
+has_miri || rustup toolchain install nightly --profile minimal --component miri,rust-src ||
   { echo "miri.sh: rustup is missing, or could not install a nightly toolchain with Miri"; exit 3; }
 [ $# -gt 0 ] || set -- "${FILTERS[@]}"
 skip=(); for name in "${SKIP[@]}"; do skip+=(--skip "$name"); done
