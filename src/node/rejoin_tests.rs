@@ -199,6 +199,12 @@ fn a_crash_at_any_step_leaves_the_old_node_or_one_that_a_second_run_finishes() {
             let done = rejoin(&disk, dir, NEW, &Stated::default())
                 .unwrap_or_else(|e| panic!("{context}: {e}"));
             assert_eq!(done.identity.incarnation, NEW, "{context}");
+            for seed in 1..=8 {
+                let later = disk.fork(seed);
+                later.crash(CrashKind::PowerLoss);
+                later.restart();
+                assert_eq!(identity(&later), identity(&disk), "{context}: it is not durable");
+            }
             assert_eq!(files(&disk, Path::new(ASIDE)), before, "{context}: nothing is lost");
             assert_eq!(files(&disk, dir).keys().filter(|n| !n.starts_with("damaged-")).count(), 1);
             if step % 5 == 0 {

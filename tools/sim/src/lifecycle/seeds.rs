@@ -18,6 +18,8 @@ pub const INITIALIZED: &str = "operator: founded a cluster with init";
 pub const IMPORTED: &str = "operator: imported a seed on each member";
 pub const CHOSEN_TWICE: &str = "two nodes chose their seeds";
 pub const MARKS: [&str; 3] = [INITIALIZED, IMPORTED, CHOSEN_TWICE];
+/// Too rare to be required of each swarm.
+pub const CHOSEN_LATE: &str = "a node chose its seed after it was added";
 
 /// After a disk error, the choice may still count. The next start shows that.
 fn choose(site: &mut Site, slot: usize) -> Verdict {
@@ -117,6 +119,7 @@ fn empty_loser(site: &mut Site, slot: usize) -> Verdict {
         Ok(both.map(|(member, node)| member.replica != node.replica()))
     })?;
     if was_added_before {
+        site.marks.add(CHOSEN_LATE, 1);
         members::remove(site, slot)?;
         members::add(site, slot)?;
     }

@@ -130,7 +130,7 @@ fn node_that_chose_its_seed_after_it_was_added_is_replaced() {
     let options = RunOptions { seed: 9_702_268, nodes: 3, minutes: 0.25, begin: Begin::Operator };
     let report = run(&options, None, false, None);
     assert_eq!(report.violation, None);
-    assert!(report.marks.0[seeds::CHOSEN_TWICE] > 0);
+    assert!(report.marks.0[seeds::CHOSEN_LATE] > 0);
 }
 
 #[test]
