@@ -103,6 +103,11 @@ fn mutated_http_requests_are_harmless() {
 }
 
 #[test]
+fn event_stream_has_no_length() {
+    drivers::http(b"HEAD /events?verbose HTTP/1.0\r\n\r\n");
+}
+
+#[test]
 fn mutated_log_segments_are_harmless() {
     smoke("wal", 3_000);
 }

@@ -357,7 +357,7 @@ pub fn inline_text(data: &[u8]) {
 }
 
 /// `server::http_answer`: whatever comes is waited for, within the limit, or answered with a whole
-/// reply.
+/// reply or the beginning of an event stream.
 pub fn http(data: &[u8]) {
     struct Fixed;
     impl Pages for Fixed {
@@ -377,6 +377,11 @@ pub fn http(data: &[u8]) {
     let reply = String::from_utf8(reply).expect("text");
     let (head, body) = reply.split_once("\r\n\r\n").expect("a head");
     assert!(head.starts_with("HTTP/1.1 "), "{head}");
+    if head.contains("Content-Type: text/event-stream") {
+        // A stream has no length, so only the end of the connection can end it.
+        assert!(!head.contains("Content-Length: "), "{head}");
+        return assert!(body.is_empty() || head.contains("Connection: close"), "{reply}");
+    }
     let (_, length) = head.split_once("Content-Length: ").expect("a length");
     let length: usize = length.split("\r\n").next().unwrap().parse().expect("a number");
     // The answer to HEAD has none.
