@@ -37,8 +37,8 @@ done
 command -v cargo-fuzz >/dev/null || cargo install --quiet --locked --debug cargo-fuzz || # a debug build is fast enough
   { echo "cargo-fuzz is missing and could not be installed"; exit 3; }
 # RUSTC_BOOTSTRAP allows cargo-fuzz to use a stable compiler. Set it only here, because build scripts of dependencies check it. Otherwise target/
-# would be rebuilt for the corpora, and again for the next build without it.
-fuzz() { RUSTC_BOOTSTRAP=1 cargo fuzz "$1" --fuzz-dir tests/fuzz "${how[@]}" "${@:2}"; }
+# would be rebuilt for the corpora, and again for the next build without it. A backtrace of cargo-fuzz itself would hide the finding.
+fuzz() { RUSTC_BOOTSTRAP=1 RUST_LIB_BACKTRACE=0 cargo fuzz "$1" --fuzz-dir tests/fuzz "${how[@]}" "${@:2}"; }
 cargo test --quiet --test decoders -- --ignored write_corpora >/dev/null || { echo "fuzz.sh: could not write the corpora"; exit 1; }
 fuzz build || exit 1
 one() { # TARGET LOG: fuzzes it, and prints its result
@@ -48,6 +48,7 @@ one() { # TARGET LOG: fuzzes it, and prints its result
     printf '%-14s %s\n' "$1" "$(grep -E '^Done ' "$2")"
   else
     printf '%-14s FAILED\n' "$1"
+    grep -a -m 1 -A 3 'panicked at' "$2"
     tail -n 40 "$2"
   fi
 }
