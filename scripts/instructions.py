@@ -16,6 +16,7 @@ import struct
 import sys
 import tempfile
 import zlib
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from lib.grpc import Caller, field
@@ -83,9 +84,9 @@ def send(server: socket.socket, kind: str) -> None:
                 sys.exit(f"instructions.py: a call has failed: {response!r}")
 
 
-def count(beachd: str, name: str, kinds: list[str]) -> int:
+def count(beachd: str, kinds: tuple[str, ...]) -> int:
     """The instructions of a whole run with the requests of these kinds."""
-    profile = OUT / f"{name}.out"
+    profile = OUT / f"{kinds[-1] if kinds else 'start'}.out"
     # In memory if possible: on a slow disk, the node would run its timers more often.
     with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT) as work, Launcher(Path(work)) as launcher:
         valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={profile}"]
@@ -109,14 +110,18 @@ def main() -> int:
     need("valgrind")
     beachd = sys.argv[1] if len(sys.argv) > 1 else str(TARGET / "release/beachd")
     OUT.mkdir(parents=True, exist_ok=True)
-    start, has_risen = count(beachd, "start", []), False
-    for write, read in [("put", "get"), ("txn", "range")]:
-        # Each run repeats the one before it and adds requests, so their difference is the cost of these requests.
-        written = count(beachd, write, [write])
-        for name, total in [(write, written - start), (read, count(beachd, read, [write, read]) - written)]:
-            each = total // REQUESTS
-            print(f"{name}: {each} instructions, {each / STORED[name]:.3f} of the stored {STORED[name]}")
-            has_risen |= each > ALLOWED_RATIO * STORED[name]
+
+    # The longest runs start first, so that both processors finish at about the same time.
+    runs = [("txn", "range"), ("txn",), ("put", "get"), ("put",), ()]
+    with ThreadPoolExecutor(2) as pool:
+        totals = dict(zip(runs, pool.map(lambda kinds: count(beachd, kinds), runs)))
+
+    has_risen = False
+    for kinds in reversed(runs[:-1]):
+        # Each run repeats a shorter one and adds requests, so their difference is the cost of these requests.
+        name, each = kinds[-1], (totals[kinds] - totals[kinds[:-1]]) // REQUESTS
+        print(f"{name}: {each} instructions, {each / STORED[name]:.3f} of the stored {STORED[name]}")
+        has_risen |= each > ALLOWED_RATIO * STORED[name]
     return int(has_risen)
 
 
