@@ -105,6 +105,7 @@ fn mutated_http_requests_are_harmless() {
 #[test]
 fn event_stream_has_no_length() {
     drivers::http(b"HEAD /events?verbose HTTP/1.0\r\n\r\n");
+    drivers::http(b"GET /events HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: keep-alive\r\n\r\n");
 }
 
 #[test]

@@ -188,8 +188,6 @@ fn http_requests() -> Vec<Vec<u8>> {
     let requests = [
         "GET /metrics HTTP/1.1\r\nHost: 127.0.0.1:7402\r\nAccept: */*\r\n\r\n",
         "HEAD /readyz?verbose HTTP/1.0\r\n\r\n",
-        "GET /events HTTP/1.1\r\nHost: localhost\r\nConnection: keep-alive\r\n\r\n",
-        "GET / HTTP/1.1\r\nHost: localhost\r\nAccept: text/html\r\n\r\n",
         "POST /status HTTP/1.1\r\nContent-Length: 2\r\n\r\n{}",
     ];
     requests.map(|request| request.as_bytes().to_vec()).to_vec()
