@@ -311,13 +311,7 @@ impl Recovery {
         // 5. Find the entries that the lost majority may have replaced.
         let committed = image.committed().max(applied.0);
         let tail = UncommittedTail::find(&memberships, committed, last.0, me);
-        let Some(inherited) = MovedKeys::read(&*env.disk, dir, &image)? else {
-            return Err(no_data(
-                "the file MOVED is damaged, or is from a newer version. To continue, remove it. \
-                 The keys that were written just before the split then keep their old sequence \
-                 numbers, so clients must read them again before a conditional write",
-            ));
-        };
+        let inherited = MovedKeys::read(&*env.disk, dir, &image)?;
 
         let highest = image.recovery.hard_state.term.max(last.1);
         let plan = RecoveryPlan {

@@ -167,11 +167,29 @@ fn file_of_another_split_is_ignored() {
 fn damaged_file_is_refused() {
     let disk = unrecovered_child(0);
     disk.flip(Path::new(FILE), 6, 1);
-    let error = recover_child(&disk, NEW).unwrap_err().to_string();
-    assert!(error.contains("the file MOVED is damaged"), "{error}");
+    let error = recover_child(&disk, NEW).unwrap_err();
+    assert!(error.to_string().contains("the file MOVED is damaged"), "{error}");
+    // A forced start would ignore its flag after `NoData`.
+    assert!(matches!(error, RecoverError::Io(_)), "{error:?}");
 
     // The error recommends this.
     disk.remove(FILE.as_ref()).unwrap();
+    recover_child(&disk, NEW).unwrap();
+    assert_eq!(renumbered_keys(&disk), 0);
+}
+
+#[test]
+fn unreadable_file_names_the_remedy() {
+    let disk = uncommitted_split(0);
+    recover(&disk, NEW).unwrap();
+    let on = FailOn::Matching { op: Some(OpKind::Read), path: "MOVED-2".into(), nth: 0 };
+    disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+    let data = Path::new("data");
+    let error = MovedKeys::hand_over(&disk, data, data, RegionId(2)).unwrap_err().to_string();
+    assert!(error.contains("data/MOVED-2") && error.contains("remove the file"), "{error}");
+
+    disk.remove("data/MOVED-2".as_ref()).unwrap();
+    create_child(&disk);
     recover_child(&disk, NEW).unwrap();
     assert_eq!(renumbered_keys(&disk), 0);
 }

@@ -15,8 +15,9 @@ use super::region_dirs::{child_term, region_dir, remove_if_present};
 use crate::identity;
 use beachdb_base::checksum::crc32c;
 use beachdb_base::{LogIndex, RegionId, SequenceNumber, Term, varint};
-use beachdb_env::{Disk, IoResult, OpenMode};
+use beachdb_env::{Disk, IoError, IoResult, OpenMode};
 use beachdb_raft::LogView;
+use std::io;
 use std::path::{Path, PathBuf};
 
 pub(crate) const NAME: &str = "MOVED";
@@ -56,13 +57,15 @@ impl MovedKeys {
         child: RegionId,
     ) -> IoResult<()> {
         let source = path_in_parent(parent_dir, child);
-        let Some(bytes) = read_file(disk, &source)? else { return Ok(()) };
+        if !disk.exists(&source)? {
+            return Ok(());
+        }
 
         // If the child exists, the split was committed before the recovery.
         let dir = region_dir(root, child);
         if !disk.exists(&dir.join(identity::NAME))? {
             disk.create_dir_all(&dir)?;
-            write_file(disk, &dir.join(NAME), &bytes)?;
+            write_file(disk, &dir.join(NAME), &read_file(disk, &source)?)?;
             disk.sync_dir(&dir)?;
         }
 
@@ -70,23 +73,25 @@ impl MovedKeys {
         disk.sync_dir(parent_dir)
     }
 
-    /// The keys that the region in `dir`, with this `log`, has inherited; `None` if the file
-    /// cannot be decoded. Blocks.
-    pub fn read(
-        disk: &dyn Disk,
-        dir: &Path,
-        log: &impl LogView,
-    ) -> IoResult<Option<Vec<MovedKey>>> {
-        let Some(bytes) = read_file(disk, &dir.join(NAME))? else { return Ok(Some(Vec::new())) };
+    /// The keys that the region in `dir`, with this `log`, has inherited. A damaged file is an
+    /// error. Blocks.
+    pub fn read(disk: &dyn Disk, dir: &Path, log: &impl LogView) -> IoResult<Vec<MovedKey>> {
+        let path = dir.join(NAME);
+        if !disk.exists(&path)? {
+            return Ok(Vec::new());
+        }
+        let bytes = read_file(disk, &path)?;
         let Some(Self { split: (index, term), keys }) = Self::decode(&bytes) else {
-            return Ok(None);
+            let problem = "the file MOVED is damaged, or is from a newer version";
+            let source = io::Error::new(io::ErrorKind::InvalidData, problem);
+            return Err(with_remedy(IoError { op: "read", path, offset: None, source }));
         };
 
         // A snapshot or a restore may have replaced the child's state. The same numbers can then
         // belong to other values, which must not be overwritten. Until the child has a leader, its
         // second entry is the last one, so the log always knows its term.
         let is_from_split = log.term(index.next()) == Some(child_term(term));
-        Ok(Some(if is_from_split { keys } else { Vec::new() }))
+        Ok(if is_from_split { keys } else { Vec::new() })
     }
 
     /// Removes the file from `dir`, if it exists. Blocks.
@@ -135,14 +140,21 @@ fn path_in_parent(parent_dir: &Path, child: RegionId) -> PathBuf {
     parent_dir.join(format!("{NAME}-{child}"))
 }
 
-fn read_file(disk: &dyn Disk, path: &Path) -> IoResult<Option<Vec<u8>>> {
-    if !disk.exists(path)? {
-        return Ok(None);
-    }
+fn read_file(disk: &dyn Disk, path: &Path) -> IoResult<Vec<u8>> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut bytes = vec![0; file.len()? as usize];
-    file.read_exact_at(0, &mut bytes)?;
-    Ok(Some(bytes))
+    file.read_exact_at(0, &mut bytes).map_err(with_remedy)?;
+    Ok(bytes)
+}
+
+/// No other copy of the file exists, so only the operator can decide to continue without it.
+fn with_remedy(error: IoError) -> IoError {
+    let text = format!(
+        "{}. To continue, remove the file. The keys that were written just before the split then \
+         keep their old sequence numbers, so clients must read them again before a conditional write",
+        error.source
+    );
+    IoError { source: io::Error::new(error.kind(), text), ..error }
 }
 
 fn write_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> IoResult<()> {
