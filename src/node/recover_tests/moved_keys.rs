@@ -3,6 +3,7 @@
 use super::*;
 use crate::rejoin_tests::{config, host_of};
 use crate::replica::disk::moved_keys::MovedKeys;
+use crate::replica::disk::region_dirs::Home;
 use beachdb_base::RegionId;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
 
@@ -128,6 +129,33 @@ fn moved_keys_survive_a_crash_of_the_hand_over() {
         assert_eq!(disk.read_file("data/MOVED-2"), None);
         if is_finished {
             break;
+        }
+    }
+}
+
+/// Guarantee: C2
+#[test]
+fn every_failed_sync_of_a_split_stops_the_node() {
+    let base = uncommitted_split(0);
+    recover(&base, NEW).unwrap();
+    for op in [OpKind::Sync, OpKind::SyncDir] {
+        for nth in 0.. {
+            let disk = base.fork(1);
+            let on = FailOn::Matching { op: Some(op), path: CHILD_DIR.into(), nth };
+            disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+            let mut host = open(&disk).unwrap();
+            host.driver().pass(100);
+            if host.driver().fatal.is_none() {
+                // No retry was due yet, so a finished child shows that no sync failed.
+                let home = Home::read(&disk, CHILD_DIR.as_ref()).unwrap();
+                assert!(nth > 2 && matches!(home, Home::Replica(_)), "{op:?} {nth}: {home:?}");
+                break;
+            }
+
+            host.crash(CrashKind::PowerLoss);
+            create_child(&disk);
+            recover_child(&disk, NEW).unwrap();
+            assert_eq!(renumbered_keys(&disk), 5, "{op:?} {nth}");
         }
     }
 }

@@ -27,6 +27,7 @@ use beachdb_engine::checkpoint::{ENGINE_DIR, PinnedTables};
 use beachdb_env::{Disk, Env, IoError, IoResult, LockGuard, OpenMode};
 use beachdb_raft::{Entry, HardState, IoId, LogStore, Persist};
 use beachdb_raft_log::{RaftLog, RaftLogError};
+use beachdb_wal::WalError;
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
@@ -64,7 +65,15 @@ pub enum HomeError {
 impl HomeError {
     /// Whether a second attempt could succeed falsely, as after any failed sync.
     pub(crate) fn is_fatal(&self) -> bool {
-        matches!(self, Self::NotDurable(IdentityError::Io(error)) if !error.is_disk_full())
+        let error = match self {
+            Self::NotDurable(IdentityError::Io(error)) => return !error.is_disk_full(),
+            Self::Io(error)
+            | Self::Identity(IdentityError::Io(error))
+            | Self::Log(RaftLogError::Wal(WalError::Io(error))) => Some(error),
+            Self::Engine(error) => error.io(),
+            _ => None,
+        };
+        error.is_some_and(|error| matches!(error.op, "fdatasync" | "fsync"))
     }
 }
 
