@@ -104,8 +104,14 @@ fn mutated_http_requests_are_harmless() {
 
 #[test]
 fn event_stream_has_no_length() {
-    drivers::http(b"HEAD /events?verbose HTTP/1.0\r\n\r\n");
-    drivers::http(b"GET /events HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: keep-alive\r\n\r\n");
+    for request in [
+        "HEAD /events?verbose HTTP/1.0\r\n\r\n",
+        "GET /events HTTP/1.1\r\nHost: 127.0.0.1\r\nConnection: keep-alive\r\n\r\n",
+    ] {
+        let reply = drivers::http_reply(request.as_bytes()).unwrap();
+        assert!(reply.contains("Content-Type: text/event-stream"), "{reply}");
+        drivers::http(request.as_bytes());
+    }
 }
 
 #[test]

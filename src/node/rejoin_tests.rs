@@ -203,7 +203,7 @@ fn a_crash_at_any_step_leaves_the_old_node_or_one_that_a_second_run_finishes() {
                 let later = disk.fork(seed);
                 later.crash(CrashKind::PowerLoss);
                 later.restart();
-                assert_eq!(identity(&later), identity(&disk), "{context}: it is not durable");
+                assert_eq!(identity(&later), identity(&disk), "{context}: IDENTITY is not durable");
             }
             assert_eq!(files(&disk, Path::new(ASIDE)), before, "{context}: nothing is lost");
             assert_eq!(files(&disk, dir).keys().filter(|n| !n.starts_with("damaged-")).count(), 1);

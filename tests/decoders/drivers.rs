@@ -359,6 +359,25 @@ pub fn inline_text(data: &[u8]) {
 /// `server::http_answer`: whatever comes is waited for, within the limit, or answered with a whole
 /// reply or the beginning of an event stream.
 pub fn http(data: &[u8]) {
+    let Some(reply) = http_reply(data) else {
+        return assert!(data.len() <= MAX_HTTP_REQUEST_BYTES);
+    };
+    let (head, body) = reply.split_once("\r\n\r\n").expect("a head");
+    assert!(head.starts_with("HTTP/1.1 "), "{head}");
+    if head.contains("Content-Type: text/event-stream") {
+        // A stream has no length, so only the end of the connection can end it.
+        assert!(!head.contains("Content-Length: "), "{head}");
+        return assert!(body.is_empty() || head.contains("Connection: close"), "{reply}");
+    }
+    let (_, length) = head.split_once("Content-Length: ").expect("a length");
+    let length: usize = length.split("\r\n").next().unwrap().parse().expect("a number");
+    // The answer to HEAD has none.
+    assert!(body.is_empty() || body.len() == length, "{reply}");
+}
+
+/// The reply of a node without a leader, or `None` if the request is incomplete.
+#[must_use]
+pub fn http_reply(data: &[u8]) -> Option<String> {
     struct Fixed;
     impl Pages for Fixed {
         fn ready(&self) -> Result<(), String> {
@@ -371,21 +390,7 @@ pub fn http(data: &[u8]) {
             "beachd_up 1\n".into()
         }
     }
-    let Some(reply) = http_answer(data, &Fixed) else {
-        return assert!(data.len() <= MAX_HTTP_REQUEST_BYTES);
-    };
-    let reply = String::from_utf8(reply).expect("text");
-    let (head, body) = reply.split_once("\r\n\r\n").expect("a head");
-    assert!(head.starts_with("HTTP/1.1 "), "{head}");
-    if head.contains("Content-Type: text/event-stream") {
-        // A stream has no length, so only the end of the connection can end it.
-        assert!(!head.contains("Content-Length: "), "{head}");
-        return assert!(body.is_empty() || head.contains("Connection: close"), "{reply}");
-    }
-    let (_, length) = head.split_once("Content-Length: ").expect("a length");
-    let length: usize = length.split("\r\n").next().unwrap().parse().expect("a number");
-    // The answer to HEAD has none.
-    assert!(body.is_empty() || body.len() == length, "{reply}");
+    http_answer(data, &Fixed).map(|reply| String::from_utf8(reply).expect("text"))
 }
 
 /// `wal`: one segment, scanned alone and recovered as a log of one segment.
