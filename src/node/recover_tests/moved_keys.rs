@@ -3,7 +3,7 @@
 use super::*;
 use crate::rejoin_tests::{config, host_of};
 use crate::replica::disk::moved_keys::MovedKeys;
-use crate::replica::disk::region_dirs::Home;
+use crate::replica::disk::region_dirs::{Home, HomeError};
 use beachdb_base::RegionId;
 use beachdb_base::region::{Birth, KeyRange, KeysChange, Region, Split};
 
@@ -160,6 +160,15 @@ fn every_failed_sync_of_a_split_stops_the_node() {
     }
 }
 
+#[test]
+fn full_disk_is_fatal_only_in_a_sync() {
+    for (op, is_fatal) in [("fsync", true), ("write", false)] {
+        let source = std::io::ErrorKind::StorageFull.into();
+        let error = beachdb_env::IoError { op, path: CHILD_DIR.into(), offset: None, source };
+        assert_eq!(HomeError::NotDurable(error.into()).is_fatal(), is_fatal, "{op}");
+    }
+}
+
 /// The parent is a further region, and `recover` saw it under another path, as with a mount.
 #[test]
 fn path_of_the_parents_recovery_does_not_matter() {
@@ -197,7 +206,7 @@ fn damaged_file_is_refused() {
     disk.flip(Path::new(FILE), 6, 1);
     let error = recover_child(&disk, NEW).unwrap_err();
     assert!(error.to_string().contains("the file MOVED is damaged"), "{error}");
-    // A forced start would ignore its flag after `NoData`.
+    // After `NoData`, a start would ignore `--force-new-cluster`.
     assert!(matches!(error, RecoverError::Io(_)), "{error:?}");
 
     // The error recommends this.
@@ -220,4 +229,15 @@ fn unreadable_file_names_the_remedy() {
     create_child(&disk);
     recover_child(&disk, NEW).unwrap();
     assert_eq!(renumbered_keys(&disk), 0);
+}
+
+#[test]
+fn existing_child_does_not_need_the_file() {
+    let disk = unrecovered_child(0);
+    disk.write_file("data/MOVED-2", b"keys");
+    let on = FailOn::Matching { op: Some(OpKind::Read), path: "MOVED-2".into(), nth: 0 };
+    disk.fail(FailPoint { on, error: FailKind::Eio, forever: true });
+    let data = Path::new("data");
+    MovedKeys::hand_over(&disk, data, data, RegionId(2)).unwrap();
+    assert_eq!(disk.read_file("data/MOVED-2"), None);
 }

@@ -150,8 +150,8 @@ fn read_file(disk: &dyn Disk, path: &Path) -> IoResult<Vec<u8>> {
 /// No other copy of the file exists, so only the operator can decide to continue without it.
 fn with_remedy(error: IoError) -> IoError {
     let text = format!(
-        "{}. To continue, remove the file. The keys that were written just before the split then \
-         keep their old sequence numbers, so clients must read them again before a conditional write",
+        "{}. If this persists, remove the file. Keys from just before the split will keep their \
+         old sequence numbers. Clients must read them again before a conditional write",
         error.source
     );
     IoError { source: io::Error::new(error.kind(), text), ..error }

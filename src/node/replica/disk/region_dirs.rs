@@ -66,8 +66,9 @@ impl HomeError {
     /// Whether a second attempt could succeed falsely, as after any failed sync.
     pub(crate) fn is_fatal(&self) -> bool {
         let error = match self {
-            Self::NotDurable(IdentityError::Io(error)) => return !error.is_disk_full(),
-            Self::Io(error)
+            Self::NotDurable(IdentityError::Io(error)) if !error.is_disk_full() => return true,
+            Self::NotDurable(IdentityError::Io(error))
+            | Self::Io(error)
             | Self::Identity(IdentityError::Io(error))
             | Self::Log(RaftLogError::Wal(WalError::Io(error))) => Some(error),
             Self::Engine(error) => error.io(),
