@@ -180,6 +180,7 @@ bugs! {
     FixedRevisionJump: "each restore skips the same number of revisions, so a second restore repeats those of the first",
     SessionIdsRepeat: "a restored cluster issues the session ids of lost entries again",
     IgnoresClaims: "a wiped first member founds and serves a second cluster, although the old members claim it",
+    OneNoticeRemoves: "a node counts as removed because one peer, which may run on an old disk image, does not list it",
     RestoredServesAlone: "a restored member serves before a majority of its initial voters has joined",
     IgnoresInquiries: "each member that is restored without a list serves a cluster of its own",
     IndexServesLaterReads: "a read index also serves the reads that arrived after its request",

@@ -29,6 +29,7 @@ mod pressure;
 mod ranges;
 mod reads;
 mod recover;
+mod removals;
 mod renumber;
 mod restarts;
 mod roles;

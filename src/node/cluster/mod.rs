@@ -155,7 +155,7 @@ impl Cluster {
         term: Term,
         proposal: &Proposal,
     ) {
-        removals::take_notice(cx, term, proposal);
+        self.removals.take_notice(cx, from, term, proposal);
         self.members.take_announcement(cx, from, proposal);
     }
 

@@ -1,11 +1,12 @@
 //! Explains why a node is not ready, and what to do about it.
 
+use super::removals::are_most_other_voters;
 use crate::replica::Phase;
 use crate::replica::apply::has_too_many_range_deletes;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::{Bootstrap, LinkStatus, NodeState};
-use beachdb_base::{Member, MemberRole, NodeId};
+use beachdb_base::{Member, MemberRole, NodeId, ReplicaId};
 use std::fmt::Write;
 
 const LISTENING: &str =
@@ -116,13 +117,21 @@ fn why_no_leader(cx: &Context) -> String {
 
     // Older versions send no notice of a removal. Their handshakes suggest it, but they may
     // reflect an entry that is not committed.
-    let others = here.iter().chain(&missing).filter(|m| m.replica != me).count();
-    let denies = |m: &&&Member| {
-        let linked = cx.replica.peers().linked().get(&m.replica.node);
-        m.replica != me && linked.is_some_and(|f| !f.blank && f.known != me.incarnation)
+    let denies = |voter: ReplicaId| {
+        let linked = cx.replica.peers().linked().get(&voter.node);
+        linked.is_some_and(|it| it.replica == voter && !it.blank && it.known != me.incarnation)
     };
-    if here.iter().filter(denies).count() > others / 2 {
+    if are_most_other_voters(cx.replica.raft(), denies) {
         return barrier::removal_advice(&cx.replica);
+    }
+    // One voter may be wrong, and this node may then have the only current data.
+    if let Some(voter) = members.voters().find(|voter| denies(*voter)) {
+        return format!(
+            "no leader is elected, and node {0} does not have this node as a member. Either this \
+             node was removed, or node {0} runs on an old copy of its data. Start any other voters \
+             that are down. Keep this node's data until you have compared it with that of node {0}",
+            voter.node
+        );
     }
     if here.len() >= needed {
         return "no leader is elected yet".to_owned();

@@ -9,8 +9,9 @@
 //! - A replaced member gets no notice, because its number belongs to its successor. It counts the
 //!   voters whose handshakes name another incarnation.
 //!
-//! Invariant: a lagging peer, which does not know yet that a node was added, never makes that node
-//! count as removed.
+//! Invariant: a node's absence from one peer's membership never removes it. That peer may lag, or
+//! run on a disk image from before the node was added. The node needs the committed removal of its
+//! incarnation, or the same report from [most other voters](are_most_other_voters).
 
 use crate::replica::apply::Applied;
 use crate::replica::lifecycle::Removal;
@@ -18,8 +19,10 @@ use crate::replica::rows::Outcome;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::writes::forwarding;
-use beachdb_base::{Membership, Nanos, ReplicaId, Term};
+use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
+use beachdb_raft::Raft;
 use beachdb_raft::message::Proposal;
+use std::collections::BTreeMap;
 
 /// The time between two notices to the same node.
 const REPEAT_NS: u64 = 1_000_000_000;
@@ -28,11 +31,13 @@ const FROM_LEADER: u64 = 1;
 /// No fact about a link is older than this, because a link ends after 3 s without a reply to PING.
 const FACTS_AGE_NS: u64 = 5_000_000_000;
 
-/// The timer of the notices.
+/// The notices that this node sends and receives.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
     /// `None` while no linked node needs a notice.
     next_notice: Option<Nanos>,
+    /// The last notice of each voter: when it arrived, and the sender's applied index.
+    received: BTreeMap<ReplicaId, (Nanos, LogIndex)>,
 }
 
 impl Removals {
@@ -61,6 +66,59 @@ impl Removals {
             forwarding::send(cx, (to, term), (run, 0), vec![members.clone()]);
         }
     }
+
+    /// Takes a PROPOSE without a number, which may be a notice.
+    pub fn take_notice(
+        &mut self,
+        cx: &mut Context,
+        from: ReplicaId,
+        term: Term,
+        notice: &Proposal,
+    ) {
+        let [entry] = &notice.batches[..] else { return };
+        let Some(Ok(members)) = Membership::from_entry(entry) else { return };
+        if members.replica(cx.replica.id()).is_some() {
+            return;
+        }
+
+        // The sender must know the entry that has added this node. If this log lacks that entry,
+        // only the present leader is certain to have it. A leader of a later term has all committed
+        // entries.
+        let raft = cx.replica.raft();
+        let is_newer = notice.applied >= cx.replica.membership_index();
+        let is_from_leader = notice.run == FROM_LEADER && term >= raft.term();
+        let is_current = is_newer && (cx.replica.is_member() || is_from_leader)
+            || is_from_leader && term > raft.term();
+        if !is_current {
+            return;
+        }
+
+        // This node's own leader has just replicated to it, so that leader has committed the removal.
+        let is_own_leader = raft.leader() == Some(from) && term == raft.term();
+        let at = if is_own_leader || beachdb_base::planted!(OneNoticeRemoves) {
+            notice.applied
+        } else if let Some(at) = self.count(cx, from, notice.applied) {
+            at
+        } else {
+            return;
+        };
+        cx.replica.lifecycle_mut().removed(Removal { at, members: Some(members) });
+    }
+
+    /// Counts a notice. If most other voters agree, returns an index that all of them have applied.
+    fn count(&mut self, cx: &Context, from: ReplicaId, applied: LogIndex) -> Option<LogIndex> {
+        // A voter repeats its notice for as long as it lacks this node.
+        let raft = cx.replica.raft();
+        self.received.insert(from, (cx.now, applied));
+        self.received.retain(|sender, (arrived_at, _)| {
+            raft.membership().is_voter(*sender) && cx.now.since(*arrived_at) < FACTS_AGE_NS
+        });
+
+        if !are_most_other_voters(raft, |voter| self.received.contains_key(&voter)) {
+            return None;
+        }
+        self.received.values().map(|(_, applied)| *applied).min()
+    }
 }
 
 /// The linked nodes that have data of this cluster, and are not members.
@@ -72,23 +130,12 @@ fn non_members(cx: &Context) -> impl Iterator<Item = ReplicaId> {
     with_data.map(|facts| facts.replica).filter(|replica| members.replica(*replica).is_none())
 }
 
-/// Takes a PROPOSE without a number, which may be a notice.
-pub(crate) fn take_notice(cx: &mut Context, term: Term, notice: &Proposal) {
-    let [entry] = &notice.batches[..] else { return };
-    let Some(Ok(members)) = Membership::from_entry(entry) else { return };
-    if members.replica(cx.replica.id()).is_some() {
-        return;
-    }
-
-    // The sender must know the entry that has added this node. If this log lacks that entry, only
-    // the present leader is certain to have it. A leader of a later term has all committed entries.
-    let own_term = cx.replica.raft().term();
-    let is_newer = notice.applied >= cx.replica.membership_index();
-    let is_from_leader = notice.run == FROM_LEADER && term >= own_term;
-    if is_newer && (cx.replica.is_member() || is_from_leader) || is_from_leader && term > own_term {
-        let removal = Removal { at: notice.applied, members: Some(members) };
-        cx.replica.lifecycle_mut().removed(removal);
-    }
+/// Whether `reports` holds for most of the other voters. A single voter is never enough, even in a
+/// cluster of two.
+pub(crate) fn are_most_other_voters(raft: &Raft, reports: impl Fn(ReplicaId) -> bool) -> bool {
+    let others = || raft.membership().voters().filter(|voter| *voter != raft.id());
+    let count = others().filter(|voter| reports(*voter)).count();
+    count >= 2 && 2 * count > others().count()
 }
 
 /// Whether most of the other voters have another incarnation under this node's number.
@@ -108,12 +155,10 @@ fn is_replaced(cx: &Context) -> bool {
         return false;
     }
 
-    let others = || raft.membership().voters().filter(|voter| *voter != me);
-    let denies = |voter: &ReplicaId| {
+    are_most_other_voters(raft, |voter| {
         let facts = cx.replica.peers().linked().get(&voter.node);
-        facts.is_some_and(|it| it.replica == *voter && ![0, me.incarnation].contains(&it.known))
-    };
-    others().filter(denies).count() > others().count() / 2
+        facts.is_some_and(|it| it.replica == voter && ![0, me.incarnation].contains(&it.known))
+    })
 }
 
 impl Feature for Removals {
