@@ -167,6 +167,7 @@ impl Router {
     /// the position of the event's first action.
     fn end_event(&mut self, result: Result<(), FatalError>, first: usize) {
         let Self { cx, requests, cluster, .. } = self;
+        cx.replica.follow_log();
         cluster.transfers.check_handover(cx, requests);
         if cx.replica.lifecycle().barrier().is_some() {
             requests.refuse_waiting(cx);
@@ -267,7 +268,9 @@ impl Router {
     }
 
     fn apply(&mut self, entries: &[Entry]) -> Result<(), FatalError> {
-        self.requests.apply(&mut self.cx, entries, |cx, entry| self.cluster.applied(cx, entry))
+        self.requests.apply(&mut self.cx, entries, |cx, entry| self.cluster.applied(cx, entry))?;
+        self.cx.replica.follow_log();
+        Ok(())
     }
 
     /// Passes the completion of a job to its owner.

@@ -56,7 +56,11 @@ impl Core {
 
     /// Updates the node's state after the members or the roster may have changed.
     pub fn follow_rows(&mut self) {
-        self.lifecycle.follow(self.identity.replica(), &self.replicated, self.raft.membership());
+        self.lifecycle.follow_rows(
+            self.identity.replica(),
+            &self.replicated,
+            self.raft.membership(),
+        );
     }
 
     /// Whether no other node votes.

@@ -1,4 +1,4 @@
-//! [`Lifecycle`]: decides the [`NodeState`], on which every request, probe, and report depends.
+//! [`Lifecycle`]: stores the [`NodeState`], on which every request, probe, and report depends.
 //!
 //! ```text
 //!  empty directory ─┬─ lists only itself ─▶ BLANK ──── no claim ────┐
@@ -21,6 +21,7 @@
 //! [`health`](crate::cluster::health) decides whether a node is unhealthy.
 //!
 //! Invariants:
+//! - After the start, only a named transition changes the state. Each one asserts where it begins.
 //! - The flags are read once, and they matter only while the node knows no members.
 //! - Three states are [barriers](Lifecycle::barrier). Raft could serve in them, but must not. A
 //!   request is checked again when it is executed, because the state may change while it waits.
@@ -33,7 +34,6 @@ use crate::identity::{Claim, Identity, IdentityFile, Origin};
 use crate::replica::rows::Replicated;
 use beachdb_base::limits::NEW_CLUSTER_MS;
 use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
-use beachdb_raft::Raft;
 use std::fmt;
 
 /// An initial voter counts as a rival for this long after its last such answer.
@@ -149,72 +149,88 @@ impl fmt::Display for Unhealthy {
     }
 }
 
-/// The facts from which the state follows.
+/// A [`NodeState`], with the data that only this state has.
+#[derive(Debug)]
+enum State {
+    Blank,
+    /// This state and the next one keep a claim, because the advice for the operator needs it.
+    Forming(Option<Claim>),
+    Joining(Option<Claim>),
+    Replaying,
+    Restored(Wait),
+    Serving,
+    Unhealthy,
+    /// The [`Origin`] names the cause.
+    Conflict,
+    Removed(Removal),
+}
+
+/// What a restored node waits for, in this order.
+#[derive(Debug)]
+enum Wait {
+    /// The answers to its inquiry.
+    Inquiry,
+    /// IDENTITY must record that there is no rival, because the node must not yield after a crash.
+    Record,
+    /// A majority of the initial voters. One of them may have answered as a rival, at this time and
+    /// address.
+    Majority { rival: Option<(Nanos, String)> },
+}
+
+/// The state of a node, and the history that its next transition depends on.
 #[derive(Debug)]
 pub(crate) struct Lifecycle {
-    /// The state while the node knows no members.
-    without_members: NodeState,
+    state: State,
     origin: Option<Origin>,
-    /// The hash of the imported data, if the directory has a seed.
-    seed_hash: Option<u64>,
-    /// When this process has founded or formed the cluster.
-    founded_at: Option<Nanos>,
-    /// An inquiry has found no rival. The node serves only after IDENTITY records this, because it
-    /// must not yield after a crash.
-    awaits_record: bool,
-    /// When and where an initial voter last answered as a rival.
-    listed_rival: Option<(Nanos, String)>,
-    /// The claim that has stopped the founding or the service.
-    claim: Option<Claim>,
-    removal: Option<Removal>,
+    /// A claim has reached the blank node, so its directory never founds a cluster.
+    must_join: bool,
     /// An applied membership has included this replica since the start.
     was_member: bool,
-    barrier: Option<NodeState>,
-    /// A node that is still replaying can be unhealthy too.
+    /// When this process has founded or formed the cluster.
+    founded_at: Option<Nanos>,
+    /// The hash of the imported data, if the directory has a seed.
+    seed_hash: Option<u64>,
+    /// The verdict of `health`. It also sends clients away from a node that is still replaying.
     unhealthy: Option<Unhealthy>,
     /// The data directory does not record the state yet.
     has_changed: bool,
 }
 
+/// The start, and the record in IDENTITY.
 impl Lifecycle {
     /// `joins`: the directory was created to join a cluster. `has_new_log`: no earlier start has
     /// decided how the log begins.
     pub fn new(bootstrap: &Bootstrap, joins: bool, has_new_log: bool) -> Self {
-        let without_members = match bootstrap {
-            _ if joins => NodeState::Joining,
-            Bootstrap::Initial(_) if !bootstrap.is_lone() => NodeState::Forming,
-            Bootstrap::Initial(_) if has_new_log => NodeState::Blank,
-            _ => NodeState::Joining,
+        let state = match bootstrap {
+            _ if joins => State::Joining(None),
+            Bootstrap::Initial(_) if !bootstrap.is_lone() => State::Forming(None),
+            Bootstrap::Initial(_) if has_new_log => State::Blank,
+            _ => State::Joining(None),
         };
         Self {
-            without_members,
+            state,
             origin: None,
-            seed_hash: None,
-            founded_at: None,
-            awaits_record: false,
-            has_changed: false,
-            listed_rival: None,
-            claim: None,
-            removal: None,
+            must_join: false,
             was_member: false,
-            barrier: None,
+            founded_at: None,
+            seed_hash: None,
             unhealthy: None,
+            has_changed: false,
         }
     }
 
     /// Takes the state that the data directory records. `members_at` is the index of the last
     /// applied membership.
     pub fn resume(&mut self, origin: Option<Origin>, left: Option<LogIndex>, members_at: LogIndex) {
+        assert!(self.origin.is_none() && !self.has_changed, "the node has taken no step yet");
         self.origin = origin;
         match origin {
-            Some(Origin::Claimed(claim)) => {
-                self.claim = Some(claim);
-                self.barrier = Some(NodeState::Conflict);
-            }
-            Some(Origin::Rival(_)) => self.barrier = Some(NodeState::Conflict),
-            Some(Origin::Inquiring) => self.barrier = Some(NodeState::Restored),
+            Some(Origin::Claimed(_) | Origin::Rival(_)) => self.state = State::Conflict,
+            Some(Origin::Inquiring) => self.state = State::Restored(Wait::Inquiry),
             Some(Origin::Empty | Origin::Restore) | None => {}
         }
+
+        // The replica may have been added again just before a crash.
         match left {
             Some(at) if at < members_at && self.was_member => self.has_changed = true,
             Some(at) => self.removed(Removal { at, members: None }),
@@ -234,40 +250,263 @@ impl Lifecycle {
 
     /// The IDENTITY that keeps the state across a restart.
     pub fn record(&self, mut identity: Identity) -> IdentityFile {
-        identity.joining |= self.claim.is_some()
-            && self.without_members == NodeState::Joining
-            && self.origin.is_none();
-        let left = self.removal.as_ref().map(|removal| removal.at);
+        identity.joining |= self.must_join;
+        let left = self.removal().map(|removal| removal.at);
         IdentityFile { origin: self.origin, left, ..IdentityFile::settled(identity) }
     }
+}
 
-    pub fn state(&self, raft: &Raft, has_caught_up: bool) -> NodeState {
-        if let Some(barrier) = self.barrier {
-            barrier
-        } else if has_caught_up && self.unhealthy.is_some() {
-            NodeState::Unhealthy
+/// The transitions.
+impl Lifecycle {
+    /// The log has a membership without this replica, or has lost the one with it.
+    fn transition_to_joining(&mut self) {
+        assert!(matches!(self.state, State::Blank | State::Forming(_) | State::Replaying));
+        self.state = State::Joining(None);
+    }
+
+    /// A cluster has claimed the node before it has founded its own.
+    fn transition_to_joining_by_claim(&mut self, claim: Claim) {
+        assert!(matches!(self.state, State::Blank));
+        assert!(self.founded_at.is_none() && !self.was_member);
+
+        self.state = State::Joining(Some(claim));
+        self.origin = None;
+        self.must_join = true;
+        self.has_changed = true;
+    }
+
+    /// The node has become a member, or has left a barrier.
+    fn transition_to_replaying(&mut self) {
+        assert!(matches!(
+            self.state,
+            State::Blank
+                | State::Forming(_)
+                | State::Joining(_)
+                | State::Restored(Wait::Majority { .. })
+                | State::Removed(_)
+        ));
+        assert_ne!(self.origin, Some(Origin::Inquiring));
+
+        self.has_changed |= matches!(self.state, State::Removed(_));
+        self.state = State::Replaying;
+    }
+
+    /// The node has caught up, or has recovered.
+    fn transition_to_serving(&mut self) {
+        assert!(matches!(self.state, State::Replaying | State::Unhealthy));
+        assert!(self.unhealthy.is_none());
+        self.state = State::Serving;
+    }
+
+    fn transition_to_unhealthy(&mut self) {
+        assert!(matches!(self.state, State::Replaying | State::Serving));
+        assert!(self.unhealthy.is_some());
+        self.state = State::Unhealthy;
+    }
+
+    /// The applied roster lacks a majority of the initial voters.
+    fn transition_to_restored(&mut self) {
+        assert!(self.barrier().is_none());
+        self.state = State::Restored(Wait::Majority { rival: None });
+    }
+
+    /// The node has made a second cluster. No transition leaves this state.
+    fn transition_to_conflict(&mut self, cause: Origin) {
+        match cause {
+            Origin::Claimed(_) => {
+                assert!(matches!(self.state, State::Replaying | State::Serving));
+                assert!(self.was_founded_empty(), "a claim never stops a cluster with old data");
+            }
+            Origin::Rival(_) => assert!(self.is_inquiring(), "a rival never stops a serving node"),
+            _ => unreachable!("only a claim or a rival causes a conflict"),
+        }
+
+        self.state = State::Conflict;
+        self.origin = Some(cause);
+        self.has_changed = true;
+    }
+
+    fn transition_to_removed(&mut self, removal: Removal) {
+        assert!(!self.state().is_out_of_service());
+        log::warn!(
+            "cluster: this node was removed, and serves only its status index={}",
+            removal.at
+        );
+
+        // A removed node serves no clients, so it needs no inquiry.
+        self.origin.take_if(|origin| *origin == Origin::Inquiring);
+        self.state = State::Removed(removal);
+        self.has_changed = true;
+    }
+}
+
+/// The events that cause them.
+impl Lifecycle {
+    /// Whether the next transition depends on the log, so [`Lifecycle::follow_log`] must be called.
+    pub const fn follows_log(&self) -> bool {
+        matches!(
+            self.state,
+            State::Blank | State::Forming(_) | State::Joining(_) | State::Replaying
+        )
+    }
+
+    /// The log or its replay has advanced. `newest` is the last membership in the log.
+    pub fn follow_log(&mut self, me: ReplicaId, newest: &Membership, has_caught_up: bool) {
+        assert!(self.follows_log());
+
+        // A membership counts from its append, so a truncation can undo it.
+        let belongs = has_caught_up || newest.replica(me).is_some();
+        match self.state {
+            State::Replaying if belongs => {}
+            _ if belongs => self.transition_to_replaying(),
+            State::Joining(_) => {}
+            State::Blank | State::Forming(_) if newest.is_empty() => {}
+            _ => self.transition_to_joining(),
+        }
+
+        if has_caught_up && self.unhealthy.is_some() {
+            self.transition_to_unhealthy();
         } else if has_caught_up {
-            NodeState::Serving
-        } else if raft.membership().is_empty() {
-            self.without_members
-        } else if raft.membership().replica(raft.id()).is_none() {
-            NodeState::Joining
-        } else {
-            NodeState::Replaying
+            self.transition_to_serving();
+        }
+    }
+
+    /// The applied members or the roster have changed. `newest` is the last membership in the log.
+    pub fn follow_rows(&mut self, me: ReplicaId, rows: &Replicated, newest: &Membership) {
+        let Some((set_at, members)) = rows.members() else { return };
+
+        // A node that joins also applies memberships from before it was added.
+        if members.replica(me).is_some() {
+            self.was_member = true;
+            if self.removal().is_some_and(|removal| removal.at < *set_at) {
+                self.transition_to_replaying();
+            }
+        } else if self.was_member && newest.replica(me).is_none() {
+            self.removed(Removal { at: *set_at, members: Some(members.clone()) });
+        }
+
+        // The roster of a restored cluster names the voters that it waits for.
+        let waits =
+            rows.roster().awaits_majority(members) && !beachdb_base::planted!(RestoredServesAlone);
+        match self.state {
+            State::Restored(Wait::Majority { .. }) if !waits => self.transition_to_replaying(),
+            _ if waits && self.barrier().is_none() => self.transition_to_restored(),
+            _ => {}
+        }
+    }
+
+    pub fn set_unhealthy(&mut self, unhealthy: Option<Unhealthy>) {
+        self.unhealthy = unhealthy;
+        match (&self.state, unhealthy) {
+            (State::Serving, Some(_)) => self.transition_to_unhealthy(),
+            (State::Unhealthy, None) => self.transition_to_serving(),
+            _ => {}
+        }
+    }
+
+    /// This process has begun the log of a new cluster.
+    pub const fn founded(&mut self, now: Nanos) {
+        self.founded_at = Some(now);
+    }
+
+    /// Another cluster has claimed the replica `me`. Returns whether the state changes.
+    ///
+    /// A claim for another number never stops a cluster, because its address may be mistyped. For
+    /// the same reason, the list of a restored cluster stops only a cluster that is new.
+    pub fn claimed(
+        &mut self,
+        now: Nanos,
+        claim: Claim,
+        me: ReplicaId,
+        newest: &Membership,
+    ) -> bool {
+        let has_own_number = claim.member == me.node;
+        let is_meant =
+            has_own_number || claim.member == NodeId::ZERO && self.has_founded_recently(now);
+        let is_lone_founder = self.was_founded_empty() && newest.voters().eq([me]);
+
+        match &mut self.state {
+            State::Blank => self.transition_to_joining_by_claim(claim),
+            State::Replaying | State::Serving if is_lone_founder && is_meant => {
+                self.transition_to_conflict(Origin::Claimed(claim));
+            }
+            State::Forming(kept) | State::Joining(kept) if !has_own_number => {
+                // No handshake shows this number, and the advice for the operator needs it.
+                *kept = Some(claim);
+                return false;
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    pub fn end_inquiry(&mut self, rival: Option<NodeId>) {
+        assert!(self.is_inquiring());
+        if let Some(rival) = rival {
+            return self.transition_to_conflict(Origin::Rival(rival));
+        }
+        self.state = State::Restored(Wait::Record);
+        self.origin = None;
+        self.has_changed = true;
+    }
+
+    /// IDENTITY was written. The next call of [`Lifecycle::follow_rows`] may lift the barrier.
+    pub fn recorded(&mut self) {
+        if let State::Restored(wait @ Wait::Record) = &mut self.state {
+            *wait = Wait::Majority { rival: None };
+        }
+    }
+
+    pub fn found_listed_rival(&mut self, now: Nanos, address: String) {
+        if let State::Restored(Wait::Majority { rival }) = &mut self.state {
+            *rival = Some((now, address));
+        }
+    }
+
+    pub fn expire_listed_rival(&mut self, now: Nanos) {
+        if let State::Restored(Wait::Majority { rival }) = &mut self.state {
+            rival.take_if(|(found_at, _)| now.since(*found_at) >= LISTED_RIVAL_NS);
+        }
+    }
+
+    /// The removal of this replica is committed.
+    pub fn removed(&mut self, removal: Removal) {
+        if !self.state().is_out_of_service() {
+            self.transition_to_removed(removal);
+        }
+    }
+
+    pub const fn set_seed_hash(&mut self, hash: u64) {
+        self.seed_hash = Some(hash);
+    }
+}
+
+/// Questions.
+impl Lifecycle {
+    pub const fn state(&self) -> NodeState {
+        match self.state {
+            State::Blank => NodeState::Blank,
+            State::Forming(_) => NodeState::Forming,
+            State::Joining(_) => NodeState::Joining,
+            State::Replaying => NodeState::Replaying,
+            State::Restored(_) => NodeState::Restored,
+            State::Serving => NodeState::Serving,
+            State::Unhealthy => NodeState::Unhealthy,
+            State::Conflict => NodeState::Conflict,
+            State::Removed(_) => NodeState::Removed,
         }
     }
 
     /// The state, if it forbids requests that Raft would serve: restored, conflict, or removed.
     pub const fn barrier(&self) -> Option<NodeState> {
-        self.barrier
+        match self.state {
+            State::Restored(_) | State::Conflict | State::Removed(_) => Some(self.state()),
+            _ => None,
+        }
     }
 
     pub const fn unhealthy(&self) -> Option<Unhealthy> {
         self.unhealthy
-    }
-
-    pub const fn set_unhealthy(&mut self, unhealthy: Option<Unhealthy>) {
-        self.unhealthy = unhealthy;
     }
 
     /// Whether the node is unhealthy, and another member serves.
@@ -275,24 +514,13 @@ impl Lifecycle {
         matches!(self.unhealthy, Some(Unhealthy { serving: Some(_), .. }))
     }
 
+    /// The claim that has stopped the founding or the service.
     pub const fn claim(&self) -> Option<Claim> {
-        self.claim
-    }
-
-    pub const fn seed_hash(&self) -> Option<u64> {
-        self.seed_hash
-    }
-
-    pub const fn set_seed_hash(&mut self, hash: u64) {
-        self.seed_hash = Some(hash);
-    }
-
-    pub const fn was_founded_empty(&self) -> bool {
-        matches!(self.origin, Some(Origin::Empty))
-    }
-
-    pub const fn is_inquiring(&self) -> bool {
-        matches!(self.origin, Some(Origin::Inquiring))
+        match (&self.state, self.origin) {
+            (State::Forming(claim) | State::Joining(claim), _) => *claim,
+            (_, Some(Origin::Claimed(claim))) => Some(claim),
+            _ => None,
+        }
     }
 
     pub const fn rival(&self) -> Option<NodeId> {
@@ -302,118 +530,42 @@ impl Lifecycle {
         }
     }
 
-    pub const fn founded(&mut self, now: Nanos) {
-        self.founded_at = Some(now);
+    /// The address of an initial voter that serves another cluster, while this one still waits.
+    pub fn listed_rival(&self) -> Option<&str> {
+        match &self.state {
+            State::Restored(Wait::Majority { rival: Some((_, address)) }) => Some(address),
+            _ => None,
+        }
+    }
+
+    pub const fn removal(&self) -> Option<&Removal> {
+        match &self.state {
+            State::Removed(removal) => Some(removal),
+            _ => None,
+        }
+    }
+
+    pub const fn is_inquiring(&self) -> bool {
+        matches!(self.state, State::Restored(Wait::Inquiry))
+    }
+
+    /// Whether the node inquires, or has yet to record the result.
+    pub const fn awaits_inquiry(&self) -> bool {
+        matches!(self.state, State::Restored(Wait::Inquiry | Wait::Record))
+    }
+
+    pub const fn was_founded_empty(&self) -> bool {
+        matches!(self.origin, Some(Origin::Empty))
     }
 
     pub fn has_founded_recently(&self, now: Nanos) -> bool {
         self.founded_at.is_some_and(|at| now.since(at) / 1_000_000 < NEW_CLUSTER_MS)
     }
 
-    pub fn found_listed_rival(&mut self, now: Nanos, address: String) {
-        self.listed_rival = Some((now, address));
-    }
-
-    pub fn expire_listed_rival(&mut self, now: Nanos) {
-        self.listed_rival.take_if(|(found_at, _)| now.since(*found_at) >= LISTED_RIVAL_NS);
-    }
-
-    /// The address of an initial voter that serves another cluster, while this one still waits.
-    pub fn listed_rival(&self) -> Option<&str> {
-        match (self.barrier, &self.listed_rival) {
-            (Some(NodeState::Restored), Some((_, address))) => Some(address),
-            _ => None,
-        }
-    }
-
-    /// Whether only an inquiry keeps the node from serving.
-    pub const fn awaits_inquiry(&self) -> bool {
-        self.is_inquiring() || self.awaits_record
-    }
-
-    /// IDENTITY was written. The next call of [`Lifecycle::follow`] may lift the barrier.
-    pub const fn recorded(&mut self) {
-        self.awaits_record = false;
-    }
-
-    pub fn end_inquiry(&mut self, rival: Option<NodeId>) {
-        assert!(self.is_inquiring());
-        self.origin = rival.map(Origin::Rival);
-        self.has_changed = true;
-        self.awaits_record = rival.is_none();
-        if rival.is_some() {
-            self.barrier = Some(NodeState::Conflict);
-        }
-    }
-
-    pub const fn removal(&self) -> Option<&Removal> {
-        self.removal.as_ref()
-    }
-
-    /// Another cluster has claimed this node, which has `state`. Returns whether the state changes.
-    ///
-    /// A claim for another number never stops a cluster, because its address may be mistyped. For
-    /// the same reason, the list of a restored cluster stops only a cluster that is new.
-    pub fn claimed(&mut self, now: Nanos, claim: Claim, state: NodeState, raft: &Raft) -> bool {
-        let has_own_number = claim.member == raft.id().node;
-        let is_meant =
-            has_own_number || claim.member == NodeId::ZERO && self.has_founded_recently(now);
-        let is_lone_founder =
-            self.was_founded_empty() && raft.membership().voters().eq([raft.id()]);
-        match state {
-            NodeState::Blank => {
-                self.without_members = NodeState::Joining;
-                self.origin = None;
-            }
-            NodeState::Replaying | NodeState::Serving if is_lone_founder && is_meant => {
-                self.barrier = Some(NodeState::Conflict);
-                self.origin = Some(Origin::Claimed(claim));
-            }
-            NodeState::Forming | NodeState::Joining if !has_own_number => {
-                // No handshake shows this number, and the advice for the operator needs it.
-                self.claim = Some(claim);
-                return false;
-            }
-            _ => return false,
-        }
-        self.claim = Some(claim);
-        self.has_changed = true;
-        true
-    }
-
-    /// The removal of this replica is committed.
-    pub fn removed(&mut self, removal: Removal) {
-        if self.barrier.is_some_and(NodeState::is_out_of_service) {
-            return;
-        }
-        log::warn!(
-            "cluster: this node was removed, and serves only its status index={}",
-            removal.at
-        );
-        self.removal = Some(removal);
-        self.has_changed = true;
-        self.barrier = Some(NodeState::Removed);
-    }
-
-    /// The applied state has changed. `newest` is the last membership in the log.
-    pub fn follow(&mut self, me: ReplicaId, rows: &Replicated, newest: &Membership) {
-        let Some((set_at, members)) = rows.members() else { return };
-        if self.barrier == Some(NodeState::Conflict) {
-            return;
-        }
-
-        // A node that joins also applies memberships from before it was added.
-        if members.replica(me).is_some() {
-            self.was_member = true;
-            self.has_changed |= self.removal.take_if(|removal| removal.at < *set_at).is_some();
-        } else if self.was_member && newest.replica(me).is_none() {
-            self.removed(Removal { at: *set_at, members: Some(members.clone()) });
-        }
-
-        if self.removal.is_none() {
-            let waits = (self.awaits_inquiry() || rows.roster().awaits_majority(members))
-                && !beachdb_base::planted!(RestoredServesAlone);
-            self.barrier = waits.then_some(NodeState::Restored);
-        }
+    pub const fn seed_hash(&self) -> Option<u64> {
+        self.seed_hash
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -158,6 +158,9 @@ impl Replica {
             tally: Tally::default(),
         };
         core.follow_rows();
+        if core.lifecycle.follows_log() {
+            core.lifecycle.follow_log(core.raft.id(), core.raft.membership(), false);
+        }
         Self {
             io: RaftIo::new(core.log.last().0),
             peers: Peers::default(),
@@ -642,14 +645,23 @@ impl Replica {
 
     /// Another cluster has claimed this node. Returns whether its state changes.
     pub fn claimed(&mut self, now: Nanos, claim: crate::identity::Claim) -> bool {
-        let state = self.state();
-        self.core.lifecycle.claimed(now, claim, state, &self.core.raft)
+        self.core.lifecycle.claimed(now, claim, self.core.raft.id(), self.core.raft.membership())
+    }
+
+    /// Updates the node's state after the log or its replay may have advanced.
+    pub fn follow_log(&mut self) {
+        if self.core.lifecycle.follows_log() {
+            let has_caught_up = self.has_caught_up();
+            let Core { lifecycle, raft, .. } = &mut self.core;
+            lifecycle.follow_log(raft.id(), raft.membership(), has_caught_up);
+        }
     }
 
     /// IDENTITY has the node's state.
     pub fn state_recorded(&mut self) {
         self.core.lifecycle.recorded();
         self.core.follow_rows();
+        self.follow_log();
     }
 
     pub fn peer_down(&mut self, now: Nanos, peer: ReplicaId) {
@@ -683,6 +695,7 @@ impl Replica {
             Start { hard_state: HardState::default(), applied: LogIndex::ZERO, memberships };
         core.raft = Raft::new(&core.config.raft_config(core.id()), start, &*core.log);
         core.follow_rows();
+        self.follow_log();
     }
 
     /// This node is still blank after a restart, so it belongs to no cluster.
@@ -790,8 +803,8 @@ impl Replica {
         self.core.raft.role() == Role::Leader
     }
 
-    pub fn state(&self) -> NodeState {
-        self.core.lifecycle.state(&self.core.raft, self.has_caught_up())
+    pub const fn state(&self) -> NodeState {
+        self.core.lifecycle.state()
     }
 
     /// The entry that set the newest membership.
