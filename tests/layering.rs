@@ -5,8 +5,8 @@
 //! so that comments and strings do not count, and checks each path, including those in
 //! nested `use a::{b, c::d}` trees and in macro bodies:
 //!
-//! - `mio` and `signal-hook-mio` are used only in `server`; `std::net` in `server`, `client`, and
-//!   `base::address`, which parses addresses;
+//! - `mio` is used only in `server::net`, and `signal-hook-mio` in `server`; `std::net` in
+//!   `server`, `client`, `env::net`, and `base::address`, which parses addresses;
 //! - the file system, clocks, threads, and random sources are used only in `env::os`, seeded
 //!   generators also in `env::sim`. The client, which is never simulated, starts the thread that
 //!   renews leases;
@@ -34,8 +34,8 @@ use std::path::{Path, PathBuf};
 /// What only some crates use: path prefix, the crates or modules that may name it, what others use
 /// instead, and whether the rule holds for test code too.
 const WORLD: [(&str, &[&str], &str, bool); 15] = [
-    ("mio", &["server"], "only the event loop knows sockets", true),
-    ("h2", &["server"], "it reads the clock, so it stays outside of what the simulator runs", true),
+    ("mio", &["server::net"], "use env::net::Network", true),
+    ("h2", &["server"], "only the server speaks HTTP/2", true),
     (
         "tokio",
         &["server::clients::etcd"],
@@ -45,7 +45,7 @@ const WORLD: [(&str, &[&str], &str, bool); 15] = [
     ("signal_hook_mio", &["server"], "only the event loop knows signals", true),
     (
         "std::net",
-        &["server", "client", "base::address"],
+        &["server", "client", "base::address", "env::net"],
         "sockets belong to server and client, and texts of addresses to base::address",
         true,
     ),
@@ -748,7 +748,7 @@ fn what_is_allowed_is_not_reported() {
         "use rand::rngs::Xoshiro256PlusPlus; fn f(rand: u64) { g(rand) }",
     );
     assert_fine(
-        "src/server/lib.rs",
+        "src/server/net/mod.rs",
         "use mio::Poll; use std::net::TcpListener; use beachdb_node::Node;",
     );
     assert_fine("src/client/lib.rs", "use std::net::TcpStream; use beachdb_proto::frame;");

@@ -1,5 +1,5 @@
-//! L1: time, random numbers, the file system, and background jobs. Each is a small trait with a
-//! real and a simulated implementation.
+//! L1: time, random numbers, the file system, background jobs, and the network. Each is a small
+//! trait with a real and a simulated implementation.
 //!
 //! | trait | real ([`os`]) | simulated ([`sim`]) |
 //! |---|---|---|
@@ -7,6 +7,7 @@
 //! | [`Random`] | seeded from the OS | seeded from the run |
 //! | [`Disk`], [`File`] | the file system | a crash loses, tears, or reorders un-synced data |
 //! | [`Jobs`] | one to three helper threads for each lane | run at a chosen moment by the test |
+//! | `Network` | mio, in the crate `server` | byte streams with faults, in the simulator |
 //!
 //! Architecture invariant: `std::fs`, `Instant::now`, `SystemTime::now`, threads, and random
 //! devices appear in `env::os` and nowhere else in this library.
@@ -19,6 +20,8 @@ mod compat;
 #[cfg(test)]
 mod conformance;
 mod memory;
+#[doc(hidden)]
+pub mod net;
 pub mod os;
 mod reserve;
 mod reserve_file;

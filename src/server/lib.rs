@@ -4,13 +4,14 @@
 //! | Module | Content |
 //! |---|---|
 //! | `daemon` | The start and the end of the process, with one loop for each region |
-//! | `event_loop` | The mio loop: turns, fairness, limits, timers, signals |
+//! | `event_loop` | The loop: turns, fairness, limits, timers, signals |
 //! | `clients` | A client [`connection`], the transports of etcd's API, logins, request records |
 //! | `peers` | The links to the other nodes, and the messages on them |
 //! | `offline` | The commands [`health`], [`recover`], [`rejoin`], and [`restore`]; [`etcd_dir`] |
 //! | `settings` | The [`config`], [`etcd_flags`], and the reload after SIGHUP |
 //! | `observation` | The log, [`metrics`], the HTTP port, and the flight recorder |
-//! | `net` | Listeners, sockets, [`tls_config`], and HTTP/1.1 framing |
+//! | `net` | The real network on mio, listeners, [`tls_config`], and HTTP/1.1 framing |
+//! | `internal` | The server on another system, for the simulator |
 //! | `compat` | Released items that the server no longer needs |
 //!
 //! Architecture invariant: only this crate uses mio, and only this crate and the crate `client` use
@@ -21,6 +22,8 @@ mod clients;
 mod compat;
 mod daemon;
 mod event_loop;
+#[doc(hidden)]
+pub mod internal;
 mod net;
 mod observation;
 mod offline;

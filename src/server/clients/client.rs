@@ -4,12 +4,10 @@ use crate::clients::caller::{Caller, Usage};
 use crate::clients::connection::Connection;
 use crate::net::transport::Transport;
 use beachdb_base::Nanos;
-use mio::event::Event;
-use mio::{Interest, Token};
+use beachdb_env::net::{Event, Stream};
 use slotmap::{Key, KeyData};
 use std::io::{self, Read};
 use std::net::SocketAddr;
-use std::os::fd::BorrowedFd;
 
 /// The size of a read in a batch, or while the server holds much incomplete input.
 pub const SMALL_READ_BYTES: usize = 4 << 10;
@@ -39,9 +37,9 @@ impl ClientKey {
     pub fn number(self) -> u64 {
         self.data().as_ffi()
     }
-    /// The same as mio's token.
-    pub fn token(self) -> Token {
-        Token(self.number() as usize)
+    /// The token of its socket.
+    pub fn token(self) -> usize {
+        self.number() as usize
     }
     /// The key with this number. If no key has the number, the result names no connection.
     pub fn of(number: u64) -> Self {
@@ -50,13 +48,6 @@ impl ClientKey {
         if key.number() == number { key } else { Self::null() }
     }
 }
-
-/// What mio reports of a connection; an urgent byte counts as readable, too.
-#[cfg(target_os = "linux")]
-pub const EVENTS: Interest = Interest::READABLE.add(Interest::WRITABLE).add(Interest::PRIORITY);
-/// What mio reports of a connection. Here it does not report urgent bytes.
-#[cfg(not(target_os = "linux"))]
-pub const EVENTS: Interest = Interest::READABLE.add(Interest::WRITABLE);
 
 /// Whether a short read has emptied a socket, so that the next byte brings the next edge.
 ///
@@ -72,12 +63,10 @@ pub struct ShortReads {
 
 impl ShortReads {
     /// Records an edge, and returns whether the socket should be read.
-    pub fn note(&mut self, event: &Event) -> bool {
-        let closed = event.is_read_closed() || event.is_error();
-        self.closed |= closed;
-        // On systems that do not report urgent bytes, any read may have stopped before one.
-        self.urgent |= event.is_priority() || cfg!(not(target_os = "linux"));
-        event.is_readable() || closed
+    pub fn note(&mut self, event: Event) -> bool {
+        self.closed |= event.is_closed;
+        self.urgent |= event.is_urgent;
+        event.is_readable || event.is_closed
     }
 
     /// Reads once, and sets `readable` to whether more may follow without another edge. Returns
@@ -175,14 +164,14 @@ impl Client {
     }
 
     /// The socket, if its turn begins with a read that a batch can do.
-    pub fn for_small_read(&self) -> Option<BorrowedFd<'_>> {
+    pub fn for_small_read(&self) -> Option<&dyn Stream> {
         let reads_first =
             self.wants_read() && !self.connection.can_resume() && self.lingering.is_none();
         self.socket.plain().filter(|_| reads_first && self.read_sizes.are_small())
     }
 
     /// The socket and its output, if a batch can send that.
-    pub fn for_small_write(&self) -> Option<(BorrowedFd<'_>, &[u8])> {
+    pub fn for_small_write(&self) -> Option<(&dyn Stream, &[u8])> {
         self.socket.plain().zip(self.connection.output().as_slice())
     }
 
@@ -217,7 +206,7 @@ mod tests {
             let number = key.number();
             assert!(number >= 1 << 32, "{number:#x} may be the token of a listener or a peer");
             assert!(seen.insert(number), "{number:#x} had an earlier connection");
-            assert_eq!((ClientKey::of(number), key.token().0 as u64), (key, number));
+            assert_eq!((ClientKey::of(number), key.token() as u64), (key, number));
             assert_eq!(clients.get(ClientKey::of(number)), Some(&round));
             clients.remove(key);
             assert_eq!(clients.get(ClientKey::of(number)), None, "a late answer finds nobody");

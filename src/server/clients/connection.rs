@@ -159,6 +159,11 @@ pub trait Sink {
     fn login_time_s(&self) -> u64 {
         beachdb_env::os::wall_clock().as_secs()
     }
+    /// The source of login tokens and salts.
+    #[doc(hidden)]
+    fn random(&self) -> Box<dyn beachdb_env::Random> {
+        Box::new(beachdb_env::os::OsRandom::new())
+    }
     /// Whether this connection uses TLS.
     #[doc(hidden)]
     fn uses_tls(&self) -> bool {

@@ -24,8 +24,6 @@ use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_env::Random;
-use beachdb_env::os::OsRandom;
 use beachdb_etcd::internal::{Accounts, Availability, Health, NodePort};
 use beachdb_etcd::{
     CallObserver, Calls, Codec, Condition, Head, LoginInputs, NodeView, Opening, Refusal,
@@ -116,7 +114,7 @@ impl Accounts for Node<'_> {
     }
 
     fn login_inputs(&mut self) -> LoginInputs {
-        let mut random = OsRandom::new();
+        let mut random = self.sink.random();
         LoginInputs {
             has_login_tokens: self.sink.has_login_tokens(),
             token_bits: std::array::from_fn(|_| random.next_u64()),

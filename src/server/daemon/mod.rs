@@ -2,28 +2,29 @@
 
 mod last_look;
 mod preparation;
-mod region_loop;
+pub mod region_loop;
 pub mod regions;
+pub mod system;
 
 use crate::ServerError;
 use crate::offline::etcd_dir;
 use crate::offline::restore::{self, RestoreArgs};
 use crate::settings::config::{Config, exposure, settings};
-use crate::settings::process;
 use crate::settings::reload::Reloader;
+use beachdb_base::NodeId;
 use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
 use beachdb_base::units::show_bytes;
-use beachdb_env::os::{self, LaneLimit};
-use beachdb_env::{Disk, Lane, ReservingDisk, memory_limit};
+use beachdb_env::{Env, memory_limit};
 use beachdb_node::{Home, Logins};
-use region_loop::{Place, Process, Unopened};
+use region_loop::{Place, Process, RegionLoop, Unopened};
 use regions::Regions;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
+use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
-use signal_hook_mio::v1_0::Signals;
-use std::io::{self, IsTerminal};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use system::{OsSystem, System};
 
 /// Runs the daemon until it is stopped. `Ok` after a clean drain.
 ///
@@ -49,58 +50,79 @@ fn serve(reloader: Reloader, restore: Option<&RestoreArgs>) -> Result<(), Server
         let exit_code = if restore.is_some() { 128 + signal } else { 0 };
         flag::register_conditional_shutdown(signal, exit_code, Arc::clone(&is_starting))?;
     }
-    // SIGHUP and SIGUSR1 must not end the recovery. They wait for the first turn.
-    let signals = Signals::new([SIGHUP, SIGUSR1])?;
+    let drain_timeout = reloader.config().get(&settings::DRAIN_TIMEOUT);
+    let system = OsSystem::new(reloader.config().get(&settings::IO_URING))?;
+    let process = Process::new(&*system, &reloader);
+    for signal in [SIGTERM, SIGINT] {
+        flag::register(signal, Arc::clone(&process.is_stopping))?;
+    }
+
+    // 2. The first region runs in this thread. Its loop takes over the stop signals before their
+    //    handlers are disarmed, so that none is lost.
+    let (regions, first) = start(system, process, reloader, restore)?;
+    is_starting.store(false, Ordering::SeqCst);
+    if let Some(first) = first {
+        first.run()?;
+    }
+
+    // 3. Wait until the other regions have drained too.
+    regions.wait(drain_timeout)
+}
+
+/// Prepares the data directory, and starts a thread for each further region. Returns the loop of
+/// the first region, unless that was moved away.
+pub(crate) fn start(
+    system: Rc<dyn System>,
+    process: Process,
+    reloader: Reloader,
+    restore: Option<&RestoreArgs>,
+) -> Result<(Arc<Regions>, Option<RegionLoop>), ServerError> {
     let config = &reloader.config().clone();
     let dir = config.get(&settings::DATA_DIR);
-    let disk: Arc<dyn Disk> = Arc::new(ReservingDisk::new(reloader.disk(), dir.clone()));
-    let process = Process {
-        descriptors: process::raise_descriptor_limit(),
-        on_terminal: io::stdin().is_terminal(),
-        disk: Arc::clone(&disk),
-        compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
-        lacks_ready_line: AtomicBool::new(false),
-    };
+    let disk = Arc::clone(&process.disk);
+    let env = Env { disk: Arc::clone(&disk), ..system.blocking_env() };
+    let mut random = system.random();
 
-    // 2. Bind the ports before any data is touched, so that a port in use fails fast.
+    // 1. Bind the ports before any data is touched, so that a port in use fails fast.
     preparation::create_certificates(&*disk, config)
         .map_err(|why| preparation::refusal(config, why))?;
-    let first = Unopened::bind(&process, &reloader, &config.addresses(), signals)?;
-    let bound = first.ports.addresses.clone();
+    let (first, bound) = Unopened::bind(system, &reloader, &config.addresses())?;
     let advertised = config.advertised(&bound);
-    first.certificates.warn_of_expiry(os::wall_clock());
+    first.certificates.warn_of_expiry(Duration::from_millis(env.clock.wall_ms().unwrap_or(0)));
     warn_of_little_memory(config, memory_limit(&*disk));
     warn_of_open_ports(config);
 
-    // 3. A restore needs the advertised addresses, because it writes the new membership.
+    // 2. A restore needs the advertised addresses, because it writes the new membership.
     let tls = first.certificates.peer.as_ref();
-    preparation::prepare_directory(Arc::clone(&disk), config, &advertised, tls)?;
+    preparation::prepare_directory(&env, &mut *random, config, &advertised, tls)?;
     if let Some(args) = restore {
-        restore::before_start(args, config, &advertised, Arc::clone(&disk))?;
+        restore::before_start(args, config, &advertised, &env, &mut *random)?;
     }
+    drop(env);
 
-    // 4. Start a thread for each further region. The first region runs in this thread.
-    // `Node::open` reports what is wrong with any other directory.
+    // 3. Start the regions. `Node::open` reports what is wrong with any other directory.
     let has_first = !matches!(Home::read(&*disk, &dir), Ok(Home::Removed));
     process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
-    let regions = Regions::new(process, bound, advertised.clone(), has_first)?;
-    let started = || is_starting.store(false, Ordering::SeqCst);
+    let regions = Regions::new(process, bound, advertised.clone(), has_first);
     let first = has_first.then_some(first);
     regions.start(&beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
-    if let Some(first) = first {
-        let cluster_id = config.get(&settings::CLUSTER_ID);
-        let formation = config.formation.clone();
-        let place = Place { further: None, dir, cluster_id, advertised, formation };
-        first.run(&regions, place, reloader, &started)?;
-    } else {
+    let Some(first) = first else {
         log::info!("regions: the first region of this node was moved away, its ports stay closed");
         beachdb_node::clear_removed(&*disk, &dir)?;
         etcd_dir::guard(&*disk, &dir);
-        started();
-    }
+        return Ok((regions, None));
+    };
 
-    // 5. Wait until the other regions have drained too.
-    regions.wait(config.get(&settings::DRAIN_TIMEOUT))
+    let place = Place {
+        further: None,
+        dir,
+        cluster_id: config.get(&settings::CLUSTER_ID),
+        node_id: NodeId(config.get(&settings::NODE_ID)),
+        advertised,
+        formation: config.formation.clone(),
+    };
+    let first = RegionLoop::open(first, &regions, place, reloader)?;
+    Ok((regions, Some(first)))
 }
 
 fn warn_of_open_ports(config: &Config) {

@@ -7,12 +7,11 @@ use crate::offline::{etcd_dir, forced_start, raft_dir};
 use crate::settings::config::{Advertised, Config};
 use beachdb_base::address::Address;
 use beachdb_env::os::special_files::write_file;
-use beachdb_env::{Disk, Env, os};
+use beachdb_env::{Disk, Env, Random, os};
 use beachdb_node::OpenError;
 use beachdb_node::internal::Seed;
 use beachdb_tls::internal::self_signed;
 use std::error::Error;
-use std::sync::Arc;
 
 pub(super) fn refusal(config: &Config, problem: impl ToString) -> OpenError {
     OpenError::Bootstrap { dir: config.data_dir(), problem: problem.to_string() }
@@ -37,17 +36,16 @@ pub(super) fn create_certificates(disk: &dyn Disk, config: &Config) -> Result<()
 
 /// Imports, links, and recovers the directory, as far as the settings ask for that.
 pub(super) fn prepare_directory(
-    disk: Arc<dyn Disk>,
+    env: &Env,
+    random: &mut dyn Random,
     config: &Config,
     at: &Advertised,
     tls: Option<&PeerTls>,
 ) -> Result<(), ServerError> {
-    // This work has its own helper threads, so that the loop never sees their jobs.
-    let env = &Env { disk, ..os::env() };
     let (disk, dir) = (&*env.disk, &config.data_dir());
     if etcd_import::due(disk, config).is_some() {
         let _lock = Seed::of(disk, dir).lock()?;
-        etcd_import::run(env, config, at)?;
+        etcd_import::run(env, random, config, at)?;
     }
     if Record::read(disk, dir).map_err(|why| refusal(config, why))?.is_some() {
         etcd_dir::guard(disk, dir);
@@ -55,6 +53,6 @@ pub(super) fn prepare_directory(
 
     raft_dir::prepare(disk, config).map_err(|why| refusal(config, why))?;
     etcd_dir::accept_other_files(disk, config);
-    Ok(forced_start::run(env, config, tls.map(PeerTls::dialing))
+    Ok(forced_start::run(env, random, config, tls.map(PeerTls::dialing))
         .map_err(|why| refusal(config, why))?)
 }

@@ -4,10 +4,13 @@ use crate::clients::rules::ClientRules;
 use crate::daemon::last_look::LastLook;
 use crate::daemon::preparation::refusal;
 use crate::daemon::regions::Regions;
-use crate::event_loop::{self, Context, EventLoop, Limits, LoopConfig, Ports, RegionHandle};
+use crate::daemon::system::{OsSystem, System};
+use crate::event_loop::{
+    Context, End, EventLoop, Limits, LoopConfig, Ports, RegionHandle, Service,
+};
 use crate::net::listeners::Endpoint;
 use crate::net::tls_config::{Certificates, TlsConfig};
-use crate::observation::recorder::{self, Dumper};
+use crate::observation::recorder::Dumper;
 use crate::offline::etcd_import::Record;
 use crate::offline::{etcd_dir, forced_start};
 use crate::peers::{LISTEN_NS, Me, Peers};
@@ -18,15 +21,13 @@ use crate::{ServerError, nanos};
 use beachdb_base::limits::{LEASE_DRIFT_PPM, MAX_BATCH_OPS};
 use beachdb_base::{ClusterUid, NodeId, RegionId};
 use beachdb_env::os::{self, LaneLimit};
-use beachdb_env::{Disk, Env, Lane, Random};
-use beachdb_node::{Bootstrap, EngineMachine, FatalError, Home, Node, NodeConfig, OpenError};
-use beachdb_raft_log::RaftLog;
-use mio::{Poll, Token, Waker};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
-use signal_hook_mio::v1_0::Signals;
-use std::io;
+use beachdb_env::{Disk, Env, Jobs, Lane, ReservingDisk};
+use beachdb_node::{Bootstrap, FatalError, Home, NodeConfig, OpenError};
+use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -50,6 +51,21 @@ pub(crate) struct Process {
     /// Whether the `ready` line is still to be printed by a further region, because the process has
     /// no first one.
     pub lacks_ready_line: AtomicBool,
+    /// SIGTERM or SIGINT has arrived, or the loop of a region that was not removed has ended.
+    pub is_stopping: Arc<AtomicBool>,
+}
+
+impl Process {
+    pub fn new(system: &dyn System, reloader: &Reloader) -> Self {
+        Self {
+            descriptors: system.descriptor_limit(),
+            on_terminal: io::stdin().is_terminal(),
+            disk: Arc::new(ReservingDisk::new(reloader.disk(), reloader.config().data_dir())),
+            compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
+            lacks_ready_line: AtomicBool::new(false),
+            is_stopping: Arc::default(),
+        }
+    }
 }
 
 /// The directory, the cluster, and the addresses of a region.
@@ -58,71 +74,75 @@ pub(crate) struct Place {
     pub further: Option<RegionId>,
     pub dir: PathBuf,
     pub cluster_id: String,
+    pub node_id: NodeId,
     pub advertised: Advertised,
     pub formation: Formation,
 }
 
-/// A loop that has its ports and its helper threads, but no node yet.
+/// A loop that has its ports and its certificates, but no node yet.
 pub(crate) struct Unopened {
-    poll: Poll,
-    waker: Arc<Waker>,
-    pub ports: Ports,
-    signals: Signals,
-    pub env: Env,
+    system: Rc<dyn System>,
+    ports: Ports,
     pub certificates: Certificates,
     /// The fingerprint of the certificate files, taken before they were loaded.
     fingerprint: u64,
 }
 
 impl Unopened {
-    /// Opens the ports, and reads the certificates. `signals` have been collected since the caller
-    /// began.
+    /// Opens the ports, and reads the certificates. Also returns the addresses, with the ports that
+    /// the system has picked.
     pub fn bind(
-        process: &Process,
+        system: Rc<dyn System>,
         reloader: &Reloader,
         at: &Addresses,
-        signals: Signals,
-    ) -> Result<Self, ServerError> {
-        let poll = Poll::new()?;
-        let ports = Ports::bind(&poll, at)?;
-        let waker = Arc::new(Waker::new(poll.registry(), Token(event_loop::WAKE))?);
-        let of_jobs = Arc::clone(&waker);
-        let wake = Arc::new(move || {
-            if let Err(e) = of_jobs.wake() {
-                // The loop would sleep forever beside finished work. Abort instead, so that the
-                // failure is visible.
-                eprintln!("beachd: cannot wake the event loop: {e}");
-                std::process::abort();
-            }
-        });
-        let Env { clock, jobs, .. } = os::env_with_wake(wake);
-        let env =
-            Env { clock, disk: Arc::clone(&process.disk), jobs: process.compactions.apply(jobs) };
-        // Start the thread for SIGHUP now. A failure to start it later would end a healthy process.
-        env.jobs.submit(Lane::Settings, Box::new(|| Box::new(())));
-        env.jobs.wait(Duration::MAX);
-        env.jobs.poll(&mut Vec::new());
-        let Config { tls, tls_options, .. } = reloader.config();
-        let fingerprint = tls.fingerprint(&*env.disk, tls_options);
-        let certificates = tls.load_with(&*env.disk, tls_options)?;
-        Ok(Self { poll, waker, ports, signals, env, certificates, fingerprint })
+    ) -> Result<(Self, Addresses), ServerError> {
+        let (ports, bound) = Ports::bind(&*system.network(), at)?;
+        Ok((Self::with_ports(system, ports, reloader)?, bound))
     }
 
-    /// Opens the node, and runs its loop until it is drained. `opened` is called when the loop
-    /// takes over SIGTERM and SIGINT.
-    pub fn run(
-        self,
+    fn with_ports(
+        system: Rc<dyn System>,
+        ports: Ports,
+        reloader: &Reloader,
+    ) -> Result<Self, ServerError> {
+        let (disk, Config { tls, tls_options, .. }) = (reloader.disk(), reloader.config());
+        let fingerprint = tls.fingerprint(&*disk, tls_options);
+        let certificates = tls.load_with(&*disk, tls_options)?;
+        Ok(Self { system, ports, certificates, fingerprint })
+    }
+}
+
+/// The event loop of a region, with everything that is needed to open its node again.
+pub(crate) struct RegionLoop {
+    pub event_loop: EventLoop,
+    system: Rc<dyn System>,
+    regions: Arc<Regions>,
+    place: Place,
+    last_look: LastLook,
+}
+
+impl RegionLoop {
+    /// Opens the node, and builds its loop. From now on, SIGTERM and SIGINT reach that loop.
+    pub fn open(
+        Unopened { system, ports, certificates, fingerprint }: Unopened,
         regions: &Arc<Regions>,
         place: Place,
         reloader: Reloader,
-        opened: &dyn Fn(),
-    ) -> Result<(), ServerError> {
-        let Self { poll, waker, ports, signals, env, certificates, fingerprint } = self;
+    ) -> Result<Self, ServerError> {
         let config = &reloader.config().clone();
+        let process = &regions.process;
         let budget = Budget::new(config, regions.count());
 
-        // 1. Recover the node. This may take long, and clients wait in the listen queue.
-        let mut node = open_node(config, budget, &place, &env)?;
+        // 1. Start the thread for SIGHUP now. A later failure to start it would end a healthy
+        //    process.
+        let Env { clock, jobs, .. } = system.loop_env();
+        let env =
+            Env { clock, disk: Arc::clone(&process.disk), jobs: process.compactions.apply(jobs) };
+        finish_jobs(&*env.jobs, [Lane::Settings]);
+
+        // 2. Recover the node. This may take long, and clients wait in the listen queue.
+        let mut service = open_node(&*system, config, budget, &place, &env)?;
+        let node = service.node_mut();
         if place.further.is_none() {
             etcd_dir::guard(&*env.disk, &place.dir);
             forced_start::record(&*env.disk, config).map_err(OpenError::from)?;
@@ -139,79 +159,107 @@ impl Unopened {
         }
         node.set_certificates(certificates.expiry());
 
-        // 2. Set up the links. Their handshakes need the identity from the data directory.
+        // 3. Set up the links. Their handshakes need the identity from the data directory.
         let me = Me {
             replica: node.replica(),
             cluster_uid: node.cluster(),
-            cluster: place.cluster_id,
-            peer_address: place.advertised.peer,
-            client_address: place.advertised.client,
+            cluster: place.cluster_id.clone(),
+            peer_address: place.advertised.peer.clone(),
+            client_address: place.advertised.client.clone(),
             features: node.config().features() | beachdb_proto::peer::FEATURE_REPORTS,
         };
-        let random = Box::new(os::OsRandom::new());
-        let registry = poll.registry().try_clone()?;
-        let mut peers = Peers::new(me, ports.peer, registry, Arc::clone(&env.jobs), random);
+        let jobs = Arc::clone(&env.jobs);
+        let mut peers = Peers::new(me, ports.peer, system.network(), jobs, system.random());
         peers.set_tls(certificates.peer);
         let is_etcd_member = config.has_etcd_flags() && place.further.is_none();
         if is_etcd_member {
             peers.set_derived_number();
         }
-        if let Formation::Together(members) = place.formation {
-            peers.set_list(members);
+        if let Formation::Together(members) = &place.formation {
+            peers.set_list(members.clone());
         }
 
-        let process = &regions.process;
         let limits = Limits::new(config, regions.count(), process.descriptors);
         node.set_max_open_tables(limits.open_tables);
 
-        // 3. Take over the stop signals before `opened` disarms their handlers, so that none is
-        //    lost. From now on, they start a drain.
-        signals.add_signal(SIGTERM)?;
-        signals.add_signal(SIGINT)?;
-        opened();
-        if regions.is_stopping() {
-            // The signal came before this loop could receive it. The node has done nothing yet.
-            return Ok(());
-        }
-
-        // 4. Build the loop, and run it until the node is drained or fails.
+        // 4. Build the loop.
+        system.catch_stop_signals()?;
         let dumper = Dumper {
             replica: node.replica(),
             dir: place.dir.clone(),
             events: node.trace().reader(),
             clock: Arc::clone(&env.clock),
+            disk: reloader.disk(),
         };
-        recorder::write_on_panic(dumper.clone());
+        system.write_on_panic(dumper.clone());
         let prints_ready =
             place.further.is_none() || process.lacks_ready_line.swap(false, Ordering::SeqCst);
-        let disk = Arc::clone(&env.disk);
-        let tls = TlsConfig::new(config.tls.clone(), Arc::clone(&disk), certificates.client);
+        let tls = TlsConfig::new(config.tls.clone(), Arc::clone(&env.disk), certificates.client);
         let settings = LoopConfig {
-            node_id: config.get(&settings::NODE_ID),
+            node_id: place.node_id.0,
             reloader: Some(reloader),
             data_dir: place.dir.display().to_string(),
             prints_ready,
             on_terminal: process.on_terminal,
             tls: tls.polling(config.tls_options.clone(), fingerprint),
-            io_uring: config.get(&settings::IO_URING),
             is_etcd_member,
             rules: ClientRules::of(config),
         };
-        regions.subscribe(&waker);
+        regions.subscribe(&system.network().waker());
         let region = Some(RegionHandle::new(Arc::clone(regions), place.further));
-        let cx = Context::new(poll, env, Box::new(node), peers, settings, limits);
-        let mut event_loop =
-            EventLoop::new(cx, ports.listener, ports.http, signals, dumper, region)?;
+        let cx = Context::new(Rc::clone(&system), env, service, peers, settings, limits);
+        let event_loop = EventLoop::new(cx, ports.listener, ports.http, dumper, region);
+        Ok(Self { event_loop, system, regions: Arc::clone(regions), place, last_look })
+    }
+
+    /// Closes the node after [`End::Reopen`], and opens its directory again. New connections wait
+    /// in the listen queues meanwhile.
+    pub fn reopen(self) -> Result<Self, ServerError> {
+        let Self { event_loop, system, regions, mut place, .. } = self;
+
+        // The node keeps its lock until no job can write to its files. The other lanes only read,
+        // and a name lookup may hang, so another thread waits for them.
+        let jobs = event_loop.jobs();
+        finish_jobs(&*jobs, Lane::ALL.into_iter().filter(|lane| !lane.is_unordered()));
+        let (ports, reloader) = event_loop.close();
+        system.spawn("old-lanes", Box::new(move || drop(jobs)))?;
+
+        let reloader = reloader.expect("a daemon has its settings").for_another_loop();
+        if let Home::Replica(identity) =
+            Home::read(&*reloader.disk(), &place.dir).map_err(OpenError::from)?
+            && identity.node_id != place.node_id
+        {
+            place.node_id = identity.node_id;
+            place.formation = Formation::Join;
+        }
+        Self::open(Unopened::with_ports(system, ports, &reloader)?, &regions, place, reloader)
+    }
+
+    /// Runs the loop in this thread, until the node is drained or fails.
+    pub fn run(mut self) -> Result<(), ServerError> {
+        if self.regions.is_stopping() {
+            // The signal came before this loop could receive it. The node has done nothing yet.
+            return Ok(());
+        }
+
         #[cfg(target_os = "linux")]
         os::take_turns(true);
-        let result = event_loop.run();
+        let result = loop {
+            match self.event_loop.step() {
+                Ok(()) => {}
+                Err(End::Reopen) => self = self.reopen()?,
+                Err(End::Drained) => break Ok(()),
+                Err(End::Failed(error)) => break Err(error),
+            }
+        };
 
-        // 5. A removed replica ends alone. Any other end stops all regions.
+        // A removed replica ends alone. Any other end stops all regions.
+        let Self { event_loop, regions, place, last_look, .. } = self;
         if event_loop.is_removed() && !regions.is_stopping() {
             // A drain that takes too long is no reason to end the other regions.
             drop(event_loop);
             log::info!("regions: deleting the files of a removed replica dir={:?}", place.dir);
-            return Ok(beachdb_node::clear_removed(&*disk, &place.dir)?);
+            return Ok(beachdb_node::clear_removed(&*regions.process.disk, &place.dir)?);
         }
         regions.stop();
         // A drop would wait for the helper threads. One may run a long compaction whose result is
@@ -224,6 +272,21 @@ impl Unopened {
                 ServerError::Ended { advice: what_to_do(&error, last_look), error: Box::new(error) }
             }
         })
+    }
+}
+
+/// Blocks until these ordered lanes have run their jobs. Drops all completions.
+fn finish_jobs(jobs: &dyn Jobs, lanes: impl IntoIterator<Item = Lane>) {
+    let last_jobs = lanes.into_iter().map(|lane| jobs.submit(lane, Box::new(|| Box::new(()))));
+    let mut last_jobs: BTreeSet<_> = last_jobs.collect();
+
+    let mut completions = Vec::new();
+    while !last_jobs.is_empty() {
+        jobs.wait(Duration::MAX);
+        jobs.poll(&mut completions);
+        for done in completions.drain(..) {
+            last_jobs.remove(&done.id);
+        }
     }
 }
 
@@ -300,10 +363,11 @@ fn run_further(
         further: Some(region),
         dir,
         cluster_id: identity.cluster_id,
+        node_id: NodeId(config.get(&settings::NODE_ID)),
         advertised,
         formation: Formation::Join,
     };
-    unopened.run(regions, place, reloader, &|| {})
+    RegionLoop::open(unopened, regions, place, reloader)?.run()
 }
 
 /// The region that the configured cluster name denotes, if region 1 has the name `first_name`.
@@ -320,8 +384,9 @@ fn bind_patiently(
     reloader: &Reloader,
     at: &Addresses,
 ) -> Result<Option<Unopened>, ServerError> {
+    let system = OsSystem::new(reloader.config().get(&settings::IO_URING))?;
     for attempt in (0..).take_while(|_| !regions.is_stopping()) {
-        match Unopened::bind(&regions.process, reloader, at, Signals::new([SIGHUP, SIGUSR1])?) {
+        match Unopened::bind(system.clone(), reloader, at) {
             Err(ServerError::Bind { address, source, .. })
                 if source.kind() == io::ErrorKind::AddrInUse =>
             {
@@ -332,7 +397,7 @@ fn bind_patiently(
                 }
                 os::pause(BIND_PAUSE);
             }
-            bound => return bound.map(Some),
+            bound => return bound.map(|(unopened, _)| Some(unopened)),
         }
     }
     Ok(None)
@@ -340,22 +405,22 @@ fn bind_patiently(
 
 /// Opens the data directory, or makes a new one.
 fn open_node(
+    system: &dyn System,
     config: &Config,
     budget: Budget<'_>,
     place: &Place,
     env: &Env,
-) -> Result<Node<RaftLog, EngineMachine>, OpenError> {
-    let incarnation = os::OsRandom::new().next_u64();
-    let node_id = NodeId(config.get(&settings::NODE_ID));
+) -> Result<Box<dyn Service>, OpenError> {
+    let mut random = system.random();
+    let (node_id, incarnation) = (place.node_id, random.next_u64());
     let mut node = NodeConfig::new(&place.dir, &place.cluster_id, node_id, incarnation);
     node.root = place.further.map(|_| config.get(&settings::DATA_DIR));
-    node.new_cluster = ClusterUid::drawn(os::OsRandom::new().next_u64());
+    node.new_cluster = ClusterUid::drawn(random.next_u64());
     node.compression = config.get(&settings::COMPRESSION);
     node.logins = config.get(&settings::AUTH);
     // A lower limit applies only to etcd's API.
     let txn_ops = config.values().find(&settings::ETCD_MAX_TXN_OPS).unwrap_or(0);
     node.max_txn_ops = txn_ops.clamp(node.max_txn_ops, MAX_BATCH_OPS);
-    node.boot_id = os::boot_id();
     node.segment_bytes = budget.segment_bytes();
     let tuning = budget.tuning();
     node.reserve_bytes = tuning.reserve_bytes;
@@ -385,11 +450,12 @@ fn open_node(
         Formation::Alone => LISTEN_NS,
         _ => LISTEN_NS.min(node.raft.election_timeout_ns * 3 / 2),
     };
-    let mut node = Node::open(node, env.clone())?;
+    let mut service = system.open_node(node, env.clone())?;
+    let node = service.node_mut();
     node.listen_for_claims(listen_ns);
     node.watch_health(config.get(&settings::MOVE_LEADER));
     if config.guesses_peer_address() {
         node.keep_published_address();
     }
-    Ok(node)
+    Ok(service)
 }

@@ -15,20 +15,18 @@
 
 use crate::ServerError;
 use crate::daemon::region_loop::{self, Process};
+use crate::daemon::system::{OsSystem, System};
 use crate::settings::config::{Addresses, Advertised};
 use crate::settings::reload::Reloader;
 use beachdb_base::RegionId;
 use beachdb_base::region::Region;
 use beachdb_env::Clock;
+use beachdb_env::net::Waker;
 use beachdb_env::os::{self, OsClock};
 use beachdb_node::Neighbors;
-use mio::{Events, Interest, Poll, Token, Waker};
-use signal_hook::consts::{SIGINT, SIGTERM};
-use signal_hook::flag;
-use signal_hook_mio::v1_0::Signals;
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -38,8 +36,6 @@ pub(crate) struct Regions {
     /// The configured addresses, with the ports that the system has picked.
     pub first_ports: Addresses,
     pub first_advertised: Advertised,
-    /// SIGTERM or SIGINT has arrived, or the loop of a region that was not removed has ended.
-    is_stopping: Arc<AtomicBool>,
     /// Counts the changes of `table`.
     version: AtomicU64,
     table: Mutex<Table>,
@@ -53,7 +49,7 @@ struct Table {
     has_first: bool,
     /// What each loop last published; `None` is the main thread.
     records: BTreeMap<Option<RegionId>, Region>,
-    wakers: Vec<Weak<Waker>>,
+    wakers: Vec<Weak<dyn Fn() + Send + Sync>>,
     failure: Option<ServerError>,
 }
 
@@ -63,20 +59,9 @@ impl Regions {
         first_ports: Addresses,
         first_advertised: Advertised,
         has_first: bool,
-    ) -> io::Result<Arc<Self>> {
-        let is_stopping = Arc::new(AtomicBool::new(false));
-        for signal in [SIGTERM, SIGINT] {
-            flag::register(signal, Arc::clone(&is_stopping))?;
-        }
+    ) -> Arc<Self> {
         let table = Mutex::new(Table { has_first, ..Table::default() });
-        Ok(Arc::new(Self {
-            process,
-            first_ports,
-            first_advertised,
-            is_stopping,
-            version: AtomicU64::new(0),
-            table,
-        }))
+        Arc::new(Self { process, first_ports, first_advertised, version: AtomicU64::new(0), table })
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
@@ -88,12 +73,13 @@ impl Regions {
         let mut table = self.table();
         let result = change(&mut table);
         self.version.fetch_add(1, Ordering::SeqCst);
-        table.wakers.retain(|waker| waker.upgrade().is_some_and(|waker| waker.wake().is_ok()));
+        table.wakers.retain(|waker| waker.strong_count() > 0);
+        table.wakers.iter().filter_map(Weak::upgrade).for_each(|wake| wake());
         result
     }
 
     /// From now on, a change of the table wakes this loop.
-    pub fn subscribe(&self, waker: &Arc<Waker>) {
+    pub fn subscribe(&self, waker: &Waker) {
         self.table().wakers.push(Arc::downgrade(waker));
     }
 
@@ -102,11 +88,11 @@ impl Regions {
     }
 
     pub fn is_stopping(&self) -> bool {
-        self.is_stopping.load(Ordering::SeqCst)
+        self.process.is_stopping.load(Ordering::SeqCst)
     }
 
     pub fn stop(&self) {
-        self.change(|_| self.is_stopping.store(true, Ordering::SeqCst));
+        self.change(|_| self.process.is_stopping.store(true, Ordering::SeqCst));
     }
 
     /// The number of regions in the process.
@@ -181,12 +167,10 @@ impl Regions {
         if self.table().threads.is_empty() && self.is_stopping() {
             return self.take_failure().map_or(Ok(()), Err);
         }
-        let mut poll = Poll::new()?;
-        let mut events = Events::with_capacity(2);
-        let waker = Arc::new(Waker::new(poll.registry(), Token(0))?);
-        let mut signals = Signals::new([SIGTERM, SIGINT])?;
-        poll.registry().register(&mut signals, Token(1), Interest::READABLE)?;
-        self.subscribe(&waker);
+        let system = OsSystem::new(false)?;
+        system.catch_stop_signals()?;
+        let network = system.network();
+        self.subscribe(&network.waker());
         self.change(|table| {
             table.has_first = false;
             table.records.remove(&None);
@@ -208,12 +192,8 @@ impl Regions {
             if left.is_some_and(|left| left.is_zero()) {
                 return Err(ServerError::DrainTimeout(drain_timeout));
             }
-            match poll.poll(&mut events, left) {
-                Err(error) if error.kind() != io::ErrorKind::Interrupted => {
-                    return Err(error.into());
-                }
-                _ => signals.pending().for_each(drop),
-            }
+            network.wait(&mut Vec::new(), left)?;
+            system.take_signals();
         }
     }
 }

@@ -13,7 +13,7 @@
 use super::client_table::Clients;
 use super::context::Context;
 use super::service::Node;
-use crate::clients::client::{Client, ClientKey, EVENTS};
+use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
 use crate::net::listeners::{Accepted, Listeners, Security};
 use crate::net::transport::Transport;
@@ -77,7 +77,7 @@ impl Acceptor {
         }
     }
 
-    /// mio has reported a listening socket.
+    /// A listening socket has an event.
     pub fn on_event(&mut self) {
         self.listeners.iter_mut().for_each(Listeners::on_event);
     }
@@ -95,6 +95,11 @@ impl Acceptor {
     /// Drops the sockets, so that the kernel refuses new connections.
     pub fn close(&mut self) {
         self.listeners = None;
+    }
+
+    /// The listening sockets, unless they are closed.
+    pub fn into_listeners(self) -> Listeners {
+        self.listeners.unwrap_or_default()
     }
 
     /// Leaves new connections in the kernel's queue while a single node elects itself.
@@ -164,9 +169,6 @@ impl Acceptor {
             cx.counters.accepted += 1;
         }
 
-        if let Err(e) = socket.set_nodelay(true) {
-            log::debug!("clients: cannot set TCP_NODELAY client={peer} error={:?}", e.to_string());
-        }
         let tls = if !is_tls {
             Ok(None)
         } else if cx.service.node().sends_clients_away() {
@@ -190,7 +192,7 @@ impl Acceptor {
         }
 
         let key = clients.insert(Client::new(cx.now, socket, peer, connection));
-        if let Err(e) = cx.poll.registry().register(&mut clients[key].socket, key.token(), EVENTS) {
+        if let Err(e) = clients[key].socket.register(key.token()) {
             let error = e.to_string();
             log::warn!("clients: cannot register a connection client={peer} error={error:?}");
             clients.remove(key);

@@ -8,6 +8,7 @@ use crate::observation::counters::{CloseReason, Gauges};
 use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
 use beachdb_base::limits::reserve_for_others;
+use beachdb_env::net;
 use beachdb_node::Event;
 use beachdb_proto::ErrorReply;
 use slotmap::SlotMap;
@@ -153,13 +154,13 @@ impl Clients {
     }
 
     /// Queues a connection for the work that a socket event makes possible.
-    pub fn on_event(&mut self, now: Nanos, event: &mio::event::Event) {
-        let key = ClientKey::of(event.token().0 as u64);
+    pub fn on_event(&mut self, now: Nanos, event: net::Event) {
+        let key = ClientKey::of(event.token as u64);
         let Some(client) = self.slots.get_mut(key) else { return };
         let is_unsent = !client.connection.output().is_empty() || client.socket.is_unsent();
         let is_readable = client.short_reads.note(event);
         client.readable |= is_readable;
-        if event.is_writable() && is_unsent {
+        if event.is_writable && is_unsent {
             self.mark_dirty(key);
         }
         if is_readable {
@@ -220,11 +221,7 @@ impl Clients {
 
     /// Closes a connection at once, and reports that to the node.
     pub fn close(&mut self, cx: &mut Context, key: ClientKey, reason: CloseReason) {
-        let Some(mut client) = self.remove(key) else { return };
-        if let Err(e) = cx.poll.registry().deregister(&mut client.socket) {
-            log_failed("deregistering", key, &e);
-        }
-
+        let Some(client) = self.remove(key) else { return };
         cx.counters.closed[reason as usize] += 1;
         cx.records.closed(key.number());
         if !client.refused {

@@ -5,7 +5,7 @@ use super::service::Service;
 use crate::clients::login_clock::LoginClock;
 use crate::clients::request_records::RequestRecords;
 use crate::clients::rules::ClientRules;
-use crate::nanos;
+use crate::daemon::system::System;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{Counters, Gauges, process_metrics};
 use crate::observation::metrics::etcd::{self, CallCounts};
@@ -14,11 +14,11 @@ use crate::peers::Peers;
 use crate::settings::config::exposure::allows_host;
 use crate::settings::reload::Reloader;
 use beachdb_base::{Nanos, NodeId};
-use beachdb_env::{Clock, Env, Jobs, os};
+use beachdb_env::net::Network;
+use beachdb_env::{Clock, Env, Jobs};
 use beachdb_etcd::Condition;
 use beachdb_node::Event;
 use beachdb_node::internal::Output;
-use mio::Poll;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -39,8 +39,6 @@ pub struct LoopConfig {
     pub on_terminal: bool,
     /// The certificates.
     pub tls: TlsConfig,
-    /// Whether to try a [`SocketBatch`].
-    pub io_uring: bool,
     /// Whether this is the first region under etcd's flags. The process then ends after the removal
     /// of its node, as etcd does.
     pub is_etcd_member: bool,
@@ -54,7 +52,8 @@ pub struct Context {
     pub now: Nanos,
     /// When the loop last began to encode and send replies.
     pub responding_at: Nanos,
-    pub poll: Poll,
+    pub system: Rc<dyn System>,
+    pub network: Rc<dyn Network>,
     pub clock: Arc<dyn Clock>,
     /// Declared before `service`, so that the jobs end before the node releases its lock.
     pub jobs: Arc<dyn Jobs>,
@@ -77,7 +76,7 @@ pub struct Context {
 
 impl Context {
     pub fn new(
-        poll: Poll,
+        system: Rc<dyn System>,
         env: Env,
         service: Box<dyn Service>,
         peers: Peers,
@@ -85,10 +84,12 @@ impl Context {
         limits: Limits,
     ) -> Self {
         let now = env.clock.now();
+        let wall_ms = env.clock.wall_ms().unwrap_or(0);
         Self {
             now,
             responding_at: Nanos::ZERO,
-            poll,
+            network: system.network(),
+            system,
             clock: env.clock,
             jobs: env.jobs,
             service,
@@ -99,8 +100,8 @@ impl Context {
             limits,
             counters: Counters::default(),
             calls: Rc::default(),
-            login_clock: LoginClock::new(now, wall_ms()),
-            started: nanos(os::wall_clock()).saturating_sub(now.0),
+            login_clock: LoginClock::new(now, wall_ms),
+            started: wall_ms.saturating_mul(1_000_000).saturating_sub(now.0),
             sweep_at: None,
         }
     }
@@ -113,7 +114,13 @@ impl Context {
 
     /// Gives the node the present state of the links, for its status.
     pub fn update_links(&mut self) {
-        self.service.node_mut().set_links(self.peers.status(self.now), wall_ms());
+        let wall_ms = self.wall_ms();
+        self.service.node_mut().set_links(self.peers.status(self.now), wall_ms);
+    }
+
+    /// The wall-clock time, in milliseconds since 1970.
+    pub fn wall_ms(&self) -> u64 {
+        self.clock.wall_ms().unwrap_or(0)
     }
 
     /// `Err` with the reason while requests would be refused.
@@ -144,13 +151,13 @@ impl Context {
         let mut out = Scrape::default();
         self.counters.metrics(&mut out, gauges);
         self.calls.write(&mut out);
-        self.peers.metrics(self.now, &*self.service, &mut out);
+        self.peers.metrics(self.now, self.service.standing(), &mut out);
         let node = self.service.node();
         let figures = node.figures(self.now);
         node_metrics(&mut out, &figures);
         out.space(node.used_space());
         etcd::add_node(&mut out, &figures, node.config().reserve_bytes);
-        process_metrics(&mut out, self.started);
+        process_metrics(&mut out, self.started, self.system.usage());
         out.page()
     }
 
@@ -184,9 +191,4 @@ impl Context {
     pub fn take_due_sweep(&mut self) -> bool {
         self.sweep_at.take_if(|at| *at <= self.now).is_some()
     }
-}
-
-/// The wall-clock time, in milliseconds since 1970.
-pub fn wall_ms() -> u64 {
-    nanos(os::wall_clock()) / 1_000_000
 }

@@ -1,19 +1,15 @@
-//! Answers surveys, and restarts a node that has chosen its [`Seed`].
+//! Answers surveys, and changes the directory of a blank node: it chooses its [`Seed`], or adopts
+//! another number. After such a change, the loop ends at once with [`End::Reopen`].
 
+use super::End;
 use super::context::Context;
-use super::membership::restart;
-use crate::ServerError;
-use beachdb_env::os;
-use beachdb_node::OpenError;
+use beachdb_base::NodeId;
 use beachdb_node::internal::Seed;
+use beachdb_node::{NodeState, OpenError};
 use beachdb_proto::internal::Survey;
 
-/// A founding has no reply, because the restart closes the connection.
-pub(super) fn answer_survey(
-    cx: &mut Context,
-    token: usize,
-    survey: Survey,
-) -> Result<(), ServerError> {
+/// A founding has no reply, because the end of the loop closes the connection.
+pub(super) fn answer_survey(cx: &mut Context, token: usize, survey: Survey) -> Result<(), End> {
     let node = cx.service.node_mut();
     let reply = match survey.found {
         None => {
@@ -26,8 +22,9 @@ pub(super) fn answer_survey(
             Err("this port belongs to a further region".into())
         }
         // The seed's log has its own jobs, so that the loop never sees them.
-        Some(founding) => match node.prepare_founding(cx.now, &founding, &os::env()) {
-            Ok(()) => return restart_with_seed(cx),
+        Some(founding) => match node.prepare_founding(cx.now, &founding, &cx.system.blocking_env())
+        {
+            Ok(()) => return Err(choose_seed(cx)),
             Err(why) => Err(why),
         },
     };
@@ -35,10 +32,26 @@ pub(super) fn answer_survey(
     Ok(())
 }
 
-pub(super) fn restart_with_seed(cx: &mut Context) -> Result<(), ServerError> {
-    cx.service.node_mut().choose_seed().map_err(OpenError::from)?;
+pub(super) fn choose_seed(cx: &mut Context) -> End {
+    if let Err(error) = cx.service.node_mut().choose_seed() {
+        return End::Failed(OpenError::from(error).into());
+    }
     log::info!("cluster: restarting as the first member of a new cluster, which adds the others");
-    restart()
+    End::Reopen
+}
+
+/// Adopts a number that a leader has offered, if the node still waits to be added.
+pub(super) fn take_number(cx: &mut Context, number: NodeId) -> Result<(), End> {
+    let node = cx.service.node_mut();
+    if !node.is_blank() || node.state() != NodeState::Joining {
+        return Ok(());
+    }
+
+    if let Err(error) = node.renumber(number) {
+        return Err(End::Failed(OpenError::from(error).into()));
+    }
+    log::info!("cluster: restarting with the number that the leader has planned node={number}");
+    Err(End::Reopen)
 }
 
 /// A node that serves has received the data of another seed.
@@ -47,5 +60,5 @@ pub(super) fn remove_seed(cx: &Context) {
     let (disk, dir) = (reloader.disk(), cx.service.node().config().dir.clone());
     let warn = |error: String| log::warn!("start: cannot remove an unused import error={error:?}");
     let remove = move || Seed::of(&*disk, &dir).remove().unwrap_or_else(|e| warn(e.to_string()));
-    os::spawn("seed".into(), remove).unwrap_or_else(|e| warn(e.to_string()));
+    cx.system.spawn("seed", Box::new(remove)).unwrap_or_else(|e| warn(e.to_string()));
 }

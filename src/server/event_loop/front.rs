@@ -1,7 +1,7 @@
 //! [`Front`]: the [`Sink`] through which a connection reaches the node during its turn.
 
 use super::admin::ClientAdmin;
-use super::context::{Context, wall_ms};
+use super::context::Context;
 use super::logins::Logins;
 use super::recording::Recording;
 use crate::clients::connection::{Incoming, LoginStep, Sink};
@@ -122,7 +122,11 @@ impl Sink for Front<'_> {
     }
 
     fn login_time_s(&self) -> u64 {
-        self.cx.login_clock.unix_s(self.at, wall_ms())
+        self.cx.login_clock.unix_s(self.at, self.cx.wall_ms())
+    }
+
+    fn random(&self) -> Box<dyn beachdb_env::Random> {
+        self.cx.system.random()
     }
 
     fn uses_tls(&self) -> bool {
@@ -142,7 +146,7 @@ impl Sink for Front<'_> {
     }
 
     fn state(&self) -> NodeState {
-        self.cx.service.state()
+        self.cx.service.node().state()
     }
 
     fn availability(&self) -> Availability {

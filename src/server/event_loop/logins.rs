@@ -143,7 +143,7 @@ impl EventLoop {
             return;
         }
 
-        let is_member = |node| service.known(node) != 0;
+        let is_member = |node| service.standing().known(node) != 0;
         login_clock.retain(is_member);
         let is_due = |node: &_| is_member(*node) && login_clock.take_request(*now, *node);
         let due: Vec<_> = peers.reporters().filter(is_due).collect();

@@ -1,13 +1,10 @@
-//! Disconnects etcd's clients from a node that cannot serve them, and restarts a renumbered node.
+//! Disconnects etcd's clients from a node that cannot serve them.
 
 use super::client_table::Clients;
 use super::context::Context;
-use crate::ServerError;
-use beachdb_base::{Nanos, NodeId};
+use beachdb_base::Nanos;
 use beachdb_etcd::internal::Availability;
-use beachdb_node::{NodeState, OpenError, PeerFacts};
-use std::os::unix::process::CommandExt;
-use std::process::Command;
+use beachdb_node::{NodeState, PeerFacts};
 
 /// A removed node runs this much longer, so that it can answer the call that has removed it.
 const EXIT_DELAY_NS: u64 = 1_000_000_000;
@@ -54,7 +51,7 @@ impl Leaving {
         }
 
         let is_removed =
-            availability == Availability::Closed && cx.service.state() == NodeState::Removed;
+            availability == Availability::Closed && cx.service.node().state() == NodeState::Removed;
         if !is_removed {
             self.exit_at = None;
         } else if !self.is_removed && cx.settings.is_etcd_member {
@@ -72,25 +69,4 @@ pub(super) fn log_link(cx: &Context, peer: &PeerFacts) {
         let node = peer.replica.node;
         log::info!("peers: established TCP streaming connection with remote peer node={node}");
     }
-}
-
-/// Adopts a number that a leader has offered, if the node still waits to be added. The number
-/// is among the settings, so the program then starts again in the same process.
-pub(super) fn take_number(cx: &mut Context, node: NodeId) -> Result<(), ServerError> {
-    if !cx.service.is_blank() || cx.service.state() != NodeState::Joining {
-        return Ok(());
-    }
-
-    cx.service.node_mut().renumber(node).map_err(OpenError::from)?;
-    log::info!("cluster: restarting with the number that the leader has planned node={node}");
-    restart()
-}
-
-/// Starts the program again in the same process. It returns only if that fails.
-pub(super) fn restart() -> Result<(), ServerError> {
-    log::logger().flush();
-
-    let mut words = std::env::args_os();
-    let name = words.next().unwrap_or_default();
-    Err(Command::new(std::env::current_exe()?).arg0(name).args(words).exec().into())
 }

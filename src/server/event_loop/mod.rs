@@ -7,7 +7,7 @@
 //! appended to the log together, as a *log group* that needs only one sync.
 //!
 //! ```text
-//!  poll ─▶ peer messages ─▶ finished jobs ─▶ client requests ─▶ timers ─▶ end of turn ─▶ send
+//!  wait ─▶ peer messages ─▶ finished jobs ─▶ client requests ─▶ timers ─▶ end of turn ─▶ send
 //! ```
 //!
 //! [`EventLoop::turn`] explains the order of these steps. The loop passes events between its
@@ -16,12 +16,12 @@
 //! Invariants:
 //! - *Fair*: in each turn, a connection gets one read of at most `READ_BUDGET_BYTES`. Its requests
 //!   are admitted in rounds of [`REQUESTS_PER_ROUND`](beachdb_base::limits::REQUESTS_PER_ROUND),
-//!   alternating with the other connections. `poll` does not block while requests are left.
+//!   alternating with the other connections. The loop does not sleep while requests are left.
 //! - *Short turns*: a turn serves clients for at most [`TURN_BUDGET`]. The remaining connections of
 //!   a batch then only buffer their input. If the budget is too short for all ready connections,
 //!   the loop alternates between users.
 //! - *Batched*: small reads and writes of connections without TLS share their system calls
-//!   ([`SocketBatch`]).
+//!   ([`Network::run_batch`](net::Network::run_batch)).
 //! - *Submit, then write*: the log group of a turn is submitted before the replies of the turn are
 //!   encoded and sent, so the disk and the loop work in parallel.
 //! - *Peers first*: peer messages are read before client requests, and sent before replies.
@@ -63,15 +63,17 @@ pub use context::{Context, LoopConfig};
 pub use neighbors::RegionHandle;
 pub use ports::Ports;
 pub use reloading::Limits;
+pub use service::{Node, Service};
 
+use crate::ServerError;
 use crate::clients::client::ClientKey;
 use crate::clients::request_records::RequestRecord;
+use crate::daemon::system::SIGNAL_TOKEN;
 use crate::net::listeners::Listeners;
-use crate::net::socket_batch::SocketBatch;
 use crate::observation::http::HttpPort;
 use crate::observation::recorder::{Dumper, Recorder};
 use crate::peers::{Happened, Peers};
-use crate::{ServerError, nanos};
+use crate::settings::reload::Reloader;
 use accepting::Acceptor;
 use admin::ClientAdmin;
 use beachdb_base::Nanos;
@@ -79,7 +81,8 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::dump::DumpReason;
 use beachdb_base::limits::CONNECTION_OUTPUT_HARD_BYTES;
 use beachdb_base::trace::Stage;
-use beachdb_env::{Completion, Lane};
+use beachdb_env::net::{self, WAKE_TOKEN};
+use beachdb_env::{Completion, Jobs, Lane};
 use beachdb_node::internal::Output;
 use beachdb_node::{Action, Event, Origin};
 use beachdb_proto::Opcode;
@@ -88,27 +91,22 @@ use client_table::Clients;
 use draining::Stopping;
 use logins::Logins;
 use membership::Leaving;
-use mio::{Events, Interest, Token};
 use readiness::Readiness;
 use recording::Recording;
 use shedding::Shedder;
 use signal_hook::consts::{SIGHUP, SIGUSR1};
-use signal_hook_mio::v1_0::Signals;
 use std::io::{self, IsTerminal};
+use std::sync::Arc;
 use std::time::Duration;
 use website::Website;
 
 /// The most bytes that are read from one connection in a turn.
 const READ_BUDGET_BYTES: usize = 256 << 10;
 
-/// Poll tokens below 2^32 are reserved for the server. A client's token is its key, which is
-/// larger.
-pub(crate) const WAKE: usize = 0;
+/// Tokens below 2^32 are reserved for the server. A client's token is its key, which is larger.
 const LISTEN: usize = 1;
-const SIGNAL: usize = 2;
 const HTTP: usize = 16;
 
-const EVENTS_PER_POLL: usize = 1_024;
 /// How long a turn serves connections before it proposes the writes, carries out the effects, and
 /// sends the replies.
 const TURN_BUDGET: u64 = 10_000_000;
@@ -117,6 +115,23 @@ const PAUSE_THRESHOLD_NS: u64 = 500_000_000;
 /// How long the loop polls for a log group that only a few requests wait for. It is longer than a
 /// fast disk's sync.
 const AWAKE: u64 = 300_000;
+
+/// Why a loop has ended.
+#[derive(Debug)]
+pub enum End {
+    /// The drain is complete.
+    Drained,
+    /// The node has changed its directory, and must be opened again.
+    Reopen,
+    /// The process must stop.
+    Failed(ServerError),
+}
+
+impl From<ServerError> for End {
+    fn from(error: ServerError) -> Self {
+        Self::Failed(error)
+    }
+}
 
 /// The event loop, which owns the node, the connections, and the other parts of the server.
 pub struct EventLoop {
@@ -136,12 +151,15 @@ pub struct EventLoop {
     region: Option<RegionHandle>,
 
     // The sources of input, and their buffers.
-    signals: Signals,
-    batch: SocketBatch,
+    events: Vec<net::Event>,
     scratch: Vec<u8>,
     happened: Vec<Happened>,
     completions: Vec<Completion>,
 
+    /// When the last turn began, and when it ended.
+    last_turn: (Nanos, Nanos),
+    /// When the next turn is due without an event. `None` means never.
+    due: Option<Nanos>,
     /// The last turn had no time for all ready connections.
     is_behind: bool,
     /// The log group that the loop polls for, and the end of the polling.
@@ -149,20 +167,18 @@ pub struct EventLoop {
 }
 
 impl EventLoop {
-    /// Creates the loop. Among `signals`, SIGHUP reloads the settings, and SIGUSR1 writes the
-    /// flight recorder. Any other signal starts the drain, and a second one ends it.
+    /// Creates the loop, whose first turn is due at once.
     pub fn new(
         cx: Context,
         listener: Listeners,
-        http: Option<HttpPort>,
-        mut signals: Signals,
+        http: Listeners,
         dumper: Dumper,
         region: Option<RegionHandle>,
-    ) -> io::Result<Self> {
-        cx.poll.registry().register(&mut signals, Token(SIGNAL), Interest::READABLE)?;
+    ) -> Self {
         let listen = listener.addresses().next();
-        let http_address = http.as_ref().and_then(|http| http.listeners().addresses().next());
-        Ok(Self {
+        let http_address = http.addresses().next();
+        let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
+        Self {
             clients: Clients::default(),
             readiness: Readiness::new(listen, http_address),
             acceptor: Acceptor::new(cx.now, listener),
@@ -174,15 +190,16 @@ impl EventLoop {
             leaving: Leaving::default(),
             stopping: Stopping::default(),
             region,
-            signals,
-            batch: if cx.settings.io_uring { SocketBatch::open() } else { SocketBatch::default() },
+            events: Vec::new(),
             scratch: vec![0; READ_BUDGET_BYTES],
             happened: Vec::new(),
             completions: Vec::new(),
+            last_turn: (cx.now, cx.now),
+            due: Some(cx.now),
             is_behind: false,
             busy_poll: None,
             cx,
-        })
+        }
     }
 
     /// Whether the node's replica was removed from its region.
@@ -190,52 +207,66 @@ impl EventLoop {
         self.stopping.is_removed()
     }
 
-    /// Runs turns until the server is stopped. Returns `Ok` after a clean drain.
-    pub fn run(&mut self) -> Result<(), ServerError> {
-        let mut events = Events::with_capacity(EVENTS_PER_POLL);
-        let mut turned_at = self.cx.clock.now();
-        let mut slept_at = turned_at;
-        loop {
-            // Sleep until a socket, a job, a signal, or a timer needs a turn.
-            let timeout = self.timeout(slept_at);
-            let mut polled = self.cx.poll.poll(&mut events, timeout);
-            while polled.as_ref().is_err_and(|e| e.kind() == io::ErrorKind::Interrupted) {
-                // A signal ended the sleep, or the process was paused. Input that has arrived in
-                // the meantime must be handled before the timers.
-                polled = self.cx.poll.poll(&mut events, Some(Duration::ZERO));
-            }
-            polled?;
-
-            // A late wakeup or a long turn means that the process was paused. The node and the
-            // peers must know this before they see any input, because the input may be old.
-            let now = self.cx.clock.now();
-            let due = match timeout {
-                Some(wait) => slept_at.plus(nanos(wait)),
-                None => Nanos::MAX,
-            };
-            let wake_lag = now.since(due);
-            let last_turn = slept_at.since(turned_at);
-            if wake_lag.max(last_turn) >= PAUSE_THRESHOLD_NS {
-                self.cx.service.stood_still(now);
-                self.cx.peers.stood_still(now);
-            }
-
-            // The lag is recorded only if a timer has ended a real sleep.
-            if events.is_empty() && now >= due && timeout.is_some_and(|wait| !wait.is_zero()) {
-                self.cx.counters.wake_lag.record(wake_lag);
-            }
-
-            if self.turn(now, &events)? {
-                return Ok(());
-            }
-            turned_at = now;
-            slept_at = self.cx.clock.now();
-            self.recording.record_turn(&mut self.cx, slept_at, slept_at.since(turned_at));
-        }
+    /// The node.
+    pub fn node(&self) -> &Node {
+        self.cx.service.node()
     }
 
-    /// Runs one turn. Returns true if the loop has finished.
-    fn turn(&mut self, now: Nanos, events: &Events) -> Result<bool, ServerError> {
+    /// The lanes of the node and the loop.
+    pub fn jobs(&self) -> Arc<dyn Jobs> {
+        Arc::clone(&self.cx.jobs)
+    }
+
+    /// When [`EventLoop::step`] stops waiting, unless an event comes first.
+    pub const fn due(&self) -> Option<Nanos> {
+        self.due
+    }
+
+    /// Closes the node and all connections. The ports stay open, and the settings stay in force.
+    pub fn close(self) -> (Ports, Option<Reloader>) {
+        let ports = Ports {
+            listener: self.acceptor.into_listeners(),
+            peer: self.cx.peers.into_listener(),
+            http: self.website.into_port().map(HttpPort::into_listeners).unwrap_or_default(),
+        };
+        (ports, self.cx.settings.reloader)
+    }
+
+    /// Waits for input or a timer, and runs one turn. After an `Err`, the loop must not run again.
+    pub fn step(&mut self) -> Result<(), End> {
+        // Sleep until a socket, a job, a signal, or a timer needs a turn.
+        let (turned_at, slept_at) = self.last_turn;
+        let mut events = std::mem::take(&mut self.events);
+        let timeout = self.due.map(|due| Duration::from_nanos(due.since(slept_at)));
+        self.cx.network.wait(&mut events, timeout).map_err(ServerError::from)?;
+
+        // A late wakeup or a long turn means that the process was paused. The node and the peers
+        // must know this before they see any input, because the input may be old.
+        let now = self.cx.clock.now();
+        let due = self.due.unwrap_or(Nanos::MAX);
+        let wake_lag = now.since(due);
+        if wake_lag.max(slept_at.since(turned_at)) >= PAUSE_THRESHOLD_NS {
+            self.cx.service.stood_still(now);
+            self.cx.peers.stood_still(now);
+        }
+
+        // The lag is recorded only if a timer has ended a real sleep.
+        if events.is_empty() && now >= due && due > slept_at {
+            self.cx.counters.wake_lag.record(wake_lag);
+        }
+
+        self.turn(now, &events)?;
+        self.events = events;
+
+        let ended_at = self.cx.clock.now();
+        self.recording.record_turn(&mut self.cx, ended_at, ended_at.since(now));
+        self.last_turn = (now, ended_at);
+        self.due = self.next_wakeup(ended_at);
+        Ok(())
+    }
+
+    /// Runs one turn.
+    fn turn(&mut self, now: Nanos, events: &[net::Event]) -> Result<(), End> {
         debug_assert!(now >= self.cx.now, "the clock is monotonic");
         self.cx.now = now;
         self.cx.counters.turns += 1;
@@ -249,7 +280,7 @@ impl EventLoop {
             self.serve_http(HTTP);
         }
         for event in events {
-            self.dispatch_event(event)?;
+            self.dispatch_event(*event)?;
         }
 
         // 3. Give the node its peer messages and finished jobs. They commit earlier writes and keep
@@ -281,7 +312,7 @@ impl EventLoop {
         }
         self.cx.step(self.cx.clock.now(), Event::EndOfTurn);
         if self.cx.service.node().is_seed_due() && !self.stopping.is_asked() {
-            founding::restart_with_seed(&mut self.cx)?;
+            return Err(founding::choose_seed(&mut self.cx));
         }
         if self.leaving.follow_state(&mut self.cx, &mut self.clients) && self.regions() <= 1 {
             // Bitnami's start script waits for etcd's words.
@@ -313,7 +344,10 @@ impl EventLoop {
         if self.stopping.is_asked() {
             self.stopping.turn_ends(self.cx.clock.now());
         }
-        self.stopping.is_over(&self.cx, &self.clients)
+        if self.stopping.is_over(&self.cx, &self.clients)? {
+            return Err(End::Drained);
+        }
+        Ok(())
     }
 
     /// Sends the node's pulses, and reports the TCP quality of their links to the node.
@@ -338,7 +372,7 @@ impl EventLoop {
         // Everything is encoded first, so that each connection needs only one write.
         self.carry_out()?;
         self.cx.peers.flush(self.cx.now);
-        sending::send_all(&mut self.cx, &mut self.clients, &mut self.batch);
+        sending::send_all(&mut self.cx, &mut self.clients);
 
         // Only the bytes that the sockets did not take count against the output limit.
         shedding::shed_output(&mut self.cx, &mut self.clients);
@@ -365,12 +399,12 @@ impl EventLoop {
         }
     }
 
-    /// How long `poll` may block. `None` means that it may block until input arrives.
-    fn timeout(&mut self, now: Nanos) -> Option<Duration> {
+    /// When the next turn is due without an event, but not before `now`.
+    fn next_wakeup(&mut self, now: Nanos) -> Option<Nanos> {
         let has_work =
             !self.clients.ready.is_empty() || !self.cx.effects.is_empty() || self.has_more_http();
         if has_work || self.should_busy_poll(now) {
-            return Some(Duration::ZERO);
+            return Some(now);
         }
 
         // Otherwise the loop sleeps until the earliest timer of any part.
@@ -387,16 +421,16 @@ impl EventLoop {
             self.stopping.next_wakeup(now, self.cx.limits.drain_timeout),
         ];
         let earliest = wakeups.into_iter().flatten().min()?;
-        Some(Duration::from_nanos(earliest.since(now)))
+        Some(earliest.max(now))
     }
 
     /// Passes a readiness event to the part that owns its token.
-    fn dispatch_event(&mut self, event: &mio::event::Event) -> Result<(), ServerError> {
-        let token = event.token().0;
+    fn dispatch_event(&mut self, event: net::Event) -> Result<(), ServerError> {
+        let token = event.token;
         match token {
-            WAKE => {}
+            WAKE_TOKEN => {}
             LISTEN => self.acceptor.on_event(),
-            SIGNAL => self.handle_signals()?,
+            SIGNAL_TOKEN => self.handle_signals()?,
             _ if self.website.port().is_some_and(|http| http.owns(token)) => self.serve_http(token),
             _ if Peers::owns(token) => self.cx.peers.on_event(self.cx.now, event),
             _ => self.clients.on_event(self.cx.now, event),
@@ -404,9 +438,10 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Handles the pending signals. [`EventLoop::new`] lists their meanings.
+    /// Handles the pending signals. SIGHUP reloads the settings, and SIGUSR1 writes the flight
+    /// recorder. Any other signal starts the drain, and a second one ends it.
     fn handle_signals(&mut self) -> Result<(), ServerError> {
-        let signals: Vec<i32> = self.signals.pending().collect();
+        let signals = self.cx.system.take_signals();
         if signals.contains(&SIGUSR1) {
             self.recording.recorder.write(&*self.cx.jobs, DumpReason::Signal);
         }
@@ -451,8 +486,13 @@ impl EventLoop {
     }
 
     /// Reads the links, and passes their events to the node.
-    fn serve_peers(&mut self) -> Result<(), ServerError> {
-        self.cx.peers.turn(self.cx.now, &*self.cx.service, &mut self.scratch, &mut self.happened);
+    fn serve_peers(&mut self) -> Result<(), End> {
+        self.cx.peers.turn(
+            self.cx.now,
+            self.cx.service.standing(),
+            &mut self.scratch,
+            &mut self.happened,
+        );
         if self.happened.is_empty() {
             return Ok(());
         }
@@ -486,7 +526,7 @@ impl EventLoop {
                 Happened::Survey { token, survey } => {
                     founding::answer_survey(&mut self.cx, token, survey)?
                 }
-                Happened::Offered(node) => membership::take_number(&mut self.cx, node)?,
+                Happened::Offered(node) => founding::take_number(&mut self.cx, node)?,
                 Happened::Up { token, facts } => {
                     // Messages from before the node knew this link must not be sent on it.
                     self.carry_out()?;

@@ -2,10 +2,9 @@
 
 use super::{HTTP, LISTEN};
 use crate::net::listeners::{Endpoint, LOCAL, Listeners, Place, Security};
-use crate::observation::http::HttpPort;
 use crate::settings::config::Addresses;
 use crate::{ServerError, peers};
-use mio::{Poll, Token};
+use beachdb_env::net::Network;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -15,28 +14,27 @@ pub struct Ports {
     pub listener: Listeners,
     /// The peer port; [`Peers`](peers::Peers) takes it.
     pub peer: Listeners,
-    /// The HTTP port.
-    pub http: Option<HttpPort>,
-    /// Where they listen, with the ports that the system has picked.
-    pub addresses: Addresses,
+    /// The HTTP port. It has no socket if it is off.
+    pub http: Listeners,
 }
 
 impl Ports {
-    /// Binds all, so that a port in use is found before the data directory is touched.
-    pub fn bind(poll: &Poll, at: &Addresses) -> Result<Self, ServerError> {
+    /// Binds all, so that a port in use is found before the data directory is touched. Also returns
+    /// the addresses, with the ports that the system has picked.
+    pub fn bind(network: &dyn Network, at: &Addresses) -> Result<(Self, Addresses), ServerError> {
         let open = |what, token, addresses: &mut Vec<SocketAddr>, urls: &[Endpoint]| {
             let security = if token == HTTP { Security::Plain } else { Security::Tls };
             let own = addresses.iter().map(|at| Endpoint::of_tcp(*at, security));
             let mut listeners = Listeners::default();
             let mut bound = Vec::new();
             for endpoint in merge(own.chain(urls.iter().cloned())) {
-                let result = listeners.bind(endpoint.clone(), poll.registry(), Token(token));
+                let result = listeners.bind(endpoint.clone(), network, token);
                 bound.push(result.map_err(|source| bind_error(what, &endpoint, source))?);
             }
 
             // This comes last, so that a listed IPv6 address keeps its port.
             if at.is_dual_stack {
-                bound.into_iter().for_each(|own| add_ipv6(&mut listeners, own, poll, Token(token)));
+                bound.into_iter().for_each(|own| add_ipv6(&mut listeners, own, network, token));
             }
             *addresses = listeners.addresses().take(addresses.len()).collect();
             Ok::<_, ServerError>(listeners)
@@ -47,8 +45,7 @@ impl Ports {
             open("client port (--listen)", LISTEN, &mut addresses.listen, &at.listen_urls)?;
         let peer = open("peer port (--peer-listen)", peers::LISTEN, &mut addresses.peer, &[])?;
         let http = open("HTTP port (--http)", HTTP, &mut addresses.http, &at.http_urls)?;
-        let http = if http.is_empty() { None } else { Some(HttpPort::new(http, HTTP)) };
-        Ok(Self { listener, peer, http, addresses })
+        Ok((Self { listener, peer, http }, addresses))
     }
 }
 
@@ -67,10 +64,10 @@ fn merge(endpoints: impl Iterator<Item = Endpoint>) -> Vec<Endpoint> {
 }
 
 /// Extends 0.0.0.0 to IPv6. The node also starts on a machine without IPv6.
-fn add_ipv6(listeners: &mut Listeners, bound: Endpoint, poll: &Poll, token: Token) {
+fn add_ipv6(listeners: &mut Listeners, bound: Endpoint, network: &dyn Network, token: usize) {
     let Some(address) = bound.tcp().filter(|at| at.ip() == Ipv4Addr::UNSPECIFIED) else { return };
     let endpoint = Endpoint { place: Place::AnyIpv6(address.port()), ..bound };
-    if let Err(error) = listeners.bind(endpoint, poll.registry(), token) {
+    if let Err(error) = listeners.bind(endpoint, network, token) {
         log::info!("start: a port has only IPv4 at={address} error={:?}", error.to_string());
     }
 }

@@ -1,8 +1,6 @@
 //! [`Readiness`]: prints the `ready` line, and logs why the node is not ready.
 
 use super::context::Context;
-use crate::net::systemd;
-use crate::observation::logging::print_line;
 use beachdb_base::Nanos;
 use std::net::SocketAddr;
 
@@ -57,8 +55,7 @@ impl Readiness {
         if cx.settings.is_etcd_member {
             super::founding::remove_seed(cx);
         }
-        systemd::notify_ready();
-        print_line(format!(
+        cx.system.report_ready(format!(
             "beachd ready node={} role={role} listen={listen} http={http} data={}",
             cx.settings.node_id, cx.settings.data_dir
         ));

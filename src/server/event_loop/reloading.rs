@@ -6,9 +6,9 @@ use crate::nanos;
 use crate::observation::recorder::Recorder;
 use crate::settings::budget::Budget;
 use crate::settings::config::{Config, settings};
-use crate::settings::process;
 use beachdb_base::limits::RequestMemory;
-use beachdb_env::{Completion, os};
+use beachdb_env::Completion;
+use std::time::Duration;
 
 /// The settings of a loop that can change while it runs.
 pub struct Limits {
@@ -56,7 +56,7 @@ pub(super) fn begin(cx: &mut Context) {
 /// Takes the completion of reading certificates and uses them from now on; passes on any other.
 pub(super) fn certified(cx: &mut Context, done: Completion) -> Result<(), Completion> {
     if let Some(read) = cx.settings.tls.job_done(done)? {
-        read.warn_of_expiry(os::wall_clock());
+        read.warn_of_expiry(Duration::from_millis(cx.wall_ms()));
         cx.service.node_mut().set_certificates(read.expiry());
         cx.peers.set_tls(read.peer);
     }
@@ -66,7 +66,7 @@ pub(super) fn certified(cx: &mut Context, done: Completion) -> Result<(), Comple
 /// Puts the settings in force, with the share of one of this many regions.
 pub(super) fn apply(cx: &mut Context, recorder: &mut Recorder, regions: usize) {
     let Some(reloader) = &cx.settings.reloader else { return };
-    cx.limits = Limits::new(reloader.config(), regions, process::raise_descriptor_limit());
+    cx.limits = Limits::new(reloader.config(), regions, cx.system.descriptor_limit());
     cx.records.set_threshold(cx.limits.slow_log);
     recorder.set_p99_bound(cx.limits.p99_bound);
 

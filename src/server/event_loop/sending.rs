@@ -3,17 +3,17 @@
 use super::client_table::{Clients, log_failed};
 use super::context::Context;
 use crate::clients::client::{Client, ClientKey};
-use crate::net::socket_batch::{MAX_SOCKETS, Operation, Results, SocketBatch};
 use crate::observation::counters::CloseReason;
 use beachdb_base::trace::Stage;
+use beachdb_env::net::{MAX_BATCH_SOCKETS, Network, Operation};
 use std::io::{self, ErrorKind};
 
 /// Sends the output of each dirty connection once.
-pub(super) fn send_all(cx: &mut Context, clients: &mut Clients, batch: &mut SocketBatch) {
+pub(super) fn send_all(cx: &mut Context, clients: &mut Clients) {
     let mut dirty = std::mem::take(&mut clients.dirty);
     let mut done = 0;
     while done < dirty.len() {
-        let results = send_together(clients, batch, &dirty[done..]);
+        let results = send_together(clients, &*cx.network, &dirty[done..]);
         if results.is_empty() {
             send(cx, clients, dirty[done], Ok(0));
             done += 1;
@@ -31,18 +31,22 @@ pub(super) fn send_all(cx: &mut Context, clients: &mut Clients, batch: &mut Sock
 }
 
 /// Sends for the first of these connections in one batch, if at least two can.
-fn send_together(clients: &Clients, batch: &mut SocketBatch, keys: &[ClientKey]) -> Results {
-    if keys.len() < 2 || !batch.is_on() {
-        return Results::new();
+fn send_together(
+    clients: &Clients,
+    network: &dyn Network,
+    keys: &[ClientKey],
+) -> Vec<io::Result<usize>> {
+    if keys.len() < 2 || !network.has_batches() {
+        return Vec::new();
     }
 
     let outputs = keys
         .iter()
-        .take(MAX_SOCKETS)
+        .take(MAX_BATCH_SOCKETS)
         .map_while(|key| clients.get(*key).and_then(Client::for_small_write));
-    let mut sends = Vec::with_capacity(keys.len().min(MAX_SOCKETS));
+    let mut sends = Vec::with_capacity(keys.len().min(MAX_BATCH_SOCKETS));
     sends.extend(outputs.map(|(socket, bytes)| Operation::Send(socket, bytes)));
-    if sends.len() < 2 { Results::new() } else { batch.run(&mut sends) }
+    if sends.len() < 2 { Vec::new() } else { network.run_batch(&mut sends) }
 }
 
 /// Sends the rest of a connection's output, after the bytes that a batch has sent.

@@ -1,4 +1,5 @@
-//! The loop's interface to the node. Tests of the loop script the calls that it lists.
+//! The loop's interface to the node. Tests of the loop script these calls, and the simulator
+//! observes them.
 
 use crate::peers::Standing;
 use beachdb_base::recorder::TraceEvent;
@@ -12,29 +13,58 @@ use beachdb_raft_log::RaftLog;
 /// The node of a daemon.
 pub type Node = beachdb_node::Node<RaftLog, EngineMachine>;
 
-/// The sans-I/O core behind the sockets: [`Node`], or a small one in tests.
-pub trait Service: Standing {
-    /// The node, for the queries that no test scripts.
+/// The sans-I/O core behind the sockets. By default, each call goes to [`Service::node`].
+pub trait Service {
+    /// The node.
     fn node(&self) -> &Node;
     /// The same for settings and reports.
     fn node_mut(&mut self) -> &mut Node;
+
+    /// The state that handshakes and dialing need.
+    fn standing(&self) -> &dyn Standing {
+        self.node()
+    }
+
     /// Handles a command of the connection `conn`, and appends what follows to `effects`.
-    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>);
+    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
+        self.node_mut().submit(now, conn, command, effects);
+    }
+
     /// The same for any other event.
-    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>);
+    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
+        self.node_mut().handle(now, event, effects);
+    }
+
     /// When the node next needs an [`Event::Tick`].
-    fn next_wakeup(&self) -> Option<Nanos>;
+    fn next_wakeup(&self) -> Option<Nanos> {
+        self.node().next_wakeup()
+    }
+
     /// The result of this read is not sent, because the output has no room for it: its client
     /// receives `BUSY`.
-    fn read_refused(&mut self, opcode: Opcode);
+    fn read_refused(&mut self, opcode: Opcode) {
+        self.node_mut().read_refused(opcode);
+    }
+
     /// For the flight recorder.
-    fn record(&mut self, now: Nanos, event: TraceEvent);
+    fn record(&mut self, now: Nanos, event: TraceEvent) {
+        self.node_mut().trace_mut().record(now, event);
+    }
+
     /// Whether the node is draining, and its leadership transfer is not finished.
-    fn is_handing_over(&self) -> bool;
+    fn is_handing_over(&self) -> bool {
+        self.node().is_handing_over()
+    }
+
     /// The number of the log group in flight while only a few requests wait for it.
-    fn few_wait_for_log(&self) -> Option<u64>;
+    fn few_wait_for_log(&self) -> Option<u64> {
+        self.node().few_wait_for_log()
+    }
+
     /// The loop ran so late that the process or the machine must have been paused.
-    fn stood_still(&mut self, now: Nanos);
+    fn stood_still(&mut self, now: Nanos) {
+        self.node_mut().note_stand_still(now);
+    }
 }
 
 impl Service for Node {
@@ -44,38 +74,6 @@ impl Service for Node {
 
     fn node_mut(&mut self) -> &mut Node {
         self
-    }
-
-    fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
-        self.submit(now, conn, command, effects);
-    }
-
-    fn handle(&mut self, now: Nanos, event: Event<'_>, effects: &mut Vec<Output>) {
-        self.handle(now, event, effects);
-    }
-
-    fn next_wakeup(&self) -> Option<Nanos> {
-        self.next_wakeup()
-    }
-
-    fn read_refused(&mut self, opcode: Opcode) {
-        self.read_refused(opcode);
-    }
-
-    fn record(&mut self, now: Nanos, event: TraceEvent) {
-        self.trace_mut().record(now, event);
-    }
-
-    fn is_handing_over(&self) -> bool {
-        self.is_handing_over()
-    }
-
-    fn few_wait_for_log(&self) -> Option<u64> {
-        self.few_wait_for_log()
-    }
-
-    fn stood_still(&mut self, now: Nanos) {
-        self.note_stand_still(now);
     }
 }
 

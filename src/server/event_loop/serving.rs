@@ -6,12 +6,12 @@ use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET};
 use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::clients::connection::LoginStep;
 use crate::clients::login_delays::WaitingLogin;
-use crate::net::socket_batch::{MAX_SOCKETS, Operation, Results};
 use crate::observation::counters::CloseReason;
 use beachdb_base::Nanos;
+use beachdb_env::net::{MAX_BATCH_SOCKETS, Operation};
 use std::io;
 
-const _: () = assert!(MAX_SOCKETS * SMALL_READ_BYTES <= READ_BUDGET_BYTES);
+const _: () = assert!(MAX_BATCH_SOCKETS * SMALL_READ_BYTES <= READ_BUDGET_BYTES);
 
 /// Where the new bytes of a connection's turn come from.
 pub(super) enum Input {
@@ -88,20 +88,20 @@ impl EventLoop {
 
     /// Reads for the first of these connections in one batch, if at least two can. All of them must
     /// be served next, so a loop that is behind reads one by one, and keeps its budget.
-    fn read_together(&mut self, keys: &[ClientKey]) -> Results {
-        if keys.len() < 2 || !self.batch.is_on() || self.is_behind {
-            return Results::new();
+    fn read_together(&mut self, keys: &[ClientKey]) -> Vec<io::Result<usize>> {
+        if keys.len() < 2 || !self.cx.network.has_batches() || self.is_behind {
+            return Vec::new();
         }
         let sockets = keys
             .iter()
-            .take(MAX_SOCKETS)
+            .take(MAX_BATCH_SOCKETS)
             .map_while(|key| self.clients.get(*key).and_then(Client::for_small_read));
         let buffers = self.scratch.chunks_exact_mut(SMALL_READ_BYTES);
-        let mut reads = Vec::with_capacity(keys.len().min(MAX_SOCKETS));
+        let mut reads = Vec::with_capacity(keys.len().min(MAX_BATCH_SOCKETS));
         reads.extend(
             sockets.zip(buffers).map(|(socket, buffer)| Operation::Receive(socket, buffer)),
         );
-        if reads.len() < 2 { Results::new() } else { self.batch.run(&mut reads) }
+        if reads.len() < 2 { Vec::new() } else { self.cx.network.run_batch(&mut reads) }
     }
 
     /// Serves one connection, starting at the time `at`: first its leftover requests, then its new

@@ -8,6 +8,8 @@
 use super::service::{Node, Service};
 use super::*;
 use crate::clients::connection::Timeouts;
+use crate::daemon::system::{OsSystem, System};
+use crate::nanos;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{CloseReason, Counters};
 use crate::observation::recorder::Dumper;
@@ -25,7 +27,6 @@ use beachdb_proto::internal::{Command, Refusal};
 use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerMessage};
 use beachdb_proto::{ErrorCode, Request, TraceRequest};
 use beachdb_tls::ServerTls;
-use mio::Poll;
 use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream as Client};
@@ -93,6 +94,9 @@ impl Service for Scripted {
     }
     fn node_mut(&mut self) -> &mut Node {
         &mut self.idle
+    }
+    fn standing(&self) -> &dyn Standing {
+        self
     }
     fn submit(&mut self, now: Nanos, conn: u64, command: Command<'_>, effects: &mut Vec<Output>) {
         let mut node = self.small.borrow_mut();
@@ -208,8 +212,9 @@ fn assemble(
     let small = Shared::default();
     let clock = Arc::new(BusyClock(clock, Arc::clone(&small.borrow().busy_ns)));
     let env = Env { clock, ..sim::env(1).0 };
-    let poll = Poll::new().unwrap();
-    let ports = bind_any(&poll);
+    let system = OsSystem::new(true).unwrap();
+    signals.iter().for_each(|signal| system.catch(*signal).unwrap());
+    let ports = bind_any(&*system.network());
     let listen = ports.listener.addresses().next().unwrap();
     let peer = ports.peer.addresses().next().unwrap();
 
@@ -221,15 +226,15 @@ fn assemble(
         client_address: String::new(),
         features: 0,
     };
-    let registry = poll.registry().try_clone().unwrap();
     let random = Box::new(sim::SimRandom::new(1));
-    let peers = Peers::new(me, ports.peer, registry, Arc::clone(&env.jobs), random);
+    let peers = Peers::new(me, ports.peer, system.network(), Arc::clone(&env.jobs), random);
 
     let dumper = Dumper {
         replica: ReplicaId { node: NodeId(1), incarnation: 1 },
         dir: String::new().into(),
         events: TraceRing::new(1).reader(),
         clock: Arc::clone(&env.clock),
+        disk: Arc::clone(&env.disk),
     };
     let settings = LoopConfig {
         node_id: 1,
@@ -238,26 +243,31 @@ fn assemble(
         prints_ready: true,
         on_terminal: false,
         tls: TlsConfig::new(Default::default(), Arc::clone(&env.disk), tls),
-        io_uring: true,
         is_etcd_member: false,
         rules: Default::default(),
     };
 
     let service = Box::new(Scripted::new(Rc::clone(&small)));
-    let cx = Context::new(poll, env, service, peers, settings, limits);
-    let signals = Signals::new(signals).unwrap();
-    let it = EventLoop::new(cx, ports.listener, ports.http, signals, dumper, None).unwrap();
+    let cx = Context::new(system, env, service, peers, settings, limits);
+    let it = EventLoop::new(cx, ports.listener, ports.http, dumper, None);
     Assembled { it, small, listen, peer }
 }
 
 /// A client port and a peer port that the system picks. Each loop has its own loopback address, so
 /// that no other test reopens a port that it has closed.
-fn bind_any(poll: &Poll) -> Ports {
+fn bind_any(network: &dyn net::Network) -> Ports {
     static HOST: AtomicU8 = AtomicU8::new(1);
     let any = vec![SocketAddr::from(([127, 0, 200, HOST.fetch_add(1, Ordering::Relaxed)], 0))];
     let at =
         crate::settings::config::Addresses { listen: any.clone(), peer: any, ..Default::default() };
-    Ports::bind(poll, &at).unwrap()
+    Ports::bind(network, &at).unwrap().0
+}
+
+/// The events of the next millisecond.
+fn events_of(it: &EventLoop) -> Vec<net::Event> {
+    let mut events = Vec::new();
+    it.cx.network.wait(&mut events, Some(Duration::from_millis(1))).unwrap();
+    events
 }
 
 /// A loop in a thread of its own.
@@ -291,7 +301,14 @@ impl Running {
             let Assembled { mut it, small, listen, .. } = assemble(&signals, clock, limits, None);
             // SAFETY: gettid(2) takes nothing and cannot fail.
             tell.send((listen, unsafe { libc::gettid() })).unwrap();
-            let result = it.run();
+            let result = loop {
+                match it.step() {
+                    Ok(()) => {}
+                    Err(End::Failed(error)) => break Err(error),
+                    Err(End::Drained) => break Ok(()),
+                    Err(End::Reopen) => panic!("the scripted node keeps its directory"),
+                }
+            };
             assert!(
                 result.is_err()
                     || (it.clients.output_bytes() == 0 && it.clients.input_bytes() == 0)
@@ -556,11 +573,10 @@ fn the_clock_is_looked_at_for_turns_and_connections_and_not_for_each_reply() {
 #[test]
 fn the_time_in_which_the_loop_serves_others_is_a_part_of_the_wait() {
     let Assembled { mut it, listen, .. } = by_hand(&sim::SimClock::new());
-    let mut events = Events::with_capacity(16);
     let mut turn_until = |replies: u64| {
         let is_answered = (0..10_000).any(|_| {
-            it.cx.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
-            assert!(!it.turn(it.cx.clock.now(), &events).unwrap());
+            let events = events_of(&it);
+            it.turn(it.cx.clock.now(), &events).unwrap();
             it.cx.counters.replies == replies
         });
         assert!(is_answered);
@@ -693,11 +709,10 @@ fn who_has_taken_a_members_place_unheard_is_found_where_he_says_that_he_is() {
     let nobody = node.local_addr().unwrap();
     small.borrow_mut().member = Some((7, nobody.to_string()));
     say(&mut node, &hello(8, successor.local_addr().unwrap().to_string()));
-    let mut events = Events::with_capacity(16);
     let is_dialed = (0..5_000).any(|_| {
-        it.cx.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
+        let events = events_of(&it);
         clock.advance(10_000_000);
-        assert!(!it.turn(clock.now(), &events).unwrap());
+        it.turn(clock.now(), &events).unwrap();
         successor.accept().is_ok()
     });
     assert!(is_dialed);
@@ -712,12 +727,11 @@ fn what_was_read_counts_from_after_the_read_when_the_process_is_stopped_before_i
     let Assembled { mut it, small, peer: at, .. } = by_hand(&clock);
     let mut node = Client::connect(at).unwrap();
     node.set_nonblocking(true).unwrap();
-    let mut events = Events::with_capacity(16);
-    let mut turn = |it: &mut EventLoop| {
-        it.cx.poll.poll(&mut events, Some(Duration::from_millis(1))).unwrap();
+    let turn = |it: &mut EventLoop| {
+        let events = events_of(it);
         let begun_at = clock.now();
         clock.advance(1_000);
-        assert!(!it.turn(begun_at, &events).unwrap());
+        it.turn(begun_at, &events).unwrap();
     };
     say(&mut node, &hello(2, String::new()));
     while node.peek(&mut [0]).is_err() {

@@ -1,7 +1,7 @@
 //! [`Website`]: the loop's work for the HTTP port. It fills the pages, answers the members that ask
 //! for its report, and sends frames to the viewers of the live page.
 
-use super::context::{Context, wall_ms};
+use super::context::Context;
 use crate::observation::counters::Gauges;
 use crate::observation::http::{HttpPort, Pages};
 use crate::observation::rounds::Rounds;
@@ -40,6 +40,10 @@ impl Website {
         self.http.as_ref()
     }
 
+    pub fn into_port(self) -> Option<HttpPort> {
+        self.http
+    }
+
     pub fn next_wakeup(&self) -> Option<Nanos> {
         self.rounds.next_wakeup(self.has_viewers())
     }
@@ -48,13 +52,7 @@ impl Website {
     pub fn serve(&mut self, cx: &mut Context, token: usize, gauges: Gauges, is_draining: bool) {
         let Some(http) = &mut self.http else { return };
         cx.update_links();
-        http.on_event(
-            token,
-            cx.now,
-            cx.poll.registry(),
-            &cx.settings.tls,
-            &View { cx, gauges, is_draining },
-        );
+        http.on_event(token, cx.now, &cx.settings.tls, &View { cx, gauges, is_draining });
         cx.plan_sweep();
     }
 
@@ -98,14 +96,14 @@ impl Website {
                 askers.push(from);
             } else {
                 cx.login_clock.receive(cx.now, from, &frame.json);
-                self.rounds.receive((cx.now, wall_ms()), from, frame.json);
+                self.rounds.receive((cx.now, cx.wall_ms()), from, frame.json);
             }
         }
         if askers.is_empty() && !begins_round {
             return;
         }
 
-        let wall_ms = wall_ms();
+        let wall_ms = cx.wall_ms();
         cx.service.node_mut().set_links(cx.peers.status(cx.now), wall_ms);
         let slow = cx.records.slow_without_clients(cx.now, SLOW_REQUESTS);
         let records = Records { traffic: &mut self.traffic, roles: &self.roles, slow };
@@ -115,7 +113,7 @@ impl Website {
         }
 
         if begins_round {
-            let is_member = |node: &_| cx.service.known(*node) != 0;
+            let is_member = |node: &_| cx.service.standing().known(*node) != 0;
             let asked: Vec<_> = cx.peers.reporters().filter(is_member).collect();
             let request = ReportFrame { json: Bytes::new() };
             asked.iter().for_each(|to| cx.peers.send_report(*to, &request));
@@ -168,7 +166,7 @@ impl Pages for View<'_> {
     }
 
     fn wall_s(&self) -> Option<u64> {
-        Some(wall_ms() / 1_000)
+        Some(self.cx.wall_ms() / 1_000)
     }
 
     fn is_own_name(&self, name: &str) -> bool {

@@ -5,31 +5,16 @@
 
 use crate::net::accept;
 use beachdb_base::Nanos;
-use beachdb_env::os::deepen_backlog;
-use beachdb_env::os::special_files::remove_socket;
-use mio::net::TcpStream;
-use mio::unix::SourceFd;
-use mio::{Interest, Registry, Token};
-use socket2::{Domain, SockAddr, Socket, Type};
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::fd::AsRawFd;
-use std::os::unix::net::UnixStream;
-use std::path::PathBuf;
+use beachdb_env::net::{Listener, Network, Stream};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+pub use beachdb_env::net::Place;
 
 /// Stands for the address of a Unix socket, and of its clients.
 pub const LOCAL: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 /// The pause after an error, which is usually a lack of descriptors or memory.
 const PAUSE: u64 = 100_000_000;
-
-/// The address of a listening socket.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Place {
-    Tcp(SocketAddr),
-    /// This port on every IPv6 address, but on no IPv4 address.
-    AnyIpv6(u16),
-    Unix(PathBuf),
-}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Endpoint {
@@ -58,8 +43,7 @@ impl Endpoint {
 
 /// A new connection.
 pub struct Accepted {
-    /// It may be a Unix socket, which takes the same calls except for the options of TCP.
-    pub socket: TcpStream,
+    pub socket: Box<dyn Stream>,
     pub from: SocketAddr,
     pub security: Security,
 }
@@ -67,10 +51,10 @@ pub struct Accepted {
 #[derive(Debug, Default)]
 pub struct Listeners {
     /// The endpoints have the ports that the system has picked.
-    sockets: Vec<(Socket, Endpoint)>,
+    sockets: Vec<(Box<dyn Listener>, Endpoint)>,
     /// The socket that was tried last. They take turns, so that a busy one does not starve another.
     last: usize,
-    /// The time of the next attempt. mio reports only the edge, so it is set until accept blocks.
+    /// The time of the next attempt. Events are edges, so it is set until accept blocks.
     due: Option<Nanos>,
 }
 
@@ -79,17 +63,12 @@ impl Listeners {
     pub fn bind(
         &mut self,
         mut at: Endpoint,
-        registry: &Registry,
-        token: Token,
+        network: &dyn Network,
+        token: usize,
     ) -> io::Result<Endpoint> {
-        let socket = bind(&at.place)?;
-        // This call also begins to listen.
-        deepen_backlog(&socket)?;
-        socket.set_nonblocking(true)?;
-        registry.register(&mut SourceFd(&socket.as_raw_fd()), token, Interest::READABLE)?;
-
+        let socket = network.listen(&at.place, token)?;
         if let Place::Tcp(address) = &mut at.place {
-            *address = socket.local_addr()?.as_socket().expect("it is an IP socket");
+            *address = socket.address()?.expect("it is an IP socket");
         }
         self.sockets.push((socket, at.clone()));
         self.due = Some(Nanos::ZERO);
@@ -105,7 +84,7 @@ impl Listeners {
         self.sockets.iter().filter_map(|(_, endpoint)| endpoint.tcp())
     }
 
-    /// mio has reported a socket. This does not end a pause.
+    /// A socket has an event. This does not end a pause.
     pub fn on_event(&mut self) {
         self.due.get_or_insert(Nanos::ZERO);
     }
@@ -146,34 +125,10 @@ impl Listeners {
             self.last = (self.last + 1) % self.sockets.len();
             let (listener, endpoint) = &self.sockets[self.last];
             if let Some((socket, from)) = accept::next(|| listener.accept())? {
-                socket.set_nonblocking(true)?;
-                let socket = TcpStream::from_std(socket.into());
-                let from = from.as_socket().unwrap_or(LOCAL);
+                let from = from.unwrap_or(LOCAL);
                 return Ok(Some(Accepted { socket, from, security: endpoint.security }));
             }
         }
         Ok(None)
     }
-}
-
-fn bind(place: &Place) -> io::Result<Socket> {
-    let address = match place {
-        Place::Tcp(address) => SockAddr::from(*address),
-        Place::AnyIpv6(port) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, *port)).into(),
-        Place::Unix(path) => {
-            // The file of a socket outlives its process.
-            if UnixStream::connect(path).is_err_and(|e| e.kind() == ErrorKind::ConnectionRefused) {
-                remove_socket(path)?;
-            }
-            SockAddr::unix(path)?
-        }
-    };
-
-    let socket = Socket::new(address.domain(), Type::STREAM, None)?;
-    socket.set_reuse_address(address.domain() != Domain::UNIX)?;
-    if let Place::AnyIpv6(_) = place {
-        socket.set_only_v6(true)?;
-    }
-    socket.bind(&address)?;
-    Ok(socket)
 }

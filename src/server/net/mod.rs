@@ -3,8 +3,10 @@
 pub mod accept;
 pub mod http_framing;
 pub mod listeners;
-pub mod socket_batch;
+pub mod os_network;
+mod socket_batch;
 pub mod systemd;
+mod tcp_info;
 pub mod tls_config;
 pub mod transport;
 pub mod url;

@@ -34,24 +34,12 @@ mod ring {
     }
 }
 
+use beachdb_env::net::Operation;
 use ring::Ring;
 use std::io;
-use std::os::fd::BorrowedFd;
-
-/// Most sockets in a batch. A larger batch saves little more. It also inflates the measured latency
-/// of its first reply.
-pub const MAX_SOCKETS: usize = 32;
-
-/// What is done with one socket.
-pub enum Operation<'a> {
-    /// Receives into this buffer.
-    Receive(BorrowedFd<'a>, &'a mut [u8]),
-    /// Sends these bytes.
-    Send(BorrowedFd<'a>, &'a [u8]),
-}
 
 /// The number of bytes of each operation, in their order.
-pub type Results = Vec<io::Result<usize>>;
+type Results = Vec<io::Result<usize>>;
 
 /// Runs batches of socket operations. The default value has batches turned off.
 #[derive(Default)]
@@ -76,7 +64,7 @@ impl SocketBatch {
         self.ring.is_some()
     }
 
-    /// Runs at most [`MAX_SOCKETS`] operations. No two may use the same socket.
+    /// See [`Network::run_batch`](beachdb_env::net::Network::run_batch).
     pub fn run(&mut self, operations: &mut [Operation<'_>]) -> Results {
         let undone = |_: &Operation<'_>| Err(io::ErrorKind::Interrupted.into());
         let mut results: Results = operations.iter().map(undone).collect();
@@ -95,18 +83,18 @@ impl SocketBatch {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::os_network::connected_pairs;
+    use beachdb_env::net::Stream;
     use std::io::{ErrorKind, Read, Write};
-    use std::net::{TcpListener, TcpStream};
-    use std::os::fd::AsFd;
+    use std::net::TcpStream;
 
     /// Our ends and the clients' ends. Ours block, which shows that a batch does not.
-    fn connections(count: usize) -> (Vec<TcpStream>, Vec<TcpStream>) {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let connect = |_| {
-            let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-            (listener.accept().unwrap().0, client)
-        };
-        (0..count).map(connect).unzip()
+    fn connections(count: usize) -> (Vec<Box<dyn Stream>>, Vec<TcpStream>) {
+        let (ours, clients) = connected_pairs(count);
+        for socket in &ours {
+            socket2::SockRef::from(&socket.descriptor().unwrap()).set_nonblocking(false).unwrap();
+        }
+        (ours, clients)
     }
 
     fn open() -> Option<SocketBatch> {
@@ -134,7 +122,7 @@ mod tests {
         let mut buffers = [[b'.'; 4]; 4];
         let each = ours.iter().zip(&mut buffers);
         let mut receives: Vec<_> =
-            each.map(|(socket, to)| Operation::Receive(socket.as_fd(), to)).collect();
+            each.map(|(socket, to)| Operation::Receive(&**socket, to)).collect();
         assert_eq!(
             kinds(batch.run(&mut receives)),
             [Ok(3), Err(ErrorKind::WouldBlock), Ok(4), Ok(0)]
@@ -149,8 +137,7 @@ mod tests {
         let large = vec![7; 1 << 20];
         let mut sent = 0;
         let is_full = (0..1_000).any(|_| {
-            let mut sends =
-                [Operation::Send(ours[0].as_fd(), &large), Operation::Send(ours[1].as_fd(), b"x")];
+            let mut sends = [Operation::Send(&*ours[0], &large), Operation::Send(&*ours[1], b"x")];
             let results = kinds(batch.run(&mut sends));
             assert_eq!(results[1], Ok(1));
             clients[1].read_exact(&mut [0]).unwrap();
@@ -165,7 +152,7 @@ mod tests {
     #[test]
     fn without_a_ring_nothing_is_done() {
         let (ours, _clients) = connections(1);
-        let results = SocketBatch::default().run(&mut [Operation::Send(ours[0].as_fd(), b"x")]);
+        let results = SocketBatch::default().run(&mut [Operation::Send(&*ours[0], b"x")]);
         assert_eq!(kinds(results), [Err(ErrorKind::Interrupted)]);
     }
 }

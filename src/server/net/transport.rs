@@ -9,13 +9,9 @@ use crate::net::tls_config::Place;
 use beachdb_base::Nanos;
 use beachdb_base::access::COMMON_NAME;
 use beachdb_base::limits::TLS_HANDSHAKE_NS;
+use beachdb_env::net::Stream;
 use beachdb_tls::Session;
-use mio::event::Source;
-use mio::net::TcpStream;
-use mio::{Interest, Registry, Token};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::net::Shutdown;
-use std::os::fd::{AsFd, BorrowedFd};
 
 /// The first byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -23,7 +19,7 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// A non-blocking TCP socket, with its TLS session if it has one.
 #[derive(Debug)]
 pub struct Transport {
-    socket: TcpStream,
+    socket: Box<dyn Stream>,
     tls: Option<Box<Session>>,
     /// TLS is expected, and nothing was read yet.
     awaits_first_byte: bool,
@@ -38,7 +34,7 @@ pub struct Transport {
 
 impl Transport {
     /// An accepted connection. `tls` is set if its port uses TLS.
-    pub fn accepted(now: Nanos, socket: TcpStream, tls: Option<Session>) -> Self {
+    pub fn accepted(now: Nanos, socket: Box<dyn Stream>, tls: Option<Session>) -> Self {
         let awaits_first_byte = tls.is_some();
         let tls = tls.map(Box::new);
         Self {
@@ -55,7 +51,7 @@ impl Transport {
 
     /// An accepted client connection, whose handshake counts against the limit until it is
     /// complete.
-    pub fn greeted(now: Nanos, socket: TcpStream, tls: Option<(Session, Place)>) -> Self {
+    pub fn greeted(now: Nanos, socket: Box<dyn Stream>, tls: Option<(Session, Place)>) -> Self {
         let (tls, place) = tls.unzip();
         Self { place, ..Self::accepted(now, socket, tls) }
     }
@@ -71,18 +67,23 @@ impl Transport {
     }
 
     /// A connection that this side opens.
-    pub fn dialed(now: Nanos, socket: TcpStream, tls: Option<Session>) -> Self {
+    pub fn dialed(now: Nanos, socket: Box<dyn Stream>, tls: Option<Session>) -> Self {
         Self { awaits_first_byte: false, ..Self::accepted(now, socket, tls) }
     }
 
     /// The socket, to ask about the connection.
-    pub const fn socket(&self) -> &TcpStream {
-        &self.socket
+    pub fn socket(&self) -> &dyn Stream {
+        &*self.socket
+    }
+
+    /// Reports the events of the socket under this token from now on.
+    pub fn register(&mut self, token: usize) -> io::Result<()> {
+        self.socket.register(token)
     }
 
     /// The socket, if its bytes need no TLS, so that a batch can receive and send them.
-    pub fn plain(&self) -> Option<BorrowedFd<'_>> {
-        self.tls.is_none().then(|| self.socket.as_fd())
+    pub fn plain(&self) -> Option<&dyn Stream> {
+        self.tls.is_none().then(|| self.socket())
     }
 
     pub const fn is_tls(&self) -> bool {
@@ -149,12 +150,12 @@ impl Transport {
                 said => said?,
             }
         }
-        self.socket.shutdown(Shutdown::Write).map(|()| true)
+        self.socket.shutdown().map(|()| true)
     }
 
-    /// Interprets the result of a read into `room` bytes, for a socket that mio reports by edges.
-    /// Sets `readable` to whether more may follow without another edge. `read_closed` is true if
-    /// the other side has closed its sending side. Returns `None` if no bytes are available now.
+    /// Interprets the result of a read into `room` bytes. Sets `readable` to whether more may
+    /// follow without another edge. `read_closed` is true if the other side has closed its sending
+    /// side. Returns `None` if no bytes are available now.
     pub fn note_read(
         &self,
         readable: &mut bool,
@@ -228,31 +229,15 @@ impl Write for Transport {
     }
 }
 
-impl Source for Transport {
-    fn register(&mut self, to: &Registry, token: Token, interests: Interest) -> io::Result<()> {
-        self.socket.register(to, token, interests)
-    }
-
-    fn reregister(&mut self, to: &Registry, token: Token, interests: Interest) -> io::Result<()> {
-        self.socket.reregister(to, token, interests)
-    }
-
-    fn deregister(&mut self, from: &Registry) -> io::Result<()> {
-        self.socket.deregister(from)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn pitfall_54_an_edge_is_read_until_nothing_is_left_and_one_for_nothing_is_harmless() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (socket, _) = listener.accept().unwrap();
-        socket.set_nonblocking(true).unwrap();
-        let mut transport = Transport::accepted(Nanos::ZERO, TcpStream::from_std(socket), None);
+        let (mut sockets, mut clients) = crate::net::os_network::connected_pairs(1);
+        let mut client = clients.remove(0);
+        let mut transport = Transport::accepted(Nanos::ZERO, sockets.remove(0), None);
         let read = |transport: &mut Transport| {
             let mut readable = true;
             let read = transport.read(&mut [0; 4]);

@@ -1,7 +1,7 @@
 //! The counters of the event loop.
 
 use crate::observation::metrics::{Durations, Label, Metric, Scrape, etcd, seconds};
-use beachdb_env::os;
+use beachdb_env::os::Usage;
 
 /// Why a connection ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -106,10 +106,9 @@ impl Counters {
 }
 
 /// Adds what the process uses. `started` is when it began, in nanoseconds since 1970.
-pub fn process_metrics(out: &mut Scrape, started: u64) {
+pub fn process_metrics(out: &mut Scrape, started: u64, usage: Usage) {
     out.of(Metric::Build, Label::Word(beachdb_base::VERSION), 1);
     out.set_real(Metric::ProcessStart, seconds(started));
-    let usage = os::usage();
     if let Some(cpu) = usage.cpu {
         out.set_real(Metric::ProcessCpu, cpu.as_secs_f64());
     }

@@ -41,7 +41,6 @@ use beachdb_base::limits::MAX_HTTP_CONNECTIONS;
 use beachdb_etcd::Condition;
 use bytes::Bytes;
 use exchange::{Exchange, Left};
-use mio::{Registry, Token};
 
 /// Connections accepted, and mostly answered, before peers and clients have their turn.
 const ACCEPTS_PER_TURN: usize = 16;
@@ -98,9 +97,9 @@ impl HttpPort {
         Self { listeners, token, connections, stalled: false, has_more: false, waiting, viewers: 0 }
     }
 
-    /// Its listening sockets.
-    pub const fn listeners(&self) -> &Listeners {
-        &self.listeners
+    /// Closes all connections, and returns the listening sockets.
+    pub fn into_listeners(self) -> Listeners {
+        self.listeners
     }
 
     /// Whether `token` is one of ours.
@@ -109,19 +108,12 @@ impl HttpPort {
     }
 
     /// Something happened at one of our tokens.
-    pub fn on_event(
-        &mut self,
-        token: usize,
-        now: Nanos,
-        registry: &Registry,
-        tls: &TlsConfig,
-        pages: &dyn Pages,
-    ) {
+    pub fn on_event(&mut self, token: usize, now: Nanos, tls: &TlsConfig, pages: &dyn Pages) {
         if token == self.token {
             for slot in std::mem::take(&mut self.waiting) {
                 self.drive(slot, now, pages);
             }
-            self.accept_all(now, registry, tls, pages);
+            self.accept_all(now, tls, pages);
         } else {
             self.drive(token - self.token - 1, now, pages);
         }
@@ -165,7 +157,7 @@ impl HttpPort {
         self.stalled || self.connections.iter().any(Option::is_some)
     }
 
-    fn accept_all(&mut self, now: Nanos, registry: &Registry, tls: &TlsConfig, pages: &dyn Pages) {
+    fn accept_all(&mut self, now: Nanos, tls: &TlsConfig, pages: &dyn Pages) {
         self.stalled = false;
         self.has_more = false;
         for _ in 0..ACCEPTS_PER_TURN {
@@ -191,7 +183,7 @@ impl HttpPort {
             }
 
             let socket = Transport::accepted(now, socket, session).with_security(security);
-            match Exchange::new(socket, Token(self.token + 1 + free), now, registry) {
+            match Exchange::new(socket, self.token + 1 + free, now) {
                 Ok(mut exchange) => {
                     // The last slots are for connections that only receive a refusal.
                     if free >= MAX_HTTP_CONNECTIONS {

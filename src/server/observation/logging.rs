@@ -102,6 +102,11 @@ impl Logging {
         Self::new(filter, clock, Outputs::of(config)).install(filter)
     }
 
+    /// A log that receives no lines, for a server that does not own its process.
+    pub(crate) fn unused(clock: Arc<dyn Clock>) -> Self {
+        Self::new("off", clock, Outputs::default())
+    }
+
     fn install(self, filter: &str) -> Result<Self, log::SetLoggerError> {
         log::set_boxed_logger(Box::new(self.clone()))?;
         self.set_filter(filter);

@@ -22,7 +22,7 @@ use crate::observation::counters::Counters;
 use beachdb_base::dump::{self, DumpHeader, DumpReason};
 use beachdb_base::recorder::{Peak, TraceEvent, TraceReader};
 use beachdb_base::{Nanos, ReplicaId};
-use beachdb_env::os::{self, OsDisk};
+use beachdb_env::os;
 use beachdb_env::{Clock, Completion, Disk, IoResult, JobId, JobOutput, Jobs, Lane, OpenMode};
 use beachdb_proto::Opcode;
 use std::io::{ErrorKind, Write};
@@ -59,6 +59,8 @@ pub struct Dumper {
     pub events: TraceReader,
     /// The clock of the events.
     pub clock: Arc<dyn Clock>,
+    /// The disk without its reserve, which a dump must not use.
+    pub disk: Arc<dyn Disk>,
 }
 
 impl Dumper {
@@ -70,7 +72,7 @@ impl Dumper {
         let records = self.events.records();
         let recorded = self.events.recorded();
         let at = self.clock.now();
-        let wall_ns = crate::nanos(os::wall_clock());
+        let wall_ns = self.clock.wall_ms().unwrap_or(0).saturating_mul(1_000_000);
         let header = DumpHeader { node, incarnation, at, wall_ns, reason, recorded };
         dump::encode(&header, &records)
     }
@@ -127,7 +129,7 @@ pub fn write_on_panic(dumper: Dumper) {
     let panicked = AtomicBool::new(false);
     std::panic::set_hook(Box::new(move |panic| {
         let dumper = dumper.clone();
-        let write = move || dumper.write(&OsDisk::new(), DumpReason::Panic);
+        let write = move || dumper.write(&*dumper.disk, DumpReason::Panic);
         // If no one reads the message, the file is all that is left.
         let instead = write.clone();
         let unheard =
@@ -202,7 +204,7 @@ impl Recorder {
             );
         }
         let dumper = self.dumper.clone();
-        let job = move || -> JobOutput { Box::new(dumper.write(&OsDisk::new(), reason)) };
+        let job = move || -> JobOutput { Box::new(dumper.write(&*dumper.disk, reason)) };
         self.job = Some(jobs.submit(Lane::Maintenance, Box::new(job)));
     }
 
@@ -287,6 +289,7 @@ mod tests {
             dir: dir.to_path_buf(),
             events: ring.reader(),
             clock: Arc::new(OsClock::new()),
+            disk: Arc::new(os::OsDisk::new()),
         }
     }
 

@@ -11,8 +11,7 @@
 use super::etcd_dir::MEMBER;
 use super::restore::{self, files, log_progress};
 use crate::settings::config::{Advertised, Config, Formation, read_text, settings};
-use beachdb_env::os::OsRandom;
-use beachdb_env::{Disk, Env, IoResult, OpenMode};
+use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
 use beachdb_etcd::internal::RestoredMembers;
 use beachdb_node::internal::Seed;
 use beachdb_node::{RestoreError, RestorePlan};
@@ -92,7 +91,12 @@ pub(crate) fn due(disk: &dyn Disk, config: &Config) -> Option<RestoredMembers> {
 }
 
 /// Imports the directory if that is due. The caller holds its lock. Blocks.
-pub(crate) fn run(env: &Env, config: &Config, at: &Advertised) -> Result<(), RestoreError> {
+pub(crate) fn run(
+    env: &Env,
+    random: &mut dyn Random,
+    config: &Config,
+    at: &Advertised,
+) -> Result<(), RestoreError> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
     let Some(members) = due(disk, config) else { return Ok(()) };
     let database = dir.join("member/snap/db");
@@ -101,7 +105,6 @@ pub(crate) fn run(env: &Env, config: &Config, at: &Advertised) -> Result<(), Res
     // 1. Build the seed. A refusal leaves the directory as it was.
     let seed = Seed::of(disk, dir);
     seed.remove()?;
-    let random = &mut OsRandom::new();
     let plan =
         RestorePlan { data_dir: seed.dir(), ..restore::whole_plan(&database, config, at, random) };
     let mut options = restore::options(config);

@@ -13,7 +13,6 @@ use crate::settings::config::{Config, Formation, settings};
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, MemberRole};
 use beachdb_client::internal::{SurveyError, survey};
-use beachdb_env::os::OsRandom;
 use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
 use beachdb_node::internal::Seed;
 use beachdb_node::{NewCluster, RecoverError, Recovery, RecoveryPlan};
@@ -27,6 +26,7 @@ const MARK: &str = "FORCED";
 /// Recovers the data directory if the flag is new. Blocks.
 pub(crate) fn run(
     env: &Env,
+    random: &mut dyn Random,
     config: &Config,
     tls: Option<&ClientTls>,
 ) -> Result<(), Box<dyn Error>> {
@@ -39,7 +39,6 @@ pub(crate) fn run(
         return Ok(());
     }
 
-    let mut random = OsRandom::new();
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
     let prepare = || Recovery::prepare(env, dir, fresh, &NewCluster::default());
     let seed = Seed::of(disk, dir);

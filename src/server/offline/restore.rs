@@ -16,7 +16,7 @@ use beachdb_base::new_history::NewHistory;
 use beachdb_base::shell::shell_path;
 use beachdb_base::timeline::{Choice, Moment};
 use beachdb_base::{ClusterUid, NodeId, RegionId};
-use beachdb_env::os::{self, OsRandom, path_parser};
+use beachdb_env::os::{self, path_parser};
 use beachdb_env::{Disk, Env, Random};
 use beachdb_node::internal::restore_checkpoint_at;
 use beachdb_node::{
@@ -26,7 +26,6 @@ use beachdb_node::{
 use clap::{Arg, ArgAction, ArgMatches};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 /// The arguments of `beachd restore`: all those of the daemon, because it continues as one.
 #[derive(clap::Args, Debug)]
@@ -252,19 +251,17 @@ pub(crate) fn before_start(
     args: &RestoreArgs,
     config: &Config,
     at: &Advertised,
-    disk: Arc<dyn Disk>,
+    env: &Env,
+    random: &mut dyn Random,
 ) -> Result<(), RestoreError> {
-    let plan = plan(args, config, at, &mut OsRandom::new());
+    let plan = plan(args, config, at, random);
     let options = options(config);
-    // The restore has its own helper threads, so that the loop never sees their jobs.
-    let env = Env { disk, ..os::env() };
     let mut choice = None;
     let warn = |note: &str| log::warn!("restore: the keys are rewound note={note:?}");
     if files::is_file(&*env.disk, &plan.from) {
-        let source =
-            files::restore(&env, &plan, &options, &mut OsRandom::new(), log_progress, &mut choice)?;
+        let source = files::restore(env, &plan, &options, random, log_progress, &mut choice)?;
         note_choice(choice.as_ref(), warn);
-        warn_of_jump(&env, &plan.data_dir, &options);
+        warn_of_jump(env, &plan.data_dir, &options);
         log::info!(
             "restore: done, this node is the only member of a new cluster cluster={} uid={} source={source:?}",
             plan.cluster_id,
@@ -273,9 +270,9 @@ pub(crate) fn before_start(
         return Ok(());
     }
     log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
-    let done = restore_checkpoint_at(&env, &plan, &options, &mut choice)?;
+    let done = restore_checkpoint_at(env, &plan, &options, &mut choice)?;
     note_choice(choice.as_ref(), warn);
-    warn_of_jump(&env, &plan.data_dir, &options);
+    warn_of_jump(env, &plan.data_dir, &options);
     let Restored { description, origin, report, linked, copied_bytes } = done;
     log::info!(
         "restore: done, this node is the only member of a new cluster cluster={} uid={} from_cluster={} entry={} last_seq={} tables={} \

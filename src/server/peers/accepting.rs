@@ -24,10 +24,10 @@ use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::PeerLink;
 use beachdb_base::{Nanos, NodeId};
+use beachdb_env::net::Stream;
 use beachdb_proto::internal::SurveyReply;
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
-use mio::net::TcpStream;
 use std::net::SocketAddr;
 
 /// Connections accepted in one turn.
@@ -54,11 +54,8 @@ impl Peers {
         }
     }
 
-    fn admit(&mut self, now: Nanos, stream: TcpStream, address: SocketAddr) {
+    fn admit(&mut self, now: Nanos, stream: Box<dyn Stream>, address: SocketAddr) {
         self.make_place_to_greet(now);
-        if let Err(e) = stream.set_nodelay(true) {
-            log::debug!("peers: cannot set TCP_NODELAY from={address} error={:?}", e.to_string());
-        }
         let tls = match self.tls.as_ref().map(PeerTls::accept).transpose() {
             Ok(tls) => tls,
             Err(e) => {

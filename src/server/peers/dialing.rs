@@ -43,8 +43,6 @@ use beachdb_node::{Event, LOG_FEATURES, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_raft::Message;
-use mio::net::TcpStream;
-use socket2::SockRef;
 use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
@@ -559,7 +557,7 @@ impl Peers {
     fn reached_at(&self, node: NodeId) -> Option<SocketAddr> {
         let raft = self.peers.get(&node)?.slot(Lane::Raft);
         let Dial::Open(token) = raft.dial else { return None };
-        self.sockets.get(&token)?.stream.socket().peer_addr().ok()
+        self.sockets.get(&token)?.stream.socket().peer().ok()?
     }
 
     /// Dials the next address of a resolved name. Returns false if none is left.
@@ -611,7 +609,7 @@ impl Peers {
         let endpoint = self.dialed_address(purpose).unwrap_or_default();
         let tls = self.tls.as_ref().map(|tls| tls.connect_to(endpoint)).transpose();
         let opened = tls.map_err(io::Error::other).and_then(|tls| {
-            let stream = Transport::dialed(now, TcpStream::connect(address)?, tls);
+            let stream = Transport::dialed(now, self.network.connect(address)?, tls);
             self.insert(now, stream, link, kind)
         });
         match opened {
@@ -666,9 +664,11 @@ impl Peers {
     /// Checks whether the TCP handshake of a dialed connection is complete.
     pub(super) fn check_connected(&mut self, now: Nanos, token: usize) {
         let Some(socket) = self.sockets.get_mut(&token) else { return };
-        match socket.stream.socket().take_error() {
-            Ok(None) => {}
-            Ok(Some(e)) | Err(e) => {
+        match socket.stream.socket().peer() {
+            Ok(Some(_)) => {}
+            // Another event follows.
+            Ok(None) => return,
+            Err(e) => {
                 if let Kind::Dialed { purpose, .. } = socket.kind
                     && self.is_current(purpose, token)
                 {
@@ -677,16 +677,8 @@ impl Peers {
                 return self.close(now, token, &e.to_string());
             }
         }
-        if socket.stream.socket().peer_addr().is_err() {
-            // Not yet; another event comes.
-            return;
-        }
-        if let Err(e) = socket.stream.socket().set_nodelay(true) {
-            super::log_failed(token, &e);
-        }
         if matches!(socket.kind, Kind::Dialed { purpose: Purpose::Lane(_, Lane::Raft), .. })
-            && let Err(e) =
-                SockRef::from(socket.stream.socket()).set_tcp_notsent_lowat(KERNEL_UNSENT_BYTES)
+            && let Err(e) = socket.stream.socket().limit_unsent(KERNEL_UNSENT_BYTES)
         {
             super::log_failed(token, &e);
         }

@@ -70,12 +70,13 @@ mod tcp_meter;
 
 pub use claims::LISTEN_NS;
 
-use crate::clients::client::{EVENTS, ShortReads};
+use crate::clients::client::ShortReads;
 use crate::net::listeners::Listeners;
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
@@ -84,12 +85,12 @@ use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 use dialing::{Dial, Introduction, Peer, Purpose};
-use mio::{Registry, Token};
 use names::Names;
 use quiet::Quiet;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 
 /// Most bytes read from peers in one iteration of the event loop before the clients' turn.
@@ -238,7 +239,7 @@ pub struct Peers {
     blank: bool,
     /// [`Standing::list`], as of this turn.
     list: u32,
-    registry: Registry,
+    network: Rc<dyn Network>,
     jobs: Arc<dyn Jobs>,
     random: Box<dyn Random>,
     listener: Listeners,
@@ -267,7 +268,7 @@ impl Peers {
     pub fn new(
         me: Me,
         listener: Listeners,
-        registry: Registry,
+        network: Rc<dyn Network>,
         jobs: Arc<dyn Jobs>,
         random: Box<dyn Random>,
     ) -> Self {
@@ -277,7 +278,7 @@ impl Peers {
             tls: None,
             blank: false,
             list: 0,
-            registry,
+            network,
             jobs,
             random,
             listener,
@@ -299,6 +300,11 @@ impl Peers {
         }
     }
 
+    /// Closes all links, and returns the listener.
+    pub fn into_listener(self) -> Listeners {
+        self.listener
+    }
+
     /// Sets the certificates for new connections. `None` turns TLS off.
     pub fn set_tls(&mut self, tls: Option<PeerTls>) {
         self.tls = tls;
@@ -316,8 +322,8 @@ impl Peers {
     }
 
     /// Something happened at one of our tokens.
-    pub fn on_event(&mut self, now: Nanos, event: &mio::event::Event) {
-        let token = event.token().0;
+    pub fn on_event(&mut self, now: Nanos, event: net::Event) {
+        let token = event.token;
         if token == LISTEN {
             return self.listener.on_event();
         }
@@ -326,7 +332,7 @@ impl Peers {
             return self.check_connected(now, token);
         }
         let is_readable = socket.short_reads.note(event);
-        if event.is_writable() && (socket.link.unsent() > 0 || socket.stream.is_unsent()) {
+        if event.is_writable && (socket.link.unsent() > 0 || socket.stream.is_unsent()) {
             self.mark_dirty(token);
         }
         if is_readable {
@@ -622,7 +628,7 @@ impl Peers {
         }
         let token = self.next_token;
         self.next_token = if token + 1 < END { token + 1 } else { FIRST };
-        self.registry.register(&mut stream, Token(token), EVENTS)?;
+        stream.register(token)?;
         let readable = matches!(kind, Kind::Accepted { .. });
         let socket = Socket {
             stream,
@@ -650,9 +656,6 @@ impl Peers {
                 "peers: cannot shut down a connection connection={token} error={:?}",
                 e.to_string()
             );
-        }
-        if let Err(e) = self.registry.deregister(&mut socket.stream) {
-            log_failed(token, &e);
         }
         match socket.kind {
             Kind::Dialed { purpose, .. } => {

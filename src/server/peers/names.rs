@@ -15,7 +15,7 @@ use super::dialing::{Dial, Purpose};
 use beachdb_base::Nanos;
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
 use std::collections::{BTreeMap, VecDeque};
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 
 /// A lane waits this long for the addresses of a name. Then it retries, as after any other failure.
 pub(super) const RESOLVE_NS: u64 = 5_000_000_000;
@@ -76,10 +76,9 @@ impl Peers {
 
     fn start_resolving(&mut self) {
         while let Some(lookup) = self.names.next() {
-            let name = lookup.name.clone();
+            let (name, resolve) = (lookup.name.clone(), self.network.resolver());
             let job = Box::new(move || -> JobOutput {
-                let found = name.to_socket_addrs().map(Iterator::collect::<Vec<SocketAddr>>);
-                Box::new(match found {
+                Box::new(match resolve(&name) {
                     Ok(found) if found.is_empty() => Err("it has no address".to_owned()),
                     found => found.map_err(|e| e.to_string()),
                 })

@@ -1,16 +1,7 @@
 //! [`TcpMeter`]: the kernel's view of a link, which distinguishes a bad network from a slow node.
 
+use beachdb_env::net::{Stream, TcpCounters};
 use beachdb_node::internal::TcpQuality;
-use mio::net::TcpStream;
-use std::os::fd::AsRawFd;
-
-/// The 32-bit words of Linux's `struct tcp_info`, whose layout only grows.
-const RTT_US: usize = 17;
-const TOTAL_RETRANS: usize = 25;
-const DATA_SEGS_OUT: usize = 39;
-const BYTES_SENT: usize = if cfg!(target_endian = "little") { 50 } else { 51 };
-const DSACK_DUPS: usize = 54;
-type TcpInfo = [u32; DSACK_DUPS + 1];
 
 /// The weight that earlier measurements keep in each new one.
 const DECAY: f64 = 0.95;
@@ -47,7 +38,7 @@ impl Segments {
 #[derive(Debug, Default)]
 pub struct TcpMeter {
     /// The token of the connection, and its counters at the last measurement.
-    last: Option<(usize, TcpInfo)>,
+    last: Option<(usize, TcpCounters)>,
     all: Segments,
     outside_bursts: Segments,
     /// The measurements that still belong to the last burst.
@@ -55,52 +46,37 @@ pub struct TcpMeter {
 }
 
 impl TcpMeter {
-    pub fn measure(&mut self, token: usize, socket: &TcpStream) -> Option<TcpQuality> {
-        Some(self.add(token, tcp_info(socket)?))
+    pub fn measure(&mut self, token: usize, socket: &dyn Stream) -> Option<TcpQuality> {
+        Some(self.add(token, socket.tcp_counters()?))
     }
 
-    fn add(&mut self, token: usize, info: TcpInfo) -> TcpQuality {
+    fn add(&mut self, token: usize, info: TcpCounters) -> TcpQuality {
         let before = match self.last.replace((token, info)) {
             Some((of, before)) if of == token => before,
-            _ => [0; _],
+            _ => TcpCounters::default(),
         };
-        let grown = |word: usize| f64::from(info[word].wrapping_sub(before[word]));
+        let grown = |count: u32, earlier: u32| f64::from(count.wrapping_sub(earlier));
 
         self.burst_left = self.burst_left.saturating_sub(1);
-        if grown(BYTES_SENT) >= BURST_BYTES {
+        if grown(info.bytes_sent, before.bytes_sent) >= BURST_BYTES {
             self.burst_left = BURST_MEASUREMENTS;
         }
 
         // A segment that arrived twice was only late.
-        let (sent, lost) = (grown(DATA_SEGS_OUT), grown(TOTAL_RETRANS) - grown(DSACK_DUPS));
+        let sent = grown(info.segments_sent, before.segments_sent);
+        let lost = grown(info.retransmitted, before.retransmitted)
+            - grown(info.duplicates, before.duplicates);
         self.all.add(sent, lost);
         if self.burst_left == 0 {
             self.outside_bursts.add(sent, lost);
         }
 
         TcpQuality {
-            round_trip_us: info[RTT_US].into(),
+            round_trip_us: info.round_trip_us.into(),
             loss_percent: self.all.loss_percent(),
             baseline_loss_percent: self.outside_bursts.loss_percent(),
         }
     }
-}
-
-/// The fields that an older kernel lacks stay 0.
-fn tcp_info(socket: &TcpStream) -> Option<TcpInfo> {
-    let mut info: TcpInfo = [0; _];
-    let mut len = size_of_val(&info) as libc::socklen_t;
-    // SAFETY: the kernel writes at most `len` bytes to `info`, for which any bytes are valid.
-    let result = unsafe {
-        libc::getsockopt(
-            socket.as_raw_fd(),
-            libc::IPPROTO_TCP,
-            libc::TCP_INFO,
-            info.as_mut_ptr().cast(),
-            &raw mut len,
-        )
-    };
-    (result == 0).then_some(info)
 }
 
 #[cfg(test)]
@@ -109,13 +85,13 @@ mod tests {
 
     #[test]
     fn baseline_omits_the_losses_of_a_burst() {
-        let (mut meter, mut info) = (TcpMeter::default(), [0; _]);
+        let (mut meter, mut info) = (TcpMeter::default(), TcpCounters::default());
         let mut send = |times, segments, bytes_each, lost| {
             let mut quality = TcpQuality::default();
             for _ in 0..times {
-                info[DATA_SEGS_OUT] += segments;
-                info[BYTES_SENT] += segments * bytes_each;
-                info[TOTAL_RETRANS] += lost;
+                info.segments_sent += segments;
+                info.bytes_sent += segments * bytes_each;
+                info.retransmitted += lost;
                 quality = meter.add(1, info);
             }
             (quality.loss_percent, quality.baseline_loss_percent)

@@ -19,7 +19,6 @@ const CA: &str = "/ca.pem";
 
 struct Turning {
     it: EventLoop,
-    events: Events,
     listen: SocketAddr,
     peer: SocketAddr,
     disk: sim::SimDisk,
@@ -46,13 +45,13 @@ impl Turning {
         let clock = Arc::new(beachdb_env::os::OsClock::new());
         let Assembled { it, listen, peer, .. } =
             assemble(&[], clock, limits(10, timeouts), Some(tls));
-        Self { it, events: Events::with_capacity(64), listen, peer, disk }
+        Self { it, listen, peer, disk }
     }
 
     fn turn(&mut self) {
-        self.it.cx.poll.poll(&mut self.events, Some(Duration::from_millis(1))).unwrap();
+        let events = events_of(&self.it);
         let now = self.it.cx.clock.now();
-        assert!(!self.it.turn(now, &self.events).unwrap());
+        self.it.turn(now, &events).unwrap();
     }
 
     /// Runs turns until the condition holds.

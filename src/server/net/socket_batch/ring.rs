@@ -1,9 +1,10 @@
 //! [`Ring`]: the io_uring of a [`SocketBatch`](super::SocketBatch).
 
-use super::{MAX_SOCKETS, Operation, Results};
+use super::Results;
+use beachdb_env::net::{MAX_BATCH_SOCKETS, Operation, Stream};
 use io_uring::{EnterFlags, IoUring, opcode, squeue, types};
 use std::io;
-use std::os::fd::{AsFd, AsRawFd};
+use std::os::fd::AsRawFd;
 
 /// An io_uring instance. Both of its queues are empty between two calls.
 pub struct Ring(IoUring);
@@ -12,7 +13,7 @@ impl Ring {
     /// Opens a ring and tests it with a receive, because a sandbox may allow the ring but refuse
     /// its operations.
     pub fn open() -> io::Result<Self> {
-        let mut ring = Self(IoUring::new(MAX_SOCKETS as u32)?);
+        let mut ring = Self(IoUring::new(MAX_BATCH_SOCKETS as u32)?);
         // Kernels before 5.7 pass operations on sockets to threads.
         if !ring.0.params().is_feature_fast_poll() {
             return Err(io::Error::other("the kernel is older than Linux 5.7"));
@@ -20,9 +21,10 @@ impl Ring {
         let (socket, other) = mio::net::UnixStream::pair()?;
         let mut results = vec![Ok(0)];
         // If the kernel lets the receive wait, the end of the stream completes it.
-        ring.run_and(&mut [Operation::Receive(socket.as_fd(), &mut [0])], &mut results, || {
-            drop(other)
-        })?;
+        let mut buffer = [0];
+        let entries = [receive(types::Fd(socket.as_raw_fd()), &mut buffer)].into_iter();
+        // SAFETY: the socket and the buffer outlive the call.
+        unsafe { ring.run_and(entries, &mut results, || drop(other)) }?;
         match results.remove(0) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ring),
             other => {
@@ -38,22 +40,25 @@ impl Ring {
         operations: &mut [Operation<'_>],
         results: &mut Results,
     ) -> io::Result<()> {
-        self.run_and(operations, results, || ())
+        // SAFETY: the sockets and the buffers are borrowed until this function returns.
+        unsafe { self.run_and(operations.iter_mut().map(entry), results, || ()) }
     }
 
-    fn run_and(
+    /// # Safety
+    /// The sockets and the buffers of the entries must be valid until this function returns.
+    unsafe fn run_and(
         &mut self,
-        operations: &mut [Operation<'_>],
+        entries: impl ExactSizeIterator<Item = squeue::Entry>,
         results: &mut Results,
         after_submit: impl FnOnce(),
     ) -> io::Result<()> {
+        let count = entries.len();
         let mut queue = self.0.submission();
-        for (place, operation) in operations.iter_mut().enumerate() {
-            // SAFETY: the socket and the buffer are borrowed until this function returns. By then
-            // the kernel has completed every entry that it took, and it takes entries only in this
-            // function.
-            let pushed = unsafe { queue.push(&entry(operation).user_data(place as u64)) };
-            pushed.expect("a batch has at most MAX_SOCKETS operations");
+        for (place, entry) in entries.enumerate() {
+            // SAFETY: when this function returns, the kernel has completed every entry that it
+            // took, and it takes entries only in this function.
+            let pushed = unsafe { queue.push(&entry.user_data(place as u64)) };
+            pushed.expect("a batch has at most MAX_BATCH_SOCKETS operations");
         }
         drop(queue);
         let taken = self.0.submit()?;
@@ -74,12 +79,11 @@ impl Ring {
                 result => results[done.user_data() as usize] = result,
             }
         }
-        match taken == operations.len() {
+        match taken == count {
             true => outcome,
-            false => Err(io::Error::other(format!(
-                "the kernel took {taken} of {} operations",
-                operations.len()
-            ))),
+            false => {
+                Err(io::Error::other(format!("the kernel took {taken} of {count} operations")))
+            }
         }
     }
 }
@@ -92,17 +96,24 @@ fn is_of_ring(error: &io::Error) -> bool {
 }
 
 fn entry(operation: &mut Operation<'_>) -> squeue::Entry {
-    let length = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     match operation {
-        Operation::Receive(socket, buffer) => {
-            opcode::Recv::new(types::Fd(socket.as_raw_fd()), buffer.as_mut_ptr(), length(buffer))
-                .flags(libc::MSG_DONTWAIT)
-                .build()
-        }
+        Operation::Receive(socket, buffer) => receive(descriptor(*socket), buffer),
         Operation::Send(socket, bytes) => {
-            opcode::Send::new(types::Fd(socket.as_raw_fd()), bytes.as_ptr(), length(bytes))
+            opcode::Send::new(descriptor(*socket), bytes.as_ptr(), length(bytes))
                 .flags(libc::MSG_DONTWAIT | libc::MSG_NOSIGNAL)
                 .build()
         }
     }
+}
+
+fn receive(socket: types::Fd, buffer: &mut [u8]) -> squeue::Entry {
+    opcode::Recv::new(socket, buffer.as_mut_ptr(), length(buffer)).flags(libc::MSG_DONTWAIT).build()
+}
+
+fn descriptor(socket: &dyn Stream) -> types::Fd {
+    types::Fd(socket.descriptor().expect("the real network has only real sockets").as_raw_fd())
+}
+
+fn length(bytes: &[u8]) -> u32 {
+    u32::try_from(bytes.len()).unwrap_or(u32::MAX)
 }

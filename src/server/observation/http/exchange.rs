@@ -5,7 +5,6 @@ use super::page::{Answer, Page, answer};
 use crate::net::transport::Transport;
 use beachdb_base::Nanos;
 use bytes::Bytes;
-use mio::{Interest, Registry, Token};
 use std::io::{self, Read, Write};
 
 /// From the first byte of a request until its answer was taken, in nanoseconds.
@@ -61,8 +60,8 @@ pub enum Left {
 }
 
 impl Exchange {
-    pub fn new(mut socket: Transport, token: Token, now: Nanos, to: &Registry) -> io::Result<Self> {
-        to.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
+    pub fn new(mut socket: Transport, token: usize, now: Nanos) -> io::Result<Self> {
+        socket.register(token)?;
         Ok(Self {
             socket,
             input: Vec::new(),
@@ -213,19 +212,14 @@ impl Exchange {
 }
 
 #[cfg(test)]
-#[allow(clippy::disallowed_methods, reason = "the test has a real socket")]
 mod tests {
     use super::*;
 
     #[test]
     fn a_viewer_that_does_not_read_misses_events_and_times_out() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let _viewer = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (socket, _) = listener.accept().unwrap();
-        socket.set_nonblocking(true).unwrap();
-        let poll = mio::Poll::new().unwrap();
-        let socket = Transport::accepted(Nanos(0), mio::net::TcpStream::from_std(socket), None);
-        let mut exchange = Exchange::new(socket, Token(0), Nanos(0), poll.registry()).unwrap();
+        let (mut sockets, _viewers) = crate::net::os_network::connected_pairs(1);
+        let socket = Transport::accepted(Nanos(0), sockets.remove(0), None);
+        let mut exchange = Exchange::new(socket, 1, Nanos(0)).unwrap();
         exchange.state = State::Streaming;
 
         // No socket buffer holds this event.

@@ -92,6 +92,12 @@ impl Given {
         Self::read_by(Cli::command(), words)
     }
 
+    /// The same without the environment of this process.
+    pub(crate) fn read_flags(words: &[OsString]) -> Result<(Cli, Self), clap::Error> {
+        let without_variables = |it: clap::Command| it.mut_args(|flag| flag.env(None::<&str>));
+        Self::read_by(without_variables(Cli::command()).mut_subcommands(without_variables), words)
+    }
+
     /// The same with this form of the command line.
     pub(super) fn read_by(
         command: clap::Command,

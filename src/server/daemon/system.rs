@@ -1,0 +1,123 @@
+//! [`System`]: everything that one event loop needs from its operating system. The simulator has
+//! its own implementation, so it runs the same server as `beachd`.
+
+use crate::event_loop::{Node, Service};
+use crate::net::os_network::OsNetwork;
+use crate::net::systemd;
+use crate::observation::logging::print_line;
+use crate::observation::recorder::{self, Dumper};
+use crate::settings::process;
+use beachdb_env::net::Network;
+use beachdb_env::os::{self, OsRandom, Usage};
+use beachdb_env::{Env, Random};
+use beachdb_node::{NodeConfig, OpenError};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
+use signal_hook_mio::v1_0::Signals;
+use std::cell::RefCell;
+use std::io;
+use std::rc::Rc;
+
+/// The token of the event that reports a signal.
+pub const SIGNAL_TOKEN: usize = 2;
+
+/// The network, the signals, and the other services of a process, as one event loop sees them.
+pub trait System {
+    /// The loop's sockets.
+    fn network(&self) -> Rc<dyn Network>;
+    /// A clock and new lanes for a node. Each finished job wakes the loop.
+    fn loop_env(&self) -> Env;
+    /// A clock and new lanes for work that blocks. The loop never sees these jobs.
+    fn blocking_env(&self) -> Env;
+    /// A new source of random numbers.
+    fn random(&self) -> Box<dyn Random>;
+    /// Opens a data directory. Blocks.
+    fn open_node(&self, config: NodeConfig, env: Env) -> Result<Box<dyn Service>, OpenError>;
+    /// Delivers SIGTERM and SIGINT to this loop from now on.
+    fn catch_stop_signals(&self) -> io::Result<()>;
+    /// The signals since the last call. An event with [`SIGNAL_TOKEN`] reports them.
+    fn take_signals(&self) -> Vec<i32>;
+    /// The open-file limit.
+    fn descriptor_limit(&self) -> u64;
+    /// What the process uses, for metrics.
+    fn usage(&self) -> Usage;
+    /// Prints the `ready` line, and notifies the service manager.
+    fn report_ready(&self, line: String);
+    /// Runs work for which nothing waits.
+    fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()>;
+    /// Writes the flight recorder if the process panics.
+    fn write_on_panic(&self, _dumper: Dumper) {}
+}
+
+/// The real system.
+pub(crate) struct OsSystem {
+    network: Rc<OsNetwork>,
+    signals: RefCell<Signals>,
+}
+
+impl OsSystem {
+    /// From now on, SIGHUP and SIGUSR1 wait for the loop, so they cannot end a long recovery.
+    pub fn new(tries_io_uring: bool) -> io::Result<Rc<Self>> {
+        let mut signals = Signals::new([SIGHUP, SIGUSR1])?;
+        let network = OsNetwork::new(tries_io_uring)?;
+        network.register(&mut signals, SIGNAL_TOKEN)?;
+        Ok(Rc::new(Self { network: Rc::new(network), signals: RefCell::new(signals) }))
+    }
+
+    /// Delivers a further signal to this loop.
+    pub fn catch(&self, signal: i32) -> io::Result<()> {
+        self.signals.borrow().add_signal(signal)
+    }
+}
+
+impl System for OsSystem {
+    fn network(&self) -> Rc<dyn Network> {
+        self.network.clone()
+    }
+
+    fn loop_env(&self) -> Env {
+        os::env_with_wake(self.network.waker())
+    }
+
+    fn blocking_env(&self) -> Env {
+        os::env()
+    }
+
+    fn random(&self) -> Box<dyn Random> {
+        Box::new(OsRandom::new())
+    }
+
+    fn open_node(&self, mut config: NodeConfig, env: Env) -> Result<Box<dyn Service>, OpenError> {
+        config.boot_id = os::boot_id();
+        Ok(Box::new(Node::open(config, env)?))
+    }
+
+    fn catch_stop_signals(&self) -> io::Result<()> {
+        self.catch(SIGTERM)?;
+        self.catch(SIGINT)
+    }
+
+    fn take_signals(&self) -> Vec<i32> {
+        self.signals.borrow_mut().pending().collect()
+    }
+
+    fn descriptor_limit(&self) -> u64 {
+        process::raise_descriptor_limit()
+    }
+
+    fn usage(&self) -> Usage {
+        os::usage()
+    }
+
+    fn report_ready(&self, line: String) {
+        systemd::notify_ready();
+        print_line(line);
+    }
+
+    fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
+        os::spawn(name.to_owned(), work)
+    }
+
+    fn write_on_panic(&self, dumper: Dumper) {
+        recorder::write_on_panic(dumper);
+    }
+}

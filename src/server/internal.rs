@@ -1,0 +1,72 @@
+//! The server on another [`System`], for the simulator. No release promises these items.
+
+use crate::ServerError;
+use crate::daemon::region_loop::{Process, RegionLoop};
+use crate::offline::etcd_dir;
+use crate::settings::config::{Cli, Command, Config, Given};
+use crate::settings::etcd_flags::{self, Invocation};
+use crate::{Logging, Reloader};
+use beachdb_base::Nanos;
+use beachdb_env::Disk;
+use std::error::Error;
+use std::ffi::OsString;
+use std::rc::Rc;
+
+pub use crate::daemon::system::{SIGNAL_TOKEN, System};
+pub use crate::event_loop::{End, Node, Service};
+
+/// Reads a command line of `beachd`, native or with etcd's flags. Variables have no effect.
+pub fn read_settings(words: &[String], disk: &dyn Disk) -> Result<(Cli, Given, Config), String> {
+    let line = match etcd_flags::translate(words.iter().map(OsString::from), [], disk) {
+        Invocation::Run(line) => line,
+        Invocation::Print(text) => return Err(text),
+        Invocation::Refuse(problems) => return Err(problems.join("\n")),
+    };
+    let (cli, given) = Given::read_flags(&line.words).map_err(|error| error.to_string())?;
+    let config = given.load(disk).map_err(|problems| problems.to_string())?;
+    Ok((cli, given, config))
+}
+
+/// A daemon with one region, whose caller runs each turn.
+pub struct Daemon(RegionLoop);
+
+impl Daemon {
+    /// Starts `beachd` or `beachd restore` with this command line, up to its first turn.
+    pub fn start(system: Rc<dyn System>, words: &[String]) -> Result<Self, Box<dyn Error>> {
+        let env = system.blocking_env();
+        let (cli, given, config) = read_settings(words, &*env.disk)?;
+        etcd_dir::check_start(&*env.disk, &config)?;
+        let restore = match &cli.command {
+            None => None,
+            Some(Command::Restore(args)) if !args.no_start => Some(args),
+            Some(_) => return Err("this command runs no daemon".into()),
+        };
+
+        let reloader = Reloader::new(given, config, Logging::unused(env.clock), env.disk);
+        let process = Process::new(&*system, &reloader);
+        let (_, first) = crate::daemon::start(system, process, reloader, restore)?;
+        Ok(Self(first.ok_or("the first region was moved away")?))
+    }
+
+    /// Waits for input or a timer, and runs one turn.
+    pub fn step(&mut self) -> Result<(), End> {
+        self.0.event_loop.step()
+    }
+
+    /// Continues after [`End::Reopen`].
+    pub fn reopen(self) -> Result<Self, ServerError> {
+        self.0.reopen().map(Self)
+    }
+
+    /// When the next turn is due without an event.
+    #[must_use]
+    pub const fn due(&self) -> Option<Nanos> {
+        self.0.event_loop.due()
+    }
+
+    /// The node.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        self.0.event_loop.node()
+    }
+}
