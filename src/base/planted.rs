@@ -118,6 +118,7 @@ bugs! {
     StateNotCarried: "a new log segment does not begin with hard state, baseline, and membership",
     RecoveryTrustsCache: "recovery does not sync what it copies from above the watermark",
     DamageIsCut: "damage in the synced part of the log, below the watermark, is cut off like a torn tail",
+    CutLogOpens: "a log whose newest file was cut short opens, as if its last write were torn",
     TruncationNotLogged: "the truncation of a suffix is not written to the log",
     ResetLosesHardState: "the reset of the log forgets term and vote",
     TableNotSynced: "the manifest names a table that was not synced",

@@ -28,6 +28,7 @@ use beachdb_raft::{Entry, IoId, LogView, Persist};
 use beachdb_raft_log::{LogImage, RaftLog};
 use std::path::Path;
 
+mod cut_log;
 mod moved_keys;
 
 const SEGMENT_BYTES: u64 = 8 << 10;

@@ -688,6 +688,8 @@ struct Replay {
     expected: Option<LogIndex>,
     gap: Option<(LogIndex, LogIndex)>,
     users_changed: LogIndex,
+    /// The last entry in the engine's sstables, if the log may have been cut short.
+    applied: Option<(LogIndex, Term)>,
 }
 
 impl Replay {
@@ -799,7 +801,7 @@ impl Replay {
     ) -> Result<(Shape, MembershipHistory, RaftLogRecovery), RaftLogError> {
         let expected = "a baseline of format 1, 16 bytes";
         let baseline = read_state(dir, slots, SLOT_BASELINE, expected, decode_baseline)?;
-        let baseline = baseline.unwrap_or_default();
+        let baseline = self.baseline_after_cut(baseline.unwrap_or_default(), slots);
         let mut memberships = MembershipHistory::default();
         let expected = "an index and a membership of format 1";
         if let Some(first) = read_state(dir, slots, SLOT_MEMBERSHIP, expected, decode_membership)? {
@@ -833,6 +835,26 @@ impl Replay {
             report,
         };
         Ok((shape, memberships, recovery))
+    }
+
+    /// The baseline of a log that has `recorded`. A cut can remove the record of a release whose
+    /// segments are already gone. The log then begins later, if the engine has the earlier entries.
+    fn baseline_after_cut(
+        &self,
+        recorded: (LogIndex, Term),
+        slots: &dyn Slots,
+    ) -> (LogIndex, Term) {
+        let Some(applied) = self.applied else { return recorded };
+        let first = self.first.unwrap_or(LogIndex(slots.next_index()));
+        if first <= recorded.0.next() || first > applied.0.next() {
+            return recorded;
+        }
+
+        // A baseline needs a term, which only the log's entries and the engine can supply.
+        match self.shape.term(first) {
+            Some(term) if first <= applied.0 => (first, term),
+            _ => applied,
+        }
     }
 
     fn join_baseline(

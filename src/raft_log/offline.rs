@@ -3,10 +3,11 @@
 //! ([`node::Recovery`](beachdb_node::Recovery)).
 
 use super::{RaftLog, RaftLogError, RaftLogRecovery, Replay, Slots, shape::Shape};
-use super::{SLOT_COMMIT, decode_commit};
+use super::{SLOT_BASELINE, SLOT_COMMIT, STATE_FORMAT, decode_commit, encode_baseline};
 use beachdb_base::{LogIndex, Term};
 use beachdb_env::Env;
 use beachdb_raft::{Entry, LogView};
+use beachdb_wal::internal::{open_remains, read_remains};
 use beachdb_wal::{self as wal, LogKind, Options, RecordKind};
 use std::path::Path;
 
@@ -38,8 +39,26 @@ impl LogImage {
         let mut replay = Replay { dir: dir.to_path_buf(), ..Replay::default() };
         let read = wal::read(&env.disk, &options, &mut |record| replay.add(&record));
         let contents = read.map_err(|error| replay.explain(error))?;
-        let report = contents.report.clone();
-        let (shape, _, recovery) = replay.finish(dir, &contents, report)?;
+        Self::new(dir, replay, &contents)
+    }
+
+    /// Reads the log in `dir` as [`RaftLog::accept_cut`] would leave it, and returns whether it was
+    /// cut short. Changes nothing. Blocks.
+    #[doc(hidden)]
+    pub fn read_remains(
+        env: &Env,
+        dir: &Path,
+        applied: (LogIndex, Term),
+    ) -> Result<(Self, bool), RaftLogError> {
+        let options = Options::new(LogKind::RaftLog, dir);
+        let mut replay = Replay { dir: dir.into(), applied: Some(applied), ..Replay::default() };
+        let read = read_remains(&env.disk, &options, &mut |record| replay.add(&record));
+        let (contents, was_cut) = read.map_err(|error| replay.explain(error))?;
+        Ok((Self::new(dir, replay, &contents)?, was_cut))
+    }
+
+    fn new(dir: &Path, replay: Replay, contents: &wal::Contents) -> Result<Self, RaftLogError> {
+        let (shape, _, recovery) = replay.finish(dir, contents, contents.report.clone())?;
 
         // Even an outdated commit record is never too high.
         let record = contents.state(SLOT_COMMIT);
@@ -54,11 +73,12 @@ impl LogImage {
         self.committed
     }
 
-    /// Reads the entries after `index` from the log in `dir`. Changes nothing. Blocks.
+    /// Reads the entries after `index` from the log in `dir`, even if it was cut short. Changes
+    /// nothing. Blocks.
     #[doc(hidden)]
     pub fn read_after(env: &Env, dir: &Path, index: LogIndex) -> Result<Vec<Entry>, RaftLogError> {
         let mut entries = Vec::new();
-        wal::read(&env.disk, &Options::new(LogKind::RaftLog, dir), &mut |record| {
+        read_remains(&env.disk, &Options::new(LogKind::RaftLog, dir), &mut |record| {
             match record.kind {
                 RecordKind::Data if record.index > index.0 => entries.push(Entry {
                     index: LogIndex(record.index),
@@ -93,6 +113,28 @@ impl LogView for LogImage {
 }
 
 impl RaftLog {
+    /// Makes the log in `dir` open again after it was cut short. Its lost votes and entries are
+    /// given up, so the node must take a new identity first. `applied` is the last entry in the
+    /// engine's durable sstables. Blocks. After an error or a crash, call it again.
+    #[doc(hidden)]
+    pub fn accept_cut(
+        env: &Env,
+        dir: &Path,
+        applied: (LogIndex, Term),
+    ) -> Result<(), RaftLogError> {
+        let options = Options::new(LogKind::RaftLog, dir);
+        let mut replay = Replay { dir: dir.into(), applied: Some(applied), ..Replay::default() };
+        let opened = open_remains(&env.disk, options, &mut |record| replay.add(&record));
+        let (mut writer, report) = opened.map_err(|error| replay.explain(error))?;
+
+        // The cut may have removed the record of the baseline.
+        let (shape, ..) = replay.finish(dir, &writer, report)?;
+        let baseline = encode_baseline(shape.baseline());
+        writer.append(RecordKind::State, SLOT_BASELINE, STATE_FORMAT, &baseline);
+        writer.sync_blocking()?;
+        Ok(())
+    }
+
     /// Records all submitted entries as committed. Only for entries that every voter has from its
     /// creation on.
     pub fn commit_all(&mut self) {

@@ -571,3 +571,28 @@ pub(super) fn membership(index: u64, voters: u64) -> (LogIndex, Membership) {
 pub(super) fn replica(node: u64) -> ReplicaId {
     ReplicaId { node: NodeId(node), incarnation: 0 }
 }
+
+/// The segments before the newest one are gone, and the cut has removed the record of that.
+#[test]
+fn cut_before_a_release_is_accepted_if_the_engine_has_the_released_entries() {
+    let applied = |index| (LogIndex(index), Term(1));
+    let (mut host, mut log) = Host::with_log(1);
+    host.append_each(&mut log, 1..=40, 1);
+    let end = log.writer.written_to();
+    log.release_to(LogIndex(40));
+    host.pump(&mut log).unwrap();
+    assert_eq!(log.segments(), [end.segment()]);
+    drop(log);
+    let dir = Path::new(DIR);
+    let path = dir.join(LogKind::RaftLog.file_name(end.segment()));
+    host.env.disk.open(&path, OpenMode::ReadWrite).unwrap().set_len(end.offset()).unwrap();
+
+    assert!(host.open().is_err_and(|error| error.is_corruption()));
+    let older_engine = LogImage::read_remains(&host.env, dir, applied(3));
+    assert!(matches!(older_engine, Err(RaftLogError::Gap { .. })));
+    let (image, was_cut) = LogImage::read_remains(&host.env, dir, applied(40)).unwrap();
+    assert!(was_cut);
+    RaftLog::accept_cut(&host.env, dir, applied(40)).unwrap();
+    let (_, found) = host.open().unwrap();
+    assert_eq!((found.first, found.last), (image.first_index(), applied(40)));
+}

@@ -8,6 +8,7 @@
 //! random seed for each log would prevent this, and needs a new format version.
 
 use super::error::{ADVICE, RecordFault, WalError};
+use super::lost_end;
 use beachdb_base::checksum;
 use beachdb_base::limits::{MAX_FILE_NUMBER, MAX_RECORD_BYTES};
 use byteorder::{BigEndian, ByteOrder};
@@ -327,6 +328,11 @@ impl SegmentHeader {
     /// The bytes of the header.
     #[must_use]
     pub fn encode(&self) -> [u8; SEGMENT_HEADER_BYTES] {
+        self.encode_filled(0)
+    }
+
+    /// The bytes of the header of a file that has `filled_bytes` when it gets its name.
+    pub(super) fn encode_filled(&self, filled_bytes: u64) -> [u8; SEGMENT_HEADER_BYTES] {
         let mut out = [0u8; SEGMENT_HEADER_BYTES];
         out[..8].copy_from_slice(self.kind.magic());
         BigEndian::write_u32(&mut out[12..16], VERSION);
@@ -335,6 +341,9 @@ impl SegmentHeader {
         BigEndian::write_u64(&mut out[32..40], self.continues.0);
         BigEndian::write_u64(&mut out[40..48], LogPos::new(self.id, self.born_durable_to).0);
         BigEndian::write_u64(&mut out[48..56], self.recycled_from);
+        if lost_end::is_recorded(self.kind) {
+            BigEndian::write_u64(&mut out[56..64], filled_bytes);
+        }
         let crc = header_checksum(&out);
         BigEndian::write_u32(&mut out[8..12], crc);
         out
@@ -410,6 +419,11 @@ impl SegmentHeader {
             recycled_from: BigEndian::read_u64(&bytes[48..56]),
         })
     }
+}
+
+/// The filled length in a valid `header`; 0 if it has none.
+pub(super) fn filled_bytes(header: &[u8; SEGMENT_HEADER_BYTES]) -> u64 {
+    BigEndian::read_u64(&header[56..64])
 }
 
 fn header_checksum(header: &[u8]) -> u32 {

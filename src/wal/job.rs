@@ -14,6 +14,7 @@
 
 use super::Options;
 use super::format::{self, LogPos, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::lost_end::CleanEnd;
 use super::maintenance::SyncAhead;
 use super::writer::Group;
 use beachdb_base::limits::LOG_SHORT_SEGMENT_BYTES;
@@ -40,6 +41,8 @@ pub(super) enum Work {
     Append { file: Arc<dyn File>, at: LogPos, reserve: Option<Box<Reserve>> },
     /// Sync the present segment, and begin the next one with the group.
     Rotate(Box<Rotation>),
+    /// Record the clean end, and write the closing group, if the job has one.
+    Close { file: Arc<dyn File>, at: LogPos, clean_end: Option<Box<CleanEnd>> },
 }
 
 /// Permission to remove the reserve, a file that sets space aside for a full disk.
@@ -124,6 +127,7 @@ impl GroupJob {
                 }
             }
             Work::Rotate(rotation) => rotation.run(bytes, ahead, &mut reserve_used),
+            Work::Close { file, at, clean_end } => close(&*file, at, bytes, clean_end, ahead),
         };
 
         GroupDone { group, outcome, sync, reserve_used }
@@ -151,6 +155,25 @@ fn write_group(
         sync_segment(file, ahead)?;
     }
     Ok(at.plus(bytes.len()))
+}
+
+/// Closes a log that is durable up to `at`. `group` is empty if the log needs no closing group.
+fn close(
+    file: &dyn File,
+    at: LogPos,
+    group: &mut [u8],
+    clean_end: Option<Box<CleanEnd>>,
+    ahead: Option<&SyncAhead>,
+) -> Result<Written, Failure> {
+    // The clean end is first, because a full disk may refuse the group.
+    if let Some(clean_end) = clean_end {
+        clean_end.record()?;
+    }
+    if group.is_empty() {
+        return Ok(Written::SyncOnly);
+    }
+    let to = write_group(file, at, group, true, ahead)?;
+    Ok(Written::Appended { to, file_bytes: to.offset() })
 }
 
 /// Makes all earlier writes to the newest segment durable, with `fdatasync`.
@@ -247,7 +270,7 @@ impl Rotation {
             Some(spare) => spare.clone(),
             None => temporary_path(&self.options, id),
         };
-        let content = [&self.header.encode(), self.preamble.as_slice(), group];
+        let content = [self.preamble.as_slice(), group];
         match self.write_and_publish(&temporary, &content, group_at, to) {
             Err(failure) if failure.retryable => {
                 discard(&*self.disk, &temporary);
@@ -266,8 +289,14 @@ impl Rotation {
         to: LogPos,
     ) -> Result<Written, Failure> {
         let is_spare = self.spare.is_some();
-        let (file, file_bytes) =
-            new_segment_file(&*self.disk, &self.options, temporary, is_spare, content)?;
+        let (file, file_bytes) = new_segment_file(
+            &*self.disk,
+            &self.options,
+            temporary,
+            is_spare,
+            &self.header,
+            content,
+        )?;
         let path = publish(&*self.disk, &self.options, temporary, self.header.id)?;
         Ok(Written::Rotated { file, path, group_at, to, file_bytes })
     }
@@ -278,18 +307,19 @@ pub(super) fn temporary_path(options: &Options, id: u64) -> PathBuf {
     options.dir.join(format!("{}.tmp", options.kind.file_name(id)))
 }
 
-/// Writes `content` to the spare `path`, or to a new file which is then zero-filled to a short
-/// segment's length, and syncs it. Returns the file and its length.
-pub(super) fn new_segment_file(
+/// Writes `header` and `content` to the spare `path`, or to a new file which is then zero-filled to
+/// a short segment's length, and syncs it. Returns the file and its length.
+fn new_segment_file(
     disk: &dyn Disk,
     options: &Options,
     path: &Path,
     is_spare: bool,
+    header: &SegmentHeader,
     content: &[&[u8]],
 ) -> Result<(Arc<dyn File>, u64), Failure> {
     let mode = if is_spare { OpenMode::ReadWrite } else { OpenMode::CreateNew };
     let file = disk.open(path, mode).map_err(Failure::of_write)?;
-    let mut at = 0;
+    let mut at = SEGMENT_HEADER_BYTES as u64;
     for part in content {
         file.write_at(at, part).map_err(Failure::of_write)?;
         at += part.len() as u64;
@@ -306,6 +336,8 @@ pub(super) fn new_segment_file(
         file_bytes = at.max(short);
     }
 
+    // The header is last, because it records the file's length.
+    file.write_at(0, &header.encode_filled(file_bytes)).map_err(Failure::of_write)?;
     file.sync_data().map_err(Failure::of_sync)?;
     Ok((file, file_bytes))
 }

@@ -25,6 +25,8 @@
 //! - **Watermarks decide.** Each group says up to where the log was durable when it was written
 //!   ([`Record::aux`] of a [`RecordKind::Group`]). A bad record below a later watermark is damage
 //!   and an error; at or above the highest one it is a torn write, and the log is cut there.
+//! - **A Raft log that was cut short does not open.** Each header records its file's length, and a
+//!   clean close records the log's end outside the segments.
 //! - **Recovery does not trust the page cache.** Records above the highest watermark are copied
 //!   into a new segment (on a full disk written again where they are) and synced before the owner
 //!   sees them.
@@ -38,7 +40,10 @@
 mod compat;
 mod error;
 mod format;
+#[doc(hidden)]
+pub mod internal;
 mod job;
+mod lost_end;
 mod maintenance;
 pub mod recovery;
 pub mod segment;
@@ -49,6 +54,8 @@ mod writer;
 mod continued_tests;
 #[cfg(test)]
 mod crash_tests;
+#[cfg(test)]
+mod lost_end_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

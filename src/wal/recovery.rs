@@ -19,6 +19,8 @@
 //! It is at least [`SegmentHeader::born_durable_to`]. B is the end of the valid records.
 //!
 //! - If B < D, durable records are damaged. Recovery refuses to open the log, and changes nothing.
+//! - If a Raft log was cut short, D is lost too. Recovery refuses such a log in the same way, and
+//!   `lost_end.rs` has the evidence.
 //! - Otherwise the log is clean or its last write is torn. Recovery copies D..B into a new segment
 //!   that continues at D, and then truncates the old segment at D.
 //! - If the disk has no room for the copy, recovery writes D..B again in place and syncs it. It
@@ -31,16 +33,18 @@
 use super::Options;
 use super::error::{ADVICE, RecordFault, WalError};
 use super::format::{
-    self, LogKind, LogPos, Record, RecordKind, SEGMENT_HEADER_BYTES, SegmentHeader,
+    self, LogKind, LogPos, RECORD_HEADER_BYTES, Record, RecordKind, SEGMENT_HEADER_BYTES,
+    SegmentHeader,
 };
 use super::job::{
     Failure, RESERVE_NAME, discard, fill_with_zeros, free_reserve, publish, temporary_path,
 };
+use super::lost_end::{self, CleanEnds};
 use super::maintenance::SPARE_EXTENSION;
 use super::segment::{ScanEnd, SegmentReader, new_group, scan};
 use super::writer::{self, Parts, Segment, States, Writer};
 use beachdb_base::limits::{LOG_SHORT_SEGMENT_BYTES, MAX_SEGMENT_BYTES};
-use beachdb_env::{Disk, File, OpenMode};
+use beachdb_env::{DirEntry, Disk, File, OpenMode};
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -89,6 +93,15 @@ impl ChainSegment {
 impl Chain {
     /// Reads the directory and every segment's header.
     pub fn read(disk: &dyn Disk, kind: LogKind, dir: &Path) -> Result<Self, WalError> {
+        Self::read_with(disk, kind, dir, &mut OnCut::Refuse)
+    }
+
+    fn read_with(
+        disk: &dyn Disk,
+        kind: LogKind,
+        dir: &Path,
+        on_cut: &mut OnCut,
+    ) -> Result<Self, WalError> {
         let mut chain = Self {
             segments: Vec::new(),
             superseded: Vec::new(),
@@ -96,9 +109,19 @@ impl Chain {
             has_reserve: false,
         };
 
+        // A segment that was cut inside its header has no records left.
+        let mut entries: Vec<DirEntry> = disk.list(dir)?;
+        entries.retain(|entry| !entry.is_dir);
+        while let Some(file) = lost_end::headless(kind, &entries) {
+            on_cut.decide(lost_end::lost_header(dir, file))?;
+            let name = file.name.clone();
+            entries.retain(|entry| entry.name != name);
+            chain.leftovers.push(dir.join(name));
+        }
+
         // Classify the files by their names.
         let mut found = BTreeMap::new();
-        for entry in disk.list(dir)?.into_iter().filter(|entry| !entry.is_dir) {
+        for entry in entries {
             let path = dir.join(&entry.name);
             if let Some(id) = kind.parse_file_name(&entry.name) {
                 let segment = read_header(disk, kind, &path, id)?;
@@ -173,6 +196,24 @@ fn read_header(
         header,
         limit: None,
     })
+}
+
+/// How recovery treats a log that was cut short.
+enum OnCut {
+    Refuse,
+    /// Continue with the remaining records.
+    Accept {
+        was_cut: bool,
+    },
+}
+
+impl OnCut {
+    /// Returns the error of a cut, unless the loss is accepted.
+    fn decide(&mut self, cut: WalError) -> Result<(), WalError> {
+        let Self::Accept { was_cut } = self else { return Err(cut) };
+        *was_cut = true;
+        Ok(())
+    }
 }
 
 /// A torn tail that recovery cut off.
@@ -252,8 +293,27 @@ impl fmt::Display for RecoveryReport {
 /// what `visit` returns. When damage is found nothing in the directory has been changed.
 pub fn open(
     disk: &Arc<dyn Disk>,
+    options: Options,
+    visit: &mut Visit<'_>,
+) -> Result<(Writer, RecoveryReport), WalError> {
+    open_with(disk, options, visit, &mut OnCut::Refuse)
+}
+
+/// Like [`open`], but accepts the loss if the log was cut short. No trace of the cut remains.
+#[doc(hidden)]
+pub fn open_remains(
+    disk: &Arc<dyn Disk>,
+    options: Options,
+    visit: &mut Visit<'_>,
+) -> Result<(Writer, RecoveryReport), WalError> {
+    open_with(disk, options, visit, &mut OnCut::Accept { was_cut: false })
+}
+
+fn open_with(
+    disk: &Arc<dyn Disk>,
     mut options: Options,
     visit: &mut Visit<'_>,
+    on_cut: &mut OnCut,
 ) -> Result<(Writer, RecoveryReport), WalError> {
     assert!(
         options.segment_bytes <= MAX_SEGMENT_BYTES,
@@ -269,9 +329,10 @@ pub fn open(
 
     // 1. Read everything that is known to be durable. This comes before any change, so that a
     //    damaged log remains as it was found.
-    let chain = Chain::read(&**disk, options.kind, &options.dir)?;
+    let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
+    let chain = Chain::read_with(&**disk, options.kind, &options.dir, on_cut)?;
     let mut recovery = Recovery::new(disk, &options, visit, &chain);
-    let mut tail = recovery.read_durable(&chain)?;
+    let mut tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
 
     // 2. Remove temporary files and spares. The new segment may need their space, or the name of
     //    one of them.
@@ -287,10 +348,10 @@ pub fn open(
     let (file, end) = recovery.start_new_segment(&mut tail)?;
 
     // 5. Remove what the new segment supersedes. This is last, because these bytes were the only
-    //    copy until step 4 was durable.
+    //    copy until step 4 was durable. The clean end is outdated before the first append.
     recovery.cut_old_tail(&tail)?;
-    let superseded = chain.superseded.into_iter().chain(tail.replaced()).collect();
-    recovery.remove(superseded)?;
+    let superseded = chain.superseded.into_iter().chain(tail.replaced());
+    recovery.remove(superseded.chain(clean_ends.into_files()).collect())?;
 
     let Recovery { states, next_index, segments, report, has_reserve, .. } = recovery;
     let disk = Arc::clone(disk);
@@ -327,9 +388,31 @@ pub fn read(
     options: &Options,
     visit: &mut Visit<'_>,
 ) -> Result<Contents, WalError> {
-    let chain = Chain::read(&**disk, options.kind, &options.dir)?;
+    read_with(disk, options, visit, &mut OnCut::Refuse)
+}
+
+/// Like [`read`], but also reads a log that was cut short. Returns whether it was.
+#[doc(hidden)]
+pub fn read_remains(
+    disk: &Arc<dyn Disk>,
+    options: &Options,
+    visit: &mut Visit<'_>,
+) -> Result<(Contents, bool), WalError> {
+    let mut on_cut = OnCut::Accept { was_cut: false };
+    let contents = read_with(disk, options, visit, &mut on_cut)?;
+    Ok((contents, matches!(on_cut, OnCut::Accept { was_cut: true })))
+}
+
+fn read_with(
+    disk: &Arc<dyn Disk>,
+    options: &Options,
+    visit: &mut Visit<'_>,
+    on_cut: &mut OnCut,
+) -> Result<Contents, WalError> {
+    let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
+    let chain = Chain::read_with(&**disk, options.kind, &options.dir, on_cut)?;
     let mut recovery = Recovery::new(disk, options, visit, &chain);
-    let tail = recovery.read_durable(&chain)?;
+    let tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
     recovery.replay_tail(&tail)?;
     let Recovery { states, next_index, report, .. } = recovery;
     Ok(Contents { report, next_index, states })
@@ -426,7 +509,12 @@ impl<'a, 'v> Recovery<'a, 'v> {
     }
 
     /// Checks the newest segment, and then replays all records below its watermark.
-    fn read_durable(&mut self, chain: &Chain) -> Result<Tail, WalError> {
+    fn read_durable(
+        &mut self,
+        chain: &Chain,
+        clean_ends: &CleanEnds,
+        on_cut: &mut OnCut,
+    ) -> Result<Tail, WalError> {
         let Some((newest, older)) = chain.segments.split_last() else { return Ok(Tail::None) };
 
         // Data before the oldest segment was either released or lost. The owner can decide which
@@ -442,6 +530,12 @@ impl<'a, 'v> Recovery<'a, 'v> {
             Ok(())
         })?;
         self.report.end = LogPos::new(newest.header.id, end.end);
+
+        // A log that was cut short continues where its records end, if its owner accepts the loss.
+        if let Err(cut) = clean_ends.check(&reader, &end) {
+            on_cut.decide(cut)?;
+            end.watermark.durable_to = end.watermark.durable_to.min(self.report.end);
+        }
 
         // Refuse a log that ends below its watermark, because durable records are missing.
         beachdb_base::planted!(DamageIsCut)
@@ -626,10 +720,23 @@ impl<'a, 'v> Recovery<'a, 'v> {
     /// Frees the space after the newest segment's records, which holds mostly zeros. It may be the
     /// last space on the disk.
     fn truncate_after_records(&self, tail: &Tail) -> Result<(), WalError> {
-        if let Tail::Kept { segment, end } | Tail::Replaced { segment, end } = tail {
-            self.disk.open(&segment.path, OpenMode::ReadWrite)?.set_len(end.end)?;
+        let (Tail::Kept { segment, end } | Tail::Replaced { segment, end }) = tail else {
+            return Ok(());
+        };
+        let file = self.disk.open(&segment.path, OpenMode::ReadWrite)?;
+        let mut keep = end.end;
+
+        // After a crash, the shorter file must not look cut. So it ends with zeros in the place of
+        // the next record's header, and these are durable first.
+        let filled = segment.reader(&**self.disk)?.filled_bytes();
+        if filled.is_some_and(|filled| keep < filled) {
+            keep = segment.file_bytes.min(keep + RECORD_HEADER_BYTES as u64);
+            if !end.fault.is_clean_end() {
+                fill_with_zeros(&*file, end.end, keep)?;
+            }
+            file.sync_data()?;
         }
-        Ok(())
+        Ok(file.set_len(keep)?)
     }
 
     /// Writes and syncs the new segment under its temporary name. Returns the file, the end of its
@@ -670,7 +777,9 @@ impl<'a, 'v> Recovery<'a, 'v> {
         }
         let end = out.finish()?.offset();
 
-        // 3. Write the header, now that the end of the records is known.
+        // 3. Write the header, now that the end of the records and the file's length are known.
+        let short = self.options.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES);
+        let file_bytes = if preallocate { end.max(short) } else { end };
         let header = SegmentHeader {
             kind: self.options.kind,
             id,
@@ -679,11 +788,9 @@ impl<'a, 'v> Recovery<'a, 'v> {
             born_durable_to: end,
             recycled_from: 0,
         };
-        file.write_at(0, &header.encode()).map_err(Failure::of_write)?;
+        file.write_at(0, &header.encode_filled(file_bytes)).map_err(Failure::of_write)?;
 
         // 4. Preallocate space for new records, and make the whole file durable.
-        let short = self.options.segment_bytes.min(LOG_SHORT_SEGMENT_BYTES);
-        let file_bytes = if preallocate { end.max(short) } else { end };
         fill_with_zeros(&*file, end, file_bytes).map_err(Failure::of_write)?;
         if !beachdb_base::planted!(RecoveryTrustsCache) {
             file.sync_data().map_err(Failure::of_sync)?;

@@ -25,6 +25,7 @@ const MAX_FILE_BYTES: u64 = 0xffff_fff8;
 pub struct SegmentReader {
     file: Arc<dyn File>,
     header: SegmentHeader,
+    filled_bytes: u64,
     file_len: u64,
     /// Where the next record starts.
     offset: u64,
@@ -42,13 +43,20 @@ impl SegmentReader {
         let got = file.read_at(0, &mut bytes)?;
         let header = SegmentHeader::decode(&bytes[..got], kind, file.path())?;
         let offset = SEGMENT_HEADER_BYTES as u64;
-        Ok(Self { file, header, file_len, offset, window: Vec::new(), window_at: 0 })
+        let filled_bytes = format::filled_bytes(&bytes);
+        Ok(Self { file, header, filled_bytes, file_len, offset, window: Vec::new(), window_at: 0 })
     }
 
     /// The segment's header.
     #[must_use]
     pub const fn header(&self) -> &SegmentHeader {
         &self.header
+    }
+    /// The file's length when it got its name, if the header records that.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn filled_bytes(&self) -> Option<u64> {
+        if self.filled_bytes == 0 { None } else { Some(self.filled_bytes) }
     }
     /// The file's path.
     #[must_use]

@@ -8,6 +8,7 @@
 
 use super::error::{RecordFault, WalError};
 use super::format::{LogKind, LogPos};
+use super::lost_end::CleanEnds;
 use super::recovery::{Chain, ChainSegment};
 use super::segment::{ScanEnd, SegmentReader, Watermark};
 use beachdb_env::Disk;
@@ -23,6 +24,7 @@ pub struct LogCheck {
     disk: Arc<dyn Disk>,
     kind: LogKind,
     dir: PathBuf,
+    clean_ends: CleanEnds,
     left: VecDeque<ChainSegment>,
     current: Option<SegmentReader>,
     newest: Option<Newest>,
@@ -44,6 +46,8 @@ struct Newest {
 impl LogCheck {
     /// Starts a check of the segments that are now in `dir`.
     pub fn new(disk: Arc<dyn Disk>, kind: LogKind, dir: PathBuf) -> Result<Self, WalError> {
+        // The clean end is read first, so that it cannot be newer than the list of segments.
+        let clean_ends = CleanEnds::read(&*disk, &dir)?;
         let mut reading = 1;
         let left = loop {
             match Chain::read(&*disk, kind, &dir) {
@@ -57,6 +61,7 @@ impl LogCheck {
             disk,
             kind,
             dir,
+            clean_ends,
             left,
             current: None,
             newest: None,
@@ -164,6 +169,7 @@ impl LogCheck {
                     self.current = Some(again);
                     return Ok(false);
                 }
+                self.clean_ends.check(&reader, &end)?;
                 return end.check(reader.path()).map(|()| true);
             }
             end = Some((fault, looked_to));

@@ -36,6 +36,7 @@
 use super::error::WalError;
 use super::format::{self, LogPos, RECORD_HEADER_BYTES, RecordKind, SegmentHeader, record_bytes};
 use super::job::{GroupDone, GroupJob, Reserve, Rotation, Work, Written};
+use super::lost_end::{self, CleanEnd};
 use super::maintenance::{Spares, WriteBack};
 use super::{Options, segment::new_group};
 use beachdb_base::limits::{LOG_SHORT_SEGMENT_BYTES, MAX_GROUP_BYTES, MAX_SEGMENT_BYTES};
@@ -92,6 +93,8 @@ pub struct Writer {
     pub(super) durable_to: LogPos,
     /// Whether a watermark in the log covers everything that is durable.
     watermarked: bool,
+    /// Whether a close must still record the clean end.
+    owes_clean_end: bool,
     /// Greater than the id of every segment, even of one whose creation failed.
     next_segment: u64,
     /// One past the index of the newest data, after truncations.
@@ -240,6 +243,7 @@ impl Writer {
         Self {
             spares: Spares::new(parts.has_reserve),
             write_back: WriteBack::default(),
+            owes_clean_end: lost_end::is_recorded(parts.options.kind),
             disk: parts.disk,
             options: parts.options,
             segments: parts.segments,
@@ -358,25 +362,35 @@ impl Writer {
     /// The next job of a clean close, or `None` if nothing is left or a job is in flight. Call it
     /// and run the job until it returns `None`.
     ///
-    /// The jobs of [`Writer::next_group`] come first. The last job writes only a watermark, which
-    /// proves to the next recovery that the tail of the log is complete.
+    /// The jobs of [`Writer::next_group`] come first. The last job writes only a watermark and the
+    /// clean end, which prove to the next recovery that the tail of the log is complete.
     pub fn close(&mut self) -> Option<GroupJob> {
         if let Some(job) = self.next_group() {
             return Some(job);
         }
-        if self.watermarked || !matches!(self.state, State::Idle) {
+        if (self.watermarked && !self.owes_clean_end) || !matches!(self.state, State::Idle) {
             return None;
         }
 
         // All records are durable. Record that in the watermark of an empty group.
         self.state = State::InFlight;
-        let mut group = self.free.take().unwrap_or_else(Group::new);
-        group.last = self.last_written;
-        format::set_watermark(&mut group.bytes, self.durable_to);
-        let work =
-            Work::Append { file: Arc::clone(&self.file), at: self.written_to, reserve: None };
+        let mut group = None;
+        if !self.watermarked {
+            let closing = group.insert(self.free.take().unwrap_or_else(Group::new));
+            closing.last = self.last_written;
+            format::set_watermark(&mut closing.bytes, self.durable_to);
+        }
+
+        // Record it outside the segment too, because a cut would remove the watermark.
+        let mut clean_end = None;
+        if std::mem::take(&mut self.owes_clean_end) {
+            let end = CleanEnd::new(&self.disk, &self.options.dir, self.durable_to);
+            clean_end = Some(Box::new(end));
+        }
+
+        let work = Work::Close { file: Arc::clone(&self.file), at: self.written_to, clean_end };
         let ahead = self.write_back.sync.clone();
-        Some(GroupJob { group: Some(group), work, sync: true, ahead })
+        Some(GroupJob { group, work, sync: true, ahead })
     }
 
     /// The length of the newest segment's file, including preallocated space.

@@ -5,7 +5,8 @@
 //! A torn write at the end of the log is cut off, because it was never acknowledged. Any other
 //! damaged data may be committed, and this replica may be part of the majority that holds it. So
 //! the node refuses to start, names the file and the offset, and reports that a member of a cluster
-//! can [`rejoin`](crate::rejoin()).
+//! can [`rejoin`](crate::rejoin()). A log that was cut short is damaged too. Only a
+//! [`Recovery`](crate::Recovery) accepts that loss.
 //!
 //! # Engine and log must fit
 //! The engine has applied a prefix of the log, and records its last index and term. A flush
@@ -277,7 +278,7 @@ pub(crate) fn superseded(
 /// members. Without this row, no entry has changed the initial members, so they are returned if
 /// this node knows them. A node that joined does not know them. It learns the members from the
 /// entry that added it, which comes after such a snapshot.
-fn members_at_snapshot(
+pub(super) fn members_at_snapshot(
     replicated: &Replicated,
     index: LogIndex,
     memberships: &[(LogIndex, Membership)],

@@ -16,7 +16,8 @@
 //!
 //! Invariants:
 //! - [`Recovery::prepare`] only reads the engine and the log. It refuses them if they are damaged
-//!   or do not fit.
+//!   or do not fit. It accepts a log that was cut short, which only lacks its newest writes, like
+//!   the log of a member that lagged.
 //! - Steps 1 and 3 are one rename each. Step 2 appends to the log, and writes each child's
 //!   [`MovedKeys`]. A crash before step 1 leaves the old node. After step 1,
 //!   [`Node::open`](crate::Node::open) refuses with [`IdentityError::Unrecovered`] until a run has
@@ -43,7 +44,7 @@
 //! cannot prevent them from returning with their old data, as the old cluster. The output and the
 //! questions to the operator are in `server::recover`.
 
-use crate::directory::open::superseded;
+use crate::directory::open::{members_at_snapshot, superseded};
 use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
 use crate::identity;
@@ -217,6 +218,8 @@ pub struct Recovery {
     reset: Option<(LogIndex, Membership)>,
     /// An earlier run has already written the new membership to the log.
     logged: bool,
+    /// The log was cut short, and does not open until that loss is accepted.
+    is_cut: bool,
     tail: Option<UncommittedTail>,
     /// The keys that this region inherited from its parent's uncommitted writes.
     inherited: Vec<MovedKey>,
@@ -271,7 +274,8 @@ impl Recovery {
                 "there is no data in engine/ and raft/: they are not mounted, or this node has never been started{given_up}"
             )));
         }
-        let StoredState { image, applied, superseded } = StoredState::read(env, dir)?;
+        let StoredState { image, is_cut, applied, superseded } =
+            StoredState::read(env, dir, resumed)?;
         let mut memberships = image.recovery.memberships.clone();
         let mut first = image.first_index();
         let mut last = image.last();
@@ -280,7 +284,8 @@ impl Recovery {
             first = applied.0.next();
             last = applied;
         }
-        if memberships.iter().all(|(_, members)| members.is_empty()) {
+        // A cut can remove every list of members. An interrupted run has passed this check.
+        if !is_cut && !resumed && memberships.iter().all(|(_, members)| members.is_empty()) {
             let given_up = given_up(&*env.disk, dir)?;
             return Err(no_data(&format!(
                 "this node has never been a member of a cluster; it waits to be added{given_up}"
@@ -337,6 +342,7 @@ impl Recovery {
             plan,
             reset: superseded,
             logged,
+            is_cut,
             tail,
             inherited,
             max_sessions: MAX_SESSIONS,
@@ -350,6 +356,13 @@ impl Recovery {
         &self.plan
     }
 
+    /// Whether the log was cut short. The recovery gives up the writes that it has lost.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_log_cut(&self) -> bool {
+        self.is_cut
+    }
+
     /// For tests that change [`NodeConfig::max_sessions`](crate::NodeConfig::max_sessions).
     #[doc(hidden)]
     #[must_use]
@@ -360,7 +373,8 @@ impl Recovery {
     /// Carries out the plan. Blocks. After an error or a crash, prepare again: the next run
     /// finishes the recovery.
     pub fn carry_out(self) -> Result<RecoveryPlan, RecoverError> {
-        let Self { env, dir, plan, reset, logged, tail, inherited, max_sessions, _lock } = self;
+        let Self { env, dir, plan, reset, logged, is_cut, tail, inherited, max_sessions, _lock } =
+            self;
 
         // A failure after the first write leaves a directory that cannot start. So the entries that
         // follow the new membership are built first.
@@ -387,6 +401,11 @@ impl Recovery {
         }
         // 2. Append the new membership and the entries after it, durably. Then list each child's
         //    moved keys. Remove this region's own list, because its keys are now in the log.
+        //    A cut is accepted only now, because the old incarnation must not open this log.
+        if is_cut {
+            make_engine_durable(&env, &dir)?;
+            RaftLog::accept_cut(&env, &dir.join("raft"), plan.applied)?;
+        }
         if logged {
             finish_log(&env, &dir, &plan, further)?;
         } else {
@@ -501,30 +520,57 @@ fn make_engine_durable(env: &Env, dir: &Path) -> Result<(), RecoverError> {
 /// The state of the engine and the log, read without a change to either.
 struct StoredState {
     image: LogImage,
+    /// Whether `image` is the rest of a log that was cut short.
+    is_cut: bool,
     /// The last entry in the sstables.
     applied: (LogIndex, Term),
-    /// The membership at `applied`, when that came with a snapshot and the log does not reach it.
+    /// The membership at `applied`, if the log does not reach it because of a snapshot or a cut.
     superseded: Option<(LogIndex, Membership)>,
 }
 
 impl StoredState {
-    fn read(env: &Env, dir: &Path) -> Result<Self, RecoverError> {
+    fn read(env: &Env, dir: &Path, resumed: bool) -> Result<Self, RecoverError> {
         let unreadable = |part, fault| RecoverError::Unreadable { dir: dir.into(), part, fault };
         let engine = Engine::open_to_look(env, EngineOptions::new(dir.join("engine")))
             .map_err(|error| unreadable("engine", error.into()))?;
         engine.check_tables().map_err(|error| unreadable("engine", error.into()))?;
-        let image = LogImage::read(env, &dir.join("raft"))
-            .map_err(|error| unreadable("raft log", error.into()))?;
         let applied = engine.applied();
+        let (image, is_cut) = read_log(env, &dir.join("raft"), applied, resumed)
+            .map_err(|error| unreadable("raft log", error.into()))?;
         let installed = engine.installed_from_snapshot() == Some(applied);
         let rows = engine.each_internal_row().map(|row| row.map_err(Into::into));
         let replicated =
             Replicated::read(MAX_SESSIONS, rows).map_err(|fault| unreadable("engine", fault))?;
+
+        // The engine supersedes a log that a cut has left behind it. An interrupted run may have
+        // removed the evidence of the cut, but it has checked the log before.
+        let may_be_cut = is_cut || resumed;
         let memberships = &image.recovery.memberships;
-        let superseded = superseded(&image, applied, installed, &replicated, memberships)
-            .map_err(|fault| unreadable("engine and raft log", fault.into()))?;
-        Ok(Self { image, applied, superseded })
+        let superseded = if may_be_cut && memberships.is_empty() {
+            Some(members_at_snapshot(&replicated, applied.0, memberships))
+        } else {
+            superseded(&image, applied, installed || may_be_cut, &replicated, memberships)
+                .map_err(|fault| unreadable("engine and raft log", fault.into()))?
+        };
+        Ok(Self { image, is_cut, applied, superseded })
     }
+}
+
+/// Reads the log in `dir`, and returns whether it was cut short. Any other damage is an error.
+fn read_log(
+    env: &Env,
+    dir: &Path,
+    applied: (LogIndex, Term),
+    resumed: bool,
+) -> Result<(LogImage, bool), RaftLogError> {
+    let refusal = match LogImage::read(env, dir) {
+        Ok(image) => return Ok((image, false)),
+        Err(refusal) => refusal,
+    };
+
+    // An interrupted run may have accepted the cut, without recording the baseline.
+    let (image, is_cut) = LogImage::read_remains(env, dir, applied)?;
+    if is_cut || (resumed && refusal.is_corruption()) { Ok((image, true)) } else { Err(refusal) }
 }
 
 /// Reads IDENTITY. If that fails, returns the operator's values with an [`UNKNOWN`] incarnation.

@@ -17,6 +17,10 @@ use beachdb_node::{
 use std::io::{self, BufRead, Write};
 use std::path::{Path, PathBuf};
 
+const CUT_LOG: &str = "\
+THE LOG OF THIS NODE WAS CUT SHORT
+- The writes after its last entry are lost, even if they were acknowledged. Use a complete copy or another member if one exists.";
+
 /// The arguments of `beachd recover`.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
 #[command(after_help = "\
@@ -26,9 +30,9 @@ Examples:
   beachd recover --data-dir /var/lib/beachd --force-new-cluster --yes --new-cluster-id beachdb-2
   beachd recover --data-dir /var/lib/beachd --force-new-cluster --node-id 3 --new-cluster-id beachdb   if IDENTITY is lost
 
-Use this ONLY if a majority of the voters is permanently lost. Choose the survivor whose last entry has the highest term; if
-several have that term, choose the one with the highest index. Acknowledged writes can be lost. Never start the other members
-with their old data again.
+Use this ONLY if a majority of the voters is permanently lost, or if the log of a single node was cut short. Choose the survivor
+whose last entry has the highest term; if several have that term, choose the one with the highest index. Acknowledged writes
+can be lost. Never start the other members with their old data again.
 Exit codes: 0 done, 1 failed or not confirmed, 2 usage error.")]
 pub struct RecoverArgs {
     /// Data directory; it must not be in use by a running beachd
@@ -100,6 +104,9 @@ pub fn run(
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
     let recovery = Recovery::prepare(env, &args.data_dir, fresh, &request)?;
     explain(&args.data_dir, recovery.plan(), out)?;
+    if recovery.is_log_cut() {
+        writeln!(out, "{CUT_LOG}\n")?;
+    }
     if !args.yes && !is_confirmed(&recovery.plan().identity.cluster_id, input, out)? {
         return Err(RecoverCommandError::NotConfirmed);
     }

@@ -83,6 +83,9 @@ pub enum Fault {
     /// The log's files are gone, and nothing else: the node refuses to start, and is rebuilt from
     /// its peers.
     LostLog { slot: usize, down_ms: u64 },
+    /// The node's log is cut short while it is down, as by an interrupted copy; `at` chooses the
+    /// place. The node refuses to start, and is rebuilt from its peers.
+    CutLog { slot: usize, at: u64, down_ms: u64 },
     /// The operator takes the node out of the cluster and adds it again later.
     Leave { slot: usize, ms: u64 },
     /// The operator transfers the leadership, to this slot or to one that raft chooses.
@@ -132,6 +135,7 @@ impl Fault {
             Self::BitRot { .. } => "bit-rot",
             Self::Wipe { .. } => "wipe",
             Self::LostLog { .. } => "lost-log",
+            Self::CutLog { .. } => "cut-log",
             Self::Leave { .. } => "leave",
             Self::Transfer { .. } => "transfer",
             Self::Stranger { .. } => STRANGER,
@@ -156,7 +160,7 @@ pub struct TimedFault {
 type Draw = fn(&mut Dice<'_>) -> Fault;
 
 /// Name, mean interval in ms at its most frequent, and the draw.
-const CLASSES: [(&str, u64, Draw); 30] = [
+const CLASSES: [(&str, u64, Draw); 31] = [
     ("partition", 4_000, |d| Fault::Partition { side: d.side(), ms: d.span() }),
     ("one-way", 4_000, |d| {
         let from = d.slot();
@@ -240,6 +244,11 @@ const CLASSES: [(&str, u64, Draw); 30] = [
         set: if d.coin() { (1 << d.nodes) - 1 } else { d.set() },
         heard: d.chance(1, 4),
         ms: 20 + d.below(d.span_max),
+    }),
+    ("cut-log", 15_000, |d| Fault::CutLog {
+        slot: d.slot(),
+        at: d.below(1 << 40),
+        down_ms: d.down(),
     }),
 ];
 

@@ -13,7 +13,7 @@
 //!
 //! The whole log may also be missing: an operator removed it, or it is on a separate disk that is
 //! not mounted. The log had the node's votes and acknowledged entries, so the node must refuse to
-//! start without it.
+//! start without it. The same applies to a log that was cut short.
 //!
 //! A node that refuses to open, and some whose operator wants it so, gives its data up with the
 //! real [`rejoin`](fn@beachdb_node::rejoin), which may crash on the way; the others get an empty
@@ -28,9 +28,10 @@ use beachdb_env::sim::{CrashKind, SimDisk, SimRandom};
 use beachdb_env::{Disk, OpenMode, Random};
 use beachdb_node::{Bootstrap, OpenError, RejoinError, Stated, UnfitError, rejoin};
 use beachdb_wal::segment::{SegmentReader, scan};
-use beachdb_wal::{LogKind, LogPos, RecordKind, SEGMENT_HEADER_BYTES};
+use beachdb_wal::{LogKind, LogPos, RECORD_HEADER_BYTES, RecordKind, SEGMENT_HEADER_BYTES};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// Marks of what has rotted: a class of faults that finds no file is none.
 pub const ROTTEN: [&str; 4] = [
@@ -41,6 +42,8 @@ pub const ROTTEN: [&str; 4] = [
 ];
 /// The mark of a node that refused to start without its log.
 pub const LOG_MISSED: &str = "start refused without the log";
+/// The mark of a node that refused to start with a log that was cut short.
+pub const CUT_NOTICED: &str = "start refused with a cut log";
 /// The mark of a directory whose data was moved aside.
 pub const REJOINED: &str = "rejoined with its data moved aside";
 /// The mark of a crash during that.
@@ -116,6 +119,40 @@ fn targets(disk: &SimDisk, dir: &Path, kind: u64) -> Vec<Target> {
     }
 }
 
+/// Cuts the newest segment of the stopped node in `dir`, so that it loses records; `at` chooses the
+/// place. Returns the file and its new length. It cuts only within the filled length, because
+/// a segment that a full disk has left unfilled cannot show a cut after a crash.
+pub(super) fn cut_newest_segment(disk: &SimDisk, dir: &Path, at: u64) -> Option<(PathBuf, u64)> {
+    let log = dir.join("raft");
+    let entries = disk.list(&log).ok()?;
+    let newest = entries.iter().rfind(|e| LogKind::RaftLog.parse_file_name(&e.name).is_some())?;
+    let path = log.join(&newest.name);
+    let file = disk.open(&path, OpenMode::ReadWrite).ok()?;
+
+    // Group headers have no content, so only the loss of another record counts.
+    let mut reader = SegmentReader::open(Arc::clone(&file), Some(LogKind::RaftLog)).ok()?;
+    let mut starts = Vec::new();
+    let filled = reader.filled_bytes()?;
+    while let Ok(record) = reader.next_record().ok()? {
+        if record.kind != RecordKind::Group && record.pos.offset() < filled {
+            starts.push(record.pos.offset());
+        }
+    }
+    if starts.is_empty() {
+        return None;
+    }
+
+    // Cut inside the segment's header, before a record, or inside a record.
+    let start = starts[(at / 4 % starts.len() as u64) as usize];
+    let length = match at % 4 {
+        0 => at / 4 % SEGMENT_HEADER_BYTES as u64,
+        1 => start,
+        _ => start + at / 4 % RECORD_HEADER_BYTES as u64,
+    };
+    file.set_len(length).and_then(|()| file.sync_data()).ok()?;
+    Some((path, length))
+}
+
 impl World {
     pub(super) fn rot(&mut self, slot: usize, kind: u64, at: u64, repair_ms: u64) {
         let core = &mut self.core;
@@ -169,6 +206,40 @@ impl World {
         }
         s.host.disk.crash(CrashKind::Process);
         *self.core.struck.entry(LOG_MISSED).or_default() += 1;
+        self.rebuild(slot, down_ms, true)
+    }
+
+    /// The process dies, and its log is cut short. The next start is refused, and the operator
+    /// makes it rejoin.
+    pub(super) fn cut_log(&mut self, slot: usize, at: u64, down_ms: u64) -> Verdict {
+        let core = &mut self.core;
+        // As in `rot`.
+        if !core.established || !core.may_lose(slot) || !core.slots[slot].is_up() {
+            return Ok(());
+        }
+        self.crash(slot, true, down_ms)?;
+        let s = &mut self.core.slots[slot];
+        repair(&s.host.disk);
+        s.host.disk.restart();
+        let Some((path, length)) = cut_newest_segment(&s.host.disk, &s.dir, at) else {
+            s.host.disk.crash(CrashKind::Process);
+            return Ok(());
+        };
+
+        // A node that started could vote for a leader that lacks the lost writes.
+        let config = s.config(&self.core.shape, Bootstrap::Join);
+        let wrong = match s.host.start(config) {
+            Err(OpenError::Damaged { .. }) => None,
+            Err(error) => Some(error.to_string()),
+            Ok(_) => Some("it starts anyway".to_owned()),
+        };
+        if let Some(wrong) = wrong {
+            let (node, path) = (slot + 1, path.display());
+            let what = format!("node {node} has {path} cut to {length} bytes, but {wrong}");
+            return Err(Violation::new("no-start-with-a-cut-log", what));
+        }
+        s.host.disk.crash(CrashKind::Process);
+        *self.core.struck.entry(CUT_NOTICED).or_default() += 1;
         self.rebuild(slot, down_ms, true)
     }
 
@@ -283,6 +354,18 @@ mod tests {
         assert_eq!(report.violation, None);
         let marks = [LOG_MISSED, REJOINED].map(|mark| report.marks.0[mark]);
         assert_eq!(marks, [1, 1]);
+    }
+
+    /// Guarantee: C9
+    #[test]
+    fn a_node_with_a_cut_log_is_refused_and_comes_back_as_another_one() {
+        for at in 400..403 {
+            let fault = Fault::CutLog { slot: 1, at, down_ms: 100 };
+            let plan = vec![TimedFault { at_ms: 6_000, fault }];
+            let report = run(&RunOptions::given(1, 3, 0.2), Some(plan), steady::harness, false);
+            assert_eq!(report.violation, None);
+            assert_eq!([CUT_NOTICED, REJOINED].map(|mark| report.marks.0[mark]), [1, 1]);
+        }
     }
 
     #[test]

@@ -77,6 +77,7 @@ impl World {
         let others = [
             super::strike::TRANSFER_IN_PARTITION,
             super::rot::LOG_MISSED,
+            super::rot::CUT_NOTICED,
             super::rot::REJOINED,
             super::rot::REJOIN_CRASHED,
             super::copies::RESTORED,

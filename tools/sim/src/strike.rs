@@ -5,8 +5,8 @@
 //!
 //! - partitions, pauses, slow and hung disks, full disks, crashes with or without loss of un-synced
 //!   data: all nodes at once, temporarily
-//! - wiped disk, lost log, flipped bits, a member that leaves: a minority of the slots at once,
-//!   each until it is a voter again; of two members one may leave, which loses nothing
+//! - wiped disk, lost or cut log, flipped bits, a member that leaves: a minority of the slots at
+//!   once, each until it is a voter again; of two members one may leave, which loses nothing
 //! - flipped bits in the log: in its last two segments only where opening must notice
 //!   ([`super::rot`])
 //! - clocks: while reads may use a lease, within the drift that the lease assumes, and no jumps
@@ -266,6 +266,7 @@ impl World {
                 }
             }
             Fault::LostLog { slot, down_ms } => return self.lose_log(slot, down_ms),
+            Fault::CutLog { slot, at, down_ms } => return self.cut_log(slot, at, down_ms),
             Fault::Leave { slot, ms } => {
                 if core.may_leave(slot) {
                     let until = core.now.plus(Nanos::from_millis(ms).0);

@@ -102,6 +102,7 @@ const fn is_temporary(fault: &Fault) -> bool {
         Fault::BitRot { .. }
         | Fault::Wipe { .. }
         | Fault::LostLog { .. }
+        | Fault::CutLog { .. }
         | Fault::Leave { .. }
         | Fault::Transfer { .. }
         | Fault::Checkpoint { .. }

@@ -25,7 +25,9 @@ pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
         Bug::LeaderIgnoresLinks | Bug::KeepsLogForNobody | Bug::NeedsRoomForGarbage => {
             (begin_of(seed, nodes), 20.0)
         }
-        Bug::DamageIsCut | Bug::LeaseAfterTransfer | Bug::LongerLogWins => (Begin::Given, 3.0),
+        Bug::CutLogOpens | Bug::DamageIsCut | Bug::LeaseAfterTransfer | Bug::LongerLogWins => {
+            (Begin::Given, 3.0)
+        }
         _ => (begin_of(seed, nodes), 1.0),
     };
 
@@ -42,6 +44,7 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
 
     let is_suited = match bug {
         Bug::BeginByRecovered => true,
+        Bug::CutLogOpens => count(&|it| matches!(it, Fault::CutLog { .. })) >= 1,
         Bug::DamageIsCut => count(&|it| matches!(it, Fault::BitRot { kind: 0, .. })) >= 2,
         Bug::FormsBesideOthers => count(&|it| matches!(it, Fault::Wipe { slot: 0, .. })) >= 1,
         Bug::KeepsLogForNobody => shape.log_tail_entries <= 10 && shape.memtable_bytes <= 32 << 10,

@@ -1,0 +1,140 @@
+//! Detects a Raft log that has lost its end, as after an interrupted copy.
+//!
+//! Watermarks cannot show this loss, because the later ones are lost with the records. Two other
+//! facts show it:
+//!
+//! - **The filled length.** A segment has its full length before it gets its name, and its header
+//!   records this length. No crash makes the file shorter.
+//! - **The clean end.** A clean close creates an empty file whose name has the log's last position.
+//!   It also covers a missing segment, and one that a full disk has left unfilled.
+//!
+//! The clean end needs no disk space, and a crash cannot tear it. The next open removes it before
+//! the first append. Releases that know neither fact leave it behind, but each of their opens
+//! begins a segment without a filled length. Neither fact is used if the newest segment is theirs.
+
+use super::error::{RecordFault, WalError};
+use super::format::{LogKind, LogPos, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
+use super::job::Failure;
+use super::segment::{ScanEnd, SegmentReader};
+use beachdb_env::{DirEntry, Disk, IoResult, OpenMode};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const ADVICE: &str = "the log was cut short, and acknowledged writes may be missing; if this \
+    directory is a copy, copy it again; on a member of a cluster, run beachd rejoin; on a single \
+    node, beachd recover --force-new-cluster accepts the loss and keeps the remaining data";
+
+/// Whether logs of `kind` record their filled lengths and their clean end.
+pub(super) fn is_recorded(kind: LogKind) -> bool {
+    kind == LogKind::RaftLog
+}
+
+/// The file that a clean close is about to create.
+pub(super) struct CleanEnd {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    durable_to: LogPos,
+}
+
+impl CleanEnd {
+    pub fn new(disk: &Arc<dyn Disk>, dir: &Path, durable_to: LogPos) -> Self {
+        Self { disk: Arc::clone(disk), dir: dir.to_path_buf(), durable_to }
+    }
+
+    /// Creates the file durably. Blocks.
+    pub fn record(&self) -> Result<(), Failure> {
+        let path = self.dir.join(format!("{:016x}.end", self.durable_to.0));
+
+        // The log is complete without the file, so a stop must not depend on it.
+        if let Err(error) = self.disk.open(&path, OpenMode::CreateNew) {
+            log::warn!("log: cannot record the clean end error={:?}", error.to_string());
+            return Ok(());
+        }
+        self.disk.sync_dir(&self.dir).map_err(Failure::of_sync)
+    }
+}
+
+/// The clean ends in a log's directory. There are several only after a crash or a downgrade.
+#[derive(Default)]
+pub(super) struct CleanEnds {
+    files: Vec<PathBuf>,
+    newest: LogPos,
+}
+
+impl CleanEnds {
+    pub fn read(disk: &dyn Disk, dir: &Path) -> IoResult<Self> {
+        let mut ends = Self::default();
+        for entry in disk.list(dir)? {
+            if let Some(digits) = entry.name.strip_suffix(".end")
+                && digits.len() == 16
+                && let Ok(position) = u64::from_str_radix(digits, 16)
+            {
+                ends.newest = ends.newest.max(LogPos(position));
+                ends.files.push(dir.join(&entry.name));
+            }
+        }
+        Ok(ends)
+    }
+
+    pub fn into_files(self) -> Vec<PathBuf> {
+        self.files
+    }
+
+    /// Checks that no record is missing after `end`, where those of the `newest` segment end.
+    pub fn check(&self, newest: &SegmentReader, end: &ScanEnd) -> Result<(), WalError> {
+        // An earlier release has written this segment. It may have left the file short by design,
+        // and it has ignored the clean end.
+        let Some(filled) = newest.filled_bytes() else { return Ok(()) };
+        if beachdb_base::planted!(CutLogOpens) {
+            return Ok(());
+        }
+
+        // Records have no gaps. If anything else follows the last one, a cut took only free space.
+        let length = newest.file_len();
+        let runs_out = length < end.end + RECORD_HEADER_BYTES as u64
+            || matches!(end.fault, RecordFault::CutShort { .. });
+        let is_cut = length < filled && runs_out;
+
+        // Other damage has its own error, and nothing accepts that loss.
+        if end.is_damage() && !is_cut {
+            return Ok(());
+        }
+
+        let last = LogPos::new(newest.header().id, end.end);
+        if last < self.newest {
+            let expected = format!("records up to {}, where the log was closed", self.newest);
+            let found = if last.segment() < self.newest.segment() {
+                "no later segment".to_owned()
+            } else {
+                end.fault.found()
+            };
+            return Err(cut_short(newest.path(), end.end, expected, found));
+        }
+
+        // Only the closing group follows the clean end, and it has no records.
+        let is_complete = last.0 - self.newest.0 <= RECORD_HEADER_BYTES as u64;
+        if is_cut && !is_complete {
+            let expected = format!("a file of {filled} bytes");
+            return Err(cut_short(newest.path(), end.end, expected, format!("{length} bytes")));
+        }
+        Ok(())
+    }
+}
+
+/// The newest segment among `entries`, if the file ends inside its header.
+pub(super) fn headless(kind: LogKind, entries: &[DirEntry]) -> Option<&DirEntry> {
+    let newest = entries.iter().rfind(|entry| kind.parse_file_name(&entry.name).is_some())?;
+    let is_headless = is_recorded(kind) && newest.len < SEGMENT_HEADER_BYTES as u64;
+    is_headless.then_some(newest)
+}
+
+/// The error for the [`headless`] segment `file` in `dir`.
+pub(super) fn lost_header(dir: &Path, file: &DirEntry) -> WalError {
+    let expected = format!("a segment header of {SEGMENT_HEADER_BYTES} bytes");
+    let found = format!("the end of the file after {} bytes", file.len);
+    cut_short(&dir.join(&file.name), 0, expected, found)
+}
+
+fn cut_short(path: &Path, offset: u64, expected: String, found: String) -> WalError {
+    WalError::Corrupt { path: path.to_path_buf(), offset, expected, found, advice: ADVICE }
+}
