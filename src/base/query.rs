@@ -1,17 +1,18 @@
-//! [`Query`]: a question about a node's history or space.
+//! [`Query`]: a question about a node's history, its space, or its members.
 //!
 //! It is sent as a GET of a reserved key. Layout: `proto-spec/queries.md`.
 
 use crate::batch::RESERVED_KEY_PREFIX;
-use crate::limits::MAX_KEY_BYTES;
+use crate::limits::{MAX_ADDRESS_BYTES, MAX_KEY_BYTES};
 use crate::reader::Reader;
 use crate::usage::UsageCursor;
-use crate::{SequenceNumber, varint};
+use crate::{NodeId, SequenceNumber, varint};
 
 const NAME: &[u8] = b"query";
 const TIMELINE: u8 = 1;
 const USAGE: u8 = 2;
 const WRITTEN: u8 = 3;
+const REPLACEMENT: u8 = 4;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
@@ -22,6 +23,8 @@ pub enum Query {
     Usage { from: UsageCursor, end: Vec<u8> },
     /// Asks for the bytes that each user has written through this node.
     Written,
+    /// Asks the leader whether it could add the node at `peer_address` in place of a silent member.
+    Replacement { node: NodeId, peer_address: String },
 }
 
 impl Query {
@@ -40,6 +43,11 @@ impl Query {
                 key.extend_from_slice(end);
             }
             Self::Written => key.push(WRITTEN),
+            Self::Replacement { node, peer_address } => {
+                key.push(REPLACEMENT);
+                varint::put_u64(&mut key, node.0);
+                key.extend_from_slice(peer_address.as_bytes());
+            }
         }
         key
     }
@@ -61,6 +69,15 @@ impl Query {
                 Self::Usage { from, end: r.take(r.remaining().min(MAX_KEY_BYTES)).ok()?.to_vec() }
             }
             WRITTEN => Self::Written,
+            REPLACEMENT => {
+                let node = NodeId(r.number().ok()?);
+                let address = r.take(r.remaining().min(MAX_ADDRESS_BYTES)).ok()?;
+                let is_printable = !address.is_empty() && address.iter().all(u8::is_ascii_graphic);
+                if node == NodeId::ZERO || !is_printable {
+                    return None;
+                }
+                Self::Replacement { node, peer_address: String::from_utf8_lossy(address).into() }
+            }
             _ => return None,
         };
         (r.remaining() == 0).then_some(query)

@@ -7,7 +7,7 @@ use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
 use beachdb_base::txn::{Txn, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::internal::{Command, Operation, Subject, TxnCommand, WatchCommand};
+use beachdb_proto::internal::{Command, History, Operation, Subject, TxnCommand, WatchCommand};
 use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest};
 use std::rc::Rc;
 
@@ -19,6 +19,9 @@ pub(crate) enum Ask {
     Txn {
         txn: Box<TxnCommand<'static>>,
         bytes: usize,
+        is_stale: bool,
+    },
+    LastSeq {
         is_stale: bool,
     },
     Watch {
@@ -51,7 +54,8 @@ impl Ask {
         let txn = TxnRef::from(txn);
         txn.check(is_large, max_ops)?;
         let bytes = txn.request_bytes()?;
-        let command = TxnCommand { txn, is_large, batch: None, is_cleanup: false };
+        let command =
+            TxnCommand { txn, is_large, history: History::Exact, batch: None, is_cleanup: false };
         Ok(Self::Txn { txn: Box::new(command), bytes, is_stale })
     }
 
@@ -67,12 +71,24 @@ impl Ask {
 
     /// Whether it is a read that the node answers from its own state.
     const fn is_stale(&self) -> bool {
-        matches!(self, Self::Txn { is_stale: true, .. } | Self::Lease(LeaseRequest::List { .. }))
+        matches!(
+            self,
+            Self::Txn { is_stale: true, .. }
+                | Self::LastSeq { is_stale: true }
+                | Self::Lease(LeaseRequest::List { .. })
+        )
     }
 
     pub const fn needs_leader(&self) -> bool {
         !self.is_stale()
-            && matches!(self, Self::Txn { .. } | Self::Lease(_) | Self::Renew(_) | Self::Change(..))
+            && matches!(
+                self,
+                Self::Txn { .. }
+                    | Self::LastSeq { .. }
+                    | Self::Lease(_)
+                    | Self::Renew(_)
+                    | Self::Change(..)
+            )
     }
 
     /// The size that it would have on the wire.
@@ -85,7 +101,11 @@ impl Ask {
             Self::Auth(Credentials { password, .. }) | Self::Stretch { password, .. } => {
                 password.len()
             }
-            Self::Lease(_) | Self::Admin(_) | Self::Describe(_) | Self::Metrics => 0,
+            Self::LastSeq { .. }
+            | Self::Lease(_)
+            | Self::Admin(_)
+            | Self::Describe(_)
+            | Self::Metrics => 0,
         };
         REQUEST_BYTES + contents
     }
@@ -103,6 +123,7 @@ impl Ask {
         let is_stale = self.is_stale();
         let operation = match self {
             Self::Txn { txn, .. } => Operation::Txn(txn),
+            Self::LastSeq { .. } => Operation::LastSeq,
             Self::Watch { from, wait_ms, max_bytes, ref range, with_previous } => {
                 let (start, end) = &**range;
                 Operation::Watch(WatchCommand {

@@ -675,7 +675,15 @@ impl Call {
 
     /// Waits until this node has applied every acknowledged change.
     pub async fn catch_up(&self) -> Result<(), Status> {
-        self.commit(Txn::default(), false).await.map(drop)
+        self.last_seq(false).await.map(drop)
+    }
+
+    /// The last revision. With `is_stale`, it is this node's, without a question to the leader.
+    pub async fn last_seq(&self, is_stale: bool) -> Result<SequenceNumber, Status> {
+        match self.ask(Ask::LastSeq { is_stale }).await? {
+            Response::Txn(result) => Ok(result.seq),
+            _ => Err(unexpected()),
+        }
     }
 
     /// Changes users, roles, or alarms.

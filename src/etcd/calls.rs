@@ -23,7 +23,6 @@ use crate::{
 use beachdb_base::access::SERVER_USER;
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
-use beachdb_base::txn::Txn;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_proto::Response;
 use beachdb_proto::internal::Reply;
@@ -467,7 +466,7 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
             if method != Method::Watch && !login::user_passes(call, |_| true) {
                 // This read is refused before the message is decoded. The node counts a missing
                 // login.
-                Box::pin(call.commit(Txn::default(), true)).await?;
+                Box::pin(call.last_seq(true)).await?;
                 return Err(Status::NO_USER);
             }
 

@@ -572,7 +572,7 @@ pub(crate) async fn compact(
 ) -> Result<HeaderResponse, Status> {
     let revision = SequenceNumber(request.revision.max(0) as u64);
     // After a linearizable read, this node knows the floor and the last revision.
-    let last = call.commit(Txn::default(), false).await?.seq;
+    let last = call.last_seq(false).await?;
     if revision > last {
         return Err(Status::FUTURE_REVISION);
     }

@@ -12,7 +12,6 @@
 use crate::call::Call;
 use crate::deflection::Availability;
 use crate::{Code, Output, Status};
-use beachdb_base::txn::Txn;
 
 /// The content type of `/livez` and `/readyz`.
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -181,7 +180,7 @@ pub(crate) async fn read_failure(call: &Call, is_serializable: bool) -> Option<S
     if !is_serializable && call.shared().availability != Availability::Normal {
         return Some(in_state("unhealthy"));
     }
-    let failed = call.commit(Txn::default(), is_serializable).await.err();
+    let failed = call.last_seq(is_serializable).await.err();
     failed.filter(|status| *status != Status::NO_USER).map(|status| status.message.into_owned())
 }
 

@@ -334,7 +334,7 @@ async fn first_page(
             if status.code == Code::FailedPrecondition
                 && read.keys == (b"health".to_vec(), None) =>
         {
-            call.commit(Txn::default(), request.serializable).await?;
+            call.last_seq(request.serializable).await?;
             return Err(Status::PERMISSION_DENIED);
         }
         result => result?,

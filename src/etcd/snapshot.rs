@@ -28,7 +28,7 @@ use crate::range::key_value;
 use crate::{Code, Status, lease, outage, watch};
 use access::StoredAccess;
 use beachdb_base::SequenceNumber;
-use beachdb_base::txn::{Entry, Txn};
+use beachdb_base::txn::Entry;
 use by_revision::ByRevision;
 use bytes::Bytes;
 use prost::Message;
@@ -76,7 +76,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
         watch::history_floor(call, Rc::default()).await?;
     }
     outage::try_to_catch_up(call).await;
-    let revision = call.commit(Txn::default(), true).await?.seq;
+    let revision = call.last_seq(true).await?;
     let access = StoredAccess::of_cluster(call).await?;
     let held = call.hold(access.bytes());
     let list = crate::members::list(call, MemberListRequest::default()).await?;

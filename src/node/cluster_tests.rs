@@ -382,6 +382,39 @@ fn a_node_is_added_by_its_address_after_it_has_said_who_it_is() {
 }
 
 #[test]
+fn replacement_query_probes_and_proposes_nothing() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let last = cluster.node(leader).raft().status().last;
+    let silent = cluster.another(leader);
+    let ask = |cluster: &mut Cluster, at, node| {
+        let peer_address = "b:7401".to_owned();
+        let key =
+            beachdb_base::query::Query::Replacement { node: NodeId(node), peer_address }.key();
+        cluster.send(at, Request::Get { key: &key, snapshot: beachdb_base::SequenceNumber::ZERO })
+    };
+    let asked = ask(&mut cluster, silent, silent);
+    assert_eq!(error(cluster.reply(silent, asked)).code, ErrorCode::NotLeader);
+    cluster.cut_off(silent);
+    cluster.pass(5_000);
+
+    // Node 9 is no member, as if another client had just removed it.
+    for (node, found) in [(silent, silent), (silent, 8), (9, 9)] {
+        let asked = ask(&mut cluster, leader, node);
+        let (token, ..) = cluster.driver(leader).introductions.pop().unwrap();
+        let result = Ok(learner(ReplicaId { node: NodeId(found), incarnation: 7 }));
+        cluster.driver(leader).event(Event::Introduced { token, result });
+        let reply = cluster.reply(leader, asked);
+        if node == found {
+            assert!(matches!(reply, Some(Response::Value { .. })), "{reply:?}");
+        } else {
+            assert!(error(reply).message.contains("belongs to node 8"));
+        }
+    }
+    cluster.pass(500);
+    assert_eq!(cluster.node(leader).raft().status().last, last);
+}
+
+#[test]
 fn who_cannot_be_added_is_refused_and_nothing_is_proposed() {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
     let last = cluster.node(leader).raft().status().last;

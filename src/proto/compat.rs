@@ -8,19 +8,25 @@ use crate::{AdminRequest, ErrorCode, ErrorReply, Request, Response, documents, t
 use beachdb_base::access::{AccessRefusal, Rights, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::region::KeyRange;
+use beachdb_base::txn::Txn;
 use beachdb_base::{Member, MemberRole, NodeId, ReplicaId};
 
 impl Command<'_> {
     /// Passes a command of etcd's API to `send` as a request. A request cannot name a user, ask for
     /// previous values, or list leases without the leader.
     pub fn as_request(&self, send: impl FnOnce(Request<'_>)) {
+        let txn_request =
+            |batch| if self.is_stale { Request::StaleTxn(batch) } else { Request::Txn(batch) };
         match &self.operation {
+            Operation::LastSeq => {
+                let empty = WriteBatch::large_txn(&Txn::default()).expect("it has no items");
+                send(txn_request(BatchRef::of_valid(empty.as_bytes())));
+            }
             Operation::Txn(command) => {
                 let encode = if command.is_large { WriteBatch::large_txn } else { WriteBatch::txn };
                 debug_assert!(command.txn.values.is_empty(), "a call owns its values");
                 let batch = encode(&command.txn.outline).expect("the call has checked it");
-                let batch = BatchRef::of_valid(batch.as_bytes());
-                send(if self.is_stale { Request::StaleTxn(batch) } else { Request::Txn(batch) });
+                send(txn_request(BatchRef::of_valid(batch.as_bytes())));
             }
             Operation::Change(change) if let Ok(change) = &**change => {
                 send(Request::Admin(AdminRequest::Access(Secret(&change.encode()))));

@@ -16,10 +16,12 @@
 
 use crate::cli::args::Replace;
 use crate::cli::options::Wait;
+use crate::cluster::queries;
 use crate::cluster::session::Session;
-use crate::compat::messages;
+use crate::compat::replacement;
 use crate::text::output::Failure;
 use crate::text::printable;
+use beachdb_base::query::Query;
 use beachdb_base::{LogIndex, NodeId};
 use beachdb_client::internal::ask_node;
 use beachdb_client::{AdminRequest, Client, ClientError, Effect, ErrorCode};
@@ -278,16 +280,16 @@ pub(super) fn make_voter(
     Ok((promote(session, node, args.wait)?, true))
 }
 
-/// Checks that the replacement of a silent member can be added at this address, by asking the
-/// leader to add it. The leader objects to the member's number only after all other checks have
-/// passed. An older leader objects at once.
+/// Checks that the leader could add the replacement of a silent member at this address.
 fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Result<(), Failure> {
-    match session.client()?.admin(&AdminRequest::Add { node, peer_address }) {
-        Err(error) if messages::is_already_member(&error, node) => Ok(()),
+    let client = session.client()?;
+    let query = Query::Replacement { node, peer_address: peer_address.to_owned() };
+    match queries::send(client, &query, |_| Some(())) {
+        Ok(()) => Ok(()),
+        Err(error) if error.code() == Some(ErrorCode::ReservedKey) => {
+            replacement::check_by_adding(client, node, peer_address)
+        }
         Err(error) => Err(Failure::Noted(error, "no member was removed")),
-        Ok(_) => Err(Failure::Failed(format!(
-            "another client removed node {node} at the same time. It has been added as a learner: try again"
-        ))),
     }
 }
 

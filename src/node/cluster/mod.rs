@@ -13,6 +13,7 @@ use crate::requests::writes::commands::{change_users, invalid_change, trim_histo
 use backup::Backups;
 use beachdb_base::access::{AccessEntry, AccessError, Secret};
 use beachdb_base::batch::WriteBatch;
+use beachdb_base::query::Query;
 use beachdb_base::region::{KeysChange, Region};
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_env::Completion;
@@ -26,6 +27,7 @@ use inquiry::Inquiry;
 use leadership::LeadershipOffers;
 use maintenance::Maintenance;
 use members::Members;
+use members::Purpose;
 use regions::Hosting;
 use removals::Removals;
 use split::Splits;
@@ -98,7 +100,7 @@ impl Cluster {
         let Self { members, transfers, maintenance, .. } = self;
         match request {
             AdminRequest::Add { node, peer_address } => {
-                members.add(cx, arrival, node, peer_address)?
+                members.probe(cx, arrival, node, peer_address, Purpose::Add)?
             }
             AdminRequest::Promote(node) => members::promote(cx, requests, arrival, node)?,
             AdminRequest::Remove(node) => members::remove(cx, requests, arrival, node)?,
@@ -115,6 +117,22 @@ impl Cluster {
             }
         }
         Ok(())
+    }
+
+    /// The same for a query.
+    pub fn query(
+        &mut self,
+        cx: &mut Context,
+        requests: &Requests,
+        arrival: &Arrival,
+        query: Query,
+    ) -> Result<(), Refusal> {
+        match query {
+            Query::Replacement { node, peer_address } => {
+                self.members.probe(cx, arrival, node, &peer_address, Purpose::Report)
+            }
+            query => self.queries.admit(cx, requests, arrival, query),
+        }
     }
 
     /// The same for the command of a driver.

@@ -39,6 +39,7 @@ impl Queries {
     ) -> Result<(), Refusal> {
         let json = match query {
             Query::Usage { from, end } => return self.read_page(cx, arrival, from, &end),
+            Query::Replacement { .. } => unreachable!("it has another owner"),
             Query::Timeline(seq) => serde_json::to_vec(&cx.replica.timeline(seq, cx.now)),
             Query::Written => serde_json::to_vec(&written(cx, requests, arrival)),
         };

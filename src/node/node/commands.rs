@@ -76,7 +76,7 @@ fn answer_or_admit(
             return Err(cx.refuse_stopping(arrival.opcode));
         }
         Operation::Backup(read) => return cluster.backups.admit(cx, arrival, read),
-        Operation::Query(query) => return cluster.queries.admit(cx, requests, arrival, *query),
+        Operation::Query(query) => return cluster.query(cx, requests, arrival, *query),
         Operation::Change(change) => return cluster::admit_change(cx, requests, arrival, *change),
         Operation::Admin(admin) => return cluster.admin_request(cx, requests, arrival, admin),
         _ => return requests.admit(cx, arrival, command),

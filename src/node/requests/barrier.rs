@@ -17,7 +17,6 @@ use beachdb_base::NodeId;
 use beachdb_base::access::AccessEntry;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::shell::{shell_path, shell_word};
-use beachdb_base::txn::Txn;
 use beachdb_proto::internal::{Command, Operation, Refusal};
 use beachdb_proto::{AdminRequest, Effect, Opcode, RegionRequest};
 
@@ -54,8 +53,8 @@ pub(crate) fn check_write(cx: &mut Context, batch: &[u8]) -> Result<(), Refusal>
     check(cx, Opcode::Write)
 }
 
-/// Checks a read before it is executed. Logins and changes of members in etcd's API begin with an
-/// empty transaction, which reads no key.
+/// Checks a read before it is executed. Logins and changes of members in etcd's API first catch
+/// up, which reads no key.
 pub(crate) fn check_read(
     cx: &mut Context,
     opcode: Opcode,
@@ -63,7 +62,7 @@ pub(crate) fn check_read(
     is_stale: bool,
 ) -> Result<(), Refusal> {
     if cx.replica.lifecycle().barrier() == Some(NodeState::Restored)
-        && (is_stale || matches!(work, ReadWork::Txn(it) if Txn::default().eq(it)))
+        && (is_stale || matches!(work, ReadWork::LastSeq))
     {
         return Ok(());
     }

@@ -88,6 +88,7 @@ impl Requests {
         let Self { writes, reads, renewals, watches, .. } = self;
         let work = match command.operation {
             Operation::Get { key, snapshot } => ReadWork::Get { key: key.into(), snapshot },
+            Operation::LastSeq => ReadWork::LastSeq,
             Operation::MultiGet(keys) => ReadWork::multi_get(&keys),
             Operation::Scan(scan) => ReadWork::scan(&scan),
             Operation::Lease(LeaseRequest::Get { id, with_keys }) => {

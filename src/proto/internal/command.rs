@@ -9,7 +9,7 @@ use beachdb_base::access::{AccessEntry, AccessError};
 use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::BatchRef;
 use beachdb_base::query::Query;
-use beachdb_base::txn::TxnRef;
+use beachdb_base::txn::{Txn, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
 
 /// A command gets exactly one [`Reply`](super::Reply), unless its connection closes first.
@@ -46,6 +46,9 @@ pub enum Operation<'a> {
         batch: BatchRef<'a>,
     },
     Txn(Box<TxnCommand<'a>>),
+    /// Reads no key, and replies like an empty transaction. Unless it is stale, the node first
+    /// applies every acknowledged change.
+    LastSeq,
     Register,
     Lease(LeaseRequest<'a>),
     Watch(WatchCommand<'a>),
@@ -70,11 +73,31 @@ pub struct TxnCommand<'a> {
     pub txn: TxnRef<'a>,
     /// See [`WriteBatch::large_txn`](beachdb_base::batch::WriteBatch::large_txn).
     pub is_large: bool,
+    pub history: History,
     /// The batch in which the transaction has arrived, if any. It names the client's session.
     /// Without one, the sender has [checked](TxnRef::check) the transaction.
     pub batch: Option<BatchRef<'a>>,
     /// It cleans up after a call that has ended, so no client would repeat it at another node.
     pub is_cleanup: bool,
+}
+
+/// The states that the historical reads of a transaction can see.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum History {
+    /// The state at any sequence number. etcd's API cannot report a rounded revision, so a client's
+    /// next watch would miss events.
+    Exact,
+    /// A read inside a batch sees the state before that batch.
+    WholeBatches,
+}
+
+impl History {
+    /// On the wire, the flag of a large transaction also selects exact reads.
+    #[must_use]
+    #[inline]
+    pub fn of_batch(batch: &BatchRef<'_>) -> Self {
+        if batch.is_large_txn() { Self::Exact } else { Self::WholeBatches }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -130,13 +153,7 @@ impl<'a> From<Request<'a>> for Operation<'a> {
             Request::MultiGet(keys) | Request::StaleMultiGet(keys) => Self::MultiGet(keys),
             Request::Scan(scan) | Request::StaleScan(scan) => Self::Scan(scan),
             Request::Write { opcode, batch } => Self::Write { opcode, batch },
-            Request::Txn(batch) | Request::StaleTxn(batch) => Self::Txn(Box::new(TxnCommand {
-                // The node refuses a batch without a transaction.
-                txn: batch.txn_ref().unwrap_or_default(),
-                is_large: batch.is_large_txn(),
-                batch: Some(batch),
-                is_cleanup: false,
-            })),
+            Request::Txn(batch) | Request::StaleTxn(batch) => Self::of_txn(batch),
             Request::Register => Self::Register,
             Request::Lease(lease) => Self::Lease(lease),
             Request::Watch { from, wait_ms, max_bytes, start, end } => {
@@ -158,7 +175,25 @@ impl<'a> From<Request<'a>> for Operation<'a> {
     }
 }
 
-impl Operation<'_> {
+impl<'a> Operation<'a> {
+    fn of_txn(batch: BatchRef<'a>) -> Self {
+        // The node refuses a batch without a transaction.
+        let txn = batch.txn_ref().unwrap_or_default();
+
+        // The wire has no opcode for the last sequence number, so clients send an empty transaction.
+        let Txn { compares, then_ops, else_ops } = &txn.outline;
+        if then_ops.is_empty() && else_ops.is_empty() && compares.is_empty() && batch.is_txn() {
+            return Self::LastSeq;
+        }
+        Self::Txn(Box::new(TxnCommand {
+            txn,
+            is_large: batch.is_large_txn(),
+            history: History::of_batch(&batch),
+            batch: Some(batch),
+            is_cleanup: false,
+        }))
+    }
+
     /// The opcode under which it is queued, counted, and answered.
     #[must_use]
     #[inline]
@@ -171,7 +206,7 @@ impl Operation<'_> {
             Self::MultiGet(_) => Opcode::MultiGet,
             Self::Scan(_) => Opcode::Scan,
             Self::Write { opcode, .. } => *opcode,
-            Self::Txn(_) => Opcode::Txn,
+            Self::Txn(_) | Self::LastSeq => Opcode::Txn,
             Self::Register => Opcode::Register,
             Self::Lease(lease) => lease.opcode(),
             Self::Watch(_) => Opcode::Watch,

@@ -38,6 +38,8 @@ use probes::Probes;
 mod announcements;
 mod probes;
 
+pub(super) use probes::Purpose;
+
 /// The time between two rounds while something waits.
 const ROUND_NS: u64 = 250_000_000;
 /// How long a promotion or a removal may wait in the roster. Its client has given up by then.
@@ -58,17 +60,18 @@ impl Members {
         &mut self.announcements
     }
 
-    /// Adds the running node at `address` as a learner.
+    /// Probes the running node at `address` for an operator.
     ///
-    /// The probe runs even if the number belongs to a silent member, and Raft refuses afterwards.
-    /// So `beachctl member replace` learns whether the new incarnation can be added before it
-    /// removes the old one.
-    pub fn add(
+    /// The probe runs even if the number belongs to a silent member. So `beachctl member replace`
+    /// learns whether the new incarnation can be added before it removes the old one. Its older
+    /// versions ask with [`Purpose::Add`], which Raft refuses afterwards.
+    pub fn probe(
         &mut self,
         cx: &mut Context,
         arrival: &Arrival,
         node: NodeId,
         address: &str,
+        purpose: Purpose,
     ) -> Result<(), Refusal> {
         if !cx.replica.leads() {
             return Err(cx.no_leader(arrival.opcode));
@@ -95,7 +98,7 @@ impl Members {
         }
 
         let ticket = cx.admission.admit(cx.now, arrival)?;
-        self.probes.begin(cx, node, address, Some(ticket));
+        self.probes.begin(cx, node, address, Some(ticket), purpose);
         Ok(())
     }
 

@@ -6,16 +6,27 @@
 
 use super::planned;
 use crate::Action;
+use crate::cluster::backup::value;
 use crate::requests::admission::Ticket;
 use crate::requests::context::Context;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
 use beachdb_base::{Member, MemberRole, Nanos, NodeId};
 use beachdb_proto::ErrorCode;
+use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The pause after a probe has reached a member, because it interrupts that member's link.
 const MEMBER_PAUSE_NS: u64 = 30_000_000_000;
+
+/// What follows a successful probe.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Purpose {
+    /// The node is added as a learner.
+    Add,
+    /// The operator gets an empty reply, and nothing changes.
+    Report,
+}
 
 #[derive(Debug)]
 struct Probe {
@@ -25,6 +36,7 @@ struct Probe {
     address: String,
     /// The operator who waits; `None` for a planned member.
     ticket: Option<Ticket>,
+    purpose: Purpose,
 }
 
 /// The failed probes of one planned address.
@@ -45,11 +57,18 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    pub fn begin(&mut self, cx: &mut Context, node: NodeId, address: &str, ticket: Option<Ticket>) {
+    pub fn begin(
+        &mut self,
+        cx: &mut Context,
+        node: NodeId,
+        address: &str,
+        ticket: Option<Ticket>,
+        purpose: Purpose,
+    ) {
         self.last_token += 1;
         let token = self.last_token;
         cx.out.push(Action::Introduce { token, node, address: address.to_owned() }.into());
-        self.in_flight.push(Probe { token, node, address: address.to_owned(), ticket });
+        self.in_flight.push(Probe { token, node, address: address.to_owned(), ticket, purpose });
     }
 
     /// The node and the address for which an operator waits.
@@ -94,7 +113,13 @@ impl Probes {
             // A node with etcd's flags derives its number from its address. If that number is
             // taken, it adopts the one in a probe. Every second probe accepts any number.
             let offers_number = failures.count.is_multiple_of(2) && is_hash_taken(cx, &address);
-            self.begin(cx, if offers_number { node } else { NodeId::ZERO }, &address, None);
+            self.begin(
+                cx,
+                if offers_number { node } else { NodeId::ZERO },
+                &address,
+                None,
+                Purpose::Add,
+            );
         }
     }
 
@@ -111,6 +136,11 @@ impl Probes {
             return None;
         }
         let reason = match result.and_then(|found| self.check(cx, &probe, found)) {
+            Ok(_) if probe.purpose == Purpose::Report => {
+                let reply = value(Bytes::new(), cx.replica.machine().last_seq());
+                cx.end(&probe.ticket?, reply);
+                return None;
+            }
             Ok(learner) => return Some((learner, probe.ticket)),
             Err(reason) => reason,
         };

@@ -12,6 +12,7 @@ use beachdb_base::batch::{BatchError, BatchRef};
 use beachdb_base::region::{KeyRange, Misplaced};
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use beachdb_base::{LogIndex, SequenceNumber};
+use beachdb_proto::internal::History;
 use beachdb_raft::Entry;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -31,6 +32,7 @@ pub(crate) struct DecodedTxn {
     outline: Txn,
     /// Whether the client has sent it as a [large](beachdb_base::batch::WriteBatch::large_txn) one.
     pub is_large: bool,
+    history: History,
     /// The place of each put's value in the entry.
     places: Vec<Range<usize>>,
     /// The memory of the outline.
@@ -38,15 +40,22 @@ pub(crate) struct DecodedTxn {
 }
 
 impl DecodedTxn {
-    pub fn new(mut outline: Txn, is_large: bool, places: Vec<Range<usize>>) -> Arc<Self> {
+    pub fn new(
+        mut outline: Txn,
+        is_large: bool,
+        history: History,
+        places: Vec<Range<usize>>,
+    ) -> Arc<Self> {
         drop_put_values(&mut outline);
-        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, places })
+        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, history, places })
     }
 
-    /// The state that its read at `snapshot` sees. The large transactions of etcd's API cannot
-    /// report a rounded revision, so a client's next watch would miss events.
+    /// The state that its read at `snapshot` sees.
     pub fn state_at(&self, rows: &Replicated, snapshot: SequenceNumber) -> SequenceNumber {
-        if self.is_large { snapshot } else { rows.timeline().whole_before(snapshot) }
+        match self.history {
+            History::Exact => snapshot,
+            History::WholeBatches => rows.timeline().whole_before(snapshot),
+        }
     }
 
     /// For a transaction that borrows its values from `entry`.
@@ -55,7 +64,8 @@ impl DecodedTxn {
             let at = value.as_ptr().addr() - entry.as_bytes().as_ptr().addr();
             at..at + value.len()
         };
-        Self::new(txn.outline, entry.is_large_txn(), txn.values.iter().map(place).collect())
+        let places = txn.values.iter().map(place).collect();
+        Self::new(txn.outline, entry.is_large_txn(), History::of_batch(entry), places)
     }
 
     /// The values of its puts, in the order of the encoding.

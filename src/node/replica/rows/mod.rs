@@ -154,6 +154,11 @@ pub(crate) enum Outcome {
     RegionRefused(RegionRefusal),
 }
 
+/// The reply to a transaction that was judged and not applied.
+pub(crate) fn txn_refusal(refusal: TxnRefusal) -> Refusal {
+    Refusal::new(ErrorCode::of_txn(refusal), proto::Effect::NotApplied, refusal.to_string())
+}
+
 impl Outcome {
     /// The reply to the writer of the entry.
     pub fn reply(self) -> Reply {
@@ -189,7 +194,7 @@ impl Outcome {
             Self::UsersRefused(refusal) => Reply::Refused(refusal.into()),
             Self::RegionRefused(refusal) => not_applied(ErrorCode::BadRequest, &refusal),
             Self::RosterRefused(refusal) => not_applied(ErrorCode::BadRequest, &refusal),
-            Self::TxnRefused(refusal) => not_applied(ErrorCode::of_txn(refusal), &refusal),
+            Self::TxnRefused(refusal) => txn_refusal(refusal).into(),
             Self::LeaseRefused(refusal) => not_applied(refusal.code(), &refusal),
         }
     }

@@ -68,8 +68,10 @@ pub(crate) fn check_region(
     }
     let conn = arrival.origin.conn;
     let opcode = arrival.opcode;
-    let needs_one_order =
-        matches!(command.operation, Operation::Txn(_) | Operation::Watch(_) | Operation::Lease(_));
+    let needs_one_order = matches!(
+        command.operation,
+        Operation::Txn(_) | Operation::LastSeq | Operation::Watch(_) | Operation::Lease(_)
+    );
     if needs_one_order && *id != RegionId::FIRST && !cx.routers.contains(&conn) {
         let first = cx.replica.regions().map().get(RegionId::FIRST).cloned();
         let why =
@@ -122,7 +124,7 @@ pub(crate) fn check_read_region(
             let owner = plan.owner(&cx.replica.regions().map()).cloned();
             return Err(refuse_moved(cx, asked, owner, plan.snapshot()));
         }
-        ReadWork::Leases(_) => return Ok(()),
+        ReadWork::LastSeq | ReadWork::Leases(_) => return Ok(()),
     };
     checked.map_err(|misplaced| refuse_misplaced(cx, asked, &misplaced, snapshot))
 }

@@ -41,6 +41,7 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::{MAX_MULTI_GET_BYTES, READ_TURN_BYTES, SCAN_TURN_STEPS};
 use beachdb_base::memory::allocated_bytes;
 use beachdb_base::trace::Stage;
+use beachdb_base::txn::TxnResult;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
 use beachdb_proto::internal::{Refusal, Reply};
@@ -84,6 +85,8 @@ pub(crate) enum ReadWork {
     Scan(Box<ScanPlan>),
     /// A transaction without changes.
     Txn(Arc<DecodedTxn>),
+    /// Only the last sequence number.
+    LastSeq,
     Leases(LeaseQuery),
 }
 
@@ -106,7 +109,7 @@ impl ReadWork {
             Self::Txn(txn) => txn.bytes,
             // A scan of a prefix also holds the end of the prefix.
             Self::Scan(_) => 2 * request_bytes,
-            Self::Get { .. } | Self::Leases(_) => request_bytes,
+            Self::Get { .. } | Self::LastSeq | Self::Leases(_) => request_bytes,
         }
     }
 }
@@ -434,6 +437,11 @@ impl Reads {
             }
             ReadWork::Scan(plan) => self.scans.begin(cx, ticket.clone(), plan, stale),
             ReadWork::Txn(txn) => others.txns.read(cx, ticket.clone(), txn, stale),
+            ReadWork::LastSeq => {
+                let seq = cx.replica.machine().last_seq();
+                let result = TxnResult { seq, succeeded: true, ops: Vec::new() };
+                cx.end(ticket, aged(cx.now, stale, Response::Txn(result)));
+            }
             ReadWork::Leases(query) => others.listings.read(cx, ticket.clone(), query),
         }
     }

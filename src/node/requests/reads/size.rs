@@ -49,6 +49,7 @@ impl ReadSize {
                 Estimate::new(machine).add(plan.extent(), plan.snapshot()).size()
             }
             ReadWork::Txn(txn) => Self::of_txn(machine, txn),
+            ReadWork::LastSeq => Self::Small,
             // Long listings have a queue of their own.
             ReadWork::Leases(_) => Self::Small,
         }

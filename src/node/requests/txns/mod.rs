@@ -29,8 +29,8 @@ use crate::replica::apply::decoded::DecodedTxn;
 use crate::replica::apply::txn_facts::{Answers, Decision, Step, TxnFacts};
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner, SliceRange, VersionedSlice};
-use crate::replica::rows::Outcome;
 use crate::replica::rows::sessions::{KeptTxn, SessionOutcome};
+use crate::replica::rows::txn_refusal;
 use crate::requests::admission::Ticket;
 use crate::requests::admission::fair_queue::FairQueue;
 use crate::requests::admission::regions;
@@ -120,6 +120,14 @@ struct TxnReply {
     is_small: bool,
 }
 
+/// The reply to an applied transaction, at its start.
+#[expect(clippy::large_enum_variant, reason = "it is matched at once, and never stored")]
+enum Begun {
+    /// The transaction has nothing to read.
+    Complete(TxnResult),
+    Reading(TxnReply),
+}
+
 enum ReplyStage {
     /// The compares of a transaction without changes are evaluated here.
     Judge(TxnFacts),
@@ -183,8 +191,9 @@ impl Txns {
                 continue;
             }
             match TxnReply::begin(&mut cx.replica, &ticket, outcome, kept) {
-                Ok(reply) => self.begin_reply(cx, reply),
-                Err(answer) => cx.end(&ticket, answer),
+                Ok(Begun::Complete(result)) => cx.end(&ticket, Response::Txn(result)),
+                Ok(Begun::Reading(reply)) => self.begin_reply(cx, reply),
+                Err(refusal) => cx.end(&ticket, refusal),
             }
         }
     }
@@ -341,14 +350,13 @@ impl ReplyQueue {
 }
 
 impl TxnReply {
-    /// Pins the states that the reads need. An error is the final reply, which is a success if
-    /// there is nothing to read.
+    /// Pins the states that the reads need.
     fn begin(
         replica: &mut Replica,
         ticket: &Ticket,
         outcome: SessionOutcome,
         kept: Option<KeptTxn>,
-    ) -> Result<Self, Reply> {
+    ) -> Result<Begun, Refusal> {
         let txn = Arc::clone(ticket.txn.as_ref().expect("the ticket of a transaction"));
         let changed = outcome.first_seq <= outcome.last_seq;
         let after = outcome.last_seq;
@@ -360,16 +368,16 @@ impl TxnReply {
             }
             Some(KeptTxn::TooLarge) => {
                 let message = "its result is too large to be kept for a retry";
-                return Err(failure(ErrorCode::ReplyTooLarge, changed, message).into());
+                return Err(failure(ErrorCode::ReplyTooLarge, changed, message));
             }
-            Some(KeptTxn::Refused(refusal)) => return Err(Outcome::TxnRefused(refusal).reply()),
-            None => return Err(other_write().into()),
+            Some(KeptTxn::Refused(refusal)) => return Err(txn_refusal(refusal)),
+            None => return Err(other_write()),
         };
         let Some(ops) = txn.executed_ops(&summary) else {
-            return Err(other_write().into());
+            return Err(other_write());
         };
         if !ops.has_reads() {
-            return Err(Response::Txn(txn.result(after, &summary, Vec::new())).into());
+            return Ok(Begun::Complete(txn.result(after, &summary, Vec::new())));
         }
         let oldest = ops.oldest_snapshot().map(|seq| txn.state_at(replica.rows(), seq));
         let machine = replica.machine_mut();
@@ -382,13 +390,23 @@ impl TxnReply {
                 let message = format!(
                     "sequence number {seq} can no longer be read on this node; if this is a retry, the transaction was applied earlier"
                 );
-                return Err(failure(ErrorCode::SnapshotTooOld, changed, message).into());
+                return Err(failure(ErrorCode::SnapshotTooOld, changed, message));
             }
             pins.push(seq);
         }
         let stage = ReplyStage::Read(Reading::new(summary));
         let ticket = ticket.clone();
-        Ok(Self { ticket, txn, changed, after, before, pins, stage, stale: None, is_small: false })
+        Ok(Begun::Reading(Self {
+            ticket,
+            txn,
+            changed,
+            after,
+            before,
+            pins,
+            stage,
+            stale: None,
+            is_small: false,
+        }))
     }
 
     /// Reads one more slice. `paged` is the oldest state that is pinned for further pages.
@@ -420,7 +438,7 @@ impl TxnReply {
                         return Next::Continue;
                     }
                     Step::Decided(Err(refusal)) => {
-                        return Next::Done(Outcome::TxnRefused(refusal).reply());
+                        return Next::Done(txn_refusal(refusal).into());
                     }
                     Step::Read(read) => {
                         return Next::Read(Box::new(move || read().map(JobResult::Answers)));

@@ -227,10 +227,13 @@ fn judge<'a>(user: Option<Account<'_>>, operation: &'a Operation<'_>) -> Result<
             Query::Usage { from, end } => may_range(user, READ, &from.key, end),
             // These contain no keys. Only an admin sees what other users have written.
             Query::Timeline(_) | Query::Written => Ok(()),
+            Query::Replacement { .. } => Err(Denied::NotAdmin),
         },
         Operation::Watch(watch) => may_range(user, READ, watch.start, watch.end),
         Operation::Write { batch, .. } => may_write(user, batch),
         Operation::Txn(command) => may_txn(user, &command.txn.outline),
+        // It reads no key.
+        Operation::LastSeq => Ok(()),
         // A new session may evict the session of another user.
         Operation::Register => may_register(user),
         // Leases are for users who can attach keys to them. `leases` checks whose they are.
@@ -425,6 +428,7 @@ pub(crate) fn check_read_again(
         ReadWork::Get { key, .. } => may(user, READ, key),
         ReadWork::MultiGet { keys, .. } => keys.iter().try_for_each(|key| may(user, READ, key)),
         ReadWork::Txn(txn) => may_txn(user, txn),
+        ReadWork::LastSeq => Ok(()),
         ReadWork::Leases(_) => may_register(user),
         ReadWork::Scan(plan) => {
             let (start, end) = plan.range();
