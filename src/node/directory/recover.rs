@@ -542,7 +542,7 @@ impl StoredState {
         let replicated =
             Replicated::read(MAX_SESSIONS, rows).map_err(|fault| unreadable("engine", fault))?;
 
-        // The engine supersedes a log that a cut has left behind it. An interrupted run may have
+        // The engine supersedes a log that a cut has made too short. An interrupted run may have
         // removed the evidence of the cut, but it has checked the log before.
         let may_be_cut = is_cut || resumed;
         let memberships = &image.recovery.memberships;

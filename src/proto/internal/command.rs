@@ -180,7 +180,7 @@ impl<'a> Operation<'a> {
         // The node refuses a batch without a transaction.
         let txn = batch.txn_ref().unwrap_or_default();
 
-        // The wire has no opcode for the last sequence number, so clients send an empty transaction.
+        // The wire has no opcode for the last sequence number. Clients send an empty transaction.
         let Txn { compares, then_ops, else_ops } = &txn.outline;
         if then_ops.is_empty() && else_ops.is_empty() && compares.is_empty() && batch.is_txn() {
             return Self::LastSeq;
