@@ -58,12 +58,8 @@ fn run() -> i32 {
         Err(e) => return refuse(&Vec::from_iter(e.0.iter().map(|problem| line.reword(problem)))),
     };
     warn(&Vec::from_iter(config.warnings().iter().map(|warning| line.reword(warning))));
-    let checked = match restore {
-        Some(_) => etcd_dir::check(&OsDisk::new(), &config.data_dir()),
-        None => etcd_dir::check_start(&OsDisk::new(), &config),
-    };
-    if checked.is_err() {
-        return code(checked);
+    if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
+        return code(Err(e));
     }
     let logging = match Logging::start_for(&config, Arc::new(OsClock::new())) {
         Ok(logging) => logging,
@@ -101,8 +97,8 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
             code(server::recover::run(args, &env, &mut random, &mut input, &mut out))
         }
         Command::Restore(args) => match given.load(&disk) {
-            Ok(config) if let Err(e) = etcd_dir::check(&disk, &config.data_dir()) => code(Err(e)),
             Ok(config) => {
+                warn(config.warnings());
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
             Err(e) => wrong(&e),

@@ -8,14 +8,13 @@ pub mod system;
 
 use crate::ServerError;
 use crate::offline::etcd_dir;
-use crate::offline::restore::{self, RestoreArgs};
+use crate::offline::restore::RestoreArgs;
 use crate::settings::config::{Config, exposure, settings};
 use crate::settings::reload::Reloader;
-use beachdb_base::NodeId;
 use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
 use beachdb_base::units::show_bytes;
 use beachdb_env::{Env, memory_limit};
-use beachdb_node::{Home, Logins};
+use beachdb_node::Logins;
 use region_loop::{Place, Process, RegionLoop, Unopened};
 use regions::Regions;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -94,33 +93,24 @@ pub(crate) fn start(
 
     // 2. A restore needs the advertised addresses, because it writes the new membership.
     let tls = first.certificates.peer.as_ref();
-    preparation::prepare_directory(&env, &mut *random, config, &advertised, tls)?;
-    if let Some(args) = restore {
-        restore::before_start(args, config, &advertised, &env, &mut *random)?;
-    }
+    let opening =
+        preparation::prepare_directory(&env, &mut *random, config, restore, &advertised, tls)?;
     drop(env);
 
-    // 3. Start the regions. `Node::open` reports what is wrong with any other directory.
-    let has_first = !matches!(Home::read(&*disk, &dir), Ok(Home::Removed));
+    // 3. Start the regions.
+    let has_first = opening.is_some();
     process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
     let regions = Regions::new(process, bound, advertised.clone(), has_first);
-    let first = has_first.then_some(first);
+    let first = opening.map(|opening| (first, opening));
     regions.start(&beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
-    let Some(first) = first else {
+    let Some((first, opening)) = first else {
         log::info!("regions: the first region of this node was moved away, its ports stay closed");
         beachdb_node::clear_removed(&*disk, &dir)?;
         etcd_dir::guard(&*disk, &dir);
         return Ok((regions, None));
     };
 
-    let place = Place {
-        further: None,
-        dir,
-        cluster_id: config.get(&settings::CLUSTER_ID),
-        node_id: NodeId(config.get(&settings::NODE_ID)),
-        advertised,
-        formation: config.formation.clone(),
-    };
+    let place = Place::of_first_region(config, advertised, opening);
     let first = RegionLoop::open(first, &regions, place, reloader)?;
     Ok((regions, Some(first)))
 }

@@ -1,15 +1,18 @@
-//! The work on the data directory that precedes the opening of the node.
+//! Carries out the [`StartPlan`] on the data directory. This module decides nothing.
 
 use crate::ServerError;
 use crate::net::tls_config::PeerTls;
 use crate::offline::etcd_import::{self, Record};
+use crate::offline::restore::{self, RestoreArgs};
 use crate::offline::{etcd_dir, forced_start, raft_dir};
 use crate::settings::config::{Advertised, Config};
+use crate::settings::start_plan::{Directory, Force, Opening, Source, StartPlan};
 use beachdb_base::address::Address;
 use beachdb_env::os::special_files::write_file;
 use beachdb_env::{Disk, Env, Random, os};
-use beachdb_node::OpenError;
 use beachdb_node::internal::Seed;
+use beachdb_node::{EngineMachine, Node, OpenError};
+use beachdb_raft_log::RaftLog;
 use beachdb_tls::internal::self_signed;
 use std::error::Error;
 
@@ -34,25 +37,64 @@ pub(super) fn create_certificates(disk: &dyn Disk, config: &Config) -> Result<()
     Ok(())
 }
 
-/// Imports, links, and recovers the directory, as far as the settings ask for that.
+/// Makes the plan, and takes its steps up to the opening of the first region, if there is one.
+/// `env` needs its own helper threads, so that no event loop sees their jobs. Blocks.
 pub(super) fn prepare_directory(
     env: &Env,
     random: &mut dyn Random,
     config: &Config,
+    restore: Option<&RestoreArgs>,
     at: &Advertised,
     tls: Option<&PeerTls>,
-) -> Result<(), ServerError> {
+) -> Result<Option<Opening>, ServerError> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
-    if etcd_import::due(disk, config).is_some() {
+    let directory = Directory::read(disk, config.values());
+    let StartPlan { source, guards_early, force, first_region } =
+        StartPlan::new(config, at, restore.is_some(), directory)
+            .map_err(|why| refusal(config, why))?;
+
+    // 1. An import moves the older data aside, including the link to its log.
+    if let Source::Import(seed) = source {
         let _lock = Seed::of(disk, dir).lock()?;
-        etcd_import::run(env, random, config, at)?;
+        etcd_import::run(env, random, config, at, seed)?;
     }
-    if Record::read(disk, dir).map_err(|why| refusal(config, why))?.is_some() {
+
+    // 2. The link and the guard precede every step that writes a log or needs a new directory.
+    raft_dir::prepare(disk, random, config).map_err(|why| refusal(config, why))?;
+    if guards_early {
         etcd_dir::guard(disk, dir);
     }
 
-    raft_dir::prepare(disk, config).map_err(|why| refusal(config, why))?;
-    etcd_dir::accept_other_files(disk, config);
-    Ok(forced_start::run(env, random, config, tls.map(PeerTls::dialing))
-        .map_err(|why| refusal(config, why))?)
+    // 3. A restore and a recovery each write the first membership of a new cluster.
+    if let (Source::Restore, Some(args)) = (source, restore) {
+        restore::before_start(args, config, at, env, random)?;
+    }
+    match force {
+        Force::NotAsked => {}
+        Force::AlreadyDone => {
+            log::warn!("start: --force-new-cluster has already acted and is ignored, remove it");
+        }
+        Force::Recover(seed) => {
+            forced_start::run(env, random, config, seed, tls.map(PeerTls::dialing))
+                .map_err(|why| refusal(config, why))?;
+        }
+    }
+    Ok(first_region)
+}
+
+/// The steps between the opening of the first region and its first turn.
+pub(super) fn finish(
+    disk: &dyn Disk,
+    config: &Config,
+    node: &mut Node<RaftLog, EngineMachine>,
+) -> Result<(), OpenError> {
+    let dir = &config.data_dir();
+    etcd_dir::guard(disk, dir);
+    forced_start::record(disk, config)?;
+
+    // The record is gone if the node has installed its seed.
+    if let Some(import) = Record::read(disk, dir).map_err(|why| refusal(config, why))? {
+        node.set_seed_hash(import.hash);
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 
 use crate::clients::rules::ClientRules;
 use crate::daemon::last_look::LastLook;
-use crate::daemon::preparation::refusal;
+use crate::daemon::preparation::{self, refusal};
 use crate::daemon::regions::Regions;
 use crate::daemon::system::{OsSystem, System};
 use crate::event_loop::{
@@ -11,18 +11,17 @@ use crate::event_loop::{
 use crate::net::listeners::Endpoint;
 use crate::net::tls_config::{Certificates, TlsConfig};
 use crate::observation::recorder::Dumper;
-use crate::offline::etcd_import::Record;
-use crate::offline::{etcd_dir, forced_start};
-use crate::peers::{LISTEN_NS, Me, Peers};
+use crate::peers::{Me, Peers};
 use crate::settings::budget::Budget;
-use crate::settings::config::{Addresses, Advertised, Config, Formation, settings};
+use crate::settings::config::{Addresses, Advertised, Config, settings};
 use crate::settings::reload::Reloader;
+use crate::settings::start_plan::Opening;
 use crate::{ServerError, nanos};
 use beachdb_base::limits::{LEASE_DRIFT_PPM, MAX_BATCH_OPS};
 use beachdb_base::{ClusterUid, NodeId, RegionId};
 use beachdb_env::os::{self, LaneLimit};
 use beachdb_env::{Disk, Env, Jobs, Lane, ReservingDisk};
-use beachdb_node::{Bootstrap, FatalError, Home, NodeConfig, OpenError};
+use beachdb_node::{FatalError, Home, NodeConfig, OpenError};
 use std::collections::BTreeSet;
 use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
@@ -76,7 +75,20 @@ pub(crate) struct Place {
     pub cluster_id: String,
     pub node_id: NodeId,
     pub advertised: Advertised,
-    pub formation: Formation,
+    pub opening: Opening,
+}
+
+impl Place {
+    pub fn of_first_region(config: &Config, advertised: Advertised, opening: Opening) -> Self {
+        Self {
+            further: None,
+            dir: config.data_dir(),
+            cluster_id: config.get(&settings::CLUSTER_ID),
+            node_id: NodeId(config.get(&settings::NODE_ID)),
+            advertised,
+            opening,
+        }
+    }
 }
 
 /// A loop that has its ports and its certificates, but no node yet.
@@ -109,6 +121,18 @@ impl Unopened {
         let fingerprint = tls.fingerprint(&*disk, tls_options);
         let certificates = tls.load_with(&*disk, tls_options)?;
         Ok(Self { system, ports, certificates, fingerprint })
+    }
+
+    /// Carries out the start plan for a first region that has just closed its node.
+    fn prepare_again(&self, regions: &Regions, config: &Config) -> Result<Place, ServerError> {
+        let env = Env { disk: Arc::clone(&regions.process.disk), ..self.system.blocking_env() };
+        let at = config.advertised(&regions.first_ports);
+        let (random, tls) = (&mut *self.system.random(), self.certificates.peer.as_ref());
+
+        match preparation::prepare_directory(&env, random, config, None, &at, tls)? {
+            Some(opening) => Ok(Place::of_first_region(config, at, opening)),
+            None => Err(refusal(config, "IDENTITY was replaced while the node was running").into()),
+        }
     }
 }
 
@@ -144,13 +168,7 @@ impl RegionLoop {
         let mut service = open_node(&*system, config, budget, &place, &env)?;
         let node = service.node_mut();
         if place.further.is_none() {
-            etcd_dir::guard(&*env.disk, &place.dir);
-            forced_start::record(&*env.disk, config).map_err(OpenError::from)?;
-            let import =
-                Record::read(&*env.disk, &place.dir).map_err(|why| refusal(config, why))?;
-            if let Some(import) = import {
-                node.set_seed_hash(import.hash);
-            }
+            preparation::finish(&*env.disk, config, node)?;
         }
         let last_look = LastLook::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());
@@ -171,12 +189,12 @@ impl RegionLoop {
         let jobs = Arc::clone(&env.jobs);
         let mut peers = Peers::new(me, ports.peer, system.network(), jobs, system.random());
         peers.set_tls(certificates.peer);
-        let is_etcd_member = config.has_etcd_flags() && place.further.is_none();
+        let is_etcd_member = place.opening.is_etcd_member;
         if is_etcd_member {
             peers.set_derived_number();
         }
-        if let Formation::Together(members) = &place.formation {
-            peers.set_list(members.clone());
+        if let Some(list) = place.opening.list() {
+            peers.set_list(list.clone());
         }
 
         let limits = Limits::new(config, regions.count(), process.descriptors);
@@ -224,15 +242,14 @@ impl RegionLoop {
         let (ports, reloader) = event_loop.close();
         system.spawn("old-lanes", Box::new(move || drop(jobs)))?;
 
-        let reloader = reloader.expect("a daemon has its settings").for_another_loop();
-        if let Home::Replica(identity) =
-            Home::read(&*reloader.disk(), &place.dir).map_err(OpenError::from)?
-            && identity.node_id != place.node_id
-        {
-            place.node_id = identity.node_id;
-            place.formation = Formation::Join;
+        // The node has changed its directory, so the plan of the first start is outdated.
+        let mut reloader = reloader.expect("a daemon has its settings").for_another_loop();
+        reloader.replan().map_err(|why| refusal(reloader.config(), why))?;
+        let unopened = Unopened::with_ports(system, ports, &reloader)?;
+        if place.further.is_none() {
+            place = unopened.prepare_again(&regions, reloader.config())?;
         }
-        Self::open(Unopened::with_ports(system, ports, &reloader)?, &regions, place, reloader)
+        Self::open(unopened, &regions, place, reloader)
     }
 
     /// Runs the loop in this thread, until the node is drained or fails.
@@ -365,7 +382,7 @@ fn run_further(
         cluster_id: identity.cluster_id,
         node_id: NodeId(config.get(&settings::NODE_ID)),
         advertised,
-        formation: Formation::Join,
+        opening: Opening::of_further_region(config),
     };
     RegionLoop::open(unopened, regions, place, reloader)?.run()
 }
@@ -432,29 +449,16 @@ fn open_node(
     node.history_ns = tuning.history_ns;
     node.peer_address.clone_from(&place.advertised.peer);
     node.client_address.clone_from(&place.advertised.client);
-    node.bootstrap = match &place.formation {
-        // An existing cluster may know this address, so the node listens before it founds one.
-        Formation::Alone if config.has_peer_address() => {
-            Bootstrap::Initial([(node_id, place.advertised.peer.clone())].into())
-        }
-        Formation::Alone => Bootstrap::Alone,
-        Formation::Together(members) => Bootstrap::Initial(members.clone()),
-        Formation::Join => Bootstrap::Join,
-    };
+    node.bootstrap = place.opening.bootstrap.clone();
     node.raft.heartbeat_ns = nanos(config.get(&settings::HEARTBEAT));
     node.raft.election_timeout_ns = nanos(config.get(&settings::ELECTION_TIMEOUT));
     node.raft.lease_drift_ppm = config.get(&settings::LEASE_READS).then_some(LEASE_DRIFT_PPM);
 
-    // With a list of several nodes, all of them would have to lose their disks at once.
-    let listen_ns = match place.formation {
-        Formation::Alone => LISTEN_NS,
-        _ => LISTEN_NS.min(node.raft.election_timeout_ns * 3 / 2),
-    };
     let mut service = system.open_node(node, env.clone())?;
     let node = service.node_mut();
-    node.listen_for_claims(listen_ns);
+    node.listen_for_claims(place.opening.listen_ns);
     node.watch_health(config.get(&settings::MOVE_LEADER));
-    if config.guesses_peer_address() {
+    if place.opening.keeps_address {
         node.keep_published_address();
     }
     Ok(service)

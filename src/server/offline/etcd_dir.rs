@@ -3,12 +3,11 @@
 //! etcd has all of its data in the subdirectory `member`. Without one, it would serve an empty
 //! database. It exits if `member` is a plain file, so each start of `beachd` creates that file.
 
-use super::etcd_import;
 use crate::settings::config::Config;
+use crate::settings::start_plan::{Directory, Refusal, StartPlan};
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::{Disk, OpenMode};
-use beachdb_node::{Home, IdentityError};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -62,31 +61,24 @@ pub(crate) fn guard(disk: &dyn Disk, dir: &Path) {
     }
 }
 
-/// Under etcd's flags, scripts may keep their own files in a new data directory. The parent of
-/// another data directory is still refused, because the path is probably wrong.
-pub(crate) fn accept_other_files(disk: &dyn Disk, config: &Config) {
-    let dir = &config.data_dir();
-    if !config.has_etcd_flags()
-        || !matches!(Home::read(disk, dir), Err(IdentityError::Missing { .. }))
-    {
-        return;
-    }
-
+/// Whether `dir` contains a data directory of `beachd` or etcd. Its path is then probably wrong.
+pub(crate) fn is_parent_of_data(disk: &dyn Disk, dir: &Path) -> bool {
     let entries = disk.list(dir).unwrap_or_default();
     let mut inner = entries
         .iter()
         .flat_map(|entry| [NODE_FILE, MEMBER].map(|name| dir.join(&entry.name).join(name)));
-    if !inner.any(|path| disk.exists(&path).unwrap_or(false)) {
-        guard(disk, dir);
-    }
+    inner.any(|path| disk.exists(&path).unwrap_or(false))
 }
 
-/// Like [`check`], but it accepts a directory that the start will import.
+/// Like [`check`], but it accepts a directory that the start will import. The start reports its
+/// other refusals itself.
 #[doc(hidden)]
 pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd> {
-    match etcd_import::due(disk, config) {
-        Some(_) => Ok(()),
-        None => check(disk, &config.data_dir()),
+    let at = config.advertised(&config.addresses());
+    let directory = Directory::read(disk, config.values());
+    match StartPlan::new(config, &at, config.is_for_restore(), directory) {
+        Err(Refusal::OfEtcd(files)) => Err(files),
+        _ => Ok(()),
     }
 }
 

@@ -8,9 +8,10 @@
 //! - etcd's files are only read and renamed.
 //! - The rename of `member` completes the import. After an earlier crash, it begins again.
 
-use super::etcd_dir::MEMBER;
+use super::etcd_dir::{self, MEMBER};
 use super::restore::{self, files, log_progress};
-use crate::settings::config::{Advertised, Config, Formation, read_text, settings};
+use crate::settings::config::{Advertised, Config, read_text, settings};
+use crate::settings::start_plan::SeedState;
 use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
 use beachdb_etcd::internal::RestoredMembers;
 use beachdb_node::internal::Seed;
@@ -82,23 +83,18 @@ pub(crate) fn restored_members(
     RestoredMembers::of_wal(&bytes[..len])
 }
 
-/// The same, if a start with these settings imports the directory.
-pub(crate) fn due(disk: &dyn Disk, config: &Config) -> Option<RestoredMembers> {
-    if !config.has_etcd_flags() {
-        return None;
-    }
-    restored_members(disk, &config.data_dir(), config.values().find(&settings::RAFT_DIR).as_deref())
-}
-
-/// Imports the directory if that is due. The caller holds its lock. Blocks.
+/// Imports the directory, and leaves its seed in this state. The caller holds the lock. Blocks.
 pub(crate) fn run(
     env: &Env,
     random: &mut dyn Random,
     config: &Config,
     at: &Advertised,
+    state: SeedState,
 ) -> Result<(), RestoreError> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
-    let Some(members) = due(disk, config) else { return Ok(()) };
+    let wal_dir = config.values().find(&settings::RAFT_DIR);
+    // The plan was made without the lock, so another process may have done the import since.
+    let Some(members) = restored_members(disk, dir, wal_dir.as_deref()) else { return Ok(()) };
     let database = dir.join("member/snap/db");
     log::info!("restore: importing the directory that etcdutl has restored from={database:?}");
 
@@ -127,7 +123,7 @@ pub(crate) fn run(
             "restore: the import replaces the data of this node, which is kept in={aside:?}"
         );
     }
-    if config.formation == Formation::Alone {
+    if state == SeedState::Chosen {
         seed.choose()?;
     }
 
@@ -141,7 +137,8 @@ pub(crate) fn run(
     }
     disk.rename(&dir.join(MEMBER), &aside)?;
     disk.sync_dir(dir)?;
-    if let Some(wal) = config.values().find(&settings::RAFT_DIR).map(|dir| dir.join(FIRST_WAL))
+    etcd_dir::guard(disk, dir);
+    if let Some(wal) = wal_dir.map(|dir| dir.join(FIRST_WAL))
         && disk.exists(&wal)?
     {
         disk.rename(&wal, &wal.with_added_extension("imported"))?;

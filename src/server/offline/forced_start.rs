@@ -7,9 +7,9 @@
 //! The file `FORCED` records that the flag has acted. Only a start without the flag removes it, so
 //! a flag that stays in a unit does not split the cluster after it has grown again.
 
-use super::etcd_import::Record;
 use super::restore::warn_of_jump;
 use crate::settings::config::{Config, Formation, settings};
+use crate::settings::start_plan::SeedState;
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, MemberRole};
 use beachdb_client::internal::{SurveyError, survey};
@@ -20,36 +20,35 @@ use beachdb_proto::internal::Survey;
 use beachdb_tls::ClientTls;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::path::Path;
 
 const MARK: &str = "FORCED";
 
-/// Recovers the data directory if the flag is new. Blocks.
+/// Whether the flag has acted. If that is unknown, it must not act, and [`record`] reports why.
+pub(crate) fn has_mark(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.exists(&dir.join(MARK)).unwrap_or(true)
+}
+
+/// Recovers the data directory, whose seed has this state if there is one. Blocks.
 pub(crate) fn run(
     env: &Env,
     random: &mut dyn Random,
     config: &Config,
+    seed_state: Option<SeedState>,
     tls: Option<&ClientTls>,
 ) -> Result<(), Box<dyn Error>> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
-    if !config.forces_new_cluster() {
-        return Ok(());
-    }
-    if disk.exists(&dir.join(MARK))? {
-        log::warn!("start: --force-new-cluster has already acted and is ignored, remove it");
-        return Ok(());
-    }
-
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
     let prepare = || Recovery::prepare(env, dir, fresh, &NewCluster::default());
     let seed = Seed::of(disk, dir);
-    if disk.exists(&seed.chosen_dir())? {
+    if seed_state == Some(SeedState::Chosen) {
         let _lock = seed.lock()?;
         seed.install_if_chosen()?;
     }
 
     let recovery = match prepare() {
         // The only data is an import that still waits for its majority.
-        Err(RecoverError::NoData { .. }) if Record::read(disk, dir)?.is_some() => {
+        Err(RecoverError::NoData { .. }) if seed_state == Some(SeedState::Waiting) => {
             let lock = seed.lock()?;
             ask(&old_members(config, None), ClusterUid::NONE, config, tls)?;
             seed.move_data_aside()?;

@@ -12,7 +12,6 @@ use super::etcd_import::Record;
 use crate::settings::config::{Config, settings};
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
-use beachdb_env::os::OsRandom;
 use beachdb_env::os::special_files::{read_link, write_link};
 use beachdb_env::{DirEntry, Disk, Random};
 use std::io;
@@ -30,7 +29,7 @@ fn refuse<T>(why: String) -> io::Result<T> {
 }
 
 /// Links a new data directory to the configured one, or checks an existing link. Blocks.
-pub(crate) fn prepare(disk: &dyn Disk, config: &Config) -> io::Result<()> {
+pub(crate) fn prepare(disk: &dyn Disk, random: &mut dyn Random, config: &Config) -> io::Result<()> {
     let data = &config.data_dir();
     let Some(parent) = config.values().find(&settings::RAFT_DIR) else {
         return check_link(disk, data);
@@ -38,7 +37,7 @@ pub(crate) fn prepare(disk: &dyn Disk, config: &Config) -> io::Result<()> {
 
     let link = data.join(LINK);
     let log = match read_link(&link) {
-        None => create(disk, data, &parent)?,
+        None => create(disk, random, data, &parent)?,
         Some(old) => {
             // The disk may be mounted elsewhere now. A copy beside the original may be outdated.
             let log = disk.real_path(&parent).join(old.file_name().unwrap_or_default());
@@ -87,8 +86,13 @@ fn check(disk: &dyn Disk, data: &Path, log: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn create(disk: &dyn Disk, data: &Path, parent: &Path) -> io::Result<PathBuf> {
-    let name = format!("{PREFIX}{:016x}", OsRandom::new().next_u64());
+fn create(
+    disk: &dyn Disk,
+    random: &mut dyn Random,
+    data: &Path,
+    parent: &Path,
+) -> io::Result<PathBuf> {
+    let name = format!("{PREFIX}{:016x}", random.next_u64());
     let link = data.join(LINK);
     if has_files(disk, &link) {
         let (link, log) = (shell_path(&link), shell_path(&std::path::absolute(parent)?.join(name)));

@@ -10,6 +10,7 @@ pub(crate) mod files;
 use crate::offline::next_steps::{Host, split_region};
 use crate::settings::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
 use crate::settings::config::{Advertised, Config, Formation, Values};
+use crate::settings::start_plan::{Directory, StartPlan};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
 use beachdb_base::new_history::NewHistory;
@@ -165,9 +166,14 @@ pub fn run(
     random: &mut dyn Random,
     out: &mut dyn Write,
 ) -> Result<(), RestoreCommandError> {
-    super::raft_dir::prepare(&*env.disk, config)?;
-    super::etcd_dir::accept_other_files(&*env.disk, config);
     let at = config.advertised(&config.addresses());
+    let directory = Directory::read(&*env.disk, config.values());
+    let start = StartPlan::new(config, &at, true, directory).map_err(io::Error::other)?;
+    super::raft_dir::prepare(&*env.disk, random, config)?;
+    if start.guards_early {
+        super::etcd_dir::guard(&*env.disk, &config.data_dir());
+    }
+
     let plan = plan(args, config, &at, random);
     let options = options(config);
     let mut choice = None;

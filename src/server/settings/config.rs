@@ -13,8 +13,8 @@
 //!   wrong form. All problems are reported together ([`Problems`]).
 //! - Everything refused here is wrong usage: exit code 2, before anything was opened or changed.
 //!
-//! This module never touches the data directory. It does not resolve the names of other nodes
-//! either, because `peers` resolves them for each attempt.
+//! Only etcd's flags make this module read the data directory, through the start plan. It does not
+//! resolve the names of other nodes, because `peers` resolves them for each attempt.
 
 mod addresses;
 pub(crate) mod exposure;
@@ -39,6 +39,7 @@ use crate::offline::health::HealthArgs;
 use crate::offline::recover::RecoverArgs;
 use crate::offline::rejoin::RejoinArgs;
 use crate::offline::restore::{RestoreArgs, VerifyArgs};
+use crate::settings::start_plan::MemberSettings;
 use addresses::Resolve;
 use beachdb_base::NodeId;
 use beachdb_base::limits;
@@ -59,6 +60,8 @@ pub const RESERVED_DESCRIPTORS: u64 = 1_024;
 
 /// The hidden flag that marks a command line as a translation of etcd's flags.
 pub(crate) const TRANSLATED: &str = "translated-from-etcd";
+/// The hidden flag that carries etcd's flags of the membership, as JSON.
+pub(crate) const MEMBER: &str = "member-flags-of-etcd";
 /// The hidden flag for etcd's `--force-new-cluster`. Plain `beachd` has `recover` instead.
 pub(crate) const FORCED: &str = "forced-by-etcd-flag";
 
@@ -103,6 +106,7 @@ Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
     about = "The BeachDB daemon: a durable key-value database over TCP",
     after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
     arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
+    arg = clap::Arg::new(MEMBER).long(MEMBER).value_parser(given::parse_member).global(true).hide(true),
     arg = clap::Arg::new(FORCED).long(FORCED).action(clap::ArgAction::SetTrue).hide(true),
     args_conflicts_with_subcommands = true,
     subcommands = [
@@ -181,6 +185,9 @@ pub struct Config {
     pub(crate) tls_options: TlsOptions,
     warnings: Vec<String>,
     restore_options: RestoreOptions,
+    purpose: Purpose,
+    /// What the start plan has made of etcd's flags.
+    member: Option<MemberSettings>,
     has_etcd_flags: bool,
     forces_new_cluster: bool,
 }
@@ -375,6 +382,8 @@ impl Config {
             advertise_peer,
             warnings,
             restore_options: RestoreOptions::default(),
+            purpose,
+            member: None,
             has_etcd_flags: false,
             forces_new_cluster: false,
         })
@@ -414,6 +423,11 @@ impl Config {
     /// Whether the settings were translated from etcd's flags.
     pub(crate) const fn has_etcd_flags(&self) -> bool {
         self.has_etcd_flags
+    }
+
+    /// Whether the settings are those of `beachd restore`.
+    pub(crate) fn is_for_restore(&self) -> bool {
+        self.purpose != Purpose::Run
     }
 
     pub(crate) const fn forces_new_cluster(&self) -> bool {
@@ -485,6 +499,17 @@ impl Config {
     /// Takes over the settings of `fresh` that can change while the daemon runs, and no others.
     pub(crate) fn adopt_live(&mut self, fresh: &Self) {
         self.settings.adopt(&fresh.settings, true);
+    }
+
+    /// Takes over the settings of `fresh` that depend on the data directory, and no others.
+    pub(crate) fn adopt_member(&mut self, fresh: Self) {
+        let Some(member) = fresh.member else { return };
+        for (setting, _) in member.texts() {
+            self.settings.copy(setting, &fresh.settings);
+        }
+        self.formation = fresh.formation;
+        self.advertise_peer = fresh.advertise_peer;
+        self.member = Some(member);
     }
 
     /// The filter of the log. Blank text means the default.

@@ -11,7 +11,7 @@
 //! | `table` | Every flag of etcd, and whether it is translated, ignored, or refused |
 //! | `flags` | Reads flags and variables with the syntax of Go |
 //! | `words` | The settings that result from the flags |
-//! | `members` | The node's number, and how it becomes a member |
+//! | `members` | The flags of the membership, which the start plan interprets |
 //! | `ports`, `urls` | The sockets, and their certificates |
 //! | `config_file` | Reads `--config-file` |
 //! | `etcdutl` | The arguments of `etcdutl snapshot restore` |
@@ -20,7 +20,7 @@
 //! Invariants:
 //! - No flag is dropped silently. It is translated, refused, or named in one line of the log.
 //! - The result passes through all checks of [`config`](crate::settings::config).
-//! - Nothing is written. The data directory is read to find the node's number and members.
+//! - The result depends only on the flags, the variables, and etcd's config file.
 
 mod advice;
 mod config_file;
@@ -35,6 +35,7 @@ mod urls;
 mod words;
 
 pub(crate) use advice::with_etcd_flags;
+pub(crate) use members::{Entry, MemberFlags};
 
 use crate::settings::config::{FORCED, TRANSLATED, settings};
 use beachdb_env::Disk;
@@ -125,8 +126,7 @@ pub fn translate(
             return Invocation::Print(format!("etcd Version: {ETCD_VERSION}\nbeachd {own}\n"));
         }
     };
-    let is_restore = own.first().is_some_and(|command| command == "restore");
-    let mut settings = words::settings(&mut flags, is_restore, disk);
+    let mut settings = words::settings(&mut flags);
     let is_forced = flags.is_on("force-new-cluster") && own.is_empty();
     let mut warnings = std::mem::take(&mut flags.warnings);
     let ignored = match flags.finish() {
@@ -156,7 +156,11 @@ pub fn translate(
 fn override_warning(name: &str, value: &str, variables: &[(OsString, OsString)]) -> Option<String> {
     let variable = settings::ALL.iter().find(|setting| setting.name == name)?.variable;
     variables.iter().find(|(own, given)| own == variable && given != value)?;
-    Some(format!("{variable} is ignored, because etcd's flags and defaults set it to {value}"))
+    Some(ignored_variable(variable, value))
+}
+
+pub(crate) fn ignored_variable(variable: &str, value: &str) -> String {
+    format!("{variable} is ignored, because etcd's flags and defaults set it to {value}")
 }
 
 /// The words of `beachd` without the program, and those of etcd; `None` if all are of `beachd`.

@@ -46,6 +46,15 @@ impl Reloader {
         &self.config
     }
 
+    /// Updates the settings that depend on the data directory, before the node opens it again.
+    /// Blocks.
+    pub(crate) fn replan(&mut self) -> Result<(), Problems> {
+        if self.config.has_etcd_flags() {
+            self.config.adopt_member(self.given.load_again(&*self.disk)?);
+        }
+        Ok(())
+    }
+
     /// The same by name, for STATUS.
     #[must_use]
     pub fn shown(&self) -> serde_json::Value {
@@ -68,7 +77,7 @@ impl Reloader {
             log::info!("reload: nothing to read, the daemon was started without --config");
             return;
         }
-        let given = self.given.clone();
+        let given = self.given.for_running(&self.config);
         let disk = Arc::clone(&self.disk);
         let job = Box::new(move || -> Box<dyn std::any::Any + Send> {
             Box::new(given.load_again(&*disk))

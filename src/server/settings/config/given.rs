@@ -9,7 +9,8 @@ use super::addresses::{self, Resolve};
 use super::settings::{ALL, CLUSTER_ID};
 use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
 use crate::offline::restore;
-use crate::settings::etcd_flags;
+use crate::settings::etcd_flags::{self, MemberFlags};
+use crate::settings::start_plan::{Directory, MemberSettings};
 use beachdb_base::character::{advice, show_character};
 use beachdb_base::text_reader::TextReader;
 use beachdb_base::{ignored_variables, nearest};
@@ -77,6 +78,9 @@ pub struct Given {
     warnings: Vec<String>,
     /// The source and the options of a restore.
     restore: Option<(PathBuf, RestoreOptions)>,
+    member_flags: Option<MemberFlags>,
+    /// What a running node has made of `member_flags`.
+    member: Option<MemberSettings>,
     has_etcd_flags: bool,
     forces_new_cluster: bool,
 }
@@ -125,7 +129,8 @@ impl Given {
         };
         let has_etcd_flags = own_matches.get_flag(super::TRANSLATED);
         let forces_new_cluster = matches.get_flag(super::FORCED);
-        Ok((cli, Self { has_etcd_flags, forces_new_cluster, ..given }))
+        let member_flags = own_matches.get_one(super::MEMBER).cloned();
+        Ok((cli, Self { member_flags, has_etcd_flags, forces_new_cluster, ..given }))
     }
 
     fn of(settings: &Values, file: Option<&PathBuf>) -> Self {
@@ -167,6 +172,28 @@ impl Given {
         self.load_with(disk, Purpose::Run, |at| Ok(at.text.parse().unwrap_or(SOMEWHERE)))
     }
 
+    /// The same settings for a node that runs with `config`. The node has changed its directory
+    /// since the start, and a reload must not report that as a change of the settings.
+    pub(crate) fn for_running(&self, config: &Config) -> Self {
+        Self { member: config.member.clone(), ..self.clone() }
+    }
+
+    /// The settings that etcd's flags leave to the data directory, if it has such flags.
+    fn member(
+        &self,
+        disk: &dyn Disk,
+        settings: &Values,
+        purpose: Purpose,
+    ) -> Result<Option<MemberSettings>, String> {
+        let (None, Some(flags)) = (&self.member, &self.member_flags) else {
+            return Ok(self.member.clone());
+        };
+        let mut settings = settings.clone();
+        settings.add_defaults();
+        let directory = Directory::read(disk, &settings);
+        MemberSettings::new(flags, purpose != Purpose::Run, &directory).map(Some)
+    }
+
     fn load_with(
         &self,
         disk: &dyn Disk,
@@ -179,10 +206,27 @@ impl Given {
             None => Values::default(),
         };
         settings.adopt(&self.settings, false);
+
+        // Without the node's number, the other checks would only report its absence.
+        let member = match self.member(disk, &settings, purpose) {
+            Ok(member) => member,
+            Err(why) => {
+                problems
+                    .push(Problem { origin: Origin::Default, error: ConfigError::BadForm(why) });
+                return Err(Problems(problems));
+            }
+        };
+        let mut warnings = Vec::new();
+        if let Some(member) = &member {
+            warnings = add_member(&mut settings, member);
+        }
+
         let checked = Config::new(&settings, purpose, resolve, memory_limit(disk));
         let (mut config, mut errors) =
             checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
         if let Some(config) = &mut config {
+            config.warnings.splice(..0, warnings);
+            config.member = member;
             config.has_etcd_flags = self.has_etcd_flags;
             config.forces_new_cluster = self.forces_new_cluster;
         }
@@ -208,6 +252,33 @@ impl Given {
         }));
         config.filter(|_| problems.is_empty()).ok_or(Problems(problems))
     }
+}
+
+/// Reads the value of the hidden flag [`MEMBER`](super::MEMBER).
+pub(super) fn parse_member(json: &str) -> Result<MemberFlags, serde_json::Error> {
+    serde_json::from_str(json)
+}
+
+/// Adds the settings of a member as if they were flags. Returns the warnings.
+fn add_member(settings: &mut Values, member: &MemberSettings) -> Vec<String> {
+    let mut warnings = Vec::from_iter(member.warning.map(str::to_owned));
+    for (setting, text) in member.texts() {
+        let Some(text) = text else { continue };
+        let value = setting.form.parse(&text).expect("the plan writes the form of the setting");
+        let shown = |value| setting.form.show(value);
+        match settings.origin(setting.name) {
+            // A flag before `--` overrides those of etcd.
+            Origin::Flag { .. } => continue,
+            Origin::Environment { variable }
+                if settings.value(setting.name).map(shown) != Some(shown(&value)) =>
+            {
+                warnings.push(etcd_flags::ignored_variable(variable, &text));
+            }
+            _ => {}
+        }
+        settings.set(setting, value, Origin::Flag { flag: format!("--{}", setting.name) });
+    }
+    warnings
 }
 
 /// Reads as many settings from a file as possible, and adds the errors to `problems`.

@@ -97,6 +97,14 @@ impl Values {
         self.0.insert(setting.name, (value, origin));
     }
 
+    /// Gives a setting the value that it has in `other`, or none.
+    pub(super) fn copy(&mut self, setting: &Setting, other: &Self) {
+        match other.0.get(setting.name) {
+            Some(value) => self.0.insert(setting.name, value.clone()),
+            None => self.0.remove(setting.name),
+        };
+    }
+
     /// Replaces the default of a setting, unless a value was given. `None`: it has no default.
     pub(super) fn set_default<T>(&mut self, key: &Key<T>, value: Option<Value>) {
         let name = key.setting.name;

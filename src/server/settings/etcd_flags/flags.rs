@@ -216,12 +216,17 @@ impl Flags {
         parse(&text).map_err(|why| self.refuse(name, &why)).ok()
     }
 
+    /// How a message names a flag and its value.
+    pub fn label(&self, name: &str) -> String {
+        match self.values.get(name) {
+            Some(Value { origin, text, .. }) => format!("{origin}={text}"),
+            None => format!("--{name}"),
+        }
+    }
+
     /// Records a problem with the value of a flag.
     pub fn refuse(&mut self, name: &str, why: &str) {
-        self.problems.push(match self.values.get(name) {
-            Some(Value { origin, text, .. }) => format!("{origin}={text}: {why}"),
-            None => format!("--{name}: {why}"),
-        });
+        self.problems.push(format!("{}: {why}", self.label(name)));
     }
 
     /// Returns the flags and variables that were not used, or else all problems.

@@ -5,7 +5,6 @@ use beachdb_base::NodeId;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
 use beachdb_env::sim;
-use beachdb_node::Identity;
 
 /// The command of a second control-plane node of kubeadm.
 const KUBEADM: &str = "etcd --advertise-client-urls=https://192.0.2.2:2379 --cert-file=/s.crt \
@@ -77,15 +76,16 @@ fn defaults_are_those_of_etcd() {
 fn command_of_kubeadm() {
     let line = line(KUBEADM);
     let config = load(&line);
+    let node = config.get(&settings::NODE_ID);
     assert_eq!(config.addresses().listen.len(), 2);
     assert_eq!(config.advertise.as_deref(), Some("192.0.2.2:2379"));
     assert_eq!(config.http.map(|at| at.port()), Some(2381));
     assert_eq!(config.tls.client.unwrap().client_ca.unwrap(), Path::new("/ca.crt"));
     assert_eq!(config.tls.peer.unwrap().name, "*");
     let [a, b] = ["192.0.2.1:2380", "192.0.2.2:2380"].map(node_at);
-    assert_eq!(setting(&line, "node-id"), Some(b.to_string()));
-    let list = format!("{a}=192.0.2.1:2380,{b}=192.0.2.2:2380");
-    assert_eq!(setting(&line, "initial-cluster"), Some(list));
+    assert_eq!(node, b.0);
+    let list = [(a, "192.0.2.1:2380".into()), (b, "192.0.2.2:2380".into())];
+    assert_eq!(config.formation, Formation::Together(list.into()));
     let ignored = [
         "--experimental-initial-corrupt-check",
         "--experimental-watch-progress-notify-interval",
@@ -155,9 +155,6 @@ fn problems_name_their_flag() {
         (tls, "--key-file: this flag is required"),
         (&format!("{tls} --key-file k --client-cert-auth"), "in --trusted-ca-file"),
         (&KUBEADM.replace("--peer-trusted-ca-file=/ca.crt", ""), "--peer-trusted-ca-file: this"),
-        ("etcd --initial-cluster a=http://a:1", "--name default, is not in the list"),
-        ("etcd --initial-cluster default=http://a:1,b=http://A:1", "need different URLs"),
-        (&format!("{KUBEADM} --name a"), "the URL of a is not in --initial-advertise-peer-urls"),
         ("etcd --initial-cluster-state old", "expected new or existing"),
         ("etcd --heartbeat-interval 1s", "expected milliseconds"),
         ("etcd --auto-compaction-retention 1d", "expected hours"),
@@ -169,35 +166,10 @@ fn problems_name_their_flag() {
 }
 
 #[test]
-fn existing_cluster_is_joined_unless_restored() {
-    let command = format!("{KUBEADM} --initial-cluster-state=existing");
-    assert_eq!(load(&line(&command)).formation, Formation::Join);
-    let restore = line(&command.replacen("etcd", "beachd restore --from f --data-dir=new --", 1));
+fn setting_before_the_separator_is_not_translated() {
+    let restore = line(&KUBEADM.replacen("etcd", "beachd restore --from f --data-dir=new --", 1));
     assert_eq!(restore.words[..5], ["beachd", "restore", "--from", "f", "--data-dir=new"]);
-    assert!(setting(&restore, "initial-cluster").is_some() && setting(&restore, "join").is_none());
     read(&restore.words).expect("the data directory is given once");
-}
-
-#[test]
-fn identity_overrides_the_list() {
-    let disk = sim::env(1).1.disk;
-    let dir = Path::new("/var/lib/etcd");
-    let node_id = node_at("192.0.2.2:2380");
-    let own = Identity { cluster_id: "lake".into(), node_id, incarnation: 1, joining: false };
-    disk.create_dir_all(dir).unwrap();
-    Identity::open_or_create(&disk, dir, own).unwrap();
-    for (command, address, has_list) in [
-        (KUBEADM.to_owned(), "192.0.2.2:2380", true),
-        (KUBEADM.replace("192.0.2.2", "192.0.2.9"), "192.0.2.9:2380", true),
-        (format!("{KUBEADM} --initial-cluster=nonsense"), "192.0.2.2:2380", false),
-    ] {
-        let line = line_on(&command, &disk);
-        assert_eq!(setting(&line, "node-id"), Some(node_id.to_string()));
-        assert_eq!(setting(&line, "cluster-id").as_deref(), Some("lake"));
-        let config = load(&line);
-        assert_eq!(config.advertise_peer.as_deref(), Some(address));
-        assert_eq!(config.formation != Formation::Join, has_list, "{command}");
-    }
 }
 
 #[test]
@@ -260,14 +232,6 @@ fn differences_and_overridden_variables_are_named() {
 }
 
 #[test]
-fn listed_name_may_resolve_to_the_advertised_address() {
-    let flags = "etcd --initial-cluster default=http://localhost:1 --initial-advertise-peer-urls";
-    let line = line(&format!("{flags} http://127.0.0.1:1"));
-    assert_eq!(setting(&line, "node-id"), Some(node_at("localhost:1").to_string()));
-    assert_eq!(problems(&format!("{flags} http://127.0.0.1:2")).len(), 1);
-}
-
-#[test]
 fn restore_takes_the_arguments_of_etcdutl() {
     let line = line(
         "beachd restore --skip-hash-check s.db --name a --initial-cluster a=https://127.0.0.1:1 \
@@ -276,8 +240,11 @@ fn restore_takes_the_arguments_of_etcdutl() {
     let own = "beachd restore --skip-hash-check --from s.db --bump-revision 5 --no-start";
     assert!(line.words[..8].iter().eq(own.split(' ')), "{line:?}");
     assert_eq!(setting(&line, "data-dir").as_deref(), Some("a.etcd"));
-    assert_eq!(setting(&line, "advertise-peer").as_deref(), Some("127.0.0.1:1"));
-    read(&line.words).unwrap();
+
+    let disk = sim::env(1).1.disk;
+    disk.write_file("s.db", b"");
+    let config = read(&line.words).unwrap().1.load(&disk).unwrap();
+    assert_eq!(config.advertise_peer.as_deref(), Some("127.0.0.1:1"));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use crate::net::url::Url;
 use beachdb_base::address::Address;
 
 /// TCP URLs with the same scheme.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub struct Urls {
     pub is_tls: bool,
     /// `HOST:PORT` of each URL.

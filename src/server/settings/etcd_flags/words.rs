@@ -1,43 +1,31 @@
 //! The settings of `beachd` that result from etcd's flags, and from its defaults.
 
 use super::flags::Flags;
-use super::members::Member;
+use super::members::MemberFlags;
 use super::{ports, table};
-use crate::offline::etcd_import::{Record, restored_members};
+use crate::settings::config::MEMBER;
 use crate::settings::config::settings::items;
 use beachdb_base::limits::{MAX_BATCH_OPS, MAX_VALUE_BYTES};
-use beachdb_env::Disk;
 use beachdb_env::os::expand_home;
-use beachdb_node::internal::stored_identity;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// Names of settings, with their values.
 pub type Settings = Vec<(&'static str, String)>;
 
 /// Translates the flags. Problems are recorded in `flags`, and make the result meaningless.
-pub fn settings(flags: &mut Flags, is_restore: bool, disk: &dyn Disk) -> Settings {
+pub fn settings(flags: &mut Flags) -> Settings {
     let name = flags.take("name").unwrap_or_else(|| "default".into());
     let dir = flags.take("data-dir").unwrap_or_else(|| format!("{name}.etcd"));
     // The start reports a directory that cannot be read.
     let path = expand_home(dir.as_str().into()).unwrap_or_default();
     // etcd opens any port without authentication.
     let mut out = vec![("node-name", name.clone()), ("data-dir", dir), ("insecure", "true".into())];
-    let wal_dir = wal_dir(flags, &path, &mut out);
-
-    // A directory of etcdutl replaces the node's data, and its members replace those in the flags.
-    let (identity, imported) = match restored_members(disk, &path, wal_dir.as_deref()) {
-        _ if is_restore => (None, None),
-        Some(members) => (None, Some(members)),
-        None => {
-            let record = Record::read(disk, &path).ok().flatten();
-            (stored_identity(disk, &path), record.map(|record| record.members))
-        }
-    };
+    wal_dir(flags, &path, &mut out);
 
     ports::for_clients(flags, &mut out);
     if let Some(listen) = ports::for_peers(flags, &mut out) {
-        Member { name: &name, listen: &listen, identity, imported, is_restore }
-            .translate(flags, &mut out);
+        let member = MemberFlags::take(flags, name, listen);
+        out.push((MEMBER, serde_json::to_string(&member).expect("it has a form in JSON")));
     }
     limits(flags, &mut out);
     tuning(flags, &mut out);
@@ -45,11 +33,12 @@ pub fn settings(flags: &mut Flags, is_restore: bool, disk: &dyn Disk) -> Setting
 }
 
 /// A path in `member` means the default place, because BeachDB keeps a plain file there.
-fn wal_dir(flags: &mut Flags, data_dir: &Path, out: &mut Settings) -> Option<PathBuf> {
-    let dir =
-        flags.take("wal-dir").filter(|dir| !Path::new(dir).starts_with(data_dir.join("member")))?;
-    out.push(("raft-dir", dir.clone()));
-    expand_home(dir.into()).ok()
+fn wal_dir(flags: &mut Flags, data_dir: &Path, out: &mut Settings) {
+    if let Some(dir) = flags.take("wal-dir")
+        && !Path::new(&dir).starts_with(data_dir.join("member"))
+    {
+        out.push(("raft-dir", dir));
+    }
 }
 
 fn limits(flags: &mut Flags, out: &mut Settings) {
