@@ -17,7 +17,7 @@ set -euo pipefail
 cd "$ROOT"
 help_if_asked "$@"
 marker='this program carries planted bugs'
-RUSTFLAGS='--cfg beach_planted' cargo build --release --target-dir target/planted -p beach-sim -p beach-crash --features beach-sim/real-node
+RUSTFLAGS='--cfg beach_planted' cargo build --release --target-dir target/planted -p beach-sim -p beach-crash
 grep -aq "$marker" target/planted/release/beach-sim || { echo "planted.sh: the new build has no planted bugs" >&2; exit 1; }
 for program in target/release/beachd target/release/beach-sim target/release/beach-crash; do
     if [ -e "$program" ] && grep -aq "$marker" "$program"; then

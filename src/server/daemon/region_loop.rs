@@ -456,7 +456,8 @@ fn open_node(
 
     let mut service = system.open_node(node, env.clone())?;
     let node = service.node_mut();
-    node.listen_for_claims(place.opening.listen_ns);
+    let listens = !beachdb_base::planted!(FoundsWithoutListening);
+    node.listen_for_claims(if listens { place.opening.listen_ns } else { 0 });
     node.watch_health(config.get(&settings::MOVE_LEADER));
     if place.opening.keeps_address {
         node.keep_published_address();

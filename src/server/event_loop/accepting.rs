@@ -208,10 +208,12 @@ impl Acceptor {
     /// Whether the connection limit allows one more. It may close another connection for that.
     fn finds_place(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
         let now = cx.now;
-        if clients.len() - clients.refused() < cx.limits.max_connections {
+        if clients.len() - clients.refused() < cx.limits.max_connections
+            || beachdb_base::planted!(ConnectionsAreUnbounded)
+        {
             return true;
         }
-        if now < self.nobody_silent_until {
+        if now < self.nobody_silent_until || beachdb_base::planted!(SilentClientsStay) {
             return false;
         }
 

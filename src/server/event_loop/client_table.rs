@@ -160,7 +160,7 @@ impl Clients {
         let is_unsent = !client.connection.output().is_empty() || client.socket.is_unsent();
         let is_readable = client.short_reads.note(event);
         client.readable |= is_readable;
-        if event.is_writable && is_unsent {
+        if event.is_writable && is_unsent && !beachdb_base::planted!(MissesWritableEdge) {
             self.mark_dirty(key);
         }
         if is_readable {

@@ -125,6 +125,9 @@ impl Stopping {
         self.asked = Some(cx.now);
         self.notice_until = Some(cx.now);
         clients.wind_down(cx);
+        if beachdb_base::planted!(GoodbyeBeforeReplies) {
+            self.drained(cx, clients);
+        }
         self.end_notice(cx, clients, cx.now);
     }
 

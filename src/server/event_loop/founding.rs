@@ -43,7 +43,10 @@ pub(super) fn choose_seed(cx: &mut Context) -> End {
 /// Adopts a number that a leader has offered, if the node still waits to be added.
 pub(super) fn take_number(cx: &mut Context, number: NodeId) -> Result<(), End> {
     let node = cx.service.node_mut();
-    if !node.is_blank() || node.state() != NodeState::Joining {
+    if !node.is_blank()
+        || node.state() != NodeState::Joining
+        || beachdb_base::planted!(KeepsDerivedNumber)
+    {
         return Ok(());
     }
 

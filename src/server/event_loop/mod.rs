@@ -509,6 +509,7 @@ impl EventLoop {
             match peer_event {
                 Happened::Event(event) => self.cx.step(read_at, event),
                 Happened::Died(peer) => self.cx.service.node_mut().peer_died(read_at, peer),
+                Happened::Claimed { .. } if beachdb_base::planted!(LoopDropsClaims) => {}
                 Happened::Claimed { member, by } => {
                     self.cx.service.node_mut().claimed(read_at, member, by)
                 }

@@ -59,7 +59,11 @@ fn send(cx: &mut Context, clients: &mut Clients, key: ClientKey, batched: io::Re
         // A socket reports its error only once.
         Err(e) if !matches!(e.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => Err(e),
         batched => {
-            output.advance(batched.unwrap_or(0));
+            output.advance(if beachdb_base::planted!(BatchSendsTwice) {
+                0
+            } else {
+                batched.unwrap_or(0)
+            });
             output.write_to(&mut client.socket).and_then(|_| client.socket.push())
         }
     };

@@ -79,7 +79,7 @@ impl Shedder {
     /// Skips half-received frames until there is room for others.
     pub fn shed_input(&self, cx: &mut Context, clients: &mut Clients) {
         let most = cx.limits.memory.input_bytes;
-        if clients.input_bytes() <= most {
+        if clients.input_bytes() <= most || beachdb_base::planted!(InputIsUnbounded) {
             return;
         }
 
@@ -141,7 +141,10 @@ impl Shedder {
         response: &Response,
     ) -> bool {
         let most = cx.limits.memory.output_bytes - MAX_FRAME_BYTES;
-        if clients.output_bytes() <= most || found_bytes(response) < LARGE {
+        if clients.output_bytes() <= most
+            || found_bytes(response) < LARGE
+            || beachdb_base::planted!(OutputIsUnbounded)
+        {
             return true;
         }
 
@@ -186,7 +189,7 @@ pub(super) fn shed_output(cx: &mut Context, clients: &mut Clients) {
 /// Closes connections until no more than `most` bytes are unsent, but none that costs less than
 /// `least`.
 fn close_costliest(cx: &mut Context, clients: &mut Clients, most: usize, least: u64) {
-    if clients.output_bytes() <= most {
+    if clients.output_bytes() <= most || beachdb_base::planted!(OutputIsUnbounded) {
         return;
     }
 

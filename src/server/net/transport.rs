@@ -169,7 +169,7 @@ impl Transport {
                 // end of the stream brings no further edge, though. TLS knows whether it has
                 // buffered bytes.
                 let more = match &self.tls {
-                    None => n == room,
+                    None => n == room && !beachdb_base::planted!(FullReadEmptiesSocket),
                     Some(tls) => tls.may_have_more(),
                 };
                 *readable = n > 0 && (more || read_closed);

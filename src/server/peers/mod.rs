@@ -313,7 +313,8 @@ impl Peers {
     /// Sets further addresses at which members are dialed if they do not answer at their address in
     /// the membership.
     pub fn set_list(&mut self, list: BTreeMap<NodeId, String>) {
-        self.list_of_start = list;
+        self.list_of_start =
+            if beachdb_base::planted!(ForgetsListedAddresses) { BTreeMap::new() } else { list };
     }
 
     /// Whether a token is one of ours.

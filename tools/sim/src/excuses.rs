@@ -31,10 +31,22 @@ fn names(text: &str, words: &[&str]) -> bool {
     words.iter().any(|word| text.contains(word))
 }
 
+/// Whether the part that has failed uses the disk.
+#[must_use]
+pub fn uses_the_disk(fatal: &FatalError) -> bool {
+    USE_THE_DISK.contains(&fatal.what)
+}
+
+/// Whether an error names the failure or the lack of space that its disk was given.
+#[must_use]
+pub fn is_injected(error: &str, has_failure: bool, is_full: bool) -> bool {
+    has_failure && names(error, &FAILED) || is_full && names(error, &FULL)
+}
+
 /// Whether a node may have stopped itself like this.
 #[must_use]
 pub fn may_stop(slot: &Slot, fatal: &FatalError) -> bool {
-    if !USE_THE_DISK.contains(&fatal.what) {
+    if !uses_the_disk(fatal) {
         return false;
     }
     let text = fatal.to_string();
@@ -49,7 +61,7 @@ pub fn may_stop(slot: &Slot, fatal: &FatalError) -> bool {
 pub fn may_refuse(slot: &Slot, error: &OpenError) -> bool {
     let text = error.to_string();
     let fits = !matches!(error, OpenError::Unfit { .. } | OpenError::Damaged { .. });
-    fits && ((slot.excused && names(&text, &FAILED)) || (slot.cramped && names(&text, &FULL)))
+    fits && is_injected(&text, slot.excused, slot.cramped)
 }
 
 /// Whether a read may fail with this reason.

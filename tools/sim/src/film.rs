@@ -2,11 +2,10 @@
 //! with and without it.
 
 use super::faults::Fault;
-use super::hooks::{SimNode, SlotState, Violation};
+use super::hooks::{SimNode, Violation};
 use super::layout::Layout;
 use super::net::Net;
 use super::shape::{Begin, RunOptions};
-use super::slot::Slot;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_node::Action;
 use beachdb_page::frame;
@@ -108,6 +107,17 @@ impl Records {
     }
 }
 
+/// One slot at the moment of a frame.
+pub(super) struct Shot<'a> {
+    /// The number of its node.
+    pub number: u64,
+    /// The node, unless it is down.
+    pub node: Option<&'a SimNode>,
+    /// The time on the node's own clock.
+    pub local: Nanos,
+    pub is_paused: bool,
+}
+
 /// The recorder of one world.
 #[derive(Debug)]
 pub struct Film {
@@ -153,11 +163,17 @@ impl Film {
     }
 
     /// A node has taken a step.
-    pub(super) fn stepped(&mut self, now: Nanos, at: usize, slot: &Slot, effects: &[Action]) {
-        let Some(node) = slot.node() else { return };
-        let (life, records) = self.nodes.entry(at).or_default();
-        if *life != slot.life {
-            (*life, *records) = (slot.life, Records::default());
+    pub(super) fn stepped(
+        &mut self,
+        now: Nanos,
+        at: usize,
+        life: u64,
+        node: &SimNode,
+        effects: &[Action],
+    ) {
+        let (recorded_life, records) = self.nodes.entry(at).or_default();
+        if *recorded_life != life {
+            (*recorded_life, *records) = (life, Records::default());
         }
         if let Some(text) = records.stepped(now, node, effects) {
             self.reel.write(self.layout.region(at), |recording| recording.event(now, text));
@@ -170,7 +186,7 @@ impl Film {
     }
 
     /// Takes a frame of each region.
-    pub(super) fn shoot(&mut self, now: Nanos, slots: &[Slot], net: &Net) {
+    pub(super) fn shoot(&mut self, now: Nanos, slots: &[Shot<'_>], net: &Net) {
         self.next_frame = self.reel.frame_after(now);
         let machines = self.layout.machines;
         for first in (0..slots.len()).step_by(machines) {
@@ -181,22 +197,22 @@ impl Film {
         }
     }
 
-    fn part(&mut self, now: Nanos, at: usize, slots: &[Slot], net: &Net) -> Value {
+    fn part(&mut self, now: Nanos, at: usize, slots: &[Shot<'_>], net: &Net) -> Value {
         let slot = &slots[at];
-        let process_runs = self.layout.column(at, slots.len()).any(|other| slots[other].is_up());
-        let mut part = match slot.node() {
-            Some(node) => {
-                self.nodes.entry(at).or_default().1.part(now, slot.clock.local(now), node)
-            }
-            None if process_runs => frame::absent(slot.replica.node.0, "no replica"),
-            None => frame::absent(slot.replica.node.0, "down"),
+        let process_runs =
+            self.layout.column(at, slots.len()).any(|other| slots[other].node.is_some());
+        let mut part = match slot.node {
+            Some(node) => self.nodes.entry(at).or_default().1.part(now, slot.local, node),
+            None if process_runs => frame::absent(slot.number, "no replica"),
+            None => frame::absent(slot.number, "down"),
         };
-        if slot.state == SlotState::Paused {
+        if slot.is_paused {
             part["state"] = "paused".into();
         }
 
-        let cut = (0..self.layout.machines).filter(|to| net.is_blocked(slot.number, *to));
-        part["links"] = cut.map(|to| json!({"to": to + 1, "state": "down"})).collect();
+        let cut =
+            (0..self.layout.machines).filter(|to| net.is_blocked(self.layout.machine(at), *to));
+        part["links"] = cut.map(|to| json!({"to": slots[to].number, "state": "down"})).collect();
         part
     }
 }

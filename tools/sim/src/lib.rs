@@ -17,7 +17,8 @@
 //! - [`slow_disks`]: disks that are slow on all nodes
 //! - [`small_disks`]: disks that the history fills
 //! - [`ending`]: the end of a run: is the cluster available, and are all nodes equal?
-//! - [`lifecycle`], [`flags`]: an operator who founds, changes, restores, and recovers clusters
+//! - [`lifecycle`], `sockets`: an operator who founds, changes, restores, and recovers clusters of
+//!   real servers, on a simulated TCP
 //! - [`regions`]: machines with several regions, and an operator who splits and moves them
 //! - [`mod@run`], [`trace`], [`api`]: one run, its report, its hash, and its text
 //! - [`film`]: a run as a page that replays it
@@ -28,8 +29,8 @@
 //! on threads, or on the order of a hash map. The exceptions are [`child`] and [`swarm`], which
 //! work outside the runs.
 //!
-//! What it does not simulate: sockets, the bytes of peer messages, and damage after the log's last
-//! watermark, which one node cannot distinguish from a torn write.
+//! Only the operator's world has sockets and the bytes of messages. No world has damage after the
+//! log's last watermark, which one node cannot distinguish from a torn write.
 
 // The standard `eprintln!` panics if stderr is closed.
 #[macro_use]
@@ -70,6 +71,7 @@ mod sick_node;
 pub mod slot;
 pub mod slow_disks;
 pub mod small_disks;
+mod sockets;
 pub mod steady;
 pub mod strike;
 pub mod swarm;

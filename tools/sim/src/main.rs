@@ -87,7 +87,7 @@ enum Command {
     #[cfg(beach_planted)]
     Planted(PlantedArgs),
     /// Run a real node with the bug of `--planted`: a program name, and the arguments of `beachd`.
-    #[cfg(feature = "real-node")]
+    #[cfg(beach_planted)]
     #[command(hide = true)]
     Beachd {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
@@ -210,9 +210,9 @@ fn parse_minutes(text: &str) -> Result<f64, String> {
 fn main() -> ExitCode {
     let cli = beachdb_terminal::pages::parse::<Cli>();
     // A real node starts its own log.
-    #[cfg(feature = "real-node")]
+    #[cfg(beach_planted)]
     let simulates = !matches!(cli.command, Command::Beachd { .. });
-    #[cfg(not(feature = "real-node"))]
+    #[cfg(not(beach_planted))]
     let simulates = true;
     if simulates {
         env_logger::Builder::from_env(env_logger::Env::default().default_filter_or("off")).init();
@@ -228,7 +228,7 @@ fn main() -> ExitCode {
     match cli.command {
         #[cfg(beach_planted)]
         Command::Planted(args) => planted(&args),
-        #[cfg(feature = "real-node")]
+        #[cfg(beach_planted)]
         Command::Beachd { arguments } => beachd(arguments),
         Command::Run(args) if args.trace || args.html.is_some() => {
             let RunArgs { seed, nodes, minutes, begin, trace, html, .. } = args;
@@ -322,7 +322,7 @@ fn planted(args: &PlantedArgs) -> ExitCode {
 }
 
 /// As `main.rs` does it.
-#[cfg(feature = "real-node")]
+#[cfg(beach_planted)]
 fn beachd(arguments: Vec<std::ffi::OsString>) -> ExitCode {
     use beachdb_env::os::{OsClock, OsDisk};
     use beachdb_server::{self as server, Logging, config::Given};

@@ -3,7 +3,6 @@
 //! asking around (here: by looking), and sometimes asks the wrong node.
 
 use super::hooks::SlotState;
-use super::lifecycle::Task;
 use super::slot::{Goal, Health, Item};
 use super::world::{Core, OPERATOR_CONN, World};
 use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId};
@@ -25,8 +24,6 @@ pub struct Operator {
     pub users: u64,
     /// Commands besides those that the members need.
     pub queue: VecDeque<Admin>,
-    /// The tasks of [`super::lifecycle`] that are due.
-    pub tasks: VecDeque<Task>,
     /// The reply to the newest request that has one, with its request id.
     pub last_reply: Option<(u64, Response)>,
     /// Sends nothing.

@@ -10,13 +10,14 @@
 //! clusters are not one history. They also have no membership changes.
 
 use super::hooks::{StopKind, Verdict, Violation};
-use super::slot::{Health, Slot};
+use super::slot::{Health, run_offline};
 use super::strike::Undo;
 use super::world::{What, World};
 use beachdb_base::{ClusterUid, Nanos};
-use beachdb_env::sim::{CrashKind, SimRandom};
+use beachdb_env::sim::{CrashKind, SimDisk, SimRandom};
 use beachdb_env::{Env, Random};
 use beachdb_node::{NewCluster, RecoverError, Recovery, RecoveryPlan};
+use std::path::Path;
 
 /// The mark of a node that became a cluster of its own.
 pub const RECOVERED: &str = "recovered as a cluster of its own";
@@ -31,14 +32,15 @@ const LOOKS: u64 = 1_000;
 /// Runs `beachd recover` on a stopped node, and again after a crash. Also returns whether it
 /// crashed.
 pub(super) fn recover_directory(
-    s: &Slot,
+    disk: &SimDisk,
+    dir: &Path,
     env: &Env,
     max_sessions: usize,
     random: &mut SimRandom,
 ) -> (Result<RecoveryPlan, RecoverError>, bool) {
-    s.run_offline(random, 2, |random| {
+    run_offline(disk, random, 2, |random| {
         let fresh = (random.next_u64() | 1, ClusterUid::drawn(random.next_u64()));
-        let recovery = Recovery::prepare(env, &s.dir, fresh, &NewCluster::default())?;
+        let recovery = Recovery::prepare(env, dir, fresh, &NewCluster::default())?;
         recovery.with_max_sessions(max_sessions).carry_out()
     })
 }
@@ -69,8 +71,13 @@ impl World {
         let kind = if random.chance(1, 2) { CrashKind::PowerLoss } else { CrashKind::Process };
         self.stop(slot, StopKind::Crash(kind), kind, 1 + random.below(500))?;
         let s = &mut self.core.slots[slot];
-        let (plan, crashed) =
-            recover_directory(s, &s.host.env(), self.core.shape.max_sessions, &mut random);
+        let (plan, crashed) = recover_directory(
+            &s.host.disk,
+            &s.dir,
+            &s.host.env(),
+            self.core.shape.max_sessions,
+            &mut random,
+        );
         let plan = match plan {
             Ok(plan) => plan,
             // What it had begun was not durable.

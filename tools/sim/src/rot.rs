@@ -279,7 +279,7 @@ impl World {
             cluster_id: Some(s.flags.cluster_name.to_owned()),
             node_id: Some(s.replica.node),
         };
-        let (rejoined, crashed) = s.run_offline(random, 3, |_| {
+        let (rejoined, crashed) = super::slot::run_offline(&s.host.disk, random, 3, |_| {
             incarnation += 1;
             rejoin(&s.host.disk, &s.dir, incarnation, &stated)
         });

@@ -120,9 +120,7 @@ impl World {
         mut marks: Marks,
     ) -> RunReport {
         let core = &mut self.core;
-        if let Some(film) = &mut core.film {
-            film.shoot(core.now, &core.slots, &core.net);
-        }
+        core.shoot();
 
         self.observer.marks(&mut marks);
         RunReport {

@@ -7,6 +7,7 @@ use super::net::Quality;
 use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_CHANGE_BUFFER_BYTES, DEFAULT_HISTORY_NS};
 use beachdb_engine::CompactionOptions;
 use beachdb_env::sim::SimRandom;
+use beachdb_node::NodeConfig;
 
 /// Most nodes of a simulated cluster.
 pub const MAX_NODES: usize = 7;
@@ -44,7 +45,7 @@ pub enum Begin {
     /// One or three members that split and move regions, with faults aimed at the splits; 0.07
     /// minutes are enough
     Regions,
-    /// An operator founds, changes, restores, and recovers clusters on the nodes, and makes
+    /// An operator founds, changes, restores, and recovers clusters of real servers, and makes
     /// mistakes; 0.25 minutes are enough
     Operator,
 }
@@ -215,6 +216,24 @@ impl Shape {
             shape.change_buffer_bytes = pick(random, &[512, 8 << 10, DEFAULT_CHANGE_BUFFER_BYTES]);
         }
         shape
+    }
+
+    /// Gives a node the tiny limits, and makes it report what the rules need.
+    pub(crate) const fn shrink(&self, config: &mut NodeConfig) {
+        config.memtable_bytes = self.memtable_bytes;
+        config.compaction = self.compaction;
+        config.cache_bytes = self.cache_bytes;
+        config.segment_bytes = self.segment_bytes;
+        config.log_bytes_before_flush = self.log_bytes_before_flush;
+        config.log_tail_entries = self.log_tail_entries;
+        config.snapshot_chunk_bytes = self.snapshot_chunk_bytes;
+        config.reserve_bytes = 2 * self.segment_bytes + self.memtable_bytes as u64;
+        config.raft.max_inflight_messages = self.max_inflight_messages;
+        config.raft.max_append_bytes = self.max_append_bytes;
+        config.raft.max_uncommitted_bytes = self.max_uncommitted_bytes;
+        config.max_sessions = self.max_sessions;
+        config.change_buffer_bytes = self.change_buffer_bytes;
+        config.observe = true;
     }
 }
 

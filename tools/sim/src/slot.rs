@@ -15,7 +15,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 
 /// The time of day at which the clocks of the nodes start.
-const FIRST_DAY_MS: u64 = 1_800_000_000_000;
+pub(crate) const FIRST_DAY_MS: u64 = 1_800_000_000_000;
 
 /// The name of a simulated cluster, until a restore changes it.
 pub const CLUSTER: &str = "sim";
@@ -308,14 +308,7 @@ impl Slot {
             self.replica.node,
             self.replica.incarnation,
         );
-        config.memtable_bytes = shape.memtable_bytes;
-        config.compaction = shape.compaction;
-        config.cache_bytes = shape.cache_bytes;
-        config.segment_bytes = shape.segment_bytes;
-        config.log_bytes_before_flush = shape.log_bytes_before_flush;
-        config.log_tail_entries = shape.log_tail_entries;
-        config.snapshot_chunk_bytes = shape.snapshot_chunk_bytes;
-        config.reserve_bytes = 2 * shape.segment_bytes + shape.memtable_bytes as u64;
+        shape.shrink(&mut config);
         config.max_queued_requests = 4_096;
         config.request_memory.queued_bytes = 4 << 20;
         config.seed = self.random.next_u64();
@@ -324,16 +317,10 @@ impl Slot {
         config.bootstrap = bootstrap;
         config.raft.heartbeat_ns = shape.heartbeat_ns;
         config.raft.election_timeout_ns = shape.election_timeout_ns;
-        config.raft.max_inflight_messages = shape.max_inflight_messages;
-        config.raft.max_append_bytes = shape.max_append_bytes;
-        config.raft.max_uncommitted_bytes = shape.max_uncommitted_bytes;
-        config.max_sessions = shape.max_sessions;
         config.history_ns = shape.history_ns.unwrap_or(0);
-        config.change_buffer_bytes = shape.change_buffer_bytes;
         // A node may assume twice what a clock is off: one is fast, the other slow.
         let drift = u32::try_from(2 * shape.clock_drift_ppm + 1_000).unwrap_or(u32::MAX);
         config.raft.lease_drift_ppm = shape.lease.then_some(drift);
-        config.observe = true;
         config
     }
 
@@ -365,32 +352,6 @@ impl Slot {
         self.crash_plan = None;
     }
 
-    /// Runs an offline command on the repaired disk. One run in `crash_one_in` plans a crash, after
-    /// which the command is repeated. Also returns whether it crashed.
-    pub fn run_offline<T>(
-        &self,
-        random: &mut SimRandom,
-        crash_one_in: u64,
-        mut command: impl FnMut(&mut SimRandom) -> T,
-    ) -> (T, bool) {
-        assert!(!self.is_up());
-        let disk = &self.host.disk;
-        repair(disk);
-        disk.restart();
-        if random.chance(1, crash_one_in) {
-            disk.crash_at(disk.op_count() + random.below(40));
-        }
-
-        let outcome = command(random);
-        if !disk.is_down() {
-            return (outcome, false);
-        }
-
-        disk.crash(if random.chance(2, 3) { CrashKind::PowerLoss } else { CrashKind::Process });
-        disk.restart();
-        (command(random), true)
-    }
-
     /// Runs the next job of a lane; its completion, if there was one.
     pub fn run_job(&mut self, now: Nanos, lane: Lane) -> Option<Completion> {
         self.host.clock.advance_to(self.clock.local(now));
@@ -410,6 +371,30 @@ pub fn new_disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     disk.forget_operations();
     disk
+}
+
+/// Runs an offline command on the repaired disk of a stopped node. One run in `crash_one_in` plans
+/// a crash, after which the command is repeated. Also returns whether it crashed.
+pub fn run_offline<T>(
+    disk: &SimDisk,
+    random: &mut SimRandom,
+    crash_one_in: u64,
+    mut command: impl FnMut(&mut SimRandom) -> T,
+) -> (T, bool) {
+    repair(disk);
+    disk.restart();
+    if random.chance(1, crash_one_in) {
+        disk.crash_at(disk.op_count() + random.below(40));
+    }
+
+    let outcome = command(random);
+    if !disk.is_down() {
+        return (outcome, false);
+    }
+
+    disk.crash(if random.chance(2, 3) { CrashKind::PowerLoss } else { CrashKind::Process });
+    disk.restart();
+    (command(random), true)
 }
 
 /// Removes the planned faults and the size limit of a disk.

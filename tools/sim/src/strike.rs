@@ -286,7 +286,8 @@ impl World {
             Fault::Checkpoint { slot } => core.ask_for_copy(slot),
             Fault::NewUser => core.add_user(),
             Fault::Recover { slot } => return self.recover(slot, 0),
-            Fault::Task(task) => core.operator.tasks.push_back(task),
+            // Only the world of `lifecycle` has an operator with tasks.
+            Fault::Task(_) => {}
             Fault::Stranger { slot, number, ms } => core.meet_stranger(slot, number, ms),
         }
         Ok(())

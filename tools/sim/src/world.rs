@@ -195,6 +195,18 @@ impl Core {
         self.note(format_args!("{} {text}", self.layout.name(slot)));
     }
 
+    /// Adds a frame to the film, if there is one.
+    pub(super) fn shoot(&mut self) {
+        let Some(film) = &mut self.film else { return };
+        let shots = self.slots.iter().map(|s| super::film::Shot {
+            number: s.replica.node.0,
+            node: s.node(),
+            local: s.clock.local(self.now),
+            is_paused: s.state == SlotState::Paused,
+        });
+        film.shoot(self.now, &shots.collect::<Vec<_>>(), &self.net);
+    }
+
     /// The rate of a node's clock has changed.
     pub(super) fn follow_fastest_clock(&mut self) {
         if let Some(rate_ppm) = self.slots.iter().map(|s| s.clock.rate_ppm()).max() {
@@ -515,9 +527,8 @@ impl World {
             let Some(Reverse(next)) = self.core.heap.pop() else { break };
             self.core.now = next.at;
             self.happen(next.what)?;
-            let Core { film, slots, net, now, .. } = &mut self.core;
-            if let Some(film) = film.as_mut().filter(|film| film.is_due(*now)) {
-                film.shoot(*now, slots, net);
+            if self.core.film.as_ref().is_some_and(|film| film.is_due(self.core.now)) {
+                self.core.shoot();
             }
         }
         self.core.now = self.core.now.max(until);
@@ -815,10 +826,10 @@ impl World {
         s.host.step(local, event, &mut effects);
 
         self.core.tracer.effects(now, self.core.layout.name(slot), &effects);
-        if let Some(film) = &mut self.core.film {
-            film.stepped(now, slot, &self.core.slots[slot], &effects);
-        }
         let node = self.core.slots[slot].node().expect("a step does not end its node");
+        if let Some(film) = &mut self.core.film {
+            film.stepped(now, slot, life, node, &effects);
+        }
         let step =
             Step { at: now, local, slot, node, replica, life, kind, append, effects: &effects };
         self.observer.after_step(&self.core, &step)?;
@@ -1080,7 +1091,6 @@ fn draw_plan(options: &RunOptions, shape: &Shape, random: &mut SimRandom) -> Vec
 }
 
 /// The shape that a seed draws.
-#[cfg(beach_planted)]
 pub(crate) fn shape_of(options: &RunOptions) -> Shape {
     draw_shape(options, &mut SimRandom::new(options.seed).fork())
 }

@@ -1,258 +1,263 @@
-//! [`LastingClients`]: clients that never learn of a restore. They send their sessions, leases, and
-//! revisions to whichever node they reach.
+//! [`LastingClients`]: clients that never learn of a restore. Each one has at most one call at a
+//! time, on a real connection to whichever node it reaches.
 
-use super::judge::SharedJudge;
-use crate::check::caller::Caller;
-use crate::hooks::{ClientPort, Clients, Setup};
-use crate::shape::pick;
-use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
-use beachdb_base::conditions::Expect;
-use beachdb_base::txn::{Compare, Txn, TxnOp};
-use beachdb_base::{LeaseId, LogIndex, Nanos, SequenceNumber};
-use beachdb_env::Random;
+use super::broken;
+use super::calls::Call;
+use super::memory::Memory;
+use super::timeline::Reply;
+use super::wire::{Arrival, Dialer, FrameConnection, GrpcConnection};
+use super::world::{Machine, SharedWitness};
+use crate::hooks::{Verdict, Violation};
+use beachdb_base::{LogIndex, Nanos};
 use beachdb_env::sim::SimRandom;
-use beachdb_node::Origin;
-use beachdb_proto::{ErrorCode, LeaseIds, LeaseRequest, Opcode, Request, Response};
+use beachdb_proto::{ErrorCode, Response};
+use bytes::Bytes;
+use std::rc::Rc;
 
-/// The key of the only lock. No other key has a lease.
-pub const LOCK: &[u8] = b"lock";
-const KEYS: [&[u8]; 3] = [b"a", b"b", b"c"];
-const CLIENTS: usize = 4;
+/// The clients of BeachDB's protocol, and those of etcd's API.
+const NATIVE_CLIENTS: usize = 4;
+const ETCD_CLIENTS: usize = 2;
 const THINK_MS: u64 = 160;
-const TTL_MS: u64 = 2_000;
-const WATCH_MS: u32 = 200;
+/// How long after the deadline of its call a client waits for the reply.
+const PATIENCE_MS: u64 = 300;
+/// The server looks only this often at the calls of etcd's API that wait for a leader.
+const SWEEP_MS: u64 = 1_000;
 
-/// A request. No two writes have the same value.
-#[derive(Clone, Copy, Debug)]
-pub enum Call {
-    Register,
-    Put {
-        key: &'static [u8],
-        value: u64,
-        session: u64,
-        sequence: u64,
-    },
-    /// A put on the condition that the key still has this revision.
-    Swap {
-        key: &'static [u8],
-        value: u64,
-        revision: SequenceNumber,
-    },
-    Get(&'static [u8]),
-    StaleGet(&'static [u8]),
-    Watch(SequenceNumber),
-    Grant,
-    Renew(LeaseId),
-    Revoke(LeaseId),
-    /// Takes the lock if it is free. The revision of the write is the fencing number.
-    Lock {
-        lease: LeaseId,
-        value: u64,
-    },
+enum Connection {
+    Frames(FrameConnection),
+    Grpc(Box<GrpcConnection>),
 }
 
-impl Call {
-    /// The entry of a write. It is empty for other calls.
-    fn batch(self) -> Result<WriteBatch, BatchError> {
-        let mut batch = WriteBatch::new();
-        match self {
-            Self::Put { key, value, session, sequence } => {
-                batch.put(key, &value.to_be_bytes())?;
-                batch.set_client(session, sequence, sequence);
-            }
-            Self::Swap { key, value, revision } => {
-                batch.require(key, Expect::Seq(revision))?;
-                batch.put(key, &value.to_be_bytes())?;
-            }
-            Self::Lock { lease, value } => {
-                let compares = vec![Compare::of(LOCK, Expect::Absent)];
-                let put = TxnOp::Put { key: LOCK.into(), value: value.to_be_bytes().into(), lease };
-                batch = WriteBatch::txn(&Txn { compares, then_ops: vec![put], ..Txn::default() })?;
-            }
-            _ => {}
-        }
-        Ok(batch)
-    }
-
-    fn send(self, caller: &mut Caller<Self>, port: &mut dyn ClientPort) -> Origin {
-        let batch = self.batch().expect("within the limits");
-        let batch = || BatchRef::of_valid(batch.as_bytes());
-        let snapshot = SequenceNumber::ZERO;
-        let ids;
-        let request = match self {
-            Self::Register => Request::Register,
-            Self::Put { .. } | Self::Swap { .. } => {
-                Request::Write { opcode: Opcode::Write, batch: batch() }
-            }
-            Self::Lock { .. } => Request::Txn(batch()),
-            Self::Get(key) => Request::Get { key, snapshot },
-            Self::StaleGet(key) => Request::StaleGet { key, snapshot },
-            Self::Watch(from) => {
-                Request::Watch { from, wait_ms: WATCH_MS, max_bytes: 0, start: b"", end: b"" }
-            }
-            Self::Grant => {
-                Request::Lease(LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: TTL_MS })
-            }
-            Self::Revoke(lease) => Request::Lease(LeaseRequest::Revoke(lease)),
-            Self::Renew(lease) => {
-                ids = [lease.0.to_be_bytes()];
-                Request::Lease(LeaseRequest::Renew(LeaseIds::new(&ids)))
-            }
-        };
-        caller.send(port, &request, self)
-    }
+/// A connection, and the process that it was opened to.
+struct Link {
+    connection: Connection,
+    slot: usize,
+    life: u64,
+    /// It was opened after the faults had stopped.
+    is_calm: bool,
+    /// The server has accepted it, because a reply has arrived.
+    is_served: bool,
 }
 
-/// The numbers that one client keeps.
-#[derive(Default)]
-struct Memory {
-    session: Option<u64>,
-    sequence: u64,
-    /// The write of the session whose outcome is unknown.
-    unanswered: Option<Call>,
-    lease: Option<LeaseId>,
-    last_read: Option<(&'static [u8], SequenceNumber)>,
-    watch_from: SequenceNumber,
+/// A call without a reply.
+struct Waiting {
+    call: Call,
+    /// The id of its frame, if it is one.
+    id: u64,
+    /// By the fastest clock.
+    sent_at: Nanos,
 }
 
-impl Memory {
-    fn next_call(&mut self, random: &mut SimRandom, is_calm: bool) -> Call {
-        let (key, value) = (pick(random, &KEYS), random.next_u64());
-
-        // The operator waits for a write in a session. A client that replaces its session must not
-        // leave the cluster before this write.
-        if is_calm && (self.session.is_none() || self.sequence == 0) {
-            return self.session_call(key, value);
-        }
-
-        match random.below(16) {
-            0..=2 => self.session_call(key, value),
-            3..=5 => self.lease_call(random),
-            6 if let Some((key, revision)) = self.last_read => Call::Swap { key, value, revision },
-            7..=8 => Call::Watch(self.watch_from),
-            9..=12 => Call::StaleGet(key),
-            _ => Call::Get(key),
-        }
-    }
-
-    fn session_call(&mut self, key: &'static [u8], value: u64) -> Call {
-        let Some(session) = self.session else { return Call::Register };
-        *self.unanswered.get_or_insert_with(|| {
-            self.sequence += 1;
-            Call::Put { key, value, session, sequence: self.sequence }
-        })
-    }
-
-    fn lease_call(&self, random: &mut SimRandom) -> Call {
-        let Some(lease) = self.lease else { return Call::Grant };
-        match random.below(8) {
-            0 => Call::Revoke(lease),
-            // The old lease expires, and releases the lock if it has it.
-            1 => Call::Grant,
-            2..=4 => Call::Renew(lease),
-            _ => Call::Lock { lease, value: random.next_u64() },
-        }
-    }
-
-    fn learn(&mut self, call: Call, response: &Response) {
-        match (call, response) {
-            (_, Response::Error(error)) => match error.code {
-                ErrorCode::UnknownSession | ErrorCode::SessionStale => self.session = None,
-                ErrorCode::LeaseNotFound => self.lease = None,
-                ErrorCode::SnapshotTooOld | ErrorCode::SnapshotTooNew => {
-                    self.watch_from = SequenceNumber::ZERO
-                }
-                _ => {}
-            },
-            (_, Response::Registered(registered)) => {
-                self.session = Some(registered.client_id);
-                self.sequence = 0;
-                self.unanswered = None;
-            }
-            (_, Response::Leases(reply)) => {
-                self.lease = reply.leases.iter().find(|it| it.ttl_ms > 0).map(|it| it.id);
-            }
-            (_, Response::Changes { changes, .. }) => self.watch_from = changes.through.next(),
-            (Call::Get(key), Response::Value { seq, .. }) => self.last_read = Some((key, *seq)),
-            (Call::Put { .. }, _) => self.unanswered = None,
-            (Call::Revoke(_), _) => self.lease = None,
-            _ => {}
-        }
-    }
+struct Client {
+    /// Its position, which is also the token of its socket.
+    number: usize,
+    witness: SharedWitness,
+    random: SimRandom,
+    memory: Memory,
+    link: Option<Link>,
+    waiting: Option<Waiting>,
+    /// When it gives up its call, or begins the next one.
+    acts_at: Nanos,
+    acknowledged: u64,
 }
 
 /// All clients of a run.
 pub struct LastingClients {
-    clients: Vec<(Caller<Call>, Memory)>,
-    judge: SharedJudge,
-    random: SimRandom,
-    stopped: bool,
-    acknowledged: u64,
-    written: LogIndex,
+    clients: Vec<Client>,
+    dialer: Dialer,
 }
 
 impl LastingClients {
-    pub fn new(setup: &Setup, judge: SharedJudge) -> Self {
-        let mut random = SimRandom::new(setup.seed);
-        let client = |_| (Caller::new(random.fork(), Nanos::ZERO), Memory::default());
-        let clients = (0..CLIENTS).map(client).collect();
-        Self { clients, judge, random, stopped: false, acknowledged: 0, written: LogIndex::ZERO }
+    pub fn new(witness: &SharedWitness, dialer: Dialer, mut random: SimRandom) -> Self {
+        let client = |number| Client {
+            number,
+            witness: Rc::clone(witness),
+            random: random.fork(),
+            memory: Memory::default(),
+            link: None,
+            waiting: None,
+            acts_at: Nanos::ZERO,
+            acknowledged: 0,
+        };
+        Self { clients: (0..NATIVE_CLIENTS + ETCD_CLIENTS).map(client).collect(), dialer }
+    }
+
+    /// When [`LastingClients::act`] must be called.
+    pub fn next_at(&self) -> Nanos {
+        self.clients.iter().map(|client| client.acts_at).min().unwrap_or(Nanos::MAX)
+    }
+
+    /// The calls that have succeeded.
+    pub fn acknowledged(&self) -> u64 {
+        self.clients.iter().map(|client| client.acknowledged).sum()
+    }
+
+    /// Lets the clients act whose time has come.
+    pub fn act(&mut self, machines: &[Machine], is_calm: bool) -> Verdict {
+        for client in &mut self.clients {
+            if client.acts_at > client.now() {
+                continue;
+            }
+            if client.waiting.is_some() {
+                client.give_up(machines)?;
+            } else {
+                client.call(&self.dialer, machines, is_calm)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The socket with this token has an event.
+    pub fn poll(&mut self, token: usize) -> Verdict {
+        self.clients[token].poll()
     }
 }
 
-impl Clients for LastingClients {
-    fn next_at(&self) -> Nanos {
-        let times = self.clients.iter().map(|(caller, _)| caller.next_at(self.stopped));
-        times.min().unwrap_or(Nanos::MAX)
+impl Client {
+    fn now(&self) -> Nanos {
+        self.witness.borrow().now
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
-        for (caller, memory) in &mut self.clients {
-            if caller.is_free(port) && !self.stopped {
-                let call = memory.next_call(&mut self.random, port.is_calm());
-                let origin = call.send(caller, port);
-                self.judge.borrow_mut().sent(origin, call, port.fastest_clock());
+    fn pause(&mut self, ms: u64) {
+        self.acts_at = self.now().plus(Nanos::from_millis(ms).0.max(1_000));
+    }
+
+    /// Closes the connection. The outcome of its call stays unknown.
+    fn leave(&mut self) {
+        self.link = None;
+        self.waiting = None;
+        let ms = 20 + self.random.below(200);
+        self.pause(ms);
+    }
+
+    /// Without faults, a server that has accepted a connection answers each request in time.
+    fn give_up(&mut self, machines: &[Machine]) -> Verdict {
+        let Link { slot, life, is_calm, is_served, .. } = *self.link.as_ref().expect("it waits");
+        if is_calm && is_served && machines[slot].life == life {
+            let Waiting { call, .. } = self.waiting.as_ref().expect("it waits");
+            let what = format!("n{} has not answered {call:?} by its deadline", slot + 1);
+            return broken("requests-are-answered", what);
+        }
+        self.leave();
+        Ok(())
+    }
+
+    fn call(&mut self, dialer: &Dialer, machines: &[Machine], is_calm: bool) -> Verdict {
+        if self.link.is_none() {
+            self.link = Some(self.connect(dialer, machines, is_calm));
+        }
+
+        let deadline_ms = 100 + self.random.below(3_900);
+        let sent_at = self.witness.borrow().fastest_now;
+        self.waiting = Some(match &mut self.link.as_mut().expect("it has connected").connection {
+            Connection::Frames(connection) => {
+                let call = self.memory.next_call(&mut self.random, is_calm);
+                let id = self.witness.borrow_mut().judge.sent(call, sent_at);
+                call.queue(connection, id, deadline_ms as u32);
+                Waiting { call, id, sent_at }
+            }
+            Connection::Grpc(connection) => {
+                let call = self.memory.next_etcd_call(&mut self.random);
+                call.begin(connection, deadline_ms as u32);
+                Waiting { call, id: 0, sent_at }
+            }
+        });
+
+        // The deadline counts on the node's clock, which may be a tenth slower.
+        let due_ms =
+            if self.number < NATIVE_CLIENTS { deadline_ms } else { deadline_ms + SWEEP_MS };
+        self.pause(due_ms * 9 / 8 + PATIENCE_MS);
+        self.poll()
+    }
+
+    fn connect(&mut self, dialer: &Dialer, machines: &[Machine], is_calm: bool) -> Link {
+        let slot = self.random.below(machines.len() as u64) as usize;
+        let to = machines[slot].flags.client_socket();
+        let connection = if self.number < NATIVE_CLIENTS {
+            Connection::Frames(FrameConnection::new(dialer.dial(to).registered(self.number)))
+        } else {
+            Connection::Grpc(
+                GrpcConnection::new(dialer.dial_http2(to).registered(self.number)).into(),
+            )
+        };
+        Link { connection, slot, life: machines[slot].life, is_calm, is_served: false }
+    }
+
+    fn poll(&mut self) -> Verdict {
+        // The operator keeps clients away from a node that runs on an old disk image.
+        let is_barred = |link: &Link| self.witness.borrow().judge.rolled_back.contains(&link.slot);
+        if self.link.as_ref().is_some_and(is_barred) {
+            self.leave();
+        }
+
+        while let Some(link) = &mut self.link {
+            match &mut link.connection {
+                Connection::Frames(connection) => match connection.poll()? {
+                    Some(arrival) => self.take_frame(arrival)?,
+                    None => break,
+                },
+                Connection::Grpc(connection) => match connection.poll() {
+                    Some(Ok(message)) => self.take_message(message)?,
+                    None if !connection.is_closed() => break,
+                    Some(Err(_)) | None => self.leave(),
+                },
             }
         }
+        Ok(())
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
-        for (caller, memory) in &mut self.clients {
-            let Some(call) = caller.answered(origin, port.now(), THINK_MS) else { continue };
-            // Clusters that were founded separately use the same numbers, which is the limit of N4.
-            if !self.judge.borrow().is_from_unrelated_cluster(origin) {
-                memory.learn(call, response);
+    fn take_frame(&mut self, arrival: Arrival) -> Verdict {
+        match (arrival, self.waiting.take()) {
+            (Arrival::Reply(id, response), Some(Waiting { call, .. })) => {
+                let is_related = self.witness.borrow_mut().judge.received(id, &response)?;
+                self.finish(call, Some(&response), is_related);
+                return Ok(());
             }
-
-            if let Response::Written { index, .. } = response {
-                self.written = self.written.max(*index);
+            (Arrival::Refusal(error), Some(Waiting { id, .. }))
+                if error.code == ErrorCode::ShuttingDown =>
+            {
+                self.witness.borrow_mut().judge.dismissed(id)?;
             }
-            let mut leaves = self.random.chance(1, 16);
-            match response {
-                Response::Error(error) => leaves |= error.code.retryable(),
-                _ => self.acknowledged += 1,
-            }
-            if leaves {
-                caller.leave(port);
-            }
+            _ => {}
         }
+        self.leave();
+        Ok(())
     }
 
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
-        for (caller, _) in &mut self.clients {
-            caller.closed(conn, port);
+    fn take_message(&mut self, message: Bytes) -> Verdict {
+        let Waiting { call, sent_at, .. } =
+            self.waiting.take().expect("only a call has a response");
+        let (cluster, response) = call
+            .translate(message)
+            .map_err(|error| Violation::new("replies-arrive-intact", error.to_string()))?;
+
+        let mut is_related = false;
+        if let Some(response) = &response {
+            let mut witness = self.witness.borrow_mut();
+            let (now, applied) = (witness.fastest_now, LogIndex::ZERO);
+            let reply = Reply { call, response, sent_at, now, applied, is_joining: false };
+            is_related = witness.judge.received_call(cluster, &reply)?;
         }
+        self.finish(call, response.as_ref(), is_related);
+        Ok(())
     }
 
-    fn stop(&mut self) {
-        self.stopped = true;
-    }
+    /// A call has its reply. The client then pauses, and sometimes moves to another node.
+    fn finish(&mut self, call: Call, response: Option<&Response>, is_related: bool) {
+        self.link.as_mut().expect("the reply came on it").is_served = true;
+        if let Some(response) = response.filter(|_| is_related) {
+            self.memory.learn(call, response);
+        }
 
-    fn acknowledged(&self) -> u64 {
-        self.acknowledged
-    }
-
-    fn written(&self) -> LogIndex {
-        self.written
+        let ms = self.random.below(THINK_MS);
+        self.pause(ms);
+        let mut leaves = self.random.chance(1, 16);
+        match response {
+            Some(Response::Error(error)) => leaves |= error.code.retryable(),
+            _ => self.acknowledged += 1,
+        }
+        if leaves {
+            self.leave();
+        }
     }
 }

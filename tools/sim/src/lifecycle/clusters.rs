@@ -4,7 +4,7 @@
 //! Related clusters never give out a revision, a session id, or a lease id twice.
 
 use super::broken;
-use super::clients::Call;
+use super::calls::Call;
 use super::timeline::{Reply, Source, Timeline, Write};
 use crate::hooks::{SimNode, Verdict};
 use beachdb_base::{ClusterUid, LeaseId, LogIndex, Membership, Nanos, ReplicaId, SequenceNumber};
@@ -103,6 +103,10 @@ pub struct Clusters {
 impl Clusters {
     pub fn get(&self, uid: ClusterUid) -> &Cluster {
         &self.clusters[&uid]
+    }
+
+    pub fn contains(&self, uid: ClusterUid) -> bool {
+        self.clusters.contains_key(&uid)
     }
 
     pub fn get_mut(&mut self, uid: ClusterUid) -> &mut Cluster {

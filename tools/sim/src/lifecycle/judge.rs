@@ -2,32 +2,42 @@
 //! it also sees the replies that no client receives.
 
 use super::broken;
+use super::calls::Call;
 use super::changes::{ChangeRules, reported_index};
-use super::clients::Call;
 use super::clusters::Clusters;
+use super::peer_calls::{Obligation, PeerCalls};
 use super::states::StateRules;
-use super::timeline::Reply;
+use super::timeline::{Reply, Source};
+use super::world::Deployment;
 use crate::api::describe_response;
-use crate::hooks::{
-    Marks, Observer, SimNode, SlotView, Step, StepKind, Verdict, Violation, WorldView,
-};
-use beachdb_base::{ClusterUid, LogIndex, Member, Nanos, ReplicaId};
-use beachdb_node::{Action, NodeState, Observed, Origin};
+use crate::hooks::{Marks, SimNode, Step, StepKind, Verdict, Violation};
+use crate::sockets::Tap;
+use beachdb_base::{ClusterUid, LogIndex, Nanos, ReplicaId};
+use beachdb_node::{Action, NodeState, Observed};
 use beachdb_proto::{ErrorCode, Response};
-use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 pub const REFUSED_RESTORED: &str = "request refused by a waiting restored node";
 pub const REFUSED_CONFLICT: &str = "request refused by a node in conflict";
 pub const REFUSED_REMOVED: &str = "request refused by a removed node";
 pub const UNKNOWN_SESSION: &str = "unknown session refused after a restore";
 pub const LOCKED: &str = "lock taken after a restore";
-const MARKS: [&str; 5] =
-    [REFUSED_RESTORED, REFUSED_CONFLICT, REFUSED_REMOVED, UNKNOWN_SESSION, LOCKED];
+pub const REOPENED: &str = "node opened its directory again in its process";
+pub const GOODBYE: &str = "request ended by the goodbye of a draining server";
+pub const ETCD_CALL: &str = "call of etcd's API answered over HTTP/2";
+const MARKS: [&str; 8] = [
+    REFUSED_RESTORED,
+    REFUSED_CONFLICT,
+    REFUSED_REMOVED,
+    UNKNOWN_SESSION,
+    LOCKED,
+    REOPENED,
+    GOODBYE,
+    ETCD_CALL,
+];
 
-/// The world, the clients, and the operator all report to the same judge.
-pub type SharedJudge = Rc<RefCell<Judge>>;
+/// The ids of the clients' requests follow this one. The server's own ids stay below it.
+const FIRST_ID: u64 = 1 << 40;
 
 /// A request without a reply.
 struct Pending {
@@ -52,19 +62,114 @@ pub struct Judge {
     pub clusters: Clusters,
     changes: ChangeRules,
     replicas: BTreeMap<ReplicaId, Replica>,
-    pending: BTreeMap<Origin, Pending>,
-    unrelated_replies: BTreeSet<Origin>,
+    peer_calls: PeerCalls,
+    requests: u64,
+    pending: BTreeMap<u64, Pending>,
+    /// The replies that have left a node and have not reached their client, with their clusters.
+    in_transit: BTreeMap<u64, (ClusterUid, Response)>,
+    /// The data that a slot's directory was restored from, and the length of its list.
+    restores: BTreeMap<usize, (Source, usize)>,
+    /// The slots whose nodes run on an old image of their disk. They may forget their promises.
+    pub rolled_back: BTreeSet<usize>,
     session_writes: BTreeMap<ClusterUid, u64>,
     marks: Marks,
 }
 
 impl Judge {
-    pub fn sent(&mut self, origin: Origin, call: Call, sent_at: Nanos) {
-        self.pending.insert(origin, Pending { call, sent_at, receiver: None, ban: None });
+    /// A client sends a frame. Returns the id for it.
+    pub fn sent(&mut self, call: Call, sent_at: Nanos) -> u64 {
+        self.requests += 1;
+        let id = FIRST_ID + self.requests;
+        self.pending.insert(id, Pending { call, sent_at, receiver: None, ban: None });
+        id
     }
 
-    pub fn is_from_unrelated_cluster(&self, origin: Origin) -> bool {
-        self.unrelated_replies.contains(&origin)
+    /// A client has received a reply, which must be the node's own, or a refusal by the server.
+    /// Returns whether the client may keep its numbers. Clusters that were founded separately use
+    /// the same numbers, which is the limit of N4.
+    pub fn received(&mut self, id: u64, response: &Response) -> Verdict<bool> {
+        match self.in_transit.remove(&id) {
+            Some((cluster, sent)) if sent == *response => {
+                Ok(self.clusters.get(cluster).is_related())
+            }
+            None if matches!(response, Response::Error(_)) => Ok(true),
+            sent => {
+                let what = format!("the node sent {sent:?}, but its client received {response:?}");
+                Err(Violation::new("replies-arrive-intact", what))
+            }
+        }
+    }
+
+    /// The server's goodbye has reported that this request was not processed.
+    pub fn dismissed(&mut self, id: u64) -> Verdict {
+        const RULE: &str = "goodbyes-are-true";
+        self.marks.add(GOODBYE, 1);
+        if let Some(pending) = self.pending.get_mut(&id) {
+            pending.ban = Some(RULE);
+        }
+        match self.in_transit.remove(&id) {
+            None | Some((_, Response::Error(_))) => Ok(()),
+            Some((_, sent)) => broken(RULE, format!("the node had replied {sent:?}")),
+        }
+    }
+
+    /// A client has received a response of etcd's API. Returns the same as [`Judge::received`].
+    pub fn received_call(&mut self, cluster: ClusterUid, reply: &Reply<'_>) -> Verdict<bool> {
+        self.marks.add(ETCD_CALL, 1);
+        self.clusters.check_reply(cluster, reply).map_err(|it| with_call(it, reply))?;
+        Ok(self.clusters.get(cluster).is_related())
+    }
+
+    /// The next new cluster on this slot continues `source`, and waits for this many voters.
+    pub fn expect_restore(&mut self, slot: usize, source: Source, voters: usize) {
+        self.restores.insert(slot, (source, voters));
+    }
+
+    /// The slot's directory was replaced.
+    pub fn forget_directory(&mut self, slot: usize) {
+        self.restores.remove(&slot);
+        self.rolled_back.remove(&slot);
+    }
+
+    /// A node has opened its directory, and has not taken a step yet.
+    pub fn opened(&mut self, slot: usize, node: &SimNode) {
+        if !node.is_blank()
+            && !self.clusters.contains(node.cluster())
+            && let Some((source, voters)) = self.restores.remove(&slot)
+        {
+            self.clusters.derive(node.cluster(), source, voters);
+        }
+        self.changes.started(node.replica());
+        self.replicas.entry(node.replica()).or_default().rules.started(node);
+    }
+
+    pub fn reopens(&mut self) {
+        self.marks.add(REOPENED, 1);
+    }
+
+    /// The process of `node` has done this with a connection to another machine.
+    pub fn tapped(
+        &mut self,
+        node: &SimNode,
+        is_etcd: bool,
+        deployment: Deployment,
+        is_quiet: bool,
+        tap: Tap,
+    ) {
+        let cluster = self.clusters.get_mut(node.cluster());
+        let rules = &mut self.replicas.entry(node.replica()).or_default().rules;
+        match self.peer_calls.take(node, cluster, is_etcd, deployment, is_quiet, tap) {
+            Some(Obligation::Claimed { is_planned }) => rules.claimed(node, cluster, is_planned),
+            Some(Obligation::FoundRival) => rules.found_rival(),
+            None => {}
+        }
+    }
+
+    pub fn add_marks(&self, marks: &mut Marks) {
+        for name in MARKS {
+            marks.add(name, 0);
+        }
+        marks.merge(&self.marks);
     }
 
     /// How many writes in sessions a cluster has acknowledged.
@@ -78,18 +183,24 @@ impl Judge {
         (replica.cluster, replica.synced)
     }
 
-    fn check_step(&mut self, now: Nanos, step: &Step<'_>, node: &SimNode) -> Verdict {
+    /// `now` is the time of the fastest clock.
+    pub fn check_step(&mut self, now: Nanos, step: &Step<'_>) -> Verdict {
+        if self.rolled_back.contains(&step.slot) {
+            return Ok(());
+        }
+
+        let node = step.node;
         let cluster = self.clusters.get_mut(node.cluster());
         cluster.observe(now, node);
         let replica = self.replicas.entry(step.replica).or_default();
         replica.observe(step, node)?;
-        replica.rules.check(step, node, cluster)?;
+        replica.rules.check(step, cluster, &self.peer_calls)?;
         self.changes.check(step, node)?;
 
         // A node may still answer the reads and writes that it admitted before a ban.
         let ban = replica.rules.ban(node, cluster);
         if let StepKind::Request(origin) = step.kind
-            && let Some(pending) = self.pending.get_mut(&origin)
+            && let Some(pending) = self.pending.get_mut(&origin.request_id)
         {
             pending.receiver = Some(step.replica);
             pending.ban = ban;
@@ -103,7 +214,7 @@ impl Judge {
         }
         for effect in step.effects {
             if let Action::Reply { origin, response, .. } = effect {
-                self.check_reply(now, node, *origin, response)?;
+                self.check_reply(now, node, origin.request_id, response)?;
             }
         }
 
@@ -119,20 +230,12 @@ impl Judge {
         Ok(())
     }
 
-    fn check_reply(
-        &mut self,
-        now: Nanos,
-        node: &SimNode,
-        origin: Origin,
-        response: &Response,
-    ) -> Verdict {
-        let Some(Pending { call, sent_at, ban, .. }) = self.pending.remove(&origin) else {
+    fn check_reply(&mut self, now: Nanos, node: &SimNode, id: u64, response: &Response) -> Verdict {
+        let Some(Pending { call, sent_at, ban, .. }) = self.pending.remove(&id) else {
             return Ok(());
         };
         self.count(node, response);
-        if !self.clusters.get(node.cluster()).is_related() {
-            self.unrelated_replies.insert(origin);
-        }
+        self.in_transit.insert(id, (node.cluster(), response.clone()));
         if matches!(response, Response::Error(_)) {
             return Ok(());
         }
@@ -147,9 +250,7 @@ impl Judge {
             Some(rule) => broken(rule, "expected a refusal".into()),
             None => self.clusters.check_reply(node.cluster(), &reply),
         };
-        verdict.map_err(|Violation { rule, what }| {
-            Violation::new(rule, format!("{call:?} got {}: {what}", describe_response(response)))
-        })
+        verdict.map_err(|it| with_call(it, &reply))
     }
 
     fn count(&mut self, node: &SimNode, response: &Response) {
@@ -198,44 +299,9 @@ impl Replica {
     }
 }
 
-impl Observer for SharedJudge {
-    fn node_started(&mut self, world: &dyn WorldView, slot: usize) -> Verdict {
-        let node = world.slot(slot).node.expect("it has started");
-        let mut judge = self.borrow_mut();
-        judge.changes.started(node.replica());
-        judge.replicas.entry(node.replica()).or_default().rules.started(node);
-        Ok(())
-    }
-
-    fn dialed(&mut self, view: &SlotView<'_>, cluster: ClusterUid, member: &Member) {
-        let node = view.node.expect("it has read a HELLO");
-        let Judge { clusters, replicas, .. } = &mut *self.borrow_mut();
-        let own = clusters.get_mut(node.cluster());
-        replicas.entry(view.replica).or_default().rules.dialed(node, own, cluster, member);
-    }
-
-    fn inquired(&mut self, asker: &SlotView<'_>, asked: &SlotView<'_>) {
-        let (Some(asker), Some(asked)) = (asker.node, asked.node) else { return };
-        let Judge { clusters, replicas, .. } = &mut *self.borrow_mut();
-        for (node, other) in [(asker, asked), (asked, asker)] {
-            let others_cluster = clusters.get_mut(other.cluster());
-            replicas.entry(node.replica()).or_default().rules.met(node, other, others_cluster);
-        }
-    }
-
-    fn after_step(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
-        let node = world.slot(step.slot).node.expect("it has taken a step");
-        let verdict = self.borrow_mut().check_step(world.fastest_clock(), step, node);
-        verdict.map_err(|Violation { rule, what }| {
-            let (number, ms) = (step.slot + 1, step.at.0 / 1_000_000);
-            Violation::new(rule, format!("n{number} ({:?}) at {ms} ms: {what}", node.state()))
-        })
-    }
-
-    fn marks(&self, marks: &mut Marks) {
-        for name in MARKS {
-            marks.add(name, 0);
-        }
-        marks.merge(&self.borrow().marks);
-    }
+fn with_call(Violation { rule, what }: Violation, reply: &Reply<'_>) -> Violation {
+    Violation::new(
+        rule,
+        format!("{:?} got {}: {what}", reply.call, describe_response(reply.response)),
+    )
 }

@@ -2,13 +2,13 @@
 
 use super::Tools;
 use super::site::Site;
-use crate::hooks::{Verdict, Violation};
-use crate::operator::node_of;
-use beachdb_base::access::{RosterChange, RosterStep, Secret};
-use beachdb_base::{Member, MemberRole, ReplicaId};
-use beachdb_node::{Bootstrap, NodeState};
-use beachdb_proto::documents::Members;
-use beachdb_proto::{AdminRequest, Request, Response};
+use crate::hooks::Verdict;
+use beachdb_base::{Member, MemberRole, NodeId};
+use beachdb_etcd::messages::{
+    HeaderResponse, MemberAddRequest, MemberListRequest, MemberListResponse, MemberRequest,
+};
+use beachdb_node::NodeState;
+use beachdb_proto::AdminRequest;
 
 pub const FOUNDER_LOST: &str = "operator: lost a member during the founding";
 pub const ADDED: &str = "operator: added a member with beachctl";
@@ -18,11 +18,12 @@ pub const REMOVED_DOWN: &str = "operator: removed a stopped member";
 pub const RETURNED: &str = "operator: added a removed replica again";
 pub const MOVED: &str = "operator: moved one member";
 pub const MOVED_ALL: &str = "operator: moved all members";
-pub const MARKS: [&str; 8] =
-    [FOUNDER_LOST, ADDED, PLANNED, REMOVED, REMOVED_DOWN, RETURNED, MOVED, MOVED_ALL];
+pub const RENUMBERED: &str = "operator: added a member of etcd under another number";
+pub const MARKS: [&str; 9] =
+    [RENUMBERED, FOUNDER_LOST, ADDED, PLANNED, REMOVED, REMOVED_DOWN, RETURNED, MOVED, MOVED_ALL];
 
 pub fn found(site: &mut Site, tools: Tools, voters: usize, one_dies: bool) -> Verdict {
-    let voters = voters.clamp(1, site.world.core.slots.len());
+    let voters = voters.clamp(1, site.world.machines.len());
     site.tools = tools;
     site.members = match tools {
         Tools::Native | Tools::Init => (0..voters).collect(),
@@ -33,7 +34,7 @@ pub fn found(site: &mut Site, tools: Tools, voters: usize, one_dies: bool) -> Ve
         return super::seeds::init(site);
     }
     for slot in site.members.clone() {
-        site.start(slot, site.list(&site.members))?;
+        site.start_listing(slot, &site.members.clone())?;
     }
 
     // A majority must serve sessions even if the first leader never meets the last member.
@@ -42,7 +43,7 @@ pub fn found(site: &mut Site, tools: Tools, voters: usize, one_dies: bool) -> Ve
         let has_begun = |site: &Site, slot| site.node(slot).is_some_and(|node| !node.is_blank());
         site.wait("cluster-forms", |site| has_begun(site, 0) && has_begun(site, 1))?;
         lost = site.members.pop();
-        site.stop(voters - 1)?;
+        site.stop(voters - 1);
     }
 
     site.cluster = site.repeat("cluster-forms", |site| {
@@ -50,6 +51,7 @@ pub fn found(site: &mut Site, tools: Tools, voters: usize, one_dies: bool) -> Ve
         Ok(nodes.find(|node| node.is_ready()).map(|node| node.cluster()))
     })?;
     site.await_write()?;
+    super::disks::take_images(site);
 
     if let Some(slot) = lost {
         remove(site, slot)?;
@@ -63,8 +65,15 @@ pub fn found(site: &mut Site, tools: Tools, voters: usize, one_dies: bool) -> Ve
 
 pub fn grow(site: &mut Site) -> Verdict {
     let Some(slot) = site.any_spare() else { return Ok(()) };
-    site.erase(slot)?;
-    site.start(slot, Bootstrap::Join)?;
+    site.erase(slot);
+    site.start_joining(slot)?;
+
+    // Under etcd's flags, a blank node adopts the number that `beachctl` gives it.
+    if site.tools == Tools::Kubeadm && site.random.chance(1, 4) {
+        let number = NodeId(site.next_number());
+        site.marks.add(RENUMBERED, 1);
+        return add_with_beachctl(site, slot, number);
+    }
     add(site, slot)
 }
 
@@ -74,7 +83,7 @@ pub fn shrink(site: &mut Site, is_down: bool, returns: bool) -> Verdict {
     }
     let slot = site.any_member();
     if is_down && site.members.len() >= 3 {
-        site.stop(slot)?;
+        site.stop(slot);
         remove(site, slot)?;
         site.marks.add(REMOVED_DOWN, 1);
         if !returns && site.random.chance(1, 2) {
@@ -108,12 +117,12 @@ pub fn readdress(site: &mut Site, all: bool) -> Verdict {
     let needs_list = all || site.random.chance(1, 3) || !site.terminate(moved[0])?;
 
     for slot in &moved {
-        site.stop(*slot)?;
-        site.change_address(*slot);
+        site.stop(*slot);
+        site.world.machines[*slot].flags.change_address();
     }
     for slot in moved {
         if needs_list {
-            site.start(slot, site.list(&site.members))?;
+            site.start_listing(slot, &site.members.clone())?;
         } else {
             site.start_again(slot)?;
         }
@@ -127,100 +136,121 @@ pub fn readdress(site: &mut Site, all: bool) -> Verdict {
 
 fn knows_addresses(site: &Site, slot: usize) -> bool {
     let Some(node) = site.node(slot) else { return false };
-    node.wants_links().all(|(peer, address)| site.address(peer.0 as usize - 1) == address)
+    let address_of = |number: NodeId| {
+        let has_number =
+            |slot: &&usize| site.machine(**slot).replica().is_some_and(|it| it.node == number);
+        site.members.iter().find(has_number).map(|slot| site.address(*slot))
+    };
+    node.wants_links().all(|(peer, address)| address_of(peer).as_deref() == Some(address))
+}
+
+/// The number of a slot's node under BeachDB's own flags.
+pub const fn number_of(slot: usize) -> NodeId {
+    NodeId(slot as u64 + 1)
 }
 
 /// Makes a voter of the node that runs in this slot.
 pub fn add(site: &mut Site, slot: usize) -> Verdict {
-    let replica = site.slot(slot).replica;
+    if site.tools != Tools::Kubeadm {
+        site.marks.add(ADDED, 1);
+        return add_with_beachctl(site, slot, number_of(slot));
+    }
+
     let as_learner = site.random.chance(1, 2);
     site.members.push(slot);
-    site.marks.add(if site.tools == Tools::Kubeadm { PLANNED } else { ADDED }, 1);
-
+    site.marks.add(PLANNED, 1);
     site.repeat("member-is-added", |site| {
-        let role = committed_member(site, slot).map(|member| member.role);
-        match (role, site.tools) {
-            (Some(MemberRole::Voter), _) => return Ok(Some(())),
-            (None, _) => request_addition(site, slot, as_learner)?,
-            (_, Tools::Native | Tools::Init) => {
-                site.command(AdminRequest::Promote(replica.node))?
+        match committed_member(site, slot) {
+            Some(Member { role: MemberRole::Voter, .. }) => return Ok(Some(())),
+            Some(Member { replica, .. }) if as_learner => {
+                change(site, "MemberPromote", replica.node)?
             }
-            (_, Tools::Kubeadm) if as_learner => change_roster(site, replica, RosterStep::Promote)?,
             // The leader promotes a planned voter by itself.
-            (_, Tools::Kubeadm) => {}
+            Some(_) => {}
+            None => request_addition(site, slot, as_learner)?,
         }
         Ok(None)
     })
 }
 
-/// Runs `member add` once, with the number and the address of this slot.
-pub fn request_addition(site: &mut Site, slot: usize, as_learner: bool) -> Verdict {
-    let (node, address) = (node_of(slot), site.address(slot));
-    if site.tools != Tools::Kubeadm {
-        return site.command(AdminRequest::Add { node, peer_address: &address });
-    }
-
-    // etcd's API refuses a member that is listed already.
-    if is_listed(site, slot)? != Some(false) {
-        return site.pause(200);
-    }
-    let plan = if as_learner { RosterStep::PlanLearner } else { RosterStep::PlanVoter };
-    change_roster(site, ReplicaId { node, incarnation: 0 }, plan(address))
+fn add_with_beachctl(site: &mut Site, slot: usize, node: NodeId) -> Verdict {
+    site.members.push(slot);
+    site.repeat("member-is-added", |site| {
+        match committed_member(site, slot) {
+            Some(Member { role: MemberRole::Voter, .. }) => return Ok(Some(())),
+            Some(_) => site.command(AdminRequest::Promote(node))?,
+            None => site.command(AdminRequest::Add { node, peer_address: &site.address(slot) })?,
+        }
+        Ok(None)
+    })
 }
 
-/// Removes the member with the number of this slot.
+/// Runs `member add` once, with the address of this slot.
+pub fn request_addition(site: &mut Site, slot: usize, is_learner: bool) -> Verdict {
+    let address = site.address(slot);
+    if site.tools != Tools::Kubeadm {
+        return site.command(AdminRequest::Add { node: number_of(slot), peer_address: &address });
+    }
+
+    let request =
+        MemberAddRequest { peer_urls: vec![site.world.deployment.url_of(&address)], is_learner };
+    site.etcd_command::<HeaderResponse>("Cluster/MemberAdd", &request)?;
+    Ok(())
+}
+
+/// Removes the member of this slot.
 pub fn remove(site: &mut Site, slot: usize) -> Verdict {
     site.members.retain(|member| *member != slot);
     site.repeat("member-is-removed", |site| {
         let Some(Member { replica, .. }) = committed_member(site, slot) else {
             return Ok(Some(()));
         };
-        match site.tools {
-            Tools::Native | Tools::Init => site.command(AdminRequest::Remove(replica.node))?,
-            Tools::Kubeadm => change_roster(site, replica, RosterStep::Remove)?,
-        }
+        request_removal(site, replica.node)?;
         Ok(None)
     })
 }
 
-/// Removes the planned member with the number of this slot, through either API.
+/// Replaces a member by the blank node that runs in its slot.
+pub fn replace(site: &mut Site, slot: usize) -> Verdict {
+    remove(site, slot)?;
+    add(site, slot)
+}
+
+/// Removes the member or the planned member at the address of this slot.
 pub fn remove_planned(site: &mut Site, slot: usize) -> Verdict {
-    let node = node_of(slot);
+    let url = site.world.deployment.url_of(&site.address(slot));
     site.repeat("planned-member-is-removed", |site| {
-        if is_listed(site, slot)? == Some(false) {
+        let request = MemberListRequest { linearizable: true };
+        let Some(list) = site.etcd_command::<MemberListResponse>("Cluster/MemberList", &request)?
+        else {
+            return Ok(None);
+        };
+        let Some(member) = list.members.iter().find(|member| member.peer_urls.contains(&url))
+        else {
             return Ok(Some(()));
-        }
-        match site.tools {
-            Tools::Native | Tools::Init => site.command(AdminRequest::Remove(node))?,
-            Tools::Kubeadm => {
-                change_roster(site, ReplicaId { node, incarnation: 0 }, RosterStep::Remove)?
-            }
-        }
+        };
+        request_removal(site, NodeId(member.id))?;
         Ok(None)
     })
 }
 
-fn change_roster(site: &mut Site, member: ReplicaId, step: RosterStep) -> Verdict {
-    site.command(AdminRequest::Access(Secret(&RosterChange { member, step }.encode())))
-}
-
-pub fn committed_member(site: &Site, slot: usize) -> Option<Member> {
-    site.judge.borrow().clusters.get(site.cluster).members().member(node_of(slot)).cloned()
-}
-
-/// Whether a linearizable `member list` has this slot as a member or as a planned member. Returns
-/// `None` if the command fails.
-fn is_listed(site: &mut Site, slot: usize) -> Result<Option<bool>, Violation> {
-    let Some((leader, _)) = site.leader() else { return Ok(None) };
-    if !site.catch_up(leader)? {
-        return Ok(None);
+fn request_removal(site: &mut Site, node: NodeId) -> Verdict {
+    match site.tools {
+        Tools::Native | Tools::Init => site.command(AdminRequest::Remove(node)),
+        Tools::Kubeadm => change(site, "MemberRemove", node),
     }
+}
 
-    let Some(Response::Members(json)) = site.ask(leader, &Request::Members)? else {
-        return Ok(None);
-    };
-    let list: Members = serde_json::from_str(&json).expect("the node writes this document");
-    let node = node_of(slot).0;
-    let is_planned = list.planned().any(|it| it.node == node);
-    Ok(Some(is_planned || list.members.iter().any(|it| it.node == node)))
+/// Runs a command of `etcdctl member` once.
+fn change(site: &mut Site, method: &str, node: NodeId) -> Verdict {
+    let request = MemberRequest { id: node.0, peer_urls: Vec::new() };
+    site.etcd_command::<HeaderResponse>(&format!("Cluster/{method}"), &request)?;
+    Ok(())
+}
+
+/// The member that runs or has run in this slot, in the cluster's newest committed membership.
+pub fn committed_member(site: &Site, slot: usize) -> Option<Member> {
+    let (judge, replicas) = (site.judge(), &site.machine(slot).replicas);
+    let members = judge.clusters.get(site.cluster).members();
+    members.members().find(|member| replicas.contains(&member.replica)).cloned()
 }

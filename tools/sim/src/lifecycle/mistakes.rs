@@ -1,10 +1,11 @@
 //! The tasks in which the operator risks a second cluster, or the end of an unrelated one.
 
 use super::site::Site;
-use super::{Remedy, broken, members, restores};
-use crate::flags::LISTEN_NS;
+use super::states::LISTEN_NS;
+use super::world::Intent;
+use super::{Remedy, backups, broken, members, restores};
 use crate::hooks::Verdict;
-use beachdb_node::{Bootstrap, NodeState};
+use beachdb_node::NodeState;
 
 pub const REPLACED: &str = "operator: replaced a wiped member";
 pub const CLAIMED: &str = "wiped first member waited to be replaced";
@@ -23,9 +24,9 @@ pub fn wipe(site: &mut Site, is_cut_off: bool, remedy: Remedy) -> Verdict {
     let first = site.members.iter().copied().find(|slot| lists_only_itself(site, *slot));
     let slot = first.unwrap_or_else(|| site.any_member());
 
-    site.erase(slot)?;
+    site.erase(slot);
     if is_cut_off {
-        site.cut_off(slot, 2 * LISTEN_MS);
+        site.world.cut_off(slot, 2 * LISTEN_MS);
     }
     site.start_again(slot)?;
     if first.is_some() {
@@ -35,17 +36,17 @@ pub fn wipe(site: &mut Site, is_cut_off: bool, remedy: Remedy) -> Verdict {
     }
 
     site.marks.add(REPLACED, 1);
-    members::remove(site, slot)?;
-    members::add(site, slot)
+    members::replace(site, slot)
 }
 
 fn lists_only_itself(site: &Site, slot: usize) -> bool {
-    matches!(&site.slot(slot).flags.bootstrap, Some(Bootstrap::Initial(list)) if list.len() == 1)
+    let flags = &site.machine(slot).flags;
+    flags.intent == Intent::Found && flags.list.len() == 1
 }
 
 /// The number of faults so far that can make a write fail.
 fn disk_faults(site: &Site) -> u64 {
-    ["eio", "disk-full"].iter().filter_map(|class| site.world.core.struck.get(class)).sum()
+    site.world.struck("eio") + site.world.struck("disk-full")
 }
 
 /// Waits until the old members have reached a wiped first member, and prepares its replacement.
@@ -54,22 +55,21 @@ fn resolve_claim(site: &mut Site, slot: usize, remedy: Remedy) -> Verdict {
 
     // The claim is durable after the node's jobs have ended, unless its disk has failed.
     site.wait("wiped-member-is-claimed", |site| {
-        let s = site.slot(slot);
-        let is_idle = s.inbox.is_empty() && s.lanes.iter().all(|lane| lane.busy == 0);
-        is_idle && matches!(site.state(slot), Some(NodeState::Joining | NodeState::Conflict))
+        site.world.is_idle(slot)
+            && matches!(site.state(slot), Some(NodeState::Joining | NodeState::Conflict))
     })?;
     let before = site.state(slot);
     if disk_faults(site) > earlier_faults {
-        site.erase(slot)?;
-        return site.start(slot, Bootstrap::Join);
+        site.erase(slot);
+        return site.start_joining(slot);
     }
 
     // The node must remember the claim while no member can repeat it.
     site.pause_up_to(1_000)?;
-    site.stop(slot)?;
-    site.cut_off(slot, 500);
+    site.stop(slot);
+    site.world.cut_off(slot, 500);
     site.start_again(slot)?;
-    site.wait("node-starts", |site| site.slot(slot).is_up())?;
+    site.wait("node-starts", |site| site.machine(slot).is_up())?;
     if site.state(slot) != before {
         let what = format!("n{} was {before:?}, but restarted as {:?}", slot + 1, site.state(slot));
         return broken("claims-are-durable", what);
@@ -92,8 +92,8 @@ fn resolve_claim(site: &mut Site, slot: usize, remedy: Remedy) -> Verdict {
 }
 
 pub fn start_old_nodes(site: &mut Site) -> Verdict {
-    for slot in 0..site.world.core.slots.len() {
-        if site.slot(slot).held_down && site.slot(slot).flags.bootstrap.is_some() {
+    for slot in 0..site.world.machines.len() {
+        if site.machine(slot).was_used && !site.machine(slot).is_supervised {
             site.start_again(slot)?;
             site.marks.add(OLD_STARTED, 1);
         }
@@ -104,10 +104,10 @@ pub fn start_old_nodes(site: &mut Site) -> Verdict {
 /// The other cluster has the same name. Its node may still be blank when the leader dials it.
 pub fn mistype_address(site: &mut Site) -> Verdict {
     let Some(slot) = site.any_spare() else { return Ok(()) };
-    site.erase(slot)?;
-    site.change_address(slot);
+    site.erase(slot);
+    site.world.machines[slot].flags.change_address();
     let plain = site.random.chance(1, 3);
-    site.start(slot, if plain { Bootstrap::Alone } else { site.list(&[slot]) })?;
+    site.start_listing(slot, &Vec::from_iter((!plain).then_some(slot)))?;
 
     site.pause_up_to(LISTEN_MS)?;
     members::request_addition(site, slot, false)?;
@@ -119,8 +119,9 @@ pub fn mistype_address(site: &mut Site) -> Verdict {
     site.marks.add(MISTYPED, 1);
     if site.random.chance(1, 2) {
         // This backup may contain the planned member.
-        restores::back_up(site)?;
+        backups::back_up(site)?;
     }
     members::remove_planned(site, slot)?;
-    site.stop(slot)
+    site.stop(slot);
+    Ok(())
 }

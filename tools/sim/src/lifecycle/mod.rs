@@ -1,31 +1,39 @@
 //! A cluster from its founding to its last restore: `beach-sim swarm --begin operator`.
 //!
-//! The machines, the network, and the faults are those of [`super::world`]. An operator does one
+//! Each machine runs the real server, from its command line to its sockets. An operator does one
 //! [`Task`] after the other while the faults strike. Clients and old members outlive each task, so
 //! several clusters may run at once.
 //!
 //! | File | Content |
 //! |---|---|
+//! | `world` | The machines, their processes, and the faults |
+//! | `wire` | The clients' side of frames, HTTP/2, and TLS |
 //! | `tasks` | The tasks, and the schedule that a seed draws |
-//! | `site` | What the operator can do: start, stop, send a command, and wait |
-//! | `members`, `mistakes`, `restores`, `seeds` | The steps of each task |
+//! | `site`, `commands` | What the operator can do: start, stop, wait, and send commands |
+//! | `members`, `mistakes`, `backups`, `restores`, `seeds`, `disks`, `crowds` | The steps of each task |
 //! | `wall_clock` | The time of day that restores and recoveries read |
-//! | `clients` | Clients that keep their sessions, leases, and revisions |
+//! | `clients`, `memory`, `calls` | Clients that keep their sessions, leases, and revisions |
 //! | `timeline` | The model of one cluster, and the rules for its entries and replies |
 //! | `clusters` | The descent of clusters, and the rules for numbers that must never repeat |
-//! | `states` | The rules for the states of a node |
+//! | `states`, `peer_calls` | The rules for the states of a node, and what has reached it |
 //! | `changes` | The rules for promotions and removals |
 //! | `judge` | Passes each step of a node to these rules |
 //!
-//! A machine always has the same node number, even under kubeadm's flags. Each task ends before the
-//! next one begins.
+//! Each task ends before the next one begins. No machine ever gets the address of another one.
 
+mod backups;
+mod calls;
 mod changes;
 mod clients;
 mod clusters;
+mod commands;
+mod crowds;
+mod disks;
 mod judge;
 mod members;
+mod memory;
 mod mistakes;
+mod peer_calls;
 mod restores;
 mod seeds;
 mod site;
@@ -35,39 +43,52 @@ mod tasks;
 mod tests;
 mod timeline;
 mod wall_clock;
+mod wire;
+mod world;
 
 pub(crate) use tasks::add_tasks;
-pub use tasks::{Remedy, Restore, Task, Tools};
+pub use tasks::{Crowd, Remedy, Restore, Task, Tools};
 
 use super::faults::TimedFault;
-use super::film::{Film, Reel};
-use super::hooks::{Harness, Marks, Setup, Verdict, Violation};
+use super::film::Reel;
+use super::hooks::{Marks, Verdict, Violation};
 use super::run::RunReport;
 use super::shape::{RunOptions, Shape};
-use super::world::World;
-use beachdb_base::limits::DEFAULT_HISTORY_NS;
+use super::world::plan_of;
 use beachdb_base::planted::Bug;
-use clients::LastingClients;
-use judge::SharedJudge;
 use site::Site;
+use world::World;
 
-/// The planted bugs that only the operator can show.
-pub const BUGS: [Bug; 6] = [
+/// The planted bugs that only the operator's world can show.
+pub const BUGS: [Bug; 19] = [
     Bug::IgnoresClaims,
+    Bug::OneNoticeRemoves,
     Bug::RestoredServesAlone,
     Bug::FixedRevisionJump,
     Bug::RecoveryKeepsNumbers,
     Bug::SessionIdsRepeat,
     Bug::IgnoresInquiries,
+    // These are in the crate `server`.
+    Bug::MissesWritableEdge,
+    Bug::FullReadEmptiesSocket,
+    Bug::BatchSendsTwice,
+    Bug::OutputIsUnbounded,
+    Bug::InputIsUnbounded,
+    Bug::ConnectionsAreUnbounded,
+    Bug::SilentClientsStay,
+    Bug::GoodbyeBeforeReplies,
+    Bug::LoopDropsClaims,
+    Bug::FoundsWithoutListening,
+    Bug::ForgetsListedAddresses,
+    Bug::KeepsDerivedNumber,
 ];
 
 fn broken(rule: &str, what: String) -> Verdict {
     Err(Violation::new(rule, what))
 }
 
-/// The clients need a history for their watches, and send no large entries.
+/// The sockets limit the bandwidth by their buffers.
 pub(crate) const fn adjust(shape: &mut Shape) {
-    shape.history_ns = Some(DEFAULT_HISTORY_NS);
     shape.quality.bandwidth = 0;
 }
 
@@ -79,19 +100,21 @@ pub fn run(
     text: bool,
     reel: Option<&Reel>,
 ) -> RunReport {
-    let judge = SharedJudge::default();
-    let harness = |setup: &Setup| Harness {
-        observer: Box::new(judge.clone()),
-        clients: Box::new(LastingClients::new(setup, judge.clone())),
-    };
-    let mut world = World::new(options, plan, harness, text);
-    world.core.film = reel.map(Film::new);
-
-    let mut site = Site::new(world, judge);
+    let plan = plan.unwrap_or_else(|| plan_of(options));
+    let mut site = Site::new(World::new(options, plan, text, reel));
     let verdict = operate(&mut site);
 
     let mut marks = Marks::default();
-    for name in [&members::MARKS[..], &mistakes::MARKS, &restores::MARKS, &seeds::MARKS].concat() {
+    for name in [
+        &members::MARKS[..],
+        &mistakes::MARKS,
+        &restores::MARKS,
+        &seeds::MARKS,
+        &disks::MARKS,
+        &crowds::MARKS,
+    ]
+    .concat()
+    {
         marks.add(name, 0);
     }
     marks.merge(&site.marks);
@@ -100,7 +123,7 @@ pub fn run(
 
 fn operate(site: &mut Site) -> Verdict {
     while let Some(task) = site.next_task()? {
-        site.world.core.note(format_args!("=== {task:?}, with the slots {:?}", site.members));
+        site.world.note(format_args!("=== {task:?}, with the slots {:?}", site.members));
         // A reduced plan may have lost its founding.
         let is_founding = matches!(task, Task::Found { .. });
         if is_founding != site.members.is_empty() {
@@ -117,11 +140,15 @@ fn operate(site: &mut Site) -> Verdict {
             Task::Wipe { is_cut_off, remedy } => mistakes::wipe(site, is_cut_off, remedy)?,
             Task::MistypeAddress => mistakes::mistype_address(site)?,
             Task::StartOldNodes => mistakes::start_old_nodes(site)?,
-            Task::BackUp => restores::back_up(site)?,
+            Task::BackUp => backups::back_up(site)?,
             Task::Restore { age, voters, how } => restores::restore(site, age, voters, how)?,
             Task::Recover => restores::recover(site)?,
+            Task::RollBack => disks::roll_back(site)?,
+            Task::CutLog => disks::cut_log(site)?,
+            Task::Meet(crowd) => crowds::meet(site, crowd)?,
         }
         site.settle()?;
+        disks::take_images(site);
     }
 
     if site.members.is_empty() {

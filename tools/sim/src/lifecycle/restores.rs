@@ -1,18 +1,23 @@
-//! The tasks that back up, restore, and recover. Nodes of the old cluster run until the operator
-//! needs their machines.
+//! The tasks that restore and recover. Nodes of the old cluster run until the operator needs their
+//! machines.
 
+use super::backups::back_up;
 use super::site::Site;
 use super::timeline::Source;
+use super::world::{DEFAULT_NAME, Intent};
 use super::{Restore, Tools, broken, members};
-use crate::hooks::{Verdict, Violation, WorldView};
-use crate::operator::node_of;
+use crate::hooks::{Verdict, Violation};
 use crate::recover::recover_directory;
-use crate::slot::{CLUSTER, repair};
 use beachdb_base::ClusterUid;
-use beachdb_env::sim::{CrashKind, SimDisk};
+use beachdb_env::sim;
 use beachdb_env::{Env, Random};
-use beachdb_node::{Bootstrap, NodeState, RestoreOptions, RestorePlan, restore_checkpoint};
-use beachdb_proto::{AdminRequest, Request, Response};
+use beachdb_node::NodeState;
+use beachdb_proto::internal::Survey;
+use beachdb_server::internal::read_settings;
+use beachdb_server::restore::{self, RestoreArgs};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
 
 pub const RESTORED_AGAIN: &str = "operator: restored a backup again";
 pub const RESTORED_OLDER: &str = "operator: restored an older backup";
@@ -44,59 +49,13 @@ const REVISIONS_PER_MS: u64 = 200;
 /// How long a restored node may have to wait for the others. Most leases are shorter.
 const LONGEST_WAIT_MS: u64 = 4_000;
 
-/// A checkpoint, on a copy of the disk that it was written to.
-pub struct Backup {
-    disk: SimDisk,
-    dir: String,
-    cluster_name: &'static str,
-    source: Source,
-    was_restored: bool,
-    /// A later bump puts clusters ahead of the revision clock, so B3 does not cover this backup.
-    lacks_bump: bool,
-}
-
-pub fn command_env(site: &Site, slot: usize, behind_ms: u64) -> Env {
+/// The environment of an offline command.
+fn command_env(site: &mut Site, slot: usize, behind_ms: u64) -> Env {
     Env {
-        clock: site.wall_clock.of_command(site.world.core.now, behind_ms),
-        ..site.slot(slot).host.env()
+        clock: site.wall_clock.of_command(site.world.now(), behind_ms),
+        disk: Arc::new(site.machine(slot).disk.clone()),
+        ..sim::env(site.random.next_u64()).0
     }
-}
-
-pub fn back_up(site: &mut Site) -> Verdict {
-    let backup = site.repeat("backup-is-made", |site| {
-        // `beachctl checkpoint` reads first, because a node copies only what it has applied.
-        let slot = site.any_member();
-        if !site.catch_up(slot)? {
-            return Ok(None);
-        }
-
-        let dir = format!("/backup-{}", site.next_number());
-        let reply = site.ask(slot, &Request::Admin(AdminRequest::Checkpoint { dir: &dir }))?;
-        let Some(Response::Written { index, .. }) = reply else { return Ok(None) };
-
-        let seed = site.random.next_u64();
-        let disk = site.slot(slot).host.disk.fork(seed);
-        let taken_at = site.world.core.fastest_clock();
-        let source = Source {
-            cluster: site.cluster,
-            committed: index,
-            last: index,
-            was_only_voter: false,
-            taken_at,
-        };
-        Ok(Some(Backup {
-            disk,
-            dir,
-            cluster_name: site.cluster_name,
-            source,
-            was_restored: false,
-            lacks_bump: false,
-        }))
-    })?;
-    site.backups.push(backup);
-
-    // A restore then loses at least this write.
-    site.await_write()
 }
 
 pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verdict {
@@ -110,9 +69,19 @@ pub fn restore(site: &mut Site, age: usize, voters: usize, how: Restore) -> Verd
     site.marks.add(RESTORED_AGAIN, was_restored.into());
     site.marks.add(RESTORED_OLDER, (backup < newest).into());
 
-    // A restore needs a new name. With only two names, old members often have the same one.
+    // The restore of a checkpoint needs a new name, which etcd's flags cannot give. With only two
+    // names, old members often have the same one.
+    let checkpoint_name = site.backups[backup].checkpoint_name();
+    let how =
+        if how == Restore::AsSeeds && checkpoint_name.is_some() { Restore::OnEach } else { how };
+    if checkpoint_name.is_some() {
+        site.tools = Tools::Native;
+    } else if how == Restore::AsSeeds {
+        site.tools = Tools::Kubeadm;
+    }
     site.cluster_name =
-        if site.backups[backup].cluster_name == CLUSTER { "restored" } else { CLUSTER };
+        if checkpoint_name == Some(DEFAULT_NAME) { "restored" } else { DEFAULT_NAME };
+
     site.members.clear();
     while site.members.len() < voters.max(1)
         && let Some(slot) = site.any_spare()
@@ -192,64 +161,48 @@ fn restore_node(
     backup: usize,
     list: &[usize],
 ) -> Result<ClusterUid, Violation> {
-    let (plan, source) = prepare_machine(site, slot, backup)?;
-    run_restore(site, slot, &plan, list)?;
+    // The command takes a list only on the first node of that list.
+    let is_listed = list.iter().min() == Some(&slot) && site.random.chance(3, 4);
+    site.marks.add(RESTORED_UNLISTED, (!is_listed && list.len() > 1).into());
+    prepare_machine(site, slot, backup, list.len());
+    site.set_flags(slot, Intent::Found, if is_listed { list } else { &[] });
+    run_restore(site, slot, backup)?;
 
-    site.world.core.note(format_args!("=== n{} is restored from {source:?}", slot + 1));
-    site.judge.borrow_mut().clusters.derive(plan.cluster, source, list.len());
-    let joins = list.len() == 1 && site.random.chance(2, 3);
-    site.start(slot, if joins { Bootstrap::Join } else { site.list(list) })?;
-    Ok(plan.cluster)
-}
-
-/// Gives a machine a new disk that has only the backup.
-pub fn prepare_machine(
-    site: &mut Site,
-    slot: usize,
-    backup: usize,
-) -> Result<(RestorePlan, Source), Violation> {
-    site.erase(slot)?;
-    let data_dir = format!("data-{}", site.next_number());
-    let backup = &site.backups[backup];
-    let source = backup.source;
-    let s = &mut site.world.core.slots[slot];
-    s.dir = data_dir.into();
-    s.host.disk = backup.disk.fork(site.random.next_u64());
-    repair(&s.host.disk);
-    s.host.crash(CrashKind::PowerLoss);
-
-    let plan = RestorePlan {
-        from: backup.dir.clone().into(),
-        data_dir: s.dir.clone(),
-        cluster_id: site.cluster_name.to_owned(),
-        node_id: s.replica.node,
-        incarnation: s.replica.incarnation,
-        cluster: ClusterUid::drawn(site.random.next_u64()),
-        peer_address: s.flags.peer_address.clone(),
-        client_address: String::new(),
-        range_end: None,
-    };
-    Ok((plan, source))
-}
-
-/// Runs `beachd restore`, with or without the list of members.
-fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan, list: &[usize]) -> Verdict {
-    let mut options = RestoreOptions::default();
-    if site.random.chance(1, 2) {
-        let others = list.iter().filter(|other| **other != slot);
-        options.planned_voters =
-            others.map(|other| (node_of(*other), site.address(*other))).collect();
-    } else if list.len() > 1 {
-        site.marks.add(RESTORED_UNLISTED, 1);
+    if list.len() == 1 && site.random.chance(2, 3) {
+        site.set_flags(slot, Intent::Join, list);
+        site.start_again(slot)?;
+    } else {
+        site.start_listing(slot, list)?;
     }
+    site.repeat("node-starts", |site| Ok(site.node(slot).map(|node| node.cluster())))
+}
 
+/// Gives a machine a new disk that has only the backup. Its cluster will have this many voters.
+pub fn prepare_machine(site: &mut Site, slot: usize, backup: usize, voters: usize) {
+    site.erase(slot);
+    let (number, seed) = (site.next_number(), site.random.next_u64());
+    let backup = &site.backups[backup];
+    let machine = &mut site.world.machines[slot];
+    machine.flags.dir = format!("/simulated/data-{number}");
+    machine.disk = backup.copy_disk(seed);
+
+    site.world.note(format_args!("=== n{} is restored from {:?}", slot + 1, backup.source));
+    site.judge().expect_restore(slot, backup.source, voters);
+}
+
+/// Runs `beachd restore --no-start` with the machine's flags.
+fn run_restore(site: &mut Site, slot: usize, backup: usize) -> Verdict {
     // The operator compensates for a wrong clock.
     let is_clock_wrong = site.random.chance(1, 10);
     let behind_ms = if is_clock_wrong { BEHIND_MS } else { 0 };
-    options.bump_revision = behind_ms * REVISIONS_PER_MS;
-    if let Err(error) = restore_checkpoint(&command_env(site, slot, behind_ms), plan, &options) {
-        return broken("checkpoints-can-be-restored", format!("n{}: {error}", slot + 1));
-    }
+
+    let from = site.backups[backup].path.clone();
+    let words = site.machine(slot).flags.restore_command(
+        &site.world.shape,
+        &from,
+        behind_ms * REVISIONS_PER_MS,
+    );
+    restore_with(site, slot, &words, from, behind_ms)?;
 
     if is_clock_wrong {
         site.marks.add(WRONG_CLOCK, 1);
@@ -260,16 +213,42 @@ fn run_restore(site: &mut Site, slot: usize, plan: &RestorePlan, list: &[usize])
     Ok(())
 }
 
+/// Restores `from` on a machine, with the settings in a command line.
+pub fn restore_with(
+    site: &mut Site,
+    slot: usize,
+    words: &[String],
+    from: String,
+    behind_ms: u64,
+) -> Verdict {
+    site.world.note(format_args!("=== n{} restores with {}", slot + 1, words.join(" ")));
+    let env = command_env(site, slot, behind_ms);
+    let failed = |error: String| {
+        Violation::new("backups-can-be-restored", format!("n{}: {error}", slot + 1))
+    };
+
+    let (cli, _, config) = read_settings(words, &*env.disk).map_err(failed)?;
+    let args = RestoreArgs {
+        from: from.into(),
+        no_start: true,
+        range_end: None,
+        config: None,
+        settings: cli.settings,
+    };
+    restore::run(&args, &config, &env, &mut site.random, &mut io::sink())
+        .map_err(|it| failed(it.to_string()))
+}
+
 /// Starts the other members of a restored cluster on empty directories.
 pub fn start_empty(site: &mut Site, others: &[usize]) -> Verdict {
     // All stop first, because any restored node would add an empty one to its own cluster.
     for slot in others {
-        site.erase(*slot)?;
+        site.erase(*slot);
     }
     for slot in others {
         match site.random.below(3) {
-            0 => site.start(*slot, Bootstrap::Join)?,
-            1 => site.start(*slot, site.list(&site.members))?,
+            0 => site.start_joining(*slot)?,
+            1 => site.start_listing(*slot, &site.members.clone())?,
             _ => start_as_first_member(site, *slot)?,
         }
         site.pause_up_to(500)?;
@@ -281,9 +260,9 @@ pub fn start_empty(site: &mut Site, others: &[usize]) -> Verdict {
 /// founds its own cluster, which a later claim stops.
 fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
     if site.random.chance(1, 3) {
-        site.cut_off(slot, LONGEST_WAIT_MS);
+        site.world.cut_off(slot, LONGEST_WAIT_MS);
     }
-    site.start(slot, site.list(&[slot]))?;
+    site.start_listing(slot, &[slot])?;
     let has_joined = |site: &mut Site| {
         site.repeat("member-is-added", |site| {
             let node = site.node(slot).filter(|node| !node.is_blank());
@@ -308,7 +287,7 @@ fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
 fn give_up(site: &mut Site, others: &[usize]) -> Verdict {
     for slot in others {
         site.members.retain(|member| member != slot);
-        site.judge.borrow_mut().clusters.get_mut(site.cluster).expect_voters(site.members.len());
+        site.judge().clusters.get_mut(site.cluster).expect_voters(site.members.len());
         members::remove_planned(site, *slot)?;
     }
     site.marks.add(GAVE_UP, 1);
@@ -318,7 +297,7 @@ fn give_up(site: &mut Site, others: &[usize]) -> Verdict {
 pub fn recover(site: &mut Site) -> Verdict {
     // A node that was cut off lags, or has entries that the others will never commit.
     let slot = site.any_member();
-    site.cut_off(slot, 1_000);
+    site.world.cut_off(slot, 1_000);
     site.pause_up_to(1_000)?;
     if site.tools == Tools::Kubeadm {
         stop_objectors(site, slot)?;
@@ -333,12 +312,16 @@ pub fn recover(site: &mut Site) -> Verdict {
 /// `--force-new-cluster` surveys the old members. The operator stops those that have a leader.
 fn stop_objectors(site: &mut Site, forcing: usize) -> Verdict {
     for slot in site.members.clone().into_iter().filter(|slot| *slot != forcing) {
-        let Some(reply) = site.survey(slot) else { continue };
-        let is_leading =
-            site.leader().is_some_and(|(leader, node)| leader == slot && node.is_ready());
+        let term_as_leader = |site: &Site| {
+            let (_, node) =
+                site.leader().filter(|(leader, node)| *leader == slot && node.is_ready())?;
+            Some(node.raft().term())
+        };
+        let before = term_as_leader(site);
+        let Some(reply) = site.survey(slot, &Survey::default())? else { continue };
         if reply.has_leader {
-            site.stop(slot)?;
-        } else if is_leading {
+            site.stop(slot);
+        } else if before.is_some() && before == term_as_leader(site) {
             broken("leaders-object-to-forcing", format!("n{} replies {reply:?}", slot + 1))?;
         }
     }
@@ -347,30 +330,40 @@ fn stop_objectors(site: &mut Site, forcing: usize) -> Verdict {
 
 /// Runs `beachd recover`, and starts the node with its old flags.
 pub fn recover_node(site: &mut Site, slot: usize) -> Result<ClusterUid, Violation> {
-    site.stop(slot)?;
+    run_recovery(site, slot, false)
+}
+
+/// The same for a node whose log has lost entries that it had synced.
+pub fn recover_cut_log(site: &mut Site, slot: usize) -> Result<ClusterUid, Violation> {
+    run_recovery(site, slot, true)
+}
+
+fn run_recovery(site: &mut Site, slot: usize, is_cut: bool) -> Result<ClusterUid, Violation> {
+    site.stop(slot);
     let env = command_env(site, slot, 0);
-    let s = &mut site.world.core.slots[slot];
-    let (plan, _) =
-        recover_directory(s, &env, site.world.core.shape.max_sessions, &mut site.random);
+    let machine = &mut site.world.machines[slot];
+    let (dir, max_sessions) = (Path::new(&machine.flags.dir), site.world.shape.max_sessions);
+    let (plan, _) = recover_directory(&machine.disk, dir, &env, max_sessions, &mut site.random);
     let plan =
         plan.map_err(|error| Violation::new("recover-refused", format!("n{}: {error}", slot + 1)))?;
-    let before = std::mem::replace(&mut s.replica, plan.identity.replica());
+    let before = machine.replica().expect("it has run");
+    machine.replicas.push(plan.identity.replica());
 
-    let (cluster, synced) = site.judge.borrow().synced(before);
-    if plan.last.0 < synced {
+    let (cluster, synced) = site.judge().synced(before);
+    if plan.last.0 < synced && !is_cut {
         let what =
             format!("{before} had synced entry {synced}, but its recovery ends at {}", plan.last.0);
         broken("recovery-keeps-the-log", what)?;
     }
 
-    let taken_at = site.world.core.fastest_clock();
-    let committed = synced.max(plan.applied.0);
-    let members = site.judge.borrow().clusters.get(cluster).members().clone();
+    let taken_at = site.world.fastest_clock();
+    let committed = synced.min(plan.last.0).max(plan.applied.0);
+    let members = site.judge().clusters.get(cluster).members().clone();
     let was_only_voter =
         members.voters().chain(plan.others.voters()).all(|it| it.node == before.node);
     let source = Source { cluster, committed, last: plan.last.0, was_only_voter, taken_at };
-    site.world.core.note(format_args!("=== n{} is recovered from {source:?}", slot + 1));
-    site.judge.borrow_mut().clusters.derive(plan.cluster, source, 1);
+    site.world.note(format_args!("=== n{} is recovered from {source:?}", slot + 1));
+    site.judge().clusters.derive(plan.cluster, source, 1);
     site.start_again(slot)?;
     Ok(plan.cluster)
 }

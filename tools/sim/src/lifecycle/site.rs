@@ -3,35 +3,32 @@
 //! A task is a plain function. The world runs whenever that function waits. Each wait names a
 //! rule, which is broken if the wait outlasts the faults by [`LIVENESS_TIMEOUTS`].
 
-use super::judge::SharedJudge;
-use super::restores::Backup;
+use super::backups::Backup;
+use super::disks::Image;
+use super::judge::Judge;
 use super::wall_clock::WallClock;
+use super::world::{DEFAULT_NAME, Intent, Machine, World};
 use super::{Task, Tools, broken};
 use crate::ending::LIVENESS_TIMEOUTS;
-use crate::flags::peer_address;
-use crate::hooks::{Marks, SimNode, StopKind, Verdict, Violation};
-use crate::operator::{node_of, slot_of};
+use crate::hooks::{Marks, SimNode, Verdict, Violation};
 use crate::shape::pick;
-use crate::slot::{CLUSTER, Item, Slot};
-use crate::world::{OPERATOR_CONN, World};
-use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::txn::Txn;
+use crate::slot::{new_disk, run_offline};
 use beachdb_base::{ClusterUid, Nanos};
-use beachdb_env::sim::SimRandom;
-use beachdb_node::testing::internal::newest_leader;
-use beachdb_node::{Bootstrap, NodeState};
-use beachdb_proto::internal::SurveyReply;
-use beachdb_proto::{AdminRequest, Request, Response};
+use beachdb_env::Random;
+use beachdb_env::sim::{CrashKind, SimRandom};
+use beachdb_node::{NodeState, RejoinError};
+use beachdb_raft::Role;
+use beachdb_server::rejoin::{self, RejoinArgs, RejoinCommandError};
+use std::cell::RefMut;
+use std::collections::BTreeMap;
+use std::io;
 
 /// The time between two checks of a condition.
 const POLL_MS: u64 = 20;
-/// The pause after each command.
-const COMMAND_PAUSE_MS: u64 = 100;
 
 /// The world, and what the operator remembers.
 pub struct Site {
     pub world: World,
-    pub judge: SharedJudge,
     pub random: SimRandom,
     pub wall_clock: WallClock,
     pub marks: Marks,
@@ -43,53 +40,48 @@ pub struct Site {
     pub members: Vec<usize>,
     /// Oldest first.
     pub backups: Vec<Backup>,
+    /// An old image of each slot's disk.
+    pub images: BTreeMap<usize, Image>,
+    /// The outcome of the last command, for the text of a violation.
+    pub last_reply: String,
     last_number: u64,
 }
 
 impl Site {
-    /// No node runs until the operator starts it.
-    pub fn new(mut world: World, judge: SharedJudge) -> Self {
-        world.core.operator.rests = true;
-        for slot in &mut world.core.slots {
-            slot.held_down = true;
-        }
-
+    pub fn new(mut world: World) -> Self {
         Self {
-            random: world.core.random.fork(),
+            random: world.random.fork(),
             world,
-            judge,
             wall_clock: WallClock::default(),
             marks: Marks::default(),
             tools: Tools::Native,
             cluster: ClusterUid::NONE,
-            cluster_name: CLUSTER,
+            cluster_name: DEFAULT_NAME,
             members: Vec::new(),
             backups: Vec::new(),
+            images: BTreeMap::new(),
+            last_reply: String::new(),
             last_number: 1,
         }
     }
 
-    /// A new number for a request, a port, or a directory.
+    /// A new number for a request or a directory.
     pub const fn next_number(&mut self) -> u64 {
         self.last_number += 1;
         self.last_number
     }
 
-    pub fn slot(&self, slot: usize) -> &Slot {
-        &self.world.core.slots[slot]
+    /// The world must not run while the result is in use.
+    pub fn judge(&self) -> RefMut<'_, Judge> {
+        RefMut::map(self.world.witness.borrow_mut(), |witness| &mut witness.judge)
+    }
+
+    pub fn machine(&self, slot: usize) -> &Machine {
+        &self.world.machines[slot]
     }
 
     pub fn node(&self, slot: usize) -> Option<&SimNode> {
-        self.slot(slot).node()
-    }
-
-    pub fn node_mut(&mut self, slot: usize) -> Option<&mut SimNode> {
-        self.world.core.slots[slot].host.node_mut()
-    }
-
-    pub fn survey(&mut self, slot: usize) -> Option<SurveyReply> {
-        let now = self.slot(slot).host.env().clock.now();
-        Some(self.node_mut(slot)?.survey(now))
+        self.machine(slot).node()
     }
 
     pub fn state(&self, slot: usize) -> Option<NodeState> {
@@ -97,14 +89,17 @@ impl Site {
     }
 
     pub fn address(&self, slot: usize) -> String {
-        self.slot(slot).flags.peer_address.clone()
+        self.machine(slot).flags.peer_address()
     }
 
     /// The slot and the node of the cluster's newest leader.
     pub fn leader(&self) -> Option<(usize, &SimNode)> {
-        let nodes = self.world.core.slots.iter().filter_map(Slot::node);
-        let leader = newest_leader(nodes.filter(|node| node.cluster() == self.cluster))?;
-        Some((slot_of(leader), leader))
+        let slots =
+            (0..self.world.machines.len()).filter(|it| !self.judge().rolled_back.contains(it));
+        let nodes = slots.filter_map(|slot| Some((slot, self.node(slot)?)));
+        let leaders =
+            nodes.filter(|(_, it)| it.cluster() == self.cluster && it.role() == Role::Leader);
+        leaders.max_by_key(|(_, node)| node.raft().term())
     }
 
     pub fn any_member(&mut self) -> usize {
@@ -113,7 +108,7 @@ impl Site {
 
     /// A machine that is not a member. An old member may still run on it.
     pub fn any_spare(&mut self) -> Option<usize> {
-        let slots = 0..self.world.core.slots.len();
+        let slots = 0..self.world.machines.len();
         let spares: Vec<usize> = slots.filter(|slot| !self.members.contains(slot)).collect();
         if spares.is_empty() {
             return None;
@@ -121,82 +116,85 @@ impl Site {
         Some(pick(&mut self.random, &spares))
     }
 
-    /// `--initial-cluster` with the current addresses of these slots.
-    pub fn list(&self, slots: &[usize]) -> Bootstrap {
-        Bootstrap::Initial(slots.iter().map(|slot| (node_of(*slot), self.address(*slot))).collect())
+    /// Gives a stopped machine the flags of the operator's cluster, with these slots in its list.
+    pub fn set_flags(&mut self, slot: usize, intent: Intent, list: &[usize]) {
+        let list = list.iter().map(|listed| (*listed, self.address(*listed))).collect();
+        let flags = &mut self.world.machines[slot].flags;
+        flags.is_etcd = self.tools == Tools::Kubeadm;
+        flags.cluster_name = self.cluster_name;
+        flags.intent = intent;
+        flags.list = list;
     }
 
-    /// Starts a stopped node with new flags.
-    pub fn start(&mut self, slot: usize, bootstrap: Bootstrap) -> Verdict {
-        self.world.core.note(format_args!("=== n{} gets {bootstrap:?}", slot + 1));
-        let flags = &mut self.world.core.slots[slot].flags;
-        flags.cluster_name = self.cluster_name;
-        flags.bootstrap = Some(bootstrap);
-        if self.tools == Tools::Kubeadm {
-            flags.member_name = Some(format!("control-plane-{}", slot + 1));
-        }
+    /// Starts a stopped node with these slots in `--initial-cluster`.
+    pub fn start_listing(&mut self, slot: usize, list: &[usize]) -> Verdict {
+        self.set_flags(slot, Intent::Found, list);
+        self.start_again(slot)
+    }
+
+    /// Starts a stopped node that waits to be added. etcd's flags also list the members.
+    pub fn start_joining(&mut self, slot: usize) -> Verdict {
+        self.set_flags(slot, Intent::Join, &[&self.members[..], &[slot]].concat());
         self.start_again(slot)
     }
 
     /// Starts a stopped node with the flags that it had.
     pub fn start_again(&mut self, slot: usize) -> Verdict {
-        assert!(!self.slot(slot).is_up());
-        self.world.core.slots[slot].held_down = false;
         self.world.start(slot)
     }
 
     /// Kills a node or cuts its power. It stays down until the operator starts it.
-    pub fn stop(&mut self, slot: usize) -> Verdict {
-        self.world.core.slots[slot].held_down = true;
-        self.world.crash(slot, self.random.chance(1, 2), 0)
+    pub fn stop(&mut self, slot: usize) {
+        let kind = pick(&mut self.random, &[CrashKind::Process, CrashKind::PowerLoss]);
+        self.world.stop(slot, kind);
     }
 
     /// Sends SIGTERM to a node that serves. Returns whether it stopped in good order.
-    pub fn terminate(&mut self, slot: usize) -> Result<bool, Violation> {
+    pub fn terminate(&mut self, slot: usize) -> Verdict<bool> {
         self.wait("members-serve", |site| site.is_settled(slot))?;
-        self.world.core.slots[slot].held_down = true;
-        self.world.core.give(slot, Item::Drain);
-        self.wait("node-stops", |site| !site.slot(slot).is_up())?;
-        Ok(self.slot(slot).last_stop == Some(StopKind::Drained))
+        self.world.machines[slot].is_supervised = false;
+        self.world.terminate(slot);
+        self.wait("node-stops", |site| !site.machine(slot).is_up())?;
+        Ok(self.machine(slot).was_drained)
     }
 
     /// Stops a node, and replaces its disk by an empty one.
-    pub fn erase(&mut self, slot: usize) -> Verdict {
-        self.stop(slot)?;
-        self.world.rebuild(slot, 0, false)
+    pub fn erase(&mut self, slot: usize) {
+        self.stop(slot);
+        self.world.note(format_args!("=== n{} gets an empty disk", slot + 1));
+        self.world.machines[slot].disk = new_disk(self.random.next_u64());
+        self.judge().forget_directory(slot);
     }
 
-    /// Stops a node, and runs `beachd rejoin`.
+    /// Stops a node, and runs `beachd rejoin`. The command is repeated after a crash.
     pub fn rejoin(&mut self, slot: usize) -> Verdict {
-        self.stop(slot)?;
-        self.world.rebuild(slot, 0, true)
-    }
+        self.stop(slot);
+        self.judge().forget_directory(slot);
+        self.world.note(format_args!("=== n{} runs beachd rejoin", slot + 1));
 
-    /// Gives a stopped node an address that no node has had.
-    pub fn change_address(&mut self, slot: usize) {
-        let address = peer_address(slot, self.next_number());
-        let flags = &mut self.world.core.slots[slot].flags;
-        if let Some(Bootstrap::Initial(list)) = &mut flags.bootstrap {
-            list.insert(node_of(slot), address.clone());
+        let Machine { disk, flags, .. } = &self.world.machines[slot];
+        let args = RejoinArgs {
+            data_dir: (&flags.dir).into(),
+            cluster_id: None,
+            node_id: None,
+            yes: true,
+        };
+        let (result, _) = run_offline(disk, &mut self.random, 3, |random| {
+            rejoin::run(&args, disk, random, &mut io::empty(), &mut io::sink())
+        });
+        match result {
+            Ok(()) | Err(RejoinCommandError::Rejoin(RejoinError::NoData { .. })) => {}
+            Err(error) => return broken("rejoin-refused", format!("n{}: {error}", slot + 1)),
         }
-        flags.peer_address = address;
+
+        // The command has reported success, so its work must be durable.
+        self.stop(slot);
+        Ok(())
     }
 
-    /// Separates a machine from its peers, but not from its clients.
-    pub fn cut_off(&mut self, slot: usize, ms: u64) {
-        let core = &mut self.world.core;
-        core.block(core.links_of(slot), ms);
-    }
-
-    /// Lets the world run. The faults stop when their time is over.
+    /// Lets the world run.
     pub fn pause(&mut self, ms: u64) -> Verdict {
-        let core = &self.world.core;
-        let until = core.now.plus(Nanos::from_millis(ms).0);
-        if !core.calm && until >= core.calm_at {
-            self.world.run_until(core.calm_at)?;
-            self.world.calm();
-        }
-        self.world.run_until(until)
+        self.world.run_until(self.world.now().plus(Nanos::from_millis(ms).0))
     }
 
     /// Pauses for a random time, so that clients and peers meet the nodes as they are.
@@ -206,38 +204,45 @@ impl Site {
     }
 
     /// Waits for the next task. Returns `None` when the schedule has ended.
-    pub fn next_task(&mut self) -> Result<Option<Task>, Violation> {
-        while self.world.core.operator.tasks.is_empty() && !self.world.core.calm {
+    pub fn next_task(&mut self) -> Verdict<Option<Task>> {
+        while self.world.tasks.is_empty() && !self.world.is_calm() {
             self.pause(POLL_MS)?;
         }
-        Ok(self.world.core.operator.tasks.pop_front())
+        Ok(self.world.tasks.pop_front())
     }
 
     /// Repeats `attempt` until it returns a value.
     pub fn repeat<T>(
         &mut self,
         rule: &str,
-        mut attempt: impl FnMut(&mut Self) -> Result<Option<T>, Violation>,
-    ) -> Result<T, Violation> {
-        let core = &self.world.core;
-        let began = core.now;
-        let deadline =
-            began.max(core.calm_at).plus(LIVENESS_TIMEOUTS * 2 * core.shape.election_timeout_ns);
-        while self.world.core.now <= deadline {
+        attempt: impl FnMut(&mut Self) -> Verdict<Option<T>>,
+    ) -> Verdict<T> {
+        self.repeat_every(POLL_MS, rule, attempt)
+    }
+
+    /// The same with another pause between the attempts.
+    pub fn repeat_every<T>(
+        &mut self,
+        pause_ms: u64,
+        rule: &str,
+        mut attempt: impl FnMut(&mut Self) -> Verdict<Option<T>>,
+    ) -> Verdict<T> {
+        let began = self.world.now();
+        let patience_ns = LIVENESS_TIMEOUTS * 2 * self.world.shape.election_timeout_ns;
+        let deadline = began.max(self.world.calm_at()).plus(patience_ns);
+        while self.world.now() <= deadline {
             if let Some(value) = attempt(self)? {
                 return Ok(value);
             }
-            self.pause(POLL_MS)?;
+            self.pause(pause_ms)?;
         }
 
-        let states: Vec<_> =
-            (0..self.world.core.slots.len()).map(|slot| self.state(slot)).collect();
         let what = format!(
-            "the faults have stopped, but the operator of the slots {:?} has waited since {} ms: {states:?}; {}; the last reply was {:?}",
+            "the faults have stopped, but the operator of the slots {:?} has waited since {} ms: {}; the last reply was {}",
             self.members,
             began.0 / 1_000_000,
             self.world.describe(),
-            self.world.core.operator.last_reply
+            self.last_reply
         );
         Err(Violation::new(rule, what))
     }
@@ -246,39 +251,9 @@ impl Site {
         self.repeat(rule, |site| Ok(is_done(site).then_some(())))
     }
 
-    /// Sends a request, and waits for its reply. Returns `None` if the process ends first.
-    pub fn ask(
-        &mut self,
-        slot: usize,
-        request: &Request<'_>,
-    ) -> Result<Option<Response>, Violation> {
-        let (number, life) = (self.next_number(), self.slot(slot).life);
-        self.world.core.ask(slot, OPERATOR_CONN, number, request);
-        self.repeat("commands-are-answered", |site| match &site.world.core.operator.last_reply {
-            Some((id, response)) if *id == number => Ok(Some(Some(response.clone()))),
-            _ if site.world.core.is(slot, life) => Ok(None),
-            _ => Ok(Some(None)),
-        })
-    }
-
-    /// Makes a linearizable read. Returns whether the node has all acknowledged writes now.
-    pub fn catch_up(&mut self, slot: usize) -> Result<bool, Violation> {
-        let life = self.slot(slot).life;
-        let empty = WriteBatch::txn(&Txn::default()).expect("within the limits");
-        let reply = self.ask(slot, &Request::Txn(BatchRef::of_valid(empty.as_bytes())))?;
-        Ok(matches!(reply, Some(Response::Txn(_))) && self.world.core.is(slot, life))
-    }
-
-    /// Sends a command to the leader, if there is one. The caller checks its effect.
-    pub fn command(&mut self, command: AdminRequest<'_>) -> Verdict {
-        let Some((leader, _)) = self.leader() else { return Ok(()) };
-        self.ask(leader, &Request::Admin(command))?;
-        self.pause(COMMAND_PAUSE_MS)
-    }
-
     /// Waits until the cluster acknowledges a client's write in a session.
     pub fn await_write(&mut self) -> Verdict {
-        let writes = |site: &Self| site.judge.borrow().session_writes(site.cluster);
+        let writes = |site: &Self| site.judge().session_writes(site.cluster);
         let before = writes(self);
         self.wait("cluster-serves", |site| writes(site) > before)
     }
@@ -301,9 +276,11 @@ impl Site {
     fn is_settled(&self, slot: usize) -> bool {
         let Some(node) = self.node(slot) else { return false };
         let known = node.raft().membership();
+        let is_voter =
+            |slot: &usize| self.machine(*slot).replica().is_some_and(|it| known.is_voter(it));
         node.state() == NodeState::Serving
             && node.applied() >= node.raft().membership_index()
             && known.members().count() == self.members.len()
-            && self.members.iter().all(|slot| known.is_voter(self.slot(*slot).replica))
+            && self.members.iter().all(is_voter)
     }
 }

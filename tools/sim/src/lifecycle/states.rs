@@ -5,10 +5,13 @@
 
 use super::broken;
 use super::clusters::Cluster;
-use crate::flags::LISTEN_NS;
+use super::peer_calls::PeerCalls;
 use crate::hooks::{SimNode, Step, StepKind, Verdict};
-use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, Nanos, Term};
+use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_node::{Bootstrap, NodeState};
+
+/// How long a blank node must listen for claims before it founds a cluster (N4).
+pub const LISTEN_NS: u64 = 1_500_000_000;
 
 /// What is known about the running process of a replica.
 #[derive(Default)]
@@ -32,10 +35,6 @@ struct Process {
 #[derive(Default)]
 pub struct StateRules {
     process: Process,
-    /// A different cluster has expected an earlier incarnation here, during any process.
-    was_expected: bool,
-    /// During its inquiry, it has met a cluster that lacks its number.
-    has_met_rival: bool,
 }
 
 fn is_sole_voter(node: &SimNode) -> bool {
@@ -51,33 +50,18 @@ impl StateRules {
         self.process = Process { may_found, joins, term: node.raft().term(), ..Process::default() };
     }
 
-    /// A node of the cluster `by` expects `member` at this node's address.
-    pub fn dialed(&mut self, node: &SimNode, own: &Cluster, by: ClusterUid, member: &Member) {
-        if member.replica == node.replica() || by == node.cluster() {
-            return;
-        }
-        self.was_expected = true;
-
+    /// The node has read the HELLO of a different cluster that calls it as a member. A restored
+    /// cluster only plans this member, so it stops only a new cluster.
+    pub fn claimed(&mut self, node: &SimNode, own: &Cluster, is_planned: bool) {
         let is_founder = self.process.may_found || is_sole_voter(node) && own.was_founded_empty();
-        // A restored cluster only plans this member, so it stops only a new cluster.
-        let is_meant = member.replica.incarnation != 0 || self.process.has_founded;
-        if is_founder && is_meant && member.role == MemberRole::Voter {
+        if is_founder && (!is_planned || self.process.has_founded) {
             self.process.is_claimed = true;
         }
     }
 
-    /// An inquiry has connected this node with `other`, which belongs to `cluster`.
-    pub fn met(&mut self, node: &SimNode, other: &SimNode, cluster: &Cluster) {
-        let is_known = other.raft().membership().member(node.replica().node).is_some();
-        if !node.is_inquiring() || other.is_blank() || is_known {
-            return;
-        }
-        self.has_met_rival = true;
-
-        let is_member = other.raft().membership().replica(other.replica()).is_some();
-        if other.is_ready() && is_member && !cluster.was_founded_empty() {
-            self.process.is_second_restore = true;
-        }
+    /// The node's inquiry has received the answer of a restored cluster that serves without it.
+    pub const fn found_rival(&mut self) {
+        self.process.is_second_restore = true;
     }
 
     /// The rule that the node would break if it served a client now.
@@ -99,9 +83,10 @@ impl StateRules {
         None
     }
 
-    pub fn check(&mut self, step: &Step<'_>, node: &SimNode, cluster: &Cluster) -> Verdict {
+    pub fn check(&mut self, step: &Step<'_>, cluster: &Cluster, calls: &PeerCalls) -> Verdict {
+        let node = step.node;
         self.check_founding(step, node)?;
-        self.check_state(node, cluster)?;
+        self.check_state(node, cluster, calls)?;
 
         let term = std::mem::replace(&mut self.process.term, node.raft().term());
         if let StepKind::Peer(from) = step.kind
@@ -156,14 +141,15 @@ impl StateRules {
     }
 
     /// A node needs a reason to stop serving.
-    fn check_state(&mut self, node: &SimNode, cluster: &Cluster) -> Verdict {
+    fn check_state(&mut self, node: &SimNode, cluster: &Cluster, calls: &PeerCalls) -> Verdict {
         let (state, me) = (node.state(), node.replica());
         if self.process.state.replace(state) == Some(state) {
             return Ok(());
         }
 
-        let may_conflict = self.was_expected && cluster.was_founded_empty() && is_sole_voter(node);
-        if state == NodeState::Conflict && !may_conflict && !self.has_met_rival {
+        let may_conflict =
+            calls.has_expected(node) && cluster.was_founded_empty() && is_sole_voter(node);
+        if state == NodeState::Conflict && !may_conflict && !calls.has_met_rival(node) {
             let what =
                 "it is in conflict, but it is not a claimed node that founded an empty cluster";
             return broken("conflicts-have-a-cause", what.into());

@@ -3,6 +3,7 @@
 
 use crate::faults::{Fault, TimedFault};
 use crate::shape::{RunOptions, pick};
+use beachdb_env::Lane;
 use beachdb_env::sim::SimRandom;
 use serde::{Deserialize, Serialize};
 
@@ -49,6 +50,20 @@ pub enum Restore {
     ThenRecover,
 }
 
+/// Many clients that misbehave in the same way at one node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Crowd {
+    /// They take all connections, and send nothing.
+    Silent,
+    /// They send many requests at once, and read the replies late.
+    Pipelining,
+    /// They ask for large replies, and never read them.
+    Deaf,
+    /// They never complete their large requests.
+    Stalling,
+}
+
 /// One piece of work. The operator skips or adapts a task that the cluster's size does not allow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -74,6 +89,12 @@ pub enum Task {
     Restore { age: usize, voters: usize, how: Restore },
     /// Make a new cluster of one member. The others continue to run.
     Recover,
+    /// Start one member on an old image of its disk, and replace it later.
+    RollBack,
+    /// Cut the log of a stopped member short, as an interrupted copy does.
+    CutLog,
+    /// Let a crowd meet one member.
+    Meet(Crowd),
 }
 
 /// Adds the tasks to a schedule, and removes the faults that would change data or members.
@@ -90,10 +111,20 @@ pub fn add_tasks(plan: &mut Vec<TimedFault>, random: &mut SimRandom, options: &R
         plan.push(TimedFault { at_ms, fault: Fault::Task(task) });
         at_ms += 1 + random.below(2 * INTERVAL_MS);
 
-        // The first member loses its flags in most other tasks, so it is often wiped early.
+        // The first member loses its flags in most other tasks, so it is often struck early.
         let has_lone_founder = matches!(task, Task::Found { tools: Tools::Kubeadm, .. });
-        task =
-            if has_lone_founder && random.chance(1, 3) { draw_wipe(random) } else { draw(random) };
+        task = match random.below(6) {
+            0..=1 if has_lone_founder => draw_wipe(random),
+            2 if has_lone_founder => Task::RollBack,
+            _ => draw(random),
+        };
+    }
+
+    // A resolver may take many seconds.
+    for _ in 0..random.below(3) {
+        let slot = random.below(options.nodes as u64) as usize;
+        let fault = Fault::HungLane { slot, lane: Lane::Names as usize, ms: random.below(8_000) };
+        plan.push(TimedFault { at_ms: random.below(at_ms), fault });
     }
 }
 
@@ -106,8 +137,8 @@ const fn is_temporary(fault: &Fault) -> bool {
         | Fault::Leave { .. }
         | Fault::Transfer { .. }
         | Fault::Checkpoint { .. }
+        | Fault::Stranger { .. }
         | Fault::NewUser => false,
-        Fault::Stranger { slot, number, .. } => slot != number,
         _ => true,
     }
 }
@@ -118,7 +149,7 @@ fn draw_wipe(random: &mut SimRandom) -> Task {
 }
 
 fn draw(random: &mut SimRandom) -> Task {
-    match random.below(20) {
+    match random.below(25) {
         0..=1 => Task::Grow,
         2..=4 => Task::Shrink { is_down: random.chance(1, 2), returns: random.chance(1, 3) },
         5..=6 => Task::Move { all: random.chance(1, 2) },
@@ -141,6 +172,13 @@ fn draw(random: &mut SimRandom) -> Task {
             ),
         },
         17..=18 => Task::StartOldNodes,
+        19 => Task::RollBack,
+        20 => Task::CutLog,
+        21..=23 => {
+            let crowds =
+                [Crowd::Silent, Crowd::Pipelining, Crowd::Pipelining, Crowd::Deaf, Crowd::Stalling];
+            Task::Meet(pick(random, &crowds))
+        }
         _ => Task::Recover,
     }
 }

@@ -125,6 +125,41 @@ fn seeds_keep_every_rule() {
     assert!(marks.0[judge::LOCKED] > 0 && marks.0[judge::UNKNOWN_SESSION] > 0, "{marks:?}");
 }
 
+/// Guarantee: N13
+#[test]
+fn old_disk_image_removes_nobody() {
+    check(&[found(Tools::Kubeadm), Task::RollBack], &[disks::ROLLED_BACK_ALONE]);
+    check(&[found(Tools::Native), Task::RollBack], &[disks::ROLLED_BACK]);
+}
+
+/// Guarantee: C9
+#[test]
+fn cut_log_is_refused_and_mended() {
+    let alone = Task::Found { tools: Tools::Native, voters: 1, one_dies: false };
+    check(&[alone, Task::CutLog], &[disks::CUT_ALONE]);
+    for tools in BOTH_TOOLS {
+        check(&[found(tools), Task::CutLog], &[disks::CUT]);
+    }
+}
+
+#[test]
+fn crowds_stay_within_the_limits() {
+    let crowds = [Crowd::Silent, Crowd::Pipelining, Crowd::Deaf, Crowd::Stalling].map(Task::Meet);
+    check(&[&[found(Tools::Native)], &crowds[..]].concat(), &crowds::MARKS);
+}
+
+#[test]
+fn same_seed_gives_the_same_run_with_and_without_tls() {
+    for uses_tls in [false, true] {
+        let options = |seed| RunOptions { seed, nodes: 3, minutes: 0.05, begin: Begin::Operator };
+        let has_tls = |it: &RunOptions| World::new(it, Vec::new(), false, None).deployment.uses_tls;
+        let options = (1..).map(options).find(|it| has_tls(it) == uses_tls).unwrap();
+        let report = run(&options, None, false, None);
+        assert!(report.acknowledged > 0);
+        assert_eq!(run(&options, None, false, None), report);
+    }
+}
+
 #[test]
 fn node_that_chose_its_seed_after_it_was_added_is_replaced() {
     let options = RunOptions { seed: 9_702_268, nodes: 3, minutes: 0.25, begin: Begin::Operator };

@@ -4,7 +4,7 @@
 //! those of [the fastest clock](crate::hooks::WorldView::fastest_clock).
 
 use super::broken;
-use super::clients::{Call, LOCK};
+use super::calls::{Call, LOCK};
 use crate::hooks::{Verdict, Violation};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::change::{ChangeKind, Changes};
@@ -85,8 +85,9 @@ pub struct Timeline {
     ambiguous: BTreeSet<SequenceNumber>,
 }
 
+/// The number with which each value begins.
 fn number(value: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(value.try_into().expect("clients write eight bytes")))
+    Some(u64::from_be_bytes(*value.first_chunk().expect("a value has eight bytes")))
 }
 
 impl Timeline {
@@ -247,9 +248,10 @@ impl Timeline {
 
     pub fn check_reply(&mut self, reply: &Reply<'_>) -> Verdict {
         match (reply.call, reply.response) {
-            (Call::Put { value, .. }, Response::Written { last_seq, .. }) => {
-                self.acknowledge(reply.now, *last_seq, value)
-            }
+            (
+                Call::Put { value, .. } | Call::PlainPut { value, .. },
+                Response::Written { last_seq, .. },
+            ) => self.acknowledge(reply.now, *last_seq, value),
             (Call::Swap { key, value, revision }, Response::Written { last_seq, .. }) => {
                 let replaced = self.latest(key, last_seq.prev());
                 if replaced.is_none_or(|(seq, _)| seq != revision) {
@@ -271,6 +273,8 @@ impl Timeline {
             (Call::StaleGet(key), Response::Stale { answer, .. }) => {
                 self.check_read(key, answer, Nanos::ZERO)
             }
+            // etcd's API does not report the age of the answer.
+            (Call::StaleGet(key), answer) => self.check_read(key, answer, Nanos::ZERO),
             (Call::Watch(from), Response::Changes { changes, .. }) => {
                 self.check_watch(from, changes)
             }

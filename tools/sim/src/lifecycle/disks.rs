@@ -1,0 +1,137 @@
+//! The tasks in which a member's disk loses data that it had synced: an old image, or a cut log.
+//!
+//! Raft cannot survive arbitrary losses. So only one voter loses data at a time, and only while the
+//! others have every committed entry.
+
+use super::site::Site;
+use super::{broken, members, restores};
+use crate::hooks::Verdict;
+use crate::rot::cut_newest_segment;
+use crate::slot::repair;
+use beachdb_base::ReplicaId;
+use beachdb_env::Random;
+use beachdb_env::sim::{CrashKind, SimDisk};
+use std::path::Path;
+
+pub const ROLLED_BACK: &str = "operator: started a member on an old disk image";
+pub const ROLLED_BACK_ALONE: &str = "operator: started an image from before the other members";
+pub const CUT: &str = "operator: replaced a member with a cut log";
+pub const CUT_ALONE: &str = "operator: recovered the only member after its log was cut";
+pub const MARKS: [&str; 4] = [CUT, CUT_ALONE, ROLLED_BACK, ROLLED_BACK_ALONE];
+
+/// How long an old image runs at most before the operator replaces it.
+const LONGEST_RUN_MS: u64 = 8_000;
+
+/// A copy of a running member's disk.
+pub struct Image {
+    disk: SimDisk,
+    replica: ReplicaId,
+    /// The cluster had no other member then.
+    is_alone: bool,
+}
+
+/// Copies the disk of each member that has no image yet.
+pub fn take_images(site: &mut Site) {
+    for slot in site.members.clone() {
+        let Some(replica) = site.node(slot).map(|node| node.replica()) else { continue };
+        if site.images.get(&slot).is_none_or(|image| image.replica != replica) {
+            let seed = site.random.next_u64();
+            let disk = site.machine(slot).disk.fork(seed);
+            site.images.insert(slot, Image { disk, replica, is_alone: site.members.len() == 1 });
+        }
+    }
+}
+
+/// Waits until the other members have all entries that a stopped one may have helped to commit.
+fn await_others(site: &mut Site, stopped: usize) -> Verdict {
+    site.await_write()?;
+    site.wait("cluster-serves", |site| {
+        let Some((_, leader)) = site.leader().filter(|(_, node)| node.is_ready()) else {
+            return false;
+        };
+        let has_all = |slot: &usize| {
+            site.node(*slot).is_some_and(|it| it.applied() >= leader.raft().commit())
+        };
+        site.members.iter().filter(|slot| **slot != stopped).all(has_all)
+    })
+}
+
+/// The healthy majority must keep serving, whatever the old image does.
+pub fn roll_back(site: &mut Site) -> Verdict {
+    if site.members.len() < 3 {
+        return members::grow(site);
+    }
+    let has_image =
+        |slot: &usize| site.images.get(slot).map(|it| it.replica) == site.machine(*slot).replica();
+    let Some(slot) = site.members.iter().copied().find(has_image) else { return Ok(()) };
+    site.stop(slot);
+    await_others(site, slot)?;
+
+    let Image { disk, is_alone, .. } = site.images.remove(&slot).expect("it was found");
+    repair(&disk);
+    disk.crash(CrashKind::PowerLoss);
+    site.world.note(format_args!("=== n{} gets an old image of its disk", slot + 1));
+    site.world.machines[slot].disk = disk;
+    site.judge().rolled_back.insert(slot);
+    site.marks.add(if is_alone { ROLLED_BACK_ALONE } else { ROLLED_BACK }, 1);
+    site.start_again(slot)?;
+    site.pause_up_to(LONGEST_RUN_MS)?;
+    site.await_write()?;
+
+    site.rejoin(slot)?;
+    site.start_again(slot)?;
+    members::replace(site, slot)
+}
+
+/// The member must refuse to start. The operator then follows the advice of the error.
+pub fn cut_log(site: &mut Site) -> Verdict {
+    if site.members.len() == 2 {
+        return members::grow(site);
+    }
+    let (slot, is_alone) = (site.any_member(), site.members.len() == 1);
+    if site.random.chance(1, 2) {
+        site.terminate(slot)?;
+    }
+    site.stop(slot);
+    if !is_alone {
+        await_others(site, slot)?;
+    }
+
+    let machine = &mut site.world.machines[slot];
+    repair(&machine.disk);
+    machine.disk.restart();
+    let cut =
+        cut_newest_segment(&machine.disk, Path::new(&machine.flags.dir), site.random.next_u64());
+    let Some((path, length)) = cut else { return site.start_again(slot) };
+    site.world.note(format_args!(
+        "=== {} of n{} is cut to {length} bytes",
+        path.display(),
+        slot + 1
+    ));
+    await_refusal(site, slot)?;
+
+    if is_alone {
+        site.marks.add(CUT_ALONE, 1);
+        site.cluster = restores::recover_cut_log(site, slot)?;
+        return site.await_write();
+    }
+    site.marks.add(CUT, 1);
+    site.rejoin(slot)?;
+    site.start_again(slot)?;
+    members::replace(site, slot)
+}
+
+fn await_refusal(site: &mut Site, slot: usize) -> Verdict {
+    const RULE: &str = "cut-log-is-refused";
+    site.world.machines[slot].expects_refusal = true;
+    site.start_again(slot)?;
+    site.wait(RULE, |site| site.machine(slot).is_up() || site.machine(slot).refusal.is_some())?;
+
+    let machine = &mut site.world.machines[slot];
+    machine.expects_refusal = false;
+    match machine.refusal.take() {
+        Some(error) if error.contains("beachd recover") => Ok(()),
+        Some(error) => broken(RULE, format!("n{} names no remedy: {error}", slot + 1)),
+        None => broken(RULE, format!("n{} has started", slot + 1)),
+    }
+}

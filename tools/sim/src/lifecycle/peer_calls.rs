@@ -1,0 +1,135 @@
+//! [`PeerCalls`]: what the nodes have heard from each other, as an observer of the wire sees it.
+//!
+//! A dial *permits* a node to stop serving. A frame that a node has read *obliges* it to stop. With
+//! TLS the observer cannot read the frames, so those runs check only the permissions.
+
+use super::clusters::Cluster;
+use super::world::Deployment;
+use crate::hooks::SimNode;
+use crate::sockets::{Tap, host_at};
+use beachdb_base::{ClusterUid, ReplicaId};
+use beachdb_proto::frame::{self, CrcPolicy, Decoded};
+use beachdb_proto::peer::{self, PeerFrame};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The bits of HELLO that state the purpose of a call (`proto-spec/peer.md`).
+const UNPROVEN: u64 = 1 << 44;
+const CLAIM: u64 = 1 << 46;
+const INVITATION: u64 = 1 << 47;
+
+/// Why a node must not serve.
+pub enum Obligation {
+    /// A different cluster has called it as a member, or as a planned one.
+    Claimed { is_planned: bool },
+    /// Its inquiry has reached a restored cluster that serves without it.
+    FoundRival,
+}
+
+/// An open connection of a restored node that looks for a rival.
+struct Inquiry {
+    asker: ReplicaId,
+    cluster_name: String,
+    has_reached_rival: bool,
+}
+
+#[derive(Default)]
+pub struct PeerCalls {
+    /// The clusters that have dialed each address, because they expected a member there.
+    expected: BTreeMap<String, BTreeSet<ClusterUid>>,
+    inquiries: BTreeMap<u64, Inquiry>,
+    /// The addresses that an inquiry has dialed.
+    asked: BTreeSet<String>,
+    /// The replicas whose inquiry was answered by a node with data.
+    answered: BTreeSet<ReplicaId>,
+}
+
+/// The first frame of a stream, if it is complete and has no TLS.
+fn first_frame(bytes: &[u8]) -> Option<Bytes> {
+    let Ok(Decoded::Frame { consumed, .. }) = frame::decode(bytes, CrcPolicy::Required) else {
+        return None;
+    };
+    Some(Bytes::copy_from_slice(&bytes[..consumed]))
+}
+
+impl PeerCalls {
+    /// Whether a different cluster has expected a member at this node's address.
+    pub fn has_expected(&self, node: &SimNode) -> bool {
+        let clusters = self.expected.get(&node.config().peer_address);
+        clusters.is_some_and(|all| all.iter().any(|cluster| *cluster != node.cluster()))
+    }
+
+    /// Whether an inquiry has connected this node with another one that has data.
+    pub fn has_met_rival(&self, node: &SimNode) -> bool {
+        self.answered.contains(&node.replica()) || self.asked.contains(&node.config().peer_address)
+    }
+
+    /// Takes a step of the process of `node`. While the network `is_quiet`, no answer is late.
+    pub fn take(
+        &mut self,
+        node: &SimNode,
+        cluster: &Cluster,
+        is_etcd: bool,
+        deployment: Deployment,
+        is_quiet: bool,
+        tap: Tap,
+    ) -> Option<Obligation> {
+        match tap {
+            Tap::Dialed { id, to } => {
+                self.dialed(node, cluster, id, deployment.address_of(host_at(to.ip())?, to.port()));
+                None
+            }
+            Tap::Answered { id, request } => {
+                self.answered(node, cluster, id);
+                claim_in(&request, node, is_etcd)
+            }
+            Tap::Closed { id, answer } => {
+                let inquiry = self.inquiries.remove(&id)?;
+                let has_read =
+                    is_quiet && inquiry.asker == node.replica() && first_frame(&answer).is_some();
+                (inquiry.has_reached_rival && has_read).then_some(Obligation::FoundRival)
+            }
+        }
+    }
+
+    fn dialed(&mut self, node: &SimNode, cluster: &Cluster, id: u64, address: String) {
+        if node.is_inquiring() {
+            let cluster_name = node.identity().cluster_id.clone();
+            let inquiry = Inquiry { asker: node.replica(), cluster_name, has_reached_rival: false };
+            self.inquiries.insert(id, inquiry);
+            self.asked.insert(address);
+            return;
+        }
+
+        // A restored cluster also expects the members that it has only planned.
+        let is_member = node.wants_links().any(|(_, wanted)| wanted == address);
+        if is_member || !cluster.was_founded_empty() {
+            self.expected.entry(address).or_default().insert(node.cluster());
+        }
+    }
+
+    fn answered(&mut self, node: &SimNode, cluster: &Cluster, id: u64) {
+        let Some(inquiry) = self.inquiries.get_mut(&id).filter(|_| !node.is_blank()) else {
+            return;
+        };
+        self.answered.insert(inquiry.asker);
+
+        let members = node.raft().membership();
+        inquiry.has_reached_rival = node.is_ready()
+            && !cluster.was_founded_empty()
+            && node.identity().cluster_id == inquiry.cluster_name
+            && members.replica(node.replica()).is_some()
+            && members.member(inquiry.asker.node).is_none();
+    }
+}
+
+/// The claim in the first bytes that a node has read. Under etcd's flags, any number is its own.
+fn claim_in(request: &[u8], node: &SimNode, is_etcd: bool) -> Option<Obligation> {
+    let Ok(PeerFrame::Hello(hello)) = peer::decode(first_frame(request)?) else { return None };
+    let is_planned = hello.features & INVITATION != 0;
+    let is_meant = is_planned || is_etcd || hello.wanted == node.replica().node;
+    let is_claim = hello.features & (CLAIM | UNPROVEN) == CLAIM
+        && hello.cluster == node.identity().cluster_id
+        && hello.cluster_uid != node.cluster();
+    (is_claim && is_meant).then_some(Obligation::Claimed { is_planned })
+}

@@ -1,0 +1,159 @@
+//! [`Host`]: the network as the program on one host sees it.
+
+use super::{SharedTcp, host_named, ip_of};
+use beachdb_env::net::{
+    Event, Listener, Network, Operation, Place, Resolver, Stream, TcpCounters, Waker,
+};
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// One host's access to the network.
+#[derive(Clone)]
+pub struct Host {
+    tcp: SharedTcp,
+    number: usize,
+    has_batches: bool,
+}
+
+impl Host {
+    /// With `has_batches`, the host behaves like a kernel that allows io_uring.
+    pub fn new(tcp: &SharedTcp, number: usize, has_batches: bool) -> Self {
+        Self { tcp: Rc::clone(tcp), number, has_batches }
+    }
+
+    /// Begins to connect. Both ends get buffers of `buffer_bytes`, or of the usual size.
+    pub fn dial(&self, to: SocketAddr, buffer_bytes: Option<usize>) -> Box<dyn Stream> {
+        let id = self.tcp.borrow_mut().connect(self.number, to, buffer_bytes);
+        Box::new(SimStream { tcp: Rc::clone(&self.tcp), id })
+    }
+}
+
+impl Network for Host {
+    fn listen(&self, at: &Place, token: usize) -> io::Result<Box<dyn Listener>> {
+        let at = match at {
+            Place::Tcp(at) if at.ip() == ip_of(self.number) && at.port() != 0 => *at,
+            _ => return Err(ErrorKind::AddrNotAvailable.into()),
+        };
+        self.tcp.borrow_mut().listen(at, token)?;
+        Ok(Box::new(SimListener { tcp: Rc::clone(&self.tcp), at }))
+    }
+
+    fn connect(&self, to: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        Ok(self.dial(to, None))
+    }
+
+    /// The world runs a program only when it has an event or its timeout has passed.
+    fn wait(&self, events: &mut Vec<Event>, _timeout: Option<Duration>) -> io::Result<()> {
+        *events = self.tcp.borrow_mut().take_events(self.number);
+        Ok(())
+    }
+
+    /// The world runs the jobs, so it knows when one has finished.
+    fn waker(&self) -> Waker {
+        Arc::new(|| {})
+    }
+
+    /// A lookup takes as long as the world delays its job.
+    fn resolver(&self) -> Resolver {
+        Arc::new(|address| {
+            let (name, port) = address.rsplit_once(':').ok_or(ErrorKind::InvalidInput)?;
+            let (host, port) =
+                host_named(name).zip(port.parse().ok()).ok_or(ErrorKind::NotFound)?;
+            Ok(vec![SocketAddr::new(ip_of(host), port)])
+        })
+    }
+
+    fn has_batches(&self) -> bool {
+        self.has_batches
+    }
+
+    fn run_batch(&self, operations: &mut [Operation<'_>]) -> Vec<io::Result<usize>> {
+        let run = |operation: &mut Operation<'_>| match operation {
+            Operation::Receive(stream, to) => stream.receive(to),
+            Operation::Send(stream, bytes) => stream.send(bytes),
+        };
+        operations.iter_mut().map(run).collect()
+    }
+}
+
+#[derive(Debug)]
+struct SimListener {
+    tcp: SharedTcp,
+    at: SocketAddr,
+}
+
+impl Listener for SimListener {
+    fn accept(&self) -> io::Result<(Box<dyn Stream>, Option<SocketAddr>)> {
+        let (id, from) = self.tcp.borrow_mut().accept(self.at)?;
+        Ok((Box::new(SimStream { tcp: Rc::clone(&self.tcp), id }), Some(from)))
+    }
+
+    fn address(&self) -> io::Result<Option<SocketAddr>> {
+        Ok(Some(self.at))
+    }
+}
+
+impl Drop for SimListener {
+    fn drop(&mut self) {
+        self.tcp.borrow_mut().stop_listening(self.at);
+    }
+}
+
+#[derive(Debug)]
+struct SimStream {
+    tcp: SharedTcp,
+    id: u64,
+}
+
+impl Stream for SimStream {
+    fn register(&mut self, token: usize) -> io::Result<()> {
+        self.tcp.borrow_mut().register(self.id, token)
+    }
+
+    fn receive(&self, to: &mut [u8]) -> io::Result<usize> {
+        self.tcp.borrow_mut().receive(self.id, to)
+    }
+
+    fn peek(&self, to: &mut [u8]) -> io::Result<usize> {
+        self.tcp.borrow_mut().peek(self.id, to)
+    }
+
+    fn send(&self, bytes: &[u8]) -> io::Result<usize> {
+        self.send_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn send_vectored(&self, bytes: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.tcp.borrow_mut().send(self.id, bytes)
+    }
+
+    fn shutdown(&self) -> io::Result<()> {
+        self.tcp.borrow_mut().shutdown(self.id)
+    }
+
+    fn peer(&self) -> io::Result<Option<SocketAddr>> {
+        self.tcp.borrow_mut().peer(self.id)
+    }
+
+    /// A segment leaves as soon as it is written, so no byte is unsent.
+    fn limit_unsent(&self, _bytes: u32) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn tcp_counters(&self) -> Option<TcpCounters> {
+        self.tcp.borrow_mut().counters(self.id)
+    }
+
+    fn descriptor(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}
+
+impl Drop for SimStream {
+    fn drop(&mut self) {
+        self.tcp.borrow_mut().close(self.id);
+    }
+}
