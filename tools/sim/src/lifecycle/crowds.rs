@@ -1,8 +1,9 @@
 //! The tasks in which many clients misbehave at one node, which must keep its limits.
 //!
 //! The operator reads the node's gauges as a monitoring system does. etcd's flags cannot lower the
-//! limits, so only a pipelining crowd meets such a node.
+//! limits, so a crowd that would reach a limit does not meet such a node.
 
+use super::calls::Call;
 use super::site::Site;
 use super::wire::{Arrival, FrameConnection};
 use super::world::MAX_CONNECTIONS;
@@ -13,23 +14,27 @@ use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
 use beachdb_env::Random;
 use beachdb_proto::multi_get::KeyList;
-use beachdb_proto::{Opcode, Request, Response};
+use beachdb_proto::{ErrorCode, Opcode, Request, Response};
 
 pub const SILENT: &str = "crowd: silent clients filled all connections";
 pub const PIPELINED: &str = "crowd: all pipelined requests were answered";
+pub const DRAINED: &str = "crowd: all writers learned their outcomes in a drain";
 pub const DEAF: &str = "crowd: unread replies filled their memory";
 pub const STALLING: &str = "crowd: incomplete requests filled their memory";
-pub const MARKS: [&str; 4] = [SILENT, PIPELINED, DEAF, STALLING];
+pub const MARKS: [&str; 5] = [SILENT, PIPELINED, DRAINED, DEAF, STALLING];
 
 const LARGE_KEY: &[u8] = b"large";
 const LARGE_BYTES: usize = 32 << 10;
 /// The connections above the limit that may stay open until they have received their refusal.
 const MAX_REFUSED: usize = 64;
 const DEADLINE_MS: u32 = 2_000;
+/// A request with a higher id was numbered by the judge.
+const LAST_OWN_ID: u64 = 1_000;
 
 pub fn meet(site: &mut Site, crowd: Crowd) -> Verdict {
     let slot = site.any_member();
     match crowd {
+        Crowd::Writing => write_during_drain(site, slot),
         _ if site.machine(slot).flags.is_etcd => pipeline(site, slot),
         Crowd::Silent => stay_silent(site, slot),
         Crowd::Pipelining => pipeline(site, slot),
@@ -102,42 +107,113 @@ fn stay_silent(site: &mut Site, slot: usize) -> Verdict {
     })
 }
 
-/// The requests exceed a small read, and the replies exceed the buffers of a socket.
+/// How the wait for the replies on a connection has ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Answered,
+    /// The goodbye of a draining server has ended the other requests.
+    Dismissed,
+    Broken,
+}
+
+/// Reads the replies of the process with this `life`, and shows those to known calls to the judge.
+fn await_replies(
+    site: &mut Site,
+    slot: usize,
+    life: u64,
+    connection: &mut FrameConnection,
+) -> Verdict<Outcome> {
+    site.repeat("requests-are-answered", |site| {
+        while !connection.unanswered().is_empty() {
+            match connection.poll()? {
+                Some(Arrival::Reply(id, response)) if id > LAST_OWN_ID => {
+                    site.judge().received(id, &response)?;
+                }
+                Some(Arrival::Reply(..)) => {}
+                Some(Arrival::Refusal(error)) if error.code == ErrorCode::ShuttingDown => {
+                    connection
+                        .unanswered()
+                        .iter()
+                        .try_for_each(|id| site.judge().dismissed(*id))?;
+                    return Ok(Some(Outcome::Dismissed));
+                }
+                None if site.machine(slot).life == life => return Ok(None),
+                Some(Arrival::Refusal(_) | Arrival::End) | None => {
+                    return Ok(Some(Outcome::Broken));
+                }
+            }
+        }
+        Ok(Some(Outcome::Answered))
+    })
+}
+
+/// Opens connections, and keeps those on which the server has answered.
+fn connect_and_ping(site: &mut Site, slot: usize, count: usize) -> Verdict<Vec<FrameConnection>> {
+    let (life, mut served) = (site.machine(slot).life, Vec::new());
+    for mut connection in connect(site, slot, count) {
+        connection.queue(1, &Request::Ping, DEADLINE_MS);
+        if await_replies(site, slot, life, &mut connection)? == Outcome::Answered {
+            served.push(connection);
+        }
+    }
+    Ok(served)
+}
+
+/// First the requests exceed a small read. Then the replies exceed the buffers of a socket.
 fn pipeline(site: &mut Site, slot: usize) -> Verdict {
     put_large_value(site, slot)?;
     let life = site.machine(slot).life;
-    let mut crowd = connect(site, slot, 3);
-    for connection in &mut crowd {
-        connection.queue(1, &Request::Ping, DEADLINE_MS);
-    }
-    send_for(site, &mut crowd, 50)?;
+    let mut crowd = connect_and_ping(site, slot, 6)?;
 
-    for connection in &mut crowd {
-        for id in 2..200 {
-            let key = if id % 10 == 0 { LARGE_KEY } else { b"small" };
-            connection.queue(
-                id,
-                &Request::StaleGet { key, snapshot: SequenceNumber::ZERO },
-                DEADLINE_MS,
-            );
-        }
-    }
-    send_for(site, &mut crowd, 200)?;
-
-    let mut is_complete = true;
-    for mut connection in crowd {
-        is_complete &= site.repeat("requests-are-answered", |site| {
-            while connection.unanswered() > 0 && site.machine(slot).life == life {
-                match connection.poll()? {
-                    Some(Arrival::Reply(..)) => {}
-                    Some(Arrival::Refusal(_) | Arrival::End) => break,
-                    None => return Ok(None),
-                }
+    let mut is_complete = !crowd.is_empty();
+    for (key, count) in [(&[b'k'; 500][..], 12), (LARGE_KEY, 20)] {
+        for connection in &mut crowd {
+            for id in 1..=count {
+                connection.queue(
+                    id,
+                    &Request::StaleGet { key, snapshot: SequenceNumber::ZERO },
+                    DEADLINE_MS,
+                );
             }
-            Ok(Some(connection.unanswered() == 0))
-        })?;
+        }
+        send_for(site, &mut crowd, 100)?;
+        for connection in &mut crowd {
+            is_complete &= await_replies(site, slot, life, connection)? == Outcome::Answered;
+        }
+        crowd.truncate(2);
     }
     site.marks.add(PIPELINED, is_complete.into());
+    Ok(())
+}
+
+/// Without faults, each writer must learn the outcome of each write.
+fn write_during_drain(site: &mut Site, slot: usize) -> Verdict {
+    let (life, is_calm) = (site.machine(slot).life, site.world.is_calm());
+    let mut crowd = connect_and_ping(site, slot, 3)?;
+    for connection in &mut crowd {
+        for _ in 0..8 {
+            let call = Call::PlainPut { key: b"a", value: site.random.next_u64() };
+            let id = site.judge().sent(call, site.world.fastest_clock());
+            call.queue(connection, id, DEADLINE_MS);
+        }
+        connection.channel.poll_without_reading();
+    }
+    site.pause_up_to(3)?;
+    let is_undisturbed = is_calm && site.machine(slot).life == life;
+    site.world.terminate(slot);
+
+    let mut is_complete = !crowd.is_empty();
+    for connection in &mut crowd {
+        is_complete &= await_replies(site, slot, life, connection)? != Outcome::Broken;
+    }
+    site.wait("node-stops", |site| site.machine(slot).life != life)?;
+    if is_undisturbed && !is_complete {
+        return broken(
+            "goodbyes-are-true",
+            format!("n{} closed a connection without a goodbye", slot + 1),
+        );
+    }
+    site.marks.add(DRAINED, is_complete.into());
     Ok(())
 }
 

@@ -58,6 +58,8 @@ pub enum Crowd {
     Silent,
     /// They send many requests at once, and read the replies late.
     Pipelining,
+    /// They write while the node gets SIGTERM.
+    Writing,
     /// They ask for large replies, and never read them.
     Deaf,
     /// They never complete their large requests.
@@ -176,7 +178,7 @@ fn draw(random: &mut SimRandom) -> Task {
         20 => Task::CutLog,
         21..=23 => {
             let crowds =
-                [Crowd::Silent, Crowd::Pipelining, Crowd::Pipelining, Crowd::Deaf, Crowd::Stalling];
+                [Crowd::Silent, Crowd::Pipelining, Crowd::Writing, Crowd::Deaf, Crowd::Stalling];
             Task::Meet(pick(random, &crowds))
         }
         _ => Task::Recover,

@@ -144,7 +144,8 @@ fn cut_log_is_refused_and_mended() {
 
 #[test]
 fn crowds_stay_within_the_limits() {
-    let crowds = [Crowd::Silent, Crowd::Pipelining, Crowd::Deaf, Crowd::Stalling].map(Task::Meet);
+    let crowds = [Crowd::Silent, Crowd::Pipelining, Crowd::Writing, Crowd::Deaf, Crowd::Stalling]
+        .map(Task::Meet);
     check(&[&[found(Tools::Native)], &crowds[..]].concat(), &crowds::MARKS);
 }
 

@@ -32,9 +32,9 @@ impl FrameConnection {
         Self { channel, unanswered: BTreeSet::new() }
     }
 
-    /// The number of requests without a reply.
-    pub fn unanswered(&self) -> usize {
-        self.unanswered.len()
+    /// The ids of the requests without a reply.
+    pub const fn unanswered(&self) -> &BTreeSet<u64> {
+        &self.unanswered
     }
 
     /// Queues a request. The next poll sends it.
