@@ -1,5 +1,6 @@
 //! The process: it starts one event loop for each region, and waits until all have ended.
 
+mod further_region;
 mod last_look;
 mod preparation;
 pub mod region_loop;

@@ -14,7 +14,8 @@
 //! - An error of any region ends the process.
 
 use crate::ServerError;
-use crate::daemon::region_loop::{self, Process};
+use crate::daemon::further_region;
+use crate::daemon::region_loop::Process;
 use crate::daemon::system::{OsSystem, System};
 use crate::settings::config::{Addresses, Advertised};
 use crate::settings::reload::Reloader;
@@ -140,7 +141,7 @@ impl Regions {
     fn run(self: &Arc<Self>, region: RegionId, reloader: &Reloader) {
         crate::observation::logging::tag_thread(region);
         loop {
-            let result = region_loop::run_when_unlocked(self, region, reloader);
+            let result = further_region::run_when_unlocked(self, region, reloader);
             let is_over = self.change(|table| {
                 table.records.remove(&Some(region));
                 let is_asked_again = table.threads.insert(region, false) == Some(true);
