@@ -212,7 +212,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         }
         _ if beach_sim::regions::BUGS.contains(&bug) => "these rounds do not split",
         _ if beach_sim::lifecycle::BUGS.contains(&bug) => {
-            "these rounds restore no backup, and no node lists only itself"
+            "these rounds have no operator and no crowd of misbehaving clients"
         }
         Bug::HeaderHasLastRevision | Bug::LockSkipsQueue => {
             "the clients of these rounds do not use etcd's API"

@@ -167,6 +167,8 @@ fn pipeline(site: &mut Site, slot: usize) -> Verdict {
 
     let mut is_complete = !crowd.is_empty();
     for (key, count) in [(&[b'k'; 500][..], 12), (LARGE_KEY, 20)] {
+        // The requests pile up, so that the node finds several full sockets in one turn.
+        site.world.suspend(slot, site.world.now().plus(20_000_000));
         for connection in &mut crowd {
             for id in 1..=count {
                 connection.queue(

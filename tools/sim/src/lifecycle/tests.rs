@@ -142,6 +142,7 @@ fn cut_log_is_refused_and_mended() {
     }
 }
 
+/// Guarantee: M5, M7, M8, M10
 #[test]
 fn crowds_stay_within_the_limits() {
     let crowds = [Crowd::Silent, Crowd::Pipelining, Crowd::Writing, Crowd::Deaf, Crowd::Stalling]

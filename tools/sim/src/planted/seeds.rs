@@ -6,6 +6,7 @@
 //! Invariant: a swarm with the same `--begin` and `--minutes` would make the same run.
 
 use crate::faults::{Fault, TimedFault};
+use crate::lifecycle::{Crowd, Task};
 use crate::shape::{Begin, RunOptions};
 use crate::swarm::{begin_of, nodes_of};
 use crate::world::{plan_of, shape_of};
@@ -42,11 +43,15 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
     };
     let election_ms = 2 * shape.election_timeout_ns / 1_000_000;
 
+    let meets = |crowd: Crowd| count(&|it| *it == Fault::Task(Task::Meet(crowd))) >= 1;
+
     let is_suited = match bug {
         Bug::BeginByRecovered => true,
+        Bug::ConnectionsAreUnbounded | Bug::SilentClientsStay => return meets(Crowd::Silent),
         Bug::CutLogOpens => count(&|it| matches!(it, Fault::CutLog { .. })) >= 1,
         Bug::DamageIsCut => count(&|it| matches!(it, Fault::BitRot { kind: 0, .. })) >= 2,
         Bug::FormsBesideOthers => count(&|it| matches!(it, Fault::Wipe { slot: 0, .. })) >= 1,
+        Bug::FullReadEmptiesSocket => return meets(Crowd::Pipelining),
         Bug::KeepsLogForNobody => shape.log_tail_entries <= 10 && shape.memtable_bytes <= 32 << 10,
         Bug::LeaseAfterTransfer => {
             shape.lease && count(&|it| matches!(it, Fault::Transfer { .. })) >= 4

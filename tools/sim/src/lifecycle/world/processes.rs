@@ -48,6 +48,13 @@ impl World {
         }
     }
 
+    /// Sends SIGSTOP now, and SIGCONT at `until`.
+    pub fn suspend(&mut self, slot: usize, until: Nanos) {
+        if let Some(process) = &mut self.machines[slot].process {
+            process.paused_until = process.paused_until.max(until);
+        }
+    }
+
     /// Whether the node of a machine runs, and has no unfinished job.
     pub fn is_idle(&self, slot: usize) -> bool {
         let process = self.machines[slot].process.as_ref();

@@ -97,12 +97,7 @@ impl World {
                 }
             }
             Fault::Drain { slot, .. } => self.terminate(slot),
-            Fault::Pause { slot, ms } => {
-                let until = self.end_after(ms);
-                if let Some(process) = &mut self.machines[slot].process {
-                    process.paused_until = process.paused_until.max(until);
-                }
-            }
+            Fault::Pause { slot, ms } => self.suspend(slot, self.end_after(ms)),
             Fault::ClockRate { slot, ppm } => {
                 // Read leases assume that the clocks drift no more than the shape says.
                 let limit =
