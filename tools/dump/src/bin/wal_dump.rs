@@ -19,14 +19,16 @@ use beachdb_raft_log::{
     decode_baseline, decode_cluster, decode_commit, decode_hard_state, decode_membership,
 };
 use beachdb_terminal::eprintln;
+use beachdb_wal::internal::read_remains;
 use beachdb_wal::recovery::Chain;
 use beachdb_wal::segment::{ScanEnd, SegmentReader, scan};
-use beachdb_wal::{LogKind, LogPos, Record, RecordKind, SegmentHeader, VERSION, WalError};
+use beachdb_wal::{LogKind, LogPos, Options, Record, RecordKind, SegmentHeader, VERSION, WalError};
 use clap::Parser;
 use serde_json::{Value, json};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::Arc;
 
 /// Bytes of a value that the text output shows; `--json` shows all.
 const VALUE_SHOWN_BYTES: usize = 64;
@@ -85,6 +87,7 @@ fn main() -> ExitCode {
         disk: OsDisk::new(),
         out: BufWriter::new(io::stdout().lock()),
         faults: 0,
+        is_cut: false,
     };
     let written = dump.path(&args.path).and_then(|()| dump.out.flush());
     match written {
@@ -99,11 +102,22 @@ fn main() -> ExitCode {
     }
 }
 
+/// Recovery's error for the log in `dir`, if it was cut short. No single file proves that.
+fn cut_short(kind: LogKind, dir: &Path) -> Option<WalError> {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
+    let options = Options::new(kind, dir);
+    let refusal = beachdb_wal::read(&disk, &options, &mut |_| Ok(())).err()?;
+    let (_, was_cut) = read_remains(&disk, &options, &mut |_| Ok(())).ok()?;
+    was_cut.then_some(refusal)
+}
+
 struct Dump<'a> {
     args: &'a Args,
     disk: OsDisk,
     out: BufWriter<io::StdoutLock<'static>>,
     faults: u32,
+    /// The log that is being shown was cut short.
+    is_cut: bool,
 }
 
 impl Dump<'_> {
@@ -153,12 +167,17 @@ impl Dump<'_> {
                 return if self.faults == before { self.fault(dir, &error) } else { Ok(()) };
             }
         };
+        let cut = cut_short(kind, dir);
+        self.is_cut = cut.is_some();
         for segment in &chain.segments {
             if self.is_released(&segment.path) {
                 self.released(&segment.path)?;
             } else {
                 self.file(&segment.path, segment.limit)?;
             }
+        }
+        if let Some(error) = cut {
+            self.fault(dir, &error)?;
         }
         for path in &chain.superseded {
             self.note(path, "superseded by a newer segment; recovery removes it")?;
@@ -342,7 +361,7 @@ impl Dump<'_> {
             self.note(reader.path(), "a running node has added records since this file was read")?;
         }
         let recycled_from = reader.header().recycled_from;
-        let verdict = match (end.is_damage(), rest_is_zero || grows) {
+        let verdict = match (end.is_damage() || self.is_cut, rest_is_zero || grows) {
             (true, _) => "damaged",
             (false, true) => "clean",
             (false, false) if recycled_from != 0 => "stale",

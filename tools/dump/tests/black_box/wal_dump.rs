@@ -167,6 +167,20 @@ fn damage_in_an_older_segment_is_found_by_its_directory() {
     golden("raft_bad_header.txt", &dump(&header, &["log"]));
 }
 
+#[test]
+fn raft_log_that_was_cut_short_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut writer = open_log(&dir, LogKind::RaftLog);
+    put(&mut writer, 1, 1);
+    writer.close_blocking().unwrap();
+    let segment = dir.path().join("log/0000000000000001.rlog");
+    File::options().write(true).open(segment).unwrap().set_len(100).unwrap();
+    let output = dump(&dir, &["log"]);
+    let text = transcript(&output);
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(text.contains("cut short") && !text.contains("torn write"), "{text}");
+}
+
 /// A segment that a running node releases during the dump is not reported as damaged.
 #[test]
 fn a_segment_that_is_released_while_it_is_shown_is_not_damaged() {
