@@ -26,6 +26,8 @@ const FIRST: &str = "6bc37d919fdc2195577f9407781b53921ebbfe41";
 const SECOND: &str = "70f3bfb7b7ec167ea91647622a915e0d2be1fd28";
 /// Version 0.2.0.
 const THIRD: &str = "3e393a033fe88c973292d58e0d1ffcfcd2effc90";
+/// Version 0.3.0.
+const FOURTH: &str = "26fc368bdb1e7403d640232a5290592c6e88667c";
 
 fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -71,8 +73,8 @@ fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
     cargo.args(["--config", "profile.dev.opt-level=0", "--config", "profile.dev.debug=false"]);
     cargo.args(["--config", "profile.dev.package.crc32c.opt-level=1"]);
-    if commit == THIRD {
-        // Its manifest optimizes these crates, which triples the time to compile them.
+    if [THIRD, FOURTH].contains(&commit) {
+        // Their manifests optimize these crates, which triples the time to compile them.
         for name in ["base", "engine", "env", "node", "proto", "raft", "raft-log", "sstable", "wal"]
         {
             cargo.arg("--config").arg(format!("profile.dev.package.beachdb-{name}.opt-level=0"));
@@ -111,6 +113,12 @@ fn upgrade_from_70f3bfb() {
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
 fn upgrade_from_3e393a0() {
     upgrade_under_load(THIRD, Habits::default(), |_, _| ());
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+fn upgrade_from_26fc368b() {
+    upgrade_under_load(FOURTH, Habits::default(), |_, _| ());
 }
 
 /// Upgrades three nodes one by one, downgrades one, and upgrades it again. `check_mixed` gets the

@@ -252,6 +252,23 @@ ctl member remove 2
 wait_for "the removal" grep -q '^left ' kept/removed/IDENTITY
 crash 7410 7420
 
+# A node that etcd's flag has forced into a new cluster. It was killed while it still had the flag.
+at=127.0.0.1:7400
+with_etcd_flags() { # FLAG…
+  launch forced.log "$BIN/beachd" etcd --data-dir kept/forced --listen-client-urls http://127.0.0.1:7400 "$@"
+  pids[7400]=$!
+  wait_for "the member" answers_ok 127.0.0.1:7400 /health
+}
+with_etcd_flags; ctl put before forced; crash 7400
+with_etcd_flags --force-new-cluster; ctl put after forced; crash 7400
+
+# A node whose log is in another directory. Its links are absolute, so it runs under a fixed path.
+mount --bind kept /mnt
+start /mnt/linked 7400 --raft-dir /mnt/linked-log; ready 7400
+ctl put 'only in the log' yes
+crash 7400
+umount /mnt
+
 for current in kept/*/engine/CURRENT; do
   echo "$current"; "$BIN/manifest_dump" "${current%/*}" | sed -n '/^  state after/,$p' | cut -c1-150
 done

@@ -1,42 +1,74 @@
-//! Formats of 0.3.0 that consist only of names. The tests add them to a released node, because the
-//! links have absolute paths, and so cannot be in an archive.
+//! Formats that consist only of names: the links of `--raft-dir`, and the file `FORCED`.
 
 use super::*;
 use std::os::unix::fs::symlink;
+use testkit::reserve_address;
+
+/// The release has written its links under `/mnt`. This points them at the unpacked copy.
+fn relink(release: &Release) {
+    let log = fs::read_link(release.path("linked/raft")).expect("a link");
+    let owner = release.dir.join(log.strip_prefix("/mnt").unwrap()).with_added_extension("owner");
+    for link in [release.path("linked/raft"), owner] {
+        let target = fs::read_link(&link).expect("a link");
+        fs::remove_file(&link).unwrap();
+        symlink(release.dir.join(target.strip_prefix("/mnt").unwrap()), &link).unwrap();
+    }
+}
 
 /// Guarantee: B10
 #[test]
 fn linked_log_opens_only_for_its_owner() {
-    let release = Release::with("timeline").remove(0);
-    let (data, copy) = (release.path("alone"), release.path("copy"));
-    let log = release.path("beachdb-0123456789abcdef");
-    fs::rename(data.join("raft"), &log).unwrap();
-    symlink(&log, data.join("raft")).unwrap();
-    symlink(&data, release.path("beachdb-0123456789abcdef.owner")).unwrap();
+    for release in Release::with("linked") {
+        relink(&release);
+        let (data, copy) = (release.path("linked"), release.path("copy"));
+        assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
+        let (_, error) = refused(&copy, &[]);
+        assert!(error.contains("belongs to"), "{error}");
 
-    assert!(Command::new("cp").arg("-a").args([&data, &copy]).status().unwrap().success());
-    let (_, error) = refused(&copy, &[]);
-    assert!(error.contains("belongs to"), "{error}");
+        let daemon = Daemon::start(&data, &[]);
+        assert_eq!(ctl(&daemon, &["scan"]), "only in the log\tyes\n");
+    }
+}
 
-    let daemon = Daemon::start(&data, &["--raft-dir", release.dir.to_str().unwrap()]);
-    let mut root = client(daemon.listen, release.login("root")).unwrap();
-    assert_same(&dump(&mut root), &release.contents());
+/// Guarantee: B10
+#[test]
+fn linked_log_opens_at_a_new_mount_point() {
+    for release in Release::with("linked") {
+        let data = release.path("linked");
+        let (_, error) = refused(&data, &[]);
+        assert!(error.contains("is missing; mount its disk"), "{error}");
+
+        let log = release.path("linked-log");
+        let daemon = Daemon::start(&data, &["--raft-dir", log.to_str().unwrap()]);
+        assert_eq!(ctl(&daemon, &["scan"]), "only in the log\tyes\n");
+    }
 }
 
 /// Guarantee: B10
 #[test]
 fn forced_mark_prevents_a_second_recovery() {
-    let release = Release::with("timeline").remove(0);
-    let data = release.path("alone");
-    let is_recovered = || {
-        let identity = || fs::read(data.join("IDENTITY")).unwrap();
-        let before = identity();
-        Daemon::start(&data, &["--forced-by-etcd-flag"]).kill();
-        identity() != before
-    };
+    for release in Release::with("forced") {
+        let data = release.path("forced");
+        let incarnation = || {
+            let identity = fs::read_to_string(data.join("IDENTITY")).unwrap();
+            identity.lines().find(|line| line.starts_with("incarnation")).unwrap().to_owned()
+        };
+        let is_recovered = || {
+            let before = incarnation();
+            let [client, peer, http] = [(); 3].map(|()| reserve_address());
+            let mut command = program(env!("CARGO_BIN_EXE_beachd"));
+            command.args(["etcd", "--force-new-cluster", "--data-dir"]).arg(&data).args([
+                format!("--listen-client-urls=http://{client}"),
+                format!("--listen-peer-urls=http://{peer}"),
+                format!("--listen-metrics-urls=http://{http}"),
+            ]);
+            let daemon = Daemon::spawn(command, &data, client, http);
+            assert_eq!(ctl(&daemon, &["scan"]), "after\tforced\nbefore\tforced\n");
+            incarnation() != before
+        };
 
-    fs::write(data.join("FORCED"), "").unwrap();
-    assert!(!is_recovered());
-    fs::remove_file(data.join("FORCED")).unwrap();
-    assert!(is_recovered());
+        assert!(!is_recovered());
+        fs::remove_file(data.join("FORCED")).expect("the release has written it");
+        assert!(is_recovered());
+    }
 }

@@ -1,6 +1,6 @@
 //! A rolling upgrade under etcd's Go client, from each release with etcd's API.
 
-use super::{SECOND, THIRD, build, restart};
+use super::{FOURTH, SECOND, THIRD, build, restart};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -87,6 +87,12 @@ fn revisions_leases_passwords_and_watches_survive() {
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
 fn etcd_clients_survive_from_3e393a0() {
     upgrade_under_etcdctl(THIRD);
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+fn etcd_clients_survive_from_26fc368b() {
+    upgrade_under_etcdctl(FOURTH);
 }
 
 fn upgrade_under_etcdctl(commit: &str) {
