@@ -4,6 +4,7 @@ pub use crate::directory::import::import_members;
 pub use crate::directory::restore::restore_checkpoint_at;
 pub use crate::directory::seed::Seed;
 pub use crate::directory::target::revision_jump;
+pub use crate::replica::handshake;
 
 use crate::{Action, Origin};
 use beachdb_base::ReplicaId;
@@ -41,9 +42,7 @@ impl From<Action> for Output {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProbeKind {
     /// The cluster wants to add the node.
-    Invitation,
-    /// The same for an initial voter of a restored cluster, which must not serve its own cluster.
-    Claim,
+    Invitation(handshake::Call),
     /// A restored node asks whether this old member is a rival.
     Inquiry,
 }

@@ -65,7 +65,6 @@ use crate::{Action, Bootstrap, NodeState};
 use beachdb_base::{
     ClusterUid, LogIndex, Member, MemberRole, Membership, Nanos, NodeId, ReplicaId,
 };
-use beachdb_proto::internal::SurveyReply;
 use beachdb_raft as raft;
 use std::collections::BTreeMap;
 
@@ -139,28 +138,8 @@ impl Formation {
         self.choice_at.is_some_and(|at| at <= cx.now) && cx.replica.is_blank()
     }
 
-    /// The node's part of the reply to SURVEY.
-    pub fn survey(&mut self, replica: &Replica, now: Nanos) -> SurveyReply {
-        let is_called = replica.lifecycle().claim().is_some()
-            || !replica.cluster_uid().is_none()
-            || replica.peers().linked().values().any(|facts| !facts.blank);
-        let waits = replica.state() == NodeState::Joining && replica.phase() == Phase::Running;
-        SurveyReply {
-            node: replica.id().node.0,
-            cluster: replica.identity().cluster_id.clone(),
-            uid: replica.cluster_uid().0,
-            state: replica.state().name().to_owned(),
-            is_free: waits && replica.is_blank() && !is_called,
-            is_listening: waits && !self.has_listened(now),
-            has_leader: super::inquiry::has_running_cluster(replica),
-            voters: replica.raft().membership().voters().map(|voter| voter.node.0).collect(),
-            awaited: replica.rows().roster().awaited().map(|(node, _)| node.0).collect(),
-            requires_login: replica.requires_login(),
-            has_certificate_logins: false,
-        }
-    }
-
-    fn has_listened(&mut self, now: Nanos) -> bool {
+    /// Whether every member of an existing cluster has had the time to call this node.
+    pub fn has_listened(&mut self, now: Nanos) -> bool {
         if let Listening::For(ns) = self.listening {
             self.listening = Listening::Until(now.plus(ns));
         }

@@ -3,7 +3,7 @@
 //! A node that is restored without a list of members knows no other node from its flags. However,
 //! its backup has the old members. If the node has the address of one of them, it asks the others
 //! whether they are *rivals* before it serves. A rival runs a cluster with the same name, in which
-//! the asking node is no member.
+//! the asking node is no member. The question is a [survey](super::survey).
 //!
 //! | The asked node | Result |
 //! |---|---|
@@ -17,13 +17,12 @@
 //! Invariant: an inquiry never stops a node that serves, because its clients may have written.
 
 use crate::Action;
-use crate::replica::Replica;
 use crate::replica::rows::Replicated;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::limits::NEW_CLUSTER_MS;
-use beachdb_base::{Member, Nanos, NodeId, ReplicaId};
+use beachdb_base::{Member, Nanos, NodeId};
 
 /// The token of an inquiry's handshakes. Those of other probes begin at 1.
 pub(crate) const TOKEN: u64 = 0;
@@ -53,49 +52,6 @@ pub(crate) fn old_members(rows: &Replicated, address: &str) -> Vec<(NodeId, Stri
     if own.is_empty() || address.is_empty() { Vec::new() } else { others }
 }
 
-/// Whether this node belongs to a cluster that has its majority.
-pub(crate) fn has_running_cluster(replica: &Replica) -> bool {
-    let has_majority = replica.is_alone()
-        || replica.raft().leader().is_some()
-        || replica.lifecycle().sends_clients_away();
-    replica.is_member() && has_majority && !replica.state().is_out_of_service()
-}
-
-/// Answers the inquiry of `asker`. Returns whether this node is its rival.
-pub(crate) fn answer(cx: &mut Context, asker: ReplicaId, address: &str) -> bool {
-    let me = cx.replica.id();
-    if asker == me || beachdb_base::planted!(IgnoresInquiries) {
-        return false;
-    }
-
-    // This node may have asked before the other one started, so it cannot wait for its own answer.
-    if cx.replica.lifecycle().is_inquiring() && asker < me {
-        yield_to(cx, asker.node);
-        return false;
-    }
-
-    // The old cluster still has the asking node, even if the restore has changed its number.
-    let is_asker = |member: &Member| {
-        member.replica.node == asker.node
-            || cx.replica.rows().roster().peer_address(member) == address
-    };
-    let mut members = cx.replica.raft().membership().members();
-    let is_old_cluster = members.any(|member| member.replica != me && is_asker(member));
-    if is_old_cluster || !has_running_cluster(&cx.replica) {
-        return false;
-    }
-
-    // Restored data must not yield to a cluster that may be empty.
-    if cx.replica.lifecycle().was_founded_empty() {
-        log::warn!(
-            "cluster: a restored node with the same cluster name has this address in its backup, \
-             and serves clients too; stop the cluster that is obsolete at={address}"
-        );
-        return false;
-    }
-    true
-}
-
 /// The old member at `address` has answered as a rival.
 pub(crate) fn found_rival(cx: &mut Context, rival: NodeId, address: &str) {
     if cx.replica.lifecycle().is_inquiring() {
@@ -109,7 +65,8 @@ pub(crate) fn found_rival(cx: &mut Context, rival: NodeId, address: &str) {
     }
 }
 
-fn yield_to(cx: &mut Context, rival: NodeId) {
+/// The inquiry ends in a conflict.
+pub(super) fn yield_to(cx: &mut Context, rival: NodeId) {
     cx.replica.lifecycle_mut().end_inquiry(Some(rival));
     let reason = barrier::reason(&cx.replica).unwrap_or_default();
     log::error!("cluster: not serving because of a conflict reason={reason:?}");

@@ -49,6 +49,7 @@ pub mod regions;
 pub mod removals;
 pub mod split;
 pub mod state_record;
+pub mod survey;
 pub mod transfers;
 pub mod wire;
 

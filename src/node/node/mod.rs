@@ -2,10 +2,11 @@
 
 use crate::StateMachine;
 use crate::cluster::claims;
-use crate::cluster::{formation, inquiry};
+use crate::cluster::{formation, inquiry, survey};
 use crate::identity::IdentityFile;
 use crate::internal::{OutgoingPulse, Output, ProbeKind, TcpQuality};
 use crate::replica::Phase;
+use crate::replica::handshake::{Call, Receiver};
 use crate::replica::lifecycle::Cause;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
@@ -27,7 +28,7 @@ use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
 };
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Command, Pulse, Refusal};
+use beachdb_proto::internal::{Asker, Command, Pulse, Refusal, SurveyReply};
 use beachdb_raft::{LogStore, Raft, Role};
 
 mod commands;
@@ -87,9 +88,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         if token == inquiry::TOKEN {
             ProbeKind::Inquiry
         } else if awaited.any(|(_, entry)| entry.address == address) {
-            ProbeKind::Claim
+            ProbeKind::Invitation(Call::InvitationWithClaim)
         } else {
-            ProbeKind::Invitation
+            ProbeKind::Invitation(Call::Invitation)
         }
     }
 
@@ -107,17 +108,26 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.lifecycle().awaits_inquiry()
     }
 
-    /// Whether its cluster serves clients, so a restored cluster that lists this node must wait.
+    /// The state on which the reply to HELLO depends.
     #[doc(hidden)]
     #[must_use]
-    pub fn has_serving_cluster(&self) -> bool {
-        inquiry::has_running_cluster(&self.router.cx.replica) && self.state() != NodeState::Restored
-    }
+    pub fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver {
+        let replica = &self.router.cx.replica;
+        let mut listed: Vec<NodeId> = self.wants_links().map(|(node, _)| node).collect();
+        listed.push(replica.id().node);
+        listed.sort_unstable();
 
-    /// Takes the inquiry of a node with this cluster's name. Returns whether this one is its rival.
-    #[doc(hidden)]
-    pub fn answer_inquiry(&mut self, asker: ReplicaId, address: &str) -> bool {
-        inquiry::answer(&mut self.router.cx, asker, address)
+        Receiver {
+            state: replica.state(),
+            is_blank: replica.is_blank(),
+            list: self.list_check(),
+            listed,
+            has_members: !replica.raft().membership().is_empty(),
+            is_new: replica.lifecycle().has_founded_recently(now),
+            has_serving_cluster: survey::has_running_cluster(replica)
+                && replica.state() != NodeState::Restored,
+            has_derived_number,
+        }
     }
 
     /// Reports that a handshake has found a rival. Call it before the end of that handshake.
@@ -128,14 +138,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         } else {
             self.router.cx.replica.lifecycle_mut().found_listed_rival(now, address);
         }
-    }
-
-    /// Whether this process has recently founded or formed its cluster.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_founded_recently(&self) -> bool {
-        let replica = &self.router.cx.replica;
-        replica.lifecycle().has_founded_recently(replica.env().clock.now())
     }
 
     /// Reports that the directory has a seed whose data has this hash. Call it before the first
@@ -152,10 +154,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cluster.formation.is_seed_due(&self.router.cx)
     }
 
-    /// The reply to SURVEY, without the driver's settings.
+    /// The reply to SURVEY, without the driver's settings. Only an inquiry has an `asker`.
     #[doc(hidden)]
-    pub fn survey(&mut self, now: Nanos) -> proto::internal::SurveyReply {
-        self.router.cluster.formation.survey(&self.router.cx.replica, now)
+    pub fn survey(&mut self, now: Nanos, asker: Option<&Asker>) -> SurveyReply {
+        self.router.cx.now = now;
+        survey::answer(&mut self.router.cx, &mut self.router.cluster.formation, asker)
     }
 
     /// The advice for a node that requires logins, although no admin exists.

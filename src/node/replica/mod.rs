@@ -59,6 +59,7 @@ mod core;
 pub mod disk;
 
 mod dating;
+pub mod handshake;
 pub mod jobs;
 pub mod lifecycle;
 pub mod log_store;

@@ -13,7 +13,7 @@ mod description;
 mod reply;
 
 pub use crate::peer::pulse::{FEATURE_PULSES, Pulse};
-pub use crate::peer::survey::{Founding, Survey, SurveyReply};
+pub use crate::peer::survey::{Asker, Founding, Survey, SurveyReply};
 pub use command::{Command, History, Operation, TxnCommand, WatchCommand};
 pub use description::{
     Description, ListedUser, MemberList, RosterLine, Subject, Summary, UserList,

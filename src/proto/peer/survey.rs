@@ -14,6 +14,19 @@ const OPCODE: u8 = 0x53;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Survey {
     pub found: Option<Founding>,
+    /// The restored node that looks for a rival.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub asker: Option<Asker>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Asker {
+    pub node: u64,
+    pub incarnation: u64,
+    /// The name of its cluster.
+    pub cluster: String,
+    /// Its peer address.
+    pub address: String,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -41,6 +54,9 @@ pub struct SurveyReply {
     pub awaited: BTreeSet<u64>,
     pub requires_login: bool,
     pub has_certificate_logins: bool,
+    /// `None` if the question had no asker, or if the node is too old to know that field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_rival: Option<bool>,
 }
 
 impl Survey {
@@ -76,4 +92,17 @@ fn encode(opcode: u8, body: &impl Serialize, out: &mut Vec<u8>) -> Result<(), En
 fn decode<T: DeserializeOwned>(opcode: u8, frame: &[u8]) -> Option<T> {
     let (header, body) = frame.split_first_chunk::<HEADER_BYTES>()?;
     if parse_header(header).opcode == opcode { serde_json::from_slice(body).ok() } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn question_without_an_asker_is_that_of_older_versions() {
+        let mut bytes = Vec::new();
+        Survey::default().encode(&mut bytes).unwrap();
+        assert_eq!(&bytes[HEADER_BYTES..], br#"{"found":null}"#);
+        assert_eq!(Survey::decode(&bytes), Some(Survey::default()));
+    }
 }

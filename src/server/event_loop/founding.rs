@@ -13,7 +13,7 @@ pub(super) fn answer_survey(cx: &mut Context, token: usize, survey: Survey) -> R
     let node = cx.service.node_mut();
     let reply = match survey.found {
         None => {
-            let mut reply = node.survey(cx.now);
+            let mut reply = node.survey(cx.now, survey.asker.as_ref());
             reply.has_certificate_logins =
                 cx.settings.tls.verifies_clients() && !cx.settings.rules.ignores_names;
             Ok(reply)

@@ -87,6 +87,7 @@ use beachdb_node::internal::Output;
 use beachdb_node::{Action, Event, Origin};
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Reply;
+use beachdb_proto::internal::Survey;
 use client_table::Clients;
 use draining::Stopping;
 use logins::Logins;
@@ -516,14 +517,12 @@ impl EventLoop {
                 Happened::Pulse { from, pulse, is_returned } => {
                     self.cx.service.node_mut().receive_pulse(read_at, from, pulse, is_returned);
                 }
-                Happened::Inquiry { token, asker, address } => {
-                    let is_rival = self.cx.service.node_mut().answer_inquiry(asker, &address);
-                    self.cx.peers.answer_inquiry(read_at, token, is_rival);
-                }
                 Happened::Rival { node, address } => {
                     self.cx.service.node_mut().found_rival(read_at, node, address)
                 }
-                Happened::Offered(_) | Happened::Survey { .. } if self.stopping.is_asked() => {}
+                Happened::Offered(_)
+                | Happened::Survey { survey: Survey { asker: None, .. }, .. }
+                    if self.stopping.is_asked() => {}
                 Happened::Survey { token, survey } => {
                     founding::answer_survey(&mut self.cx, token, survey)?
                 }

@@ -5,6 +5,7 @@ use crate::peers::Standing;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::internal::Output;
+use beachdb_node::internal::handshake::Receiver;
 use beachdb_node::{EngineMachine, Event, NodeState};
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Command;
@@ -94,12 +95,8 @@ impl Standing for Node {
         self.state()
     }
 
-    fn is_established(&self) -> bool {
-        self.has_members() && !self.has_founded_recently()
-    }
-
-    fn has_serving_cluster(&self) -> bool {
-        self.has_serving_cluster()
+    fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver {
+        self.receiver(now, has_derived_number)
     }
 
     fn proven_address(&self, node: NodeId) -> &str {

@@ -20,6 +20,7 @@ use beachdb_base::recorder::{TraceEvent, TraceRing};
 use beachdb_base::trace::Stage;
 use beachdb_base::{ClusterUid, NodeId, ReplicaId, SequenceNumber, Term};
 use beachdb_env::{Clock, Env, sim};
+use beachdb_node::internal::handshake::Receiver;
 use beachdb_node::{Bootstrap, NodeConfig};
 use beachdb_proto::Response;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
@@ -162,6 +163,19 @@ impl Service for Scripted {
 }
 
 impl Standing for Scripted {
+    fn receiver(&self, _: Nanos, has_derived_number: bool) -> Receiver {
+        Receiver {
+            state: self.state(),
+            is_blank: false,
+            list: 0,
+            listed: Vec::new(),
+            has_members: false,
+            is_new: false,
+            has_serving_cluster: false,
+            has_derived_number,
+        }
+    }
+
     fn has_members(&self) -> bool {
         false
     }

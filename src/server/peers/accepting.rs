@@ -1,32 +1,18 @@
 //! The listener of the peer port, and the reply to HELLO. Both sides log the reason of a refusal.
 //!
-//! | The sender of HELLO | Reply |
-//! |---|---|
-//! | has no version in common with this node | `BAD_VERSION` |
-//! | has a different cluster name, or the same name and a different uid | `WRONG_CLUSTER` |
-//! | is about to form a cluster with a different `--initial-cluster` | `WRONG_CLUSTER` |
-//! | is about to form a cluster, while this node waits to be added to one | `WRONG_CLUSTER` |
-//! | wants to add this node, which is about to found a cluster | `WRONG_CLUSTER` |
-//! | has this node's id | `DUPLICATE_NODE` |
-//! | meant to dial a different node | `WRONG_NODE` |
-//! | exceeds a [connection limit](super::places) | `TOO_MANY_CONNECTIONS` |
-//!
-//! Any other HELLO is accepted. The field `known` of the reply has the sender's incarnation in the
-//! membership, so both sides can log a changed disk.
-//!
-//! A node that is not a member is accepted too, because a new node must talk to the members that
-//! add it. Its messages reach Raft, which counts only members.
+//! The node's [`handshake`] decides about a HELLO. This module only adds the
+//! [connection limits](super::places). The field `known` of the reply has the sender's incarnation
+//! in the membership, so both sides can log a changed disk.
 
-use super::claims::INQUIRY;
-use super::clusters::may_meet;
 use super::{Happened, Kind, Peers, Standing};
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::PeerLink;
-use beachdb_base::{Nanos, NodeId};
+use beachdb_base::Nanos;
 use beachdb_env::net::Stream;
+use beachdb_node::internal::handshake::{self, Report, Verdict};
 use beachdb_proto::internal::SurveyReply;
-use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
+use beachdb_proto::peer::{Lane, PeerHello};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use std::net::SocketAddr;
 
@@ -96,14 +82,16 @@ impl Peers {
         hello: PeerHello,
         standing: &dyn Standing,
     ) {
-        if hello.features & INQUIRY != 0 && hello.cluster == self.me.cluster {
-            let (asker, address) = (hello.replica, hello.peer_address);
-            return self.happened.push(Happened::Inquiry { token, asker, address });
-        }
+        // The node learns why it was called, even if the link is refused.
+        let receiver = standing.receiver(now, self.has_derived_number);
+        let Verdict { report, answer } = handshake::judge(&self.me, &receiver, &hello);
+        self.happened.extend(report.map(|report| match report {
+            Report::Claimed(member) => Happened::Claimed { member, by: hello.cluster_uid },
+            Report::Offered(node) => Happened::Offered(node),
+        }));
 
         let known = standing.known(hello.replica.node);
-        let answer = self.take_purpose(&hello, standing).and_then(|()| {
-            self.check_hello(&hello, standing)?;
+        let answer = answer.and_then(|()| {
             self.supersede(now, token, &hello);
             self.find_place(now, &hello.replica, standing)
         });
@@ -122,19 +110,7 @@ impl Peers {
             );
         }
         *from = Some(hello.clone());
-        let welcome = PeerWelcome {
-            version: PEER_PROTOCOL_VERSION,
-            features: self.me.features,
-            replica: self.me.replica,
-            blank: standing.is_blank(),
-            known,
-            cluster_uid: self.me.cluster_uid,
-            cluster: self.me.cluster.clone(),
-            peer_address: self.me.peer_address.clone(),
-            client_address: self.me.client_address.clone(),
-            software: super::dialing::software(),
-        };
-        socket.link.welcome(now, welcome);
+        socket.link.welcome(now, handshake::welcome(&self.me, receiver.is_blank, known));
         self.mark_dirty(token);
         let node = hello.replica;
         let lane = hello.lane.name();
@@ -153,95 +129,6 @@ impl Peers {
         if hello.lane == Lane::Raft {
             self.dialed_by(now, &hello, known);
         }
-    }
-
-    fn check_hello(&self, hello: &PeerHello, standing: &dyn Standing) -> Result<(), ErrorReply> {
-        let me = &self.me;
-        let refused = |code, message| Err(ErrorReply::new(code, Effect::NotApplied, message));
-        if hello.common_version().is_none() {
-            let min = hello.min_version;
-            let max = hello.max_version;
-            return refused(
-                ErrorCode::BadVersion,
-                format!(
-                    "the connecting node supports peer protocol versions {min} to {max}, but node {} uses version {PEER_PROTOCOL_VERSION}",
-                    me.replica.node
-                ),
-            );
-        }
-        if hello.cluster != me.cluster {
-            return refused(
-                ErrorCode::WrongCluster,
-                format!(
-                    "node {} belongs to cluster {}, but the connecting node belongs to cluster {}: correct --cluster-id or the address",
-                    me.replica.node, me.cluster, hello.cluster
-                ),
-            );
-        }
-        if hello.replica == me.replica {
-            return refused(
-                ErrorCode::DuplicateNode,
-                format!(
-                    "node {} connected to itself: correct the address of the other node",
-                    me.replica.node
-                ),
-            );
-        }
-        if hello.replica.node == me.replica.node {
-            return refused(
-                ErrorCode::DuplicateNode,
-                format!(
-                    "two nodes have the node id {}: incarnations {:016x} and {:016x}; give one of them another --node-id",
-                    me.replica.node, me.replica.incarnation, hello.replica.incarnation
-                ),
-            );
-        }
-        let here = (me.cluster_uid, self.blank);
-        let there = (hello.cluster_uid, hello.blank);
-        if !may_meet(here, there) {
-            let message = self.other_cluster("the connecting node", hello.cluster_uid);
-            return refused(ErrorCode::WrongCluster, message);
-        }
-        let list = standing.list();
-        if hello.list != 0 && list != 0 && hello.list != list {
-            let mut nodes = vec![me.replica.node];
-            standing.each_wanted(&mut |node, _| nodes.push(node));
-            nodes.sort_unstable();
-            let nodes: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-            return refused(
-                ErrorCode::WrongCluster,
-                format!(
-                    "node {} and the connecting node, node {}, were started with different nodes in --initial-cluster: here {}; give \
-                     every node the same list. After etcdutl snapshot restore, all also need the same snapshot",
-                    me.replica.node,
-                    hello.replica.node,
-                    nodes.join(", ")
-                ),
-            );
-        }
-        // This node may have discarded the data of the same cluster that the others are about to
-        // form again, empty.
-        if hello.list != 0 && list == 0 && self.blank {
-            return refused(
-                ErrorCode::WrongCluster,
-                format!(
-                    "node {0} does not form a new cluster with node {1}: it waits to be added to an existing cluster (--join), or gave up \
-                     its data (beachd rejoin). To make a new cluster from what is left of a lost one, use beachd recover. If there was no \
-                     cluster, start node {0} on an empty directory with --initial-cluster",
-                    me.replica.node, hello.replica.node
-                ),
-            );
-        }
-        if hello.wanted.0 != 0 && hello.wanted != me.replica.node {
-            return refused(
-                ErrorCode::WrongNode,
-                format!(
-                    "this is node {}, but node {} was expected: correct the address of node {}",
-                    me.replica.node, hello.wanted, hello.wanted
-                ),
-            );
-        }
-        Ok(())
     }
 
     /// Closes the replica's earlier connection on the same lane, which is normally dead. If live

@@ -24,8 +24,7 @@
 //! - After a start, to each address in that list whose number belongs to no member. Under etcd's
 //!   flags, these numbers are hashes of the new addresses. A wrong node refuses the call.
 
-use super::claims::{CLAIM, INQUIRY, INVITATION, RIVAL, UNPROVEN};
-use super::clusters::may_meet;
+use super::compat;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
 use super::tcp_meter::TcpMeter;
@@ -37,11 +36,13 @@ use crate::peers::link::PeerLink;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
-use beachdb_base::{LogIndex, Member, MemberRole, Nanos, NodeId, ReplicaId};
+use beachdb_base::{LogIndex, Member, Nanos, NodeId, ReplicaId};
 use beachdb_node::internal::ProbeKind;
-use beachdb_node::{Event, LOG_FEATURES, PeerFacts};
+use beachdb_node::internal::handshake::{self, Call};
+use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
+use beachdb_proto::internal::{Survey, SurveyReply};
+use beachdb_proto::peer::{Lane, PeerHello, PeerWelcome};
 use beachdb_raft::Message;
 use std::collections::VecDeque;
 use std::io;
@@ -63,8 +64,10 @@ const KERNEL_UNSENT_BYTES: u32 = 32 << 10;
 const BULK_IDLE_NS: u64 = 10_000_000_000;
 /// The delays between attempts to connect.
 const REDIAL: Backoff = Backoff::from_nanos(50_000_000, MAX_REDIAL_NS);
-/// A blank node listens for longer than this before it founds a cluster.
-pub(super) const MAX_REDIAL_NS: u64 = 1_000_000_000;
+const MAX_REDIAL_NS: u64 = 1_000_000_000;
+/// A blank node listens for this long before it founds a cluster. Each running member dials a
+/// missing one within this time.
+pub const LISTEN_NS: u64 = MAX_REDIAL_NS * 3 / 2;
 /// A connection that was up for this long counts as stable. After its end, the backoff starts over,
 /// and the next attempt is logged.
 const STABLE_NS: u64 = 2_000_000_000;
@@ -75,11 +78,6 @@ const INTRODUCTION_NS: u64 = 5_000_000_000;
 
 /// How often an introduction is repeated if its connection was opened and then closed.
 const INTRODUCTION_RETRIES: u32 = 4;
-
-/// The program and its version, for people.
-pub(super) fn software() -> String {
-    concat!("beachd ", env!("CARGO_PKG_VERSION")).to_owned()
-}
 
 /// What a connection is dialed for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -328,6 +326,8 @@ pub struct Introduction {
     token: Option<usize>,
     /// The present attempt has reached the node.
     has_connected: bool,
+    /// The node has ignored the asker in a survey, so it gets the inquiry of 0.3.0.
+    is_older: bool,
     retries: u32,
     deadline: Nanos,
 }
@@ -357,6 +357,7 @@ impl Peers {
             addresses: VecDeque::new(),
             token: None,
             has_connected: false,
+            is_older: false,
             retries: 0,
             deadline: now.plus(INTRODUCTION_NS),
         };
@@ -576,33 +577,12 @@ impl Peers {
     }
 
     fn connect(&mut self, now: Nanos, purpose: Purpose, address: SocketAddr) {
-        let (lane, wanted) = match purpose {
-            Purpose::Lane(node, lane) => (lane, node),
-            Purpose::Introduction(id) => {
-                (Lane::Raft, self.introductions.get(&id).map_or(NodeId::ZERO, |i| i.node))
-            }
-        };
         if let Purpose::Lane(node, Lane::Raft) = purpose
             && let Some(peer) = self.peers.get_mut(&node)
         {
             peer.slot_mut(Lane::Raft).death_watch.dialing(address);
         }
-        let hello = PeerHello {
-            min_version: PEER_PROTOCOL_VERSION,
-            max_version: PEER_PROTOCOL_VERSION,
-            lane,
-            features: self.me.features | self.purpose_bit(purpose),
-            replica: self.me.replica,
-            wanted,
-            blank: self.blank,
-            list: self.list,
-            cluster_uid: self.me.cluster_uid,
-            cluster: self.me.cluster.clone(),
-            peer_address: self.me.peer_address.clone(),
-            client_address: self.me.client_address.clone(),
-            software: software(),
-        };
-        let link = PeerLink::dialed(now, hello);
+        let Some(link) = self.new_link(now, purpose) else { return };
         let sent_uid = self.me.cluster_uid;
         let kind = Kind::Dialed { purpose, connected: false, sent_uid };
         // The address before its name was resolved.
@@ -640,25 +620,38 @@ impl Peers {
         }
     }
 
-    /// The bit of HELLO that states why this node calls. A guessed address is never claimed.
-    fn purpose_bit(&self, purpose: Purpose) -> u64 {
-        let node = match purpose {
-            Purpose::Lane(node, _) => node,
-            Purpose::Introduction(id) => {
-                return match self.introductions.get(&id).map(|it| it.kind) {
-                    Some(ProbeKind::Inquiry) => INQUIRY,
-                    Some(ProbeKind::Claim) => INVITATION | CLAIM,
-                    Some(ProbeKind::Invitation) | None => INVITATION,
-                };
-            }
+    /// A link with its first frame, unless the introduction has ended.
+    fn new_link(&self, now: Nanos, purpose: Purpose) -> Option<PeerLink> {
+        let hello = |lane, wanted, call| {
+            let hello = handshake::hello(&self.me, (self.blank, self.list), lane, wanted, call);
+            PeerLink::dialed(now, hello)
         };
-        let Some(peer) = self.peers.get(&node) else { return 0 };
+        let introduction = match purpose {
+            Purpose::Lane(node, lane) => return Some(hello(lane, node, self.call_to(node))),
+            Purpose::Introduction(id) => self.introductions.get(&id)?,
+        };
+
+        Some(match introduction.kind {
+            ProbeKind::Invitation(call) => hello(Lane::Raft, introduction.node, call),
+            ProbeKind::Inquiry if introduction.is_older => {
+                PeerLink::dialed(now, compat::inquiry(&self.me, introduction.node))
+            }
+            ProbeKind::Inquiry => {
+                let survey = Survey { found: None, asker: Some(handshake::asker(&self.me)) };
+                PeerLink::surveying(now, &survey)
+            }
+        })
+    }
+
+    /// Why this node dials a peer. A guessed address is never claimed.
+    fn call_to(&self, node: NodeId) -> Call {
+        let Some(peer) = self.peers.get(&node) else { return Call::Plain };
         let is_guess =
             peer.elsewhere.as_ref().is_some_and(|at| self.list_of_start.get(&node) != Some(at));
         if !peer.is_claimed || is_guess {
-            return 0;
+            return Call::Plain;
         }
-        if peer.address() == peer.proven { CLAIM } else { CLAIM | UNPROVEN }
+        Call::claim(peer.address(), &peer.proven)
     }
 
     /// Checks whether the TCP handshake of a dialed connection is complete.
@@ -703,35 +696,24 @@ impl Peers {
         purpose: Purpose,
         welcome: PeerWelcome,
     ) {
-        if let Err(why) = self.check_welcome(purpose, &welcome) {
-            return self.close(now, token, &why);
-        }
         if !self.is_current(purpose, token) {
             return self.close(now, token, "another connection has replaced this one");
         }
-        let replica = welcome.replica;
-        let Some(address) = self.dialed_address(purpose).map(str::to_owned) else { return };
-        let advertised = Some(welcome.peer_address).filter(|advertised| !advertised.is_empty());
-        let facts = PeerFacts {
-            replica,
-            cluster: welcome.cluster_uid,
-            blank: welcome.blank,
-            known: welcome.known,
-            features: welcome.features,
-            peer_address: advertised.unwrap_or_else(|| address.clone()),
-            client_address: welcome.client_address,
+        let wanted = match purpose {
+            Purpose::Lane(node, _) => node,
+            Purpose::Introduction(id) => self.introductions[&id].node,
         };
+        let Some(address) = self.dialed_address(purpose).map(str::to_owned) else { return };
+        let facts = match handshake::take_welcome(&self.me, self.blank, (wanted, &address), welcome)
+        {
+            Ok(facts) => facts,
+            Err(why) => return self.close(now, token, &why),
+        };
+
+        let replica = facts.replica;
         match purpose {
             Purpose::Introduction(id) => {
-                // A probe without a number is for a planned member. The removed member at this
-                // address may still run, and its operator is about to delete its data.
-                let is_planned =
-                    self.introductions.get(&id).is_some_and(|it| it.node == NodeId::ZERO);
-                let newcomer = match is_planned && !facts.blank {
-                    true => Err("it has data; start it on an empty directory".to_owned()),
-                    false => self.newcomer(facts),
-                };
-                self.answer_introduction(now, id, newcomer);
+                self.answer_introduction(now, id, handshake::newcomer(&self.me, wanted, facts));
             }
             Purpose::Lane(node, lane) => {
                 let Some(peer) = self.peers.get_mut(&node) else { return };
@@ -752,74 +734,38 @@ impl Peers {
         }
     }
 
-    /// Turns the node that answered into a new member. A node with the history of a different
-    /// cluster is refused, because it would lose that history or fail on its committed entries.
-    fn newcomer(&self, facts: PeerFacts) -> Result<Member, String> {
-        if facts.features & LOG_FEATURES != LOG_FEATURES {
-            return Err(
-                "its version does not support features that this cluster may use: upgrade it first"
-                    .to_owned(),
-            );
+    /// The survey of an inquiry was answered.
+    pub(super) fn inquiry_answered(
+        &mut self,
+        now: Nanos,
+        token: usize,
+        id: u64,
+        reply: &SurveyReply,
+    ) {
+        let Some(introduction) = self.introductions.get_mut(&id) else { return };
+        if let Some(is_rival) = reply.is_rival {
+            return self.end_without_member(now, id, is_rival, "an inquiry makes no member".into());
         }
-        if !facts.blank && facts.known != self.me.replica.incarnation {
-            if facts.cluster == self.me.cluster_uid {
-                return Err(format!(
-                    "its data is from before node {} became a member, so it was a member of this cluster itself and was removed: run \
-                     beachd rejoin there, and add it again",
-                    self.me.replica
-                ));
-            }
-            return Err(
-                "it has data of its own that does not come from this cluster; start it with --join and an empty --data-dir"
-                    .to_owned(),
-            );
-        }
-        Ok(Member {
-            replica: facts.replica,
-            role: MemberRole::Learner,
-            peer_address: facts.peer_address,
-            client_address: facts.client_address,
-        })
+
+        // The end of the connection makes the introduction dial again.
+        introduction.is_older = true;
+        self.close(now, token, "the node needs the inquiry of 0.3.0");
     }
 
-    fn check_welcome(&self, purpose: Purpose, welcome: &PeerWelcome) -> Result<(), String> {
-        if welcome.version != PEER_PROTOCOL_VERSION {
-            return Err(format!(
-                "it chose peer protocol version {}, but this node uses version {PEER_PROTOCOL_VERSION}",
-                welcome.version
-            ));
-        }
-        if welcome.cluster != self.me.cluster {
-            return Err(format!(
-                "it belongs to cluster {}, but this node belongs to cluster {}: correct --cluster-id or the address",
-                welcome.cluster, self.me.cluster
-            ));
-        }
-        let here = (self.me.cluster_uid, self.blank);
-        let there = (welcome.cluster_uid, welcome.blank);
-        if !may_meet(here, there) {
-            return Err(self.other_cluster("the other node", welcome.cluster_uid));
-        }
-        match purpose {
-            Purpose::Lane(node, _) if welcome.replica.node != node => {
-                Err(format!("it is node {}, but node {node} was expected", welcome.replica.node))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Any refusal ends an inquiry, but only a rival's refusal ends a claim. After other refusals,
-    /// the introduction is retried.
+    /// Any refusal ends an inquiry, but only a rival's refusal ends an invitation. After other
+    /// refusals, the introduction is retried.
     pub(super) fn introduction_refused(&mut self, now: Nanos, id: u64, error: &ErrorReply) {
-        let Some(Introduction { kind, node, address, .. }) = self.introductions.get(&id) else {
-            return;
-        };
-        if error.code == RIVAL {
-            self.happened.push(Happened::Rival { node: *node, address: address.clone() });
-        } else if *kind != ProbeKind::Inquiry {
-            return;
+        let is_rival = error.code == handshake::RIVAL;
+        if is_rival || self.introductions.get(&id).is_some_and(|it| it.kind == ProbeKind::Inquiry) {
+            self.end_without_member(now, id, is_rival, error.to_string());
         }
-        self.answer_introduction(now, id, Err(error.to_string()));
+    }
+
+    fn end_without_member(&mut self, now: Nanos, id: u64, is_rival: bool, why: String) {
+        if is_rival && let Some(Introduction { node, address, .. }) = self.introductions.get(&id) {
+            self.happened.push(Happened::Rival { node: *node, address: address.clone() });
+        }
+        self.answer_introduction(now, id, Err(why));
     }
 
     fn answer_introduction(&mut self, now: Nanos, id: u64, result: Result<Member, String>) {

@@ -28,6 +28,7 @@ mod tests;
 
 pub use outbound::{Class, NotTaken};
 
+use super::compat;
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
 use beachdb_proto::internal::{Pulse, Survey, SurveyReply};
@@ -91,6 +92,8 @@ enum Stage {
 pub enum Received {
     /// A question in place of HELLO. It needs [`PeerLink::answer_survey`] or a refusal.
     Survey(Survey),
+    /// The reply to this node's question.
+    SurveyReply(SurveyReply),
     /// The peer dialed us: answer with [`PeerLink::welcome`] or [`PeerLink::refuse`].
     Hello(PeerHello),
     /// The peer answered our HELLO: the link is up.
@@ -148,6 +151,8 @@ pub struct PeerLink {
     dropped_at: Option<Nanos>,
     /// The reply to PING.
     pong: PeerPong,
+    /// The peer has asked its question with a HELLO, so it expects a refusal.
+    is_older_inquiry: bool,
 }
 
 impl PeerLink {
@@ -167,6 +172,7 @@ impl PeerLink {
             round_trip_ns: None,
             dropped_at: None,
             pong: PeerPong::default(),
+            is_older_inquiry: false,
         }
     }
 
@@ -174,6 +180,14 @@ impl PeerLink {
     pub fn dialed(now: Nanos, hello: PeerHello) -> Self {
         let mut link = Self::new(now, Side::Dialed);
         link.send_control(now, &PeerFrame::Hello(hello));
+        link
+    }
+
+    /// A link that this node dials for one question.
+    pub fn surveying(now: Nanos, survey: &Survey) -> Self {
+        let mut link = Self::new(now, Side::Dialed);
+        let queued = link.out.push(Class::Urgent, 1_024, |out| survey.encode(out).is_ok());
+        queued.expect("a new link has room for its first frame");
         link
     }
 
@@ -242,6 +256,12 @@ impl PeerLink {
                 received.push(Received::Survey(survey));
                 continue;
             }
+            if (self.side, self.stage) == (Side::Dialed, Stage::Greeting)
+                && let Some(reply) = SurveyReply::decode(&frame)
+            {
+                received.push(Received::SurveyReply(reply));
+                continue;
+            }
             let frame = peer::decode(frame).map_err(|e| self.nonsense(now, e.reply()))?;
             self.take(now, frame, received)?;
         }
@@ -279,7 +299,9 @@ impl PeerLink {
         match (self.side, self.stage, frame) {
             (Side::Accepted, Stage::Greeting, PeerFrame::Hello(hello)) => {
                 self.stage = Stage::Judging;
-                received.push(Received::Hello(hello));
+                let survey = compat::survey_in(&hello);
+                self.is_older_inquiry = survey.is_some();
+                received.push(survey.map_or(Received::Hello(hello), Received::Survey));
             }
             (Side::Dialed, Stage::Greeting, PeerFrame::Welcome(welcome)) => {
                 self.enter(now, Stage::Up);
@@ -351,6 +373,9 @@ impl PeerLink {
 
     /// Sends the reply; then the link ends.
     pub fn answer_survey(&mut self, now: Nanos, reply: &SurveyReply) {
+        if self.is_older_inquiry {
+            return self.refuse(now, compat::refusal(reply));
+        }
         self.close_with(now, |out| reply.encode(out).is_ok());
     }
 

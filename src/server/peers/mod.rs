@@ -16,9 +16,9 @@
 //! | `dialing` | Which nodes to dial, when, and at which address; the reply to HELLO |
 //! | `deaths` | Detects that the process of a peer has died |
 //! | `names` | Name resolution, members first |
-//! | `accepting` | The listener, and the checks of HELLO |
+//! | `accepting` | The listener, and the reply to HELLO |
 //! | `places` | The limits on connections and memory, for members and for other nodes |
-//! | `claims` | Why a node calls: to reach a member, or to add one |
+//! | `compat` | The inquiry of 0.3.0 |
 //! | `clusters` | Keeps the nodes of different clusters apart |
 //! | `pulses` | The frames by which members compare their health |
 //! | `reports` | The frames for the page |
@@ -41,7 +41,8 @@
 //! - Tokens are never reused while the process lives (four billion connections), so a late event
 //!   never reaches another connection.
 //!
-//! This module does not interpret Raft's messages, and does not decide the membership.
+//! This module does not interpret Raft's messages, and does not decide the membership. The rules of
+//! the handshake are the node's ([`handshake`]).
 
 /// Logs a line, with the arguments of `format!`, unless the same line was logged recently. The log
 /// limits the lines of each call in the source. This is therefore a macro, so that a frequent line
@@ -55,8 +56,8 @@ macro_rules! log_once {
 }
 
 mod accepting;
-mod claims;
 mod clusters;
+mod compat;
 mod deaths;
 mod dialing;
 mod link;
@@ -68,7 +69,8 @@ mod reports;
 mod status;
 mod tcp_meter;
 
-pub use claims::LISTEN_NS;
+pub use dialing::LISTEN_NS;
+pub use handshake::Me;
 
 use crate::clients::client::ShortReads;
 use crate::net::listeners::Listeners;
@@ -78,6 +80,7 @@ use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
 use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
+use beachdb_node::internal::handshake::{self, Receiver};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::internal::{Pulse, Survey};
@@ -102,23 +105,6 @@ pub const LISTEN: usize = 3;
 const FIRST: usize = 1 << 16;
 const END: usize = 1 << 32;
 
-/// The identity that this node sends in handshakes.
-#[derive(Clone, Debug)]
-pub struct Me {
-    /// The node id and the incarnation.
-    pub replica: ReplicaId,
-    /// The cluster's name.
-    pub cluster: String,
-    /// The cluster that it belongs to.
-    pub cluster_uid: ClusterUid,
-    /// Where peers reach it.
-    pub peer_address: String,
-    /// Where clients reach it.
-    pub client_address: String,
-    /// As in [`PeerFacts`].
-    pub features: u64,
-}
-
 /// The state of the node that handshakes and dialing need.
 pub trait Standing {
     /// Whether this node is blank: it has not voted, nor acknowledged an entry.
@@ -136,14 +122,8 @@ pub trait Standing {
     fn state(&self) -> NodeState {
         NodeState::Serving
     }
-    /// Whether it belongs to a cluster that it has not founded recently.
-    fn is_established(&self) -> bool {
-        self.has_members()
-    }
-    /// Whether its cluster serves clients.
-    fn has_serving_cluster(&self) -> bool {
-        false
-    }
+    /// The state on which the reply to HELLO depends.
+    fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver;
     /// The last address at which a member is known to have answered; empty for other nodes.
     fn proven_address(&self, _node: NodeId) -> &str {
         ""
@@ -169,8 +149,6 @@ pub enum Happened {
     Claimed { member: NodeId, by: ClusterUid },
     /// A pulse has arrived. It `is_returned` if this node has dialed the link.
     Pulse { from: ReplicaId, pulse: Pulse, is_returned: bool },
-    /// A restored node looks for a rival. The loop must call [`Peers::answer_inquiry`].
-    Inquiry { token: usize, asker: ReplicaId, address: String },
     /// The loop must call [`Peers::answer_survey`].
     Survey { token: usize, survey: Survey },
     /// This node's own inquiry or claim has found a rival.
@@ -308,6 +286,11 @@ impl Peers {
     /// Sets the certificates for new connections. `None` turns TLS off.
     pub fn set_tls(&mut self, tls: Option<PeerTls>) {
         self.tls = tls;
+    }
+
+    /// This node's number is the hash of its address.
+    pub const fn set_derived_number(&mut self) {
+        self.has_derived_number = true;
     }
 
     /// Sets further addresses at which members are dialed if they do not answer at their address in
@@ -539,6 +522,12 @@ impl Peers {
                 self.reports.insert((from.replica.node, frame.is_request()), frame);
             }
             (Received::Survey(survey), _) => self.happened.push(Happened::Survey { token, survey }),
+            (
+                Received::SurveyReply(reply),
+                Kind::Dialed { purpose: Purpose::Introduction(id), .. },
+            ) => {
+                self.inquiry_answered(now, token, *id, &reply);
+            }
             (Received::Pulse(pulse), _) => self.take_pulse(token, pulse),
             (Received::Part | Received::Report(_), _) => {}
             // The link takes each of these only after the handshake that decides it.

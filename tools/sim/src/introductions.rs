@@ -1,12 +1,14 @@
 //! The handshake in which a leader asks the node at an address for its identity, before it adds
-//! that node. The refusals are those of `server::peers`.
+//! that node. The rules are those of [`handshake`].
 
-use super::links::{may_meet, standing};
+use super::links::{hello_of, me};
 use super::slot::Item;
 use super::world::{Core, What, World};
 use beachdb_base::{Member, MemberRole, NodeId, ReplicaId};
-use beachdb_node::NodeState;
 use beachdb_node::internal::ProbeKind;
+use beachdb_node::internal::handshake::{self, Call};
+use beachdb_node::testing::internal::handshake as describe;
+use beachdb_proto::internal::Asker;
 
 /// The longest time that a handshake takes, or that its failure takes.
 const HANDSHAKE_NS: u64 = 100_000_000;
@@ -34,7 +36,7 @@ impl Core {
         self.after(delay, What::Introduction(Introduction { slot, life, token, node, address }));
     }
 
-    /// The slot of the node that reads the HELLO, if it has the same cluster name.
+    /// The slot of the node that reads the HELLO.
     fn reach(&self, introduction: &Introduction) -> Result<usize, &'static str> {
         let from = &self.slots[introduction.slot];
         let to = self.slots.iter().find(|s| s.flags.peer_address == introduction.address);
@@ -47,18 +49,14 @@ impl Core {
         {
             return Err("the connection timed out");
         }
-        if from.flags.cluster_name != to.flags.cluster_name {
-            return Err("it belongs to a different cluster");
-        }
         Ok(to.number)
     }
 
-    fn inquire(&mut self, introduction: &Introduction, slot: usize) {
-        let asker = self.slots[introduction.slot].replica;
-        let address = self.slots[introduction.slot].flags.peer_address.clone();
-        let is_rival =
-            self.slots[slot].host.node_mut().is_some_and(|it| it.answer_inquiry(asker, &address));
-        if is_rival {
+    fn inquire(&mut self, introduction: &Introduction, slot: usize, asker: &Asker) {
+        let asked = &mut self.slots[slot];
+        let now = asked.clock.local(self.now);
+        let reply = asked.host.node_mut().map(|node| node.survey(now, Some(asker)));
+        if reply.is_some_and(|reply| reply.is_rival == Some(true)) {
             self.report_rival(introduction);
         }
         self.plan_turn(slot);
@@ -80,59 +78,48 @@ impl World {
     pub(super) fn finish_introduction(&mut self, introduction: &Introduction) {
         let Introduction { slot, life, token, .. } = *introduction;
         if self.core.is(slot, life) {
-            let result = self.identify(introduction).map_err(str::to_owned);
+            let result = self.identify(introduction);
             self.core.give(slot, Item::Introduced { token, result });
         }
     }
 
-    fn identify(&mut self, introduction: &Introduction) -> Result<Member, &'static str> {
+    fn identify(&mut self, introduction: &Introduction) -> Result<Member, String> {
         let slot = self.core.reach(introduction)?;
         let (from, to) = (&self.core.slots[introduction.slot], &self.core.slots[slot]);
         let (leader, node) = from.node().zip(to.node()).ok_or("the connection was refused")?;
-        let by = leader.cluster();
+        let has_same_name = from.flags.cluster_name == to.flags.cluster_name;
 
-        let kind = leader.probe_kind(introduction.token, &introduction.address);
-        if kind == ProbeKind::Inquiry {
-            self.observer.inquired(&from.view(), &to.view());
-            self.core.inquire(introduction, slot);
-            return Err("an inquiry is always refused");
-        }
-
-        let is_invited = kind == ProbeKind::Claim;
-        if !may_meet(standing(leader), standing(node)) {
-            if is_invited {
-                let planned = ReplicaId { incarnation: 0, ..to.replica };
-                self.observer.dialed(&to.view(), by, &voter(planned));
-                if node.has_serving_cluster() {
-                    self.core.report_rival(introduction);
-                }
-                self.core.claim(slot, NodeId::ZERO, by);
-                self.core.plan_turn(slot);
+        let ProbeKind::Invitation(call) =
+            leader.probe_kind(introduction.token, &introduction.address)
+        else {
+            if has_same_name {
+                self.observer.inquired(&from.view(), &to.view());
             }
-            return Err("it belongs to a different cluster");
-        }
-
-        let may_found = node.state() == NodeState::Blank;
-        let is_planned = introduction.node == NodeId::ZERO;
-        if may_found && !is_invited {
-            return Err("it is about to found a cluster");
-        }
-        let knows_leader = node.raft().membership().replica(leader.replica()).is_some();
-        if !node.is_blank() && (is_planned || !knows_leader) {
-            return Err("it has data");
-        }
-
-        let member = Member {
-            replica: node.replica(),
-            role: MemberRole::Learner,
-            peer_address: node.config().peer_address.clone(),
-            client_address: node.config().client_address.clone(),
+            self.core.inquire(introduction, slot, &handshake::asker(&me(leader)));
+            return Err("an inquiry makes no member".into());
         };
-        if may_found {
-            self.core.claim(slot, member.replica.node, by);
-            self.core.plan_turn(slot);
+        if has_same_name && call == Call::InvitationWithClaim && !node.is_blank() {
+            let planned = ReplicaId { incarnation: 0, ..to.replica };
+            self.observer.dialed(&to.view(), leader.cluster(), &voter(planned));
         }
-        Ok(member)
+
+        // Both frames describe their senders before the HELLO has any effect.
+        let (inviter, is_blank) = (me(leader), leader.is_blank());
+        let hello = hello_of(leader, introduction.node, call);
+        let known = describe(node, inviter.replica.node).known;
+        let welcome = handshake::welcome(&me(node), node.is_blank(), known);
+        let answer = self.core.judge(slot, &hello, (node.is_blank(), node.list_check()));
+        self.core.plan_turn(slot);
+
+        if let Err(refusal) = answer {
+            if refusal.code == handshake::RIVAL {
+                self.core.report_rival(introduction);
+            }
+            return Err(refusal.message);
+        }
+        let dialed = (introduction.node, introduction.address.as_str());
+        let facts = handshake::take_welcome(&inviter, is_blank, dialed, welcome)?;
+        handshake::newcomer(&inviter, introduction.node, facts)
     }
 }
 

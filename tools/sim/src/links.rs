@@ -22,7 +22,7 @@
 //! - A connection of an earlier incarnation is not closed by the next one: what it carried may
 //!   still arrive.
 //!
-//! What it does not do: bytes and versions (`server::peers` has its own tests of those).
+//! It decides nothing: the rules are those of [`handshake`], which the server calls too.
 
 use super::api;
 use super::flags::peer_address;
@@ -33,8 +33,11 @@ use super::world::{Core, What, World};
 use beachdb_base::{ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::Random;
 use beachdb_env::sim::SimRandom;
-use beachdb_node::testing::internal::handshake;
+use beachdb_node::internal::handshake::{self, Call, Me, Report, may_meet};
+use beachdb_node::testing::internal::handshake as describe;
 use beachdb_node::{Bootstrap, Event, FEATURES, NodeConfig, PeerFacts};
+use beachdb_proto::ErrorReply;
+use beachdb_proto::peer::{Lane, PeerHello};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 
@@ -58,16 +61,10 @@ pub struct Hello {
     from: usize,
     life: u64,
     session: u64,
-    replica: ReplicaId,
-    cluster: ClusterUid,
-    blank: bool,
-    cluster_name: &'static str,
-    peer_address: String,
+    frame: PeerHello,
     /// The member that the dialer's membership has at the dialed address, unless the dialer has
     /// left its cluster.
     expected: Option<Member>,
-    /// Whether the dialer claims that address for this member.
-    claims: bool,
 }
 
 /// What happens to connections.
@@ -121,19 +118,28 @@ pub struct Links {
     nodes: usize,
     links: Vec<Link>,
     sessions: u64,
-    /// What each slot's node was at the beginning of its turn: its cluster, and whether it is
-    /// blank.
-    standing: Vec<(ClusterUid, bool)>,
+    /// What each slot's node was at the beginning of its turn: whether it is blank, and its list.
+    standing: Vec<(bool, u32)>,
     random: SimRandom,
 }
 
-/// Whether nodes of these clusters may talk; as in `server::peers`.
-pub(super) fn may_meet(one: (ClusterUid, bool), other: (ClusterUid, bool)) -> bool {
-    let is_free = |(cluster, blank): (ClusterUid, bool)| cluster.is_none() && blank;
-    one.0 == other.0 || is_free(one) || is_free(other)
+/// The identity in the handshakes of a node.
+pub(super) fn me(node: &SimNode) -> Me {
+    Me {
+        replica: node.replica(),
+        cluster: node.identity().cluster_id.clone(),
+        cluster_uid: node.cluster(),
+        peer_address: node.config().peer_address.clone(),
+        client_address: node.config().client_address.clone(),
+        features: node.config().features(),
+    }
 }
 
-pub(super) fn standing(node: &SimNode) -> (ClusterUid, bool) {
+pub(super) fn hello_of(node: &SimNode, wanted: NodeId, call: Call) -> PeerHello {
+    handshake::hello(&me(node), (node.is_blank(), node.list_check()), Lane::Raft, wanted, call)
+}
+
+fn standing(node: &SimNode) -> (ClusterUid, bool) {
     (node.cluster(), node.is_blank())
 }
 
@@ -250,7 +256,7 @@ impl Core {
     /// A turn begins.
     pub(super) fn links_turn(&mut self, slot: usize) {
         if let (Some(links), Some(node)) = (self.links.as_mut(), self.slots[slot].node()) {
-            links.standing[slot] = standing(node);
+            links.standing[slot] = (node.is_blank(), node.list_check());
         }
     }
 
@@ -261,7 +267,7 @@ impl Core {
         to: usize,
         (cluster, blank): (ClusterUid, bool),
     ) -> Option<PeerFacts> {
-        Some(PeerFacts { cluster, blank, ..handshake(self.slots[slot].node()?, node_of(to)) })
+        Some(PeerFacts { cluster, blank, ..describe(self.slots[slot].node()?, node_of(to)) })
     }
 
     /// Whether the node of `slot` wants a link to `to`, and knows its current address. The address
@@ -293,18 +299,14 @@ impl Core {
             expected = node.raft().membership().member(node_of(to)).cloned();
         }
 
-        Hello {
-            from: slot,
-            life: dialer.life,
-            session,
-            replica: node.replica(),
-            cluster: node.cluster(),
-            blank: node.is_blank(),
-            cluster_name: dialer.flags.cluster_name,
-            peer_address: dialer.flags.peer_address.clone(),
-            expected,
-            claims: node.claims(node_of(to), address),
-        }
+        let call = match node.raft().membership().member(node_of(to)) {
+            Some(member) if node.claims(node_of(to), address) => {
+                Call::claim(address, &member.peer_address)
+            }
+            _ => Call::Plain,
+        };
+        let frame = hello_of(node, node_of(to), call);
+        Hello { from: slot, life: dialer.life, session, frame, expected }
     }
 
     fn dial(&mut self, slot: usize, life: u64) {
@@ -336,26 +338,41 @@ impl Core {
         self.link_event(pause, LinkEvent::Dial { slot, life });
     }
 
-    /// The cluster `by` calls the node of this slot as its member.
-    pub(super) fn claim(&mut self, slot: usize, member: NodeId, by: ClusterUid) {
+    /// The node of this slot reads a HELLO, as it was when the turn began.
+    pub(super) fn judge(
+        &mut self,
+        slot: usize,
+        hello: &PeerHello,
+        (is_blank, list): (bool, u32),
+    ) -> Result<(), ErrorReply> {
         let s = &mut self.slots[slot];
-        if let Some(node) = s.host.node_mut() {
-            node.claimed(s.clock.local(self.now), member, by);
+        let now = s.clock.local(self.now);
+        let node = s.host.node_mut().expect("only a running node reads");
+        let receiver = handshake::Receiver { is_blank, list, ..node.receiver(now, false) };
+
+        let verdict = handshake::judge(&me(node), &receiver, hello);
+        match verdict.report {
+            Some(Report::Claimed(member)) => node.claimed(now, member, hello.cluster_uid),
+            Some(Report::Offered(_)) => unreachable!("no number is derived from an address"),
+            None => {}
         }
+        verdict.answer
     }
 
     /// The answer to HELLO says what this node was when the turn began.
     fn welcome(&mut self, slot: usize, hello: &Hello) {
-        let Hello { from, life, session, replica, cluster, blank, .. } = *hello;
+        let Hello { from, life, session, frame: PeerHello { replica, .. }, .. } = *hello;
         let here = self.slots[slot].life;
-        let Some(node) = self.slots[slot].node() else { return };
-        let now = node.cluster();
-        let Some(links) = self.links.as_mut() else { return };
-        let (_, was_blank) = links.standing[slot];
-        if !may_meet((now, was_blank), (cluster, blank)) {
+        let Some(now) = self.slots[slot].node().map(SimNode::cluster) else { return };
+        let Some((was_blank, list)) = self.links.as_ref().map(|it| it.standing[slot]) else {
+            return;
+        };
+        if self.judge(slot, &hello.frame, (was_blank, list)).is_err() {
             return;
         }
-        links.link(from, slot).reported.clone_from(&hello.peer_address);
+
+        let Some(links) = self.links.as_mut() else { return };
+        links.link(from, slot).reported.clone_from(&hello.frame.peer_address);
         let accepted = &mut links.link(from, slot).accepted;
         accepted.retain(|(_, of, life)| *of != replica && *life == here);
         accepted.push((session, replica, here));
@@ -577,18 +594,13 @@ impl World {
         }
     }
 
-    /// HELLO is read. Its claim counts even if the handshake is refused for a different uid.
+    /// HELLO is read.
     pub(super) fn take_hello(&mut self, slot: usize, hello: &Hello) {
         let s = &self.core.slots[slot];
-        if hello.cluster_name != s.flags.cluster_name {
-            return;
-        }
-
-        if let Some(member) = &hello.expected {
-            self.observer.dialed(&s.view(), hello.cluster, member);
-        }
-        if hello.claims {
-            self.core.claim(slot, node_of(slot), hello.cluster);
+        if let Some(member) = &hello.expected
+            && hello.frame.cluster == s.flags.cluster_name
+        {
+            self.observer.dialed(&s.view(), hello.frame.cluster_uid, member);
         }
         self.core.welcome(slot, hello);
     }

@@ -1,0 +1,180 @@
+//! The rules of the handshake as tables. Node 2 dials node 1.
+
+use super::*;
+use crate::FEATURES;
+
+const OURS: ClusterUid = ClusterUid(0xa);
+const THEIRS: ClusterUid = ClusterUid(0xb);
+
+fn me(node: u64, cluster_uid: ClusterUid) -> Me {
+    Me {
+        replica: ReplicaId { node: NodeId(node), incarnation: 10 * node },
+        cluster: "beach".into(),
+        cluster_uid,
+        peer_address: format!("n{node}:1"),
+        client_address: format!("n{node}:0"),
+        features: FEATURES,
+    }
+}
+
+/// The kinds of node that read a HELLO.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Kind {
+    Founding,
+    Forming,
+    Joining,
+    NewlyFounded,
+    Serving,
+    Leaderless,
+}
+use Kind::*;
+
+fn receiver(kind: Kind, has_derived_number: bool) -> (Me, Receiver) {
+    let has_members = matches!(kind, NewlyFounded | Serving | Leaderless);
+    let node = Receiver {
+        state: match kind {
+            Founding => NodeState::Blank,
+            Forming => NodeState::Forming,
+            Joining => NodeState::Joining,
+            NewlyFounded | Serving => NodeState::Serving,
+            Leaderless => NodeState::Replaying,
+        },
+        is_blank: !has_members,
+        list: if matches!(kind, Founding | Forming) { 12 } else { 0 },
+        listed: vec![NodeId(1), NodeId(2)],
+        has_members,
+        is_new: kind == NewlyFounded,
+        has_serving_cluster: matches!(kind, NewlyFounded | Serving),
+        has_derived_number,
+    };
+    (me(1, if has_members { OURS } else { ClusterUid::NONE }), node)
+}
+
+fn call(from: ClusterUid, wanted: u64, call: Call) -> PeerHello {
+    hello(&me(2, from), (from.is_none(), 0), Lane::Raft, NodeId(wanted), call)
+}
+
+fn refusal(verdict: Verdict) -> Option<ErrorCode> {
+    verdict.answer.err().map(|error| error.code)
+}
+
+#[test]
+fn hello_is_refused_by_the_table() {
+    use ErrorCode::*;
+    let member = call(OURS, 1, Call::Plain);
+    let blank = call(ClusterUid::NONE, 1, Call::Plain);
+    let twin = ReplicaId { node: NodeId(1), incarnation: 99 };
+    let rows = [
+        (Serving, member.clone(), None),
+        (Serving, blank.clone(), None),
+        (Joining, member.clone(), None),
+        (Serving, PeerHello { min_version: 2, max_version: 3, ..member.clone() }, Some(BadVersion)),
+        (Serving, PeerHello { cluster: "other".into(), ..member.clone() }, Some(WrongCluster)),
+        (
+            Serving,
+            PeerHello { replica: me(1, OURS).replica, ..member.clone() },
+            Some(DuplicateNode),
+        ),
+        (Serving, PeerHello { replica: twin, ..member }, Some(DuplicateNode)),
+        (Serving, call(THEIRS, 1, Call::Plain), Some(WrongCluster)),
+        (Serving, PeerHello { blank: false, ..blank.clone() }, Some(WrongCluster)),
+        (Serving, PeerHello { list: 13, ..blank.clone() }, None),
+        (Forming, PeerHello { list: 12, ..blank.clone() }, None),
+        (Forming, PeerHello { list: 13, ..blank.clone() }, Some(WrongCluster)),
+        (Joining, PeerHello { list: 12, ..blank }, Some(WrongCluster)),
+        (Serving, call(OURS, 3, Call::Plain), Some(WrongNode)),
+        (Joining, call(THEIRS, 0, Call::Invitation), None),
+        (Founding, call(THEIRS, 1, Call::Invitation), Some(WrongCluster)),
+        (Founding, call(THEIRS, 0, Call::Plain), Some(WrongCluster)),
+        (Founding, call(THEIRS, 0, Call::InvitationWithClaim), None),
+        (Serving, call(THEIRS, 0, Call::InvitationWithClaim), Some(RIVAL)),
+        (Serving, call(OURS, 0, Call::InvitationWithClaim), None),
+        (Leaderless, call(THEIRS, 0, Call::InvitationWithClaim), Some(WrongCluster)),
+    ];
+    for (kind, hello, expected) in rows {
+        let (me, node) = receiver(kind, false);
+        assert_eq!(refusal(judge(&me, &node, &hello)), expected, "{kind:?} reads {hello:?}");
+    }
+}
+
+#[test]
+fn calls_are_reported_by_the_table() {
+    let claimed = |member| Some(Report::Claimed(NodeId(member)));
+    let offered = |number| Some(Report::Offered(NodeId(number)));
+    // The receiver, whether its number is derived, the call, and the expected node.
+    let rows = [
+        (Founding, false, Call::Plain, 1, None),
+        (Founding, false, Call::Claim, 1, claimed(1)),
+        (Founding, false, Call::Claim, 3, None),
+        (Founding, true, Call::Claim, 3, claimed(3)),
+        (Serving, false, Call::Claim, 1, claimed(1)),
+        (Founding, false, Call::UnprovenClaim, 1, claimed(1)),
+        (NewlyFounded, false, Call::UnprovenClaim, 1, claimed(1)),
+        (Serving, false, Call::UnprovenClaim, 1, None),
+        (Serving, false, Call::Invitation, 1, None),
+        (Founding, true, Call::InvitationWithClaim, 3, claimed(1)),
+        (Serving, false, Call::InvitationWithClaim, 1, claimed(0)),
+        (Joining, false, Call::Invitation, 3, None),
+        (Joining, true, Call::Invitation, 3, offered(3)),
+        (Joining, true, Call::InvitationWithClaim, 3, offered(3)),
+        (Joining, true, Call::Invitation, 0, None),
+        (Founding, true, Call::Invitation, 3, None),
+    ];
+    for (kind, is_derived, purpose, wanted, expected) in rows {
+        let (me, node) = receiver(kind, is_derived);
+        let hello = call(THEIRS, wanted, purpose);
+        let report = judge(&me, &node, &hello).report;
+        assert_eq!(report, expected, "{kind:?}, {is_derived}, {purpose:?}, {wanted}");
+
+        let foreign = PeerHello { cluster: "other".into(), ..hello };
+        assert_eq!(judge(&me, &node, &foreign).report, None, "another name has no say");
+    }
+}
+
+#[test]
+fn welcome_is_checked_by_the_table() {
+    let member = welcome(&me(1, OURS), false, 20);
+    let rows = [
+        (member.clone(), 1, Ok("n1:1")),
+        (member.clone(), 0, Ok("n1:1")),
+        (PeerWelcome { peer_address: String::new(), ..member.clone() }, 1, Ok("dialed:1")),
+        (welcome(&me(1, ClusterUid::NONE), true, 0), 1, Ok("n1:1")),
+        (member.clone(), 3, Err("node 3 was expected")),
+        (PeerWelcome { version: 2, ..member.clone() }, 1, Err("version 2")),
+        (PeerWelcome { cluster: "other".into(), ..member }, 1, Err("--cluster-id")),
+        (welcome(&me(1, THEIRS), false, 20), 1, Err("with the same name")),
+    ];
+    for (welcome, wanted, expected) in rows {
+        match (take_welcome(&me(2, OURS), false, (NodeId(wanted), "dialed:1"), welcome), expected) {
+            (Ok(facts), Ok(address)) => assert_eq!(facts.peer_address, address),
+            (Err(why), Err(part)) => assert!(why.contains(part), "{why}"),
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn newcomers_are_checked_by_the_table() {
+    let leader = me(2, OURS);
+    let facts = |uid: ClusterUid, known| {
+        let welcome = welcome(&me(1, uid), uid.is_none(), known);
+        take_welcome(&me(2, uid), false, (NodeId(1), ""), welcome).unwrap()
+    };
+    let blank = facts(ClusterUid::NONE, 0);
+    let rows = [
+        (blank.clone(), 1, None),
+        (blank.clone(), 0, None),
+        (facts(OURS, 20), 1, None),
+        (facts(OURS, 20), 0, Some("it has data;")),
+        (facts(OURS, 0), 1, Some("beachd rejoin")),
+        (facts(THEIRS, 0), 1, Some("does not come from this cluster")),
+        (PeerFacts { features: 1, ..blank }, 1, Some("upgrade it first")),
+    ];
+    for (facts, wanted, expected) in rows {
+        match (newcomer(&leader, NodeId(wanted), facts), expected) {
+            (Ok(member), None) => assert_eq!(member.role, MemberRole::Learner),
+            (Err(why), Some(part)) => assert!(why.contains(part), "{why}"),
+            other => panic!("{other:?}"),
+        }
+    }
+}
