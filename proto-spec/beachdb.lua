@@ -367,6 +367,13 @@ fields({{"uint8", "pulse.flags", "Health", base.HEX,
 table.insert(LAYOUTS[0x52], {7})
 table.insert(LAYOUTS[0x52], {1, "flags", "pulse.flags"})
 
+-- NOTICE has none either. Its membership is not decoded.
+PEER_OPCODES[0x54] = "NOTICE"
+fields({{"uint64", "notice.applied", "Applied index"}, {"uint64", "notice.removed_at", "Index of the removal"},
+  {"bool", "notice.leads", "Sender leads"}, {"bytes", "notice.members", "Membership"}})
+LAYOUTS[0x54] = {{8, "applied", "notice.applied"}, {8, "removed_at", "notice.removed_at"}, {7},
+  {1, "leads", "notice.leads"}, {"value", "members", "notice.members"}}
+
 -- The bodies of SURVEY are JSON.
 fields({{"string", "survey.json", "JSON"}})
 for opcode, name in pairs({[0x53] = "SURVEY", [0xd3] = "SURVEY reply"}) do

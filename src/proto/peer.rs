@@ -26,6 +26,7 @@
 
 mod decode;
 mod encode;
+pub(crate) mod notice;
 pub(crate) mod pulse;
 mod report;
 pub(crate) mod survey;

@@ -62,7 +62,7 @@ features! {
         pub transfers: Transfers,
         pub claims: Claims,
         pub inquiry: Inquiry,
-        removals: Removals,
+        pub removals: Removals,
         record: StateRecord,
         pub maintenance: Maintenance,
         pub backups: Backups,
@@ -174,7 +174,9 @@ impl Cluster {
         term: Term,
         proposal: &Proposal,
     ) {
-        self.removals.take_notice(cx, from, term, proposal);
+        if let Some(notice) = removals::compat::notice_in(term, proposal) {
+            self.removals.take_notice(cx, from, notice);
+        }
         self.members.take_announcement(cx, from, proposal);
     }
 
@@ -219,6 +221,7 @@ impl Cluster {
         self.formation.end_turn(cx, requests);
         self.members.end_turn(cx, requests);
         self.backups.end_turn(cx);
+        self.removals.follow_members(cx);
         self.record.end_turn(cx);
     }
 }

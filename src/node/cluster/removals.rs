@@ -4,43 +4,57 @@
 //! finds its own removal in its log. Any other removed member keeps dialing its old peers, and
 //! learns of it from them:
 //!
-//! - Each member sends a *notice* with its applied membership to the linked nodes of its cluster
-//!   that are not members.
-//! - A replaced member gets no notice, because its number belongs to its successor. It counts the
-//!   voters whose handshakes name another incarnation.
+//! - Each member sends a [`Notice`] to the linked nodes of its cluster that are not members.
+//! - A replaced member is not dialed, because its number belongs to its successor. It gets the
+//!   notice on its own connection. It also counts the handshakes that name another incarnation.
 //!
 //! Invariant: a node's absence from one peer's membership never removes it. That peer may lag, or
 //! run on a disk image from before the node was added. The node needs the committed removal of its
 //! incarnation, or the same report from [most other voters](are_most_other_voters).
 
+use crate::replica::Replica;
 use crate::replica::apply::Applied;
+use crate::replica::jobs::JobOwner;
 use crate::replica::lifecycle::Removal;
 use crate::replica::rows::Outcome;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use crate::requests::writes::forwarding;
-use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
+use beachdb_base::{LogIndex, Nanos, ReplicaId};
+use beachdb_env::{Completion, IoResult, Lane};
+use beachdb_proto::internal::{FEATURE_NOTICES, Notice};
 use beachdb_raft::Raft;
-use beachdb_raft::message::Proposal;
+use former_members::FormerMembers;
 use std::collections::BTreeMap;
+
+pub mod compat;
+mod former_members;
 
 /// The time between two notices to the same node.
 const REPEAT_NS: u64 = 1_000_000_000;
-/// The *run* in the notice of a leader. A follower sends 0.
-const FROM_LEADER: u64 = 1;
 /// No fact about a link is older than this, because a link ends after 3 s without a reply to PING.
 const FACTS_AGE_NS: u64 = 5_000_000_000;
 
 /// The notices that this node sends and receives.
 #[derive(Debug, Default)]
 pub(crate) struct Removals {
+    former: FormerMembers,
     /// `None` while no linked node needs a notice.
     next_notice: Option<Nanos>,
+    /// The notices that the driver has yet to take.
+    outgoing: Vec<(ReplicaId, Notice)>,
     /// The last notice of each voter: when it arrived, and the sender's applied index.
     received: BTreeMap<ReplicaId, (Nanos, LogIndex)>,
 }
 
+/// The sender's side.
 impl Removals {
+    /// Reads the former members from the data directory. Blocks.
+    pub fn resume(&mut self, replica: &Replica) -> IoResult<()> {
+        let (disk, dir) = (&*replica.env().disk, &replica.config().dir);
+        self.former = FormerMembers::read(disk, dir, replica.cluster_uid())?;
+        Ok(())
+    }
+
     /// The links or the members have changed.
     pub fn review(&mut self, cx: &Context) {
         if non_members(cx).next().is_some() {
@@ -48,61 +62,83 @@ impl Removals {
         }
     }
 
+    /// Records the removals that were applied, even as part of a snapshot.
+    pub fn follow_members(&mut self, cx: &mut Context) {
+        let Some(applied) = cx.replica.rows().members() else { return };
+        if !self.former.follow(cx.replica.id(), applied) {
+            return;
+        }
+
+        let file = self.former.to_file(cx.replica.cluster_uid());
+        let disk = cx.replica.env().disk.clone();
+        let dir = cx.replica.config().dir.clone();
+        let job = move || file.write(&*disk, &dir);
+        cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, job);
+    }
+
+    /// The notice for a replica of this cluster, unless it may be a member.
+    fn notice_for(&self, replica: &Replica, to: ReplicaId) -> Option<Notice> {
+        // The notice needs the newest membership of this term to be committed.
+        let (applied, term) = replica.machine().applied();
+        let members = replica.raft().membership();
+        let is_settled = term == replica.raft().term() && applied >= replica.membership_index();
+        if !is_settled || !replica.is_member() || members.replica(to).is_some() {
+            return None;
+        }
+
+        Some(Notice {
+            term,
+            applied,
+            removed_at: self.former.removed_at(to),
+            is_from_leader: replica.leads(),
+            members: Some(members.clone()),
+        })
+    }
+
+    /// The notice for a replica whose number now belongs to another incarnation.
+    pub fn notice_of_replacement(&self, replica: &Replica, to: ReplicaId) -> Option<Notice> {
+        replica.raft().membership().member(to.node)?;
+        Some(Notice { members: None, ..self.notice_for(replica, to)? })
+    }
+
+    pub fn take_outgoing(&mut self) -> Vec<(ReplicaId, Notice)> {
+        std::mem::take(&mut self.outgoing)
+    }
+
     fn send_notices(&mut self, cx: &mut Context) {
         let receivers: Vec<ReplicaId> = non_members(cx).collect();
         self.next_notice = (!receivers.is_empty()).then(|| cx.now.plus(REPEAT_NS));
 
-        // The notice needs the newest membership of this term to be committed.
-        let (applied, term) = cx.replica.machine().applied();
-        if term != cx.replica.raft().term()
-            || applied < cx.replica.membership_index()
-            || !cx.replica.is_member()
-        {
-            return;
-        }
-        let members = cx.replica.raft().membership().to_entry();
-        let run = if cx.replica.leads() { FROM_LEADER } else { 0 };
+        self.outgoing.clear();
         for to in receivers {
-            forwarding::send(cx, (to, term), (run, 0), vec![members.clone()]);
+            let Some(notice) = self.notice_for(&cx.replica, to) else { continue };
+            if cx.replica.peers().has_feature(to, FEATURE_NOTICES) == Some(true) {
+                self.outgoing.push((to, notice));
+            } else {
+                compat::send(cx, to, &notice);
+            }
         }
     }
+}
 
-    /// Takes a PROPOSE without a number, which may be a notice.
-    pub fn take_notice(
-        &mut self,
-        cx: &mut Context,
-        from: ReplicaId,
-        term: Term,
-        notice: &Proposal,
-    ) {
-        let [entry] = &notice.batches[..] else { return };
-        let Some(Ok(members)) = Membership::from_entry(entry) else { return };
-        if members.replica(cx.replica.id()).is_some() {
+/// The receiver's side.
+impl Removals {
+    /// Takes a notice from a node of this cluster.
+    pub fn take_notice(&mut self, cx: &mut Context, from: ReplicaId, notice: Notice) {
+        if !is_current(&cx.replica, &notice) {
             return;
         }
 
-        // The sender must know the entry that has added this node. If this log lacks that entry,
-        // only the present leader is certain to have it. A leader of a later term has all committed
-        // entries.
-        let raft = cx.replica.raft();
-        let is_newer = notice.applied >= cx.replica.membership_index();
-        let is_from_leader = notice.run == FROM_LEADER && term >= raft.term();
-        let is_current = is_newer && (cx.replica.is_member() || is_from_leader)
-            || is_from_leader && term > raft.term();
-        if !is_current {
-            return;
-        }
-
-        // This node's own leader has just replicated to it, so that leader has committed the removal.
-        let is_own_leader = raft.leader() == Some(from) && term == raft.term();
-        let at = if is_own_leader || beachdb_base::planted!(OneNoticeRemoves) {
+        let at = if proves_removal(cx.replica.raft(), from, &notice)
+            || beachdb_base::planted!(OneNoticeRemoves)
+        {
             notice.applied
         } else if let Some(at) = self.count(cx, from, notice.applied) {
             at
         } else {
             return;
         };
-        cx.replica.lifecycle_mut().removed(Removal { at, members: Some(members) });
+        cx.replica.lifecycle_mut().removed(Removal { at, members: notice.members });
     }
 
     /// Counts a notice. If most other voters agree, returns an index that all of them have applied.
@@ -128,6 +164,31 @@ fn non_members(cx: &Context) -> impl Iterator<Item = ReplicaId> {
         linked.filter(|facts| !facts.blank && facts.cluster == cx.replica.cluster_uid());
     let members = cx.replica.raft().membership();
     with_data.map(|facts| facts.replica).filter(|replica| members.replica(*replica).is_none())
+}
+
+/// Whether the sender has come far enough to know the entry that has added this node.
+fn is_current(replica: &Replica, notice: &Notice) -> bool {
+    if notice.members.as_ref().is_some_and(|members| members.replica(replica.id()).is_some()) {
+        return false;
+    }
+
+    // If this log lacks that entry, only the present leader is certain to have it. A leader of a
+    // later term has all committed entries.
+    let own_term = replica.raft().term();
+    let is_newer = notice.applied >= replica.membership_index();
+    let is_from_leader = notice.is_from_leader && notice.term >= own_term;
+    is_newer && (replica.is_member() || is_from_leader) || is_from_leader && notice.term > own_term
+}
+
+/// Whether a notice shows the committed removal of this incarnation.
+fn proves_removal(raft: &Raft, from: ReplicaId, notice: &Notice) -> bool {
+    // An old disk image may remember a removal after which this replica was added again.
+    if let Some(removed_at) = notice.removed_at {
+        return raft.membership_at(raft.commit()).is_none_or(|(set_at, _)| *set_at <= removed_at);
+    }
+
+    // An older version names no entry. But this node's own leader has just replicated to it.
+    raft.leader() == Some(from) && notice.term == raft.term()
 }
 
 /// Whether `reports` holds for most of the other voters. A single voter is never enough, even in a
@@ -176,9 +237,16 @@ impl Feature for Removals {
         }
     }
 
+    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
+        if let Err(error) = *done.output.downcast::<IoResult<()>>().expect("the job's output") {
+            log::warn!("cluster: cannot record a former member error={:?}", error.to_string());
+        }
+    }
+
     fn applied(&mut self, cx: &mut Context, entry: &Applied) {
-        if matches!(entry.outcome, Outcome::Changed { index, .. } if index == cx.replica.membership_index())
-        {
+        let Outcome::Changed { index, .. } = entry.outcome else { return };
+        self.follow_members(cx);
+        if index == cx.replica.membership_index() {
             self.review(cx);
         }
     }

@@ -182,6 +182,20 @@ impl Cluster {
             Some(message)
         });
         self.carry_pulses();
+        self.carry_notices();
+    }
+
+    fn carry_notices(&mut self) {
+        let now = self.now();
+        for from in self.running() {
+            let sender = self.replica(from);
+            for (to, notice) in self.driver(from).node.take_notices() {
+                if self.is_up(to.node.0) && !self.cuts.contains(&(from, to.node.0)) {
+                    let node = &mut self.driver(to.node.0).node;
+                    node.receive_notice(now, sender, node.cluster(), notice);
+                }
+            }
+        }
     }
 
     fn carry_pulses(&mut self) {

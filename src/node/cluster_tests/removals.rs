@@ -2,6 +2,8 @@
 
 use super::*;
 use beachdb_env::sim::SimDisk;
+use beachdb_proto::internal::FEATURE_NOTICES;
+use beachdb_raft::message::{Body, Message, Proposal};
 
 fn grow(cluster: &mut Cluster, leader: u64, node: u64, life: u64) {
     cluster.join(node, life);
@@ -12,11 +14,14 @@ fn grow(cluster: &mut Cluster, leader: u64, node: u64, life: u64) {
     cluster.pass(500);
 }
 
-/// Every node learns what the others know about it now.
-fn shake_hands(cluster: &mut Cluster) {
+/// Every node learns what the others know about it now. With `features` 0, they seem to be 0.3.0.
+fn shake_hands(cluster: &mut Cluster, features: u64) {
     for node in cluster.running() {
         for other in cluster.others(node) {
-            let facts = testing::internal::handshake(cluster.node(other), NodeId(node));
+            // The links of this harness carry no uid.
+            let mut facts = testing::internal::handshake(cluster.node(other), NodeId(node));
+            facts.cluster = cluster.node(node).cluster();
+            facts.features |= features;
             cluster.driver(node).event(Event::PeerUp(facts));
         }
     }
@@ -46,8 +51,20 @@ fn spread_notices(cluster: &mut Cluster, node: u64) {
     for other in cluster.others(node) {
         cluster.cut(other, node);
     }
-    shake_hands(cluster);
-    cluster.pass(10_000);
+    shake_hands(cluster, FEATURE_NOTICES);
+    cluster.pass(7_000);
+
+    // 0.3.0 sends its notices in any case.
+    for other in cluster.others(node) {
+        let sender = cluster.node(node);
+        let batches = vec![sender.raft().membership().to_entry()];
+        let applied = sender.applied();
+        let body =
+            Body::Propose(Proposal { run: 1, number: 0, applied, requires_login: false, batches });
+        let (from, term) = (sender.replica(), sender.raft().term());
+        let message = Message { from, to: cluster.replica(other), term, body };
+        cluster.deliver(message);
+    }
 }
 
 fn reason(cluster: &Cluster, node: u64) -> String {
@@ -125,29 +142,115 @@ fn old_image_does_not_remove_a_successor() {
     assert_ne!(cluster.node(2).state(), NodeState::Removed);
 }
 
-/// Guarantee: N13
+/// The image has a later membership than the real cluster, because an operator has added a node.
 #[test]
-fn running_member_learns_its_removal() {
-    for size in [2, 3] {
-        let (mut cluster, leader) = Cluster::with_leader(size, |_| {});
-        let removed = cluster.another(leader);
-        shake_hands(&mut cluster);
-        cluster.admin(leader, Admin::Remove(NodeId(removed))).unwrap();
-        cluster.pass(100);
-        assert_eq!(cluster.node(removed).state(), NodeState::Removed, "one of {size}");
-    }
+fn old_image_with_new_members_removes_nobody() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    let before_growth = image(&cluster, 1);
+    grow(&mut cluster, 1, 2, 0);
+    grow(&mut cluster, 1, 3, 0);
+
+    roll_back(&mut cluster, 1, before_growth);
+    cluster.crash(2, CrashKind::Process);
+    cluster.heal();
+    grow(&mut cluster, 1, 3, 1);
+    cluster.restart(2);
+    cluster.cut(2, 3);
+    spread_notices(&mut cluster, 1);
+    assert_ne!(cluster.node(2).state(), NodeState::Removed);
+}
+
+#[test]
+fn old_image_sends_no_notice_to_older_versions() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    let before_growth = image(&cluster, 1);
+    grow(&mut cluster, 1, 2, 0);
+
+    roll_back(&mut cluster, 1, before_growth);
+    cluster.heal();
+    cluster.intercept(|it| it.from.node == NodeId(1) && matches!(it.body, Body::Propose(_)));
+    shake_hands(&mut cluster, 0);
+    cluster.pass(3_000);
+    assert_eq!(cluster.intercept(|_| false), []);
 }
 
 /// Guarantee: N13
 #[test]
-fn stopped_member_learns_its_removal() {
+fn running_member_learns_its_removal() {
+    for (size, features) in [(2, 0), (3, 0), (2, FEATURE_NOTICES), (3, FEATURE_NOTICES)] {
+        let (mut cluster, leader) = Cluster::with_leader(size, |_| {});
+        let removed = cluster.another(leader);
+        shake_hands(&mut cluster, features);
+        cluster.admin(leader, Admin::Remove(NodeId(removed))).unwrap();
+        cluster.pass(100);
+        assert_eq!(cluster.node(removed).state(), NodeState::Removed, "{size}, {features}");
+    }
+}
+
+/// Returns a cluster of three, its leader, and a member that was removed while it was down.
+fn remove_stopped_member() -> (Cluster, u64, u64) {
     let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
     let removed = cluster.another(leader);
     cluster.crash(removed, CrashKind::Process);
     cluster.admin(leader, Admin::Remove(NodeId(removed))).unwrap();
+    (cluster, leader, removed)
+}
 
+/// Guarantee: N13
+#[test]
+fn stopped_member_learns_its_removal_from_most_voters() {
+    let (mut cluster, _, removed) = remove_stopped_member();
     cluster.restart(removed);
-    shake_hands(&mut cluster);
+    shake_hands(&mut cluster, 0);
     cluster.pass(2_000);
     assert_eq!(cluster.node(removed).state(), NodeState::Removed);
+}
+
+/// Guarantee: N13
+#[test]
+fn stopped_member_learns_its_removal_from_the_last_voter() {
+    let (mut cluster, leader) = Cluster::with_leader(1, |_| {});
+    let (other, removed) = (2, 3);
+    grow(&mut cluster, leader, other, 0);
+    grow(&mut cluster, leader, removed, 0);
+    cluster.crash(removed, CrashKind::Process);
+    for node in [removed, other] {
+        cluster.admin(leader, Admin::Remove(NodeId(node))).unwrap();
+    }
+    cluster.crash(other, CrashKind::Process);
+
+    // After a flush, the next start does not apply the removal again.
+    cluster.ask(leader, Request::Admin(AdminRequest::Compact { start: b"", end: b"" }));
+    let durable = cluster.node(leader).durable_membership().unwrap();
+    assert_eq!(durable.1.voter_count(), 1);
+    cluster.crash(leader, CrashKind::PowerLoss);
+    cluster.restart(leader);
+
+    cluster.restart(removed);
+    shake_hands(&mut cluster, FEATURE_NOTICES);
+    cluster.pass(2_000);
+    assert_eq!(cluster.node(removed).state(), NodeState::Removed);
+}
+
+/// Guarantee: N13
+#[test]
+fn replaced_member_learns_its_removal_from_one_voter() {
+    let (mut cluster, leader, replaced) = remove_stopped_member();
+    let (old, old_disk) = (cluster.config(replaced).clone(), image(&cluster, replaced));
+    grow(&mut cluster, leader, replaced, 1);
+    assert_eq!(cluster.node(leader).notice_of_replacement(cluster.replica(replaced)), None);
+
+    *cluster.config(replaced) = old;
+    cluster.crash(replaced, CrashKind::Process);
+    cluster.host_mut(replaced).disk = old_disk;
+    cluster.crash(replaced, CrashKind::Process);
+    cluster.restart(replaced);
+
+    let notice = cluster.node(leader).notice_of_replacement(cluster.replica(replaced)).unwrap();
+    let (now, from) = (cluster.now(), cluster.replica(leader));
+    let node = &mut cluster.driver(replaced).node;
+    node.receive_notice(now, from, beachdb_base::ClusterUid(77), notice.clone());
+    assert_ne!(node.state(), NodeState::Removed, "another cluster has no say");
+    node.receive_notice(now, from, node.cluster(), notice);
+    assert_eq!(node.state(), NodeState::Removed);
 }

@@ -28,7 +28,7 @@ use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
 };
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Asker, Command, Pulse, Refusal, SurveyReply};
+use beachdb_proto::internal::{Asker, Command, Notice, Pulse, Refusal, SurveyReply};
 use beachdb_raft::{LogStore, Raft, Role};
 
 mod commands;
@@ -199,6 +199,35 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Nanos> {
         self.router.next_wakeup()
+    }
+}
+
+/// Notices of removal. A driver that announces their feature bit must carry them.
+#[doc(hidden)]
+impl<L: LogStore, S: StateMachine> Node<L, S> {
+    /// The notices to send after this turn, each on the link to its receiver.
+    pub fn take_notices(&mut self) -> Vec<(ReplicaId, Notice)> {
+        self.router.cluster.removals.take_outgoing()
+    }
+
+    /// The notice for a replica that has dialed this node, if another one has replaced it.
+    #[must_use]
+    pub fn notice_of_replacement(&self, to: ReplicaId) -> Option<Notice> {
+        self.router.cluster.removals.notice_of_replacement(&self.router.cx.replica, to)
+    }
+
+    /// Takes the notice of a node that belongs to `cluster`.
+    pub fn receive_notice(
+        &mut self,
+        now: Nanos,
+        from: ReplicaId,
+        cluster: ClusterUid,
+        notice: Notice,
+    ) {
+        if cluster == self.cluster() && !self.is_blank() {
+            self.router.cx.now = now;
+            self.router.cluster.removals.take_notice(&mut self.router.cx, from, notice);
+        }
     }
 }
 

@@ -12,6 +12,7 @@ mod command;
 mod description;
 mod reply;
 
+pub use crate::peer::notice::{FEATURE_NOTICES, Notice};
 pub use crate::peer::pulse::{FEATURE_PULSES, Pulse};
 pub use crate::peer::survey::{Asker, Founding, Survey, SurveyReply};
 pub use command::{Command, History, Operation, TxnCommand, WatchCommand};

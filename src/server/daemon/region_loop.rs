@@ -175,7 +175,9 @@ impl RegionLoop {
             cluster: place.cluster_id.clone(),
             peer_address: place.advertised.peer.clone(),
             client_address: place.advertised.client.clone(),
-            features: node.config().features() | beachdb_proto::peer::FEATURE_REPORTS,
+            features: node.config().features()
+                | beachdb_proto::peer::FEATURE_REPORTS
+                | beachdb_proto::internal::FEATURE_NOTICES,
         };
         let jobs = Arc::clone(&env.jobs);
         let mut peers = Peers::new(me, ports.peer, system.network(), jobs, system.random());

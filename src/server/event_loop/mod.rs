@@ -329,6 +329,7 @@ impl EventLoop {
 
         // 7. Send messages and replies while the disk writes the log group.
         self.send_pulses();
+        self.send_notices();
         self.respond()?;
 
         // 8. Do the work that no request waits for. Timeouts are checked after this turn's reads
@@ -352,6 +353,12 @@ impl EventLoop {
     }
 
     /// Sends the node's pulses, and reports the TCP quality of their links to the node.
+    fn send_notices(&mut self) {
+        for (to, notice) in self.cx.service.node_mut().take_notices() {
+            self.cx.peers.send_notice(to, &notice);
+        }
+    }
+
     fn send_pulses(&mut self) {
         for pulse in self.cx.service.node_mut().take_pulses() {
             self.cx.peers.send_pulse(&pulse);
@@ -516,6 +523,9 @@ impl EventLoop {
                 }
                 Happened::Pulse { from, pulse, is_returned } => {
                     self.cx.service.node_mut().receive_pulse(read_at, from, pulse, is_returned);
+                }
+                Happened::Notice { from, cluster, notice } => {
+                    self.cx.service.node_mut().receive_notice(read_at, from, cluster, notice);
                 }
                 Happened::Rival { node, address } => {
                     self.cx.service.node_mut().found_rival(read_at, node, address)

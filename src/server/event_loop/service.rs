@@ -2,6 +2,7 @@
 //! observes them.
 
 use crate::peers::Standing;
+use beachdb_base::ReplicaId;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::internal::Output;
@@ -9,6 +10,7 @@ use beachdb_node::internal::handshake::Receiver;
 use beachdb_node::{EngineMachine, Event, NodeState};
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Command;
+use beachdb_proto::internal::Notice;
 use beachdb_raft_log::RaftLog;
 
 /// The node of a daemon.
@@ -97,6 +99,10 @@ impl Standing for Node {
 
     fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver {
         self.receiver(now, has_derived_number)
+    }
+
+    fn notice_of_replacement(&self, to: ReplicaId) -> Option<Notice> {
+        self.notice_of_replacement(to)
     }
 
     fn proven_address(&self, node: NodeId) -> &str {

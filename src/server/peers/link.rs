@@ -31,7 +31,7 @@ pub use outbound::{Class, NotTaken};
 use super::compat;
 use beachdb_base::limits::{MAX_FRAME_BYTES, PEER_OUTPUT_BYTES};
 use beachdb_base::{ClusterUid, Membership, Nanos, Term};
-use beachdb_proto::internal::{Pulse, Survey, SurveyReply};
+use beachdb_proto::internal::{Notice, Pulse, Survey, SurveyReply};
 use beachdb_proto::peer::{
     self, PeerFrame, PeerHello, PeerMessage, PeerPong, PeerWelcome, ReportFrame,
 };
@@ -106,6 +106,8 @@ pub enum Received {
     Cluster(ClusterUid),
     /// A message of raft.
     Message(Term, PeerMessage),
+    /// The peer does not have this node as a member.
+    Notice(Notice),
     /// The peer's report on its health.
     Pulse(Pulse),
     /// A report for the page, or the request for one.
@@ -151,6 +153,8 @@ pub struct PeerLink {
     dropped_at: Option<Nanos>,
     /// The reply to PING.
     pong: PeerPong,
+    /// It follows the next such reply, if the peer is a replaced member.
+    notice: Option<Notice>,
     /// The peer has asked its question with a HELLO, so it expects a refusal.
     is_older_inquiry: bool,
 }
@@ -172,6 +176,7 @@ impl PeerLink {
             round_trip_ns: None,
             dropped_at: None,
             pong: PeerPong::default(),
+            notice: None,
             is_older_inquiry: false,
         }
     }
@@ -249,6 +254,12 @@ impl PeerLink {
                 received.push(Received::Pulse(pulse));
                 continue;
             }
+            if self.stage == Stage::Up
+                && let Some(notice) = Notice::decode(&frame)
+            {
+                received.push(Received::Notice(notice));
+                continue;
+            }
             if (self.side, self.stage) == (Side::Accepted, Stage::Greeting)
                 && let Some(survey) = Survey::decode(&frame)
             {
@@ -318,6 +329,9 @@ impl PeerLink {
                 // A peer that does not read the replies needs no further ones.
                 if self.unsent() < MAX_HANDSHAKE_BYTES {
                     self.send_control(now, &PeerFrame::Pong(self.pong));
+                    if let Some(notice) = self.notice.take() {
+                        self.send_notice(&notice);
+                    }
                 }
             }
             (Side::Accepted, Stage::Up, PeerFrame::Begin(cluster, members)) => {
@@ -360,6 +374,11 @@ impl PeerLink {
     /// Sets the reply to future PINGs.
     pub const fn set_pong(&mut self, pong: PeerPong) {
         self.pong = pong;
+    }
+
+    /// Sets the notice that follows the next of these replies.
+    pub fn set_notice(&mut self, notice: Option<Notice>) {
+        self.notice = notice;
     }
 
     /// Sends the peer the reason for the refusal; then the link ends.
@@ -445,6 +464,13 @@ impl PeerLink {
         }
         if self.out.push(Class::Urgent, 128, |out| pulse.encode(out).is_ok()).is_err() {
             log::debug!("peers: no room for a pulse unsent_bytes={}", self.unsent());
+        }
+    }
+
+    /// Queues a notice of removal.
+    pub fn send_notice(&mut self, notice: &Notice) {
+        if self.out.push(Class::Urgent, 1_024, |out| notice.encode(out).is_ok()).is_err() {
+            log::debug!("peers: no room for a notice unsent_bytes={}", self.unsent());
         }
     }
 

@@ -20,6 +20,7 @@
 //! | `places` | The limits on connections and memory, for members and for other nodes |
 //! | `compat` | The inquiry of 0.3.0 |
 //! | `clusters` | Keeps the nodes of different clusters apart |
+//! | `notices` | The frames by which a node learns of its removal |
 //! | `pulses` | The frames by which members compare their health |
 //! | `reports` | The frames for the page |
 //! | `quiet` | The suppression of repeated log lines |
@@ -62,6 +63,7 @@ mod deaths;
 mod dialing;
 mod link;
 mod names;
+mod notices;
 mod places;
 mod pulses;
 mod quiet;
@@ -83,7 +85,7 @@ use beachdb_env::{Jobs, Random};
 use beachdb_node::internal::handshake::{self, Receiver};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::internal::{Pulse, Survey};
+use beachdb_proto::internal::{FEATURE_NOTICES, Notice, Pulse, Survey};
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -124,6 +126,10 @@ pub trait Standing {
     }
     /// The state on which the reply to HELLO depends.
     fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver;
+    /// The notice for a replica that has dialed this node, if another one has replaced it.
+    fn notice_of_replacement(&self, _to: ReplicaId) -> Option<Notice> {
+        None
+    }
     /// The last address at which a member is known to have answered; empty for other nodes.
     fn proven_address(&self, _node: NodeId) -> &str {
         ""
@@ -149,6 +155,8 @@ pub enum Happened {
     Claimed { member: NodeId, by: ClusterUid },
     /// A pulse has arrived. It `is_returned` if this node has dialed the link.
     Pulse { from: ReplicaId, pulse: Pulse, is_returned: bool },
+    /// A node of this cluster does not have this one as a member.
+    Notice { from: ReplicaId, cluster: ClusterUid, notice: Notice },
     /// The loop must call [`Peers::answer_survey`].
     Survey { token: usize, survey: Survey },
     /// This node's own inquiry or claim has found a rival.
@@ -421,6 +429,13 @@ impl Peers {
             let blank = self.blank;
             let known = standing.known(from.replica.node);
             socket.link.set_pong(PeerPong { blank, known, cluster_uid });
+
+            let needs_notice = known != from.replica.incarnation
+                && !from.blank
+                && from.features & FEATURE_NOTICES != 0;
+            let notice =
+                if needs_notice { standing.notice_of_replacement(from.replica) } else { None };
+            socket.link.set_notice(notice);
         }
         let read = socket.short_reads.read(&mut socket.stream, &mut socket.readable, scratch);
         let cost = socket.stream.cost();
@@ -528,6 +543,7 @@ impl Peers {
             ) => {
                 self.inquiry_answered(now, token, *id, &reply);
             }
+            (Received::Notice(notice), _) => self.take_notice(token, notice),
             (Received::Pulse(pulse), _) => self.take_pulse(token, pulse),
             (Received::Part | Received::Report(_), _) => {}
             // The link takes each of these only after the handshake that decides it.

@@ -37,6 +37,7 @@ use beachdb_node::internal::handshake::{self, Call, Me, Report, may_meet};
 use beachdb_node::testing::internal::handshake as describe;
 use beachdb_node::{Bootstrap, Event, FEATURES, NodeConfig, PeerFacts};
 use beachdb_proto::ErrorReply;
+use beachdb_proto::internal::FEATURE_NOTICES;
 use beachdb_proto::peer::{Lane, PeerHello};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -131,7 +132,7 @@ pub(super) fn me(node: &SimNode) -> Me {
         cluster_uid: node.cluster(),
         peer_address: node.config().peer_address.clone(),
         client_address: node.config().client_address.clone(),
-        features: node.config().features(),
+        features: node.config().features() | FEATURE_NOTICES,
     }
 }
 
@@ -267,7 +268,8 @@ impl Core {
         to: usize,
         (cluster, blank): (ClusterUid, bool),
     ) -> Option<PeerFacts> {
-        Some(PeerFacts { cluster, blank, ..describe(self.slots[slot].node()?, node_of(to)) })
+        let facts = describe(self.slots[slot].node()?, node_of(to));
+        Some(PeerFacts { cluster, blank, features: facts.features | FEATURE_NOTICES, ..facts })
     }
 
     /// Whether the node of `slot` wants a link to `to`, and knows its current address. The address

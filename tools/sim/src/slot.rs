@@ -33,6 +33,8 @@ pub enum Item {
     Peer { message: Box<Message>, cluster: ClusterUid },
     /// A member reports its health.
     Pulse { from: ReplicaId, pulse: Box<beachdb_proto::internal::Pulse> },
+    /// A node of this cluster does not have this one as a member.
+    Notice { from: ReplicaId, cluster: ClusterUid, notice: Box<beachdb_proto::internal::Notice> },
     /// A peer dials.
     Hello(Box<Hello>),
     /// A peer says what it is.

@@ -693,7 +693,7 @@ impl World {
         if !self.core.is(slot, life) {
             return Ok(());
         }
-        self.core.send_pulses(slot);
+        self.core.send_pulses_and_notices(slot);
         if self.core.has_regions {
             self.core.publish(slot);
         }
@@ -748,6 +748,12 @@ impl World {
             Item::Pulse { from, pulse } => {
                 if let Some(node) = self.core.slots[slot].host.node_mut() {
                     node.receive_pulse(local, from, *pulse, false);
+                }
+                Ok(())
+            }
+            Item::Notice { from, cluster, notice } => {
+                if let Some(node) = self.core.slots[slot].host.node_mut() {
+                    node.receive_notice(local, from, cluster, *notice);
                 }
                 Ok(())
             }

@@ -1,0 +1,124 @@
+//! [`FormerMembers`]: the replicas whose removal this node has applied. `proto-spec/data-dir.md` has
+//! the format of their file.
+//!
+//! The list outlives the log, because a removed member may return months later. It is not
+//! replicated, and safety does not depend on it: without an entry, the removed member needs notices
+//! from most of its voters.
+//!
+//! Invariant: each entry is a committed fact, even in an old copy of the file.
+
+use crate::identity;
+use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId};
+use beachdb_env::{Disk, IoResult, OpenMode};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+const NAME: &str = "FORMER";
+const TEMP_NAME: &str = "FORMER.tmp";
+const VERSION: u32 = 1;
+/// The list keeps this many of the latest removals.
+const MAX_ENTRIES: usize = 256;
+/// No valid file is longer.
+const MAX_BYTES: u64 = 64 << 10;
+
+/// The removed replicas, and the membership with which the next one is compared.
+#[derive(Debug, Default)]
+pub(crate) struct FormerMembers {
+    /// For each replica, the first applied membership without it.
+    removed: BTreeMap<ReplicaId, LogIndex>,
+    last: Option<(LogIndex, Membership)>,
+}
+
+/// The content of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FormerFile {
+    version: u32,
+    uid: u64,
+    /// The node, the incarnation, and the index.
+    removed: Vec<(u64, u64, u64)>,
+}
+
+impl FormerMembers {
+    /// Reads the list of the cluster `uid`. Blocks.
+    pub fn read(disk: &dyn Disk, dir: &Path, uid: ClusterUid) -> IoResult<Self> {
+        let path = dir.join(NAME);
+        if !disk.exists(&path)? {
+            return Ok(Self::default());
+        }
+        let file = disk.open(&path, OpenMode::Read)?;
+        let mut json = vec![0; file.len()?.min(MAX_BYTES) as usize];
+        file.read_exact_at(0, &mut json)?;
+
+        // A recovery or a rejoin leaves the file of the earlier cluster behind.
+        let mut list = Self::default();
+        match serde_json::from_slice::<FormerFile>(&json) {
+            Ok(file) if file.version == VERSION && file.uid == uid.0 => {
+                for (node, incarnation, at) in file.removed {
+                    list.removed
+                        .insert(ReplicaId { node: NodeId(node), incarnation }, LogIndex(at));
+                }
+            }
+            Ok(_) => {}
+            Err(_) => {
+                log::warn!("cluster: ignored an unreadable list of former members path={path:?}")
+            }
+        }
+        Ok(list)
+    }
+
+    pub fn removed_at(&self, replica: ReplicaId) -> Option<LogIndex> {
+        self.removed.get(&replica).copied()
+    }
+
+    /// The replica `me` has applied this membership. Returns whether the list has changed.
+    pub fn follow(&mut self, me: ReplicaId, applied: &(LogIndex, Membership)) -> bool {
+        let (set_at, members) = applied;
+        if self.last.as_ref().is_some_and(|(at, _)| at == set_at) {
+            return false;
+        }
+
+        // Memberships without this replica may belong to the cluster before a recovery.
+        let Some((_, before)) = self.last.replace(applied.clone()) else { return false };
+        if before.replica(me).is_none() {
+            return false;
+        }
+
+        let mut has_changed = false;
+        for replica in before.members().map(|member| member.replica) {
+            if replica != me && members.replica(replica).is_none() {
+                has_changed |= self.removed.insert(replica, *set_at) != Some(*set_at);
+            }
+        }
+        while self.removed.len() > MAX_ENTRIES {
+            let oldest = self.removed.values().min().copied();
+            self.removed.retain(|_, at| Some(*at) != oldest);
+        }
+        has_changed
+    }
+
+    pub fn to_file(&self, uid: ClusterUid) -> FormerFile {
+        let removed = self.removed.iter().map(|(it, at)| (it.node.0, it.incarnation, at.0));
+        FormerFile { version: VERSION, uid: uid.0, removed: removed.collect() }
+    }
+}
+
+impl FormerFile {
+    /// Replaces the file atomically. Blocks.
+    pub fn write(&self, disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+        // A node may run without a directory.
+        if !disk.exists(&dir.join(identity::NAME))? {
+            return Ok(());
+        }
+
+        let temp = dir.join(TEMP_NAME);
+        if disk.exists(&temp)? {
+            disk.remove(&temp)?;
+        }
+        let file = disk.open(&temp, OpenMode::CreateNew)?;
+        file.write_at(0, &serde_json::to_vec(self).expect("numbers have a form in JSON"))?;
+        file.sync_data()?;
+        disk.rename(&temp, &dir.join(NAME))?;
+        disk.sync_dir(dir)
+    }
+}
