@@ -266,7 +266,8 @@ pub(crate) struct IdentityFile {
 pub(crate) enum Origin {
     /// The node founds or has founded it alone, without data.
     Empty,
-    /// The same, and another cluster has claimed the node since then.
+    /// The same, and another cluster has claimed the node since then. A claim with the uid of the
+    /// node's own cluster means that the directory is an old copy.
     Claimed(Claim),
     /// A restore without other members has created it, and the node has not started yet.
     Restore,

@@ -9,6 +9,9 @@
 //! | has founded a cluster without data, and is its only voter | It stops serving |
 //! | belongs to any other cluster | It logs a warning |
 //!
+//! The same member may return on a disk image from before its cluster grew. It then leads alone,
+//! under the cluster's own uid. It stops serving when [another leader](second_leader) reaches it.
+//!
 //! A node claims the members of its Raft membership. They have answered a handshake, so the address
 //! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
 //! that it invites. If such a node already serves, the claim names member 0. It then stops only a
@@ -17,13 +20,14 @@
 //! The same limit holds for an address that is only in the roster, because a `member update` may be
 //! mistyped. An address in the membership is *proven*: the member has answered there.
 
+use super::removals::Removals;
 use crate::NodeState;
 use crate::identity::Claim;
 use crate::replica::Replica;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use beachdb_base::{ClusterUid, Membership, Nanos, NodeId};
+use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;
@@ -57,6 +61,20 @@ impl Claims {
             self.next_warning = cx.now.plus(WARNING_NS);
             warn_of(claim);
         }
+    }
+}
+
+/// This node leads, and has an APPEND of its own cluster from a leader of this or a later term.
+///
+/// No other node can lead without the only voter. So one of the two has lost a part of its log.
+pub(crate) fn second_leader(cx: &mut Context, removals: &Removals, from: ReplicaId) {
+    // If this node remembers the sender's removal, the sender has the old data.
+    if !cx.replica.is_alone() || removals.has_removed(from) {
+        return;
+    }
+    let claim = Claim { member: cx.replica.id().node, by: cx.replica.cluster_uid() };
+    if cx.replica.lifecycle_mut().forked(claim) {
+        yield_to(cx, claim);
     }
 }
 

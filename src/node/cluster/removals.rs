@@ -12,6 +12,7 @@
 //! run on a disk image from before the node was added. The node needs the committed removal of its
 //! incarnation, or the same report from [most other voters](are_most_other_voters).
 
+use crate::NodeState;
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
 use crate::replica::jobs::JobOwner;
@@ -76,13 +77,18 @@ impl Removals {
         cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, job);
     }
 
+    pub fn has_removed(&self, replica: ReplicaId) -> bool {
+        self.former.removed_at(replica).is_some()
+    }
+
     /// The notice for a replica of this cluster, unless it may be a member.
     fn notice_for(&self, replica: &Replica, to: ReplicaId) -> Option<Notice> {
         // The notice needs the newest membership of this term to be committed.
         let (applied, term) = replica.machine().applied();
         let members = replica.raft().membership();
         let is_settled = term == replica.raft().term() && applied >= replica.membership_index();
-        if !is_settled || !replica.is_member() || members.replica(to).is_some() {
+        let has_say = replica.is_member() && replica.state() != NodeState::Conflict;
+        if !is_settled || !has_say || members.replica(to).is_some() {
             return None;
         }
 

@@ -3,7 +3,7 @@
 use super::*;
 use beachdb_env::sim::SimDisk;
 use beachdb_proto::internal::FEATURE_NOTICES;
-use beachdb_raft::message::{Body, Message, Proposal};
+use beachdb_raft::message::{Append, Body, Message, Proposal};
 
 fn grow(cluster: &mut Cluster, leader: u64, node: u64, life: u64) {
     cluster.join(node, life);
@@ -253,4 +253,44 @@ fn replaced_member_learns_its_removal_from_one_voter() {
     assert_ne!(node.state(), NodeState::Removed, "another cluster has no say");
     node.receive_notice(now, from, node.cluster(), notice);
     assert_eq!(node.state(), NodeState::Removed);
+}
+
+/// Guarantee: C9
+#[test]
+fn old_image_of_the_only_voter_stops_serving() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    let before_growth = image(&cluster, 1);
+    grow(&mut cluster, 1, 2, 0);
+    grow(&mut cluster, 1, 3, 0);
+    cluster.put(1, "k", "new");
+
+    roll_back(&mut cluster, 1, before_growth);
+    cluster.heal();
+    cluster.run_until(20_000, |it| it.node(1).state() == NodeState::Conflict);
+    cluster.pass(5_000);
+    assert_eq!(cluster.get(2, "k").as_deref(), Some("new"));
+
+    // It remembers this without its peers.
+    cluster.cut_off(1);
+    cluster.restart(1);
+    cluster.pass(1_000);
+    assert_eq!(cluster.node(1).state(), NodeState::Conflict);
+    assert!(reason(&cluster, 1).contains("on an old copy of its data"));
+}
+
+#[test]
+fn old_image_of_a_removed_leader_causes_no_conflict() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    grow(&mut cluster, 1, 2, 0);
+    let former = cluster.replica(1);
+    cluster.admin(1, Admin::Remove(NodeId(1))).unwrap();
+    cluster.crash(1, CrashKind::Process);
+    cluster.elect();
+
+    let prev = (LogIndex::ZERO, Term::ZERO);
+    let append = Append { session: 1, round: 1, prev, commit: prev.0, entries: Vec::new() };
+    let (to, term) = (cluster.replica(2), cluster.node(2).raft().term().next());
+    cluster.deliver(Message { from: former, to, term, body: Body::Append(append) });
+    cluster.elect();
+    assert_eq!(cluster.node(2).state(), NodeState::Serving);
 }

@@ -1,6 +1,8 @@
 //! [`Router`]: routes each event to its owner, and its consequences to the others.
 
 use super::{commands, lost_directory};
+use crate::NodeState;
+use crate::cluster::claims;
 use crate::cluster::health::Health;
 use crate::cluster::{Cluster, inquiry};
 use crate::internal::Output;
@@ -342,6 +344,13 @@ impl Router {
                 return requests.forwarded_message(cx, message);
             }
             Body::Append(append) => {
+                if cx.replica.leads() && term >= cx.replica.raft().term() {
+                    claims::second_leader(cx, &self.cluster.removals, from);
+                    // Raft would end the process, and the next start would serve the old data again.
+                    if cx.replica.state() == NodeState::Conflict {
+                        return;
+                    }
+                }
                 // A heartbeat for another place in this log does not show where the replay ends.
                 let shows_end =
                     !append.entries.is_empty() || append.prev.0 == cx.replica.log().last().0;

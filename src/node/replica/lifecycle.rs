@@ -17,7 +17,8 @@
 //!
 //! The inputs are the applied log, the [`Origin`] in the data directory, and three reports of other
 //! nodes: a [claim](crate::cluster::claims), a [removal](crate::cluster::removals), and the answer
-//! to an [inquiry](crate::cluster::inquiry). That answer can lead from RESTORED to CONFLICT.
+//! to an [inquiry](crate::cluster::inquiry). That answer can lead from RESTORED to CONFLICT. So
+//! does a second leader, if this node is the only voter on an old disk image.
 //! [`health`](crate::cluster::health) decides whether a node is unhealthy.
 //!
 //! Invariants:
@@ -312,10 +313,10 @@ impl Lifecycle {
 
     /// The node has made a second cluster. No transition leaves this state.
     fn transition_to_conflict(&mut self, cause: Origin) {
+        assert!(!self.state().is_out_of_service());
         match cause {
             Origin::Claimed(_) => {
-                assert!(matches!(self.state, State::Replaying | State::Serving));
-                assert!(self.was_founded_empty(), "a claim never stops a cluster with old data");
+                assert!(!matches!(self.state, State::Blank | State::Forming(_) | State::Joining(_)))
             }
             Origin::Rival(_) => assert!(self.is_inquiring(), "a rival never stops a serving node"),
             _ => unreachable!("only a claim or a rival causes a conflict"),
@@ -437,6 +438,18 @@ impl Lifecycle {
             }
             _ => return false,
         }
+        true
+    }
+
+    /// The node leads alone, but its own cluster has another leader. Returns whether the state
+    /// changes.
+    pub fn forked(&mut self, claim: Claim) -> bool {
+        if matches!(self.state, State::Blank | State::Forming(_) | State::Joining(_))
+            || self.state().is_out_of_service()
+        {
+            return false;
+        }
+        self.transition_to_conflict(Origin::Claimed(claim));
         true
     }
 

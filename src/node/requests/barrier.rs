@@ -124,6 +124,16 @@ fn conflict_advice(replica: &Replica) -> String {
 
     let claim = replica.lifecycle().claim().expect("a claim or a rival has caused the conflict");
     let Claim { member, by } = claim;
+    if by == replica.cluster_uid() {
+        return format!(
+            "this node was the only voter on an old copy of its data, but its cluster has grown \
+             since, and has another leader. {stop} Only this directory has the writes that it \
+             accepted alone. If its current data still exists, start it on that directory. \
+             Otherwise run {rejoin}, start it, and {}",
+            replacement(replica, claim)
+        );
+    }
+
     let founded = "this node has founded a cluster on an empty directory";
     if member == NodeId::ZERO {
         return format!(
