@@ -11,7 +11,7 @@
 
 use super::shape::Begin;
 use beachdb_base::access::{Account, AccountKey};
-use beachdb_base::{ClusterUid, LogIndex, Member, Nanos, ReplicaId};
+use beachdb_base::{ClusterUid, LogIndex, Nanos, ReplicaId};
 use beachdb_env::Lane;
 use beachdb_env::sim::{CrashKind, SimDisk};
 use beachdb_etcd::NodeView;
@@ -187,11 +187,6 @@ pub trait Observer {
     fn after_step(&mut self, _world: &dyn WorldView, _step: &Step<'_>) -> Verdict {
         Ok(())
     }
-    /// The node of this slot was dialed by a node of `cluster`, which has the same name and expects
-    /// `member` at this address.
-    fn dialed(&mut self, _view: &SlotView<'_>, _cluster: ClusterUid, _member: &Member) {}
-    /// The inquiry of a restored node has reached a node with the same cluster name.
-    fn inquired(&mut self, _asker: &SlotView<'_>, _asked: &SlotView<'_>) {}
     /// The node that was `before` is a cluster of its own from its next start on, as `after`.
     fn recovered(
         &mut self,

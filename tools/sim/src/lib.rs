@@ -49,7 +49,6 @@ pub mod film;
 pub mod flags;
 mod goodbyes;
 pub mod hooks;
-mod introductions;
 pub mod late_copies;
 mod layout;
 pub mod lifecycle;

@@ -30,7 +30,7 @@ use super::hooks::{SimNode, StepKind, Verdict};
 use super::operator::node_of;
 use super::slot::{Item, Slot};
 use super::world::{Core, What, World};
-use beachdb_base::{ClusterUid, LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term};
+use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
 use beachdb_env::Random;
 use beachdb_env::sim::SimRandom;
 use beachdb_node::internal::handshake::{self, Call, Me, Report, may_meet};
@@ -63,9 +63,6 @@ pub struct Hello {
     life: u64,
     session: u64,
     frame: PeerHello,
-    /// The member that the dialer's membership has at the dialed address, unless the dialer has
-    /// left its cluster.
-    expected: Option<Member>,
 }
 
 /// What happens to connections.
@@ -125,7 +122,7 @@ pub struct Links {
 }
 
 /// The identity in the handshakes of a node.
-pub(super) fn me(node: &SimNode) -> Me {
+fn me(node: &SimNode) -> Me {
     Me {
         replica: node.replica(),
         cluster: node.identity().cluster_id.clone(),
@@ -134,10 +131,6 @@ pub(super) fn me(node: &SimNode) -> Me {
         client_address: node.config().client_address.clone(),
         features: node.config().features() | FEATURE_NOTICES,
     }
-}
-
-pub(super) fn hello_of(node: &SimNode, wanted: NodeId, call: Call) -> PeerHello {
-    handshake::hello(&me(node), (node.is_blank(), node.list_check()), Lane::Raft, wanted, call)
 }
 
 fn standing(node: &SimNode) -> (ClusterUid, bool) {
@@ -286,7 +279,7 @@ impl Core {
         let Some((_, stated)) = node.wants_links().find(|(id, _)| *id == node_of(to)) else {
             return false;
         };
-        // Only the operator of `lifecycle` gives addresses to the members that it adds.
+        // A member that the operator has added has no address.
         stated.is_empty() || stated == address || dialer.flags.lists(address)
     }
 
@@ -294,21 +287,15 @@ impl Core {
         let dialer = &self.slots[slot];
         let node = dialer.node().expect("only a running node dials");
         let address = self.slots[to].flags.peer_address.as_str();
-        let is_member = node.raft().membership().replica(node.replica()).is_some()
-            && !node.state().is_out_of_service();
-        let mut expected = None;
-        if is_member && node.wants_links().any(|wanted| wanted == (node_of(to), address)) {
-            expected = node.raft().membership().member(node_of(to)).cloned();
-        }
-
         let call = match node.raft().membership().member(node_of(to)) {
             Some(member) if node.claims(node_of(to), address) => {
                 Call::claim(address, &member.peer_address)
             }
             _ => Call::Plain,
         };
-        let frame = hello_of(node, node_of(to), call);
-        Hello { from: slot, life: dialer.life, session, frame, expected }
+        let own = (node.is_blank(), node.list_check());
+        let frame = handshake::hello(&me(node), own, Lane::Raft, node_of(to), call);
+        Hello { from: slot, life: dialer.life, session, frame }
     }
 
     fn dial(&mut self, slot: usize, life: u64) {
@@ -341,7 +328,7 @@ impl Core {
     }
 
     /// The node of this slot reads a HELLO, as it was when the turn began.
-    pub(super) fn judge(
+    fn judge(
         &mut self,
         slot: usize,
         hello: &PeerHello,
@@ -598,12 +585,6 @@ impl World {
 
     /// HELLO is read.
     pub(super) fn take_hello(&mut self, slot: usize, hello: &Hello) {
-        let s = &self.core.slots[slot];
-        if let Some(member) = &hello.expected
-            && hello.frame.cluster == s.flags.cluster_name
-        {
-            self.observer.dialed(&s.view(), hello.frame.cluster_uid, member);
-        }
         self.core.welcome(slot, hello);
     }
 

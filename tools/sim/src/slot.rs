@@ -5,7 +5,7 @@ use super::flags::Flags;
 use super::hooks::{SimNode, SlotState, SlotView, StopKind};
 use super::links::Hello;
 use super::shape::{Shape, between};
-use beachdb_base::{ClusterUid, Member, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
 use beachdb_env::{Completion, Jobs, Lane, Random};
 use beachdb_node::testing::internal::Host;
@@ -51,8 +51,6 @@ pub enum Item {
     Up(Box<PeerFacts>),
     /// A command of the operator.
     Admin { origin: Origin, command: Admin, deadline_ms: u64 },
-    /// The result of an introduction.
-    Introduced { token: u64, result: Result<Member, String> },
     /// A finished job.
     Job(Completion),
     /// SIGTERM.

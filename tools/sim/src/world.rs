@@ -58,7 +58,6 @@ pub(super) enum What {
     Deliver { to: usize, cluster: ClusterUid, message: Box<Message> },
     Give { slot: usize, item: Box<Item> },
     Link(LinkEvent),
-    Introduction(super::introductions::Introduction),
     Part { from: usize, to: usize },
     Unreachable { slot: usize, life: u64, peer: usize },
     Refusal(super::refusals::Refusal),
@@ -575,7 +574,6 @@ impl World {
             }
             What::Give { slot, item } => self.core.give(slot, *item),
             What::Link(event) => self.link_happens(event),
-            What::Introduction(introduction) => self.finish_introduction(&introduction),
             What::Part { from, to } => self.core.part_arrives(from, to),
             What::Unreachable { slot, life, peer } => {
                 // A peer that is back has sent its only handshake, which a split depends on.
@@ -766,10 +764,6 @@ impl World {
                 let deadline = local.plus(Nanos::from_millis(deadline_ms).0);
                 self.step(slot, StepKind::Admin, Event::Admin { origin, command, deadline })
             }
-            Item::Introduced { token, result } => {
-                self.core.note_of(slot, format_args!("<- introduced: {result:?}"));
-                self.step(slot, StepKind::Admin, Event::Introduced { token, result })
-            }
             Item::Job(done) => self.step(slot, StepKind::Job(done.lane), Event::JobDone(done)),
             Item::Drain => self.step(slot, StepKind::Tick, Event::Drain),
         }
@@ -855,8 +849,8 @@ impl World {
                     self.core.send_begin(slot, to, cluster, members);
                 }
                 Action::Belongs(cluster) => self.core.links_belong(slot, cluster),
-                Action::Introduce { token, node, address } => {
-                    self.core.begin_introduction(slot, token, node, address);
+                Action::Introduce { .. } => {
+                    unreachable!("only the operator's world probes an address")
                 }
                 Action::Observed(_) => {}
                 Action::StartRegion(region) => new_regions.push(region),
