@@ -73,8 +73,9 @@ impl FormerMembers {
 
     /// The replica `me` has applied this membership. Returns whether the list has changed.
     pub fn follow(&mut self, me: ReplicaId, applied: &(LogIndex, Membership)) -> bool {
+        // A blank node has an empty membership at the index that its initial members get later.
         let (set_at, members) = applied;
-        if self.last.as_ref().is_some_and(|(at, _)| at == set_at) {
+        if members.is_empty() || self.last.as_ref().is_some_and(|(at, _)| at == set_at) {
             return false;
         }
 
@@ -120,5 +121,24 @@ impl FormerFile {
         file.sync_data()?;
         disk.rename(&temp, &dir.join(NAME))?;
         disk.sync_dir(dir)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removal_of_an_initial_member_is_recorded() {
+        let [me, other] = [1, 2].map(|node| ReplicaId { node: NodeId(node), incarnation: 7 });
+        let mut list = FormerMembers::default();
+        let mut follow = |at, voters: &[ReplicaId]| {
+            list.follow(me, &(LogIndex(at), Membership::of_voters(voters.iter().copied())))
+        };
+        assert_eq!(
+            [follow(0, &[]), follow(0, &[me, other]), follow(5, &[me])],
+            [false, false, true]
+        );
+        assert_eq!(list.removed_at(other), Some(LogIndex(5)));
     }
 }
