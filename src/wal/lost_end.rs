@@ -24,6 +24,9 @@ const ADVICE: &str = "the log was cut short, and acknowledged writes may be miss
     directory is a copy, copy it again; on a member of a cluster, run beachd rejoin; on a single \
     node, beachd recover --force-new-cluster accepts the loss and keeps the remaining data";
 
+/// This sorts before every segment, so a copy in the order of names takes the clean end first.
+const NAME_PREFIX: &str = "0000000000000000-";
+
 /// Whether logs of `kind` record their filled lengths and their clean end.
 pub(super) fn is_recorded(kind: LogKind) -> bool {
     kind == LogKind::RaftLog
@@ -43,7 +46,7 @@ impl CleanEnd {
 
     /// Creates the file durably. Blocks.
     pub fn record(&self) -> Result<(), Failure> {
-        let path = self.dir.join(format!("{:016x}.end", self.durable_to.0));
+        let path = self.dir.join(format!("{NAME_PREFIX}{:016x}.end", self.durable_to.0));
 
         // The log is complete without the file, so a stop must not depend on it.
         if let Err(error) = self.disk.open(&path, OpenMode::CreateNew) {
@@ -65,7 +68,8 @@ impl CleanEnds {
     pub fn read(disk: &dyn Disk, dir: &Path) -> IoResult<Self> {
         let mut ends = Self::default();
         for entry in disk.list(dir)? {
-            if let Some(digits) = entry.name.strip_suffix(".end")
+            if let Some(rest) = entry.name.strip_prefix(NAME_PREFIX)
+                && let Some(digits) = rest.strip_suffix(".end")
                 && digits.len() == 16
                 && let Ok(position) = u64::from_str_radix(digits, 16)
             {

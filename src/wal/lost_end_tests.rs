@@ -112,6 +112,7 @@ fn clean_end_shows_missing_segments_and_zeroed_records() {
     writer.close_blocking().unwrap();
     let end = writer.written_to();
     assert!(end.segment() > 2);
+    assert!(clean_ends(&disk)[0] < LogKind::RaftLog.file_name(1), "a copy takes it first");
 
     let zeroed = cut(&disk, end.segment(), end.offset() - 500);
     assert_refused(&cut(&zeroed, end.segment(), 8192), "zeros after a part of the records");
@@ -206,7 +207,7 @@ fn clean_end_that_a_downgrade_has_left_is_ignored_and_removed() {
     for stale in [LogPos::new(1, 64), LogPos::new(1, 4000), LogPos::new(9, 64)] {
         let (disk, _) = log_with(3);
         as_released(&disk, 1);
-        disk.write_file(format!("/log/{:016x}.end", stale.0), &[]);
+        disk.write_file(format!("/log/0000000000000000-{:016x}.end", stale.0), &[]);
         assert_complete(&disk, 3, &stale.to_string());
         assert!(clean_ends(&disk).is_empty());
     }
