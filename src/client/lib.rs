@@ -132,6 +132,7 @@ use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_KEY_BYTES;
+use beachdb_base::query::Query;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
 use beachdb_env::os::{OsClock, OsDisk, OsRandom, pause};
 use beachdb_env::{Clock, Random};
@@ -677,7 +678,7 @@ impl Client {
         let deadline = self.deadline();
         let mut backoff = BACKOFF;
         let mut asked = 1;
-        let stays = self.route.len() < 2 || may_change(request);
+        let stays = self.route.len() < 2 || may_change(request) || is_probe(request);
         loop {
             let until = if stays { deadline } else { self.try_deadline(deadline) };
             let error = match self.try_once(request, until) {
@@ -972,6 +973,13 @@ fn may_change(request: &Request<'_>) -> bool {
         Request::Txn(batch) => batch.txn().is_none_or(|txn| txn.has_changes()),
         _ => request.opcode().is_write(),
     }
+}
+
+/// Whether a request lets the leader dial an address. That may take the whole deadline, and no
+/// other node can do it.
+fn is_probe(request: &Request<'_>) -> bool {
+    let Request::Get { key, .. } = request else { return false };
+    matches!(Query::of_key(key), Some(Query::Replacement { .. }))
 }
 
 /// A document as text.
