@@ -25,6 +25,10 @@ use std::path::Path;
 const MARK: &str = "FORCED";
 
 /// Whether the flag has acted. If that is unknown, it must not act, and [`record`] reports why.
+const CUT_LOG: &str = "the log was cut short, so acknowledged writes may be missing; nothing was \
+    changed; if this directory is a copy, copy it again; otherwise, beachd recover \
+    --force-new-cluster accepts the loss and keeps the remaining data";
+
 pub(crate) fn has_mark(disk: &dyn Disk, dir: &Path) -> bool {
     disk.exists(&dir.join(MARK)).unwrap_or(true)
 }
@@ -63,6 +67,9 @@ pub(crate) fn run(
         }
         prepared => {
             let recovery = prepared?;
+            if recovery.is_log_cut() {
+                return Err(CUT_LOG.into());
+            }
             let plan = recovery.plan();
             ask(&old_members(config, Some(plan)), plan.old_cluster, config, tls)?;
             recovery

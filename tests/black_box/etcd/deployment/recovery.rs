@@ -163,6 +163,22 @@ fn forcing_is_refused_beside_a_majority_without_a_leader() {
 }
 
 #[test]
+fn forcing_is_refused_on_a_cut_log() {
+    let Some(site) = Site::new() else { return };
+    let daemon = site.serve(0, "--data-dir=copy");
+    site.etcdctl(0, "put k v");
+    daemon.kill();
+
+    let files = std::fs::read_dir(site.dir.path().join("copy/raft")).unwrap();
+    let segments = files.map(|file| file.unwrap().path());
+    let newest = segments.filter(|path| path.extension() == Some("rlog".as_ref())).max().unwrap();
+    std::fs::File::options().write(true).open(newest).unwrap().set_len(100).unwrap();
+
+    let (code, said) = run(&mut site.command(0, "--data-dir=copy --force-new-cluster"));
+    assert!(code == Some(1) && said.contains("copy it again"), "{said}");
+}
+
+#[test]
 fn forcing_ends_the_wait_of_an_import() {
     let Some(site) = Site::new() else { return };
     site.save_snapshots().kill();
