@@ -13,9 +13,10 @@ use beachdb_env::{Env, Random};
 use beachdb_node::{NodeConfig, OpenError};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGUSR1};
 use signal_hook_mio::v1_0::Signals;
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 /// The token of the event that reports a signal.
 pub const SIGNAL_TOKEN: usize = 2;
@@ -52,6 +53,8 @@ pub trait System {
 pub(crate) struct OsSystem {
     network: Rc<OsNetwork>,
     signals: RefCell<Signals>,
+    /// The dumper of the panic hook. A reopened node replaces it.
+    dumper: OnceCell<Arc<Mutex<Dumper>>>,
 }
 
 impl OsSystem {
@@ -60,7 +63,11 @@ impl OsSystem {
         let mut signals = Signals::new([SIGHUP, SIGUSR1])?;
         let network = OsNetwork::new(tries_io_uring)?;
         network.register(&mut signals, SIGNAL_TOKEN)?;
-        Ok(Rc::new(Self { network: Rc::new(network), signals: RefCell::new(signals) }))
+        Ok(Rc::new(Self {
+            network: Rc::new(network),
+            signals: RefCell::new(signals),
+            dumper: OnceCell::new(),
+        }))
     }
 
     /// Delivers a further signal to this loop.
@@ -118,6 +125,11 @@ impl System for OsSystem {
     }
 
     fn write_on_panic(&self, dumper: Dumper) {
-        recorder::write_on_panic(dumper);
+        let current = self.dumper.get_or_init(|| {
+            let current = Arc::new(Mutex::new(dumper.clone()));
+            recorder::write_on_panic(Arc::clone(&current));
+            current
+        });
+        *current.lock().unwrap_or_else(PoisonError::into_inner) = dumper;
     }
 }

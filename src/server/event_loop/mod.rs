@@ -225,11 +225,15 @@ impl EventLoop {
 
     /// Closes the node and all connections. The ports stay open, and the settings stay in force.
     pub fn close(self) -> (Ports, Option<Reloader>) {
-        let ports = Ports {
+        let mut ports = Ports {
             listener: self.acceptor.into_listeners(),
             peer: self.cx.peers.into_listener(),
             http: self.website.into_port().map(HttpPort::into_listeners).unwrap_or_default(),
         };
+
+        // The next loop has a new clock, so a pause must not outlast this one.
+        ports.listener.end_pause();
+        ports.peer.end_pause();
         (ports, self.cx.settings.reloader)
     }
 

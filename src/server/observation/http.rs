@@ -94,7 +94,8 @@ impl HttpPort {
     pub fn new(listeners: Listeners, token: usize) -> Self {
         let connections = (0..MAX_HTTP_CONNECTIONS + MAX_REFUSED).map(|_| None).collect();
         let waiting = Vec::new();
-        Self { listeners, token, connections, stalled: false, has_more: false, waiting, viewers: 0 }
+        // After a reopen, connections may wait whose event went to the previous loop.
+        Self { listeners, token, connections, stalled: false, has_more: true, waiting, viewers: 0 }
     }
 
     /// Closes all connections, and returns the listening sockets.

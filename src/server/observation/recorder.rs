@@ -27,8 +27,8 @@ use beachdb_env::{Clock, Completion, Disk, IoResult, JobId, JobOutput, Jobs, Lan
 use beachdb_proto::Opcode;
 use std::io::{ErrorKind, Write};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// An iteration of the event loop that takes at least this long is recorded as a trace event,
@@ -123,12 +123,12 @@ fn number_of(name: &str, node: u64) -> Option<u64> {
 }
 
 /// Installs a panic hook. The first panic of any thread is reported as before, and then writes a
-/// file.
-pub fn write_on_panic(dumper: Dumper) {
+/// file with the dumper that `current` holds at that time.
+pub fn write_on_panic(current: Arc<Mutex<Dumper>>) {
     let report = std::panic::take_hook();
     let panicked = AtomicBool::new(false);
     std::panic::set_hook(Box::new(move |panic| {
-        let dumper = dumper.clone();
+        let dumper = current.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let write = move || dumper.write(&*dumper.disk, DumpReason::Panic);
         // If no one reads the message, the file is all that is left.
         let instead = write.clone();
@@ -416,7 +416,7 @@ mod tests {
         if dir.to_string_lossy().ends_with(UNHEARD) {
             std::panic::set_hook(Box::new(|_| os::pause(Duration::from_secs(20))));
         }
-        write_on_panic(dumper);
+        write_on_panic(Arc::new(Mutex::new(dumper)));
         panic!("on purpose");
     }
 }
