@@ -24,7 +24,7 @@ const PATIENCE_MS: u64 = 300;
 const SWEEP_MS: u64 = 1_000;
 
 enum Connection {
-    Frames(FrameConnection),
+    Frames(Box<FrameConnection>),
     Grpc(Box<GrpcConnection>),
 }
 
@@ -174,7 +174,7 @@ impl Client {
         let slot = self.random.below(machines.len() as u64) as usize;
         let to = machines[slot].flags.client_socket();
         let connection = if self.number < NATIVE_CLIENTS {
-            Connection::Frames(FrameConnection::new(dialer.dial(to).registered(self.number)))
+            Connection::Frames(FrameConnection::new(dialer.dial(to).registered(self.number)).into())
         } else {
             Connection::Grpc(
                 GrpcConnection::new(dialer.dial_http2(to).registered(self.number)).into(),

@@ -131,18 +131,18 @@ pub fn add_tasks(plan: &mut Vec<TimedFault>, random: &mut SimRandom, options: &R
 }
 
 const fn is_temporary(fault: &Fault) -> bool {
-    match *fault {
+    !matches!(
+        fault,
         Fault::BitRot { .. }
-        | Fault::Wipe { .. }
-        | Fault::LostLog { .. }
-        | Fault::CutLog { .. }
-        | Fault::Leave { .. }
-        | Fault::Transfer { .. }
-        | Fault::Checkpoint { .. }
-        | Fault::Stranger { .. }
-        | Fault::NewUser => false,
-        _ => true,
-    }
+            | Fault::Wipe { .. }
+            | Fault::LostLog { .. }
+            | Fault::CutLog { .. }
+            | Fault::Leave { .. }
+            | Fault::Transfer { .. }
+            | Fault::Checkpoint { .. }
+            | Fault::Stranger { .. }
+            | Fault::NewUser
+    )
 }
 
 fn draw_wipe(random: &mut SimRandom) -> Task {
