@@ -135,7 +135,7 @@ impl Removals {
             return;
         }
 
-        let at = if proves_removal(cx.replica.raft(), from, &notice)
+        let at = if proves_removal(cx.replica.raft(), &notice)
             || beachdb_base::planted!(OneNoticeRemoves)
         {
             notice.applied
@@ -187,14 +187,11 @@ fn is_current(replica: &Replica, notice: &Notice) -> bool {
 }
 
 /// Whether a notice shows the committed removal of this incarnation.
-fn proves_removal(raft: &Raft, from: ReplicaId, notice: &Notice) -> bool {
-    // An old disk image may remember a removal after which this replica was added again.
-    if let Some(removed_at) = notice.removed_at {
-        return raft.membership_at(raft.commit()).is_none_or(|(set_at, _)| *set_at <= removed_at);
-    }
+fn proves_removal(raft: &Raft, notice: &Notice) -> bool {
+    let Some(removed_at) = notice.removed_at else { return false };
 
-    // An older version names no entry. But this node's own leader has just replicated to it.
-    raft.leader() == Some(from) && notice.term == raft.term()
+    // An old disk image may remember a removal after which this replica was added again.
+    raft.membership_at(raft.commit()).is_none_or(|(set_at, _)| *set_at <= removed_at)
 }
 
 /// Whether `reports` holds for most of the other voters. A single voter is never enough, even in a

@@ -94,6 +94,25 @@ fn old_image_does_not_remove_the_majority() {
     assert_eq!(cluster.node(2).state(), NodeState::Replaying);
 }
 
+/// The image leads in the same term, and is back before any election timer has fired.
+#[test]
+fn old_image_of_the_present_leader_removes_nobody() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    let alone = cluster.node(1).raft().membership().to_entry();
+    grow(&mut cluster, 1, 2, 0);
+    grow(&mut cluster, 1, 3, 0);
+
+    let (from, term) = (cluster.replica(1), cluster.node(1).raft().term());
+    for node in [2, 3] {
+        assert_eq!(cluster.node(node).raft().leader(), Some(from));
+        let (applied, batches) = (LogIndex(1_000), vec![alone.clone()]);
+        let body =
+            Body::Propose(Proposal { run: 1, number: 0, applied, requires_login: false, batches });
+        cluster.deliver(Message { from, to: cluster.replica(node), term, body });
+        assert_eq!(cluster.node(node).state(), NodeState::Serving);
+    }
+}
+
 #[test]
 fn old_image_does_not_remove_the_other_of_two() {
     let (mut cluster, _) = Cluster::with_leader(1, |_| {});
@@ -177,7 +196,7 @@ fn old_image_sends_no_notice_to_older_versions() {
 /// Guarantee: N13
 #[test]
 fn running_member_learns_its_removal() {
-    for (size, features) in [(2, 0), (3, 0), (2, FEATURE_NOTICES), (3, FEATURE_NOTICES)] {
+    for (size, features) in [(3, 0), (2, FEATURE_NOTICES), (3, FEATURE_NOTICES)] {
         let (mut cluster, leader) = Cluster::with_leader(size, |_| {});
         let removed = cluster.another(leader);
         shake_hands(&mut cluster, features);
