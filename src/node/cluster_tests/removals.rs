@@ -230,6 +230,10 @@ fn stopped_member_learns_its_removal_from_most_voters() {
 fn stopped_member_learns_its_removal_from_the_last_voter() {
     let (mut cluster, leader) = Cluster::with_leader(1, |_| {});
     let (other, removed) = (2, 3);
+
+    // A cluster of one that was given its members gets its uid at its second start.
+    cluster.restart(leader);
+    cluster.elect();
     grow(&mut cluster, leader, other, 0);
     grow(&mut cluster, leader, removed, 0);
     cluster.crash(removed, CrashKind::Process);
