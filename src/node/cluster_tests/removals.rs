@@ -108,7 +108,8 @@ fn old_image_of_the_present_leader_removes_nobody() {
         let (applied, batches) = (LogIndex(1_000), vec![alone.clone()]);
         let body =
             Body::Propose(Proposal { run: 1, number: 0, applied, requires_login: false, batches });
-        cluster.deliver(Message { from, to: cluster.replica(node), term, body });
+        let to = cluster.replica(node);
+        cluster.deliver(Message { from, to, term, body });
         assert_eq!(cluster.node(node).state(), NodeState::Serving);
     }
 }
