@@ -10,7 +10,8 @@
 //! | belongs to any other cluster | It logs a warning |
 //!
 //! The same member may return on a disk image from before its cluster grew. It then leads alone,
-//! under the cluster's own uid. It stops serving when [another leader](second_leader) reaches it.
+//! under the cluster's own uid. It stops serving when [another leader](second_leader) and one more
+//! member reach it.
 //!
 //! A node claims the members of its Raft membership. They have answered a handshake, so the address
 //! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
@@ -64,15 +65,20 @@ impl Claims {
     }
 }
 
-/// This node leads, and has an APPEND of its own cluster from a leader of this or a later term.
-///
-/// No other node can lead without the only voter. So one of the two has lost a part of its log.
+/// Another node claims to lead the cluster in which this node is the only voter.
 pub(crate) fn second_leader(cx: &mut Context, removals: &Removals, from: ReplicaId) {
-    // If this node remembers the sender's removal, the sender has the old data.
-    if !cx.replica.is_alone() || removals.has_removed(from) {
+    // The sender may be the one with old data. But a real leader had the vote of a third node,
+    // which also has this node as a member.
+    let (me, uid) = (cx.replica.id(), cx.replica.cluster_uid());
+    let has_witness =
+        cx.replica.peers().linked().values().any(|peer| {
+            peer.replica != from && peer.cluster == uid && peer.known == me.incarnation
+        });
+    if !has_witness || removals.has_removed(from) {
         return;
     }
-    let claim = Claim { member: cx.replica.id().node, by: cx.replica.cluster_uid() };
+
+    let claim = Claim { member: me.node, by: uid };
     if cx.replica.lifecycle_mut().forked(claim) {
         yield_to(cx, claim);
     }

@@ -290,6 +290,7 @@ fn old_image_of_the_only_voter_stops_serving() {
 
     roll_back(&mut cluster, 1, before_growth);
     cluster.heal();
+    shake_hands(&mut cluster, FEATURE_NOTICES);
     cluster.run_until(20_000, |it| it.node(1).state() == NodeState::Conflict);
     cluster.pass(5_000);
     assert_eq!(cluster.get(2, "k").as_deref(), Some("new"));
@@ -302,6 +303,40 @@ fn old_image_of_the_only_voter_stops_serving() {
     assert!(reason(&cluster, 1).contains("on an old copy of its data"));
 }
 
+/// The only voter does not remember the sender, as after a removal under an older version.
+#[test]
+fn one_stale_leader_neither_stops_nor_deposes_the_only_voter() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    let term = cluster.node(1).raft().term();
+    send_heartbeat(&mut cluster, ReplicaId { node: NodeId(2), incarnation: 7 }, 1);
+
+    assert_eq!(cluster.node(1).raft().term(), term);
+    assert_eq!(cluster.node(1).state(), NodeState::Serving);
+}
+
+#[test]
+fn conflict_sends_nothing_to_an_old_learner() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    cluster.join(2, 0);
+    cluster.admin(1, Admin::AddLearner(learner(cluster.replica(2)))).unwrap();
+    cluster.pass(1_500);
+    shake_hands(&mut cluster, FEATURE_NOTICES);
+
+    send_heartbeat(&mut cluster, ReplicaId { node: NodeId(3), incarnation: 7 }, 1);
+    assert_eq!(cluster.node(1).state(), NodeState::Conflict);
+    cluster.intercept(|it| it.from.node == NodeId(1));
+    cluster.pass(3_000);
+    assert_eq!(cluster.intercept(|_| false), []);
+}
+
+/// Delivers the first APPEND of a leader of the next term.
+fn send_heartbeat(cluster: &mut Cluster, from: ReplicaId, to: u64) {
+    let prev = (LogIndex::ZERO, Term::ZERO);
+    let append = Append { session: 1, round: 1, prev, commit: prev.0, entries: Vec::new() };
+    let (to, term) = (cluster.replica(to), cluster.node(to).raft().term().next());
+    cluster.deliver(Message { from, to, term, body: Body::Append(append) });
+}
+
 #[test]
 fn old_image_of_a_removed_leader_causes_no_conflict() {
     let (mut cluster, _) = Cluster::with_leader(1, |_| {});
@@ -311,10 +346,12 @@ fn old_image_of_a_removed_leader_causes_no_conflict() {
     cluster.crash(1, CrashKind::Process);
     cluster.elect();
 
-    let prev = (LogIndex::ZERO, Term::ZERO);
-    let append = Append { session: 1, round: 1, prev, commit: prev.0, entries: Vec::new() };
-    let (to, term) = (cluster.replica(2), cluster.node(2).raft().term().next());
-    cluster.deliver(Message { from: former, to, term, body: Body::Append(append) });
+    cluster.join(3, 0);
+    cluster.admin(2, Admin::AddLearner(learner(cluster.replica(3)))).unwrap();
+    cluster.pass(1_500);
+    shake_hands(&mut cluster, FEATURE_NOTICES);
+
+    send_heartbeat(&mut cluster, former, 2);
     cluster.elect();
     assert_eq!(cluster.node(2).state(), NodeState::Serving);
 }

@@ -1,7 +1,6 @@
 //! [`Router`]: routes each event to its owner, and its consequences to the others.
 
 use super::{commands, lost_directory};
-use crate::NodeState;
 use crate::cluster::claims;
 use crate::cluster::health::Health;
 use crate::cluster::{Cluster, inquiry};
@@ -334,6 +333,14 @@ impl Router {
             return;
         }
         let Message { from, term, .. } = message;
+
+        // No other node can be elected without the only voter, so one of the two has old data.
+        // Raft would follow the sender, or end the process.
+        let is_rival = message.body.is_from_leader() && term >= cx.replica.raft().term();
+        if is_rival && cx.replica.leads() && cx.replica.is_alone() {
+            return claims::second_leader(cx, &self.cluster.removals, from);
+        }
+
         let mut leaders_commit = None;
         match &message.body {
             Body::Propose(proposal) if proposal.number == 0 && message.check().is_ok() => {
@@ -344,13 +351,6 @@ impl Router {
                 return requests.forwarded_message(cx, message);
             }
             Body::Append(append) => {
-                if cx.replica.leads() && term >= cx.replica.raft().term() {
-                    claims::second_leader(cx, &self.cluster.removals, from);
-                    // Raft would end the process, and the next start would serve the old data again.
-                    if cx.replica.state() == NodeState::Conflict {
-                        return;
-                    }
-                }
                 // A heartbeat for another place in this log does not show where the replay ends.
                 let shows_end =
                     !append.entries.is_empty() || append.prev.0 == cx.replica.log().last().0;

@@ -227,6 +227,8 @@ impl Replica {
                     self.space.hard_state_submitted(core, id);
                 }
             }
+            // A node in conflict still leads its own log, which must not reach its old learners.
+            RaftAction::Send { .. } if core.lifecycle.state() == NodeState::Conflict => {}
             RaftAction::Send { message, after } => io.send(core, step, &self.peers, message, after),
             RaftAction::Proposed { first, term } => {
                 step.consequences.answer = Ok(Some(step::Placement { first, term }));

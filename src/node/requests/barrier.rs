@@ -129,7 +129,8 @@ fn conflict_advice(replica: &Replica) -> String {
             "this node was the only voter on an old copy of its data, but its cluster has grown \
              since, and has another leader. {stop} Only this directory has the writes that it \
              accepted alone. If its current data still exists, start it on that directory. \
-             Otherwise run {rejoin}, start it, and {}",
+             Otherwise run {rejoin}, start it, and {}. To keep this node's data as a new cluster \
+             instead, run `beachd recover --data-dir {dir} --force-new-cluster`",
             replacement(replica, claim)
         );
     }
