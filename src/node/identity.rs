@@ -45,9 +45,14 @@ pub(crate) const LOCK_NAME: &str = "LOCK";
 pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 /// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
-/// Names that do not count as data: the files of an interrupted first start and of a new ext4, and
-/// the reserved space.
-const NOTHING: [&str; 7] = [
+/// The list of former members, and the file that replaces it.
+pub(crate) const FORMER_NAME: &str = "FORMER";
+pub(crate) const FORMER_TEMP_NAME: &str = "FORMER.tmp";
+/// Names that do not count as data: the files of an interrupted first start and of a new ext4, the
+/// former members, and the reserved space.
+const NOTHING: [&str; 9] = [
+    FORMER_NAME,
+    FORMER_TEMP_NAME,
     LOCK_NAME,
     TEMP_NAME,
     LOST_FOUND,

@@ -50,10 +50,14 @@ pub(crate) struct Removals {
 /// The sender's side.
 impl Removals {
     /// Reads the former members from the data directory. Blocks.
-    pub fn resume(&mut self, replica: &Replica) -> IoResult<()> {
+    pub fn resume(&mut self, replica: &Replica) {
         let (disk, dir) = (&*replica.env().disk, &replica.config().dir);
-        self.former = FormerMembers::read(disk, dir, replica.cluster_uid())?;
-        Ok(())
+        match FormerMembers::read(disk, dir, replica.cluster_uid()) {
+            Ok(former) => self.former = former,
+            Err(error) => {
+                log::warn!("cluster: cannot read the former members error={:?}", error.to_string());
+            }
+        }
     }
 
     /// The links or the members have changed.
@@ -135,8 +139,7 @@ impl Removals {
             return;
         }
 
-        let at = if proves_removal(cx.replica.raft(), &notice)
-            || beachdb_base::planted!(OneNoticeRemoves)
+        let at = if proves_removal(&cx.replica, &notice) || beachdb_base::planted!(OneNoticeRemoves)
         {
             notice.applied
         } else if let Some(at) = self.count(cx, from, notice.applied) {
@@ -172,7 +175,7 @@ fn non_members(cx: &Context) -> impl Iterator<Item = ReplicaId> {
     with_data.map(|facts| facts.replica).filter(|replica| members.replica(*replica).is_none())
 }
 
-/// Whether the sender has come far enough to know the entry that has added this node.
+/// Whether the sender's log is recent enough to contain the entry that added this node.
 fn is_current(replica: &Replica, notice: &Notice) -> bool {
     if notice.members.as_ref().is_some_and(|members| members.replica(replica.id()).is_some()) {
         return false;
@@ -187,11 +190,9 @@ fn is_current(replica: &Replica, notice: &Notice) -> bool {
 }
 
 /// Whether a notice shows the committed removal of this incarnation.
-fn proves_removal(raft: &Raft, notice: &Notice) -> bool {
-    let Some(removed_at) = notice.removed_at else { return false };
-
+fn proves_removal(replica: &Replica, notice: &Notice) -> bool {
     // An old disk image may remember a removal after which this replica was added again.
-    raft.membership_at(raft.commit()).is_none_or(|(set_at, _)| *set_at <= removed_at)
+    notice.removed_at.is_some_and(|removed_at| replica.membership_index() <= removed_at)
 }
 
 /// Whether `reports` holds for most of the other voters. A single voter is never enough, even in a

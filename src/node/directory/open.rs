@@ -449,7 +449,7 @@ impl Node<RaftLog, EngineMachine> {
         let members_at =
             node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
         node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);
-        node.router.cluster.removals.resume(&node.router.cx.replica)?;
+        node.router.cluster.removals.resume(&node.router.cx.replica);
         if node.is_inquiring() {
             // The log is not applied yet, so the rows have the members of the backup.
             let replica = &mut node.router.cx.replica;

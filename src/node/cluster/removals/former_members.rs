@@ -7,15 +7,13 @@
 //!
 //! Invariant: each entry is a committed fact, even in an old copy of the file.
 
-use crate::identity;
+use crate::identity::{self, FORMER_NAME, FORMER_TEMP_NAME};
 use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId};
 use beachdb_env::{Disk, IoResult, OpenMode};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-const NAME: &str = "FORMER";
-const TEMP_NAME: &str = "FORMER.tmp";
 const VERSION: u32 = 1;
 /// The list keeps this many of the latest removals.
 const MAX_ENTRIES: usize = 256;
@@ -42,7 +40,7 @@ pub(crate) struct FormerFile {
 impl FormerMembers {
     /// Reads the list of the cluster `uid`. Blocks.
     pub fn read(disk: &dyn Disk, dir: &Path, uid: ClusterUid) -> IoResult<Self> {
-        let path = dir.join(NAME);
+        let path = dir.join(FORMER_NAME);
         if !disk.exists(&path)? {
             return Ok(Self::default());
         }
@@ -108,18 +106,18 @@ impl FormerFile {
     /// Replaces the file atomically. Blocks.
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> IoResult<()> {
         // A node may run without a directory.
-        if !disk.exists(&dir.join(identity::NAME))? {
+        if !disk.exists(&dir.join(identity::FORMER_NAME))? {
             return Ok(());
         }
 
-        let temp = dir.join(TEMP_NAME);
+        let temp = dir.join(FORMER_TEMP_NAME);
         if disk.exists(&temp)? {
             disk.remove(&temp)?;
         }
         let file = disk.open(&temp, OpenMode::CreateNew)?;
         file.write_at(0, &serde_json::to_vec(self).expect("numbers have a form in JSON"))?;
         file.sync_data()?;
-        disk.rename(&temp, &dir.join(NAME))?;
+        disk.rename(&temp, &dir.join(FORMER_NAME))?;
         disk.sync_dir(dir)
     }
 }
