@@ -34,11 +34,10 @@ use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, T
 use beachdb_env::Random;
 use beachdb_env::sim::SimRandom;
 use beachdb_node::internal::handshake::{self, Call, Me, Report, may_meet};
-use beachdb_node::testing::internal::handshake as describe;
 use beachdb_node::{Bootstrap, Event, FEATURES, NodeConfig, PeerFacts};
 use beachdb_proto::ErrorReply;
 use beachdb_proto::internal::FEATURE_NOTICES;
-use beachdb_proto::peer::{Lane, PeerHello};
+use beachdb_proto::peer::{Lane, PeerHello, PeerWelcome};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
 
@@ -75,8 +74,8 @@ pub enum LinkEvent {
     Ping { slot: usize, life: u64 },
     /// HELLO arrives.
     Hello { to: usize, life: u64, hello: Box<Hello> },
-    /// WELCOME or PONG arrives.
-    Facts { at: usize, life: u64, session: u64, facts: PeerFacts },
+    /// WELCOME arrives, or a PONG, which has the same facts.
+    Welcome { at: usize, life: u64, session: u64, welcome: Box<PeerWelcome> },
     /// A message arrives.
     Message { to: usize, session: u64, cluster: ClusterUid, message: Box<Message> },
     /// BEGIN arrives.
@@ -255,14 +254,11 @@ impl Core {
     }
 
     /// What `slot` says of itself to `to`.
-    fn facts(
-        &self,
-        slot: usize,
-        to: usize,
-        (cluster, blank): (ClusterUid, bool),
-    ) -> Option<PeerFacts> {
-        let facts = describe(self.slots[slot].node()?, node_of(to));
-        Some(PeerFacts { cluster, blank, features: facts.features | FEATURE_NOTICES, ..facts })
+    fn introduce(&self, slot: usize, to: usize, is_blank: bool) -> Option<Box<PeerWelcome>> {
+        let node = self.slots[slot].node()?;
+        let member = node.raft().membership().member(node_of(to));
+        let known = member.map_or(0, |member| member.replica.incarnation);
+        Some(Box::new(handshake::welcome(&me(node), is_blank, known)))
     }
 
     /// Whether the node of `slot` wants a link to `to`, and knows its current address. The address
@@ -352,7 +348,9 @@ impl Core {
     fn welcome(&mut self, slot: usize, hello: &Hello) {
         let Hello { from, life, session, frame: PeerHello { replica, .. }, .. } = *hello;
         let here = self.slots[slot].life;
-        let Some(now) = self.slots[slot].node().map(SimNode::cluster) else { return };
+        if self.slots[slot].node().is_none() {
+            return;
+        }
         let Some((was_blank, list)) = self.links.as_ref().map(|it| it.standing[slot]) else {
             return;
         };
@@ -365,9 +363,9 @@ impl Core {
         let accepted = &mut links.link(from, slot).accepted;
         accepted.retain(|(_, of, life)| *of != replica && *life == here);
         accepted.push((session, replica, here));
-        let Some(facts) = self.facts(slot, from, (now, was_blank)) else { return };
+        let Some(welcome) = self.introduce(slot, from, was_blank) else { return };
         if let Some(delay) = self.way(slot, from) {
-            self.link_event(delay, LinkEvent::Facts { at: from, life, session, facts });
+            self.link_event(delay, LinkEvent::Welcome { at: from, life, session, welcome });
         }
     }
 
@@ -384,10 +382,10 @@ impl Core {
             if *missed > MISSED_PINGS {
                 self.link_event(0, LinkEvent::Down { slot, to, session });
             } else if !blocked && alive && links.is_accepted(slot, to, session, there) {
-                let Some(now) = self.slots[to].node().map(standing) else { continue };
-                let Some(facts) = self.facts(to, slot, now) else { continue };
+                let Some(is_blank) = self.slots[to].node().map(SimNode::is_blank) else { continue };
+                let Some(welcome) = self.introduce(to, slot, is_blank) else { continue };
                 if let Some(delay) = self.way(to, slot) {
-                    self.link_event(delay, LinkEvent::Facts { at: slot, life, session, facts });
+                    self.link_event(delay, LinkEvent::Welcome { at: slot, life, session, welcome });
                 }
             }
         }
@@ -474,24 +472,30 @@ impl Core {
         }
     }
 
-    /// Accepts the facts about a peer if the connection is still the same. Returns whether to pass
-    /// them to the node.
-    fn take_facts(&mut self, slot: usize, session: u64, facts: &PeerFacts) -> bool {
-        let here = self.slots[slot].node().map(standing);
-        let to = facts.replica.node.0 as usize - 1;
-        let (Some(links), Some(here)) = (self.links.as_mut(), here) else { return false };
-        let link = links.link(slot, to);
+    /// Accepts a peer's reply if the connection is still the same. Returns the facts if they are
+    /// new to the node.
+    fn take_welcome(
+        &mut self,
+        slot: usize,
+        session: u64,
+        welcome: PeerWelcome,
+    ) -> Option<PeerFacts> {
+        let node = self.slots[slot].node()?;
+        let to = welcome.replica.node.0 as usize - 1;
+        let link = self.links.as_mut()?.link(slot, to);
         if link.session != session || matches!(link.state, State::Idle) {
-            return false;
+            return None;
         }
-        if !may_meet(here, (facts.cluster, facts.blank)) {
+
+        let dialed = (node_of(to), self.slots[to].flags.peer_address.as_str());
+        let Ok(facts) = handshake::take_welcome(&me(node), node.is_blank(), dialed, welcome) else {
             self.down(slot, to, session);
-            return false;
-        }
+            return None;
+        };
         let state = State::Up { facts: facts.clone(), missed: 0 };
         match std::mem::replace(&mut link.state, state) {
-            State::Up { facts: before, .. } => before != *facts,
-            _ => true,
+            State::Up { facts: before, .. } if before == facts => None,
+            _ => Some(facts),
         }
     }
 }
@@ -501,6 +505,7 @@ impl Core {
     /// it says reaches `slot`.
     pub(super) fn meet_stranger(&mut self, slot: usize, number: usize, ms: u64) {
         let Some(node) = self.slots[slot].node() else { return };
+        let name = node.identity().cluster_id.clone();
         let (me, here, term) = (node.replica(), standing(node), node.raft().term());
         let Some(links) = self.links.as_mut() else { return };
         let cluster = ClusterUid::drawn(links.random.next_u64());
@@ -512,16 +517,16 @@ impl Core {
             let session = links.sessions;
             let link = links.link(slot, number);
             (link.session, link.state) = (session, State::Dialing(self.now));
-            let facts = PeerFacts {
+            let stranger = Me {
                 replica,
-                cluster,
-                blank: false,
-                known: 0,
-                features: FEATURES,
+                cluster: name,
+                cluster_uid: cluster,
                 peer_address: peer_address(number, 1),
                 client_address: client_address(number),
+                features: FEATURES,
             };
-            self.give(slot, Item::Facts { session, facts });
+            let welcome = Box::new(handshake::welcome(&stranger, false, 0));
+            self.give(slot, Item::Welcome { session, welcome });
             let down = LinkEvent::Down { slot, to: number, session };
             self.link_event(Nanos::from_millis(ms).0, down);
             self.give(slot, Item::Begin { from: replica, cluster, members });
@@ -562,8 +567,8 @@ impl World {
             LinkEvent::Hello { to, life, hello } if core.is(to, life) => {
                 core.give(to, Item::Hello(hello));
             }
-            LinkEvent::Facts { at, life, session, facts } if core.is(at, life) => {
-                core.give(at, Item::Facts { session, facts });
+            LinkEvent::Welcome { at, life, session, welcome } if core.is(at, life) => {
+                core.give(at, Item::Welcome { session, welcome });
             }
             LinkEvent::Message { to, session, cluster, message } => {
                 if core.takes(message.from, to, session) {
@@ -579,7 +584,7 @@ impl World {
             LinkEvent::Dial { .. }
             | LinkEvent::Ping { .. }
             | LinkEvent::Hello { .. }
-            | LinkEvent::Facts { .. } => {}
+            | LinkEvent::Welcome { .. } => {}
         }
     }
 
@@ -589,10 +594,13 @@ impl World {
     }
 
     /// WELCOME or PONG is read.
-    pub(super) fn take_facts(&mut self, slot: usize, session: u64, facts: PeerFacts) -> Verdict {
-        if !self.core.take_facts(slot, session, &facts) {
-            return Ok(());
-        }
+    pub(super) fn take_welcome(
+        &mut self,
+        slot: usize,
+        session: u64,
+        welcome: PeerWelcome,
+    ) -> Verdict {
+        let Some(facts) = self.core.take_welcome(slot, session, welcome) else { return Ok(()) };
         self.core.note(format_args!("n{} <- {}", slot + 1, api::describe_facts(&facts)));
         self.step(slot, StepKind::PeerUp, Event::PeerUp(facts))
     }

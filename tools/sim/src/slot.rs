@@ -10,6 +10,7 @@ use beachdb_env::sim::{CrashKind, SimClock, SimDisk, SimRandom};
 use beachdb_env::{Completion, Jobs, Lane, Random};
 use beachdb_node::testing::internal::Host;
 use beachdb_node::{Admin, Bootstrap, NodeConfig, Origin, PeerFacts, RegionVersion};
+use beachdb_proto::peer::PeerWelcome;
 use beachdb_raft::Message;
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -38,7 +39,7 @@ pub enum Item {
     /// A peer dials.
     Hello(Box<Hello>),
     /// A peer says what it is.
-    Facts { session: u64, facts: PeerFacts },
+    Welcome { session: u64, welcome: Box<PeerWelcome> },
     /// A peer sends the first members of its cluster.
     Begin { from: ReplicaId, cluster: ClusterUid, members: Membership },
     /// The connection to a peer broke.

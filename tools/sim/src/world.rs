@@ -720,7 +720,7 @@ impl World {
                 self.take_hello(slot, &hello);
                 Ok(())
             }
-            Item::Facts { session, facts } => self.take_facts(slot, session, facts),
+            Item::Welcome { session, welcome } => self.take_welcome(slot, session, *welcome),
             Item::Begin { from, cluster, members } => self.take_begin(slot, from, cluster, members),
             Item::Peer { message, cluster } => {
                 if self.core.tracer.is_text() {
