@@ -73,7 +73,7 @@ pub trait Stream: Debug {
     /// The address of the other end, or `None` while the socket is connecting. A failed attempt is
     /// an error.
     fn peer(&self) -> io::Result<Option<SocketAddr>>;
-    /// Makes the socket take no more bytes while about this many are unsent.
+    /// Limits the socket's unsent bytes to about this number.
     fn limit_unsent(&self, bytes: u32) -> io::Result<()>;
     /// The counters of TCP, if the system has them.
     fn tcp_counters(&self) -> Option<TcpCounters>;

@@ -120,7 +120,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The same for a query.
+    /// Passes a query to the feature that answers it.
     pub fn query(
         &mut self,
         cx: &mut Context,

@@ -17,8 +17,8 @@
 //!
 //! The inputs are the applied log, the [`Origin`] in the data directory, and three reports of other
 //! nodes: a [claim](crate::cluster::claims), a [removal](crate::cluster::removals), and the answer
-//! to an [inquiry](crate::cluster::inquiry). That answer can lead from RESTORED to CONFLICT. So
-//! does a second leader, if this node is the only voter on an old disk image.
+//! to an [inquiry](crate::cluster::inquiry). That answer can lead from RESTORED to CONFLICT. A
+//! second leader also causes CONFLICT, if this node is the only voter on an old disk image.
 //! [`health`](crate::cluster::health) decides whether a node is unhealthy.
 //!
 //! Invariants:

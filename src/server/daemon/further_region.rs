@@ -16,11 +16,11 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a further region waits before it tries a port again that is in use.
+/// How long a further region waits before it retries a busy port.
 const BIND_PAUSE: Duration = Duration::from_millis(200);
-/// The log names such a port at the first attempt, and then once in this many.
+/// A busy port is logged at the first attempt, and then once per this many attempts.
 const BIND_ATTEMPTS_PER_LINE: u64 = 50;
-/// How often it tries a directory again that is locked, with the same pause.
+/// The number of retries for a locked directory, each after [`BIND_PAUSE`].
 const LOCK_RETRIES: u32 = 25;
 
 /// Runs the replica in `DATA/regions/n`, if there is one. Another loop's job has created the

@@ -23,12 +23,11 @@ use std::error::Error;
 use std::path::Path;
 
 const MARK: &str = "FORCED";
-
-/// Whether the flag has acted. If that is unknown, it must not act, and [`record`] reports why.
 const CUT_LOG: &str = "the log was cut short, so acknowledged writes may be missing; nothing was \
     changed; if this directory is a copy, copy it again; otherwise, beachd recover \
     --force-new-cluster accepts the loss and keeps the remaining data";
 
+/// Whether the flag has acted. If that is unknown, it must not act, and [`record`] reports why.
 pub(crate) fn has_mark(disk: &dyn Disk, dir: &Path) -> bool {
     disk.exists(&dir.join(MARK)).unwrap_or(true)
 }

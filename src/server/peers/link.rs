@@ -153,7 +153,7 @@ pub struct PeerLink {
     dropped_at: Option<Nanos>,
     /// The reply to PING.
     pong: PeerPong,
-    /// It follows the next such reply, if the peer is a replaced member.
+    /// The notice to send after the next reply to PING, if the peer is a replaced member.
     notice: Option<Notice>,
     /// The peer has asked its question with a HELLO, so it expects a refusal.
     is_older_inquiry: bool,
@@ -376,7 +376,7 @@ impl PeerLink {
         self.pong = pong;
     }
 
-    /// Sets the notice that follows the next of these replies.
+    /// Sets the notice to send after the next reply to PING.
     pub fn set_notice(&mut self, notice: Option<Notice>) {
         self.notice = notice;
     }

@@ -186,7 +186,7 @@ pub struct Config {
     warnings: Vec<String>,
     restore_options: RestoreOptions,
     purpose: Purpose,
-    /// What the start plan has made of etcd's flags.
+    /// The settings that the start plan derived from etcd's flags.
     member: Option<MemberSettings>,
     has_etcd_flags: bool,
     forces_new_cluster: bool,

@@ -23,7 +23,8 @@ pub(crate) fn notice_in(term: Term, proposal: &Proposal) -> Option<Notice> {
 
 /// Sends a notice to an older node.
 pub(super) fn send(cx: &mut Context, to: ReplicaId, notice: &Notice) {
-    // That node believes a single notice. So more than this node's own disk must support it.
+    // A single notice removes that node. So send one only for a recorded removal, or if a cluster
+    // of several voters has a leader.
     let raft = cx.replica.raft();
     let has_support = raft.membership().voter_count() > 1 && raft.leader().is_some();
     if notice.removed_at.is_none() && !has_support {

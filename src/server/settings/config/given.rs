@@ -79,7 +79,7 @@ pub struct Given {
     /// The source and the options of a restore.
     restore: Option<(PathBuf, RestoreOptions)>,
     member_flags: Option<MemberFlags>,
-    /// What a running node has made of `member_flags`.
+    /// The settings that the running node derived from `member_flags`.
     member: Option<MemberSettings>,
     has_etcd_flags: bool,
     forces_new_cluster: bool,
