@@ -106,7 +106,7 @@ impl FormerFile {
     /// Replaces the file atomically. Blocks.
     pub fn write(&self, disk: &dyn Disk, dir: &Path) -> IoResult<()> {
         // A node may run without a directory.
-        if !disk.exists(&dir.join(identity::FORMER_NAME))? {
+        if !disk.exists(&dir.join(identity::NAME))? {
             return Ok(());
         }
 
