@@ -18,7 +18,7 @@ use crate::cli::args::Replace;
 use crate::cli::options::Wait;
 use crate::cluster::queries;
 use crate::cluster::session::Session;
-use crate::compat::replacement;
+use crate::compat::messages;
 use crate::text::output::Failure;
 use crate::text::printable;
 use beachdb_base::query::Query;
@@ -287,9 +287,21 @@ fn check_address(session: &mut Session, node: NodeId, peer_address: &str) -> Res
     match queries::send(client, &query, |_| Some(())) {
         Ok(()) => Ok(()),
         Err(error) if error.code() == Some(ErrorCode::ReservedKey) => {
-            replacement::check_by_adding(client, node, peer_address)
+            check_by_adding(client, node, peer_address)
         }
         Err(error) => Err(Failure::Noted(error, "no member was removed")),
+    }
+}
+
+/// The same check for a leader of 0.3.0 or earlier, which has no query for it. That leader objects
+/// to the member's number only after all other checks have passed. The oldest ones object at once.
+fn check_by_adding(client: &mut Client, node: NodeId, peer_address: &str) -> Result<(), Failure> {
+    match client.admin(&AdminRequest::Add { node, peer_address }) {
+        Err(error) if messages::is_already_member(&error, node) => Ok(()),
+        Err(error) => Err(Failure::Noted(error, "no member was removed")),
+        Ok(_) => Err(Failure::Failed(format!(
+            "another client removed node {node} at the same time. It has been added as a learner: try again"
+        ))),
     }
 }
 

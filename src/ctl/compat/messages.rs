@@ -6,7 +6,7 @@ use beachdb_raft::ProposeError;
 
 /// Whether the leader has refused to add `node` only because a silent member has this number. The
 /// whole message must match, because refusals of a bad address also mention the member.
-pub(super) fn is_already_member(error: &ClientError, node: NodeId) -> bool {
+pub fn is_already_member(error: &ClientError, node: NodeId) -> bool {
     let expected = ProposeError::AlreadyMember(node).to_string();
     matches!(error, ClientError::Refused { reply, .. } if reply.message == expected)
 }

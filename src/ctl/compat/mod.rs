@@ -1,8 +1,6 @@
-//! Released items that `beachctl` no longer uses, requests for older servers, and the matching of
-//! error text.
+//! Released items that `beachctl` no longer uses, and the matching of error text.
 
 pub(crate) mod messages;
-pub(crate) mod replacement;
 
 /// The texts of `--help`.
 pub mod help {

@@ -19,7 +19,7 @@
 //! moved keeps its old number. So while such a node is blank, it takes a claim for any number, and
 //! adopts the number in an invitation.
 //!
-//! Invariant: nodes of different clusters never get a link, even if the clusters have the same name.
+//! Invariant: nodes of different clusters never get a link, even if both have the same name.
 
 use crate::{LOG_FEATURES, NodeState, PeerFacts};
 use beachdb_base::{ClusterUid, Member, MemberRole, NodeId, ReplicaId};

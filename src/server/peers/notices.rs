@@ -1,4 +1,4 @@
-//! Carries the notices of removal. A replaced member gets its notice on the link that it has dialed.
+//! Carries the notices of removal. A replaced member gets its notice on the link that it dialed.
 
 use super::dialing::Dial;
 use super::{Happened, Kind, Peers};

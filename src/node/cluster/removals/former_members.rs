@@ -1,5 +1,5 @@
-//! [`FormerMembers`]: the replicas whose removal this node has applied. `proto-spec/data-dir.md` has
-//! the format of their file.
+//! [`FormerMembers`]: the replicas whose removal this node has applied. `proto-spec/data-dir.md`
+//! has the format of their file.
 //!
 //! The list outlives the log, because a removed member may return months later. It is not
 //! replicated, and safety does not depend on it: without an entry, the removed member needs notices

@@ -10,7 +10,7 @@
 //! | `wire` | The clients' side of frames, HTTP/2, and TLS |
 //! | `tasks` | The tasks, and the schedule that a seed draws |
 //! | `site`, `commands` | What the operator can do: start, stop, wait, and send commands |
-//! | `members`, `mistakes`, `backups`, `restores`, `seeds`, `disks`, `crowds` | The steps of each task |
+//! | `members`, `mistakes`, `backups`, `restores`, `seeds`, `disks`, `crowds` | The tasks' steps |
 //! | `wall_clock` | The time of day that restores and recoveries read |
 //! | `clients`, `memory`, `calls` | Clients that keep their sessions, leases, and revisions |
 //! | `timeline` | The model of one cluster, and the rules for its entries and replies |
