@@ -29,6 +29,7 @@ pub enum Obligation {
 /// An open connection of a restored node that looks for a rival.
 struct Inquiry {
     asker: ReplicaId,
+    address: String,
     cluster_name: String,
     has_reached_rival: bool,
 }
@@ -94,8 +95,12 @@ impl PeerCalls {
 
     fn dialed(&mut self, node: &SimNode, cluster: &Cluster, id: u64, address: String) {
         if node.is_inquiring() {
-            let cluster_name = node.identity().cluster_id.clone();
-            let inquiry = Inquiry { asker: node.replica(), cluster_name, has_reached_rival: false };
+            let inquiry = Inquiry {
+                asker: node.replica(),
+                address: node.config().peer_address.clone(),
+                cluster_name: node.identity().cluster_id.clone(),
+                has_reached_rival: false,
+            };
             self.inquiries.insert(id, inquiry);
             self.asked.insert(address);
             return;
@@ -119,15 +124,17 @@ impl PeerCalls {
             && !cluster.was_founded_empty()
             && node.identity().cluster_id == inquiry.cluster_name
             && members.replica(node.replica()).is_some()
-            && members.member(inquiry.asker.node).is_none();
+            && members.member(inquiry.asker.node).is_none()
+            && node.wants_links().all(|(_, address)| address != inquiry.address);
     }
 }
 
-/// The claim in the first bytes that a node has read. Under etcd's flags, any number is its own.
+/// The claim in the first bytes that a node has read. Under etcd's flags, a blank node takes any
+/// number as its own.
 fn claim_in(request: &[u8], node: &SimNode, is_etcd: bool) -> Option<Obligation> {
     let Ok(PeerFrame::Hello(hello)) = peer::decode(first_frame(request)?) else { return None };
     let is_planned = hello.features & INVITATION != 0;
-    let is_meant = is_planned || is_etcd || hello.wanted == node.replica().node;
+    let is_meant = is_planned || is_etcd && node.is_blank() || hello.wanted == node.replica().node;
     let is_claim = hello.features & (CLAIM | UNPROVEN) == CLAIM
         && hello.cluster == node.identity().cluster_id
         && hello.cluster_uid != node.cluster();

@@ -125,6 +125,27 @@ fn seeds_keep_every_rule() {
     assert!(marks.0[judge::LOCKED] > 0 && marks.0[judge::UNKNOWN_SESSION] > 0, "{marks:?}");
 }
 
+#[track_caller]
+fn check_seed(seed: u64) {
+    let options = RunOptions { seed, nodes: nodes_of(seed), minutes: 0.25, begin: Begin::Operator };
+    assert_eq!(run(&options, None, false, None).violation, None);
+}
+
+#[test]
+fn recovery_renumbers_a_key_of_etcds_api() {
+    check_seed(10_459);
+}
+
+#[test]
+fn claim_for_another_number_spares_a_founder() {
+    check_seed(10_424);
+}
+
+#[test]
+fn old_cluster_that_lists_the_address_is_no_rival() {
+    check_seed(10_509);
+}
+
 /// Guarantee: N13
 #[test]
 fn old_disk_image_removes_nobody() {

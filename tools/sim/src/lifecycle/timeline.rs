@@ -162,6 +162,7 @@ impl Timeline {
 
         // A transaction that changes an existing lock keeps its fencing number.
         if batch.is_txn()
+            && write.key == LOCK
             && let Some((earlier, Write { value: Some(_), .. })) = self.latest(&write.key, seq)
             && self.ambiguous.contains(&earlier)
         {
