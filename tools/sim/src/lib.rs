@@ -46,7 +46,6 @@ pub mod ending;
 pub mod excuses;
 pub mod faults;
 pub mod film;
-pub mod flags;
 mod goodbyes;
 pub mod hooks;
 pub mod late_copies;

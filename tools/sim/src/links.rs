@@ -25,7 +25,6 @@
 //! It decides nothing: the rules are those of [`handshake`], which the server calls too.
 
 use super::api;
-use super::flags::peer_address;
 use super::hooks::{SimNode, StepKind, Verdict};
 use super::operator::node_of;
 use super::slot::{Item, Slot};
@@ -105,8 +104,6 @@ struct Link {
     floor: Nanos,
     /// What the other end has accepted and not closed: session, who dialed, in which of its lives.
     accepted: Vec<(u64, ReplicaId, u64)>,
-    /// The dialer's address in the last accepted HELLO.
-    reported: String,
 }
 
 /// The simulated connections between the nodes.
@@ -136,6 +133,10 @@ fn standing(node: &SimNode) -> (ClusterUid, bool) {
     (node.cluster(), node.is_blank())
 }
 
+fn peer_address(slot: usize) -> String {
+    format!("n{}:1", slot + 1)
+}
+
 fn client_address(slot: usize) -> String {
     format!("n{}:0", slot + 1)
 }
@@ -154,13 +155,13 @@ impl Links {
         if self.nodes == 1 {
             return Bootstrap::Alone;
         }
-        let node = |slot| (NodeId(slot as u64 + 1), peer_address(slot, 1));
+        let node = |slot| (NodeId(slot as u64 + 1), peer_address(slot));
         Bootstrap::Initial((0..self.nodes).map(node).collect())
     }
 
     /// What a node's command line says besides: its addresses, and the number that a start draws.
     pub fn configure(&mut self, slot: &Slot, config: &mut NodeConfig) {
-        config.peer_address.clone_from(&slot.flags.peer_address);
+        config.peer_address = peer_address(slot.number);
         config.client_address = client_address(slot.number);
         config.new_cluster = ClusterUid::drawn(self.random.next_u64());
     }
@@ -261,28 +262,18 @@ impl Core {
         Some(Box::new(handshake::welcome(&me(node), is_blank, known)))
     }
 
-    /// Whether the node of `slot` wants a link to `to`, and knows its current address. The address
-    /// comes from a HELLO, from the membership, or from `--initial-cluster`.
-    fn finds(&self, slot: usize, to: usize) -> bool {
+    /// Whether the node of `slot` wants a link to `to`, or has accepted one from it.
+    fn wants_link(&self, slot: usize, to: usize) -> bool {
         let dialer = &self.slots[slot];
         let (Some(links), Some(node)) = (&self.links, dialer.node()) else { return false };
-        let address = &self.slots[to].flags.peer_address;
-        let reported = &links.links[to * links.nodes + slot].reported;
-        if links.has_dialed(to, slot, dialer.life) && reported == address {
-            return true;
-        }
-
-        let Some((_, stated)) = node.wants_links().find(|(id, _)| *id == node_of(to)) else {
-            return false;
-        };
-        // A member that the operator has added has no address.
-        stated.is_empty() || stated == address || dialer.flags.lists(address)
+        links.has_dialed(to, slot, dialer.life)
+            || node.wants_links().any(|(id, _)| id == node_of(to))
     }
 
     fn hello(&self, slot: usize, to: usize, session: u64) -> Hello {
         let dialer = &self.slots[slot];
         let node = dialer.node().expect("only a running node dials");
-        let address = self.slots[to].flags.peer_address.as_str();
+        let address = &peer_address(to);
         let call = match node.raft().membership().member(node_of(to)) {
             Some(member) if node.claims(node_of(to), address) => {
                 Call::claim(address, &member.peer_address)
@@ -303,7 +294,7 @@ impl Core {
                 State::Dialing(since) => now.since(since) < DIAL_TIMEOUT_NS,
                 State::Up { .. } => true,
             };
-            if to == slot || waits || !self.finds(slot, to) {
+            if to == slot || waits || !self.wants_link(slot, to) {
                 continue;
             }
 
@@ -359,7 +350,6 @@ impl Core {
         }
 
         let Some(links) = self.links.as_mut() else { return };
-        links.link(from, slot).reported.clone_from(&hello.frame.peer_address);
         let accepted = &mut links.link(from, slot).accepted;
         accepted.retain(|(_, of, life)| *of != replica && *life == here);
         accepted.push((session, replica, here));
@@ -487,7 +477,7 @@ impl Core {
             return None;
         }
 
-        let dialed = (node_of(to), self.slots[to].flags.peer_address.as_str());
+        let dialed = (node_of(to), &*peer_address(to));
         let Ok(facts) = handshake::take_welcome(&me(node), node.is_blank(), dialed, welcome) else {
             self.down(slot, to, session);
             return None;
@@ -521,7 +511,7 @@ impl Core {
                 replica,
                 cluster: name,
                 cluster_uid: cluster,
-                peer_address: peer_address(number, 1),
+                peer_address: peer_address(number),
                 client_address: client_address(number),
                 features: FEATURES,
             };

@@ -20,7 +20,7 @@
 //! disk.
 
 use super::hooks::{StopKind, Verdict, Violation};
-use super::slot::{Health, Slot, new_disk, repair};
+use super::slot::{CLUSTER, Health, Slot, new_disk, repair};
 use super::strike::Undo;
 use super::world::{What, World};
 use beachdb_base::Nanos;
@@ -275,10 +275,7 @@ impl World {
         let core = &mut self.core;
         let s = &mut core.slots[slot];
         let mut incarnation = s.replica.incarnation;
-        let stated = Stated {
-            cluster_id: Some(s.flags.cluster_name.to_owned()),
-            node_id: Some(s.replica.node),
-        };
+        let stated = Stated { cluster_id: Some(CLUSTER.to_owned()), node_id: Some(s.replica.node) };
         let (rejoined, crashed) = super::slot::run_offline(&s.host.disk, random, 3, |_| {
             incarnation += 1;
             rejoin(&s.host.disk, &s.dir, incarnation, &stated)

@@ -1,7 +1,6 @@
 //! A place for a node: its machine (disk, clock, lanes of jobs) and, while it is up, the process on
 //! it.
 
-use super::flags::Flags;
 use super::hooks::{SimNode, SlotState, SlotView, StopKind};
 use super::links::Hello;
 use super::shape::{Shape, between};
@@ -173,8 +172,8 @@ pub struct Slot {
     pub host: Host,
     /// The data directory.
     pub dir: PathBuf,
-    /// The command line of the node.
-    pub flags: Flags,
+    /// How the node begins. If it is `None`, the world chooses.
+    pub bootstrap: Option<Bootstrap>,
     /// The rate and the origin of the host's clock.
     pub clock: LocalClock,
     /// What the lanes are doing.
@@ -231,7 +230,7 @@ impl Slot {
             last_stop: None,
             host: Host::new(SimClock::dated(FIRST_DAY_MS), disk, random.next_u64()),
             dir: PathBuf::from("data"),
-            flags: Flags::new(number),
+            bootstrap: None,
             clock: LocalClock::new(Nanos::ZERO, Nanos::ZERO, 1_000_000),
             lanes: Default::default(),
             slow: (1, Nanos::ZERO),
@@ -303,12 +302,8 @@ impl Slot {
 
     /// The settings of the next process.
     pub fn config(&mut self, shape: &Shape, bootstrap: Bootstrap) -> NodeConfig {
-        let mut config = NodeConfig::new(
-            &self.dir,
-            self.flags.cluster_name,
-            self.replica.node,
-            self.replica.incarnation,
-        );
+        let mut config =
+            NodeConfig::new(&self.dir, CLUSTER, self.replica.node, self.replica.incarnation);
         shape.shrink(&mut config);
         config.max_queued_requests = 4_096;
         config.request_memory.queued_bytes = 4 << 20;

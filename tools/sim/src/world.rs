@@ -335,7 +335,7 @@ impl Core {
 
     /// The members for a new data directory of this slot.
     pub(super) fn bootstrap(&self, slot: usize) -> Bootstrap {
-        if let Some(bootstrap) = &self.slots[slot].flags.bootstrap {
+        if let Some(bootstrap) = &self.slots[slot].bootstrap {
             bootstrap.clone()
         } else if self.slots[slot].joins {
             Bootstrap::Join
@@ -1014,7 +1014,7 @@ impl World {
             Err(error) => return self.open_failed(slot, &error),
         };
         node.limit_tombstones(super::shape::MAX_TOMBSTONES);
-        s.flags.apply(node);
+        node.watch_health(true);
         if self.core.has_regions {
             // The node that has created the directory has chosen the incarnation.
             s.replica = node.replica();

@@ -165,7 +165,7 @@ fn wipe(site: &mut Site, node: NodeId) -> Verdict {
     let s = &mut site.world.core.slots[machine];
     s.host.disk = new_disk(site.random.next_u64());
     s.replica.incarnation = site.random.next_u64();
-    s.flags.bootstrap = Some(Bootstrap::Join);
+    s.bootstrap = Some(Bootstrap::Join);
     s.full_until = Nanos::ZERO;
     Ok(())
 }

@@ -108,7 +108,7 @@ impl Site {
         // With given members the cluster has no uid, and an only voter would draw one at its next
         // start.
         if let [only] = first {
-            only.flags.bootstrap = Some(Bootstrap::Alone);
+            only.bootstrap = Some(Bootstrap::Alone);
         }
 
         let random = core.random.fork();
