@@ -60,7 +60,7 @@ def record(commit: str, work: Path) -> None:
     surfaces = observe(sources / "target/debug", surface_http.list_routes(sources), work)
 
     (RELEASED / commit).mkdir(exist_ok=True)
-    (RELEASED / commit / "rust.txt").write_text(surface_rust.to_text(surface_rust.list_facts(crates)))
+    (RELEASED / commit / "rust.txt").write_text(surface_rust.to_text(surface_rust.list_documented_facts(crates)))
     for kind, surface in surfaces.items():
         lines = [f"{group}\t{' '.join(sorted(names))}\n" for group, names in sorted(surface.items()) if names]
         (RELEASED / commit / f"{kind}.txt").write_text("".join(lines))

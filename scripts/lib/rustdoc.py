@@ -1,5 +1,6 @@
 """Reads rustdoc's JSON for the published crates of a workspace, and follows references from one crate to another."""
 
+import copy
 import json
 import os
 import subprocess
@@ -72,6 +73,17 @@ class Crates:
             for number, summary in crate["paths"].items()
             if number in crate["index"] and summary["crate_id"] == 0
         }
+
+    def without_hidden(self) -> "Crates":
+        """The same crates, in which no module, type, or implementation lists an item that `cargo doc` hides."""
+        crates = copy.deepcopy(self.crates)
+        for crate in crates.values():
+            hidden = {item["id"] for item in crate["index"].values() if "doc(hidden)" in json.dumps(item["attrs"])}
+            for item in crate["index"].values():
+                kind, inner = variant_of(item["inner"])
+                if field := {"module": "items", "impl": "items", "struct": "impls", "enum": "impls"}.get(kind):
+                    inner[field] = [number for number in inner[field] if number not in hidden]
+        return Crates(crates)
 
     def item(self, ref: Ref) -> Json:
         item: Json = self.crates[ref.crate]["index"][str(ref.number)]

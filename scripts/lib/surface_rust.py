@@ -192,6 +192,13 @@ def list_facts(crates: Crates) -> Surface:
     return Api(crates, {}).facts()
 
 
+def list_documented_facts(crates: Crates) -> Surface:
+    """The facts without those of hidden items, which a release since 0.3.0 does not promise."""
+    documented = list_facts(crates.without_hidden())
+    whole = Api(crates, documented).facts()
+    return {group: facts & whole[group] for group, facts in documented.items() if group in whole}
+
+
 def find_breaks(crates: Crates, released: Surface) -> Iterator[str]:
     """Describes each released fact that no longer holds."""
     present = Api(crates, released).facts()

@@ -85,6 +85,12 @@ class RustApi(unittest.TestCase):
         breaks = find_breaks({"a": source}, {"a": source.replace("u8", "u16")})
         self.assertEqual(breaks, ["GONE struct beachdb_base::_::S: Self.0: u8"])
 
+    def test_new_records_omit_only_hidden_items(self) -> None:
+        hidden = "#[doc(hidden)] pub mod internal { pub struct I; } impl S { #[doc(hidden)] pub fn h() {} }"
+        recorded = surface_rust.list_documented_facts(document({"a": f"pub struct S; impl S {{ pub fn f() {{}} }} {hidden}"}))
+        breaks = list(surface_rust.find_breaks(document({"a": "pub struct S;"}), recorded))
+        self.assertEqual(breaks, ["GONE struct beachdb_base::a::S: fn f()"])
+
     def test_planted_bugs_may_only_grow(self) -> None:
         short, long = {"planted": "pub enum Bug { B }"}, {"planted": "pub enum Bug { A, B }"}
         self.assertEqual(find_breaks(short, long), [])
