@@ -142,6 +142,11 @@ fn claim_for_another_number_spares_a_founder() {
 }
 
 #[test]
+fn operator_stops_a_moved_first_member_that_has_founded() {
+    check_seed(10_695);
+}
+
+#[test]
 fn old_cluster_that_lists_the_address_is_no_rival() {
     check_seed(10_509);
 }
