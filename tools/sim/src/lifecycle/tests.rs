@@ -147,6 +147,11 @@ fn operator_stops_a_moved_first_member_that_has_founded() {
 }
 
 #[test]
+fn watch_works_after_a_cut_has_taken_the_whole_log() {
+    check_seed(11_128);
+}
+
+#[test]
 fn old_cluster_that_lists_the_address_is_no_rival() {
     check_seed(10_509);
 }

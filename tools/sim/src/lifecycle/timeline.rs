@@ -79,6 +79,8 @@ pub struct Timeline {
     /// The last entry that comes from the source.
     inherited: LogIndex,
     is_from_only_voter: bool,
+    /// A cut has taken the whole log, so rows use numbers as they do before log feature 13.
+    lacks_creation: bool,
     /// The index and the hash of each entry that an earlier cluster had committed.
     committed_earlier: BTreeSet<(LogIndex, u64)>,
     /// The revisions of the other inherited entries. The source may give them to different writes.
@@ -145,6 +147,7 @@ impl Timeline {
         let is_uncommitted = !self.committed_earlier.contains(&(index, entry.0));
         let batch = BatchRef::of_valid(payload);
         self.is_from_only_voter |= is_uncommitted && batch.new_history().is_some();
+        self.lacks_creation |= index == LogIndex(1) && batch.new_history().is_some();
 
         if let EntryOutcome::Registered { client_id, .. } = outcome {
             self.sessions.insert(client_id, index);
@@ -155,6 +158,10 @@ impl Timeline {
         };
         // An entry about leases reports the last revision even if it has deleted no key.
         if batch.is_lease() && self.revision_before(index) == Some(seq) {
+            return Ok(None);
+        }
+        let is_free = || self.latest(LOCK, seq).is_none_or(|(_, write)| write.value.is_none());
+        if batch.is_lease() && self.lacks_creation && is_free() {
             return Ok(None);
         }
         let Some(write) = self.write_of(batch, seq) else { return Ok(None) };
