@@ -1,4 +1,4 @@
-//! The server on another [`System`], for the simulator. No release promises these items.
+//! Lets the simulator run the server on its own [`System`]. No release promises these items.
 
 use crate::ServerError;
 use crate::daemon::region_loop::{Process, RegionLoop};

@@ -1,4 +1,4 @@
-//! A removed member learns of its removal, and a member on an old disk image removes nobody.
+//! A removed member learns of its removal, and a member on an old disk image removes no other.
 
 use super::*;
 use beachdb_env::sim::SimDisk;

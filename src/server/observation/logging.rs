@@ -102,7 +102,7 @@ impl Logging {
         Self::new(filter, clock, Outputs::of(config)).install(filter)
     }
 
-    /// A log that receives no lines, for a server that does not own its process.
+    /// A log that receives no lines. A server uses it if it does not own its process.
     pub(crate) fn unused(clock: Arc<dyn Clock>) -> Self {
         Self::new("off", clock, Outputs::default())
     }

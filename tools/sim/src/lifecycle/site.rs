@@ -42,7 +42,7 @@ pub struct Site {
     pub backups: Vec<Backup>,
     /// An old image of each slot's disk.
     pub images: BTreeMap<usize, Image>,
-    /// The outcome of the last command, for the text of a violation.
+    /// The outcome of the last command, which a violation quotes.
     pub last_reply: String,
     last_number: u64,
 }

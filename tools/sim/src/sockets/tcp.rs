@@ -34,7 +34,7 @@ pub struct Settings {
     pub client_delay: (u64, u64),
 }
 
-/// A step of a connection between two machines, for a judge. `id` names the connection.
+/// A step of a connection between two machines, as a judge sees it. `id` names the connection.
 #[derive(Debug)]
 pub enum Tap {
     /// A program begins to connect.

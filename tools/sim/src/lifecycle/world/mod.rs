@@ -288,7 +288,7 @@ impl World {
         film.shoot(self.now, &shots, &self.tcp.borrow().paths);
     }
 
-    /// The state of all nodes, for the text of a violation.
+    /// Describes all nodes in the text of a violation.
     pub fn describe(&self) -> String {
         let describe = |(slot, machine): (usize, &Machine)| {
             let Some(node) = machine.node() else { return format!("n{} is down", slot + 1) };
