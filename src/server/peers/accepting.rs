@@ -90,6 +90,11 @@ impl Peers {
             Report::Offered(node) => Happened::Offered(node),
         }));
 
+        // Only a node of this cluster gets as far as this refusal.
+        if answer.as_ref().is_err_and(|error| error.code == ErrorCode::WrongNode) {
+            self.misdialed_by(&hello);
+        }
+
         let known = standing.known(hello.replica.node);
         let answer = answer.and_then(|()| {
             self.supersede(now, token, &hello);

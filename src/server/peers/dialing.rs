@@ -16,9 +16,9 @@
 //! used.
 //!
 //! While the peer is not reached there, further attempts use other addresses in turn:
-//! - To the node that has dialed us under its node id, if the member itself has not. That node may
-//!   have replaced the member, and may lead, while this node was down or has yet to catch up.
-//!   Without an answer to that node, this one would never learn of it.
+//! - To the address in the last HELLO under its node id, even if that HELLO was meant for another
+//!   member. Members that have received each other's addresses find each other in this way. The
+//!   sender may also have replaced the member, and may lead, while this node has yet to catch up.
 //! - To its address in `--initial-cluster`: if all nodes have moved, none of them can dial
 //!   first.
 //! - After a start, to each address in that list whose number belongs to no member. Under etcd's
@@ -28,7 +28,7 @@ use super::compat;
 use super::deaths::DeathWatch;
 use super::names::RESOLVE_NS;
 use super::tcp_meter::TcpMeter;
-use super::{Happened, Kind, Peers, Socket, Standing};
+use super::{Happened, Kind, Peers, Standing};
 use crate::net::transport::Transport;
 use crate::observation::metrics::Durations;
 use crate::observation::metrics::etcd::ByteCounts;
@@ -194,6 +194,8 @@ pub struct Peer {
     elsewhere: Option<String>,
     /// The replica that has dialed this node, and the address that it sent.
     reported: Option<(ReplicaId, String)>,
+    /// The address in the last HELLO under its node id, from any incarnation.
+    last_heard: Option<String>,
     /// How many connections it has dialed to us.
     pub inbound: usize,
     /// How many times in a row its live connection was displaced from a different address, and when
@@ -218,7 +220,8 @@ impl Peer {
     /// The address to dial; empty if it is unknown.
     pub fn address(&self) -> &str {
         let reported = self.reported.as_ref().map(|(_, address)| address.as_str());
-        self.elsewhere.as_deref().or(reported).or(self.stated.as_deref()).unwrap_or_default()
+        let known = self.elsewhere.as_deref().or(reported).or(self.stated.as_deref());
+        known.or(self.last_heard.as_deref()).unwrap_or_default()
     }
 
     /// Whether the membership, or `--initial-cluster`, names it.
@@ -444,8 +447,9 @@ impl Peers {
             }
             return;
         }
-        if is_member || known == 0 || peer.address().is_empty() {
-            let before = peer.address().to_owned();
+        let before = peer.address().to_owned();
+        peer.last_heard = Some(hello.peer_address.clone());
+        if is_member || known == 0 || before.is_empty() {
             peer.reported = Some((hello.replica, hello.peer_address.clone()));
             peer.elsewhere = None;
             if before != hello.peer_address {
@@ -456,6 +460,15 @@ impl Peers {
         let slot = peer.slot_mut(Lane::Raft);
         if matches!(slot.dial, Dial::Waiting(_)) {
             slot.dial = Dial::Waiting(now);
+        }
+    }
+
+    /// A node of this cluster has dialed this address, but has expected another member here.
+    pub(super) fn misdialed_by(&mut self, hello: &PeerHello) {
+        if let Some(peer) = self.peers.get_mut(&hello.replica.node)
+            && !hello.peer_address.is_empty()
+        {
+            peer.last_heard = Some(hello.peer_address.clone());
         }
     }
 
@@ -869,20 +882,8 @@ impl Peers {
         let listed = self.list_of_start.iter();
         let listed = listed
             .filter(|(listed, _)| **listed == node || self.is_searching && !is_member(listed));
-        self.other_dialer(node).into_iter().chain(listed.map(|(_, at)| at.clone())).collect()
-    }
-
-    /// The address of the last replica that dialed this node with that node id, unless the member
-    /// itself has dialed.
-    fn other_dialer(&self, node: NodeId) -> Option<String> {
-        let known = self.peers.get(&node)?.known;
-        let dialers = self.sockets.values().filter_map(Socket::dialer);
-        let mut dialers = dialers.filter(|dialer| dialer.replica.node == node);
-        if dialers.clone().any(|dialer| dialer.replica.incarnation == known) {
-            return None;
-        }
-        let last = dialers.rfind(|dialer| !dialer.peer_address.is_empty())?;
-        Some(last.peer_address.clone())
+        let last_heard = self.peers.get(&node).and_then(|peer| peer.last_heard.clone());
+        last_heard.into_iter().chain(listed.map(|(_, at)| at.clone())).collect()
     }
 
     /// The lane that a dialed connection is for.
@@ -994,6 +995,20 @@ mod tests {
         peer.stated = None;
         peer.reported = Some((replica(10), "newer:1".to_owned()));
         assert_eq!(peer.set_stated("newer:1", 10), [0; 0], "it is on its way there");
+    }
+
+    /// Seed 11451 of the operator: a new learner replays the removal of the leader's predecessor.
+    #[test]
+    fn leader_stays_reachable_while_older_members_are_replayed() {
+        let leader = ReplicaId { node: NodeId(3), incarnation: 8 };
+        let heard = || "new:1".to_owned();
+        let (reported, last_heard) = (Some((leader, heard())), Some(heard()));
+        let mut peer = Peer { reported, last_heard, inbound: 1, ..Peer::default() };
+
+        peer.set_stated("old:1", 7);
+        assert_eq!(peer.address(), "old:1");
+        peer.stated = None;
+        assert_eq!(peer.address(), "new:1");
     }
 
     #[test]
