@@ -94,7 +94,15 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
         }
         Command::Recover(args) => {
             let env = Env { disk: Arc::new(disk_with_reserve(&args.data_dir)), ..os::env() };
-            code(server::recover::run(args, &env, &mut random, &mut input, &mut out))
+            let jump = given.recovery_jump();
+            code(server::recover::run_with_jump(
+                args,
+                jump,
+                &env,
+                &mut random,
+                &mut input,
+                &mut out,
+            ))
         }
         Command::Restore(args) => match given.load(&disk) {
             Ok(config) => {

@@ -53,6 +53,19 @@ groups:
         annotations:
           summary: "Node {{ $labels.node }} lacks {{ $value }} log entries."
           action: "If it runs: compare its log sync time and its link with those of the others (beachctl doctor). It needs no help when it has just been started."
+      - alert: BeachdRivalCluster
+        expr: beachd_rivals > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.instance }} knows a second cluster with the same name, and clients may write to both."
+          action: "beachctl doctor names its nodes. Stop the obsolete cluster, but keep its data."
+      - alert: BeachdReplicaDiffers
+        expr: max by (job, node) (beachd_replica_differs) == 1
+        labels: { severity: page }
+        annotations:
+          summary: "The data of node {{ $labels.node }} differs from that of the other members."
+          action: "Run beachctl doctor, which names the member to replace. Erase nothing before that."
       - alert: BeachdDataDirLost
         expr: beachd_data_dir_lost == 1
         labels: { severity: page }

@@ -69,6 +69,20 @@ tests:
         exp_samples:
           - { labels: 'ALERTS{alertname="BeachdDataDirLost",alertstate="firing",severity="page",job="shore",instance="unmounted"}', value: 1 }
 
+  - name: a rival and a differing replica page once each
+    interval: 1m
+    input_series:
+      - { series: 'beachd_rivals{job="shore",instance="a"}', values: "1x10" }
+      - { series: 'beachd_rivals{job="shore",instance="b"}', values: "0x10" }
+      - { series: 'beachd_replica_differs{job="shore",instance="a",node="3"}', values: "1x10" }
+      - { series: 'beachd_replica_differs{job="shore",instance="b",node="3"}', values: "1x10" }
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"BeachdRivalCluster|BeachdReplicaDiffers",alertstate="firing"}
+        eval_time: 5m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="BeachdRivalCluster",alertstate="firing",severity="page",job="shore",instance="a"}', value: 1 }
+          - { labels: 'ALERTS{alertname="BeachdReplicaDiffers",alertstate="firing",severity="page",job="shore",node="3"}', value: 1 }
+
   # Bug: a quiet cluster was called overloaded while a learner caught up. Cause: the tries to promote it counted like requests of clients.
   - name: who refuses clients is overloaded, and who has an operator wait for a learner is not
     interval: 1m

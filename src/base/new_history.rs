@@ -19,6 +19,8 @@
 //! A bump or a split puts a history ahead of the clock. Its data records this *lead*, and each
 //! restore of that data keeps it.
 //!
+//! Programs that keep revisions in 32 bits need a [fixed jump](NewHistory::fixed) instead.
+//!
 //! Layout: `proto-spec/batch.md`, *New history*.
 
 use crate::batch::FLAG_NEW_HISTORY;
@@ -35,6 +37,10 @@ const FIRST_RECORD_MS: u64 = 1_796_083_200_000;
 const REVISIONS_PER_MS: u64 = 200;
 /// The first revision that Lua's cjson rounds.
 const FIFTEEN_DIGITS: u64 = 100_000_000_000_000;
+/// The first revision that does not fit into a signed integer of 32 bits.
+const BEYOND_32_BITS: u64 = 1 << 31;
+/// This value of the clock marks a fixed jump. No real reading is so low.
+const FIXED: u64 = 1;
 /// The smallest jump. In an upgraded cluster, the rows of the entry itself take numbers.
 const MIN_JUMP: u64 = 4_096;
 /// The lowest offset of session ids, and the number of different offsets.
@@ -54,6 +60,9 @@ impl NewHistory {
     /// The highest revision to which a restore jumps. A cluster then stays below 2^53, up to which
     /// floating-point numbers are exact.
     pub const MAX_BASE: SequenceNumber = SequenceNumber(1 << 52);
+    /// The smallest and the largest fixed jump.
+    #[doc(hidden)]
+    pub const FIXED_JUMPS: (u64, u64) = (MIN_JUMP, RECOVERED_SEQ_STEP);
     pub(crate) const BYTES: usize = 24;
 
     /// For a cluster that begins at the Unix time `wall_ms`, and skips `bump` further revisions.
@@ -65,6 +74,26 @@ impl NewHistory {
             bump: bump.min(Self::MAX_BASE.0),
             session_offset: SESSION_OFFSETS + random % SESSION_OFFSETS,
         }
+    }
+
+    /// Ignores the clock, and skips `jump` revisions after `last`, in addition to the bump.
+    /// `with_lead` is the function that applies [`NewHistory::after`] for the data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn fixed(self, last: SequenceNumber, jump: u64, with_lead: impl Fn(Self) -> Self) -> Self {
+        // Each replica adds the lead, so the entry must leave it out.
+        let lead = with_lead(Self { clock: FIXED, bump: 0, ..self }).bump;
+        let bump = (last.0 + jump + self.bump).saturating_sub(FIXED + lead);
+        Self { clock: FIXED, bump: bump.min(Self::MAX_BASE.0), ..self }
+    }
+
+    /// The history that follows this one at the Unix time `wall_ms`. It is `None` if this one does
+    /// not follow the clock, or if the clock has not advanced. The bump has become the lead.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn renewed(self, wall_ms: u64) -> Option<Self> {
+        let clock = Self::clock_at(wall_ms);
+        (FIXED < self.clock && self.clock < clock).then_some(Self { clock, bump: 0, ..self })
     }
 
     /// The reading of the revision clock at a Unix time. Before the epoch, it only counts
@@ -110,13 +139,13 @@ impl NewHistory {
     pub fn warning(self, last: SequenceNumber) -> Option<String> {
         let base = self.base(last);
         let mut warnings = Vec::new();
-        if self.clock != 0 && self.clock + self.bump < last.0 {
+        if self.clock > FIXED && self.clock + self.bump < last.0 {
             warnings.push(format!(
                 "the clock of this machine is behind the data, so the revision jumps far ahead. If \
                  the clock is wrong, correct it, and restore again before clients connect. \
                  Otherwise, a later restore of this or older data needs --bump-revision {last}"
             ));
-        } else if (1..Self::clock_at(EPOCH_MS)).contains(&self.clock) {
+        } else if (FIXED + 1..Self::clock_at(EPOCH_MS)).contains(&self.clock) {
             warnings.push(
                 "the clock of this machine is before 2026, so the new revisions may be lower than \
                  those of an earlier restore. Correct it, and restore again before clients connect"
@@ -131,6 +160,21 @@ impl NewHistory {
             );
         }
         (!warnings.is_empty()).then(|| warnings.join("; "))
+    }
+
+    /// The warning for a jump from `last` after which revisions no longer fit into 32 bits.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn width_warning(self, last: SequenceNumber) -> Option<String> {
+        let base = self.base(last);
+        if last.0 >= BEYOND_32_BITS || base.0 < BEYOND_32_BITS {
+            return None;
+        }
+        Some(format!(
+            "the revision jumps from {last} to {base} or more, which breaks programs that keep \
+             revisions in 32 bits. For such programs, restore the original data with a smaller \
+             --revision-jump, or set BEACHD_REVISION_JUMP"
+        ))
     }
 
     /// The number that is added to a log index to get the id of a session.
@@ -209,6 +253,20 @@ mod tests {
         assert_eq!(at(EPOCH_MS + 15 * YEAR_MS).warning(last), None);
         assert!(at(EPOCH_MS + 16 * YEAR_MS).warning(last).unwrap().contains("14 digits"));
         assert_eq!(at(u64::MAX).base(last), NewHistory::MAX_BASE);
+    }
+
+    #[test]
+    fn fixed_jump_ignores_the_clock_and_the_lead() {
+        let now = at(EPOCH_MS + YEAR_MS);
+        for (last, earlier_base) in [(5, 0), (1 << 45, 1 << 45)] {
+            let last = SequenceNumber(last);
+            let with_lead = |it: NewHistory| it.after(SequenceNumber(earlier_base), FIXED);
+            let fixed = now.fixed(last, 1_000_000, with_lead);
+            assert_eq!(with_lead(fixed).base(last).0, last.0 + 1_000_000);
+            assert_eq!(with_lead(fixed).warning(last), None);
+            assert_eq!((fixed.width_warning(last), fixed.renewed(u64::MAX)), (None, None));
+        }
+        assert!(now.width_warning(SequenceNumber(5)).unwrap().contains("--revision-jump"));
     }
 
     #[test]

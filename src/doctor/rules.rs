@@ -7,6 +7,7 @@
 mod clients;
 mod directories;
 mod network;
+mod splits;
 pub(crate) mod states;
 mod syncs;
 
@@ -55,6 +56,8 @@ enum Rule {
 /// All rules. Findings of equal urgency are printed in this order.
 const RULES: &[Rule] = &[
     Rule::Node(states::out_of_service),
+    Rule::Cluster(splits::rivals),
+    Rule::Several(splits::differing_replicas),
     Rule::Cluster(directories::new_cluster),
     Rule::Cluster(directories::no_member),
     Rule::Several(voters),

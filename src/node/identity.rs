@@ -17,8 +17,8 @@
 //!   a log, because the log held the promises of this incarnation.
 
 use crate::directory::rejoin::DAMAGED;
-use crate::replica::disk::moved_keys;
 use crate::replica::disk::region_dirs::REGIONS_DIR;
+use crate::replica::disk::{moved_keys, note};
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, LogIndex, NodeId, ReplicaId, checksum};
 use beachdb_env::{Disk, IoError, LockGuard, OpenMode};
@@ -45,14 +45,9 @@ pub(crate) const LOCK_NAME: &str = "LOCK";
 pub(crate) const PARTS: [&str; 2] = ["engine", "raft"];
 /// The directory that ext4 creates at its top level. Only root can read it.
 pub(crate) const LOST_FOUND: &str = "lost+found";
-/// The list of former members, and the file that replaces it.
-pub(crate) const FORMER_NAME: &str = "FORMER";
-pub(crate) const FORMER_TEMP_NAME: &str = "FORMER.tmp";
-/// Names that do not count as data: the files of an interrupted first start and of a new ext4, the
-/// former members, and the reserved space.
-const NOTHING: [&str; 9] = [
-    FORMER_NAME,
-    FORMER_TEMP_NAME,
+/// Names that do not count as data: the files of an interrupted first start and of a new ext4, and
+/// the reserved space.
+const NOTHING: [&str; 7] = [
     LOCK_NAME,
     TEMP_NAME,
     LOST_FOUND,
@@ -64,8 +59,11 @@ const NOTHING: [&str; 9] = [
 /// The two states of a [seed](crate::directory::seed).
 pub(crate) const SEED_DIR: &str = "beachdb-seed";
 pub(crate) const CHOSEN_SEED_DIR: &str = "beachdb-seed.chosen";
-/// The plain file that keeps etcd out of the directory. It is no data either.
+/// The entry that keeps etcd out of the directory. It is no data either. It is a plain file up to
+/// 0.3.0, and now a directory with [`ETCD_BLOCKER`].
 const ETCD_GUARD: &str = "member";
+/// etcd creates a file with this path to test its access, and exits if it finds a directory.
+pub const ETCD_BLOCKER: &str = "member/.touch";
 /// Longest file that is read.
 const MAX_BYTES: u64 = 4 << 10;
 /// Longest cluster id.
@@ -85,7 +83,8 @@ pub fn is_cluster_id(id: &str) -> bool {
 /// programs count as data, unless [`ETCD_GUARD`] shows that the directory is meant for a node.
 pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, IoError> {
     let entries = disk.list(dir)?;
-    let has_guard = entries.iter().any(|entry| entry.name == ETCD_GUARD && !entry.is_dir);
+    let is_guard = |is_dir: bool| !is_dir || disk.list(&dir.join(ETCD_BLOCKER)).is_ok();
+    let has_guard = entries.iter().any(|entry| entry.name == ETCD_GUARD && is_guard(entry.is_dir));
     for entry in entries {
         let is_nothing = match entry.name.as_str() {
             // A part may be a link to a directory.
@@ -94,7 +93,12 @@ pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
                 is_empty => is_empty?,
             },
             name if name == NAME || name == REGIONS_DIR || name.starts_with(DAMAGED) => false,
-            name => has_guard || NOTHING.contains(&name) || moved_keys::is_name(name),
+            name => {
+                has_guard
+                    || NOTHING.contains(&name)
+                    || note::is_name(name)
+                    || moved_keys::is_name(name)
+            }
         };
         if !is_nothing {
             return Ok(Some(entry.name));

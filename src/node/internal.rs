@@ -1,16 +1,17 @@
 //! What the server needs beyond the released API.
 
 pub use crate::directory::import::import_members;
+pub use crate::directory::jump::jump_warnings;
 pub use crate::directory::restore::restore_checkpoint_at;
 pub use crate::directory::seed::Seed;
-pub use crate::directory::target::revision_jump;
-pub use crate::replica::handshake;
+pub use crate::identity::ETCD_BLOCKER;
+pub use crate::replica::{descent, handshake};
 
 use crate::{Action, Origin};
 use beachdb_base::ReplicaId;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_proto::Opcode;
-use beachdb_proto::internal::{Pulse, Reply};
+use beachdb_proto::internal::{Pulse, Reply, Survey};
 
 /// What the driver must do, in order.
 #[derive(Debug)]
@@ -39,12 +40,12 @@ impl From<Action> for Output {
 }
 
 /// The purpose of a single handshake with a node that is no member.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeKind {
     /// The cluster wants to add the node.
     Invitation(handshake::Call),
-    /// A restored node asks whether this old member is a rival.
-    Inquiry,
+    /// The node asks this question, and needs the [reply](crate::Node::surveyed).
+    Survey(Survey),
 }
 
 /// A pulse that the driver sends on its link to a member.

@@ -5,6 +5,7 @@ mod founding;
 mod init;
 mod members;
 mod restores;
+mod splits;
 
 use serde_json::{Value, json};
 use std::io::{Read, Write};

@@ -150,8 +150,10 @@ impl Nodes {
 
     fn found(&self, admin: Option<Vec<u8>>) -> Result<(), Failure> {
         let (node, address) = self.members.first_key_value().expect("a member is required");
-        let request =
-            Survey { found: Some(Founding { members: self.members.clone(), admin }), asker: None };
+        let request = Survey {
+            found: Some(Founding { members: self.members.clone(), admin }),
+            ..Survey::default()
+        };
         match survey(address, self.tls.as_ref(), &request) {
             // The node restarts in place of a reply.
             Ok(_) | Err(SurveyError::NoReply(_)) => Ok(()),

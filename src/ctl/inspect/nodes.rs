@@ -61,12 +61,15 @@ pub fn status(session: &mut Session) -> Result<(), Failure> {
                 let state = document.state.clone().filter(|state| state != "serving");
                 // Scripts rely on the columns and on an empty stderr, so this is only for people.
                 let space = if is_terminal() { document.space.map(contents) } else { None };
+                let (rivals, replicas) = (rivals(document), differences(document));
                 for (name, why) in [
                     ("space", &space),
                     ("state", &state),
                     ("not ready reason", &document.not_ready_reason),
                     ("read only", &document.read_only),
                     ("read fault", &document.read_fault),
+                    ("rival", &rivals),
+                    ("replicas", &replicas),
                 ] {
                     notes.extend(why.as_ref().map(|why| format!("{endpoint}: {name}: {why}")));
                 }
@@ -110,6 +113,27 @@ fn other_members(answers: &[Answer<Document<Status>>]) -> Vec<(u64, String)> {
     members.sort_by_key(|(id, address)| (id.clone(), !is_given(address), address.is_empty()));
     members.retain(|(id, address)| seen.insert(id.clone()) && !is_given(address));
     members.into_iter().map(|((_, node), address)| (node, address.to_owned())).collect()
+}
+
+fn rivals(status: &Status) -> Option<String> {
+    let addresses: Vec<&str> = status.rivals.iter().map(|it| it.peer_address.as_str()).collect();
+    if addresses.is_empty() {
+        return None;
+    }
+    Some(format!("another cluster with the same name runs at {}", addresses.join(", ")))
+}
+
+fn differences(status: &Status) -> Option<String> {
+    let list = |nodes: &[u64]| nodes.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+    match (&status.replicas.outliers[..], &status.replicas.differs_from[..]) {
+        ([], []) => None,
+        ([], others) => {
+            Some(format!("the data of this node differs from that of node {}", list(others)))
+        }
+        (outliers, _) => {
+            Some(format!("the data of node {} differs from that of the majority", list(outliers)))
+        }
+    }
 }
 
 fn status_row(endpoint: &str, status: &Status) -> Vec<String> {

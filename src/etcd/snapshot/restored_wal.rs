@@ -9,6 +9,7 @@ use prost::Message;
 // The types of records.
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
+const CHECKSUM: i64 = 4;
 const SNAPSHOT: i64 = 5;
 /// The type of an entry that changes the members.
 const CONF_CHANGE: i32 = 1;
@@ -87,6 +88,20 @@ impl RestoredMembers {
         let item = |member: &Member| Some(format!("{}={}", member.name, member.peer_urls.first()?));
         Some(Self { name, list: members.iter().map(item).collect::<Option<_>>()? })
     }
+}
+
+/// Whether etcd has only created this log, and has stored no entry and no vote in it.
+#[must_use]
+pub fn is_empty_wal(mut wal: &[u8]) -> bool {
+    let mut has_metadata = false;
+    while let Some(Record { kind, .. }) = take_record(&mut wal) {
+        match kind {
+            METADATA => has_metadata = true,
+            CHECKSUM | SNAPSHOT => {}
+            _ => return false,
+        }
+    }
+    has_metadata && wal.iter().all(|byte| *byte == 0)
 }
 
 /// A record follows a word with its length in seven bytes, and is padded to whole words.

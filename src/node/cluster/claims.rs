@@ -7,11 +7,10 @@
 //! |---|---|
 //! | is blank | It never founds a cluster, and waits to be replaced |
 //! | has founded a cluster without data, and is its only voter | It stops serving |
-//! | belongs to any other cluster | It logs a warning |
+//! | belongs to any other cluster | It logs a warning, and reports a [rival](super::rivals) |
 //!
 //! The same member may return on a disk image from before its cluster grew. It then leads alone,
-//! under the cluster's own uid. It stops serving when [another leader](second_leader) and one more
-//! member reach it.
+//! under the cluster's own uid. It stops serving when a member refuses it as [`outdated`].
 //!
 //! A node claims the members of its Raft membership. They have answered a handshake, so the address
 //! in a mistyped `member add` is never claimed. A restored cluster also claims the initial voters
@@ -21,14 +20,14 @@
 //! The same limit holds for an address that is only in the roster, because a `member update` may be
 //! mistyped. An address in the membership is *proven*: the member has answered there.
 
-use super::removals::Removals;
+use super::rivals::Rivals;
 use crate::NodeState;
 use crate::identity::Claim;
 use crate::replica::Replica;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_base::{LogIndex, Membership, Nanos, NodeId};
 
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;
@@ -42,43 +41,54 @@ pub(crate) struct Claims {
 /// Whether a call to `node` at `address` is a claim.
 pub(crate) fn is_claim(replica: &Replica, node: NodeId, address: &str) -> bool {
     let Some(member) = replica.raft().membership().member(node) else { return false };
+
+    // The rest of its own log may have the member's name, without which a stranger would yield.
+    let is_replaying =
+        !replica.has_caught_up() && replica.machine().applied().0 < replica.raft().commit();
     replica.is_member()
+        && !is_replaying
         && !replica.state().is_out_of_service()
         && replica.rows().roster().peer_address(member) == address
 }
 
 impl Claims {
-    /// The cluster `by` has called this node as its `member`.
-    pub fn claimed(&mut self, cx: &mut Context, member: NodeId, by: ClusterUid) {
-        let is_own = by == cx.replica.cluster_uid() && !cx.replica.is_blank();
+    /// A cluster has called this node as its member. The claim `is_named` if it has the node's name.
+    /// The caller's peer `address` is empty if it is unknown.
+    pub fn claimed(
+        &mut self,
+        cx: &mut Context,
+        rivals: &mut Rivals,
+        claim: Claim,
+        is_named: bool,
+        address: &str,
+    ) {
+        let is_own = claim.by == cx.replica.cluster_uid() && !cx.replica.is_blank();
         if is_own || cx.replica.is_stopping() || beachdb_base::planted!(IgnoresClaims) {
             return;
         }
 
-        let claim = Claim { member, by };
-        if cx.replica.claimed(cx.now, claim) {
-            yield_to(cx, claim);
-        } else if !cx.replica.is_blank() && self.next_warning <= cx.now {
+        if cx.replica.claimed(cx.now, claim, is_named) {
+            return yield_to(cx, claim);
+        }
+        if cx.replica.is_blank() {
+            return;
+        }
+        rivals.note(cx.now, address, claim.by);
+        if self.next_warning <= cx.now {
             self.next_warning = cx.now.plus(WARNING_NS);
             warn_of(claim);
         }
     }
 }
 
-/// Another node claims to lead the cluster in which this node is the only voter.
-pub(crate) fn second_leader(cx: &mut Context, removals: &Removals, from: ReplicaId) {
-    // The sender may be the one with old data. But a real leader had the vote of a third node,
-    // which also has this node as a member.
-    let (me, uid) = (cx.replica.id(), cx.replica.cluster_uid());
-    let has_witness =
-        cx.replica.peers().linked().values().any(|peer| {
-            peer.replica != from && peer.cluster == uid && peer.known == me.incarnation
-        });
-    if !has_witness || removals.has_removed(from) {
+/// A member has committed a membership after the entry `since`, in which this node votes.
+pub(crate) fn outdated(cx: &mut Context, since: LogIndex) {
+    // This node may have added that membership itself while its HELLO was in transit.
+    if cx.replica.alone_since() != Some(since) {
         return;
     }
 
-    let claim = Claim { member: me.node, by: uid };
+    let claim = Claim { member: cx.replica.id().node, by: cx.replica.cluster_uid() };
     if cx.replica.lifecycle_mut().forked(claim) {
         yield_to(cx, claim);
     }

@@ -2,65 +2,88 @@
 //!
 //! A node that is restored without a list of members knows no other node from its flags. However,
 //! its backup has the old members. If the node has the address of one of them, it asks the others
-//! whether they are *rivals* before it serves. A rival runs a cluster with the same name, in which
-//! the asking node is no member. The question is a [survey](super::survey).
+//! whether they are *rivals* before it serves. A rival runs a cluster with the same name that was
+//! made from the [same data](crate::replica::descent), and in which the asking node is no member.
+//! The question is a [survey](super::survey).
 //!
 //! | The asked node | Result |
 //! |---|---|
-//! | is down, is blank, or belongs to the old cluster | The asking node serves |
+//! | is down, is blank, or belongs to the old cluster or to an unrelated one | The asking node serves |
 //! | is a rival | The asking node is in conflict |
 //! | is asking too | The one with the higher number is in conflict |
 //!
-//! An old member that was unreachable may be a rival too. So the node repeats its question while
-//! its cluster is new, and logs an error for each rival.
+//! An old member that was unreachable may be a rival too. So the node repeats its question, even
+//! after a restart, until the address belongs to its own cluster or to an unrelated one. Both sides
+//! [report](super::rivals) a second cluster that serves.
 //!
 //! Invariant: an inquiry never stops a node that serves, because its clients may have written.
 
+use super::rivals::Rivals;
 use crate::Action;
-use crate::replica::rows::Replicated;
+use crate::replica::Replica;
+use crate::replica::disk::note::{self, Note};
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use beachdb_base::limits::NEW_CLUSTER_MS;
-use beachdb_base::{Member, Nanos, NodeId};
+use beachdb_base::{ClusterUid, Member, Nanos, NodeId};
+use beachdb_env::{Completion, IoResult};
+use beachdb_proto::internal::{Asker, Survey, SurveyReply};
+use serde::{Deserialize, Serialize};
 
 /// The token of an inquiry's handshakes. Those of other probes begin at 1.
 pub(crate) const TOKEN: u64 = 0;
 /// How long the node waits for a machine that does not answer.
 const PATIENCE_NS: u64 = 1_500_000_000;
 /// The pause between the rounds of a node that serves.
-const REPEAT_MS: u64 = 10_000;
+const REPEAT_NS: u64 = 10_000_000_000;
 
-/// The questions of a newly restored node.
+/// The members of the backup, as the file `INQUIRY` has them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct OldMembers {
+    /// The number and the incarnation of each one.
+    source: Vec<(u64, u64)>,
+    /// The number and the peer address of each one that may still be a rival.
+    absent: Vec<(u64, String)>,
+}
+
+impl Note for OldMembers {
+    const NAME: &str = note::INQUIRY;
+}
+
+impl OldMembers {
+    /// The log is not applied yet, so the rows have the members of the backup. A node that has none
+    /// of their addresses asks nobody, so a rehearsal of a restore never calls the real cluster.
+    fn of_backup(replica: &Replica) -> Self {
+        let (rows, address) = (replica.rows(), &replica.config().peer_address);
+        let Some((_, members)) = rows.members() else { return Self::default() };
+        let place = |it: &Member| (it.replica.node.0, rows.roster().peer_address(it).to_owned());
+        let (own, absent): (Vec<_>, Vec<_>) =
+            members.members().map(place).partition(|(_, at)| at == address);
+        if own.is_empty() || address.is_empty() || !replica.is_alone() {
+            return Self::default();
+        }
+
+        let source = members.members().map(|it| (it.replica.node.0, it.replica.incarnation));
+        Self { source: source.collect(), absent }
+    }
+}
+
+/// The questions of a restored node.
 #[derive(Debug, Default)]
 pub(crate) struct Inquiry {
-    /// The old members that have not joined this cluster.
-    absent: Vec<(NodeId, String)>,
-    /// The rounds of questions so far, and the time of the last one.
-    rounds: u64,
-    asked_at: Nanos,
+    old: OldMembers,
+    /// The time of the last round of this process.
+    asked_at: Option<Nanos>,
     unanswered: usize,
 }
 
-/// The old members that a node restored at `address` asks. A node at any other address asks none,
-/// so a rehearsal of a restore never calls the real cluster.
-pub(crate) fn old_members(rows: &Replicated, address: &str) -> Vec<(NodeId, String)> {
-    let Some((_, members)) = rows.members() else { return Vec::new() };
-    let place = |member: &Member| (member.replica.node, rows.roster().peer_address(member).into());
-    let (own, others): (Vec<_>, Vec<_>) =
-        members.members().map(place).partition(|(_, at)| at == address);
-    if own.is_empty() || address.is_empty() { Vec::new() } else { others }
-}
-
-/// The old member at `address` has answered as a rival.
-pub(crate) fn found_rival(cx: &mut Context, rival: NodeId, address: &str) {
-    if cx.replica.lifecycle().is_inquiring() {
-        yield_to(cx, rival);
-    } else if !cx.replica.state().is_out_of_service() {
+/// Records and logs a node that serves the same data in another cluster.
+pub(super) fn report_rival(cx: &Context, rivals: &mut Rivals, address: &str, uid: ClusterUid) {
+    if rivals.note(cx.now, address, uid) {
         log::error!(
             "cluster: an old member runs another cluster with the same name, and both accept \
              writes; stop the nodes of one cluster, but keep their data, which may have new writes \
-             node={rival} at={address}"
+             at={address}"
         );
     }
 }
@@ -73,30 +96,85 @@ pub(super) fn yield_to(cx: &mut Context, rival: NodeId) {
 }
 
 impl Inquiry {
-    pub fn new(absent: Vec<(NodeId, String)>) -> Self {
-        Self { absent, ..Self::default() }
+    /// Continues the inquiry of an earlier start, or begins that of a newly restored node. Blocks.
+    pub fn open(replica: &Replica) -> IoResult<Self> {
+        if let Some(old) = note::read(replica) {
+            return Ok(Self { old, ..Self::default() });
+        }
+        if !replica.lifecycle().is_inquiring() {
+            return Ok(Self::default());
+        }
+
+        let old = OldMembers::of_backup(replica);
+        if !old.absent.is_empty() {
+            note::write(replica, old.clone())?;
+        }
+        Ok(Self { old, ..Self::default() })
     }
 
-    pub fn asks(&self, address: &str) -> bool {
-        self.absent.iter().any(|(_, at)| at == address)
+    pub const fn asks_anybody(&self) -> bool {
+        !self.old.absent.is_empty()
+    }
+
+    /// The question for each old member.
+    pub fn question(&self, replica: &Replica) -> Survey {
+        let serves = replica.lifecycle().barrier().is_none();
+        let asker = Asker {
+            node: replica.id().node.0,
+            incarnation: replica.id().incarnation,
+            cluster: replica.identity().cluster_id.clone(),
+            address: replica.config().peer_address.clone(),
+            serving_uid: serves.then_some(replica.cluster_uid().0),
+        };
+        Survey { found: None, asker: Some(asker), source: self.old.source.clone() }
+    }
+
+    /// Takes the answer of the node at the `address` of the old `member`.
+    pub fn take_reply(
+        &mut self,
+        cx: &mut Context,
+        rivals: &mut Rivals,
+        (member, address): (NodeId, &str),
+        reply: &SurveyReply,
+    ) {
+        let (uid, is_rival) = (ClusterUid(reply.uid), reply.is_rival == Some(true));
+        if uid == cx.replica.cluster_uid() || cx.replica.state().is_out_of_service() {
+            return;
+        }
+
+        // The old cluster is no rival, but clients may confuse the two in the same way.
+        let has_same_name = reply.cluster == cx.replica.identity().cluster_id;
+        let serves_same_data = has_same_name && reply.has_leader && reply.is_related == Some(true);
+        if is_rival && cx.replica.lifecycle().is_inquiring() {
+            yield_to(cx, member);
+        } else if is_rival || serves_same_data && reply.state != "restored" {
+            report_rival(cx, rivals, address, uid);
+        } else if reply.is_related == Some(false) && reply.has_leader {
+            // A node that waits to be added could still become a rival, but this one cannot.
+            self.forget(cx, address);
+        }
+    }
+
+    fn forget(&mut self, cx: &mut Context, address: &str) {
+        if self.old.absent.extract_if(.., |(_, at)| at == address).count() > 0 {
+            note::write_later::<Self, _>(&mut cx.replica, self.old.clone());
+        }
     }
 
     fn ask(&mut self, cx: &mut Context) {
-        self.rounds += 1;
-        self.asked_at = cx.now;
-        self.unanswered = self.absent.len();
-        for (node, address) in self.absent.iter().cloned() {
-            cx.out.push(Action::Introduce { token: TOKEN, node, address }.into());
+        self.asked_at = Some(cx.now);
+        self.unanswered = self.old.absent.len();
+        for (node, address) in self.old.absent.iter().cloned() {
+            cx.out.push(Action::Introduce { token: TOKEN, node: NodeId(node), address }.into());
         }
     }
 
     fn ask_again(&mut self, cx: &mut Context) {
-        if self.rounds * REPEAT_MS > NEW_CLUSTER_MS || cx.replica.state().is_out_of_service() {
-            self.absent.clear();
-        }
-        for member in cx.replica.raft().membership().members() {
-            let address = cx.replica.rows().roster().peer_address(member);
-            self.absent.retain(|(_, at)| at != address);
+        let (members, roster) = (cx.replica.raft().membership(), cx.replica.rows().roster());
+        let joined: Vec<String> =
+            members.members().map(|it| roster.peer_address(it).into()).collect();
+        for address in joined {
+            self.forget(cx, &address);
         }
         self.ask(cx);
     }
@@ -109,15 +187,17 @@ impl Inquiry {
 
 impl Feature for Inquiry {
     fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
-        if self.absent.is_empty() {
-            None
-        } else if !cx.replica.lifecycle().is_inquiring() {
-            Some(self.asked_at.plus(Nanos::from_millis(REPEAT_MS).0))
-        } else if self.unanswered == 0 {
-            Some(Nanos::ZERO)
-        } else {
-            Some(self.asked_at.plus(PATIENCE_NS))
+        let Some(asked_at) = self.asked_at else {
+            return (self.asks_anybody() && !cx.replica.state().is_out_of_service())
+                .then_some(Nanos::ZERO);
+        };
+        if cx.replica.lifecycle().is_inquiring() {
+            return Some(if self.unanswered == 0 { asked_at } else { asked_at.plus(PATIENCE_NS) });
         }
+        if !self.asks_anybody() || cx.replica.state().is_out_of_service() {
+            return None;
+        }
+        Some(asked_at.plus(REPEAT_NS))
     }
 
     fn tick(&mut self, cx: &mut Context) {
@@ -127,10 +207,14 @@ impl Feature for Inquiry {
 
         if !cx.replica.lifecycle().is_inquiring() {
             self.ask_again(cx);
-        } else if self.rounds == 0 {
+        } else if self.asked_at.is_none() {
             self.ask(cx);
         } else {
             cx.replica.lifecycle_mut().end_inquiry(None);
         }
+    }
+
+    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
+        note::report(done);
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::Admin;
 use crate::PeerFacts;
+use crate::identity::Claim;
 use crate::replica::apply::Applied;
 use crate::replica::jobs::JobOwner;
 use crate::requests::Requests;
@@ -22,14 +23,17 @@ use beachdb_proto::{AdminRequest, RegionRequest};
 use beachdb_raft::Change;
 use beachdb_raft::message::Proposal;
 use claims::Claims;
+use comparison::Comparison;
 use formation::Formation;
 use inquiry::Inquiry;
 use leadership::LeadershipOffers;
+use listed::Listed;
 use maintenance::Maintenance;
 use members::Members;
 use members::Purpose;
 use regions::Hosting;
 use removals::Removals;
+use rivals::Rivals;
 use split::Splits;
 use state_record::StateRecord;
 use transfers::Transfers;
@@ -37,16 +41,19 @@ use transfers::Transfers;
 pub mod backup;
 pub mod claims;
 mod commands;
+pub mod comparison;
 pub mod formation;
 pub mod health;
 pub mod inquiry;
 pub mod leadership;
+pub mod listed;
 pub mod maintenance;
 pub mod members;
 pub mod queries;
 pub mod readiness;
 pub mod regions;
 pub mod removals;
+pub mod rivals;
 pub mod split;
 pub mod state_record;
 pub mod survey;
@@ -62,6 +69,9 @@ features! {
         pub transfers: Transfers,
         pub claims: Claims,
         pub inquiry: Inquiry,
+        pub listed: Listed,
+        pub rivals: Rivals,
+        pub comparison: Comparison,
         pub removals: Removals,
         record: StateRecord,
         pub maintenance: Maintenance,
@@ -160,7 +170,8 @@ impl Cluster {
         // An older version sends no claims, but its reply names this node's earlier incarnation.
         let me = cx.replica.id();
         if cx.replica.is_blank() && ![0, me.incarnation].contains(&facts.known) {
-            self.claims.claimed(cx, me.node, facts.cluster);
+            let claim = Claim { member: me.node, by: facts.cluster };
+            self.claims.claimed(cx, &mut self.rivals, claim, false, &facts.peer_address);
         }
         self.formation.peer_up(cx, requests, facts);
         self.removals.review(cx);
@@ -222,6 +233,7 @@ impl Cluster {
         self.members.end_turn(cx, requests);
         self.backups.end_turn(cx);
         self.removals.follow_members(cx);
+        self.comparison.end_turn(cx);
         self.record.end_turn(cx);
     }
 }

@@ -15,13 +15,13 @@
 use crate::NodeState;
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
-use crate::replica::jobs::JobOwner;
+use crate::replica::disk::note;
 use crate::replica::lifecycle::Removal;
 use crate::replica::rows::Outcome;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use beachdb_base::{LogIndex, Nanos, ReplicaId};
-use beachdb_env::{Completion, IoResult, Lane};
+use beachdb_env::Completion;
 use beachdb_proto::internal::{FEATURE_NOTICES, Notice};
 use beachdb_raft::Raft;
 use former_members::FormerMembers;
@@ -51,13 +51,7 @@ pub(crate) struct Removals {
 impl Removals {
     /// Reads the former members from the data directory. Blocks.
     pub fn resume(&mut self, replica: &Replica) {
-        let (disk, dir) = (&*replica.env().disk, &replica.config().dir);
-        match FormerMembers::read(disk, dir, replica.cluster_uid()) {
-            Ok(former) => self.former = former,
-            Err(error) => {
-                log::warn!("cluster: cannot read the former members error={:?}", error.to_string());
-            }
-        }
+        self.former = FormerMembers::read(replica);
     }
 
     /// The links or the members have changed.
@@ -74,15 +68,7 @@ impl Removals {
             return;
         }
 
-        let file = self.former.to_file(cx.replica.cluster_uid());
-        let disk = cx.replica.env().disk.clone();
-        let dir = cx.replica.config().dir.clone();
-        let job = move || file.write(&*disk, &dir);
-        cx.replica.jobs().spawn(JobOwner::of::<Self>(), Lane::Maintenance, job);
-    }
-
-    pub fn has_removed(&self, replica: ReplicaId) -> bool {
-        self.former.removed_at(replica).is_some()
+        note::write_later::<Self, _>(&mut cx.replica, self.former.to_file());
     }
 
     /// The notice for a replica of this cluster, unless it may be a member.
@@ -242,9 +228,7 @@ impl Feature for Removals {
     }
 
     fn job_done(&mut self, _cx: &mut Context, done: Completion) {
-        if let Err(error) = *done.output.downcast::<IoResult<()>>().expect("the job's output") {
-            log::warn!("cluster: cannot record a former member error={:?}", error.to_string());
-        }
+        note::report(done);
     }
 
     fn applied(&mut self, cx: &mut Context, entry: &Applied) {

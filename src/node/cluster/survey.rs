@@ -5,25 +5,62 @@
 //! | `beachctl init` | Whether every node is free |
 //! | A start with `--force-new-cluster` | Whether the old members still run |
 //! | A restored node, in its [inquiry](super::inquiry) | Whether this node is its rival |
+//! | A blank node with a [list](super::listed) | The uid of the cluster |
 //!
 //! Invariant: a question never stops a node that serves.
 
-use super::formation::Formation;
-use super::inquiry;
+use super::{Cluster, inquiry};
 use crate::NodeState;
-use crate::replica::{Phase, Replica};
+use crate::replica::{Phase, Replica, descent};
 use crate::requests::context::Context;
-use beachdb_base::{Member, NodeId, ReplicaId};
-use beachdb_proto::internal::{Asker, SurveyReply};
+use beachdb_base::{ClusterUid, Member, NodeId, ReplicaId};
+use beachdb_proto::internal::{Asker, Survey, SurveyReply};
 
-/// The node's part of the reply. Only an inquiry has an `asker`.
-pub(crate) fn answer(
-    cx: &mut Context,
-    formation: &mut Formation,
-    asker: Option<&Asker>,
-) -> SurveyReply {
+/// How the cluster of this node relates to the data of the node that asks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Relation {
+    /// It still has one of the members in that data.
+    Source,
+    /// It was restored or recovered from the same data.
+    Descendant,
+    Unrelated,
+    /// An older version does not name its data.
+    Unknown,
+}
+
+fn relation(replica: &Replica, source: &[(u64, u64)]) -> Relation {
+    let source: Vec<ReplicaId> = source
+        .iter()
+        .map(|&(node, incarnation)| ReplicaId { node: NodeId(node), incarnation })
+        .collect();
+    if source.is_empty() {
+        Relation::Unknown
+    } else if descent::descends_from(replica.cluster_uid(), &source) {
+        Relation::Descendant
+    } else if source.iter().any(|it| replica.raft().membership().replica(*it).is_some()) {
+        Relation::Source
+    } else {
+        Relation::Unrelated
+    }
+}
+
+/// The node's part of the reply.
+pub(crate) fn answer(cx: &mut Context, cluster: &mut Cluster, survey: &Survey) -> SurveyReply {
     // This comes first, because a node that inquires itself may yield to the asker.
-    let is_rival = asker.map(|asker| is_rival(cx, asker));
+    let relation = relation(&cx.replica, &survey.source);
+    let is_rival = survey.asker.as_ref().map(|asker| is_rival(cx, asker, relation));
+    let is_related = matches!(relation, Relation::Source | Relation::Descendant);
+
+    // Both clusters serve the same data, so this side reports it too.
+    if let Some(Asker { serving_uid: Some(uid), cluster: name, address, .. }) = &survey.asker
+        && is_related
+        && *uid != cx.replica.cluster_uid().0
+        && *name == cx.replica.identity().cluster_id
+        && has_running_cluster(&cx.replica)
+        && cx.replica.lifecycle().barrier().is_none()
+    {
+        inquiry::report_rival(cx, &mut cluster.rivals, address, ClusterUid(*uid));
+    }
 
     // A node is free until a cluster has called it in any way.
     let replica = &cx.replica;
@@ -38,13 +75,15 @@ pub(crate) fn answer(
         uid: replica.cluster_uid().0,
         state: replica.state().name().to_owned(),
         is_free: waits && replica.is_blank() && !is_called,
-        is_listening: waits && !formation.has_listened(cx.now),
+        is_listening: waits && !cluster.formation.has_listened(cx.now),
         has_leader: has_running_cluster(replica),
         voters: replica.raft().membership().voters().map(|voter| voter.node.0).collect(),
         awaited: replica.rows().roster().awaited().map(|(node, _)| node.0).collect(),
         requires_login: replica.requires_login(),
         has_certificate_logins: false,
         is_rival,
+        is_related: (relation != Relation::Unknown).then_some(is_related),
+        token: None,
     }
 }
 
@@ -56,7 +95,7 @@ pub(crate) fn has_running_cluster(replica: &Replica) -> bool {
     replica.is_member() && has_majority && !replica.state().is_out_of_service()
 }
 
-fn is_rival(cx: &mut Context, asker: &Asker) -> bool {
+fn is_rival(cx: &mut Context, asker: &Asker, relation: Relation) -> bool {
     let (me, address) = (cx.replica.id(), &asker.address);
     let other = ReplicaId { node: NodeId(asker.node), incarnation: asker.incarnation };
     let has_other_name = asker.cluster != cx.replica.identity().cluster_id;
@@ -64,8 +103,13 @@ fn is_rival(cx: &mut Context, asker: &Asker) -> bool {
         return false;
     }
 
+    if matches!(relation, Relation::Source | Relation::Unrelated) {
+        return false;
+    }
+
     // This node may have asked before the other one started, so it cannot wait for its own answer.
-    if cx.replica.lifecycle().is_inquiring() && other < me {
+    // An asker that already serves never yields.
+    if cx.replica.lifecycle().is_inquiring() && (other < me || asker.serving_uid.is_some()) {
         inquiry::yield_to(cx, other.node);
         return false;
     }

@@ -290,8 +290,10 @@ fn old_image_of_the_only_voter_stops_serving() {
 
     roll_back(&mut cluster, 1, before_growth);
     cluster.heal();
-    shake_hands(&mut cluster, FEATURE_NOTICES);
-    cluster.run_until(20_000, |it| it.node(1).state() == NodeState::Conflict);
+    cluster.pass(5_000);
+    assert_eq!(cluster.node(1).raft().membership().voter_count(), 1, "it follows nobody");
+    refuse_as_outdated(&mut cluster, 1);
+    assert_eq!(cluster.node(1).state(), NodeState::Conflict);
     cluster.pass(5_000);
     assert_eq!(cluster.get(2, "k").as_deref(), Some("new"));
 
@@ -322,11 +324,28 @@ fn conflict_sends_nothing_to_an_old_learner() {
     cluster.pass(1_500);
     shake_hands(&mut cluster, FEATURE_NOTICES);
 
-    send_heartbeat(&mut cluster, ReplicaId { node: NodeId(3), incarnation: 7 }, 1);
+    refuse_as_outdated(&mut cluster, 1);
     assert_eq!(cluster.node(1).state(), NodeState::Conflict);
     cluster.intercept(|it| it.from.node == NodeId(1));
     cluster.pass(3_000);
     assert_eq!(cluster.intercept(|_| false), []);
+}
+
+#[test]
+fn late_refusal_spares_a_node_that_has_added_members_since() {
+    let (mut cluster, _) = Cluster::with_leader(1, |_| {});
+    let since = cluster.node(1).remarks(NodeId(2)).alone_since.unwrap();
+    grow(&mut cluster, 1, 2, 0);
+
+    let now = cluster.now();
+    cluster.driver(1).node.refused_as_outdated(now, since);
+    assert_eq!(cluster.node(1).state(), NodeState::Serving);
+}
+
+/// A member refuses the present HELLO of this node.
+fn refuse_as_outdated(cluster: &mut Cluster, node: u64) {
+    let (now, since) = (cluster.now(), cluster.node(node).remarks(NodeId(2)).alone_since.unwrap());
+    cluster.driver(node).node.refused_as_outdated(now, since);
 }
 
 /// Delivers the first APPEND of a leader of the next term.

@@ -9,6 +9,7 @@ use super::import::rewind;
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
 use super::target::Target;
 use crate::region_dir;
+use crate::replica::descent;
 use beachdb_base::backup::{self, RegionHead, Section};
 use beachdb_base::timeline::Choice;
 use beachdb_base::{ClusterUid, RegionId};
@@ -86,7 +87,7 @@ impl BackupFile {
             target.clear_regions()?;
             let mut restore_all = || {
                 for section in further {
-                    let plan = plan_of(section.head.region, plan, random)?;
+                    let plan = plan_of(&section.head, plan, random)?;
                     self.restore_region(
                         env,
                         section,
@@ -146,10 +147,11 @@ impl BackupFile {
 
 /// The plan of a further region, whose name and ports follow from those of the first one.
 fn plan_of(
-    region: RegionId,
+    head: &RegionHead,
     first: &RestorePlan,
     random: &mut dyn Random,
 ) -> Result<RestorePlan, RestoreError> {
+    let (region, source) = (head.region, head.members.1.members().map(|member| member.replica));
     let address = |own: &String| match own.is_empty() {
         true => Ok(String::new()),
         false => RegionId::FIRST.address_of(region, own).ok_or_else(|| {
@@ -161,7 +163,7 @@ fn plan_of(
         data_dir: region_dir(&first.data_dir, region),
         cluster_id: region.name(&first.cluster_id),
         incarnation: random.next_u64(),
-        cluster: ClusterUid::drawn(random.next_u64()),
+        cluster: descent::descendant(ClusterUid::drawn(random.next_u64()), source),
         peer_address: address(&first.peer_address)?,
         client_address: address(&first.client_address)?,
         ..first.clone()

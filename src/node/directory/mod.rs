@@ -3,6 +3,7 @@
 
 pub mod backup;
 pub mod import;
+pub mod jump;
 pub mod open;
 pub mod recover;
 pub mod rejoin;

@@ -24,10 +24,11 @@
 //!   lost, and the hard state with it.
 //! - The log is *missing*, whatever the engine contains. IDENTITY records whether there was one.
 
+use super::jump;
 use super::seed::Seed;
 use super::target::initial_voter;
 use crate::StateMachine;
-use crate::cluster::inquiry::{self, Inquiry};
+use crate::cluster::inquiry::Inquiry;
 use crate::cluster::{formation, readiness};
 use crate::identity;
 use crate::identity::{IdentityFile, Origin};
@@ -375,6 +376,9 @@ impl Node<RaftLog, EngineMachine> {
         let engine = Engine::open(&env, options).map_err(of_engine)?;
         let planned = if is_restored { plan_listed_voters(&config, &env) } else { Ok(()) };
         let opened = planned.and_then(|()| RaftLog::open(&env, &log_dir, config.segment_bytes));
+        let opened = opened.and_then(|(log, recovery)| {
+            jump::renew(&env, &config, identity.replica(), engine.applied().0, log, recovery)
+        });
         let (mut log, recovery) = opened.map_err(|error| match error.is_corruption() {
             true => damaged("raft log", Box::new(error)),
             false => error.into(),
@@ -450,19 +454,15 @@ impl Node<RaftLog, EngineMachine> {
             node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
         node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);
         node.router.cluster.removals.resume(&node.router.cx.replica);
-        if node.is_inquiring() {
-            // The log is not applied yet, so the rows have the members of the backup.
+        node.router.cluster.comparison.resume(&mut node.router.cx.replica);
+        node.router.cluster.inquiry = Inquiry::open(&node.router.cx.replica)?;
+        if node.is_inquiring() && !node.router.cluster.inquiry.asks_anybody() {
             let replica = &mut node.router.cx.replica;
-            let old = inquiry::old_members(replica.rows(), &replica.config().peer_address);
-            if old.is_empty() || !replica.is_alone() {
-                let file = IdentityFile::settled(replica.identity().clone());
-                file.write(&*replica.env().disk, &dir)?;
-                replica.lifecycle_mut().end_inquiry(None);
-                replica.lifecycle_mut().take_change();
-                replica.state_recorded();
-            } else {
-                node.router.cluster.inquiry = Inquiry::new(old);
-            }
+            let file = IdentityFile::settled(replica.identity().clone());
+            file.write(&*replica.env().disk, &dir)?;
+            replica.lifecycle_mut().end_inquiry(None);
+            replica.lifecycle_mut().take_change();
+            replica.state_recorded();
         }
         if node.is_blank() {
             // After a power loss, the log may have the cluster's uid and nothing else. This node

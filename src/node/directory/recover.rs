@@ -44,11 +44,13 @@
 //! cannot prevent them from returning with their old data, as the old cluster. The output and the
 //! questions to the operator are in `server::recover`.
 
+use crate::directory::jump::DataEnd;
 use crate::directory::open::{members_at_snapshot, superseded};
 use crate::directory::rejoin::{DAMAGED, has_data};
 use crate::directory::renumber::{Renumbering, UncommittedTail, put_if_unchanged};
 use crate::identity;
 use crate::identity::{IdentityFile, NAME};
+use crate::replica::descent;
 use crate::replica::disk::moved_keys::{self, MovedKey, MovedKeys};
 use crate::replica::disk::region_dirs::append_entries;
 use crate::{Identity, IdentityError, Replicated};
@@ -66,6 +68,7 @@ use beachdb_env::{Disk, Env, IoError, LockGuard};
 use beachdb_raft::{LogStore, LogView};
 use beachdb_raft_log::{LogImage, RaftLog, RaftLogError};
 use bytes::Bytes;
+use std::io;
 use std::path::{Path, PathBuf};
 
 /// The incarnation of a node without a readable IDENTITY, until it is found in the log. No real
@@ -209,6 +212,14 @@ pub struct RecoveryPlan {
     pub range_end: Option<Vec<u8>>,
 }
 
+impl RecoveryPlan {
+    /// The members of the old cluster, including this node.
+    #[doc(hidden)]
+    pub fn old_members(&self) -> impl Iterator<Item = ReplicaId> {
+        self.others.members().map(|member| member.replica).chain([self.before])
+    }
+}
+
 /// A data directory that is locked and checked, with the plan for its recovery.
 pub struct Recovery {
     env: Env,
@@ -224,6 +235,8 @@ pub struct Recovery {
     /// The keys that this region inherited from its parent's uncommitted writes.
     inherited: Vec<MovedKey>,
     max_sessions: usize,
+    /// The number of revisions to skip, instead of a jump to the revision clock.
+    fixed_jump: Option<u64>,
     _lock: Box<dyn LockGuard>,
 }
 
@@ -346,6 +359,7 @@ impl Recovery {
             tail,
             inherited,
             max_sessions: MAX_SESSIONS,
+            fixed_jump: None,
             _lock: lock,
         })
     }
@@ -370,11 +384,61 @@ impl Recovery {
         Self { max_sessions, ..self }
     }
 
+    /// Skips this many revisions, instead of a jump to the revision clock.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_fixed_jump(self, fixed_jump: Option<u64>) -> Self {
+        Self { fixed_jump, ..self }
+    }
+
+    /// Marks the uid of the new cluster, so that the old members recognize its descent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_descent(mut self) -> Self {
+        if !self.logged {
+            self.plan.cluster = descent::descendant(self.plan.cluster, self.plan.old_members());
+        }
+        self
+    }
+
+    /// The numbers of the new cluster. An interrupted run may have written its own already.
+    fn history(&self) -> Result<NewHistory, RecoverError> {
+        let Self { env, dir, plan, .. } = self;
+        let part = "engine and raft log";
+        let end = match self.fixed_jump {
+            Some(_) => DataEnd::of_log(env, dir, plan.last.0, self.max_sessions)
+                .map_err(|fault| RecoverError::Unreadable { dir: dir.clone(), part, fault })?,
+            None => DataEnd::of_engine(env, dir).unwrap_or_default(),
+        };
+
+        let history = end.history(env, plan.cluster, 0, self.fixed_jump);
+        match end.check(history) {
+            Err(why) if !self.logged => {
+                let why = format!("{why}. Check the clock of this machine; nothing was changed");
+                let source = io::Error::new(io::ErrorKind::InvalidData, why);
+                Err(IoError { op: "recover", path: dir.clone(), offset: None, source }.into())
+            }
+            _ => Ok(history),
+        }
+    }
+
     /// Carries out the plan. Blocks. After an error or a crash, prepare again: the next run
     /// finishes the recovery.
     pub fn carry_out(self) -> Result<RecoveryPlan, RecoverError> {
-        let Self { env, dir, plan, reset, logged, is_cut, tail, inherited, max_sessions, _lock } =
-            self;
+        let history = self.history()?;
+        let Self {
+            env,
+            dir,
+            plan,
+            reset,
+            logged,
+            is_cut,
+            tail,
+            inherited,
+            max_sessions,
+            _lock,
+            ..
+        } = self;
 
         // A failure after the first write leaves a directory that cannot start. So the entries that
         // follow the new membership are built first.
@@ -409,7 +473,7 @@ impl Recovery {
         if logged {
             finish_log(&env, &dir, &plan, further)?;
         } else {
-            write_log(&env, &dir, &plan, reset, further)?;
+            write_log(&env, &dir, &plan, history, reset, further)?;
         }
         for (child, keys) in children {
             keys.write(&*env.disk, &dir, child)?;
@@ -448,6 +512,7 @@ fn write_log(
     env: &Env,
     dir: &Path,
     plan: &RecoveryPlan,
+    history: NewHistory,
     reset: Option<(LogIndex, Membership)>,
     further: Vec<WriteBatch>,
 ) -> Result<(), RecoverError> {
@@ -457,7 +522,7 @@ fn write_log(
     let term = Term(plan.highest.0 + RECOVERED_TERM_STEP);
     let at = (plan.last.0.next(), term);
     let reset = reset.map(|membership| (plan.applied, membership));
-    let first = new_history(env, plan.cluster, 0).to_entry(&only(&plan.member));
+    let first = history.to_entry(&only(&plan.member));
     Ok(append_first(env, dir, plan.cluster, first, at, reset, further)?)
 }
 
@@ -474,13 +539,6 @@ fn finish_log(
     let payloads = further.into_iter().map(|batch| batch.into_bytes().into()).collect();
     append_entries(&mut log, plan.cluster, (plan.last.0.next(), plan.highest), payloads);
     log.close_blocking()
-}
-
-/// The numbers of a cluster that begins now.
-pub(super) fn new_history(env: &Env, cluster: ClusterUid, bump: u64) -> NewHistory {
-    let wall_ms =
-        if beachdb_base::planted!(FixedRevisionJump) { None } else { env.clock.wall_ms() };
-    NewHistory::new(cluster, wall_ms, bump)
 }
 
 /// Appends the `first` entry of a new cluster, with the index and term `at`. The log in

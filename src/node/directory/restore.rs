@@ -152,6 +152,9 @@ pub struct RestoreOptions {
     pub skips_hash_check: bool,
     /// This many further sequence numbers are skipped.
     pub bump_revision: u64,
+    /// This many sequence numbers are skipped, instead of a jump to the revision clock.
+    #[doc(hidden)]
+    pub revision_jump: Option<u64>,
     /// The node adds these nodes when they respond at their peer addresses, and promotes them.
     pub planned_voters: Vec<(NodeId, String)>,
 }

@@ -26,7 +26,7 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{LogIndex, Member, MemberRole, Nanos, NodeId, Term};
 use beachdb_env::{Disk, Env, IoResult, LockGuard, OpenMode};
-use beachdb_proto::internal::Founding;
+use beachdb_proto::internal::{Founding, Survey};
 use beachdb_raft::LogStore;
 use beachdb_raft_log::RaftLog;
 use bytes::Bytes;
@@ -180,7 +180,7 @@ impl Node<RaftLog, EngineMachine> {
         founding: &Founding,
         env: &Env,
     ) -> Result<(), String> {
-        let state = self.survey(now, None);
+        let state = self.survey(now, &Survey::default());
         if !state.is_free || state.is_listening {
             return Err("this node belongs to a cluster, has just started, or lacks --join".into());
         }

@@ -18,22 +18,19 @@
 //! - Terms begin [`RECOVERED_TERM_STEP`] above the source's. Sequence numbers then skip the same
 //!   range as after a [`Recovery`](crate::Recovery), unless the restore keeps the revision.
 
-use super::recover::{append_first, new_history, only};
+use super::jump::DataEnd;
+use super::recover::{append_first, only};
 use super::restore::{RestoreError, RestoreOptions, RestorePlan};
+use crate::Identity;
 use crate::identity::{self, IdentityFile, LOCK_NAME, NAME, Origin};
 use crate::replica::disk::region_dirs::REGIONS_DIR;
-use crate::{Identity, Replicated};
 use beachdb_base::access::{RosterChange, RosterStep};
 use beachdb_base::batch::WriteBatch;
-use beachdb_base::limits::{MAX_SESSIONS, MAX_STORED_INDEX, RECOVERED_TERM_STEP};
-use beachdb_base::new_history::NewHistory;
+use beachdb_base::limits::{MAX_STORED_INDEX, RECOVERED_TERM_STEP};
 use beachdb_base::region::KeysChange;
-use beachdb_base::{
-    LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, SequenceNumber, Term,
-};
+use beachdb_base::{LogIndex, Member, MemberRole, Membership, NodeId, ReplicaId, Term};
 use beachdb_engine::checkpoint::{self, CheckpointError, ENGINE_DIR};
 use beachdb_engine::edit::State;
-use beachdb_engine::{Engine, EngineOptions};
 use beachdb_env::{Disk, Env, IoResult, LockGuard};
 use std::path::{Path, PathBuf};
 
@@ -115,15 +112,17 @@ impl<'a> Target<'a> {
         let (env, plan) = (self.env, self.plan);
         let (index, term) = state.applied;
         check_room(&plan.from, state.applied)?;
-        let history = new_history(env, plan.cluster, options.bump_revision);
 
         remove_tree(&*env.disk, &self.scratch_dir())?;
         checkpoint::write_manifest(&env.disk, &self.engine_dir(), state)
             .map_err(CheckpointError::from)?;
-        if !options.keeps_revision {
-            // The start of the node reports rows that cannot be read.
-            let (jump, _) = revision_jump(env, &plan.data_dir, history).unzip();
-            check_jump(&plan.from, jump.unwrap_or(history), state.last_seq)?;
+        let end = DataEnd::of_engine(env, &plan.data_dir).unwrap_or(DataEnd::at(state.last_seq));
+        let history = end.history(env, plan.cluster, options.bump_revision, options.revision_jump);
+        if !options.keeps_revision
+            && let Err(why) = end.check(history)
+        {
+            let why = format!("{why}. Check the clock of this machine, or lower --bump-revision");
+            return Err(RestoreError::of_source(&plan.from, why));
         }
 
         // The log begins after the last entry in the sstables, so the engine comes first.
@@ -199,31 +198,6 @@ pub(super) fn check_room(from: &Path, (index, term): (LogIndex, Term)) -> Result
         return Err(RestoreError::NoRoom { dir: from.into(), index: index.0, term: term.0 });
     }
     Ok(())
-}
-
-/// Adds the lead of the data in `dir` to `history`. Also returns the data's last revision. Blocks.
-pub fn revision_jump(
-    env: &Env,
-    dir: &Path,
-    history: NewHistory,
-) -> Option<(NewHistory, SequenceNumber)> {
-    let engine = Engine::open_to_look(env, EngineOptions::new(dir.join(ENGINE_DIR))).ok()?;
-    let rows = Replicated::from_rows(MAX_SESSIONS, &engine.internal_rows().ok()?).ok()?;
-    Some((rows.with_lead(history), engine.last_seq()))
-}
-
-/// Refuses a jump after which clients would round revisions. Data that has such revisions already
-/// can still be restored.
-fn check_jump(from: &Path, history: NewHistory, last: SequenceNumber) -> Result<(), RestoreError> {
-    let (base, max) = (history.base(last), NewHistory::MAX_BASE);
-    if base < max || base.0 - last.0 < last.0 {
-        return Ok(());
-    }
-    let why = format!(
-        "the revision would jump to {base}, and the limit is {max}. Check the clock of this \
-         machine, or lower --bump-revision"
-    );
-    Err(RestoreError::of_source(from, why))
 }
 
 /// The directory may be missing, empty, or what an interrupted restore left.

@@ -2,11 +2,12 @@
 
 use crate::StateMachine;
 use crate::cluster::claims;
-use crate::cluster::{formation, inquiry, survey};
-use crate::identity::IdentityFile;
+use crate::cluster::listed::{self, Listed};
+use crate::cluster::{Cluster, formation, inquiry, survey};
+use crate::identity::{Claim, IdentityFile};
 use crate::internal::{OutgoingPulse, Output, ProbeKind, TcpQuality};
 use crate::replica::Phase;
-use crate::replica::handshake::{Call, Receiver};
+use crate::replica::handshake::{self, Call, Receiver, Remarks};
 use crate::replica::lifecycle::Cause;
 use crate::requests::admission::Arrival;
 use crate::requests::admission::access;
@@ -28,7 +29,7 @@ use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, RegionId, ReplicaId, SequenceNumber,
 };
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Asker, Command, Notice, Pulse, Refusal, SurveyReply};
+use beachdb_proto::internal::{Command, Notice, Pulse, Refusal, Survey, SurveyReply};
 use beachdb_raft::{LogStore, Raft, Role};
 
 mod commands;
@@ -76,8 +77,54 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Reports that the cluster `by`, which has this cluster's name, has called this node as its
     /// `member`. A claim counts even if the driver refuses the connection.
     pub fn claimed(&mut self, now: Nanos, member: NodeId, by: ClusterUid) {
+        self.claimed_from(now, "", by, member, false);
+    }
+
+    /// The same with the caller's peer address. The claim `is_named` if it has this node's name.
+    #[doc(hidden)]
+    pub fn claimed_from(
+        &mut self,
+        now: Nanos,
+        address: &str,
+        by: ClusterUid,
+        member: NodeId,
+        is_named: bool,
+    ) {
         self.router.cx.now = now;
-        self.router.cluster.claims.claimed(&mut self.router.cx, member, by);
+        let Cluster { claims, rivals, .. } = &mut self.router.cluster;
+        claims.claimed(&mut self.router.cx, rivals, Claim { member, by }, is_named, address);
+    }
+
+    /// What this node adds to its HELLO for the member `to`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn remarks(&self, to: NodeId) -> Remarks {
+        let replica = &self.router.cx.replica;
+        let member = replica.raft().membership().member(to);
+        let entry = member.and_then(|member| replica.rows().roster().get(member.replica));
+        let name = entry.filter(|it| !it.name.is_empty()).map(|it| handshake::hash_of(&it.name));
+        Remarks { token: None, name, alone_since: replica.alone_since() }
+    }
+
+    /// Reports that a member has refused a HELLO as [outdated](handshake::OUTDATED). `alone_since`
+    /// is the remark in that HELLO.
+    #[doc(hidden)]
+    pub fn refused_as_outdated(&mut self, now: Nanos, alone_since: LogIndex) {
+        self.router.cx.now = now;
+        claims::outdated(&mut self.router.cx, alone_since);
+    }
+
+    /// Sets the peer addresses of the other nodes in `--initial-cluster`. While the node is blank, it
+    /// asks them for their cluster. Call it before the first step.
+    #[doc(hidden)]
+    pub fn set_listed(&mut self, addresses: &[String]) {
+        self.router.cluster.listed = Listed::new(addresses);
+    }
+
+    /// Reports that the handshake has refused a cluster that no listed node is known to belong to.
+    #[doc(hidden)]
+    pub const fn refused_unlisted(&mut self) {
+        self.router.cluster.listed.ask_again();
     }
 
     /// Why the node has asked for this [`Action::Introduce`](crate::Action::Introduce).
@@ -86,7 +133,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     pub fn probe_kind(&self, token: u64, address: &str) -> ProbeKind {
         let mut awaited = self.router.cx.replica.rows().roster().awaited();
         if token == inquiry::TOKEN {
-            ProbeKind::Inquiry
+            ProbeKind::Survey(self.router.cluster.inquiry.question(&self.router.cx.replica))
+        } else if token == listed::TOKEN {
+            ProbeKind::Survey(Survey::default())
         } else if awaited.any(|(_, entry)| entry.address == address) {
             ProbeKind::Invitation(Call::InvitationWithClaim)
         } else {
@@ -117,12 +166,19 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         listed.push(replica.id().node);
         listed.sort_unstable();
 
+        let raft = replica.raft();
+        let committed = match raft.membership_at(raft.commit()) {
+            Some((set_at, members)) => (*set_at, members.voters().map(|it| it.node).collect()),
+            None => Default::default(),
+        };
         Receiver {
             state: replica.state(),
             is_blank: replica.is_blank(),
             list: self.list_check(),
             listed,
-            has_members: !replica.raft().membership().is_empty(),
+            listed_clusters: self.router.cluster.listed.clusters(replica),
+            members: raft.membership().members().map(|member| member.replica).collect(),
+            committed,
             is_new: replica.lifecycle().has_founded_recently(now),
             has_serving_cluster: survey::has_running_cluster(replica)
                 && replica.state() != NodeState::Restored,
@@ -130,14 +186,39 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         }
     }
 
-    /// Reports that a handshake has found a rival. Call it before the end of that handshake.
+    /// Reports that a rival has refused an invitation. Call it before the end of that probe.
     #[doc(hidden)]
-    pub fn found_rival(&mut self, now: Nanos, rival: NodeId, address: String) {
-        if self.router.cluster.inquiry.asks(&address) {
-            inquiry::found_rival(&mut self.router.cx, rival, &address);
+    pub fn found_listed_rival(&mut self, now: Nanos, address: String) {
+        self.router.cx.replica.lifecycle_mut().found_listed_rival(now, address);
+    }
+
+    /// Takes the reply to a [survey](ProbeKind::Survey) of the node `asked` at an address. Call it
+    /// before the end of the probe with this `token`.
+    #[doc(hidden)]
+    pub fn surveyed(&mut self, now: Nanos, token: u64, asked: (NodeId, &str), reply: &SurveyReply) {
+        self.router.cx.now = now;
+        let Cluster { inquiry, listed, rivals, .. } = &mut self.router.cluster;
+        if token == inquiry::TOKEN {
+            inquiry.take_reply(&mut self.router.cx, rivals, asked, reply);
         } else {
-            self.router.cx.replica.lifecycle_mut().found_listed_rival(now, address);
+            listed.take_reply(asked.1, reply);
         }
+    }
+
+    /// The number of nodes of other clusters that clients may take for this one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn rival_count(&self, now: Nanos) -> usize {
+        self.router.cluster.rivals.status(now).len()
+    }
+
+    /// The members whose replica differs from that of a majority. If no majority is known, these
+    /// are the members that differ from this node.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn differing_members(&self) -> Vec<u64> {
+        let status = self.router.cluster.comparison.status(&self.router.cx.replica);
+        if status.outliers.is_empty() { status.differs_from } else { status.outliers }
     }
 
     /// Reports that the directory has a seed whose data has this hash. Call it before the first
@@ -154,11 +235,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cluster.formation.is_seed_due(&self.router.cx)
     }
 
-    /// The reply to SURVEY, without the driver's settings. Only an inquiry has an `asker`.
+    /// The reply to SURVEY, without the driver's settings.
     #[doc(hidden)]
-    pub fn survey(&mut self, now: Nanos, asker: Option<&Asker>) -> SurveyReply {
+    pub fn survey(&mut self, now: Nanos, question: &Survey) -> SurveyReply {
         self.router.cx.now = now;
-        survey::answer(&mut self.router.cx, &mut self.router.cluster.formation, asker)
+        survey::answer(&mut self.router.cx, &mut self.router.cluster, question)
     }
 
     /// The advice for a node that requires logins, although no admin exists.
@@ -247,6 +328,9 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Takes a member's pulse. `is_returned` means that it arrived on a link that this node dialed.
     pub fn receive_pulse(&mut self, now: Nanos, from: ReplicaId, pulse: Pulse, is_returned: bool) {
         self.router.health.receive(now, from, pulse, is_returned);
+        if let Some(digest) = pulse.digest {
+            self.router.cluster.comparison.receive(&mut self.router.cx.replica, from, digest);
+        }
     }
 
     /// Reports what the kernel has measured on the link to a member.

@@ -1,8 +1,10 @@
 //! Collects the documents that describe a node: STATUS, STATS, MEMBERS, and its figures.
 
 use super::router::Router;
+use crate::cluster::comparison::ReplicasStatus;
 use crate::cluster::health::HealthStatus;
 use crate::cluster::readiness;
+use crate::cluster::rivals::RivalStatus;
 use crate::replica::Replica;
 use crate::replica::rows::roster::Pending;
 use crate::requests::admission::hello;
@@ -26,6 +28,8 @@ pub(super) struct StatusDocument {
     status: Status,
     state: &'static str,
     health: HealthStatus,
+    rivals: Vec<RivalStatus>,
+    replicas: ReplicasStatus,
     space: beachdb_base::usage::Space,
 }
 
@@ -35,6 +39,8 @@ impl StatusDocument {
             status,
             state: node.cx.replica.state().name(),
             health: node.health.status(&node.cx),
+            rivals: node.cluster.rivals.status(node.cx.now),
+            replicas: node.cluster.comparison.status(&node.cx.replica),
             space: node.cx.replica.used_space(),
         }
     }

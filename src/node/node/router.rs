@@ -1,9 +1,8 @@
 //! [`Router`]: routes each event to its owner, and its consequences to the others.
 
 use super::{commands, lost_directory};
-use crate::cluster::claims;
 use crate::cluster::health::Health;
-use crate::cluster::{Cluster, inquiry};
+use crate::cluster::{Cluster, inquiry, listed};
 use crate::internal::Output;
 use crate::replica::BoxedParts;
 use crate::replica::Stored;
@@ -154,6 +153,7 @@ impl Router {
                 }
             }
             Event::Introduced { token: inquiry::TOKEN, .. } => cluster.inquiry.answered(),
+            Event::Introduced { token: listed::TOKEN, .. } => {}
             Event::Introduced { token, result } => {
                 cluster.members.introduced(cx, requests, token, result)
             }
@@ -335,10 +335,15 @@ impl Router {
         let Message { from, term, .. } = message;
 
         // No other node can be elected without the only voter, so one of the two has old data.
-        // Raft would follow the sender, or end the process.
-        let is_rival = message.body.is_from_leader() && term >= cx.replica.raft().term();
-        if is_rival && cx.replica.leads() && cx.replica.is_alone() {
-            return claims::second_leader(cx, &self.cluster.removals, from);
+        // Raft would follow the sender, or end the process. The handshake decides which one stops.
+        // A leader that has just removed itself is the exception.
+        let raft = cx.replica.raft();
+        if message.body.is_from_leader()
+            && term >= raft.term()
+            && raft.leader() != Some(from)
+            && cx.replica.alone_since().is_some()
+        {
+            return;
         }
 
         let mut leaders_commit = None;

@@ -10,6 +10,9 @@
 //! | has this node's id | `DUPLICATE_NODE` |
 //! | is about to form a cluster with a different `--initial-cluster` | `WRONG_CLUSTER` |
 //! | is about to form a cluster, while this node waits to be added to one | `WRONG_CLUSTER` |
+//! | has another token, and one of the two is about to found a cluster | `WRONG_CLUSTER` |
+//! | belongs to a cluster without any member that this blank node lists | `WRONG_CLUSTER` |
+//! | is the only voter in a membership that this node knows to be outdated | `CONDITION_FAILED` |
 //! | meant to dial a different node | `WRONG_NODE` |
 //!
 //! Any other HELLO is accepted, even from a node that is not a member, because a new node must talk
@@ -19,16 +22,27 @@
 //! moved keeps its old number. So while such a node is blank, it takes a claim for any number, and
 //! adopts the number in an invitation.
 //!
-//! Invariant: nodes of different clusters never get a link, even if both have the same name.
+//! Invariants:
+//! - Nodes of different clusters never get a link, even if both have the same name.
+//! - A caller that contradicts the node's [`Expectations`] is *foreign*, and its call has no effect.
 
+mod expectations;
+mod remarks;
+
+pub use expectations::Expectations;
+pub(crate) use expectations::hash_of;
+pub use remarks::Remarks;
+
+use super::descent;
 use crate::{LOG_FEATURES, NodeState, PeerFacts};
-use beachdb_base::{ClusterUid, Member, MemberRole, NodeId, ReplicaId};
-use beachdb_proto::internal::Asker;
+use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, NodeId, ReplicaId};
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 
-/// The refusal by a rival. No other handshake ends with this code.
+/// The refusal of an invitation or an inquiry by a rival.
 pub const RIVAL: ErrorCode = ErrorCode::ConditionFailed;
+/// The refusal of any other call that proves that the caller has lost committed entries.
+pub const OUTDATED: ErrorCode = ErrorCode::ConditionFailed;
 
 const UNPROVEN: u64 = 1 << 44;
 const CLAIM: u64 = 1 << 46;
@@ -49,6 +63,8 @@ pub struct Me {
     pub client_address: String,
     /// As in [`PeerFacts`].
     pub features: u64,
+    /// What its settings say about its cluster.
+    pub expectations: Expectations,
 }
 
 /// The state of a node, as far as its reply to HELLO depends on it.
@@ -62,8 +78,12 @@ pub struct Receiver {
     pub list: u32,
     /// The nodes in that list.
     pub listed: Vec<NodeId>,
-    /// It knows any members.
-    pub has_members: bool,
+    /// The clusters that those nodes are known to belong to.
+    pub listed_clusters: Vec<ClusterUid>,
+    /// The members that it knows.
+    pub members: Vec<ReplicaId>,
+    /// The entry of its last membership that is known to be committed, and the voters in it.
+    pub committed: (LogIndex, Vec<NodeId>),
     /// This process has recently founded or formed its cluster.
     pub is_new: bool,
     /// Its cluster serves clients.
@@ -123,7 +143,14 @@ impl Call {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Report {
     /// The sender's cluster has [claimed](crate::Node::claimed) the node as this member.
-    Claimed(NodeId),
+    Claimed {
+        /// Its number in that cluster.
+        member: NodeId,
+        /// It has this node's name there.
+        is_named: bool,
+    },
+    /// The sender may belong to the cluster of a listed node, so the node should ask them.
+    Unlisted,
     /// A leader wants to add the node under this other number.
     Offered(NodeId),
 }
@@ -137,7 +164,7 @@ pub struct Verdict {
     pub answer: Result<(), ErrorReply>,
 }
 
-/// The HELLO of a node that expects to reach `wanted`.
+/// The HELLO of a node that expects to reach `wanted`. It adds its token to the `remarks`.
 #[must_use]
 pub fn hello(
     me: &Me,
@@ -145,7 +172,9 @@ pub fn hello(
     lane: Lane,
     wanted: NodeId,
     call: Call,
+    remarks: Remarks,
 ) -> PeerHello {
+    let remarks = Remarks { token: me.expectations.token(), ..remarks };
     PeerHello {
         min_version: PEER_PROTOCOL_VERSION,
         max_version: PEER_PROTOCOL_VERSION,
@@ -159,7 +188,7 @@ pub fn hello(
         cluster: me.cluster.clone(),
         peer_address: me.peer_address.clone(),
         client_address: me.client_address.clone(),
-        software: software(),
+        software: remarks.after(software()),
     }
 }
 
@@ -180,17 +209,6 @@ pub fn welcome(me: &Me, blank: bool, known: u64) -> PeerWelcome {
     }
 }
 
-/// The identity in the inquiry of a restored node, which is a SURVEY in place of HELLO.
-#[must_use]
-pub fn asker(me: &Me) -> Asker {
-    Asker {
-        node: me.replica.node.0,
-        incarnation: me.replica.incarnation,
-        cluster: me.cluster.clone(),
-        address: me.peer_address.clone(),
-    }
-}
-
 fn software() -> String {
     concat!("beachd ", env!("CARGO_PKG_VERSION")).to_owned()
 }
@@ -203,25 +221,115 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
         return Verdict { report: None, answer: check_hello(me, node, hello) };
     }
 
-    let call = Call::of(hello);
-    let answer = check_call(me, node, hello, call).and_then(|()| check_hello(me, node, hello));
-    Verdict { report: report(me, node, hello.wanted, call), answer }
+    let (call, remarks) = (Call::of(hello), Remarks::parse(&hello.software));
+    if let Err(verdict) = check_expectations(me, node, hello, remarks) {
+        return verdict;
+    }
+
+    // A foreign caller is neither a rival, nor a reason to stop or to wait.
+    if is_foreign(me, node, hello, remarks) && !node.is_blank {
+        return Verdict { report: None, answer: check_hello(me, node, hello) };
+    }
+
+    let answer = check_call(me, node, hello, call)
+        .and_then(|()| check_hello(me, node, hello))
+        .and_then(|()| check_history(me, node, hello, remarks));
+    let is_named = me.expectations.is_named(remarks);
+    Verdict { report: report(me, node, hello.wanted, call, is_named), answer }
 }
 
-fn report(me: &Me, node: &Receiver, wanted: NodeId, call: Call) -> Option<Report> {
+/// Settings may change with a restore, so the same data outweighs them.
+fn is_foreign(me: &Me, node: &Receiver, hello: &PeerHello, remarks: Remarks) -> bool {
+    let uid = hello.cluster_uid;
+    let is_related =
+        descent::are_siblings(uid, me.cluster_uid) || descent::descends_from(uid, &node.members);
+    me.expectations.is_foreign(remarks)
+        && !is_related
+        && !beachdb_base::planted!(BelievesForeignClaims)
+}
+
+/// A node without a cluster accepts only the one that its settings name.
+fn check_expectations(
+    me: &Me,
+    node: &Receiver,
+    hello: &PeerHello,
+    remarks: Remarks,
+) -> Result<(), Verdict> {
+    let (own, expected) = (me.replica.node, &me.expectations);
+    let is_free = node.is_blank && me.cluster_uid.is_none();
+    let refusal =
+        |report, message| Err(Verdict { report, answer: refuse(ErrorCode::WrongCluster, message) });
+
+    let is_founding = is_free && expected.is_founder() || hello.list != 0;
+    if is_founding && is_foreign(me, node, hello, remarks) {
+        let differing = if expected.has_other_token(remarks.token) {
+            "the connecting node has another --initial-cluster-token"
+        } else {
+            "the connecting node expects a member with another --name"
+        };
+        let advice = "correct that flag or the address. A node that joins a running cluster needs \
+                      --initial-cluster-state existing";
+        return refusal(None, format!("node {own} is in another cluster: {differing}; {advice}"));
+    }
+
+    // A blank caller can only form a cluster, which needs equal lists.
+    let is_listed = expected.others().is_empty()
+        || expected.lists(&hello.peer_address)
+        || node.listed_clusters.contains(&hello.cluster_uid)
+        || beachdb_base::planted!(JoinsAnyCluster);
+    if is_free && !hello.blank && !is_listed {
+        let message = format!(
+            "node {own} joins only the cluster of a node in its --initial-cluster, and none of \
+             these has answered as a member of the connecting node's cluster: {}. If it belongs in \
+             that cluster, add {} to its list",
+            expected.others()[..expected.others().len().min(5)].join(", "),
+            hello.peer_address
+        );
+        return refusal(Some(Report::Unlisted), message);
+    }
+    Ok(())
+}
+
+/// Keeps the only voter of an old disk image away from the members that were added later.
+///
+/// The only voter has every committed entry. So a later committed membership in which it votes
+/// proves that it has lost data. If it does not vote there, this node may be the one with old data.
+fn check_history(
+    me: &Me,
+    node: &Receiver,
+    hello: &PeerHello,
+    remarks: Remarks,
+) -> Result<(), ErrorReply> {
+    let (committed_at, voters) = &node.committed;
+    let Some(since) = remarks.alone_since.filter(|since| since < committed_at) else {
+        return Ok(());
+    };
+
+    let (own, other) = (me.replica.node, hello.replica.node);
+    let code = if voters.contains(&other) { OUTDATED } else { ErrorCode::WrongCluster };
+    let message = format!(
+        "node {other} is the only voter since entry {since}, but node {own} has other members since \
+         entry {committed_at}: one of them runs on an old copy of its data"
+    );
+    refuse(code, message)
+}
+
+fn report(me: &Me, node: &Receiver, wanted: NodeId, call: Call, is_named: bool) -> Option<Report> {
     let own = me.replica.node;
+    let has_members = !node.members.is_empty();
     let is_meant = wanted == own || node.has_derived_number;
-    let is_established = node.has_members && !node.is_new;
+    let is_established = has_members && !node.is_new;
     let has_other_number = node.has_derived_number && ![NodeId::ZERO, own].contains(&wanted);
     let may_found = node.state == NodeState::Blank;
+    let claimed = |member| Some(Report::Claimed { member, is_named });
 
     match call {
-        Call::Claim if is_meant => Some(Report::Claimed(wanted)),
+        Call::Claim if is_meant => claimed(wanted),
         // A mistyped address must not stop a cluster that has run for a while.
-        Call::UnprovenClaim if is_meant && !is_established => Some(Report::Claimed(wanted)),
-        Call::InvitationWithClaim if may_found => Some(Report::Claimed(own)),
+        Call::UnprovenClaim if is_meant && !is_established => claimed(wanted),
+        Call::InvitationWithClaim if may_found => claimed(own),
         // The restored cluster has not added this node yet, so it names no member.
-        Call::InvitationWithClaim if node.has_members => Some(Report::Claimed(NodeId::ZERO)),
+        Call::InvitationWithClaim if has_members => claimed(NodeId::ZERO),
         Call::Invitation | Call::InvitationWithClaim if has_other_number && !may_found => {
             Some(Report::Offered(wanted))
         }

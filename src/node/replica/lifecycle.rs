@@ -18,7 +18,7 @@
 //! The inputs are the applied log, the [`Origin`] in the data directory, and three reports of other
 //! nodes: a [claim](crate::cluster::claims), a [removal](crate::cluster::removals), and the answer
 //! to an [inquiry](crate::cluster::inquiry). That answer can lead from RESTORED to CONFLICT. A
-//! second leader also causes CONFLICT, if this node is the only voter on an old disk image.
+//! later membership also causes CONFLICT, if this node is the only voter on an old disk image.
 //! [`health`](crate::cluster::health) decides whether a node is unhealthy.
 //!
 //! Invariants:
@@ -412,18 +412,21 @@ impl Lifecycle {
 
     /// Another cluster has claimed the replica `me`. Returns whether the state changes.
     ///
-    /// A claim for another number never stops a cluster, because its address may be mistyped. For
-    /// the same reason, the list of a restored cluster stops only a cluster that is new.
+    /// A claim for another number stops a cluster only if it `is_named` like this node, because its
+    /// address may be mistyped. For the same reason, the list of a restored cluster stops only a
+    /// cluster that is new.
     pub fn claimed(
         &mut self,
         now: Nanos,
         claim: Claim,
+        is_named: bool,
         me: ReplicaId,
         newest: &Membership,
     ) -> bool {
         let has_own_number = claim.member == me.node;
-        let is_meant =
-            has_own_number || claim.member == NodeId::ZERO && self.has_founded_recently(now);
+        let is_meant = has_own_number
+            || is_named
+            || claim.member == NodeId::ZERO && self.has_founded_recently(now);
         let is_lone_founder = self.was_founded_empty() && newest.voters().eq([me]);
 
         match &mut self.state {
@@ -441,8 +444,8 @@ impl Lifecycle {
         true
     }
 
-    /// The node leads alone, but its own cluster has another leader. Returns whether the state
-    /// changes.
+    /// The node is the only voter, but its own cluster has committed later members. Returns whether
+    /// the state changes.
     pub fn forked(&mut self, claim: Claim) -> bool {
         if matches!(self.state, State::Blank | State::Forming(_) | State::Joining(_))
             || self.state().is_out_of_service()

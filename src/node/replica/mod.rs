@@ -59,6 +59,7 @@ mod core;
 pub mod disk;
 
 mod dating;
+pub mod descent;
 pub mod handshake;
 pub mod jobs;
 pub mod lifecycle;
@@ -647,8 +648,9 @@ impl Replica {
     }
 
     /// Another cluster has claimed this node. Returns whether its state changes.
-    pub fn claimed(&mut self, now: Nanos, claim: crate::identity::Claim) -> bool {
-        self.core.lifecycle.claimed(now, claim, self.core.raft.id(), self.core.raft.membership())
+    pub fn claimed(&mut self, now: Nanos, claim: crate::identity::Claim, is_named: bool) -> bool {
+        let Core { lifecycle, raft, .. } = &mut self.core;
+        lifecycle.claimed(now, claim, is_named, raft.id(), raft.membership())
     }
 
     /// Updates the node's state after the log or its replay may have advanced.
@@ -892,6 +894,12 @@ impl Replica {
 
     pub fn is_alone(&self) -> bool {
         self.core.is_alone()
+    }
+
+    /// The entry of the newest membership, if this node is its only voter.
+    pub fn alone_since(&self) -> Option<LogIndex> {
+        let is_only_voter = self.core.raft.membership().voters().eq([self.id()]);
+        (is_only_voter && !beachdb_base::planted!(OldImageFollows)).then(|| self.membership_index())
     }
 
     /// Whether a read needs no other node, and the state has every acknowledged write.

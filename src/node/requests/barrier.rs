@@ -127,7 +127,7 @@ fn conflict_advice(replica: &Replica) -> String {
     if by == replica.cluster_uid() {
         return format!(
             "this node was the only voter on an old copy of its data, but its cluster has grown \
-             since, and has another leader. {stop} Only this directory has the writes that it \
+             since. {stop} Only this directory has the writes that it \
              accepted alone. If its current data still exists, start it on that directory. \
              Otherwise run {rejoin}, start it, and {}. To keep this node's data as a new cluster \
              instead, run `beachd recover --data-dir {dir} --force-new-cluster`",

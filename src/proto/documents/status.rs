@@ -23,6 +23,8 @@ pub struct Status {
     /// Such as `serving`, `restored`, `conflict`, or `removed`. An older node has none.
     pub state: Option<String>,
     pub health: Option<Health>,
+    pub rivals: Vec<Rival>,
+    pub replicas: Replicas,
     pub ready: bool,
     pub last_seq: Option<u64>,
     pub not_ready_reason: Option<String>,
@@ -52,6 +54,26 @@ pub struct Status {
     pub read_fault: Option<String>,
     /// By the name of the stage.
     pub stages: BTreeMap<String, StageSummary>,
+}
+
+/// A node of another cluster that clients may take for this one.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Rival {
+    pub peer_address: String,
+    pub cluster_uid: Option<String>,
+}
+
+/// How the data of a member compares with that of the others.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Replicas {
+    /// The members whose data differs from that of this node.
+    pub differs_from: Vec<u64>,
+    /// The members whose data differs from that of a majority, perhaps including this node.
+    pub outliers: Vec<u64>,
 }
 
 /// What a member has measured about itself and its links.

@@ -2,12 +2,51 @@
 
 use super::decode::check_header;
 use crate::frame::{self, EncodeTooLarge, HEADER_BYTES, parse_header};
-use beachdb_base::{LogIndex, Nanos, Term};
+use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 
 const OPCODE: u8 = 0x52;
 const ROWS: usize = 10;
+const DIGEST_ROWS: usize = 7;
 /// The bit in HELLO by which a node accepts these frames.
 pub const FEATURE_PULSES: u64 = 1 << 22;
+/// The bit in HELLO by which a node accepts a pulse with a [`Digest`].
+pub const FEATURE_DIGESTS: u64 = 1 << 27;
+
+/// The state of a replica after it has applied one entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Mark {
+    /// That entry.
+    pub index: LogIndex,
+    /// The last sequence number.
+    pub revision: SequenceNumber,
+    /// The checksum of the entries up to this one.
+    pub sum: u64,
+}
+
+/// The marks by which members compare their replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Digest {
+    /// The checksums cover the entries after this one.
+    pub origin: LogIndex,
+    /// The last mark that every member keeps for a while, and the newest one.
+    pub marks: [Mark; 2],
+}
+
+impl Digest {
+    fn to_rows(self) -> [u64; DIGEST_ROWS] {
+        let Self { origin, marks: [a, b] } = self;
+        [origin.0, a.index.0, a.revision.0, a.sum, b.index.0, b.revision.0, b.sum]
+    }
+
+    fn from_rows(rows: [u64; DIGEST_ROWS]) -> Self {
+        let mark = |at: usize| Mark {
+            index: LogIndex(rows[at]),
+            revision: SequenceNumber(rows[at + 1]),
+            sum: rows[at + 2],
+        };
+        Self { origin: LogIndex(rows[0]), marks: [mark(1), mark(4)] }
+    }
+}
 
 /// What a member reports to each other member, five times in an election timeout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -36,6 +75,8 @@ pub struct Pulse {
     pub may_lead: bool,
     /// Parts of a large frame from the receiver are arriving.
     pub is_receiving: bool,
+    /// Only a node with [`FEATURE_DIGESTS`] sends or receives it.
+    pub digest: Option<Digest>,
 }
 
 impl Pulse {
@@ -57,6 +98,9 @@ impl Pulse {
         ];
         let open = frame::begin(out, OPCODE, 0, 0, 0);
         out.extend_from_slice(rows.map(u64::to_be_bytes).as_flattened());
+        if let Some(digest) = self.digest {
+            out.extend_from_slice(digest.to_rows().map(u64::to_be_bytes).as_flattened());
+        }
         open.finish(out)
     }
 
@@ -69,7 +113,12 @@ impl Pulse {
         }
 
         let (rows, []) = frame[HEADER_BYTES..].as_chunks() else { return None };
-        let rows = <[[u8; 8]; ROWS]>::try_from(rows).ok()?.map(u64::from_be_bytes);
+        let (rows, further) = rows.split_first_chunk::<ROWS>()?;
+        let digest = match <[[u8; 8]; DIGEST_ROWS]>::try_from(further) {
+            Ok(further) => Some(Digest::from_rows(further.map(u64::from_be_bytes))),
+            Err(_) if further.is_empty() => None,
+            Err(_) => return None,
+        };
         let [
             sent_at,
             echo,
@@ -81,7 +130,7 @@ impl Pulse {
             rest_ns,
             term,
             flags @ 0..8,
-        ] = rows
+        ] = rows.map(u64::from_be_bytes)
         else {
             return None;
         };
@@ -98,6 +147,7 @@ impl Pulse {
             serves: flags & 1 != 0,
             may_lead: flags & 2 != 0,
             is_receiving: flags & 4 != 0,
+            digest,
         })
     }
 }
@@ -121,6 +171,7 @@ mod tests {
             serves: false,
             may_lead: true,
             is_receiving: true,
+            digest: None,
         };
         let mut bytes = Vec::new();
         pulse.encode(&mut bytes).unwrap();
@@ -133,5 +184,16 @@ mod tests {
         }
         *bytes.last_mut().unwrap() = 8;
         assert_eq!(Pulse::decode(&bytes), None);
+    }
+
+    #[test]
+    fn digest_follows_the_other_rows() {
+        let rows = [1, 2, 3, 4, 5, 6, 7];
+        let pulse = Pulse { digest: Some(Digest::from_rows(rows)), ..Pulse::default() };
+        let mut bytes = Vec::new();
+        pulse.encode(&mut bytes).unwrap();
+        assert_eq!(&bytes[HEADER_BYTES + 8 * ROWS..], rows.map(u64::to_be_bytes).as_flattened());
+        assert_eq!(Pulse::decode(&bytes), Some(pulse));
+        assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), None);
     }
 }

@@ -17,6 +17,9 @@ pub struct Survey {
     /// The restored node that looks for a rival.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub asker: Option<Asker>,
+    /// The members that the sender's data had, each with its incarnation.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub source: Vec<(u64, u64)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -27,6 +30,9 @@ pub struct Asker {
     pub cluster: String,
     /// Its peer address.
     pub address: String,
+    /// The uid of its cluster, if it already serves clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serving_uid: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -57,6 +63,13 @@ pub struct SurveyReply {
     /// `None` if the question had no asker, or if the node is too old to know that field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub is_rival: Option<bool>,
+    /// Whether its cluster descends from the same data. `None` if the question had no source, or if
+    /// the node is too old to know that field.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub is_related: Option<bool>,
+    /// The hash of its `--initial-cluster-token`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
 }
 
 impl Survey {

@@ -177,7 +177,9 @@ impl RegionLoop {
             client_address: place.advertised.client.clone(),
             features: node.config().features()
                 | beachdb_proto::peer::FEATURE_REPORTS
-                | beachdb_proto::internal::FEATURE_NOTICES,
+                | beachdb_proto::internal::FEATURE_NOTICES
+                | beachdb_proto::internal::FEATURE_DIGESTS,
+            expectations: place.opening.expectations.clone(),
         };
         let jobs = Arc::clone(&env.jobs);
         let mut peers = Peers::new(me, ports.peer, system.network(), jobs, system.random());
@@ -356,6 +358,7 @@ fn open_node(
     let node = service.node_mut();
     let listens = !beachdb_base::planted!(FoundsWithoutListening);
     node.listen_for_claims(if listens { place.opening.listen_ns } else { 0 });
+    node.set_listed(place.opening.expectations.others());
     node.watch_health(config.get(&settings::MOVE_LEADER));
     if place.opening.keeps_address {
         node.keep_published_address();

@@ -156,6 +156,7 @@ impl Context {
         let figures = node.figures(self.now);
         node_metrics(&mut out, &figures);
         out.space(node.used_space());
+        out.split_data(node.rival_count(self.now), &node.differing_members());
         etcd::add_node(&mut out, &figures, node.config().reserve_bytes);
         process_metrics(&mut out, self.started, self.system.usage());
         out.page()

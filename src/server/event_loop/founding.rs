@@ -1,19 +1,21 @@
-//! Answers surveys, and changes the directory of a blank node: it chooses its [`Seed`], or adopts
+//! Answers surveys and calls, and changes the directory of a blank node: it chooses its [`Seed`], or adopts
 //! another number. After such a change, the loop ends at once with [`End::Reopen`].
 
 use super::End;
 use super::context::Context;
-use beachdb_base::NodeId;
+use beachdb_base::{ClusterUid, Nanos, NodeId};
 use beachdb_node::internal::Seed;
+use beachdb_node::internal::handshake::Report;
 use beachdb_node::{NodeState, OpenError};
 use beachdb_proto::internal::Survey;
 
 /// A founding has no reply, because the end of the loop closes the connection.
 pub(super) fn answer_survey(cx: &mut Context, token: usize, survey: Survey) -> Result<(), End> {
     let node = cx.service.node_mut();
-    let reply = match survey.found {
+    let reply = match &survey.found {
         None => {
-            let mut reply = node.survey(cx.now, survey.asker.as_ref());
+            let mut reply = node.survey(cx.now, &survey);
+            reply.token = cx.peers.cluster_token();
             reply.has_certificate_logins =
                 cx.settings.tls.verifies_clients() && !cx.settings.rules.ignores_names;
             Ok(reply)
@@ -22,11 +24,12 @@ pub(super) fn answer_survey(cx: &mut Context, token: usize, survey: Survey) -> R
             Err("this port belongs to a further region".into())
         }
         // The seed's log has its own jobs, so that the loop never sees them.
-        Some(founding) => match node.prepare_founding(cx.now, &founding, &cx.system.blocking_env())
-        {
-            Ok(()) => return Err(choose_seed(cx)),
-            Err(why) => Err(why),
-        },
+        Some(founding) => {
+            match node.prepare_founding(cx.now, founding, &cx.system.blocking_env()) {
+                Ok(()) => return Err(choose_seed(cx)),
+                Err(why) => Err(why),
+            }
+        }
     };
     cx.peers.answer_survey(cx.now, token, reply);
     Ok(())
@@ -40,8 +43,28 @@ pub(super) fn choose_seed(cx: &mut Context) -> End {
     End::Reopen
 }
 
+/// Passes on what the HELLO of a node with this peer address and cluster has shown.
+pub(super) fn take_call(
+    cx: &mut Context,
+    now: Nanos,
+    report: Report,
+    address: &str,
+    cluster: ClusterUid,
+) -> Result<(), End> {
+    let node = cx.service.node_mut();
+    match report {
+        Report::Claimed { .. } if beachdb_base::planted!(LoopDropsClaims) => {}
+        Report::Claimed { member, is_named } => {
+            node.claimed_from(now, address, cluster, member, is_named);
+        }
+        Report::Unlisted => node.refused_unlisted(),
+        Report::Offered(number) => return take_number(cx, number),
+    }
+    Ok(())
+}
+
 /// Adopts a number that a leader has offered, if the node still waits to be added.
-pub(super) fn take_number(cx: &mut Context, number: NodeId) -> Result<(), End> {
+fn take_number(cx: &mut Context, number: NodeId) -> Result<(), End> {
     let node = cx.service.node_mut();
     if !node.is_blank()
         || node.state() != NodeState::Joining

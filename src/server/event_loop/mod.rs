@@ -84,6 +84,7 @@ use beachdb_base::trace::Stage;
 use beachdb_env::net::{self, WAKE_TOKEN};
 use beachdb_env::{Completion, Jobs, Lane};
 use beachdb_node::internal::Output;
+use beachdb_node::internal::handshake::Report;
 use beachdb_node::{Action, Event, Origin};
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Reply;
@@ -356,13 +357,13 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Sends the node's pulses, and reports the TCP quality of their links to the node.
     fn send_notices(&mut self) {
         for (to, notice) in self.cx.service.node_mut().take_notices() {
             self.cx.peers.send_notice(to, &notice);
         }
     }
 
+    /// Sends the node's pulses, and reports the TCP quality of their links to the node.
     fn send_pulses(&mut self) {
         for pulse in self.cx.service.node_mut().take_pulses() {
             self.cx.peers.send_pulse(&pulse);
@@ -521,9 +522,14 @@ impl EventLoop {
             match peer_event {
                 Happened::Event(event) => self.cx.step(read_at, event),
                 Happened::Died(peer) => self.cx.service.node_mut().peer_died(read_at, peer),
-                Happened::Claimed { .. } if beachdb_base::planted!(LoopDropsClaims) => {}
-                Happened::Claimed { member, by } => {
-                    self.cx.service.node_mut().claimed(read_at, member, by)
+                Happened::Called { report: Report::Offered(_), .. }
+                | Happened::Survey { survey: Survey { asker: None, .. }, .. }
+                    if self.stopping.is_asked() => {}
+                Happened::Called { report, address, cluster } => {
+                    founding::take_call(&mut self.cx, read_at, report, &address, cluster)?
+                }
+                Happened::Outdated(since) => {
+                    self.cx.service.node_mut().refused_as_outdated(read_at, since)
                 }
                 Happened::Pulse { from, pulse, is_returned } => {
                     self.cx.service.node_mut().receive_pulse(read_at, from, pulse, is_returned);
@@ -531,16 +537,15 @@ impl EventLoop {
                 Happened::Notice { from, cluster, notice } => {
                     self.cx.service.node_mut().receive_notice(read_at, from, cluster, notice);
                 }
-                Happened::Rival { node, address } => {
-                    self.cx.service.node_mut().found_rival(read_at, node, address)
+                Happened::ListedRival(address) => {
+                    self.cx.service.node_mut().found_listed_rival(read_at, address)
                 }
-                Happened::Offered(_)
-                | Happened::Survey { survey: Survey { asker: None, .. }, .. }
-                    if self.stopping.is_asked() => {}
+                Happened::Surveyed { token, asked: (node, address), reply } => {
+                    self.cx.service.node_mut().surveyed(read_at, token, (node, &address), &reply)
+                }
                 Happened::Survey { token, survey } => {
                     founding::answer_survey(&mut self.cx, token, survey)?
                 }
-                Happened::Offered(node) => founding::take_number(&mut self.cx, node)?,
                 Happened::Up { token, facts } => {
                     // Messages from before the node knew this link must not be sent on it.
                     self.carry_out()?;

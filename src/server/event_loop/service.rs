@@ -6,7 +6,7 @@ use beachdb_base::ReplicaId;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::internal::Output;
-use beachdb_node::internal::handshake::Receiver;
+use beachdb_node::internal::handshake::{Receiver, Remarks};
 use beachdb_node::{EngineMachine, Event, NodeState};
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Command;
@@ -99,6 +99,10 @@ impl Standing for Node {
 
     fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver {
         self.receiver(now, has_derived_number)
+    }
+
+    fn remarks(&self, to: NodeId) -> Remarks {
+        self.remarks(to)
     }
 
     fn notice_of_replacement(&self, to: ReplicaId) -> Option<Notice> {

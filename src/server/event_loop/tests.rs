@@ -169,7 +169,9 @@ impl Standing for Scripted {
             is_blank: false,
             list: 0,
             listed: Vec::new(),
-            has_members: false,
+            listed_clusters: Vec::new(),
+            members: Vec::new(),
+            committed: Default::default(),
             is_new: false,
             has_serving_cluster: false,
             has_derived_number,
@@ -233,6 +235,7 @@ fn assemble(
     let peer = ports.peer.addresses().next().unwrap();
 
     let me = Me {
+        expectations: Default::default(),
         replica: ReplicaId { node: NodeId(1), incarnation: 1 },
         cluster: "beach".into(),
         cluster_uid: ClusterUid::NONE,

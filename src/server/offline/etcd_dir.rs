@@ -1,17 +1,28 @@
 //! Keeps `beachd` and etcd out of each other's data directories.
 //!
 //! etcd has all of its data in the subdirectory `member`. Without one, it would serve an empty
-//! database. It exits if `member` is a plain file, so each start of `beachd` creates that file.
+//! database. Start scripts also take that directory as the sign that a volume has data. So each
+//! start of `beachd` creates it, with an entry that makes etcd exit: the *guard*.
+//!
+//! etcd finds the guard only after it has created its own empty files beside it. These files do not
+//! count, and the next start of `beachd` moves them aside.
 
 use crate::settings::config::Config;
 use crate::settings::start_plan::{Directory, Refusal, StartPlan};
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
-use beachdb_env::{Disk, OpenMode};
+use beachdb_env::{Disk, IoResult, OpenMode};
+use beachdb_etcd::internal::is_empty_wal;
+use beachdb_node::internal::ETCD_BLOCKER;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-pub(super) const MEMBER: &str = "member";
+const MEMBER: &str = "member";
+/// Some tools do not copy an empty directory, so the guard contains this file.
+const KEEPER: &str = "beachdb";
+pub(super) const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
+/// The records of a restore are much shorter.
+const WAL_BYTES: usize = 1 << 20;
 
 /// The directory has files of etcd.
 #[derive(Debug, thiserror::Error)]
@@ -46,19 +57,94 @@ If the cluster already runs BeachDB, start this node on an empty directory inste
     }
 }
 
-/// Creates the file that keeps etcd out of `dir`. A node also runs without it, as on a full disk.
+/// Creates the guard that keeps etcd out of `dir`. A node also runs without it, as on a full disk.
 pub(crate) fn guard(disk: &dyn Disk, dir: &Path) {
-    let path = dir.join(MEMBER);
-    // A script may have created an empty directory for etcd.
-    if disk.exists(&path).unwrap_or(false) && disk.remove_dir(&path).is_err() {
-        return;
-    }
-    if let Err(error) = disk.open(&path, OpenMode::CreateNew).and_then(|_| disk.sync_dir(dir)) {
+    if let Err(error) = create_guard(disk, dir) {
         log::warn!(
-            "start: cannot create the file that keeps etcd out of the data directory error={:?}",
+            "start: cannot create the directory that keeps etcd out of the data directory error={:?}",
             error.to_string()
         );
     }
+}
+
+fn create_guard(disk: &dyn Disk, dir: &Path) -> IoResult<()> {
+    if has_files_of_failed_start(disk, dir) {
+        let aside = move_aside(disk, dir)?;
+        log::warn!(
+            "start: etcd has failed to start on this directory, its empty files are in={aside:?}"
+        );
+    }
+
+    // Versions up to 0.3.0 have a plain file in this place. Real files of etcd stay as they are.
+    let (member, blocker) = (dir.join(MEMBER), dir.join(ETCD_BLOCKER));
+    if disk.list(dir)?.iter().any(|entry| entry.name == MEMBER && !entry.is_dir) {
+        if disk.list(&member).is_ok() {
+            // It is a link to a directory, which the operator has made.
+            return Ok(());
+        }
+        disk.remove(&member)?;
+    }
+    if has_files_of_etcd(disk, dir) || disk.exists(&blocker.join(KEEPER))? {
+        return Ok(());
+    }
+
+    disk.create_dir_all(&blocker)?;
+    disk.open(&blocker.join(KEEPER), OpenMode::CreateNew)?;
+    disk.sync_dir(&blocker)
+}
+
+/// Renames `member`, and returns its new path.
+pub(super) fn move_aside(disk: &dyn Disk, dir: &Path) -> IoResult<PathBuf> {
+    let mut aside = dir.join("member.etcd");
+    for number in 2.. {
+        if !disk.exists(&aside)? {
+            break;
+        }
+        aside = dir.join(format!("member.etcd-{number}"));
+    }
+    disk.rename(&dir.join(MEMBER), &aside)?;
+    disk.sync_dir(dir)?;
+    Ok(aside)
+}
+
+/// The beginning of etcd's log, if that has only its first file. `wal_dir` is etcd's `--wal-dir`.
+pub(super) fn read_only_wal(
+    disk: &dyn Disk,
+    dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Option<Vec<u8>> {
+    let inner = dir.join("member/wal");
+    let mut logs = Vec::new();
+    for wal_dir in wal_dir.into_iter().chain([inner.as_path()]) {
+        let files = disk.list(wal_dir).unwrap_or_default().into_iter();
+        logs.extend(
+            files.filter(|file| file.name.ends_with(".wal")).map(|file| wal_dir.join(file.name)),
+        );
+    }
+    if logs.len() != 1 || !logs[0].ends_with(FIRST_WAL) {
+        return None;
+    }
+
+    let mut bytes = vec![0; WAL_BYTES];
+    let len = disk.open(&logs[0], OpenMode::Read).ok()?.read_at(0, &mut bytes).ok()?;
+    bytes.truncate(len);
+    Some(bytes)
+}
+
+/// Whether etcd has created its files beside the guard, and has then exited without any write.
+fn has_files_of_failed_start(disk: &dyn Disk, dir: &Path) -> bool {
+    disk.list(&dir.join(ETCD_BLOCKER)).is_ok()
+        && read_only_wal(disk, dir, None).is_some_and(|wal| is_empty_wal(&wal))
+}
+
+fn has_files_of_etcd(disk: &dyn Disk, dir: &Path) -> bool {
+    // etcd's directories are private to its user, so `member` may be unreadable.
+    let is_private = |e: beachdb_env::IoError| {
+        e.kind() == std::io::ErrorKind::PermissionDenied
+            && disk.exists(&dir.join(MEMBER)).unwrap_or(false)
+    };
+    let has = |name| disk.exists(&dir.join(name)).unwrap_or_else(is_private);
+    has("member/wal") || has("member/snap")
 }
 
 /// Whether `dir` contains a data directory of `beachd` or etcd. Its path is then probably wrong.
@@ -82,19 +168,14 @@ pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd
     }
 }
 
-/// Refuses a directory with etcd's files. It only looks at names.
+/// Refuses a directory with etcd's files, unless a failed start of etcd has left them.
 ///
 /// # Errors
 /// `dir` has `member/wal` or `member/snap`.
 pub fn check(disk: &dyn Disk, dir: &Path) -> Result<(), BelongsToEtcd> {
-    // etcd's directories are private to its user, so `member` may be unreadable.
-    let is_private = |e: beachdb_env::IoError| {
-        e.kind() == std::io::ErrorKind::PermissionDenied
-            && disk.exists(&dir.join(MEMBER)).unwrap_or(false)
-    };
-    let has = |name| disk.exists(&dir.join(name)).unwrap_or_else(is_private);
-    match has("member/wal") || has("member/snap") {
-        true => Err(BelongsToEtcd { dir: dir.to_path_buf(), has_own_data: has(NODE_FILE) }),
-        false => Ok(()),
+    if !has_files_of_etcd(disk, dir) || has_files_of_failed_start(disk, dir) {
+        return Ok(());
     }
+    let has_own_data = disk.exists(&dir.join(NODE_FILE)).unwrap_or(false);
+    Err(BelongsToEtcd { dir: dir.to_path_buf(), has_own_data })
 }

@@ -8,7 +8,7 @@
 //! - etcd's files are only read and renamed.
 //! - The rename of `member` completes the import. After an earlier crash, it begins again.
 
-use super::etcd_dir::{self, MEMBER};
+use super::etcd_dir::{self, FIRST_WAL};
 use super::restore::{self, files, log_progress};
 use crate::settings::config::{Advertised, Config, read_text, settings};
 use crate::settings::start_plan::SeedState;
@@ -20,9 +20,6 @@ use std::path::Path;
 
 const RECORD_NAME: &str = "IMPORT";
 const RECORD_VERSION: u32 = 1;
-const FIRST_WAL: &str = "0000000000000000-0000000000000000.wal";
-/// The records of a restore are much shorter.
-const WAL_BYTES: usize = 1 << 20;
 
 /// The file `IMPORT` in a seed.
 #[derive(serde::Serialize, serde::Deserialize)]
@@ -66,21 +63,7 @@ pub(crate) fn restored_members(
     if !disk.exists(&dir.join("member/snap/db")).ok()? {
         return None;
     }
-    let inner = dir.join("member/wal");
-    let mut logs = Vec::new();
-    for wal_dir in wal_dir.into_iter().chain([inner.as_path()]) {
-        let files = disk.list(wal_dir).unwrap_or_default().into_iter();
-        logs.extend(
-            files.filter(|file| file.name.ends_with(".wal")).map(|file| wal_dir.join(file.name)),
-        );
-    }
-    if logs.len() != 1 || !logs[0].ends_with(FIRST_WAL) {
-        return None;
-    }
-
-    let mut bytes = vec![0; WAL_BYTES];
-    let len = disk.open(&logs[0], OpenMode::Read).ok()?.read_at(0, &mut bytes).ok()?;
-    RestoredMembers::of_wal(&bytes[..len])
+    RestoredMembers::of_wal(&etcd_dir::read_only_wal(disk, dir, wal_dir)?)
 }
 
 /// Imports the directory, and leaves its seed in this state. The caller holds the lock. Blocks.
@@ -101,13 +84,13 @@ pub(crate) fn run(
     // 1. Build the seed. A refusal leaves the directory as it was.
     let seed = Seed::of(disk, dir);
     seed.remove()?;
-    let plan =
+    let mut plan =
         RestorePlan { data_dir: seed.dir(), ..restore::whole_plan(&database, config, at, random) };
     let mut options = restore::options(config);
     options.skips_hash_check = true;
     let hash = files::content_hash(env, &database, log_progress)
         .map_err(|why| RestoreError::of_source(&database, why))?;
-    let source = files::restore(env, &plan, &options, random, log_progress, &mut None)?;
+    let source = files::restore(env, &mut plan, &options, random, log_progress, &mut None)?;
     restore::warn_of_jump(env, &seed.dir(), &options);
     Record { version: RECORD_VERSION, hash, members }.write(disk, &seed.dir())?;
 
@@ -128,15 +111,7 @@ pub(crate) fn run(
     }
 
     // 3. Complete the import.
-    let mut aside = dir.join("member.etcd");
-    for number in 2.. {
-        if !disk.exists(&aside)? {
-            break;
-        }
-        aside = dir.join(format!("member.etcd-{number}"));
-    }
-    disk.rename(&dir.join(MEMBER), &aside)?;
-    disk.sync_dir(dir)?;
+    let aside = etcd_dir::move_aside(disk, dir)?;
     etcd_dir::guard(disk, dir);
     if let Some(wal) = wal_dir.map(|dir| dir.join(FIRST_WAL))
         && disk.exists(&wal)?

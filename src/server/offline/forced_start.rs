@@ -2,12 +2,12 @@
 //!
 //! The node surveys its old members first. It has bound its own peer port by then, but does not
 //! answer there. So of two reachable nodes with the flag, at least one finds the other silent or
-//! leading, and refuses.
+//! leading, and refuses. A program at an old address that has other data has no say.
 //!
 //! The file `FORCED` records that the flag has acted. Only a start without the flag removes it, so
 //! a flag that stays in a unit does not split the cluster after it has grown again.
 
-use super::restore::warn_of_jump;
+use super::restore::warn_of_recovery_jump;
 use crate::settings::config::{Config, Formation, settings};
 use crate::settings::start_plan::SeedState;
 use beachdb_base::shell::shell_path;
@@ -16,10 +16,11 @@ use beachdb_client::internal::{SurveyError, survey};
 use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
 use beachdb_node::internal::Seed;
 use beachdb_node::{NewCluster, RecoverError, Recovery, RecoveryPlan};
-use beachdb_proto::internal::Survey;
+use beachdb_proto::internal::{Survey, SurveyReply};
 use beachdb_tls::ClientTls;
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io::ErrorKind;
 use std::path::Path;
 
 const MARK: &str = "FORCED";
@@ -42,6 +43,7 @@ pub(crate) fn run(
 ) -> Result<(), Box<dyn Error>> {
     let (disk, dir) = (&*env.disk, &config.data_dir());
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
+    let jump = config.values().find(&settings::REVISION_JUMP);
     let prepare = || Recovery::prepare(env, dir, fresh, &NewCluster::default());
     let seed = Seed::of(disk, dir);
     if seed_state == Some(SeedState::Chosen) {
@@ -53,7 +55,7 @@ pub(crate) fn run(
         // The only data is an import that still waits for its majority.
         Err(RecoverError::NoData { .. }) if seed_state == Some(SeedState::Waiting) => {
             let lock = seed.lock()?;
-            ask(&old_members(config, None), ClusterUid::NONE, config, tls)?;
+            ask(None, config, tls)?;
             seed.move_data_aside()?;
             seed.choose()?;
             seed.install_if_chosen()?;
@@ -69,14 +71,13 @@ pub(crate) fn run(
             if recovery.is_log_cut() {
                 return Err(CUT_LOG.into());
             }
-            let plan = recovery.plan();
-            ask(&old_members(config, Some(plan)), plan.old_cluster, config, tls)?;
+            ask(Some(recovery.plan()), config, tls)?;
             recovery
         }
     };
 
-    let plan = recovery.carry_out()?;
-    warn_of_jump(env, dir, &Default::default());
+    let plan = recovery.with_descent().with_fixed_jump(jump).carry_out()?;
+    warn_of_recovery_jump(env, dir, jump);
     log::warn!(
         "start: forced a new cluster that may lack acknowledged writes, add the other members \
          again with empty directories uid={} last_entry={}",
@@ -101,17 +102,22 @@ fn old_members<'a>(config: &'a Config, plan: Option<&'a RecoveryPlan>) -> BTreeM
 
 /// Refuses if the old members serve, could elect a leader without this node, or may be forcing.
 fn ask(
-    members: &BTreeMap<&str, bool>,
-    old: ClusterUid,
+    plan: Option<&RecoveryPlan>,
     config: &Config,
     tls: Option<&ClientTls>,
 ) -> Result<(), String> {
+    let members = old_members(config, plan);
+    let old = plan.map_or(ClusterUid::NONE, |plan| plan.old_cluster);
+    let source = plan.iter().flat_map(|plan| plan.old_members());
+    let source = source.map(|replica| (replica.node.0, replica.incarnation)).collect();
+    let question = Survey { source, ..Survey::default() };
+
     let mut running = 0;
-    for (address, is_voter) in members {
-        let objection = match survey(address, tls, &Survey::default()) {
-            Err(SurveyError::Unreachable(_)) => continue,
+    for (address, is_voter) in &members {
+        let objection = match survey(address, tls, &question) {
+            Err(error) if !may_be_member(&error) => continue,
             Err(error) => format!("runs, and may be forcing too ({error})"),
-            Ok(reply) if reply.cluster != config.get(&settings::CLUSTER_ID) => continue,
+            Ok(reply) if is_unrelated(&reply, old, config) => continue,
             Ok(reply) if reply.has_leader => "has a leader".to_owned(),
             Ok(reply) => {
                 running += usize::from(*is_voter && reply.uid == old.0 && !reply.is_free);
@@ -131,6 +137,29 @@ fn ask(
         ));
     }
     Ok(())
+}
+
+/// A member that is forcing too is silent or exits, and a version before 0.3.0 refuses the survey.
+/// Any other program answers in another protocol, or with the certificate of another cluster.
+fn may_be_member(error: &SurveyError) -> bool {
+    match error {
+        SurveyError::Unreachable(_) => false,
+        SurveyError::NoReply(error) => {
+            !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::Other)
+        }
+        SurveyError::Refused(_) => true,
+    }
+}
+
+/// Whether a node belongs neither to the `old` cluster, nor to one that was made from its data.
+fn is_unrelated(reply: &SurveyReply, old: ClusterUid, config: &Config) -> bool {
+    if reply.cluster != config.get(&settings::CLUSTER_ID) {
+        return true;
+    }
+    match reply.is_related {
+        Some(is_related) => !is_related && reply.uid != old.0,
+        None => config.expectations().has_other_token(reply.token),
+    }
 }
 
 /// Records whether this start has the flag. Call it before the opened node takes its first step.

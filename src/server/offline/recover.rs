@@ -7,6 +7,7 @@
 use crate::offline::next_steps::Host;
 use crate::offline::rejoin::is_confirmed;
 use beachdb_base::address::{Address, AddressError};
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::shell::shell_path;
 use beachdb_base::{ClusterUid, Member, NodeId};
 use beachdb_env::os::path_parser;
@@ -21,8 +22,14 @@ const CUT_LOG: &str = "\
 THE LOG OF THIS NODE WAS CUT SHORT
 - The writes after its last entry are lost, even if they were acknowledged. Use a complete copy or another member if one exists.";
 
+/// The option that [`RecoverArgs`] has no field for, because programs may name all of its fields.
+pub(crate) const JUMP: &str = "revision-jump";
+
 /// The arguments of `beachd recover`.
 #[derive(clap::Args, Clone, PartialEq, Eq, Debug)]
+#[command(arg = clap::Arg::new(JUMP).long(JUMP).env("BEACHD_REVISION_JUMP").value_name("COUNT")
+    .value_parser(clap::value_parser!(u64).range(NewHistory::FIXED_JUMPS.0..=NewHistory::FIXED_JUMPS.1))
+    .help("Skip this many revisions, instead of a jump to a revision that follows the time of day"))]
 #[command(after_help = "\
 Examples:
   beachd recover --data-dir /var/lib/beachd --force-new-cluster             show the plan, ask, recover
@@ -93,6 +100,19 @@ pub fn run(
     input: &mut dyn BufRead,
     out: &mut dyn Write,
 ) -> Result<(), RecoverCommandError> {
+    run_with_jump(args, None, env, random, input, out)
+}
+
+/// The same, but the revision may have a fixed `jump`.
+#[doc(hidden)]
+pub fn run_with_jump(
+    args: &RecoverArgs,
+    jump: Option<u64>,
+    env: &Env,
+    random: &mut dyn Random,
+    input: &mut dyn BufRead,
+    out: &mut dyn Write,
+) -> Result<(), RecoverCommandError> {
     super::raft_dir::check_link(&*env.disk, &args.data_dir)?;
     let request = NewCluster {
         cluster_id: args.new_cluster_id.clone(),
@@ -103,6 +123,7 @@ pub fn run(
     };
     let fresh = (random.next_u64(), ClusterUid::drawn(random.next_u64()));
     let recovery = Recovery::prepare(env, &args.data_dir, fresh, &request)?;
+    let recovery = recovery.with_descent().with_fixed_jump(jump);
     explain(&args.data_dir, recovery.plan(), out)?;
     if recovery.is_log_cut() {
         writeln!(out, "{CUT_LOG}\n")?;
@@ -111,7 +132,7 @@ pub fn run(
         return Err(RecoverCommandError::NotConfirmed);
     }
     let plan = recovery.carry_out()?;
-    crate::offline::restore::warn_of_jump(env, &args.data_dir, &Default::default());
+    super::restore::warn_of_recovery_jump(env, &args.data_dir, jump);
     report(&*env.disk, &args.data_dir, &plan, out)?;
     Ok(())
 }

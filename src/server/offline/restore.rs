@@ -8,7 +8,7 @@
 pub(crate) mod files;
 
 use crate::offline::next_steps::{Host, split_region};
-use crate::settings::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID};
+use crate::settings::config::settings::{CLUSTER_ID, DATA_DIR, NODE_ID, REVISION_JUMP};
 use crate::settings::config::{Advertised, Config, Formation, Values};
 use crate::settings::start_plan::{Directory, StartPlan};
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
@@ -16,10 +16,11 @@ use beachdb_base::limits::MAX_SPLIT_KEY_BYTES;
 use beachdb_base::new_history::NewHistory;
 use beachdb_base::shell::shell_path;
 use beachdb_base::timeline::{Choice, Moment};
-use beachdb_base::{ClusterUid, NodeId, RegionId};
+use beachdb_base::{ClusterUid, Membership, NodeId, RegionId};
+use beachdb_engine::checkpoint::Description;
 use beachdb_env::os::{self, path_parser};
 use beachdb_env::{Disk, Env, Random};
-use beachdb_node::internal::restore_checkpoint_at;
+use beachdb_node::internal::{descent, jump_warnings, restore_checkpoint_at};
 use beachdb_node::{
     self as node, DirKind, Identity, RestoreError, RestoreOptions, RestorePlan, Restored,
     VerifyError,
@@ -174,17 +175,17 @@ pub fn run(
         super::etcd_dir::guard(&*env.disk, &config.data_dir());
     }
 
-    let plan = plan(args, config, &at, random);
+    let mut plan = plan(args, config, &at, random);
     let options = options(config);
     let mut choice = None;
     if !files::is_file(&*env.disk, &plan.from) {
-        let done = restore_checkpoint_at(env, &plan, &options, &mut choice)?;
+        let done = restore_checkpoint(env, &mut plan, &options, &mut choice)?;
         note_choice(choice.as_ref(), print_progress);
         warn_of_jump(env, &plan.data_dir, &options);
         crate::offline::etcd_dir::guard(&*env.disk, &plan.data_dir);
         return Ok(report(&*env.disk, &plan, &options, &done, out)?);
     }
-    let source = files::restore(env, &plan, &options, random, print_progress, &mut choice)?;
+    let source = files::restore(env, &mut plan, &options, random, print_progress, &mut choice)?;
     note_choice(choice.as_ref(), print_progress);
     warn_of_jump(env, &plan.data_dir, &options);
     crate::offline::etcd_dir::guard(&*env.disk, &plan.data_dir);
@@ -214,6 +215,7 @@ Next, start the node with the settings of this command. {others}."
 /// The options of the command line, and the other members in `--initial-cluster`.
 pub(super) fn options(config: &Config) -> RestoreOptions {
     let mut options = config.restore_options().clone();
+    options.revision_jump = config.values().find(&REVISION_JUMP);
     if let Formation::Together(members) = &config.formation {
         let others = members.iter().filter(|(node, _)| node.0 != config.get(&NODE_ID));
         options.planned_voters = others.map(|(node, address)| (*node, address.clone())).collect();
@@ -226,20 +228,40 @@ pub(crate) fn warn_of_jump(env: &Env, dir: &Path, options: &RestoreOptions) {
     if options.keeps_revision {
         return;
     }
-    let history = NewHistory::new(ClusterUid::NONE, env.clock.wall_ms(), options.bump_revision);
-    // The start of the node reports files that cannot be read.
-    let warning = |dir: &Path| {
-        let (history, last) = node::internal::revision_jump(env, dir, history)?;
-        history.warning(last)
-    };
-
     let further = node::hosted(&*env.disk, dir).unwrap_or_default();
     let further = further.into_iter().map(|region| node::region_dir(dir, region));
     for dir in std::iter::once(dir.to_path_buf()).chain(further) {
-        if let Some(warning) = warning(&dir) {
+        for warning in jump_warnings(env, &dir, options) {
             print_progress(&format!("warning: {}: {warning}", dir.display()));
         }
     }
+}
+
+/// The same after a recovery.
+pub(super) fn warn_of_recovery_jump(env: &Env, dir: &Path, fixed_jump: Option<u64>) {
+    let mut options = RestoreOptions::default();
+    options.revision_jump = fixed_jump;
+    warn_of_jump(env, dir, &options);
+}
+
+/// Restores a checkpoint, and marks the uid in `plan` with its descent.
+fn restore_checkpoint(
+    env: &Env,
+    plan: &mut RestorePlan,
+    options: &RestoreOptions,
+    choice: &mut Option<Choice>,
+) -> Result<Restored, RestoreError> {
+    // The restore reports a description that cannot be read.
+    if let Ok(Description { origin: Some(origin), .. }) = Description::read(&*env.disk, &plan.from)
+    {
+        mark_descent(plan, &origin.members.1);
+    }
+    restore_checkpoint_at(env, plan, options, choice)
+}
+
+/// Lets other nodes recognize that the new cluster comes from data with these members.
+fn mark_descent(plan: &mut RestorePlan, source: &Membership) {
+    plan.cluster = descent::descendant(plan.cluster, source.members().map(|it| it.replica));
 }
 
 pub(super) fn log_progress(text: &str) {
@@ -260,12 +282,12 @@ pub(crate) fn before_start(
     env: &Env,
     random: &mut dyn Random,
 ) -> Result<(), RestoreError> {
-    let plan = plan(args, config, at, random);
+    let mut plan = plan(args, config, at, random);
     let options = options(config);
     let mut choice = None;
     let warn = |note: &str| log::warn!("restore: the keys are rewound note={note:?}");
     if files::is_file(&*env.disk, &plan.from) {
-        let source = files::restore(env, &plan, &options, random, log_progress, &mut choice)?;
+        let source = files::restore(env, &mut plan, &options, random, log_progress, &mut choice)?;
         note_choice(choice.as_ref(), warn);
         warn_of_jump(env, &plan.data_dir, &options);
         log::info!(
@@ -276,7 +298,7 @@ pub(crate) fn before_start(
         return Ok(());
     }
     log::info!("restore: checking every block of the checkpoint from={:?}", args.from);
-    let done = restore_checkpoint_at(env, &plan, &options, &mut choice)?;
+    let done = restore_checkpoint(env, &mut plan, &options, &mut choice)?;
     note_choice(choice.as_ref(), warn);
     warn_of_jump(env, &plan.data_dir, &options);
     let Restored { description, origin, report, linked, copied_bytes } = done;

@@ -10,7 +10,7 @@ use crate::net::transport::Transport;
 use crate::peers::link::PeerLink;
 use beachdb_base::Nanos;
 use beachdb_env::net::Stream;
-use beachdb_node::internal::handshake::{self, Report, Verdict};
+use beachdb_node::internal::handshake::{self, Verdict};
 use beachdb_proto::internal::SurveyReply;
 use beachdb_proto::peer::{Lane, PeerHello};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
@@ -85,10 +85,10 @@ impl Peers {
         // The node learns why it was called, even if the link is refused.
         let receiver = standing.receiver(now, self.has_derived_number);
         let Verdict { report, answer } = handshake::judge(&self.me, &receiver, &hello);
-        self.happened.extend(report.map(|report| match report {
-            Report::Claimed(member) => Happened::Claimed { member, by: hello.cluster_uid },
-            Report::Offered(node) => Happened::Offered(node),
-        }));
+        if let Some(report) = report {
+            let (address, cluster) = (hello.peer_address.clone(), hello.cluster_uid);
+            self.happened.push(Happened::Called { report, address, cluster });
+        }
 
         // Only a node of this cluster gets as far as this refusal.
         if answer.as_ref().is_err_and(|error| error.code == ErrorCode::WrongNode) {

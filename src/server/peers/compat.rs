@@ -1,7 +1,7 @@
 //! The inquiry of 0.3.0: a HELLO that is always refused. The code of the refusal is the answer.
 
 use beachdb_base::NodeId;
-use beachdb_node::internal::handshake::{self, Call, Me};
+use beachdb_node::internal::handshake::{self, Call, Me, Remarks};
 use beachdb_proto::internal::{Asker, Survey, SurveyReply};
 use beachdb_proto::peer::{Lane, PeerHello};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
@@ -10,7 +10,8 @@ const INQUIRY: u64 = 1 << 45;
 
 /// The question for an older node.
 pub(super) fn inquiry(me: &Me, wanted: NodeId) -> PeerHello {
-    let hello = handshake::hello(me, (false, 0), Lane::Raft, wanted, Call::Plain);
+    let hello =
+        handshake::hello(me, (false, 0), Lane::Raft, wanted, Call::Plain, Remarks::default());
     PeerHello { features: hello.features | INQUIRY, ..hello }
 }
 
@@ -24,8 +25,14 @@ pub(super) fn survey_in(hello: &PeerHello) -> Option<Survey> {
         incarnation: hello.replica.incarnation,
         cluster: hello.cluster.clone(),
         address: hello.peer_address.clone(),
+        serving_uid: None,
     };
-    Some(Survey { found: None, asker: Some(asker) })
+    Some(Survey { asker: Some(asker), ..Survey::default() })
+}
+
+/// The answer in the refusal of an older node.
+pub(super) fn reply_in(error: &ErrorReply) -> SurveyReply {
+    SurveyReply { is_rival: Some(error.code == handshake::RIVAL), ..SurveyReply::default() }
 }
 
 /// The answer for that node.

@@ -38,10 +38,10 @@ use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::limits::PEER_OUTPUT_BYTES;
 use beachdb_base::{LogIndex, Member, Nanos, NodeId, ReplicaId};
 use beachdb_node::internal::ProbeKind;
-use beachdb_node::internal::handshake::{self, Call};
+use beachdb_node::internal::handshake::{self, Call, Remarks};
 use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::internal::{Survey, SurveyReply};
+use beachdb_proto::internal::SurveyReply;
 use beachdb_proto::peer::{Lane, PeerHello, PeerWelcome};
 use beachdb_raft::Message;
 use std::collections::VecDeque;
@@ -54,7 +54,7 @@ use std::net::SocketAddr;
 const MAX_NON_MEMBERS_DIALED: usize = MAX_MEMBERS;
 /// Most addresses that an operator has asked the node to probe and that have not answered yet. For
 /// one more the operator is asked to retry.
-const MAX_INTRODUCTIONS: usize = 16;
+const MAX_INTRODUCTIONS: usize = 2 * MAX_MEMBERS;
 
 /// The kernel keeps about this many unsent bytes of a link. The rest waits in the link's own
 /// queues, where heartbeats, read indexes, and renewals overtake it.
@@ -196,6 +196,8 @@ pub struct Peer {
     reported: Option<(ReplicaId, String)>,
     /// The address in the last HELLO under its node id, from any incarnation.
     last_heard: Option<String>,
+    /// What the node adds to the HELLO of the present attempt on each lane.
+    remarks: [Remarks; 2],
     /// How many connections it has dialed to us.
     pub inbound: usize,
     /// How many times in a row its live connection was displaced from a different address, and when
@@ -504,7 +506,7 @@ impl Peers {
     }
 
     /// Starts the attempts that are due, and ends those that have timed out.
-    pub(super) fn dial_all(&mut self, now: Nanos) {
+    pub(super) fn dial_all(&mut self, now: Nanos, standing: &dyn Standing) {
         if self.next_dial().is_none_or(|at| at > now) {
             return;
         }
@@ -534,6 +536,7 @@ impl Peers {
                     slot.dial = Dial::Idle;
                     continue;
                 }
+                peer.remarks[lane as usize - 1] = standing.remarks(node);
                 self.dial(now, Purpose::Lane(node, lane), &address);
             }
         }
@@ -635,25 +638,30 @@ impl Peers {
 
     /// A link with its first frame, unless the introduction has ended.
     fn new_link(&self, now: Nanos, purpose: Purpose) -> Option<PeerLink> {
-        let hello = |lane, wanted, call| {
-            let hello = handshake::hello(&self.me, (self.blank, self.list), lane, wanted, call);
-            PeerLink::dialed(now, hello)
+        let hello = |lane, wanted, call, remarks| {
+            let own = (self.blank, self.list);
+            PeerLink::dialed(now, handshake::hello(&self.me, own, lane, wanted, call, remarks))
         };
         let introduction = match purpose {
-            Purpose::Lane(node, lane) => return Some(hello(lane, node, self.call_to(node))),
+            Purpose::Lane(node, lane) => {
+                return Some(hello(lane, node, self.call_to(node), self.remarks_to(node, lane)));
+            }
             Purpose::Introduction(id) => self.introductions.get(&id)?,
         };
 
-        Some(match introduction.kind {
-            ProbeKind::Invitation(call) => hello(Lane::Raft, introduction.node, call),
-            ProbeKind::Inquiry if introduction.is_older => {
+        Some(match &introduction.kind {
+            ProbeKind::Invitation(call) => {
+                hello(Lane::Raft, introduction.node, *call, Remarks::default())
+            }
+            ProbeKind::Survey(_) if introduction.is_older => {
                 PeerLink::dialed(now, compat::inquiry(&self.me, introduction.node))
             }
-            ProbeKind::Inquiry => {
-                let survey = Survey { found: None, asker: Some(handshake::asker(&self.me)) };
-                PeerLink::surveying(now, &survey)
-            }
+            ProbeKind::Survey(survey) => PeerLink::surveying(now, survey),
         })
+    }
+
+    fn remarks_to(&self, node: NodeId, lane: Lane) -> Remarks {
+        self.peers.get(&node).map(|peer| peer.remarks[lane as usize - 1]).unwrap_or_default()
     }
 
     /// Why this node dials a peer. A guessed address is never claimed.
@@ -747,38 +755,63 @@ impl Peers {
         }
     }
 
-    /// The survey of an inquiry was answered.
-    pub(super) fn inquiry_answered(
+    /// A survey was answered.
+    pub(super) fn survey_answered(
         &mut self,
         now: Nanos,
         token: usize,
         id: u64,
-        reply: &SurveyReply,
+        reply: SurveyReply,
     ) {
         let Some(introduction) = self.introductions.get_mut(&id) else { return };
-        if let Some(is_rival) = reply.is_rival {
-            return self.end_without_member(now, id, is_rival, "an inquiry makes no member".into());
+        let is_inquiry = matches!(&introduction.kind, ProbeKind::Survey(it) if it.asker.is_some());
+        if is_inquiry && reply.is_rival.is_none() {
+            // The end of the connection makes the introduction dial again.
+            introduction.is_older = true;
+            return self.close(now, token, "the node needs the inquiry of 0.3.0");
         }
-
-        // The end of the connection makes the introduction dial again.
-        introduction.is_older = true;
-        self.close(now, token, "the node needs the inquiry of 0.3.0");
+        self.end_survey(now, id, reply);
     }
 
-    /// Any refusal ends an inquiry, but only a rival's refusal ends an invitation. After other
-    /// refusals, the introduction is retried.
-    pub(super) fn introduction_refused(&mut self, now: Nanos, id: u64, error: &ErrorReply) {
-        let is_rival = error.code == handshake::RIVAL;
-        if is_rival || self.introductions.get(&id).is_some_and(|it| it.kind == ProbeKind::Inquiry) {
-            self.end_without_member(now, id, is_rival, error.to_string());
-        }
+    fn end_survey(&mut self, now: Nanos, id: u64, reply: SurveyReply) {
+        let Some(Introduction { callback, node, address, .. }) = self.introductions.get(&id) else {
+            return;
+        };
+        let asked = (*node, address.clone());
+        self.happened.push(Happened::Surveyed { token: *callback, asked, reply: reply.into() });
+        self.answer_introduction(now, id, Err("a survey makes no member".to_owned()));
     }
 
-    fn end_without_member(&mut self, now: Nanos, id: u64, is_rival: bool, why: String) {
-        if is_rival && let Some(Introduction { node, address, .. }) = self.introductions.get(&id) {
-            self.happened.push(Happened::Rival { node: *node, address: address.clone() });
+    /// The other node has refused the first frame of this connection, or has ended it later.
+    pub(super) fn refused(
+        &mut self,
+        now: Nanos,
+        token: usize,
+        purpose: Purpose,
+        error: &ErrorReply,
+    ) {
+        let id = match purpose {
+            Purpose::Introduction(id) => id,
+            Purpose::Lane(node, lane) => {
+                if error.code == handshake::OUTDATED
+                    && self.is_current(purpose, token)
+                    && let Some(since) = self.remarks_to(node, lane).alone_since
+                {
+                    self.happened.push(Happened::Outdated(since));
+                }
+                return;
+            }
+        };
+
+        // Any refusal ends a survey, but only that of a rival ends an invitation. After other
+        // refusals, the introduction is retried.
+        let Some(Introduction { kind, address, .. }) = self.introductions.get(&id) else { return };
+        if matches!(kind, ProbeKind::Survey(_)) {
+            self.end_survey(now, id, compat::reply_in(error));
+        } else if error.code == handshake::RIVAL {
+            self.happened.push(Happened::ListedRival(address.clone()));
+            self.answer_introduction(now, id, Err(error.to_string()));
         }
-        self.answer_introduction(now, id, Err(why));
     }
 
     fn answer_introduction(&mut self, now: Nanos, id: u64, result: Result<Member, String>) {

@@ -79,13 +79,13 @@ use crate::net::listeners::Listeners;
 use crate::net::tls_config::PeerTls;
 use crate::net::transport::Transport;
 use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
-use beachdb_base::{ClusterUid, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
-use beachdb_node::internal::handshake::{self, Receiver};
+use beachdb_node::internal::handshake::{self, Receiver, Remarks, Report};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::internal::{FEATURE_NOTICES, Notice, Pulse, Survey};
+use beachdb_proto::internal::{FEATURE_NOTICES, Notice, Pulse, Survey, SurveyReply};
 use beachdb_proto::peer::{Lane, PeerFrame, PeerHello, PeerPong, ReportFrame};
 use beachdb_raft::Message;
 use beachdb_raft::message::{Append, Body};
@@ -126,6 +126,10 @@ pub trait Standing {
     }
     /// The state on which the reply to HELLO depends.
     fn receiver(&self, now: Nanos, has_derived_number: bool) -> Receiver;
+    /// What this node adds to its HELLO for a member.
+    fn remarks(&self, _to: NodeId) -> Remarks {
+        Remarks::default()
+    }
     /// The notice for a replica that has dialed this node, if another one has replaced it.
     fn notice_of_replacement(&self, _to: ReplicaId) -> Option<Notice> {
         None
@@ -151,18 +155,20 @@ pub enum Happened {
     },
     /// The process of this peer has died.
     Died(ReplicaId),
-    /// A cluster has called this node as one of its members.
-    Claimed { member: NodeId, by: ClusterUid },
+    /// The node must learn this from the HELLO of a node with this peer address and cluster.
+    Called { report: Report, address: String, cluster: ClusterUid },
+    /// A member has refused this node, which has claimed to be the only voter since this entry.
+    Outdated(LogIndex),
     /// A pulse has arrived. It `is_returned` if this node has dialed the link.
     Pulse { from: ReplicaId, pulse: Pulse, is_returned: bool },
     /// A node of this cluster does not have this one as a member.
     Notice { from: ReplicaId, cluster: ClusterUid, notice: Notice },
     /// The loop must call [`Peers::answer_survey`].
     Survey { token: usize, survey: Survey },
-    /// This node's own inquiry or claim has found a rival.
-    Rival { node: NodeId, address: String },
-    /// A leader wants to add this node under another number.
-    Offered(NodeId),
+    /// The reply to this node's own survey, with the number and the address that it has asked.
+    Surveyed { token: u64, asked: (NodeId, String), reply: Box<SurveyReply> },
+    /// A rival at this address has refused this node's invitation.
+    ListedRival(String),
     /// All other events, as the node receives them.
     Event(Event<'static>),
 }
@@ -308,6 +314,11 @@ impl Peers {
             if beachdb_base::planted!(ForgetsListedAddresses) { BTreeMap::new() } else { list };
     }
 
+    /// The hash of this node's `--initial-cluster-token`.
+    pub const fn cluster_token(&self) -> Option<u64> {
+        self.me.expectations.token()
+    }
+
     /// Whether a token is one of ours.
     pub const fn owns(token: usize) -> bool {
         token == LISTEN || (token >= FIRST && token < END)
@@ -346,7 +357,7 @@ impl Peers {
         self.is_searching = standing.state() == NodeState::Replaying;
         self.follow(now, standing);
         self.accept(now);
-        self.tick(now);
+        self.tick(now, standing);
         self.read_all(now, standing, scratch);
         happened.append(&mut self.happened);
     }
@@ -384,7 +395,7 @@ impl Peers {
         times.into_iter().flatten().chain(links).min().filter(|at| *at != Nanos::MAX)
     }
 
-    fn tick(&mut self, now: Nanos) {
+    fn tick(&mut self, now: Nanos, standing: &dyn Standing) {
         let due: Vec<usize> = self
             .sockets
             .iter()
@@ -401,7 +412,7 @@ impl Peers {
                 Err(why) => self.close(now, token, &why.to_string()),
             }
         }
-        self.dial_all(now);
+        self.dial_all(now, standing);
     }
 
     /// Reads the connections in rotation, until they are empty or the budget is used up.
@@ -541,7 +552,7 @@ impl Peers {
                 Received::SurveyReply(reply),
                 Kind::Dialed { purpose: Purpose::Introduction(id), .. },
             ) => {
-                self.inquiry_answered(now, token, *id, &reply);
+                self.survey_answered(now, token, *id, reply);
             }
             (Received::Notice(notice), _) => self.take_notice(token, notice),
             (Received::Pulse(pulse), _) => self.take_pulse(token, pulse),
@@ -566,8 +577,8 @@ impl Peers {
         let Some(socket) = self.sockets.get(&token) else { return };
         match &socket.kind {
             Kind::Dialed { purpose, .. } => {
-                if let (Purpose::Introduction(id), Broken::Refused(error)) = (*purpose, why) {
-                    self.introduction_refused(now, id, error);
+                if let Broken::Refused(error) = why {
+                    self.refused(now, token, *purpose, error);
                 }
                 self.close(now, token, &why.to_string());
             }

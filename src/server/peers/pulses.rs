@@ -7,21 +7,22 @@ use super::dialing::{Dial, Purpose};
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
 use beachdb_node::internal::{OutgoingPulse, TcpQuality};
-use beachdb_proto::internal::{FEATURE_PULSES, Pulse};
+use beachdb_proto::internal::{FEATURE_DIGESTS, FEATURE_PULSES, Pulse};
 use beachdb_proto::peer::Lane;
 
 impl Peers {
     /// Queues a pulse on the links that are up.
     pub fn send_pulse(&mut self, &OutgoingPulse { to, pulse, needs_return_path }: &OutgoingPulse) {
-        let is_to_member = |token: &usize| match self.pulse_partner(*token) {
-            Some((partner, is_dialed)) => partner == to && (is_dialed || needs_return_path),
-            None => false,
+        let route = |token: &usize| {
+            let (partner, features, is_dialed) = self.pulse_partner(*token)?;
+            (partner == to && (is_dialed || needs_return_path)).then_some((*token, features))
         };
-        let tokens: Vec<usize> = self.sockets.keys().copied().filter(is_to_member).collect();
+        let routes: Vec<(usize, u64)> = self.sockets.keys().filter_map(route).collect();
 
-        for token in tokens {
+        for (token, features) in routes {
+            let digest = pulse.digest.filter(|_| features & FEATURE_DIGESTS != 0);
             if let Some(socket) = self.sockets.get_mut(&token) {
-                socket.link.send_pulse(&pulse);
+                socket.link.send_pulse(&Pulse { digest, ..pulse });
                 self.mark_dirty(token);
             }
         }
@@ -36,13 +37,14 @@ impl Peers {
     }
 
     pub(super) fn take_pulse(&mut self, token: usize, pulse: Pulse) {
-        if let Some((from, is_returned)) = self.pulse_partner(token) {
+        if let Some((from, _, is_returned)) = self.pulse_partner(token) {
             self.happened.push(Happened::Pulse { from, pulse, is_returned });
         }
     }
 
-    /// The other end of a link that can carry pulses, and whether this node has dialed it.
-    fn pulse_partner(&self, token: usize) -> Option<(ReplicaId, bool)> {
+    /// The other end of a link that can carry pulses, its features, and whether this node has
+    /// dialed it.
+    fn pulse_partner(&self, token: usize) -> Option<(ReplicaId, u64, bool)> {
         let (partner, features, is_dialed) = match &self.sockets.get(&token)?.kind {
             Kind::Accepted { from: Some(hello), .. } if hello.lane == Lane::Raft => {
                 (hello.replica, hello.features, false)
@@ -56,6 +58,6 @@ impl Peers {
             }
             _ => return None,
         };
-        (features & FEATURE_PULSES != 0).then_some((partner, is_dialed))
+        (features & FEATURE_PULSES != 0).then_some((partner, features, is_dialed))
     }
 }

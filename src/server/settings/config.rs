@@ -46,6 +46,7 @@ use beachdb_base::limits;
 use beachdb_base::units::show_duration;
 use beachdb_env::os::path_parser;
 use beachdb_node::RestoreOptions;
+use beachdb_node::internal::handshake::Expectations;
 use form::{FromValue, Value};
 use settings::{
     ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, HTTP_URLS, INSECURE,
@@ -443,6 +444,18 @@ impl Config {
     pub(crate) fn has_peer_address(&self) -> bool {
         let is_given = self.settings.origin(settings::PEER_LISTEN.setting.name) != Origin::Default;
         self.advertise_peer.is_some() || is_given && self.peer_listen.port() != 0
+    }
+
+    /// What the settings say about the cluster of this node.
+    pub(crate) fn expectations(&self) -> Expectations {
+        match (&self.member, &self.formation) {
+            (Some(member), _) => member.expectations.clone(),
+            (None, Formation::Together(list)) => {
+                let others = list.iter().filter(|(node, _)| node.0 != self.get(&settings::NODE_ID));
+                Expectations::listing(others.map(|(_, address)| address.clone()).collect())
+            }
+            (None, _) => Expectations::default(),
+        }
     }
 
     /// The name of the node, if it has one.

@@ -46,6 +46,7 @@ use crate::offline::etcd_dir::BelongsToEtcd;
 use crate::peers::LISTEN_NS;
 use beachdb_base::NodeId;
 use beachdb_node::Bootstrap;
+use beachdb_node::internal::handshake::Expectations;
 use std::collections::BTreeMap;
 
 /// The steps of a start, in their order.
@@ -99,6 +100,8 @@ pub(crate) struct Opening {
     pub keeps_address: bool,
     /// The node's number follows from its address, and a leader may offer it a different one.
     pub is_etcd_member: bool,
+    /// Which clusters the node listens to.
+    pub expectations: Expectations,
 }
 
 /// Why a directory cannot be used with these settings.
@@ -174,6 +177,7 @@ impl Opening {
             listen_ns: short_listen_ns(config),
             keeps_address: config.guesses_peer_address(),
             is_etcd_member: false,
+            expectations: Expectations::default(),
         }
     }
 
@@ -195,6 +199,7 @@ impl Opening {
             listen_ns,
             keeps_address: config.guesses_peer_address(),
             is_etcd_member: config.has_etcd_flags(),
+            expectations: config.expectations(),
         }
     }
 

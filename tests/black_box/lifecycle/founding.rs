@@ -146,17 +146,46 @@ fn files_of_etcd_are_kept_apart() {
     node.ctl(&["put", "k", "real"]).ok();
     node.stop();
     let member = node.data().join("member");
-    assert!(member.is_file());
+    assert!(member.join(".touch").is_dir());
 
     // etcd has run on a directory of an older version.
-    fs::remove_file(&member).unwrap();
+    fs::remove_dir_all(&member).unwrap();
     fs::create_dir_all(member.join("wal")).unwrap();
     let (code, advice) = testkit::refused(&node.data(), &[]);
     assert!(code == Some(1) && advice.contains("has the data of BeachDB"), "{advice}");
     follow(&advice, "mv ", reserve_address());
     node.restart();
     assert_eq!(node.ctl(&["get", "k"]).ok(), "real\n");
-    assert!(member.is_file());
+    assert!(member.join(".touch").is_dir());
+}
+
+#[test]
+fn etcd_exits_on_a_data_directory_and_does_no_harm() {
+    let mut node = Beachd::start();
+    node.ctl(&["put", "k", "real"]).ok();
+    node.stop();
+
+    // 0.3.0 has left a plain file.
+    let member = node.data().join("member");
+    fs::remove_dir_all(&member).unwrap();
+    fs::write(&member, "").unwrap();
+    node.restart();
+    node.stop();
+    assert!(member.is_dir());
+    if !testkit::has_program("etcd", "etcd-server") {
+        return;
+    }
+
+    let [client, peer] = [(); 2].map(|()| format!("http://{}", reserve_address()));
+    let mut etcd = testkit::program("timeout");
+    etcd.args(["60", "etcd", "--listen-peer-urls", &peer, "--listen-client-urls", &client]);
+    let output = etcd.args(["--advertise-client-urls", &client, "--data-dir"]).arg(node.data());
+    let said = String::from_utf8(output.output().unwrap().stderr).unwrap();
+    assert!(said.contains("cannot access member directory"), "{said}");
+
+    node.restart();
+    assert_eq!(node.ctl(&["get", "k"]).ok(), "real\n");
+    assert!(member.join(".touch").is_dir() && !member.join("wal").exists());
 }
 
 #[test]

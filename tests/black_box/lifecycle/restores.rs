@@ -87,7 +87,7 @@ fn each_restore_raises_the_revision() {
     let mut a = lone("a");
     let older = back_up(&a, "older");
     let (first, warnings) = restart(&mut a, &older, "");
-    assert_eq!(warnings, "");
+    assert!(warnings.lines().all(|line| line.contains("32 bits")), "{warnings}");
     let (second, _) = restart(&mut a, &older, "");
     let (bumped, _) = restart(&mut a, &older, "--bump-revision 1000000000");
     assert!(first < second && second + 1_000_000_000 < bumped, "{first} {second} {bumped}");
@@ -158,6 +158,7 @@ fn etcd_snapshot_on_each_member_without_a_list_gives_one_cluster() {
     restore_without_a_list(&file, hosts);
 }
 
+/// Guarantee: B15
 #[test]
 #[ignore = "long"]
 fn rival_that_was_down_is_reported() {
@@ -174,11 +175,19 @@ fn rival_that_was_down_is_reported() {
     first.kill();
     second.start_alone();
     second.wait_for("serving");
-    first.start_alone();
 
-    wait_until("the error", || {
-        second.daemon.as_ref().unwrap().log().contains("both accept writes")
-    });
+    // Both processes have ended since their restores.
+    second.kill();
+    first.start_alone();
+    second.start_alone();
+    for (host, rival) in [(&*first, second.peer), (&*second, first.peer)] {
+        wait_until("the rival", || host.status()["rivals"][0]["peer_address"] == rival.to_string());
+        assert!(host.daemon.as_ref().unwrap().log().contains("both accept writes"));
+        assert!(host.ctl("doctor").stdout.contains("a second cluster with the same name runs"));
+        assert!(host.ctl("status").stdout.contains(&format!("the same name runs at {rival}")));
+        assert!(testkit::http_get(host.http, "/metrics").contains("\nbeachd_rivals 1\n"));
+    }
+    assert_eq!(first.status()["state"], "serving");
     assert_eq!(second.status()["state"], "serving");
 }
 
@@ -330,4 +339,59 @@ fn checkpoint_without_a_majority_warns() {
     hosts[1..].iter_mut().for_each(Host::kill);
     let alone = hosts[0].ctl("--timeout 2s checkpoint alone");
     assert!(alone.code == Some(0) && alone.stderr.contains("may lack acknowledged"), "{alone:?}");
+}
+
+/// Guarantee: B3
+#[test]
+fn revision_is_chosen_at_the_first_start() {
+    let (mut source, mut waiting) = (lone("source"), Host::new("waiting"));
+    let file = back_up(&source, "backup");
+    restore(&waiting, &file, "");
+    let (earlier, _) = restart(&mut source, &file, "");
+
+    waiting.start_alone();
+    waiting.wait_for("serving");
+    assert!(waiting.status()["last_seq"].as_u64().unwrap() > earlier);
+}
+
+#[test]
+fn fixed_jump_keeps_revisions_small() {
+    let mut host = lone("a");
+    let file = back_up(&host, "backup");
+    let last_seq = |host: &Host| host.status()["last_seq"].as_u64().unwrap();
+    let saved = last_seq(&host);
+
+    let (restored, warnings) = restart(&mut host, &file, "--revision-jump 1000000");
+    assert_eq!((restored, warnings.as_str()), (saved + 1_000_001, ""));
+
+    host.kill();
+    succeed(&mut host.beachd("recover --force-new-cluster --yes --revision-jump 5000"));
+    host.start_alone();
+    host.wait_for("serving");
+    assert_eq!(last_seq(&host), restored + 5_000);
+
+    let (restored, warnings) = restart(&mut host, &file, "");
+    assert!(restored > 1 << 31 && warnings.contains("--revision-jump"), "{warnings}");
+}
+
+/// Guarantee: B13
+#[test]
+#[ignore = "long"]
+fn restored_cluster_never_waits_again() {
+    let file_owner = lone("source");
+    let file = back_up(&file_owner, "backup");
+    let mut hosts = ["a", "b", "c"].map(Host::new);
+    let all = list(&hosts);
+    restore(&hosts[0], &file, "");
+    for host in &mut hosts[..2] {
+        host.start(&all, "new");
+    }
+    hosts[..2].iter().for_each(|host| host.wait_for("serving"));
+
+    let removal = format!("member remove {}", hosts[1].status()["node"]);
+    let refusal = hosts[0].ctl(&removal).stderr;
+    let (_, absent) = refusal.split_once("the initial voter ").expect(&refusal);
+    hosts[0].ctl(&format!("member remove {}", absent.split(',').next().unwrap())).ok();
+    hosts[0].ctl(&removal).ok();
+    hosts[0].ctl("put k new").ok();
 }

@@ -126,6 +126,7 @@ fn me(node: &SimNode) -> Me {
         peer_address: node.config().peer_address.clone(),
         client_address: node.config().client_address.clone(),
         features: node.config().features() | FEATURE_NOTICES,
+        expectations: handshake::Expectations::default(),
     }
 }
 
@@ -281,7 +282,8 @@ impl Core {
             _ => Call::Plain,
         };
         let own = (node.is_blank(), node.list_check());
-        let frame = handshake::hello(&me(node), own, Lane::Raft, node_of(to), call);
+        let remarks = node.remarks(node_of(to));
+        let frame = handshake::hello(&me(node), own, Lane::Raft, node_of(to), call, remarks);
         Hello { from: slot, life: dialer.life, session, frame }
     }
 
@@ -328,8 +330,8 @@ impl Core {
 
         let verdict = handshake::judge(&me(node), &receiver, hello);
         match verdict.report {
-            Some(Report::Claimed(member)) => node.claimed(now, member, hello.cluster_uid),
-            Some(Report::Offered(_)) => unreachable!("no number is derived from an address"),
+            Some(Report::Claimed { member, .. }) => node.claimed(now, member, hello.cluster_uid),
+            Some(Report::Offered(_) | Report::Unlisted) => unreachable!("only flags cause these"),
             None => {}
         }
         verdict.answer
@@ -514,6 +516,7 @@ impl Core {
                 peer_address: peer_address(number),
                 client_address: client_address(number),
                 features: FEATURES,
+                expectations: handshake::Expectations::default(),
             };
             let welcome = Box::new(handshake::welcome(&stranger, false, 0));
             self.give(slot, Item::Welcome { session, welcome });

@@ -347,6 +347,7 @@ impl Health {
             distance_ns: of_majority(cx, distance_ns),
             serves,
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
+            digest: Some(replica.apply.checksum.digest()),
             ..Pulse::default()
         };
         self.placement.describe(cx, &mut pulse);

@@ -266,7 +266,27 @@ pub(super) fn remove(
         let change = RosterChange { member, step: RosterStep::Remove };
         return request(cx, requests, arrival, &change);
     }
+    check_removal(cx, member)?;
     command(cx, requests, arrival, Change::Remove(member))
+}
+
+/// Refuses a removal after which a restored cluster that serves would wait for its majority again.
+fn check_removal(cx: &Context, member: ReplicaId) -> Result<(), Refusal> {
+    let members = cx.replica.raft().membership();
+    let awaited = cx.replica.rows().roster().awaited();
+    let awaited = awaited.map(|(node, entry)| ReplicaId { node, incarnation: entry.incarnation });
+    let awaited: Vec<ReplicaId> = awaited.filter(|it| !members.is_voter(*it)).collect();
+
+    match awaited.first() {
+        Some(absent) if members.is_voter(member) && awaited.len() + 1 == members.voter_count() => {
+            Err(refusal(format!(
+                "without node {}, this restored cluster would lack a majority of its initial \
+                 voters, and stop serving. First start the initial voter {}, or remove it",
+                member.node, absent.node
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Admits a change of the roster, at any node.
@@ -282,6 +302,10 @@ pub(super) fn request(
         if let Some((other, _)) = all(cx).find(|(it, at)| *it != change.member && is_there(at)) {
             return Err(refusal(format!("node {} already has the address {address}", other.node)));
         }
+    }
+
+    if change.step == RosterStep::Remove {
+        check_removal(cx, change.member)?;
     }
 
     requests.writes_mut().admit_own(cx, arrival, &change.to_batch())?;
@@ -326,7 +350,7 @@ fn changes(cx: &Context) -> Vec<Change> {
     let changes = entries.filter_map(|(node, entry)| {
         let member = members.replica(ReplicaId { node, incarnation: entry.incarnation })?.replica;
         match entry.pending? {
-            Pending::Remove => Some(Change::Remove(member)),
+            Pending::Remove => check_removal(cx, member).ok().map(|()| Change::Remove(member)),
             // With a majority, this restored cluster would begin to serve beside its rival.
             Pending::Initial if cx.replica.lifecycle().listed_rival().is_some() => None,
             Pending::Voter | Pending::Initial | Pending::Promote if !members.is_voter(member) => {

@@ -11,13 +11,15 @@ use crate::requests::admission::Ticket;
 use crate::requests::context::Context;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
-use beachdb_base::{Member, MemberRole, Nanos, NodeId};
+use beachdb_base::{Member, MemberRole, Nanos, NodeId, ReplicaId};
 use beachdb_proto::ErrorCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
 /// The pause after a probe has reached a member, because it interrupts that member's link.
 const MEMBER_PAUSE_NS: u64 = 30_000_000_000;
+/// A node gets its planned number offered this often. An older version never adopts it.
+const MAX_OFFERS: u64 = 4;
 
 /// What follows a successful probe.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +44,10 @@ struct Probe {
 /// The failed probes of one planned address.
 #[derive(Debug, Default)]
 struct Failures {
-    count: u64,
+    /// The next probe offers the planned number.
+    offers_number: bool,
+    /// The incarnation that has answered with another number, and how often it has.
+    declined: (u64, u64),
     paused_until: Nanos,
     /// The last reason in the log.
     logged: String,
@@ -110,16 +115,9 @@ impl Probes {
             {
                 continue;
             }
-            // A node with etcd's flags derives its number from its address. If that number is
-            // taken, it adopts the one in a probe. Every second probe accepts any number.
-            let offers_number = failures.count.is_multiple_of(2) && is_hash_taken(cx, &address);
-            self.begin(
-                cx,
-                if offers_number { node } else { NodeId::ZERO },
-                &address,
-                None,
-                Purpose::Add,
-            );
+            let node =
+                if std::mem::take(&mut failures.offers_number) { node } else { NodeId::ZERO };
+            self.begin(cx, node, &address, None, Purpose::Add);
         }
     }
 
@@ -152,13 +150,35 @@ impl Probes {
             let message = format!("node {node} at {address} cannot be added: {reason}{also}");
             cx.end(&ticket, ticket.refusal(ErrorCode::BadRequest, message));
         } else if let Some(failures) = self.failures.get_mut(&address) {
-            failures.count += 1;
             if failures.logged != reason {
                 log::info!("members: waiting for a planned member at={address} reason={reason:?}");
                 failures.logged = reason;
             }
         }
         None
+    }
+
+    /// A node with etcd's flags derives its number from its address. That number may be taken, or
+    /// the address may have changed since the plan. The node then adopts the number in a probe.
+    fn check_number(&mut self, cx: &Context, probe: &Probe, found: &Member) -> Result<(), String> {
+        let ReplicaId { node, incarnation } = found.replica;
+        let members = cx.replica.raft().membership();
+        let is_planned = planned(cx).any(|plan| plan == (node, probe.address.as_str()));
+        let is_derived =
+            Address::parse(&found.peer_address).is_ok_and(|at| RosterChange::node_at(&at) == node);
+        let Some(failures) = self.failures.get_mut(&probe.address) else { return Ok(()) };
+        if is_planned || !is_derived || members.replica(found.replica).is_some() {
+            return Ok(());
+        }
+
+        let (earlier, count) = failures.declined;
+        let count = if earlier == incarnation { count + 1 } else { 1 };
+        failures.declined = (incarnation, count);
+        if count > MAX_OFFERS && members.member(node).is_none() {
+            return Ok(());
+        }
+        failures.offers_number = true;
+        Err(format!("node {node} has yet to adopt its planned number"))
     }
 
     /// Turns the node that has answered into a learner.
@@ -168,6 +188,7 @@ impl Probes {
             return Err(format!("this address belongs to node {node}"));
         }
         if probe.ticket.is_none() {
+            self.check_number(cx, probe, &found)?;
             if let Some(member) = cx.replica.raft().membership().member(node) {
                 if member.replica == found.replica
                     && let Some(failures) = self.failures.get_mut(&probe.address)
@@ -182,10 +203,4 @@ impl Probes {
         found.check().map_err(|error| error.to_string())?;
         Ok(Member { role: MemberRole::Learner, ..found })
     }
-}
-
-/// Whether a member has the number that follows from this address.
-fn is_hash_taken(cx: &Context, address: &str) -> bool {
-    let members = cx.replica.raft().membership();
-    Address::parse(address).is_ok_and(|at| members.member(RosterChange::node_at(&at)).is_some())
 }

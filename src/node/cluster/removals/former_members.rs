@@ -7,18 +7,14 @@
 //!
 //! Invariant: each entry is a committed fact, even in an old copy of the file.
 
-use crate::identity::{self, FORMER_NAME, FORMER_TEMP_NAME};
-use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId};
-use beachdb_env::{Disk, IoResult, OpenMode};
+use crate::replica::Replica;
+use crate::replica::disk::note::{self, Note};
+use beachdb_base::{LogIndex, Membership, NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::path::Path;
 
-const VERSION: u32 = 1;
 /// The list keeps this many of the latest removals.
 const MAX_ENTRIES: usize = 256;
-/// No valid file is longer.
-const MAX_BYTES: u64 = 64 << 10;
 
 /// The removed replicas, and the membership with which the next one is compared.
 #[derive(Debug, Default)]
@@ -31,38 +27,23 @@ pub(crate) struct FormerMembers {
 /// The content of the file.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FormerFile {
-    version: u32,
-    uid: u64,
     /// The node, the incarnation, and the index.
     removed: Vec<(u64, u64, u64)>,
 }
 
-impl FormerMembers {
-    /// Reads the list of the cluster `uid`. Blocks.
-    pub fn read(disk: &dyn Disk, dir: &Path, uid: ClusterUid) -> IoResult<Self> {
-        let path = dir.join(FORMER_NAME);
-        if !disk.exists(&path)? {
-            return Ok(Self::default());
-        }
-        let file = disk.open(&path, OpenMode::Read)?;
-        let mut json = vec![0; file.len()?.min(MAX_BYTES) as usize];
-        file.read_exact_at(0, &mut json)?;
+impl Note for FormerFile {
+    const NAME: &str = note::FORMER;
+}
 
-        // A recovery or a rejoin leaves the file of the earlier cluster behind.
+impl FormerMembers {
+    /// Blocks.
+    pub fn read(replica: &Replica) -> Self {
         let mut list = Self::default();
-        match serde_json::from_slice::<FormerFile>(&json) {
-            Ok(file) if file.version == VERSION && file.uid == uid.0 => {
-                for (node, incarnation, at) in file.removed {
-                    list.removed
-                        .insert(ReplicaId { node: NodeId(node), incarnation }, LogIndex(at));
-                }
-            }
-            Ok(_) => {}
-            Err(_) => {
-                log::warn!("cluster: ignored an unreadable list of former members path={path:?}")
-            }
+        let Some(FormerFile { removed }) = note::read(replica) else { return list };
+        for (node, incarnation, at) in removed {
+            list.removed.insert(ReplicaId { node: NodeId(node), incarnation }, LogIndex(at));
         }
-        Ok(list)
+        list
     }
 
     pub fn removed_at(&self, replica: ReplicaId) -> Option<LogIndex> {
@@ -96,29 +77,9 @@ impl FormerMembers {
         has_changed
     }
 
-    pub fn to_file(&self, uid: ClusterUid) -> FormerFile {
+    pub fn to_file(&self) -> FormerFile {
         let removed = self.removed.iter().map(|(it, at)| (it.node.0, it.incarnation, at.0));
-        FormerFile { version: VERSION, uid: uid.0, removed: removed.collect() }
-    }
-}
-
-impl FormerFile {
-    /// Replaces the file atomically. Blocks.
-    pub fn write(&self, disk: &dyn Disk, dir: &Path) -> IoResult<()> {
-        // A node may run without a directory.
-        if !disk.exists(&dir.join(identity::NAME))? {
-            return Ok(());
-        }
-
-        let temp = dir.join(FORMER_TEMP_NAME);
-        if disk.exists(&temp)? {
-            disk.remove(&temp)?;
-        }
-        let file = disk.open(&temp, OpenMode::CreateNew)?;
-        file.write_at(0, &serde_json::to_vec(self).expect("numbers have a form in JSON"))?;
-        file.sync_data()?;
-        disk.rename(&temp, &dir.join(FORMER_NAME))?;
-        disk.sync_dir(dir)
+        FormerFile { removed: removed.collect() }
     }
 }
 

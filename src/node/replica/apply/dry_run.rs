@@ -48,6 +48,10 @@ impl DryRun {
         &*self.machine
     }
 
+    pub fn into_rows(self) -> Replicated {
+        self.rows
+    }
+
     /// Applies the next entry, and calls `on_put` for each key that it puts.
     pub fn apply(
         &mut self,

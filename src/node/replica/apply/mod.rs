@@ -49,6 +49,7 @@ use beachdb_raft::Persist;
 use beachdb_raft::{Entry, Role};
 use bytes::Bytes;
 use change_buffer::ChangeBuffer;
+use checksum::Checksum;
 use conditions::Conditions;
 use disk_wait::{DiskWait, Need};
 use history::History;
@@ -59,6 +60,7 @@ use txns::{EntryState, Txns};
 use user_changes::UserChanges;
 
 pub mod change_buffer;
+pub mod checksum;
 pub mod condition_keys;
 pub mod conditions;
 pub mod decoded;
@@ -107,6 +109,7 @@ pub(crate) struct Applier {
     /// While there is a history, it is complete up to the last applied entry.
     pub recent_changes: ChangeBuffer,
     pub user_changes: UserChanges,
+    pub checksum: Checksum,
 }
 
 /// How far the replay of the log is, for STATUS.
@@ -168,6 +171,7 @@ impl Applier {
             lease_clock: LeaseClock::default(),
             recent_changes: ChangeBuffer::new(core.config.change_buffer_bytes),
             user_changes: UserChanges::new(users_changed),
+            checksum: Checksum::new(applied, core.machine.last_seq()),
         };
         applier.begin_history(core);
         applier
@@ -288,6 +292,7 @@ impl Applier {
             let outcome = core.replicated.apply(&mut *core.machine, at, batch, &judged);
             let outcome = outcome.map_err(|e| FatalError::new("apply", e))?;
             self.wait.forget_fault();
+            self.checksum.add(entry, core.machine.last_seq());
 
             // 3. Update what is derived from the state, before the next entry is judged by it.
             if matches!(outcome, Outcome::Changed { .. }) {
@@ -542,6 +547,7 @@ impl Applier {
 
         // Everything that was read or derived from the old state is now invalid.
         self.wait = DiskWait::default();
+        self.checksum = Checksum::new(index, core.machine.last_seq());
         self.conditions.installed();
         self.txns.installed();
         self.begin_history(core);

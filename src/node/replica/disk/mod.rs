@@ -2,6 +2,7 @@
 
 pub mod data_dir;
 pub mod moved_keys;
+pub mod note;
 pub mod read_faults;
 pub mod region_dirs;
 pub mod space;

@@ -14,6 +14,7 @@ fn me(node: u64, cluster_uid: ClusterUid) -> Me {
         peer_address: format!("n{node}:1"),
         client_address: format!("n{node}:0"),
         features: FEATURES,
+        expectations: Expectations::default(),
     }
 }
 
@@ -42,7 +43,9 @@ fn receiver(kind: Kind, has_derived_number: bool) -> (Me, Receiver) {
         is_blank: !has_members,
         list: if matches!(kind, Founding | Forming) { 12 } else { 0 },
         listed: vec![NodeId(1), NodeId(2)],
-        has_members,
+        listed_clusters: Vec::new(),
+        members: Vec::from_iter(has_members.then_some(me(1, OURS).replica)),
+        committed: Default::default(),
         is_new: kind == NewlyFounded,
         has_serving_cluster: matches!(kind, NewlyFounded | Serving),
         has_derived_number,
@@ -51,7 +54,7 @@ fn receiver(kind: Kind, has_derived_number: bool) -> (Me, Receiver) {
 }
 
 fn call(from: ClusterUid, wanted: u64, call: Call) -> PeerHello {
-    hello(&me(2, from), (from.is_none(), 0), Lane::Raft, NodeId(wanted), call)
+    hello(&me(2, from), (from.is_none(), 0), Lane::Raft, NodeId(wanted), call, Remarks::default())
 }
 
 fn refusal(verdict: Verdict) -> Option<ErrorCode> {
@@ -99,7 +102,7 @@ fn hello_is_refused_by_the_table() {
 
 #[test]
 fn calls_are_reported_by_the_table() {
-    let claimed = |member| Some(Report::Claimed(NodeId(member)));
+    let claimed = |member| Some(Report::Claimed { member: NodeId(member), is_named: false });
     let offered = |number| Some(Report::Offered(NodeId(number)));
     // The receiver, whether its number is derived, the call, and the expected node.
     let rows = [
@@ -128,6 +131,93 @@ fn calls_are_reported_by_the_table() {
 
         let foreign = PeerHello { cluster: "other".into(), ..hello };
         assert_eq!(judge(&me, &node, &foreign).report, None, "another name has no say");
+    }
+}
+
+fn with_remarks(hello: PeerHello, remarks: Remarks) -> PeerHello {
+    PeerHello { software: remarks.after(software()), ..hello }
+}
+
+/// Guarantee: N17
+#[test]
+fn foreign_claims_have_no_effect() {
+    // The receiver's token, the token and the name in the claim, and whether it counts.
+    let rows = [
+        (Some("ours"), Some("ours"), Some("renamed"), true),
+        (Some("ours"), Some("theirs"), Some("first"), false),
+        (Some("ours"), None, Some("first"), true),
+        (Some("ours"), None, Some("other"), false),
+        (None, Some("theirs"), Some("other"), false),
+        (None, Some("theirs"), None, true),
+        (None, None, None, true),
+    ];
+    for (own, token, name, counts) in rows {
+        let remarks =
+            Remarks { token: token.map(hash_of), name: name.map(hash_of), alone_since: None };
+        for kind in [Founding, NewlyFounded, Serving] {
+            let (mut me, node) = receiver(kind, true);
+            me.expectations = Expectations::default().of_etcd("first", own, true);
+            let verdict = judge(&me, &node, &with_remarks(call(THEIRS, 1, Call::Claim), remarks));
+            assert_eq!(verdict.report.is_some(), counts, "{kind:?}, {own:?}, {token:?}, {name:?}");
+            assert_eq!(verdict.answer.is_ok(), counts && kind == Founding);
+        }
+    }
+}
+
+#[test]
+fn tokens_matter_only_to_founders_and_strangers() {
+    let remarks = Remarks { token: Some(hash_of("theirs")), ..Remarks::default() };
+    let blank = call(ClusterUid::NONE, 1, Call::Plain);
+    let restored = descent::descendant(THEIRS, [me(1, OURS).replica]);
+    let rows = [
+        (Forming, PeerHello { list: 12, ..blank }, Some(ErrorCode::WrongCluster)),
+        (Forming, call(THEIRS, 0, Call::Invitation), Some(ErrorCode::WrongCluster)),
+        (Joining, call(THEIRS, 0, Call::Invitation), None),
+        (Serving, call(OURS, 1, Call::Claim), None),
+        (Serving, call(THEIRS, 0, Call::InvitationWithClaim), Some(ErrorCode::WrongCluster)),
+        (Serving, call(restored, 0, Call::InvitationWithClaim), Some(RIVAL)),
+    ];
+    for (kind, hello, expected) in rows {
+        let (mut me, node) = receiver(kind, true);
+        me.expectations = Expectations::default().of_etcd("first", Some("ours"), kind != Joining);
+        let hello = with_remarks(hello, remarks);
+        assert_eq!(refusal(judge(&me, &node, &hello)), expected, "{kind:?} reads {hello:?}");
+    }
+}
+
+/// Guarantee: N5
+#[test]
+fn blank_node_accepts_only_the_cluster_of_its_list() {
+    let judged = |listed: &str, listed_clusters: Vec<ClusterUid>| {
+        let (mut me, node) = receiver(Joining, false);
+        me.expectations = Expectations::listing(vec![listed.into()]);
+        judge(&me, &Receiver { listed_clusters, ..node }, &call(THEIRS, 0, Call::Invitation))
+    };
+    let accepted = Verdict { report: None, answer: Ok(()) };
+    assert_eq!(judged("N2:1", Vec::new()), accepted);
+    assert_eq!(judged("n3:1", vec![THEIRS]), accepted);
+
+    let refused = judged("n3:1", vec![OURS]);
+    assert_eq!(refused.report, Some(Report::Unlisted));
+    assert!(refused.answer.unwrap_err().message.contains("add n2:1 to its list"));
+}
+
+/// Guarantee: C9
+#[test]
+fn only_voter_of_an_old_image_is_refused() {
+    // The entry since which node 2 is alone, the committed voters at entry 9, and the refusal.
+    let rows = [
+        (9, vec![2], None),
+        (10, vec![1, 2], None),
+        (8, vec![1, 2], Some(OUTDATED)),
+        (8, vec![1], Some(ErrorCode::WrongCluster)),
+    ];
+    for (since, voters, expected) in rows {
+        let (me, mut node) = receiver(Serving, false);
+        node.committed = (LogIndex(9), voters.into_iter().map(NodeId).collect());
+        let remarks = Remarks { alone_since: Some(LogIndex(since)), ..Remarks::default() };
+        let hello = with_remarks(call(OURS, 1, Call::Plain), remarks);
+        assert_eq!(refusal(judge(&me, &node, &hello)), expected, "{since}");
     }
 }
 

@@ -40,7 +40,7 @@ fn run(bootstrap: &Bootstrap, inputs: &[Input]) -> Lifecycle {
             }
             Input::Claimed(member) => {
                 let claim = Claim { member: NodeId(member), by: ClusterUid(7) };
-                lifecycle.claimed(Nanos::ZERO, claim, ME, &newest);
+                lifecycle.claimed(Nanos::ZERO, claim, false, ME, &newest);
             }
             Input::Answered(rival) => lifecycle.end_inquiry(rival),
             Input::Recorded => lifecycle.recorded(),

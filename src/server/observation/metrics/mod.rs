@@ -129,7 +129,7 @@ impl EncodeLabelValue for LabelValue {
 
 /// The rows of all tables.
 fn rows() -> impl Iterator<Item = &'static Info> {
-    TABLE.iter().chain(ETCD_TABLE).chain([&table::SPACE])
+    TABLE.iter().chain(ETCD_TABLE).chain([&table::SPACE, &table::RIVALS, &table::REPLICA_DIFFERS])
 }
 
 #[derive(Clone, Debug)]
@@ -204,10 +204,23 @@ impl Scrape {
     /// Adds the bytes of each kind of data.
     pub(crate) fn space(&mut self, space: beachdb_base::usage::Space) {
         for (kind, bytes) in space.kinds() {
-            let labels = [Some(LabelValue::Plain(kind.into())), None, None, None];
-            let row = TABLE.len() + ETCD_TABLE.len();
-            self.samples.push(Sample { row, labels, value: Value::Whole(bytes) });
+            self.push_further(&table::SPACE, Some(kind.into()), bytes);
         }
+    }
+
+    /// Adds the number of rivals, and the members whose data differs.
+    pub(crate) fn split_data(&mut self, rivals: usize, differing: &[u64]) {
+        self.push_further(&table::RIVALS, None, rivals as u64);
+        for node in differing {
+            self.push_further(&table::REPLICA_DIFFERS, Some((*node).into()), 1);
+        }
+    }
+
+    /// Adds a sample of a metric that has no [`Metric`].
+    fn push_further(&mut self, info: &Info, label: Option<Label>, value: u64) {
+        let row = rows().position(|it| it.name == info.name).expect("each metric has a row");
+        let labels = [label.map(LabelValue::Plain), None, None, None];
+        self.samples.push(Sample { row, labels, value: Value::Whole(value) });
     }
 
     fn push(&mut self, metric: Metric, labels: [Option<Label>; 2], value: Value) {

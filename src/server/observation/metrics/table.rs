@@ -232,7 +232,7 @@ table! {
     }
 }
 
-/// [`Metric`] gets no variant for this row, because programs may name all of them.
+/// [`Metric`] gets no variant for the following rows, because programs may name all of them.
 pub(super) const SPACE: Info = Info {
     group: "Space",
     kind: Kind::Gauge,
@@ -240,4 +240,22 @@ pub(super) const SPACE: Info = Info {
     labels: &["kind"],
     help: "Estimated size of the node's data by kind: live, history, garbage, unmeasured (memtables \
            and new tables), and log.",
+};
+
+pub(super) const RIVALS: Info = Info {
+    group: "Split data",
+    kind: Kind::Gauge,
+    name: "beachd_rivals",
+    labels: &[],
+    help: "Nodes of other clusters with the same name that claim this node, or that serve the same \
+           restored data.",
+};
+
+pub(super) const REPLICA_DIFFERS: Info = Info {
+    group: "Split data",
+    kind: Kind::Gauge,
+    name: "beachd_replica_differs",
+    labels: &["node"],
+    help: "1 for each member whose data differs from that of a majority. Without a known majority, \
+           1 for each member whose data differs from that of this node.",
 };

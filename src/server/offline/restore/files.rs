@@ -1,5 +1,6 @@
 //! The restore and the check of a file: a backup of BeachDB, or a snapshot of etcd.
 
+use super::mark_descent;
 use beachdb_base::SequenceNumber;
 use beachdb_base::access::AccessChange;
 use beachdb_base::backup::MAGIC;
@@ -141,21 +142,23 @@ pub(crate) fn content_hash(env: &Env, path: &Path, report: fn(&str)) -> Result<u
     }
 }
 
-/// Restores the file `plan.from`, and describes it.
+/// Restores the file `plan.from`, and describes it. The uid in `plan` gets the mark of its descent.
 pub(crate) fn restore(
     env: &Env,
-    plan: &RestorePlan,
+    plan: &mut RestorePlan,
     options: &RestoreOptions,
     random: &mut dyn Random,
     report: fn(&str),
     choice: &mut Option<Choice>,
 ) -> Result<String, RestoreError> {
-    let refuse = |why: String| RestoreError::of_source(&plan.from, why);
+    let from = plan.from.clone();
+    let refuse = |why: String| RestoreError::of_source(&from, why);
     if plan.range_end.is_some() {
         return Err(refuse("--range-end is only for the checkpoint of one region".into()));
     }
     match open(env, &plan.from, report).map_err(refuse)? {
         Opened::Backup(backup) => {
+            mark_descent(plan, &backup.regions().next().expect("a backup has a region").members.1);
             backup.restore_at(env, plan, options, random, choice)?;
             Ok(describe(&backup))
         }
@@ -166,10 +169,13 @@ pub(crate) fn restore(
                 SnapshotFile::open(&file)
             };
             let snapshot = snapshot.map_err(refuse)?;
+            let members = snapshot.members().map_err(refuse)?;
+            mark_descent(plan, &members);
+
             let mut description = String::new();
             beachdb_node::import(env, plan, options, |load| {
                 let state = load_snapshot(&snapshot, load, options.at).map_err(refuse)?;
-                import_members(load, &snapshot.members().map_err(refuse)?, state.last_seq)?;
+                import_members(load, &members, state.last_seq)?;
                 description = describe_snapshot(&state);
                 report("sorting the keys");
                 Ok(state)

@@ -8,7 +8,7 @@
 use super::addresses::{self, Resolve};
 use super::settings::{ALL, CLUSTER_ID};
 use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
-use crate::offline::restore;
+use crate::offline::{recover, restore};
 use crate::settings::etcd_flags::{self, MemberFlags};
 use crate::settings::start_plan::{Directory, MemberSettings};
 use beachdb_base::character::{advice, show_character};
@@ -78,6 +78,8 @@ pub struct Given {
     warnings: Vec<String>,
     /// The source and the options of a restore.
     restore: Option<(PathBuf, RestoreOptions)>,
+    /// `--revision-jump` of `beachd recover`.
+    recovery_jump: Option<u64>,
     member_flags: Option<MemberFlags>,
     /// The settings that the running node derived from `member_flags`.
     member: Option<MemberSettings>,
@@ -125,6 +127,10 @@ impl Given {
                 let restore = Some((args.from.clone(), restore::options_in(own_matches)));
                 Self { purpose, restore, ..given }
             }
+            Some(Command::Recover(_)) => {
+                let recovery_jump = own_matches.get_one(recover::JUMP).copied();
+                Self { recovery_jump, ..Self::of(&cli.settings, cli.config.as_ref()) }
+            }
             _ => Self::of(&cli.settings, cli.config.as_ref()),
         };
         let has_etcd_flags = own_matches.get_flag(super::TRANSLATED);
@@ -145,6 +151,13 @@ impl Given {
     #[must_use]
     pub fn warnings(&self) -> &[String] {
         &self.warnings
+    }
+
+    /// `--revision-jump` of `beachd recover`.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn recovery_jump(&self) -> Option<u64> {
+        self.recovery_jump
     }
 
     /// The config file, when there is one.

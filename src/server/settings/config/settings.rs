@@ -17,6 +17,7 @@ use crate::net::tls_config::PEER_NAME;
 use crate::observation::logging;
 use beachdb_base::limits;
 use beachdb_base::limits::LOG_RESERVE_BYTES;
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::units::show_duration;
 use beachdb_node::Logins;
 use beachdb_sstable::Compression;
@@ -148,6 +149,12 @@ settings! {
     JOIN: bool = { name: "join", form: Switch, metavar: "JOIN", default: Fixed("false"),
         help: "Wait until the leader of a running cluster adds this node (beachctl member add)",
         manual: "Wait until the leader of a running cluster adds this node (`beachctl member add`)", ..GENERAL }
+    REVISION_JUMP: u64 = { name: "revision-jump", form: Number, metavar: "COUNT",
+        range: (NewHistory::FIXED_JUMPS.0, NewHistory::FIXED_JUMPS.1, "4096 to 1099511627776"),
+        help: "Number of revisions that a restore or a forced start skips, instead of a jump to a revision that follows the time of day; \
+               for programs that keep revisions in 32 bits. It must exceed the number of lost writes",
+        manual: "[Number of revisions](backup-and-recovery.md#a-fixed-jump) that a restore or a forced start skips, instead of a jump to the revision clock",
+        ..GENERAL }
     ADVERTISE: String = { name: "advertise", default: Computed("--listen"), help: "Address that clients are redirected to", ..GENERAL }
     ADVERTISE_PEER: String = { name: "advertise-peer", default: Computed("this node's address in --initial-cluster, or --peer-listen"),
         help: "Address that other nodes connect to", ..GENERAL }

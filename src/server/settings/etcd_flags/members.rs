@@ -16,6 +16,8 @@ use beachdb_base::limits::MAX_MEMBERS;
 use serde::{Deserialize, Serialize};
 use std::net::ToSocketAddrs;
 
+const DEFAULT_TOKEN: &str = "etcd-cluster";
+
 /// A member in `--initial-cluster`, with its first URL.
 #[derive(Clone)]
 pub(crate) struct Entry {
@@ -50,6 +52,8 @@ pub(crate) struct MemberFlags {
     pub list: Option<String>,
     /// Whether `--initial-cluster-state` is `existing`.
     pub is_existing: bool,
+    /// `--initial-cluster-token`. etcd's default does not count, because it names no cluster.
+    pub token: Option<String>,
     /// How a message names the list, which may come from a variable or a file.
     list_label: String,
     listen: Urls,
@@ -69,6 +73,7 @@ impl MemberFlags {
             name,
             list: flags.take("initial-cluster"),
             is_existing: is_existing == Some(true),
+            token: flags.take("initial-cluster-token").filter(|it| it != DEFAULT_TOKEN),
             list_label: flags.label("initial-cluster"),
             listen,
             advertised,

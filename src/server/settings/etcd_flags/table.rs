@@ -60,6 +60,7 @@ const RULES: &[(&str, Rule)] = &[
     ("initial-advertise-peer-urls", to("--advertise-peer")),
     ("initial-cluster", to("--initial-cluster")),
     ("initial-cluster-state", to("--join")),
+    ("initial-cluster-token", to("--cluster-id")),
     ("cert-file", to("--tls-cert")),
     ("key-file", to("--tls-key")),
     ("trusted-ca-file", to("--tls-client-ca")),
@@ -113,7 +114,7 @@ const IGNORED: &str = "
     backend-* bcrypt-cost bootstrap-defrag-threshold-megabytes client-cert-file client-key-file
     compact-hash-check-time compaction-* corrupt-check-time cors debug discovery-*
     distributed-tracing-* downgrade-check-time enable-distributed-tracing enable-pprof
-    experimental-* feature-gates grpc-keepalive-* initial-cluster-token
+    experimental-* feature-gates grpc-keepalive-*
     initial-election-tick-advance log-format log-output log-package-levels
     log-rotation-config-json logger max-concurrent-streams max-learners max-snapshots max-wals
     memory-mlock metrics peer-skip-client-san-verification pre-vote proxy-* quota-backend-bytes

@@ -32,7 +32,7 @@ pub fn settings(flags: &mut Flags) -> Settings {
     out
 }
 
-/// A path in `member` means the default place, because BeachDB keeps a plain file there.
+/// A path in `member` means the default place, because BeachDB keeps no data there.
 fn wal_dir(flags: &mut Flags, data_dir: &Path, out: &mut Settings) {
     if let Some(dir) = flags.take("wal-dir")
         && !Path::new(&dir).starts_with(data_dir.join("member"))

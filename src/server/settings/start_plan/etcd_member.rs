@@ -15,6 +15,7 @@ use crate::settings::config::settings::{
 use crate::settings::etcd_flags::{Entry, MemberFlags};
 use beachdb_base::NodeId;
 use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_node::internal::handshake::Expectations;
 
 const LONE_IMPORT: &str = "etcdutl was given only one member, so this node forms a cluster without \
     the others in --initial-cluster; add them again with empty directories";
@@ -28,6 +29,7 @@ pub(crate) struct MemberSettings {
     address: Option<String>,
     /// `None` if the node joins.
     list: Option<String>,
+    pub expectations: Expectations,
     pub warning: Option<&'static str>,
 }
 
@@ -77,6 +79,9 @@ impl MemberSettings {
         let asks_to_join = flags.is_existing && !is_restore && imported.is_none();
         let has_joined = identity.is_some_and(|identity| identity.joining);
         let may_found = listed.is_ok() && !asks_to_join && !has_joined;
+        let others = list.iter().flatten().filter(|it| it.name != *name && it.address != address);
+        let expectations = Expectations::listing(others.map(|it| it.address.clone()).collect())
+            .of_etcd(&flags.name, flags.token.as_deref(), !flags.is_existing);
         let list = match (list, Entry::new(name, &address)) {
             (Ok(list), Ok(own))
                 if may_found || keeps_address || identity.is_some() && list.len() > 1 =>
@@ -91,6 +96,7 @@ impl MemberSettings {
             cluster_id: identity.map(|identity| identity.cluster_id.clone()),
             address: if keeps_address { None } else { Some(address) },
             list,
+            expectations,
             warning,
         })
     }

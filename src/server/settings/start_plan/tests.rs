@@ -231,7 +231,7 @@ fn opening_follows_from_flags_and_directory() {
     ];
     for (command, parts, expected) in table {
         let config = load(command, parts).unwrap();
-        let Opening { bootstrap, listen_ns, keeps_address, is_etcd_member } =
+        let Opening { bootstrap, listen_ns, keeps_address, is_etcd_member, .. } =
             plan(command, parts).unwrap().first_region.unwrap();
         let opening = (config.get(&settings::NODE_ID), bootstrap, listen_ns, keeps_address);
         assert_eq!(opening, *expected, "{command:?} on {parts:?}");

@@ -26,7 +26,7 @@ pub fn init(site: &mut Site) -> Verdict {
     }
 
     let members = slots.iter().map(|slot| (number_of(*slot).0, site.address(*slot))).collect();
-    let founding = Survey { found: Some(Founding { members, admin: None }), asker: None };
+    let founding = Survey { found: Some(Founding { members, admin: None }), ..Survey::default() };
     site.cluster = site.repeat("cluster-forms", |site| {
         if let Some(node) = site.node(slots[0]).filter(|node| node.is_ready()) {
             return Ok(Some(node.cluster()));

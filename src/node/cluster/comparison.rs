@@ -1,0 +1,159 @@
+//! [`Comparison`]: notices that the replica of another member differs from this one.
+//!
+//! Each pulse has two marks of the sender's [`Checksum`]. If this node has a mark at the same entry,
+//! the revisions must be equal. If both sums have the same origin, these must be equal too. A
+//! follower adopts the origin of its leader, because its data comes from there.
+//!
+//! The file `CHECKSUM` keeps the sum across a restart. It is written after each flush, because the
+//! replay of the log begins there.
+//!
+//! Invariant: the result is only reported. It stops no node.
+
+use crate::replica::Replica;
+use crate::replica::apply::checksum::Checksum;
+use crate::replica::disk::note::{self, Note};
+use crate::requests::context::Context;
+use crate::requests::feature::Feature;
+use beachdb_base::{LogIndex, ReplicaId, SequenceNumber};
+use beachdb_env::Completion;
+use beachdb_proto::internal::{Digest, Mark};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+#[derive(Serialize, Deserialize)]
+struct ChecksumFile {
+    incarnation: u64,
+    origin: u64,
+    index: u64,
+    revision: u64,
+    sum: u64,
+}
+
+impl Note for ChecksumFile {
+    const NAME: &str = note::CHECKSUM;
+}
+
+/// What is known about the replica of one other member.
+#[derive(Debug, Default)]
+struct Other {
+    /// Its last digest, whose entries this node may not have applied yet.
+    digest: Option<Digest>,
+    /// The result of the last comparison.
+    is_equal: Option<bool>,
+}
+
+/// The comparisons with all other members.
+#[derive(Debug, Default)]
+pub(crate) struct Comparison {
+    others: BTreeMap<ReplicaId, Other>,
+    /// The flushed entry and the origin with which the file was last written.
+    saved: (LogIndex, LogIndex),
+}
+
+/// The field `replicas` of STATUS.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct ReplicasStatus {
+    /// The members whose replica differs from this one.
+    pub differs_from: Vec<u64>,
+    /// The members that differ from a majority of the voters, perhaps including this node.
+    pub outliers: Vec<u64>,
+}
+
+impl Comparison {
+    /// Continues the sum of the last process, unless entries are missing from it. Blocks.
+    pub fn resume(&mut self, replica: &mut Replica) {
+        let applied = replica.machine().applied().0;
+        if let Some(ChecksumFile { incarnation, origin, index, revision, sum }) =
+            note::read(replica)
+            && incarnation == replica.id().incarnation
+            && applied.0 <= index
+        {
+            let newest = Mark { index: LogIndex(index), revision: SequenceNumber(revision), sum };
+            replica.apply.checksum = Checksum::resumed(LogIndex(origin), newest);
+        }
+        self.saved = (applied, replica.apply.checksum.origin());
+    }
+
+    /// Writes the file if the last one would not survive a restart.
+    pub fn end_turn(&mut self, cx: &mut Context) {
+        if self.others.is_empty() {
+            return;
+        }
+        let state = (cx.replica.machine().durable_applied().0, cx.replica.apply.checksum.origin());
+        if std::mem::replace(&mut self.saved, state) == state {
+            return;
+        }
+
+        let Digest { origin, marks: [_, newest] } = cx.replica.apply.checksum.digest();
+        let file = ChecksumFile {
+            incarnation: cx.replica.id().incarnation,
+            origin: origin.0,
+            index: newest.index.0,
+            revision: newest.revision.0,
+            sum: newest.sum,
+        };
+        note::write_later::<Self, _>(&mut cx.replica, file);
+    }
+
+    /// Takes the digest in a pulse.
+    pub fn receive(&mut self, replica: &mut Replica, from: ReplicaId, digest: Digest) {
+        let members = replica.raft().membership();
+        self.others.retain(|other, _| members.replica(*other).is_some());
+        if members.replica(from).is_none() {
+            return;
+        }
+
+        // This node may have reached the entries of the previous digest in the meantime.
+        let other = self.others.entry(from).or_default();
+        let previous = other.digest.replace(digest).filter(|it| it.origin == digest.origin);
+        let marks = previous.into_iter().chain([digest]).flat_map(|it| it.marks);
+        let checksum = &replica.apply.checksum;
+        let pairs = marks.filter_map(|theirs| Some((checksum.mark_at(theirs.index)?, theirs)));
+        let Some((own, theirs)) = pairs.max_by_key(|(own, _)| own.index) else { return };
+
+        let has_same_origin = checksum.origin() == digest.origin;
+        let is_equal =
+            own.revision == theirs.revision && (own.sum == theirs.sum || !has_same_origin);
+        if is_equal && !has_same_origin && replica.raft().leader() == Some(from) {
+            replica.apply.checksum.adopt(digest.origin, theirs.sum.wrapping_sub(own.sum));
+        }
+
+        if other.is_equal.replace(is_equal) != Some(false) && !is_equal {
+            log::error!(
+                "cluster: the data of another member differs, run beachctl doctor node={} index={} \
+                 revision={} own_revision={}",
+                from.node,
+                own.index,
+                theirs.revision,
+                own.revision
+            );
+        }
+    }
+
+    pub fn status(&self, replica: &Replica) -> ReplicasStatus {
+        let members = replica.raft().membership();
+        let with_result = |is_equal: bool| {
+            let others = self.others.iter().filter(move |(_, it)| it.is_equal == Some(is_equal));
+            others.map(|(other, _)| *other).filter(|other| members.replica(*other).is_some())
+        };
+        let is_majority = |group: Vec<ReplicaId>| {
+            2 * group.into_iter().filter(|it| members.is_voter(*it)).count() > members.voter_count()
+        };
+
+        let differs_from: Vec<u64> = with_result(false).map(|other| other.node.0).collect();
+        let outliers = if is_majority(with_result(true).chain([replica.id()]).collect()) {
+            differs_from.clone()
+        } else if is_majority(with_result(false).collect()) {
+            vec![replica.id().node.0]
+        } else {
+            Vec::new()
+        };
+        ReplicasStatus { differs_from, outliers }
+    }
+}
+
+impl Feature for Comparison {
+    fn job_done(&mut self, _cx: &mut Context, done: Completion) {
+        note::report(done);
+    }
+}

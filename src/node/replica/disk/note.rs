@@ -1,0 +1,115 @@
+//! [`Note`]: a small JSON file in the data directory that is not replicated.
+//! `proto-spec/data-dir.md` has the formats.
+//!
+//! Invariants:
+//! - Safety never depends on a note. A node ignores one that it cannot read, and an older version
+//!   ignores all of them.
+//! - A note belongs to one cluster. A recovery or a rejoin leaves it behind, without any effect.
+//! - Each write is atomic.
+
+use crate::identity;
+use crate::replica::Replica;
+use crate::replica::jobs::JobOwner;
+use beachdb_env::{Completion, Disk, IoResult, Lane, OpenMode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::path::Path;
+
+pub const FORMER: &str = "FORMER";
+pub const INQUIRY: &str = "INQUIRY";
+pub const CHECKSUM: &str = "CHECKSUM";
+
+const VERSION: u32 = 1;
+const TEMP_SUFFIX: &str = ".tmp";
+/// No valid note is longer.
+const MAX_BYTES: u64 = 64 << 10;
+
+/// The fields of a note, apart from its version and the uid of its cluster.
+pub(crate) trait Note: Serialize + DeserializeOwned + Send + 'static {
+    /// The name of its file.
+    const NAME: &str;
+}
+
+#[derive(Serialize, Deserialize)]
+struct File<T> {
+    version: u32,
+    uid: u64,
+    #[serde(flatten)]
+    note: T,
+}
+
+/// Whether a file is a note, or is about to replace one.
+pub(crate) fn is_name(name: &str) -> bool {
+    [FORMER, INQUIRY, CHECKSUM].contains(&name.strip_suffix(TEMP_SUFFIX).unwrap_or(name))
+}
+
+/// Returns the note, if the replica's cluster has one. Blocks.
+pub(crate) fn read<T: Note>(replica: &Replica) -> Option<T> {
+    let path = replica.config().dir.join(T::NAME);
+    match read_file::<T>(&*replica.env().disk, &path) {
+        Ok(Some(File { version: VERSION, uid, note })) if uid == replica.cluster_uid().0 => {
+            Some(note)
+        }
+        Ok(_) => None,
+        Err(error) => {
+            let error = error.to_string();
+            log::warn!("start: ignored an unreadable file path={path:?} error={error:?}");
+            None
+        }
+    }
+}
+
+fn read_file<T: Note>(
+    disk: &dyn Disk,
+    path: &Path,
+) -> Result<Option<File<T>>, Box<dyn std::error::Error>> {
+    if !disk.exists(path)? {
+        return Ok(None);
+    }
+    let file = disk.open(path, OpenMode::Read)?;
+    let mut json = vec![0; file.len()?.min(MAX_BYTES) as usize];
+    file.read_exact_at(0, &mut json)?;
+    Ok(Some(serde_json::from_slice(&json)?))
+}
+
+/// Replaces the note. Blocks.
+pub(crate) fn write<T: Note>(replica: &Replica, note: T) -> IoResult<()> {
+    writer(replica, note)()
+}
+
+/// Replaces the note in a job. The feature `Owner` passes its completion to [`report`].
+pub(crate) fn write_later<Owner: 'static, T: Note>(replica: &mut Replica, note: T) {
+    let job = writer(replica, note);
+    replica.jobs().spawn(JobOwner::of::<Owner>(), Lane::Maintenance, job);
+}
+
+/// Logs the failure of a job. The next change of the note writes it again.
+pub(crate) fn report(done: Completion) {
+    if let Err(error) = *done.output.downcast::<IoResult<()>>().expect("the job's output") {
+        log::warn!("cluster: cannot update a file error={:?}", error.to_string());
+    }
+}
+
+fn writer<T: Note>(replica: &Replica, note: T) -> impl FnOnce() -> IoResult<()> + Send + use<T> {
+    let file = File { version: VERSION, uid: replica.cluster_uid().0, note };
+    let json = serde_json::to_vec(&file).expect("a note has a form in JSON");
+    let (disk, dir) = (replica.env().disk.clone(), replica.config().dir.clone());
+    move || replace(&*disk, &dir, T::NAME, &json)
+}
+
+fn replace(disk: &dyn Disk, dir: &Path, name: &str, json: &[u8]) -> IoResult<()> {
+    // A node may run without a directory.
+    if !disk.exists(&dir.join(identity::NAME))? {
+        return Ok(());
+    }
+
+    let temp = dir.join(format!("{name}{TEMP_SUFFIX}"));
+    if disk.exists(&temp)? {
+        disk.remove(&temp)?;
+    }
+    let file = disk.open(&temp, OpenMode::CreateNew)?;
+    file.write_at(0, json)?;
+    file.sync_data()?;
+    disk.rename(&temp, &dir.join(name))?;
+    disk.sync_dir(dir)
+}

@@ -1,0 +1,46 @@
+//! [`Remarks`]: the facts in HELLO for which its layout has no field.
+//!
+//! The layout never changes, and a claim must count before any reply. So these facts follow the
+//! name of the software as words of the form `NAME=HEX`, which older versions ignore.
+
+use beachdb_base::LogIndex;
+use std::fmt::Write;
+
+const TOKEN: &str = "token";
+const NAME: &str = "name";
+const ALONE: &str = "alone";
+
+/// An older version sends none of them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Remarks {
+    /// The hash of the sender's `--initial-cluster-token`.
+    pub token: Option<u64>,
+    /// The hash of the name that the called member has in the sender's roster.
+    pub name: Option<u64>,
+    /// The sender is the only voter in its newest membership, which this entry has set.
+    pub alone_since: Option<LogIndex>,
+}
+
+impl Remarks {
+    /// Appends the words to the name of the software.
+    pub(super) fn after(self, mut software: String) -> String {
+        let alone_since = self.alone_since.map(|index| index.0);
+        for (key, value) in [(TOKEN, self.token), (NAME, self.name), (ALONE, alone_since)] {
+            if let Some(value) = value {
+                write!(software, " {key}={value:x}").expect("writing to a string");
+            }
+        }
+        software
+    }
+
+    /// Ignores all unknown words.
+    #[must_use]
+    pub fn parse(software: &str) -> Self {
+        let find = |key: &str| {
+            let mut words = software.split(' ').filter_map(|word| word.split_once('='));
+            let (_, value) = words.find(|(found, _)| *found == key)?;
+            u64::from_str_radix(value, 16).ok()
+        };
+        Self { token: find(TOKEN), name: find(NAME), alone_since: find(ALONE).map(LogIndex) }
+    }
+}
