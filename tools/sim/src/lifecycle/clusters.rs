@@ -28,6 +28,10 @@ pub struct Cluster {
     expected_voters: usize,
     /// The time of its backup, until a majority of that list votes.
     waits_since: Option<Nanos>,
+    /// The cluster and the last entry of the data that it was made from.
+    source: Option<(ClusterUid, LogIndex)>,
+    /// The revision that a serving replica has had at each of these entries.
+    revisions_at: BTreeMap<LogIndex, SequenceNumber>,
 }
 
 impl Cluster {
@@ -49,6 +53,20 @@ impl Cluster {
 
     pub const fn is_waiting(&self) -> bool {
         self.waits_since.is_some()
+    }
+
+    pub const fn source(&self) -> Option<(ClusterUid, LogIndex)> {
+        self.source
+    }
+
+    /// A serving replica has this revision after the entry `applied`.
+    pub fn check_revision(&mut self, applied: LogIndex, revision: SequenceNumber) -> Verdict {
+        let known = *self.revisions_at.entry(applied).or_insert(revision);
+        if known != revision {
+            let what = format!("entry {applied} leads to the revisions {known} and {revision}");
+            return broken("replicas-are-equal", what);
+        }
+        Ok(())
     }
 
     /// The operator shortens the list of a restored cluster.
@@ -122,6 +140,7 @@ impl Clusters {
             generation: self.clusters.len(),
             expected_voters,
             waits_since: Some(source.taken_at),
+            source: Some((source.cluster, source.last)),
             ..Cluster::default()
         };
         self.clusters.insert(uid, cluster);

@@ -97,6 +97,16 @@ impl Site {
         request: &impl prost::Message,
     ) -> Verdict<Option<R>> {
         let Some((slot, _)) = self.leader() else { return Ok(None) };
+        self.etcd_call(slot, method, request)
+    }
+
+    /// The same to any node.
+    pub fn etcd_call<R: prost::Message + Default>(
+        &mut self,
+        slot: usize,
+        method: &str,
+        request: &impl prost::Message,
+    ) -> Verdict<Option<R>> {
         let machine = self.machine(slot);
         let mut connection =
             GrpcConnection::new(self.world.dialer.dial_http2(machine.flags.client_socket()));

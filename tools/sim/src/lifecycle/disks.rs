@@ -9,15 +9,19 @@ use crate::hooks::Verdict;
 use crate::rot::cut_newest_segment;
 use crate::slot::repair;
 use beachdb_base::ReplicaId;
+use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_env::Random;
 use beachdb_env::sim::{CrashKind, SimDisk};
+use beachdb_node::NodeState;
+use beachdb_proto::{Opcode, Request, Response};
 use std::path::Path;
 
 pub const ROLLED_BACK: &str = "operator: started a member on an old disk image";
 pub const ROLLED_BACK_ALONE: &str = "operator: started an image from before the other members";
 pub const CUT: &str = "operator: replaced a member with a cut log";
 pub const CUT_ALONE: &str = "operator: recovered the only member after its log was cut";
-pub const MARKS: [&str; 4] = [CUT, CUT_ALONE, ROLLED_BACK, ROLLED_BACK_ALONE];
+pub const DIVERGED: &str = "old image acknowledged a write alone";
+pub const MARKS: [&str; 5] = [DIVERGED, CUT, CUT_ALONE, ROLLED_BACK, ROLLED_BACK_ALONE];
 
 /// How long an old image runs at most before the operator replaces it.
 const LONGEST_RUN_MS: u64 = 8_000;
@@ -67,20 +71,43 @@ pub fn roll_back(site: &mut Site) -> Verdict {
     site.stop(slot);
     await_others(site, slot)?;
 
-    let Image { disk, is_alone, .. } = site.images.remove(&slot).expect("it was found");
+    let Image { disk, replica, is_alone } = site.images.remove(&slot).expect("it was found");
     repair(&disk);
     disk.crash(CrashKind::PowerLoss);
     site.world.note(format_args!("=== n{} gets an old image of its disk", slot + 1));
     site.world.machines[slot].disk = disk;
     site.judge().rolled_back.insert(slot);
+    if is_alone {
+        site.judge().forks.insert(replica.node);
+    }
     site.marks.add(if is_alone { ROLLED_BACK_ALONE } else { ROLLED_BACK }, 1);
-    site.start_again(slot)?;
+    if is_alone {
+        write_alone(site, slot)?;
+        site.wait("old-image-stops", |site| site.state(slot) == Some(NodeState::Conflict))?;
+    } else {
+        site.start_again(slot)?;
+    }
     site.pause_up_to(LONGEST_RUN_MS)?;
     site.await_write()?;
 
     site.rejoin(slot)?;
     site.start_again(slot)?;
     members::replace(site, slot)
+}
+
+/// A local client may write before the other members reach the only voter of an old image.
+fn write_alone(site: &mut Site, slot: usize) -> Verdict {
+    let ms = site.random.below(LONGEST_RUN_MS / 4);
+    site.world.cut_off(slot, ms);
+    site.start_again(slot)?;
+    site.pause_up_to(1 + ms)?;
+
+    let mut batch = WriteBatch::new();
+    batch.put(b"alone", &0_u64.to_be_bytes()).expect("within the limits");
+    let batch = BatchRef::of_valid(batch.as_bytes());
+    let reply = site.ask(slot, &Request::Write { opcode: Opcode::Write, batch })?;
+    site.marks.add(DIVERGED, matches!(reply, Some(Response::Written { .. })).into());
+    Ok(())
 }
 
 /// The member must refuse to start. The operator then follows the advice of the error.

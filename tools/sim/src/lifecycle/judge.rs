@@ -8,11 +8,11 @@ use super::clusters::Clusters;
 use super::peer_calls::{Obligation, PeerCalls};
 use super::states::StateRules;
 use super::timeline::{Reply, Source};
-use super::world::Deployment;
+use super::world::{Deployment, Flags};
 use crate::api::describe_response;
 use crate::hooks::{Marks, SimNode, Step, StepKind, Verdict, Violation};
 use crate::sockets::Tap;
-use beachdb_base::{ClusterUid, LogIndex, Nanos, ReplicaId};
+use beachdb_base::{ClusterUid, LogIndex, Nanos, NodeId, ReplicaId};
 use beachdb_node::{Action, NodeState, Observed};
 use beachdb_proto::{ErrorCode, Response};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,6 +71,12 @@ pub struct Judge {
     restores: BTreeMap<usize, (Source, usize)>,
     /// The slots whose nodes run on an old image of their disk. They may forget their promises.
     pub rolled_back: BTreeSet<usize>,
+    /// The members that have run alone on an old image, so that their data may differ.
+    pub forks: BTreeSet<NodeId>,
+    /// The slots whose nodes have the flags of another owner.
+    pub strangers: BTreeSet<usize>,
+    /// The clusters of these nodes.
+    foreign: BTreeSet<ClusterUid>,
     session_writes: BTreeMap<ClusterUid, u64>,
     marks: Marks,
 }
@@ -129,6 +135,7 @@ impl Judge {
     pub fn forget_directory(&mut self, slot: usize) {
         self.restores.remove(&slot);
         self.rolled_back.remove(&slot);
+        self.strangers.remove(&slot);
     }
 
     /// A node has opened its directory, and has not taken a step yet.
@@ -150,16 +157,20 @@ impl Judge {
     /// The process of `node` has done this with a connection to another machine.
     pub fn tapped(
         &mut self,
-        node: &SimNode,
-        is_etcd: bool,
+        (slot, node): (usize, &SimNode),
+        flags: &Flags,
         deployment: Deployment,
         is_quiet: bool,
         tap: Tap,
     ) {
         let cluster = self.clusters.get_mut(node.cluster());
         let rules = &mut self.replicas.entry(node.replica()).or_default().rules;
-        match self.peer_calls.take(node, cluster, is_etcd, deployment, is_quiet, tap) {
-            Some(Obligation::Claimed { is_planned }) => rules.claimed(node, cluster, is_planned),
+        match self.peer_calls.take(node, cluster, flags, deployment, is_quiet, tap) {
+            Some(Obligation::Claimed { by, .. }) if self.foreign.contains(&by) => {}
+            Some(Obligation::Claimed { .. }) if self.strangers.contains(&slot) => {}
+            Some(Obligation::Claimed { is_planned, .. }) => {
+                rules.claimed(node, cluster, is_planned)
+            }
             Some(Obligation::FoundRival) => rules.found_rival(),
             None => {}
         }
@@ -185,11 +196,19 @@ impl Judge {
 
     /// `now` is the time of the fastest clock.
     pub fn check_step(&mut self, now: Nanos, step: &Step<'_>) -> Verdict {
+        let node = step.node;
+        if step.kind == StepKind::Tick {
+            self.check_equality(step.slot, node)?;
+        }
         if self.rolled_back.contains(&step.slot) {
             return Ok(());
         }
+        if self.strangers.contains(&step.slot) && !node.cluster().is_none() {
+            self.foreign.insert(node.cluster());
+        } else if self.foreign.contains(&node.cluster()) {
+            return broken("clusters-never-mix", "it belongs to another owner's cluster".into());
+        }
 
-        let node = step.node;
         let cluster = self.clusters.get_mut(node.cluster());
         cluster.observe(now, node);
         let replica = self.replicas.entry(step.replica).or_default();
@@ -226,6 +245,22 @@ impl Judge {
                     pending.ban = ban;
                 }
             }
+        }
+        Ok(())
+    }
+
+    /// Replicas that serve together are equal at one index, and no node reports otherwise.
+    fn check_equality(&mut self, slot: usize, node: &SimNode) -> Verdict {
+        let is_old_image = self.rolled_back.contains(&slot);
+        if node.is_ready() && (!is_old_image || node.raft().membership().voter_count() > 1) {
+            self.clusters
+                .get_mut(node.cluster())
+                .check_revision(node.applied(), node.last_seq())?;
+        }
+
+        let differing = node.differing_members();
+        if !is_old_image && differing.iter().any(|it| !self.forks.contains(&NodeId(*it))) {
+            return broken("differences-are-real", format!("it reports the nodes {differing:?}"));
         }
         Ok(())
     }

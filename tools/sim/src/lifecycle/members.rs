@@ -2,6 +2,7 @@
 
 use super::Tools;
 use super::site::Site;
+use super::world::Intent;
 use crate::hooks::Verdict;
 use beachdb_base::{Member, MemberRole, NodeId};
 use beachdb_etcd::messages::{
@@ -9,6 +10,7 @@ use beachdb_etcd::messages::{
 };
 use beachdb_node::NodeState;
 use beachdb_proto::AdminRequest;
+use std::collections::BTreeMap;
 
 pub const FOUNDER_LOST: &str = "operator: lost a member during the founding";
 pub const ADDED: &str = "operator: added a member with beachctl";
@@ -19,8 +21,19 @@ pub const RETURNED: &str = "operator: added a removed replica again";
 pub const MOVED: &str = "operator: moved one member";
 pub const MOVED_ALL: &str = "operator: moved all members";
 pub const RENUMBERED: &str = "operator: added a member of etcd under another number";
-pub const MARKS: [&str; 9] =
-    [RENUMBERED, FOUNDER_LOST, ADDED, PLANNED, REMOVED, REMOVED_DOWN, RETURNED, MOVED, MOVED_ALL];
+pub const ROTATED: &str = "operator: gave the members each other's addresses";
+pub const MARKS: [&str; 10] = [
+    ROTATED,
+    RENUMBERED,
+    FOUNDER_LOST,
+    ADDED,
+    PLANNED,
+    REMOVED,
+    REMOVED_DOWN,
+    RETURNED,
+    MOVED,
+    MOVED_ALL,
+];
 
 pub fn found(site: &mut Site, tools: Tools, voters: usize, one_dies: bool) -> Verdict {
     let voters = voters.clamp(1, site.world.machines.len());
@@ -134,6 +147,37 @@ pub fn readdress(site: &mut Site, all: bool) -> Verdict {
     })
 }
 
+/// Each member starts on the machine of the next one, and later returns to its own.
+pub fn rotate(site: &mut Site) -> Verdict {
+    if site.members.len() < 2 {
+        return grow(site);
+    }
+    let mut slots = site.members.clone();
+    for _ in 0..2 {
+        for slot in &slots {
+            site.stop(*slot);
+        }
+        for pair in slots.windows(2) {
+            site.world.swap_disks(pair[0], pair[1]);
+        }
+
+        let place = |slot: &usize| (site.machine(*slot).flags.home, site.address(*slot));
+        let list: BTreeMap<usize, String> = slots.iter().map(place).collect();
+        for slot in &slots {
+            site.set_flags(*slot, Intent::Found, &[]);
+            site.world.machines[*slot].flags.list.clone_from(&list);
+            site.start_again(*slot)?;
+        }
+        site.wait("addresses-are-published", |site| {
+            site.members.iter().all(|slot| knows_addresses(site, *slot))
+        })?;
+        site.settle()?;
+        slots.reverse();
+    }
+    site.marks.add(ROTATED, 1);
+    Ok(())
+}
+
 fn knows_addresses(site: &Site, slot: usize) -> bool {
     let Some(node) = site.node(slot) else { return false };
     let address_of = |number: NodeId| {
@@ -151,6 +195,10 @@ pub const fn number_of(slot: usize) -> NodeId {
 
 /// Makes a voter of the node that runs in this slot.
 pub fn add(site: &mut Site, slot: usize) -> Verdict {
+    if has_outdated_list(site, slot) {
+        site.stop(slot);
+        site.start_joining(slot)?;
+    }
     if site.tools != Tools::Kubeadm {
         site.marks.add(ADDED, 1);
         return add_with_beachctl(site, slot, number_of(slot));
@@ -171,6 +219,14 @@ pub fn add(site: &mut Site, slot: usize) -> Verdict {
         }
         Ok(None)
     })
+}
+
+/// Whether the flags list other nodes, of which none is a member. The node then refuses to join.
+fn has_outdated_list(site: &Site, slot: usize) -> bool {
+    let list = &site.machine(slot).flags.list;
+    let mut others = list.iter().filter(|(listed, _)| **listed != slot).peekable();
+    others.peek().is_some()
+        && others.all(|(other, at)| !site.members.contains(other) || site.address(*other) != *at)
 }
 
 fn add_with_beachctl(site: &mut Site, slot: usize, node: NodeId) -> Verdict {

@@ -49,17 +49,6 @@ fn disk_faults(site: &Site) -> u64 {
     site.world.struck("eio") + site.world.struck("disk-full")
 }
 
-/// Whether a member that had moved has founded a cluster under the number of its new address. N12
-/// does not cover it, so only the operator stops it.
-fn serves_under_new_number(site: &Site, slot: usize) -> bool {
-    let Some(node) = site.node(slot).filter(|node| node.state() == NodeState::Serving) else {
-        return false;
-    };
-    let others = site.members.iter().filter(|other| **other != slot);
-    let mut lists = others.map(|other| site.node(*other).map(|it| it.raft().membership()));
-    lists.all(|members| members.is_some_and(|it| it.member(node.replica().node).is_none()))
-}
-
 /// Waits until the old members have reached a wiped first member, and prepares its replacement.
 fn resolve_claim(site: &mut Site, slot: usize, remedy: Remedy) -> Verdict {
     let earlier_faults = disk_faults(site);
@@ -68,10 +57,10 @@ fn resolve_claim(site: &mut Site, slot: usize, remedy: Remedy) -> Verdict {
     site.wait("wiped-member-is-claimed", |site| {
         let has_yielded =
             matches!(site.state(slot), Some(NodeState::Joining | NodeState::Conflict));
-        site.world.is_idle(slot) && has_yielded || serves_under_new_number(site, slot)
+        site.world.is_idle(slot) && has_yielded
     })?;
     let before = site.state(slot);
-    if disk_faults(site) > earlier_faults || before == Some(NodeState::Serving) {
+    if disk_faults(site) > earlier_faults {
         site.erase(slot);
         return site.start_joining(slot);
     }

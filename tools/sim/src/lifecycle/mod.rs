@@ -10,7 +10,8 @@
 //! | `wire` | The clients' side of frames, HTTP/2, and TLS |
 //! | `tasks` | The tasks, and the schedule that a seed draws |
 //! | `site`, `commands` | What the operator can do: start, stop, wait, and send commands |
-//! | `members`, `mistakes`, `backups`, `restores`, `seeds`, `disks`, `crowds` | The tasks' steps |
+//! | `members`, `mistakes`, `backups`, `restores`, `seeds` | The steps of the tasks |
+//! | `disks`, `crowds`, `strangers` | The steps of the tasks in which something goes wrong |
 //! | `wall_clock` | The time of day that restores and recoveries read |
 //! | `clients`, `memory`, `calls` | Clients that keep their sessions, leases, and revisions |
 //! | `timeline` | The model of one cluster, and the rules for its entries and replies |
@@ -19,7 +20,7 @@
 //! | `changes` | The rules for promotions and removals |
 //! | `judge` | Passes each step of a node to these rules |
 //!
-//! Each task ends before the next one begins. No machine ever gets the address of another one.
+//! Each task ends before the next one begins.
 
 mod backups;
 mod calls;
@@ -38,6 +39,7 @@ mod restores;
 mod seeds;
 mod site;
 mod states;
+mod strangers;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -47,7 +49,7 @@ mod wire;
 mod world;
 
 pub(crate) use tasks::add_tasks;
-pub use tasks::{Crowd, Remedy, Restore, Task, Tools};
+pub use tasks::{Crowd, Encounter, Remedy, Restore, Task, Tools};
 
 use super::faults::TimedFault;
 use super::film::Reel;
@@ -60,7 +62,10 @@ use site::Site;
 use world::World;
 
 /// The planted bugs that only the operator's world can show.
-pub const BUGS: [Bug; 19] = [
+pub const BUGS: [Bug; 22] = [
+    Bug::JoinsAnyCluster,
+    Bug::BelievesForeignClaims,
+    Bug::OldImageFollows,
     Bug::IgnoresClaims,
     Bug::OneNoticeRemoves,
     Bug::RestoredServesAlone,
@@ -112,6 +117,7 @@ pub fn run(
         &seeds::MARKS,
         &disks::MARKS,
         &crowds::MARKS,
+        &strangers::MARKS,
     ]
     .concat()
     {
@@ -146,6 +152,8 @@ fn operate(site: &mut Site) -> Verdict {
             Task::RollBack => disks::roll_back(site)?,
             Task::CutLog => disks::cut_log(site)?,
             Task::Meet(crowd) => crowds::meet(site, crowd)?,
+            Task::Rotate => members::rotate(site)?,
+            Task::Reuse(encounter) => strangers::reuse(site, encounter)?,
         }
         site.settle()?;
         disks::take_images(site);

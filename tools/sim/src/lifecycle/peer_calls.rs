@@ -4,10 +4,12 @@
 //! TLS the observer cannot read the frames, so those runs check only the permissions.
 
 use super::clusters::Cluster;
-use super::world::Deployment;
+use super::world::{Deployment, Flags};
 use crate::hooks::SimNode;
 use crate::sockets::{Tap, host_at};
-use beachdb_base::{ClusterUid, ReplicaId};
+use beachdb_base::hash::key_hash;
+use beachdb_base::{ClusterUid, LogIndex, ReplicaId};
+use beachdb_node::internal::handshake::Remarks;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, PeerFrame};
 use bytes::Bytes;
@@ -21,7 +23,7 @@ const INVITATION: u64 = 1 << 47;
 /// Why a node must not serve.
 pub enum Obligation {
     /// A different cluster has called it as a member, or as a planned one.
-    Claimed { is_planned: bool },
+    Claimed { by: ClusterUid, is_planned: bool },
     /// Its inquiry has reached a restored cluster that serves without it.
     FoundRival,
 }
@@ -31,6 +33,7 @@ struct Inquiry {
     asker: ReplicaId,
     address: String,
     cluster_name: String,
+    source: Option<(ClusterUid, LogIndex)>,
     has_reached_rival: bool,
 }
 
@@ -70,7 +73,7 @@ impl PeerCalls {
         &mut self,
         node: &SimNode,
         cluster: &Cluster,
-        is_etcd: bool,
+        flags: &Flags,
         deployment: Deployment,
         is_quiet: bool,
         tap: Tap,
@@ -82,7 +85,7 @@ impl PeerCalls {
             }
             Tap::Answered { id, request } => {
                 self.answered(node, cluster, id);
-                claim_in(&request, node, is_etcd)
+                claim_in(&request, node, flags)
             }
             Tap::Closed { id, answer } => {
                 let inquiry = self.inquiries.remove(&id)?;
@@ -99,6 +102,7 @@ impl PeerCalls {
                 asker: node.replica(),
                 address: node.config().peer_address.clone(),
                 cluster_name: node.identity().cluster_id.clone(),
+                source: cluster.source(),
                 has_reached_rival: false,
             };
             self.inquiries.insert(id, inquiry);
@@ -117,11 +121,13 @@ impl PeerCalls {
         let Some(inquiry) = self.inquiries.get_mut(&id).filter(|_| !node.is_blank()) else {
             return;
         };
-        self.answered.insert(inquiry.asker);
+        if cluster.is_related() {
+            self.answered.insert(inquiry.asker);
+        }
 
         let members = node.raft().membership();
         inquiry.has_reached_rival = node.is_ready()
-            && !cluster.was_founded_empty()
+            && cluster.source() == inquiry.source
             && node.identity().cluster_id == inquiry.cluster_name
             && members.replica(node.replica()).is_some()
             && members.member(inquiry.asker.node).is_none()
@@ -130,13 +136,17 @@ impl PeerCalls {
 }
 
 /// The claim in the first bytes that a node has read. Under etcd's flags, a blank node takes any
-/// number as its own.
-fn claim_in(request: &[u8], node: &SimNode, is_etcd: bool) -> Option<Obligation> {
+/// number as its own, and any other node takes the number that comes with its name.
+fn claim_in(request: &[u8], node: &SimNode, flags: &Flags) -> Option<Obligation> {
+    let (is_etcd, name) = (flags.is_etcd, flags.member_name());
     let Ok(PeerFrame::Hello(hello)) = peer::decode(first_frame(request)?) else { return None };
     let is_planned = hello.features & INVITATION != 0;
-    let is_meant = is_planned || is_etcd && node.is_blank() || hello.wanted == node.replica().node;
+    let is_named = Remarks::parse(&hello.software).name == Some(key_hash(name.as_bytes()));
+    let is_meant = is_planned
+        || is_etcd && (node.is_blank() || is_named)
+        || hello.wanted == node.replica().node;
     let is_claim = hello.features & (CLAIM | UNPROVEN) == CLAIM
         && hello.cluster == node.identity().cluster_id
         && hello.cluster_uid != node.cluster();
-    (is_claim && is_meant).then_some(Obligation::Claimed { is_planned })
+    (is_claim && is_meant).then_some(Obligation::Claimed { by: hello.cluster_uid, is_planned })
 }

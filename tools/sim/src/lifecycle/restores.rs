@@ -52,7 +52,7 @@ const LONGEST_WAIT_MS: u64 = 4_000;
 /// The environment of an offline command.
 fn command_env(site: &mut Site, slot: usize, behind_ms: u64) -> Env {
     Env {
-        clock: site.wall_clock.of_command(site.world.now(), behind_ms),
+        clock: site.world.wall_clock.of_command(site.world.now(), behind_ms),
         disk: Arc::new(site.machine(slot).disk.clone()),
         ..sim::env(site.random.next_u64()).0
     }
@@ -155,7 +155,7 @@ fn restore_without_list(site: &mut Site, backup: usize) -> Verdict {
 }
 
 /// Restores a backup on a machine, and starts its node with this list of members.
-fn restore_node(
+pub fn restore_node(
     site: &mut Site,
     slot: usize,
     backup: usize,

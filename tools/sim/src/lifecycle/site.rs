@@ -6,8 +6,7 @@
 use super::backups::Backup;
 use super::disks::Image;
 use super::judge::Judge;
-use super::wall_clock::WallClock;
-use super::world::{DEFAULT_NAME, Intent, Machine, World};
+use super::world::{DEFAULT_NAME, Intent, Machine, Owner, World};
 use super::{Task, Tools, broken};
 use crate::ending::LIVENESS_TIMEOUTS;
 use crate::hooks::{Marks, SimNode, Verdict, Violation};
@@ -30,7 +29,6 @@ const POLL_MS: u64 = 20;
 pub struct Site {
     pub world: World,
     pub random: SimRandom,
-    pub wall_clock: WallClock,
     pub marks: Marks,
     pub tools: Tools,
     /// The cluster that the operator maintains.
@@ -52,7 +50,6 @@ impl Site {
         Self {
             random: world.random.fork(),
             world,
-            wall_clock: WallClock::default(),
             marks: Marks::default(),
             tools: Tools::Native,
             cluster: ClusterUid::NONE,
@@ -122,6 +119,7 @@ impl Site {
         let flags = &mut self.world.machines[slot].flags;
         flags.is_etcd = self.tools == Tools::Kubeadm;
         flags.cluster_name = self.cluster_name;
+        flags.owner = Owner::Production;
         flags.intent = intent;
         flags.list = list;
     }
@@ -152,6 +150,11 @@ impl Site {
     /// Sends SIGTERM to a node that serves. Returns whether it stopped in good order.
     pub fn terminate(&mut self, slot: usize) -> Verdict<bool> {
         self.wait("members-serve", |site| site.is_settled(slot))?;
+        self.shut_down(slot)
+    }
+
+    /// The same for a node in any state.
+    pub fn shut_down(&mut self, slot: usize) -> Verdict<bool> {
         self.world.machines[slot].is_supervised = false;
         self.world.terminate(slot);
         self.wait("node-stops", |site| !site.machine(slot).is_up())?;

@@ -66,6 +66,20 @@ pub enum Crowd {
     Stalling,
 }
 
+/// Where an unrelated cluster with the same name meets the operator's one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Encounter {
+    /// It has planned a member at the address of the operator's next member.
+    PlannedMember,
+    /// It was retired, and one of its machines boots after a new node has got another one's address.
+    RetiredMachine,
+    /// Its only node gets the address of a stopped member.
+    DeadMember,
+    /// The same, and the operator restores a backup on another member.
+    Restore,
+}
+
 /// One piece of work. The operator skips or adapts a task that the cluster's size does not allow.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
@@ -97,6 +111,10 @@ pub enum Task {
     CutLog,
     /// Let a crowd meet one member.
     Meet(Crowd),
+    /// Give the members each other's addresses.
+    Rotate,
+    /// Reuse an address in an unrelated cluster.
+    Reuse(Encounter),
 }
 
 /// Adds the tasks to a schedule, and removes the faults that would change data or members.
@@ -151,7 +169,7 @@ fn draw_wipe(random: &mut SimRandom) -> Task {
 }
 
 fn draw(random: &mut SimRandom) -> Task {
-    match random.below(25) {
+    match random.below(31) {
         0..=1 => Task::Grow,
         2..=4 => Task::Shrink { is_down: random.chance(1, 2), returns: random.chance(1, 3) },
         5..=6 => Task::Move { all: random.chance(1, 2) },
@@ -180,6 +198,11 @@ fn draw(random: &mut SimRandom) -> Task {
             let crowds =
                 [Crowd::Silent, Crowd::Pipelining, Crowd::Writing, Crowd::Deaf, Crowd::Stalling];
             Task::Meet(pick(random, &crowds))
+        }
+        24 => Task::Rotate,
+        25..=29 => {
+            use Encounter::*;
+            Task::Reuse(pick(random, &[PlannedMember, RetiredMachine, DeadMember, Restore]))
         }
         _ => Task::Recover,
     }

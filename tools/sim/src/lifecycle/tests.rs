@@ -42,6 +42,40 @@ fn addresses_change() {
     }
 }
 
+/// Guarantee: N3
+#[test]
+fn addresses_rotate() {
+    for tools in BOTH_TOOLS {
+        check(&[found(tools), Task::Rotate], &[members::ROTATED]);
+    }
+}
+
+/// Guarantee: N12
+#[test]
+fn claim_stops_a_first_member_that_has_moved() {
+    let wipe = Task::Wipe { is_cut_off: true, remedy: Remedy::Rejoin };
+    let alone = Task::Found { tools: Tools::Kubeadm, voters: 1, one_dies: false };
+    check(&[alone, Task::Move { all: true }, Task::Grow, Task::Grow, wipe], &[mistakes::CONFLICT]);
+}
+
+/// Guarantee: N5
+#[test]
+fn new_member_joins_the_cluster_of_its_list() {
+    for tools in BOTH_TOOLS {
+        check(&[found(tools), Task::Reuse(Encounter::PlannedMember)], &[strangers::PLANNED]);
+    }
+}
+
+/// Guarantee: N17
+#[test]
+fn strangers_stop_nobody() {
+    let tasks = [Encounter::RetiredMachine, Encounter::DeadMember, Encounter::Restore];
+    check(
+        &[&[found(Tools::Kubeadm)], &tasks.map(Task::Reuse)[..]].concat(),
+        &[strangers::RETIRED, strangers::DEAD, strangers::RESTORED],
+    );
+}
+
 /// Guarantee: N4
 #[test]
 fn wiped_first_member_waits() {
@@ -137,16 +171,6 @@ fn recovery_renumbers_a_key_of_etcds_api() {
 }
 
 #[test]
-fn claim_for_another_number_spares_a_founder() {
-    check_seed(10_424);
-}
-
-#[test]
-fn operator_stops_a_moved_first_member_that_has_founded() {
-    check_seed(10_695);
-}
-
-#[test]
 fn watch_works_after_a_cut_has_taken_the_whole_log() {
     check_seed(11_128);
 }
@@ -156,7 +180,7 @@ fn old_cluster_that_lists_the_address_is_no_rival() {
     check_seed(10_509);
 }
 
-/// Guarantee: N13
+/// Guarantee: C9, N13
 #[test]
 fn old_disk_image_removes_nobody() {
     check(&[found(Tools::Kubeadm), Task::RollBack], &[disks::ROLLED_BACK_ALONE]);

@@ -6,7 +6,7 @@
 //! Invariant: a swarm with the same `--begin` and `--minutes` would make the same run.
 
 use crate::faults::{Fault, TimedFault};
-use crate::lifecycle::{Crowd, Task};
+use crate::lifecycle::{Crowd, Encounter, Task};
 use crate::shape::{Begin, RunOptions};
 use crate::swarm::{begin_of, nodes_of};
 use crate::world::{plan_of, shape_of};
@@ -43,7 +43,8 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
     };
     let election_ms = 2 * shape.election_timeout_ns / 1_000_000;
 
-    let meets = |crowd: Crowd| count(&|it| *it == Fault::Task(Task::Meet(crowd))) >= 1;
+    let has = |task: Task| count(&|it| *it == Fault::Task(task)) >= 1;
+    let meets = |crowd: Crowd| has(Task::Meet(crowd));
 
     let is_suited = match bug {
         Bug::BeginByRecovered => true,
@@ -52,6 +53,7 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
         Bug::DamageIsCut => count(&|it| matches!(it, Fault::BitRot { kind: 0, .. })) >= 2,
         Bug::FormsBesideOthers => count(&|it| matches!(it, Fault::Wipe { slot: 0, .. })) >= 1,
         Bug::FullReadEmptiesSocket => return meets(Crowd::Pipelining),
+        Bug::JoinsAnyCluster => return has(Task::Reuse(Encounter::PlannedMember)),
         Bug::KeepsLogForNobody => shape.log_tail_entries <= 10 && shape.memtable_bytes <= 32 << 10,
         Bug::LeaseAfterTransfer => {
             shape.lease && count(&|it| matches!(it, Fault::Transfer { .. })) >= 4

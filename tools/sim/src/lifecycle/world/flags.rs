@@ -24,6 +24,15 @@ pub enum Intent {
     Join,
 }
 
+/// Who runs a node. Under etcd's flags, each owner has its own names, and perhaps a token.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Owner {
+    /// The operator whose cluster the tasks maintain.
+    Production,
+    Staging,
+    Retired,
+}
+
 /// The choices that are the same on all machines of a run.
 #[derive(Clone, Copy, Debug)]
 pub struct Deployment {
@@ -31,12 +40,17 @@ pub struct Deployment {
     /// Members know each other by names, and not by IP addresses.
     pub uses_names: bool,
     pub has_batches: bool,
+    /// etcd's flags include `--initial-cluster-token`.
+    pub has_tokens: bool,
 }
 
 /// The settings that differ between the machines.
 #[derive(Clone, Debug)]
 pub struct Flags {
     slot: usize,
+    /// The slot from which the node has its number and its name.
+    pub home: usize,
+    pub owner: Owner,
     deployment: Deployment,
     peer_port: u16,
     pub dir: String,
@@ -52,6 +66,8 @@ impl Flags {
     pub fn new(slot: usize, deployment: Deployment) -> Self {
         Self {
             slot,
+            home: slot,
+            owner: Owner::Production,
             deployment,
             peer_port: FIRST_PEER_PORT,
             dir: "/simulated/data".into(),
@@ -109,13 +125,19 @@ impl Flags {
     /// The list in etcd's form: `NAME=URL` for each member.
     pub fn etcd_list(&self) -> Vec<String> {
         let entry = |(slot, address): (&usize, &String)| {
-            format!("{}={}", member_name(*slot), self.deployment.url_of(address))
+            format!("{}={}", self.name_of(*slot), self.deployment.url_of(address))
         };
         self.list.iter().map(entry).collect()
     }
 
     pub fn member_name(&self) -> String {
-        member_name(self.slot)
+        self.name_of(self.home)
+    }
+
+    /// Clusters with tokens need no names of their own.
+    fn name_of(&self, slot: usize) -> String {
+        let owner = if self.deployment.has_tokens { Owner::Production } else { self.owner };
+        format!("{owner:?}-{}", slot + 1)
     }
 
     fn settings(&self, shape: &Shape) -> Vec<String> {
@@ -127,7 +149,7 @@ impl Flags {
         let mut settings = vec![
             ("data-dir", self.dir.clone()),
             ("cluster-id", self.cluster_name.to_owned()),
-            ("node-id", (self.slot + 1).to_string()),
+            ("node-id", (self.home + 1).to_string()),
             ("listen", self.client_socket().to_string()),
             ("peer-listen", self.peer_socket().to_string()),
             ("advertise-peer", self.peer_address()),
@@ -174,6 +196,9 @@ impl Flags {
         if !self.list.is_empty() {
             settings.push(("initial-cluster", self.etcd_list().join(",")));
         }
+        if self.deployment.has_tokens {
+            settings.push(("initial-cluster-token", format!("{:?}", self.owner)));
+        }
 
         if self.deployment.uses_tls {
             let client = [("cert-file", CERT), ("key-file", KEY), ("trusted-ca-file", CA)];
@@ -183,10 +208,6 @@ impl Flags {
         }
         settings
     }
-}
-
-fn member_name(slot: usize) -> String {
-    format!("control-plane-{}", slot + 1)
 }
 
 impl Deployment {

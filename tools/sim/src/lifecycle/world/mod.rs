@@ -25,12 +25,13 @@ mod system;
 mod witness;
 
 pub use certificates::Certificates;
-pub use flags::{DEFAULT_NAME, Deployment, Intent, MAX_CONNECTIONS};
+pub use flags::{DEFAULT_NAME, Deployment, Flags, Intent, MAX_CONNECTIONS, Owner};
 pub use machine::Machine;
 pub use witness::SharedWitness;
 
 use super::Task;
 use super::clients::LastingClients;
+use super::wall_clock::WallClock;
 use super::wire::Dialer;
 use crate::faults::TimedFault;
 use crate::film::{Film, Reel, Shot};
@@ -44,7 +45,6 @@ use crate::trace::Tracer;
 use beachdb_base::Nanos;
 use beachdb_env::sim::SimRandom;
 use beachdb_env::{Lane, Random};
-use flags::Flags;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use strike::Undo;
@@ -72,6 +72,7 @@ pub struct World {
     /// The operator's tasks that are due.
     pub tasks: VecDeque<Task>,
     pub random: SimRandom,
+    pub wall_clock: WallClock,
     now: Nanos,
     /// See [`WorldView::fastest_clock`](crate::hooks::WorldView::fastest_clock).
     fastest: LocalClock,
@@ -104,6 +105,7 @@ impl World {
             uses_tls: random.chance(1, 6),
             uses_names: random.chance(1, 2),
             has_batches: random.chance(2, 3),
+            has_tokens: options.seed.is_multiple_of(3),
         };
         let settings = sockets::Settings {
             buffer_bytes: pick(&mut random, &[8 << 10, 64 << 10, 256 << 10]),
@@ -128,6 +130,7 @@ impl World {
             dialer,
             tasks: VecDeque::new(),
             random,
+            wall_clock: WallClock::default(),
             now: Nanos::ZERO,
             fastest: LocalClock::new(Nanos::ZERO, Nanos::ZERO, 1_000_000),
             tcp,

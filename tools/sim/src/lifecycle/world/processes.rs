@@ -6,7 +6,7 @@ use super::{Certificates, What, World};
 use crate::excuses;
 use crate::hooks::{Verdict, broken};
 use crate::shape::between;
-use crate::slot::{CrashPlan, FIRST_DAY_MS, LocalClock};
+use crate::slot::{CrashPlan, FIRST_DAY_MS, LocalClock, repair};
 use crate::sockets::Host;
 use beachdb_base::Nanos;
 use beachdb_env::Lane;
@@ -36,6 +36,21 @@ impl World {
     pub fn stop(&mut self, slot: usize, kind: CrashKind) {
         self.machines[slot].is_supervised = false;
         self.crash(slot, CrashPlan { kind, down_ms: 0 });
+    }
+
+    /// Exchanges the disks of two stopped machines, and with them the nodes' numbers and names.
+    pub fn swap_disks(&mut self, one: usize, other: usize) {
+        let [one, other] = self.machines.get_disjoint_mut([one, other]).expect("they differ");
+        std::mem::swap(&mut one.disk, &mut other.disk);
+        std::mem::swap(&mut one.faults, &mut other.faults);
+        std::mem::swap(&mut one.replicas, &mut other.replicas);
+        std::mem::swap(&mut one.flags.dir, &mut other.flags.dir);
+        std::mem::swap(&mut one.flags.home, &mut other.flags.home);
+        for machine in [one, other] {
+            // A timer would mend a full disk on the wrong machine.
+            repair(&machine.disk);
+            machine.faults.is_full = false;
+        }
     }
 
     /// Sends SIGTERM, unless the process is draining already.
@@ -107,6 +122,7 @@ impl World {
             slot,
             host: Host::new(&self.tcp, slot, self.deployment.has_batches),
             clock,
+            wall_clock: self.wall_clock.clone(),
             disk: machine.disk.clone(),
             shape: self.shape.clone(),
             witness: Rc::clone(&self.witness),
@@ -214,7 +230,7 @@ impl World {
         let is_quiet = self.is_calm && !self.tcp.borrow().paths.any_blocked();
         for tap in taps {
             let judge = &mut self.witness.borrow_mut().judge;
-            judge.tapped(node, machine.flags.is_etcd, self.deployment, is_quiet, tap);
+            judge.tapped((slot, node), &machine.flags, self.deployment, is_quiet, tap);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use super::witness::SharedWitness;
 use crate::hooks::StepKind;
+use crate::lifecycle::wall_clock::{NodeClock, WallClock};
 use crate::shape::Shape;
 use crate::sockets::Host;
 use beachdb_base::Nanos;
@@ -22,6 +23,7 @@ pub struct SimSystem {
     pub slot: usize,
     pub host: Host,
     pub clock: SimClock,
+    pub wall_clock: WallClock,
     pub disk: SimDisk,
     pub shape: Shape,
     pub witness: SharedWitness,
@@ -68,7 +70,11 @@ impl System for SimSystem {
     /// No flag allows the tiny files and buffers with which rare things happen all the time.
     fn open_node(&self, mut config: NodeConfig, env: Env) -> Result<Box<dyn Service>, OpenError> {
         self.shape.shrink(&mut config);
-        let node = Node::open(config, env)?;
+        let of_start = self.wall_clock.of_command(self.witness.borrow().now, 0);
+        let clock = NodeClock::new(env.clock, of_start);
+        let node = Node::open(config, Env { clock: clock.clone(), ..env })?;
+        clock.end_start();
+
         self.witness.borrow_mut().opened(self.slot, &node);
         Ok(Box::new(ObservedNode { node, slot: self.slot, witness: Rc::clone(&self.witness) }))
     }
