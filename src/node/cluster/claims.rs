@@ -27,7 +27,7 @@ use crate::replica::Replica;
 use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
-use beachdb_base::{LogIndex, Membership, Nanos, NodeId};
+use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
 
 /// The shortest time between two warnings.
 const WARNING_NS: u64 = 60_000_000_000;
@@ -78,6 +78,17 @@ impl Claims {
             self.next_warning = cx.now.plus(WARNING_NS);
             warn_of(claim);
         }
+    }
+}
+
+/// Another node leads the cluster in which this node is the only voter. Either may have old data.
+pub(crate) fn second_leader(cx: &Context, rivals: &mut Rivals, from: ReplicaId) {
+    let Some(facts) = cx.replica.peers().linked().get(&from.node) else { return };
+    if rivals.note(cx.now, &facts.peer_address, facts.cluster) {
+        log::error!(
+            "cluster: another node leads this cluster too, one of the two runs on an old copy of \
+             its data node={from}"
+        );
     }
 }
 

@@ -112,6 +112,11 @@ impl Inquiry {
         Ok(Self { old, ..Self::default() })
     }
 
+    /// The members of the backup that this node has restored.
+    pub fn source(&self) -> &[(u64, u64)] {
+        &self.old.source
+    }
+
     pub const fn asks_anybody(&self) -> bool {
         !self.old.absent.is_empty()
     }
@@ -126,7 +131,7 @@ impl Inquiry {
             address: replica.config().peer_address.clone(),
             serving_uid: serves.then_some(replica.cluster_uid().0),
         };
-        Survey { found: None, asker: Some(asker), source: self.old.source.clone() }
+        Survey { asker: Some(asker), source: self.old.source.clone(), ..Survey::default() }
     }
 
     /// Takes the answer of the node at the `address` of the old `member`.

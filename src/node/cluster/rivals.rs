@@ -1,9 +1,9 @@
 //! [`Rivals`]: the nodes of other clusters that clients may take for this one.
 //!
-//! A rival has the same cluster name. It has claimed this node, or an [inquiry](super::inquiry) has
-//! shown that it serves the same data. The list is only reported, and never stops a node.
+//! A rival has the same cluster name. It has claimed this node, leads beside the only voter, or serves
+//! the same data according to an [inquiry](super::inquiry). The list is only reported, and never stops a node.
 //!
-//! Invariant: an entry ends with its cause, because both sources repeat themselves.
+//! Invariant: an entry ends with its cause, because all of these signs repeat themselves.
 
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{ClusterUid, Nanos};

@@ -9,9 +9,11 @@
 //!
 //! Invariant: a question never stops a node that serves.
 
-use super::{Cluster, inquiry};
+use super::Cluster;
+use super::inquiry::{self, Inquiry};
 use crate::NodeState;
-use crate::replica::{Phase, Replica, descent};
+use crate::replica::descent::{self, Kinship};
+use crate::replica::{Phase, Replica};
 use crate::requests::context::Context;
 use beachdb_base::{ClusterUid, Member, NodeId, ReplicaId};
 use beachdb_proto::internal::{Asker, Survey, SurveyReply};
@@ -28,14 +30,29 @@ enum Relation {
     Unknown,
 }
 
-fn relation(replica: &Replica, source: &[(u64, u64)]) -> Relation {
-    let source: Vec<ReplicaId> = source
+fn replicas(members: &[(u64, u64)]) -> Vec<ReplicaId> {
+    members
         .iter()
         .map(|&(node, incarnation)| ReplicaId { node: NodeId(node), incarnation })
-        .collect();
+        .collect()
+}
+
+fn relation(
+    replica: &Replica,
+    inquiry: &Inquiry,
+    survey: &Survey,
+    has_other_token: bool,
+) -> Relation {
+    // The mark names one member, which the other backup may lack. So the restored node also
+    // compares all members of its own backup.
+    let source = replicas(&survey.source);
+    let kinship = descent::of_cluster(replica.cluster_uid(), &source)
+        .max(descent::of_members(&replicas(inquiry.source()), &source));
+    let needed = if has_other_token { Kinship::ByReplica } else { Kinship::ByNumber };
+
     if source.is_empty() {
         Relation::Unknown
-    } else if descent::descends_from(replica.cluster_uid(), &source) {
+    } else if kinship >= needed {
         Relation::Descendant
     } else if source.iter().any(|it| replica.raft().membership().replica(*it).is_some()) {
         Relation::Source
@@ -45,9 +62,14 @@ fn relation(replica: &Replica, source: &[(u64, u64)]) -> Relation {
 }
 
 /// The node's part of the reply.
-pub(crate) fn answer(cx: &mut Context, cluster: &mut Cluster, survey: &Survey) -> SurveyReply {
+pub(crate) fn answer(
+    cx: &mut Context,
+    cluster: &mut Cluster,
+    survey: &Survey,
+    has_other_token: bool,
+) -> SurveyReply {
     // This comes first, because a node that inquires itself may yield to the asker.
-    let relation = relation(&cx.replica, &survey.source);
+    let relation = relation(&cx.replica, &cluster.inquiry, survey, has_other_token);
     let is_rival = survey.asker.as_ref().map(|asker| is_rival(cx, asker, relation));
     let is_related = matches!(relation, Relation::Source | Relation::Descendant);
 

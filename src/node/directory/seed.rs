@@ -180,7 +180,7 @@ impl Node<RaftLog, EngineMachine> {
         founding: &Founding,
         env: &Env,
     ) -> Result<(), String> {
-        let state = self.survey(now, &Survey::default());
+        let state = self.survey(now, &Survey::default(), false);
         if !state.is_free || state.is_listening {
             return Err("this node belongs to a cluster, has just started, or lacks --join".into());
         }

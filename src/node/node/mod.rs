@@ -121,12 +121,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cluster.listed = Listed::new(addresses);
     }
 
-    /// Reports that the handshake has refused a cluster that no listed node is known to belong to.
-    #[doc(hidden)]
-    pub const fn refused_unlisted(&mut self) {
-        self.router.cluster.listed.ask_again();
-    }
-
     /// Why the node has asked for this [`Action::Introduce`](crate::Action::Introduce).
     #[doc(hidden)]
     #[must_use]
@@ -176,7 +170,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             is_blank: replica.is_blank(),
             list: self.list_check(),
             listed,
-            listed_clusters: self.router.cluster.listed.clusters(replica),
+            listed_clusters: self.router.cluster.listed.clusters(),
             members: raft.membership().members().map(|member| member.replica).collect(),
             committed,
             is_new: replica.lifecycle().has_founded_recently(now),
@@ -235,11 +229,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cluster.formation.is_seed_due(&self.router.cx)
     }
 
-    /// The reply to SURVEY, without the driver's settings.
+    /// The reply to SURVEY, without the driver's settings. The asker `has_other_token` if both nodes
+    /// have one, and these differ.
     #[doc(hidden)]
-    pub fn survey(&mut self, now: Nanos, question: &Survey) -> SurveyReply {
+    pub fn survey(&mut self, now: Nanos, question: &Survey, has_other_token: bool) -> SurveyReply {
         self.router.cx.now = now;
-        survey::answer(&mut self.router.cx, &mut self.router.cluster, question)
+        survey::answer(&mut self.router.cx, &mut self.router.cluster, question, has_other_token)
     }
 
     /// The advice for a node that requires logins, although no admin exists.

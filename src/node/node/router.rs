@@ -2,7 +2,7 @@
 
 use super::{commands, lost_directory};
 use crate::cluster::health::Health;
-use crate::cluster::{Cluster, inquiry, listed};
+use crate::cluster::{Cluster, claims, inquiry, listed};
 use crate::internal::Output;
 use crate::replica::BoxedParts;
 use crate::replica::Stored;
@@ -343,7 +343,7 @@ impl Router {
             && raft.leader() != Some(from)
             && cx.replica.alone_since().is_some()
         {
-            return;
+            return claims::second_leader(cx, &mut self.cluster.rivals, from);
         }
 
         let mut leaders_commit = None;

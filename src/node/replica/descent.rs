@@ -4,7 +4,8 @@
 //! other 40 bits are random. Every member of the new cluster knows the uid, so descent needs no
 //! further record. A backup lacks the uid of its cluster, but it has the members.
 //!
-//! An incarnation is random, so an unrelated cluster has a matching mark only by chance.
+//! An incarnation is random, so an unrelated cluster has a matching mark only by chance. A snapshot of
+//! etcd has only numbers, which follow from addresses. Such a match is [weak](Kinship::ByNumber).
 
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ClusterUid, ReplicaId};
@@ -27,13 +28,41 @@ pub fn descendant(random: ClusterUid, source: impl IntoIterator<Item = ReplicaId
     }
 }
 
+/// How strong the evidence is that two sets of data come from the same cluster.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Kinship {
+    /// There is none.
+    None,
+    /// Both had a member with the same number, and one of them lacks its incarnation.
+    ByNumber,
+    /// Both had the same replica.
+    ByReplica,
+}
+
+/// `has` tests whether the other data had a replica.
+fn kinship(members: &[ReplicaId], has: impl Fn(ReplicaId) -> bool) -> Kinship {
+    let of_member = |member: &ReplicaId| {
+        if has(ReplicaId { incarnation: UNKNOWN_INCARNATION, ..*member }) {
+            Kinship::ByNumber
+        } else if has(*member) {
+            Kinship::ByReplica
+        } else {
+            Kinship::None
+        }
+    };
+    members.iter().map(of_member).max().unwrap_or(Kinship::None)
+}
+
 /// Whether the cluster `uid` was made from data that had one of these members.
 #[must_use]
-pub fn descends_from(uid: ClusterUid, members: &[ReplicaId]) -> bool {
-    let has_mark = |replica: ReplicaId| mark(replica) == uid.0 & MARK_BITS;
-    members
-        .iter()
-        .any(|it| has_mark(*it) || has_mark(ReplicaId { incarnation: UNKNOWN_INCARNATION, ..*it }))
+pub fn of_cluster(uid: ClusterUid, members: &[ReplicaId]) -> Kinship {
+    kinship(members, |replica| mark(replica) == uid.0 & MARK_BITS)
+}
+
+/// Whether two lists of members come from the same cluster.
+#[must_use]
+pub fn of_members(one: &[ReplicaId], other: &[ReplicaId]) -> Kinship {
+    kinship(one, |it| other.contains(&it)).max(kinship(other, |it| one.contains(&it)))
 }
 
 /// Whether two clusters were made from the same data.
@@ -55,15 +84,18 @@ mod tests {
     fn descent_follows_incarnations_and_not_numbers() {
         let [one, other] = [5, 6].map(|random| descendant(ClusterUid(random), members(77)));
         assert!(one != other && are_siblings(one, other));
-        assert!(descends_from(one, &members(77)) && descends_from(one, &members(77)[..1]));
+        assert_eq!(of_cluster(one, &members(77)[..1]), Kinship::ByReplica);
+        assert_eq!(of_members(&members(77)[1..], &members(77)), Kinship::ByReplica);
 
-        assert!(!descends_from(one, &members(78)));
+        assert_eq!(of_cluster(one, &members(78)), Kinship::None);
+        assert_eq!(of_members(&members(77), &members(78)), Kinship::None);
         assert!(!are_siblings(one, descendant(ClusterUid(5), members(78))));
     }
 
     #[test]
     fn descent_from_a_snapshot_of_etcd_follows_numbers() {
         let restored = descendant(ClusterUid(5), members(UNKNOWN_INCARNATION));
-        assert!(descends_from(restored, &members(77)));
+        assert_eq!(of_cluster(restored, &members(77)), Kinship::ByNumber);
+        assert_eq!(of_members(&members(UNKNOWN_INCARNATION), &members(77)), Kinship::ByNumber);
     }
 }

@@ -33,7 +33,7 @@ pub use expectations::Expectations;
 pub(crate) use expectations::hash_of;
 pub use remarks::Remarks;
 
-use super::descent;
+use super::descent::{self, Kinship};
 use crate::{LOG_FEATURES, NodeState, PeerFacts};
 use beachdb_base::{ClusterUid, LogIndex, Member, MemberRole, NodeId, ReplicaId};
 use beachdb_proto::peer::{Lane, PEER_PROTOCOL_VERSION, PeerHello, PeerWelcome};
@@ -149,8 +149,6 @@ pub enum Report {
         /// It has this node's name there.
         is_named: bool,
     },
-    /// The sender may belong to the cluster of a listed node, so the node should ask them.
-    Unlisted,
     /// A leader wants to add the node under this other number.
     Offered(NodeId),
 }
@@ -222,8 +220,8 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
     }
 
     let (call, remarks) = (Call::of(hello), Remarks::parse(&hello.software));
-    if let Err(verdict) = check_expectations(me, node, hello, remarks) {
-        return verdict;
+    if let Err(error) = check_expectations(me, node, hello, call, remarks) {
+        return Verdict { report: None, answer: Err(error) };
     }
 
     // A foreign caller is neither a rival, nor a reason to stop or to wait.
@@ -241,8 +239,8 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
 /// Settings may change with a restore, so the same data outweighs them.
 fn is_foreign(me: &Me, node: &Receiver, hello: &PeerHello, remarks: Remarks) -> bool {
     let uid = hello.cluster_uid;
-    let is_related =
-        descent::are_siblings(uid, me.cluster_uid) || descent::descends_from(uid, &node.members);
+    let is_related = descent::are_siblings(uid, me.cluster_uid)
+        || descent::of_cluster(uid, &node.members) == Kinship::ByReplica;
     me.expectations.is_foreign(remarks)
         && !is_related
         && !beachdb_base::planted!(BelievesForeignClaims)
@@ -253,15 +251,15 @@ fn check_expectations(
     me: &Me,
     node: &Receiver,
     hello: &PeerHello,
+    call: Call,
     remarks: Remarks,
-) -> Result<(), Verdict> {
+) -> Result<(), ErrorReply> {
     let (own, expected) = (me.replica.node, &me.expectations);
     let is_free = node.is_blank && me.cluster_uid.is_none();
-    let refusal =
-        |report, message| Err(Verdict { report, answer: refuse(ErrorCode::WrongCluster, message) });
+    let is_foreign = is_foreign(me, node, hello, remarks);
 
     let is_founding = is_free && expected.is_founder() || hello.list != 0;
-    if is_founding && is_foreign(me, node, hello, remarks) {
+    if is_founding && is_foreign {
         let differing = if expected.has_other_token(remarks.token) {
             "the connecting node has another --initial-cluster-token"
         } else {
@@ -269,15 +267,18 @@ fn check_expectations(
         };
         let advice = "correct that flag or the address. A node that joins a running cluster needs \
                       --initial-cluster-state existing";
-        return refusal(None, format!("node {own} is in another cluster: {differing}; {advice}"));
+        let message = format!("node {own} is in another cluster: {differing}; {advice}");
+        return refuse(ErrorCode::WrongCluster, message);
     }
 
-    // A blank caller can only form a cluster, which needs equal lists.
+    // A blank caller can only form a cluster, which needs equal lists. A claim adds no member, and
+    // the members that were added later must be able to keep this node from a second founding.
+    let is_claim = matches!(call, Call::Claim | Call::UnprovenClaim) && !is_foreign;
     let is_listed = expected.others().is_empty()
         || expected.lists(&hello.peer_address)
         || node.listed_clusters.contains(&hello.cluster_uid)
         || beachdb_base::planted!(JoinsAnyCluster);
-    if is_free && !hello.blank && !is_listed {
+    if is_free && !hello.blank && !is_claim && !is_listed {
         let message = format!(
             "node {own} joins only the cluster of a node in its --initial-cluster, and none of \
              these has answered as a member of the connecting node's cluster: {}. If it belongs in \
@@ -285,7 +286,7 @@ fn check_expectations(
             expected.others()[..expected.others().len().min(5)].join(", "),
             hello.peer_address
         );
-        return refusal(Some(Report::Unlisted), message);
+        return refuse(ErrorCode::WrongCluster, message);
     }
     Ok(())
 }

@@ -20,6 +20,9 @@ pub struct Survey {
     /// The members that the sender's data had, each with its incarnation.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub source: Vec<(u64, u64)>,
+    /// The hash of the sender's `--initial-cluster-token`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

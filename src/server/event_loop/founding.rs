@@ -14,8 +14,9 @@ pub(super) fn answer_survey(cx: &mut Context, token: usize, survey: Survey) -> R
     let node = cx.service.node_mut();
     let reply = match &survey.found {
         None => {
-            let mut reply = node.survey(cx.now, &survey);
-            reply.token = cx.peers.cluster_token();
+            let expected = cx.peers.expectations();
+            let mut reply = node.survey(cx.now, &survey, expected.has_other_token(survey.token));
+            reply.token = expected.token();
             reply.has_certificate_logins =
                 cx.settings.tls.verifies_clients() && !cx.settings.rules.ignores_names;
             Ok(reply)
@@ -57,7 +58,6 @@ pub(super) fn take_call(
         Report::Claimed { member, is_named } => {
             node.claimed_from(now, address, cluster, member, is_named);
         }
-        Report::Unlisted => node.refused_unlisted(),
         Report::Offered(number) => return take_number(cx, number),
     }
     Ok(())

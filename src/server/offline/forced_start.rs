@@ -16,11 +16,11 @@ use beachdb_client::internal::{SurveyError, survey};
 use beachdb_env::{Disk, Env, IoResult, OpenMode, Random};
 use beachdb_node::internal::Seed;
 use beachdb_node::{NewCluster, RecoverError, Recovery, RecoveryPlan};
+use beachdb_proto::frame::FrameError;
 use beachdb_proto::internal::{Survey, SurveyReply};
-use beachdb_tls::ClientTls;
+use beachdb_tls::{CertificateFault, ClientTls, SessionError};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::io::ErrorKind;
 use std::path::Path;
 
 const MARK: &str = "FORCED";
@@ -110,12 +110,19 @@ fn ask(
     let old = plan.map_or(ClusterUid::NONE, |plan| plan.old_cluster);
     let source = plan.iter().flat_map(|plan| plan.old_members());
     let source = source.map(|replica| (replica.node.0, replica.incarnation)).collect();
-    let question = Survey { source, ..Survey::default() };
+    let question = Survey { source, token: config.expectations().token(), ..Survey::default() };
 
     let mut running = 0;
     for (address, is_voter) in &members {
         let objection = match survey(address, tls, &question) {
-            Err(error) if !may_be_member(&error) => continue,
+            Err(SurveyError::Unreachable(_)) => continue,
+            Err(SurveyError::NoReply(error)) if is_other_program(&error) => {
+                let error = error.to_string();
+                log::warn!(
+                    "start: ignored a program at an old address at={address} error={error:?}"
+                );
+                continue;
+            }
             Err(error) => format!("runs, and may be forcing too ({error})"),
             Ok(reply) if is_unrelated(&reply, old, config) => continue,
             Ok(reply) if reply.has_leader => "has a leader".to_owned(),
@@ -139,16 +146,13 @@ fn ask(
     Ok(())
 }
 
-/// A member that is forcing too is silent or exits, and a version before 0.3.0 refuses the survey.
-/// Any other program answers in another protocol, or with the certificate of another cluster.
-fn may_be_member(error: &SurveyError) -> bool {
-    match error {
-        SurveyError::Unreachable(_) => false,
-        SurveyError::NoReply(error) => {
-            !matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::Other)
-        }
-        SurveyError::Refused(_) => true,
-    }
+/// Whether the answer is in another protocol, or has a certificate from an unknown authority. A
+/// member that is forcing too is silent instead, and one that dislikes this node's certificate
+/// sends an alert.
+fn is_other_program(error: &std::io::Error) -> bool {
+    let Some(cause) = error.get_ref() else { return false };
+    let fault = cause.downcast_ref::<SessionError>().and_then(|it| it.fault);
+    cause.is::<FrameError>() || fault == Some(CertificateFault::Untrusted)
 }
 
 /// Whether a node belongs neither to the `old` cluster, nor to one that was made from its data.

@@ -41,7 +41,7 @@ use beachdb_node::internal::ProbeKind;
 use beachdb_node::internal::handshake::{self, Call, Remarks};
 use beachdb_node::{Event, PeerFacts};
 use beachdb_proto::ErrorReply;
-use beachdb_proto::internal::SurveyReply;
+use beachdb_proto::internal::{Survey, SurveyReply};
 use beachdb_proto::peer::{Lane, PeerHello, PeerWelcome};
 use beachdb_raft::Message;
 use std::collections::VecDeque;
@@ -109,6 +109,9 @@ pub struct Slot {
     pub replica: Option<ReplicaId>,
     /// The peer's description of itself. Only the lane `raft` has one.
     pub facts: Option<PeerFacts>,
+    /// What the HELLO of the present attempt states. Both parts come from the same moment, because a
+    /// claim needs the member's name.
+    statement: (Call, Remarks),
     backoff: Backoff,
     /// It has evidence only on the lane `raft`.
     pub death_watch: DeathWatch,
@@ -133,6 +136,7 @@ impl Default for Slot {
             dial: Dial::Idle,
             replica: None,
             facts: None,
+            statement: (Call::Plain, Remarks::default()),
             backoff: REDIAL,
             death_watch: DeathWatch::default(),
             addresses: VecDeque::new(),
@@ -196,8 +200,6 @@ pub struct Peer {
     reported: Option<(ReplicaId, String)>,
     /// The address in the last HELLO under its node id, from any incarnation.
     last_heard: Option<String>,
-    /// What the node adds to the HELLO of the present attempt on each lane.
-    remarks: [Remarks; 2],
     /// How many connections it has dialed to us.
     pub inbound: usize,
     /// How many times in a row its live connection was displaced from a different address, and when
@@ -536,7 +538,10 @@ impl Peers {
                     slot.dial = Dial::Idle;
                     continue;
                 }
-                peer.remarks[lane as usize - 1] = standing.remarks(node);
+                let statement = (self.call_to(node), standing.remarks(node));
+                if let Some(peer) = self.peers.get_mut(&node) {
+                    peer.slot_mut(lane).statement = statement;
+                }
                 self.dial(now, Purpose::Lane(node, lane), &address);
             }
         }
@@ -644,7 +649,8 @@ impl Peers {
         };
         let introduction = match purpose {
             Purpose::Lane(node, lane) => {
-                return Some(hello(lane, node, self.call_to(node), self.remarks_to(node, lane)));
+                let (call, remarks) = self.peers.get(&node)?.slot(lane).statement;
+                return Some(hello(lane, node, call, remarks));
             }
             Purpose::Introduction(id) => self.introductions.get(&id)?,
         };
@@ -656,12 +662,11 @@ impl Peers {
             ProbeKind::Survey(_) if introduction.is_older => {
                 PeerLink::dialed(now, compat::inquiry(&self.me, introduction.node))
             }
-            ProbeKind::Survey(survey) => PeerLink::surveying(now, survey),
+            ProbeKind::Survey(survey) => {
+                let token = self.me.expectations.token();
+                PeerLink::surveying(now, &Survey { token, ..survey.clone() })
+            }
         })
-    }
-
-    fn remarks_to(&self, node: NodeId, lane: Lane) -> Remarks {
-        self.peers.get(&node).map(|peer| peer.remarks[lane as usize - 1]).unwrap_or_default()
     }
 
     /// Why this node dials a peer. A guessed address is never claimed.
@@ -795,7 +800,8 @@ impl Peers {
             Purpose::Lane(node, lane) => {
                 if error.code == handshake::OUTDATED
                     && self.is_current(purpose, token)
-                    && let Some(since) = self.remarks_to(node, lane).alone_since
+                    && let Some(peer) = self.peers.get(&node)
+                    && let (_, Remarks { alone_since: Some(since), .. }) = peer.slot(lane).statement
                 {
                     self.happened.push(Happened::Outdated(since));
                 }

@@ -314,9 +314,9 @@ impl Peers {
             if beachdb_base::planted!(ForgetsListedAddresses) { BTreeMap::new() } else { list };
     }
 
-    /// The hash of this node's `--initial-cluster-token`.
-    pub const fn cluster_token(&self) -> Option<u64> {
-        self.me.expectations.token()
+    /// What this node's settings say about its cluster.
+    pub const fn expectations(&self) -> &handshake::Expectations {
+        &self.me.expectations
     }
 
     /// Whether a token is one of ours.

@@ -331,7 +331,7 @@ impl Core {
         let verdict = handshake::judge(&me(node), &receiver, hello);
         match verdict.report {
             Some(Report::Claimed { member, .. }) => node.claimed(now, member, hello.cluster_uid),
-            Some(Report::Offered(_) | Report::Unlisted) => unreachable!("only flags cause these"),
+            Some(Report::Offered(_)) => unreachable!("no number is derived from an address"),
             None => {}
         }
         verdict.answer

@@ -198,8 +198,28 @@ fn blank_node_accepts_only_the_cluster_of_its_list() {
     assert_eq!(judged("n3:1", vec![THEIRS]), accepted);
 
     let refused = judged("n3:1", vec![OURS]);
-    assert_eq!(refused.report, Some(Report::Unlisted));
     assert!(refused.answer.unwrap_err().message.contains("add n2:1 to its list"));
+}
+
+/// The founders have lost their disks, and the other members were added later.
+///
+/// Guarantee: N4
+#[test]
+fn unlisted_member_still_prevents_a_founding() {
+    let (mut me, node) = receiver(Forming, false);
+    me.expectations = Expectations::listing(vec!["n3:1".into()]);
+    assert_eq!(refusal(judge(&me, &node, &call(THEIRS, 1, Call::Claim))), None);
+}
+
+/// The mark of such a cluster shows only that it had a member at this address.
+#[test]
+fn restore_of_an_etcd_snapshot_does_not_outweigh_a_token() {
+    let (mut me, node) = receiver(Serving, true);
+    me.expectations = Expectations::default().of_etcd("first", Some("ours"), true);
+    let retired = descent::descendant(THEIRS, [ReplicaId { node: NodeId(1), incarnation: 1 }]);
+    let remarks = Remarks { token: Some(hash_of("theirs")), ..Remarks::default() };
+    let hello = with_remarks(call(retired, 1, Call::Claim), remarks);
+    assert_eq!(judge(&me, &node, &hello).report, None);
 }
 
 /// Guarantee: C9

@@ -195,6 +195,7 @@ fn run_restore(site: &mut Site, slot: usize, backup: usize) -> Verdict {
     // The operator compensates for a wrong clock.
     let is_clock_wrong = site.random.chance(1, 10);
     let behind_ms = if is_clock_wrong { BEHIND_MS } else { 0 };
+    site.world.machines[slot].behind_ms = behind_ms;
 
     let from = site.backups[backup].path.clone();
     let words = site.machine(slot).flags.restore_command(

@@ -166,6 +166,7 @@ impl Site {
         self.stop(slot);
         self.world.note(format_args!("=== n{} gets an empty disk", slot + 1));
         self.world.machines[slot].disk = new_disk(self.random.next_u64());
+        self.world.machines[slot].behind_ms = 0;
         self.judge().forget_directory(slot);
     }
 

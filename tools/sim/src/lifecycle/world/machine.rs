@@ -62,6 +62,8 @@ pub struct Machine {
     pub faults: DiskFaults,
     /// The rate and the origin of its clock.
     pub clock: LocalClock,
+    /// Its time of day is wrong by this much, until it gets a new disk.
+    pub behind_ms: u64,
     pub process: Option<Process>,
     /// It grows whenever a process starts, ends, or opens its node again.
     pub life: u64,
@@ -86,6 +88,7 @@ impl Machine {
             disk,
             faults: DiskFaults::default(),
             clock: LocalClock::new(Nanos::ZERO, Nanos::ZERO, 1_000_000),
+            behind_ms: 0,
             process: None,
             life: 0,
             is_supervised: false,

@@ -123,6 +123,7 @@ impl World {
             host: Host::new(&self.tcp, slot, self.deployment.has_batches),
             clock,
             wall_clock: self.wall_clock.clone(),
+            behind_ms: machine.behind_ms,
             disk: machine.disk.clone(),
             shape: self.shape.clone(),
             witness: Rc::clone(&self.witness),

@@ -24,6 +24,7 @@ pub struct SimSystem {
     pub host: Host,
     pub clock: SimClock,
     pub wall_clock: WallClock,
+    pub behind_ms: u64,
     pub disk: SimDisk,
     pub shape: Shape,
     pub witness: SharedWitness,
@@ -70,7 +71,7 @@ impl System for SimSystem {
     /// No flag allows the tiny files and buffers with which rare things happen all the time.
     fn open_node(&self, mut config: NodeConfig, env: Env) -> Result<Box<dyn Service>, OpenError> {
         self.shape.shrink(&mut config);
-        let of_start = self.wall_clock.of_command(self.witness.borrow().now, 0);
+        let of_start = self.wall_clock.of_command(self.witness.borrow().now, self.behind_ms);
         let clock = NodeClock::new(env.clock, of_start);
         let node = Node::open(config, Env { clock: clock.clone(), ..env })?;
         clock.end_start();
