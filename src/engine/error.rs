@@ -7,6 +7,11 @@ use beachdb_sstable::TableError;
 use beachdb_wal::WalError;
 use std::path::{Path, PathBuf};
 
+/// What to do about a damaged file. A member that is restored from a backup would forget its votes
+/// and acknowledgements.
+const ADVICE: &str = "on a member of a cluster, run beachctl doctor, and use no backup; only without \
+    other members, restore a backup or a checkpoint";
+
 /// A failed engine operation. An error of a read concerns only that request. After an error of
 /// [`Engine::job_done`](super::Engine::job_done) or [`Engine::open`](super::Engine::open) the
 /// process must stop.
@@ -52,8 +57,7 @@ pub enum EngineError {
     },
     /// An sstable that the manifest lists is missing. Nothing was changed.
     #[error(
-        "{}: the table is missing, but the manifest lists it; restore the file from a backup, or the whole directory \
-         from a checkpoint", path.display()
+        "{}: the table is missing, but the manifest lists it; {ADVICE}", path.display()
     )]
     MissingTable {
         /// Where it should be.
@@ -61,8 +65,7 @@ pub enum EngineError {
     },
     /// An sstable differs from its description in the manifest. Nothing was changed.
     #[error(
-        "{}: {what} is {found}, but {expected} in the manifest; the file was replaced or truncated; restore it from \
-         a backup, or the whole directory from a checkpoint", path.display()
+        "{}: {what} is {found}, but {expected} in the manifest; the file was replaced or truncated; {ADVICE}", path.display()
     )]
     WrongTable {
         /// The sstable.
@@ -88,8 +91,7 @@ pub enum EngineError {
     },
     /// The file is damaged. Nothing was changed.
     #[error(
-        "{}: corrupt at offset {offset}: expected {expected}, found {found}; inspect the file with manifest_dump, \
-         and restore it from a backup, or the whole directory from a checkpoint", path.display()
+        "{}: corrupt at offset {offset}: expected {expected}, found {found}; inspect the file with manifest_dump; {ADVICE}", path.display()
     )]
     Corrupt {
         /// The file.

@@ -81,7 +81,8 @@ pub enum TableError {
     },
     /// The file is damaged.
     #[error(
-        "{}: corrupt {fault}; inspect the file with sst_dump, and restore it from a backup of the same directory",
+        "{}: corrupt {fault}; inspect the file with sst_dump; on a member of a cluster, run beachctl doctor, and use no \
+         backup; only without other members, restore a backup or a checkpoint",
         path.display()
     )]
     Corrupt {
