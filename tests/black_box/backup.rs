@@ -134,6 +134,39 @@ fn users_need_admin_and_are_restored() {
     ctl(&restored.listen, &["get", "app/a"]).fails(1, "UNAUTHENTICATED");
 }
 
+/// Guarantee: U9
+#[test]
+fn backup_user_downloads_and_changes_nothing() {
+    let source = Beachd::start();
+    source.ctl(&["put", "app/a", "1"]).ok();
+    let root = add_user(&source, "root", &["--admin"]);
+    let nightly = add_user(&source, "nightly", &["--backup"]);
+    ctl_as(&source.listen, &root, &["auth", "enable"]).ok();
+    let users = ctl_as(&source.listen, &root, &["user", "list"]).ok();
+    assert!(users.contains("read \"\", download backups"), "{users}");
+
+    let file = path_in(source.scratch(), "monday");
+    ctl_as(&source.listen, &nightly, &["backup", &file]).ok();
+    for command in [
+        "put app/a 2",
+        "del app/a",
+        "history trim 1",
+        "checkpoint copy",
+        "compact",
+        "member remove 1",
+        "user add eve --admin",
+        "user token root",
+        "auth disable",
+    ] {
+        let words: Vec<&str> = command.split(' ').collect();
+        ctl_as(&source.listen, &nightly, &words).fails(1, "PERMISSION_DENIED");
+    }
+
+    let restored = restore(source.scratch(), &file, &[]);
+    assert_eq!(ctl_as(&restored.listen, &root, &["get", "app/a"]).ok(), "1\n");
+    ctl_as(&restored.listen, &nightly, &["backup", &path_in(source.scratch(), "tuesday")]).ok();
+}
+
 #[test]
 fn stdout_has_only_the_backup() {
     let source = Beachd::start();

@@ -170,7 +170,10 @@ fn explain(failure: Failure) -> Failure {
         return failure;
     };
     match reply.code {
-        ErrorCode::PermissionDenied => reply.message = "only an admin may make a backup".into(),
+        ErrorCode::PermissionDenied => {
+            reply.message =
+                "only an admin may make a backup, or a user who was added with --backup".into();
+        }
         ErrorCode::ReservedKey => {
             reply.message = "this node runs a version without backups: upgrade it, or use \
                              beachctl checkpoint"

@@ -10,11 +10,13 @@ use crate::compat::messages;
 use crate::text::output::{Failure, table};
 use crate::text::{bytes, printable, readable};
 use beachdb_base::access::{self, AccessChange, Rights, Token, Verifier};
+use beachdb_base::backup::BackupRead;
 use beachdb_base::{LogIndex, RegionId};
 use beachdb_client::{ClientError, Effect, ErrorCode};
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
 use beachdb_proto::documents::{self, Document, Role, Users};
+use beachdb_proto::text;
 use beachdb_terminal::text::or_dash;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -22,8 +24,17 @@ use std::io::Write;
 
 /// `user …`.
 pub fn run(session: &mut Session, command: &User) -> Result<(), Failure> {
+    run_with(session, command, false)
+}
+
+/// Like [`run`]. `may_back_up` is the flag `--backup` of `user add`.
+pub(crate) fn run_with(
+    session: &mut Session,
+    command: &User,
+    may_back_up: bool,
+) -> Result<(), Failure> {
     match command {
-        User::Add(add) => self::add(session, add),
+        User::Add(add) => self::add(session, add, may_back_up),
         User::List => list(session),
         User::Delete(user) => {
             let index = change(session, &AccessChange::Delete(user.name.clone()))?;
@@ -94,7 +105,7 @@ const fn rights(grant: &UserGrant) -> Rights {
     Rights { read: grant.read || both, write: grant.write || both }
 }
 
-fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
+fn add(session: &mut Session, add: &UserAdd, may_back_up: bool) -> Result<(), Failure> {
     check_login_name(&add.name)?;
     add.certificate.as_deref().map_or(Ok(()), check_login_name)?;
     let mut grants: BTreeMap<Vec<u8>, Rights> = BTreeMap::new();
@@ -103,6 +114,11 @@ fn add(session: &mut Session, add: &UserAdd) -> Result<(), Failure> {
     }
     for prefix in &add.write {
         grants.entry(bytes::parse("--write", prefix, false)?).or_default().write = true;
+    }
+    if may_back_up {
+        for prefix in [Vec::new(), BackupRead::Begin.key()] {
+            grants.entry(prefix).or_default().read = true;
+        }
     }
     let (token, verifier) = new_token();
     let name = add.name.clone();
@@ -188,6 +204,12 @@ fn may(user: &documents::User) -> String {
         return "everything".to_owned();
     }
     let grants = user.grants.iter().map(|grant| {
+        if grant.read
+            && text::unescape(grant.prefix.as_bytes())
+                .is_ok_and(|prefix| prefix == BackupRead::Begin.key())
+        {
+            return "download backups".to_owned();
+        }
         let rights = Rights { read: grant.read, write: grant.write };
         format!("{} \"{}\"", rights.name(), readable::for_stdout(grant.prefix.clone()))
     });

@@ -40,16 +40,19 @@ pub(crate) struct Flags {
     pub times: bool,
     pub skip_leased: bool,
     pub all_nodes: bool,
+    pub backup: bool,
 }
 
 impl Flags {
     pub(super) fn of(line: &ArgMatches) -> Self {
         let Some((_, command)) = line.subcommand() else { return Self::default() };
+        let command = command.subcommand().map_or(command, |(_, inner)| inner);
         let is_set = |name| matches!(command.try_get_one(name), Ok(Some(true)));
         Self {
             times: is_set("times"),
             skip_leased: is_set("skip-leased"),
             all_nodes: is_set("all-nodes"),
+            backup: is_set("backup"),
         }
     }
 }

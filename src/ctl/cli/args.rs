@@ -815,6 +815,7 @@ pub enum User {
 
 /// `user add`.
 #[derive(ClapArgs, Debug)]
+#[command(arg = flag("backup", "Grant the right to download backups, which includes read access to all keys"))]
 pub struct UserAdd {
     /// The user name: 1 to 64 printable ASCII characters without spaces
     pub name: String,

@@ -744,7 +744,7 @@ const PAGES: &[Page] = &[
         ],
         notes: &[
             "The file has the keys, their history, the leases, and the users. It is not encrypted. \
-             Any node can send it, and only an admin may run this command. Each region is \
+             Any node can send it to an admin, or to a user with --backup. Each region is \
              consistent, and has every write that was acknowledged before the command began. With \
              --stale, recent writes may be missing.",
             "The file gets its name only when it is complete and durable. With -, the backup is \
@@ -783,6 +783,7 @@ const PAGES: &[Page] = &[
         examples: &[
             "beachctl user add root --admin > root.token",
             "beachctl user add app --write app/ --read app/ --read shared/ > app.token",
+            "beachctl user add backup --backup --certificate backup",
         ],
         notes: &[],
         json: &["{\"user\",\"index\",\"token\"?}"],

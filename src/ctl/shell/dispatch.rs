@@ -75,7 +75,7 @@ fn run_only(session: &mut Session, command: &Command, flags: Flags) -> Result<()
         Command::DeleteRange(range) => data::delete_range(session, range),
         Command::Compact(compact) if flags.all_nodes => compaction::on_all_nodes(session, compact),
         Command::Compact(compact) => compaction::compact(session, compact),
-        Command::User(user) => users::run(session, user),
+        Command::User(user) => users::run_with(session, user, flags.backup),
         Command::Auth(auth) => users::auth(session, auth),
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::replica::rows::roles::{Permissions, Roles, ends_within};
 use beachdb_base::access::{Rights, User};
+use beachdb_base::backup::BackupRead;
 use beachdb_base::batch::prefix_end;
 use std::borrow::Cow;
 
@@ -26,6 +27,14 @@ impl<'a> Account<'a> {
         let write = Rights { read: false, write: true };
         self.prefixes(write).next().is_some()
             || self.permissions().any(|role| !role.ranges(true).is_empty())
+    }
+
+    /// The right to download backups is a grant on exactly the reserved key of their first request.
+    /// A backup has all keys, so the user must also be allowed to read them.
+    pub fn may_back_up(self) -> bool {
+        let read = Rights { read: true, write: false };
+        let key = BackupRead::Begin.key();
+        self.prefixes(read).any(|prefix| prefix == key) && self.may_range(read, b"", b"")
     }
 
     pub fn may(self, right: Rights, key: &[u8]) -> bool {

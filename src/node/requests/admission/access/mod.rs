@@ -187,6 +187,8 @@ enum Denied<'a> {
     Unauthenticated,
     /// Only an admin may do this.
     NotAdmin,
+    /// The user lacks the right to download backups.
+    NoBackups,
     /// The user may not write anything, and this is for writers.
     NoWriter,
     /// The user may not read, or write, these keys.
@@ -238,9 +240,10 @@ fn judge<'a>(user: Option<Account<'_>>, operation: &'a Operation<'_>) -> Result<
         Operation::Register => may_register(user),
         // Leases are for users who can attach keys to them. `leases` checks whose they are.
         Operation::Lease(_) => may_register(user),
+        Operation::Backup(_) if user.may_back_up() => Ok(()),
+        Operation::Backup(_) => Err(Denied::NoBackups),
         Operation::Trace(TraceRequest::Events | TraceRequest::Slow | TraceRequest::Clients)
         | Operation::Monitor(_)
-        | Operation::Backup(_)
         | Operation::Change(_)
         | Operation::Admin(_) => Err(Denied::NotAdmin),
     }
@@ -343,6 +346,9 @@ impl Denied<'_> {
             ),
             Self::NotAdmin => {
                 (ErrorCode::PermissionDenied, format!("{name} is not an admin, and only admins may do this"))
+            }
+            Self::NoBackups => {
+                (ErrorCode::PermissionDenied, format!("{name} may not download backups"))
             }
             Self::NoWriter => {
                 (ErrorCode::PermissionDenied, format!("{name} may not write any key"))

@@ -4,6 +4,7 @@
 use super::*;
 use crate::test_requests::{txn_request, write_request};
 use beachdb_base::SequenceNumber;
+use beachdb_base::backup::BackupRead;
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{CompareIs, CompareTarget};
 use beachdb_proto::{AdminRequest, HelloRequest, KeyList, MonitorRequest, Request, ScanRequest};
@@ -150,6 +151,25 @@ fn a_stranger_may_say_who_he_is_a_user_may_ask_how_it_goes_and_the_rest_is_for_a
                 may,
                 "{request:?}"
             );
+        }
+    }
+}
+
+/// Guarantee: U9
+#[test]
+fn backup_needs_its_own_grant_and_all_keys() {
+    let key = BackupRead::Begin.key();
+    let both = Rights { read: true, write: true };
+    for (grants, allowed) in [
+        (&[(&b""[..], READ), (&key[..], READ)][..], true),
+        (&[(b"", both)], false),
+        (&[(b"", READ), (&key[..key.len() - 1], READ)], false),
+        (&[(b"", READ), (&key, WRITE)], false),
+        (&[(b"r/", READ), (&key, READ)], false),
+    ] {
+        for step in [BackupRead::Begin, BackupRead::Piece(0)] {
+            let request = Request::Get { key: &step.key(), snapshot: SequenceNumber::ZERO };
+            assert_eq!(is_allowed(&user(false, grants), &request), allowed, "{grants:?}");
         }
     }
 }
