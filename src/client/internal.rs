@@ -3,6 +3,7 @@
 pub use crate::survey::{SurveyError, survey};
 
 use crate::{Attempt, Client, ClientError, ClientOptions, Effect};
+use beachdb_proto::{Opcode, Request, Response, TraceRequest};
 
 /// Asks one node about itself. A node that waits to be added knows no users and no uid, and refuses
 /// both with `BUSY`. It is then asked again without them.
@@ -20,4 +21,13 @@ pub fn ask_node<T>(
         return Ok(answer);
     }
     Err(client.failure(attempt, Effect::NotApplied))
+}
+
+/// Like [`Client::clients`], but without a retry. A node that cannot check the user's rights would
+/// refuse every attempt until the deadline.
+pub fn clients_once(client: &mut Client) -> Result<String, ClientError> {
+    match client.try_once(&Request::Trace(TraceRequest::Clients), client.deadline())? {
+        Response::Trace(document) => Ok(crate::text(document)),
+        other => Err(client.unexpected(Opcode::Trace, &other)),
+    }
 }

@@ -462,12 +462,14 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         Method::AuthStatus => call.unary(login::status).await,
         method => {
             login::identify(call).await?;
-            // etcd refuses each watch of a stream separately, and their requests are short.
-            if method != Method::Watch && !login::user_passes(call, |_| true) {
+            if !login::user_passes(call, |_| true) {
                 // This read is refused before the message is decoded. The node counts a missing
-                // login.
-                Box::pin(call.last_seq(true)).await?;
-                return Err(Status::NO_USER);
+                // login, and is unavailable if it may lack the user of the client's certificate.
+                let refusal = Box::pin(call.last_seq(true)).await.err().unwrap_or(Status::NO_USER);
+                // etcd refuses each watch of a stream separately, and their requests are short.
+                if method != Method::Watch || refusal.code == Code::Unavailable {
+                    return Err(refusal);
+                }
             }
 
             // These calls can end without a request for which the node would require an admin.

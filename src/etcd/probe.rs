@@ -168,7 +168,7 @@ impl Probe {
     }
 }
 
-/// Why a read fails. A node that refuses it because the login is missing is healthy.
+/// Why a read fails. It is the server's own, because a probe needs no login.
 pub(crate) async fn read_failure(call: &Call, is_serializable: bool) -> Option<String> {
     let barrier = call.shared().barrier;
     if let Some(state) = barrier {
@@ -180,8 +180,8 @@ pub(crate) async fn read_failure(call: &Call, is_serializable: bool) -> Option<S
     if !is_serializable && call.shared().availability != Availability::Normal {
         return Some(in_state("unhealthy"));
     }
-    let failed = call.last_seq(is_serializable).await.err();
-    failed.filter(|status| *status != Status::NO_USER).map(|status| status.message.into_owned())
+    let failed = call.as_server().last_seq(is_serializable).await.err();
+    failed.map(|status| status.message.into_owned())
 }
 
 /// The failure of a node whose state refuses clients.

@@ -8,6 +8,7 @@ pub use beachdb_doctor::survey::{Answer, Node, Survey, grouped, time};
 use super::answers::{self, ask, ask_with};
 use super::session::Session;
 use crate::text::printable::fetch;
+use beachdb_client::internal::clients_once;
 use beachdb_client::{Client, ClientError, ClientOptions, ErrorCode};
 use beachdb_env::os::wall_clock;
 use beachdb_proto::documents::{Document, Status};
@@ -35,7 +36,7 @@ fn documents(client: &mut Client) -> Result<Answer, ClientError> {
 /// The same, and then the document about the clients.
 fn documents_and_clients(client: &mut Client) -> Result<Answer, ClientError> {
     let answer = documents(client)?;
-    Ok(Answer { clients: fetch(client, Client::clients).ok(), ..answer })
+    Ok(Answer { clients: fetch(client, clients_once).ok(), ..answer })
 }
 
 /// [`Answer::ahead_ms`], from the local times at which STATUS was sent and its reply received.

@@ -366,6 +366,66 @@ fn a_user_who_is_in_the_log_only_has_no_wrong_token() {
     assert_eq!(code(&early), Some(ErrorCode::Busy));
 }
 
+/// Connects the owner of the certificate that [`add`] assigns to this user.
+fn present_certificate(cluster: &mut Cluster, node: u64, conn: u64, user: &str) {
+    let names = vec![format!("{user}.example")];
+    cluster.driver(node).event(Event::Certificate { conn, names });
+}
+
+/// Guarantee: U5
+#[test]
+fn empty_node_sends_certificates_elsewhere_and_shows_its_status() {
+    let (mut cluster, leader) = Cluster::with_leader(1, |config| config.logins = Logins::Required);
+    assert_eq!(
+        code(&ask(&mut cluster, leader, STRANGER, Request::Status)),
+        Some(ErrorCode::Unauthenticated),
+        "a node that serves has its cluster's users, even if there are none"
+    );
+    cluster.join(2, 0);
+    present_certificate(&mut cluster, 2, BOB, "bob");
+    assert_eq!(get(&mut cluster, 2, BOB, "b/1"), Some(ErrorCode::NotLeader));
+    assert!(!cluster.node(2).is_stranger(BOB), "a large request must get the same reply");
+
+    assert_eq!(code(&log_in(&mut cluster, 2, ROOT, "root", &token("root"))), Some(ErrorCode::Busy));
+    assert_eq!(get(&mut cluster, 2, ROOT, "b/1"), Some(ErrorCode::NotLeader));
+    assert!(cluster.node(2).is_stranger(ROOT));
+
+    assert_eq!(get(&mut cluster, 2, STRANGER, "b/1"), Some(ErrorCode::Unauthenticated));
+    for request in [Request::Status, Request::Stats, Request::Members] {
+        assert_eq!(code(&ask(&mut cluster, 2, STRANGER, request)), None, "{request:?}");
+    }
+    let users = ask(&mut cluster, 2, STRANGER, Request::Users);
+    assert_eq!(code(&users), Some(ErrorCode::Unauthenticated));
+}
+
+/// Guarantee: U5
+#[test]
+fn lagging_node_refuses_no_certificate_and_no_right_for_good() {
+    const CAROL: u64 = 20;
+    const NOBODY: u64 = 21;
+    let (mut cluster, leader) = guarded(|_| {});
+    let behind = cluster.another(leader);
+    for (conn, user) in [(BOB, "bob"), (CAROL, "carol"), (NOBODY, "nobody")] {
+        present_certificate(&mut cluster, behind, conn, user);
+    }
+    let replies =
+        |cluster: &mut Cluster| [BOB, CAROL, NOBODY].map(|conn| get(cluster, behind, conn, "c/1"));
+
+    cluster.hold(behind, Lane::Log, true);
+    let rights = Rights { read: true, write: false };
+    let grant = AccessChange::Grant { user: "bob".into(), prefix: b"c/".to_vec(), rights };
+    for new in [add("carol", false, "c/"), grant] {
+        assert_eq!(code(&change(&mut cluster, leader, ROOT, &new)), None);
+    }
+    assert_eq!(replies(&mut cluster), [Some(ErrorCode::NotLeader); 3]);
+    let status = ask(&mut cluster, behind, STRANGER, Request::Status);
+    assert_eq!(code(&status), Some(ErrorCode::Unauthenticated));
+
+    cluster.hold(behind, Lane::Log, false);
+    cluster.pass(500);
+    assert_eq!(replies(&mut cluster), [None, None, Some(ErrorCode::Unauthenticated)]);
+}
+
 /// Guarantee: U3
 #[test]
 fn nobody_can_lock_everybody_out() {

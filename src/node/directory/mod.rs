@@ -4,6 +4,7 @@
 pub mod backup;
 pub mod import;
 pub mod jump;
+pub mod lockout;
 pub mod open;
 pub mod recover;
 pub mod rejoin;

@@ -237,11 +237,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         survey::answer(&mut self.router.cx, &mut self.router.cluster, question, has_other_token)
     }
 
-    /// The advice for a node that requires logins, although no admin exists.
+    /// The advice for a node that requires logins, although no admin can log in.
     #[doc(hidden)]
     #[must_use]
-    pub fn lockout_advice(&self) -> Option<&'static str> {
-        access::lockout_advice(&self.router.cx.replica)
+    pub fn lockout_advice(&self, accepts_certificates: bool) -> Option<&'static str> {
+        access::lockout_advice(&self.router.cx.replica, accepts_certificates)
     }
 
     /// Gives the data directory of a blank node another number, and stops the node. The driver then

@@ -913,11 +913,7 @@ impl Replica {
     }
 
     pub fn requires_login(&self) -> bool {
-        match self.core.config.logins {
-            Logins::Cluster => self.core.replicated.users().required(),
-            Logins::Required => true,
-            Logins::Off => false,
-        }
+        self.core.replicated.users().are_required_with(self.core.config.logins)
     }
 
     /// Whether this node has applied every change of users that may have been acknowledged before

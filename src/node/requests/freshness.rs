@@ -138,9 +138,8 @@ impl Freshness {
     }
 
     /// Whether this node follows, and may not have applied yet what was committed an election
-    /// timeout ago.
-    pub fn lags(&mut self, replica: &Replica, now: Nanos) -> bool {
-        self.update(replica, now);
+    /// timeout ago, as of the last [update](Self::update).
+    pub fn lags(&self, replica: &Replica, now: Nanos) -> bool {
         let timeout = replica.config().raft.election_timeout_ns;
         let is_fresh = self.at.is_some_and(|at| now.since(at) < timeout);
         !replica.leads() && !is_fresh

@@ -49,7 +49,7 @@ impl Readiness {
         if !cx.settings.prints_ready {
             return log::info!("regions: ready role={role} listen={listen}");
         }
-        if let Some(advice) = cx.service.node().lockout_advice() {
+        if let Some(advice) = cx.service.node().lockout_advice(cx.settings.tls.verifies_clients()) {
             log::warn!("start: this node requires logins, but cannot be managed reason={advice:?}");
         }
         if cx.settings.is_etcd_member {

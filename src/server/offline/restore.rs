@@ -183,6 +183,7 @@ pub fn run(
         note_choice(choice.as_ref(), print_progress);
         warn_of_jump(env, &plan.data_dir, &options);
         crate::offline::etcd_dir::guard(&*env.disk, &plan.data_dir);
+        warn_of_lockout(env, config);
         return Ok(report(&*env.disk, &plan, &options, &done, out)?);
     }
     let source = files::restore(env, &mut plan, &options, random, print_progress, &mut choice)?;
@@ -190,6 +191,7 @@ pub fn run(
     warn_of_jump(env, &plan.data_dir, &options);
     crate::offline::etcd_dir::guard(&*env.disk, &plan.data_dir);
     let RestorePlan { from, data_dir, node_id, cluster_id, .. } = plan;
+    warn_of_lockout(env, config);
     let (from, dir) = (from.display(), data_dir.display());
     let revision = match (choice.map(|choice| choice.seq).or(options.at), options.keeps_revision) {
         (Some(at), _) => format!("The keys are those of revision {at}. The revision jumps"),
@@ -262,6 +264,17 @@ fn restore_checkpoint(
 /// Lets other nodes recognize that the new cluster comes from data with these members.
 fn mark_descent(plan: &mut RestorePlan, source: &Membership) {
     plan.cluster = descent::descendant(plan.cluster, source.members().map(|it| it.replica));
+}
+
+/// Prints a warning if no admin could log in to the restored data. A node that starts logs it.
+fn warn_of_lockout(env: &Env, config: &Config) {
+    let has_client_ca = config.tls.client.as_ref().is_some_and(|port| port.client_ca.is_some());
+    let logins = config.get(&crate::settings::config::settings::AUTH);
+    if let Some(advice) =
+        node::internal::lockout_advice(env, &config.data_dir(), logins, has_client_ca)
+    {
+        print_progress(&format!("warning: {advice}"));
+    }
 }
 
 pub(super) fn log_progress(text: &str) {

@@ -29,6 +29,7 @@ fn start(dir: &Path, name: &str, command: &str) -> Daemon {
     Daemon::spawn(shell(dir, &format!("exec {command}")), &dir.join(name), unused, unused)
 }
 
+/// Guarantee: U5
 #[test]
 fn page_creates_a_secure_cluster() {
     let mut page = include_str!("../../../docs/secure-cluster.md").replace("10.0.0.", "127.0.0.");
@@ -38,7 +39,7 @@ fn page_creates_a_secure_cluster() {
         }
     }
     let blocks: Vec<_> = page.split("```").filter_map(|part| part.strip_prefix("sh\n")).collect();
-    let [cert, one, two, three, init, usage] = blocks[..] else { panic!("{blocks:?}") };
+    let [cert, one, two, three, init, usage, ..] = blocks[..] else { panic!("{blocks:?}") };
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path();
 
@@ -59,6 +60,42 @@ fn page_creates_a_secure_cluster() {
     for command in [init, init.split(" 2=").next().unwrap()] {
         assert!(run(dir, command).unwrap_err().contains("belongs to an existing cluster"));
     }
+
+    // The wiped node is the first endpoint, and knows no certificate.
+    let exports: Vec<_> = usage.lines().filter(|line| line.starts_with("export ")).collect();
+    let as_admin = |command: &str| {
+        let command = command.replace("beachctl ", "beachctl --timeout 30s ");
+        run(dir, &format!("{}\n{command}", exports.join("\n")))
+    };
+    assert_eq!(as_admin("beachctl get beach").unwrap(), "sand\n");
+    as_admin("printf '%0500000d' 0 > large; beachctl put large --file large").unwrap();
+    let report = as_admin("beachctl doctor || true").unwrap();
+    assert!(report.contains("node 1 runs on an empty data directory"), "{report}");
+    assert!(!report.contains("does not respond"), "{report}");
+    as_admin("beachctl member replace 1").unwrap();
+
+    // Without the flags for TLS, the only admin cannot log in to a restored node.
+    as_admin("beachctl backup now.backup").unwrap();
+    let restore = |name: &str, flags: &str| {
+        run(
+            dir,
+            &format!("beachd restore --no-start --from now.backup --data-dir {name} {flags} 2>&1"),
+        )
+    };
+    let tls = "--tls-cert certs/127.0.0.1.pem --tls-key certs/127.0.0.1.key";
+    let advice = "every admin logs in with a certificate";
+    for (name, flags, is_locked) in [
+        ("plain", String::new(), true),
+        ("no-ca", tls.to_owned(), true),
+        ("ca", format!("{tls} --tls-client-ca certs/ca.pem"), false),
+        ("open", "--auth off".to_owned(), false),
+    ] {
+        assert_eq!(restore(name, &flags).unwrap().contains(advice), is_locked, "{name}");
+    }
+    let locked = Daemon::start(&dir.join("plain"), &[]);
+    wait_until("the warning", || locked.log().contains(advice));
+    let refused = run(dir, &format!("beachctl --endpoints {} get beach", locked.listen));
+    assert!(refused.unwrap_err().contains(advice));
 }
 
 #[test]

@@ -13,6 +13,7 @@
 //! - A connection loses its login if its user gets a new token, or is deleted and added again
 //!   ([`Known::since`]).
 
+use crate::Logins;
 use crate::replica::rows::roles::{Permissions, ROLE_ROWS, Roles};
 use crate::replica::rows::sessions::RowError;
 use crate::status::{GrantStatus, PermissionStatus, RoleStatus, UserStatus, UsersStatus};
@@ -287,9 +288,37 @@ impl Users {
         self.by_name.values().filter(|known| known.user.admin).count()
     }
 
+    /// What to do if no admin can log in at a node that requires logins.
+    pub fn lockout_advice(&self, accepts_certificates: bool) -> Option<&'static str> {
+        if self.admins() == 0 {
+            return Some(
+                "no admin exists: restart the nodes with --auth off and a local --listen address, \
+                 and run beachctl user add NAME --admin",
+            );
+        }
+        let has_token = self.all().any(|known| known.user.admin && known.user.token.is_some());
+        if has_token || accepts_certificates {
+            return None;
+        }
+        Some(
+            "every admin logs in with a certificate, and this node accepts none: start it with \
+             --tls-cert, --tls-key, and --tls-client-ca, or with --auth off and a local --listen \
+             address",
+        )
+    }
+
     /// Whether the cluster requires authentication.
     pub const fn required(&self) -> bool {
         self.required
+    }
+
+    /// Whether a node with this setting requires authentication.
+    pub const fn are_required_with(&self, logins: Logins) -> bool {
+        match logins {
+            Logins::Cluster => self.required,
+            Logins::Required => true,
+            Logins::Off => false,
+        }
     }
 
     pub const fn roles(&self) -> &Roles {

@@ -15,22 +15,24 @@
 //!   node has applied it, even on open connections, and for requests that still wait to be read or
 //!   proposed.
 //! - A request is never judged by an outdated state after a restart or an election: the node first
-//!   applies the changes of users that are in its log
-//!   ([`Replica::knows_users`](crate::replica::Replica::knows_users)). Otherwise a node that
-//!   restarts would refuse every request until its log is replayed.
+//!   applies the changes of users that are in its log ([`Replica::knows_users`]). Otherwise a node
+//!   that restarts would refuse every request until its log is replayed.
 //! - A wrong name and a wrong token are refused with the same message after the same work, and a
-//!   connection of BeachDB's protocol is closed. Only a node that has caught up can know that they
-//!   are wrong. Another one answers `BUSY`, and clients ask the next.
+//!   connection of BeachDB's protocol is closed.
+//! - Only a node that [has caught up](is_current) can know that a token, a certificate, or a right
+//!   is missing. Another one answers AUTH with `BUSY`, and other requests with `NOT_LEADER`. Clients
+//!   then ask the next node.
 //!
 //! The node that has the connection judges a request, even if it forwards the write. The leader
 //! then checks that this node has applied every change of users
 //! ([`proposals`](crate::requests::writes::proposals)).
 
 use super::Arrival;
+use crate::replica::Replica;
 use crate::replica::rows::users::{Known, Users};
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{BusyReason, Ticket};
-use crate::requests::context::Context;
+use crate::requests::context::{Context, retry_elsewhere};
 use crate::requests::leases;
 use crate::requests::reads::ReadWork;
 use account::Account;
@@ -48,6 +50,9 @@ mod account;
 
 /// Bytes of a key that a refusal shows.
 const KEY_SHOWN_BYTES: usize = 64;
+
+const USERS_UNKNOWN: &str = "this node does not know all users and their permissions yet, because \
+    it has not caught up with the cluster; retry";
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug)]
@@ -147,6 +152,20 @@ impl ConnectionAuth {
 
     fn login(&self, conn: u64) -> &Login {
         self.by_connection.get(&conn).map_or(&Login::Nothing, |client| &client.login)
+    }
+
+    fn has_certificate(&self, conn: u64) -> bool {
+        self.by_connection.get(&conn).is_some_and(|client| !client.certificate.is_empty())
+    }
+
+    /// Whether the sender has presented anything that could belong to a user.
+    fn has_credentials(&self, caller: Caller) -> bool {
+        match self.login(caller.conn) {
+            Login::Wrong => false,
+            Login::User(..) | Login::Undecided => true,
+            Login::PerRequest { .. } if caller.user != UserId::default() => true,
+            Login::Nothing | Login::PerRequest { .. } => self.has_certificate(caller.conn),
+        }
     }
 
     /// The user of a request, with the current permissions.
@@ -325,13 +344,15 @@ fn may_range<'a>(
     allowed.then_some(()).ok_or(denied)
 }
 
-/// The advice for a node that requires logins, although no admin exists.
-pub(crate) fn lockout_advice(replica: &crate::replica::Replica) -> Option<&'static str> {
-    let lacks_admin = !replica.rows().users().all().any(|known| known.user.admin);
-    (lacks_admin && replica.requires_login() && replica.is_ready()).then_some(
-        "no admin exists: restart the nodes with --auth off and a local --listen address, and run \
-         beachctl user add NAME --admin",
-    )
+/// The advice for a node that requires logins, although no admin can log in.
+pub(crate) fn lockout_advice(
+    replica: &Replica,
+    accepts_certificates: bool,
+) -> Option<&'static str> {
+    if !replica.requires_login() || !replica.is_ready() {
+        return None;
+    }
+    replica.rows().users().lockout_advice(accepts_certificates)
 }
 
 impl Denied<'_> {
@@ -395,13 +416,19 @@ pub(crate) fn check(
     }
 
     let mut verdict = Ok(());
-    if requires_login {
-        let user = cx.access.who(arrival.caller(), cx.replica.rows().users());
-        verdict = judge(user, &command.operation).map_err(|denied| denied.refusal(user, opcode));
-        if let Err(refusal) = &mut verdict
-            && let Some(advice) = lockout_advice(&cx.replica)
-        {
-            refusal.error.message += &format!(". However, {advice}");
+    if requires_login && !is_status_of_empty_node(&cx.replica, &command.operation) {
+        let caller = arrival.caller();
+        let user = cx.access.who(caller, cx.replica.rows().users());
+        if let Err(denied) = judge(user, &command.operation) {
+            let mut refusal = denied.refusal(user, opcode);
+            cx.freshness.update(&cx.replica, cx.now);
+            check_refusal_is_final(cx, caller, opcode)?;
+            if let Some(advice) =
+                lockout_advice(&cx.replica, cx.access.has_certificate(caller.conn))
+            {
+                refusal.error.message += &format!(". However, {advice}");
+            }
+            verdict = Err(refusal);
         }
     }
     if verdict.is_ok() && can_wait(command) || cx.replica.knows_users() {
@@ -410,18 +437,48 @@ pub(crate) fn check(
     Err(users_unknown(cx, opcode))
 }
 
+/// Whether a request asks for the state of a node that waits for its first users. Nobody can log
+/// in there, but `doctor` and `member replace` must see the node. These documents contain no keys.
+fn is_status_of_empty_node(replica: &Replica, operation: &Operation<'_>) -> bool {
+    let Operation::Document(Subject::Status | Subject::Stats | Subject::Members) = operation else {
+        return false;
+    };
+    replica.knows_users() && replica.rows().users().all().next().is_none() && !replica.is_ready()
+}
+
+/// Whether this node has the cluster's current users. A node that is new, cut off, or behind may
+/// lack some, and so may one that has not applied the end of its log.
+fn is_current(cx: &Context) -> bool {
+    let last_change = cx.replica.last_user_change();
+    let has_applied = cx.replica.knows_users() && cx.replica.machine().applied().0 >= last_change;
+    let has_applied = has_applied || beachdb_base::planted!(WrongBeforeApplied);
+    has_applied && cx.replica.is_ready() && !cx.freshness.lags(&cx.replica, cx.now)
+}
+
+/// Sends a refused client to another node, if that node might know the client's user or right.
+fn check_refusal_is_final(cx: &Context, caller: Caller, opcode: Opcode) -> Result<(), Refusal> {
+    if !cx.access.has_credentials(caller) || is_current(cx) {
+        return Ok(());
+    }
+    // After `BUSY`, clients would stay with this node. The reply names no leader, because a tool
+    // that asks about this node would follow the address.
+    Err(retry_elsewhere(proto::Effect::refused(opcode), "", USERS_UNKNOWN))
+}
+
 /// Whether the client of this connection must log in before any other request.
 #[must_use]
 pub(crate) fn is_unauthenticated(cx: &Context, conn: u64) -> bool {
-    let is_known =
-        || cx.access.who(cx.access.last_caller(conn), cx.replica.rows().users()).is_some();
-    cx.replica.requires_login() && cx.replica.knows_users() && !is_known()
+    if !cx.replica.requires_login() || !cx.replica.knows_users() {
+        return false;
+    }
+    let is_known = cx.access.who(cx.access.last_caller(conn), cx.replica.rows().users()).is_some();
+    // Anybody can send a token that this node cannot check, so only a certificate counts here.
+    let may_be_known = cx.access.has_certificate(conn) && !is_current(cx);
+    !is_known && !may_be_known
 }
 
 pub(crate) fn users_unknown(cx: &mut Context, opcode: Opcode) -> Refusal {
-    let message = "this node does not know all users and their permissions yet, because it has \
-            not caught up with the cluster; retry";
-    cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, message)
+    cx.admission.busy(proto::Effect::refused(opcode), BusyReason::Turn, 0, USERS_UNKNOWN)
 }
 
 /// Authorizes a read again before it is executed, if users have changed since its admission.
@@ -504,7 +561,9 @@ fn check_again<'a>(
     }
     let user = cx.access.who(ticket.caller(), cx.replica.rows().users());
     let verdict = bounded(user).and_then(|user| user.map_or(Ok(()), judge));
-    verdict.map_err(|denied| denied.refusal(user, ticket.opcode))
+    let Err(denied) = verdict else { return Ok(()) };
+    check_refusal_is_final(cx, ticket.caller(), ticket.opcode)?;
+    Err(denied.refusal(user, ticket.opcode))
 }
 
 /// A session belongs to the user that began it: the write of another user would be taken for a
@@ -562,12 +621,8 @@ pub(crate) fn log_in(
     conn: u64,
     auth: &AuthRequest<'_>,
 ) -> Result<Response, Refusal> {
-    // A node that is new, or was down, may lack some users, as may one that has not applied the
-    // end of its log.
-    let last_change = cx.replica.last_user_change();
-    let has_applied = cx.replica.knows_users() && cx.replica.machine().applied().0 >= last_change;
-    let has_applied = has_applied || beachdb_base::planted!(WrongBeforeApplied);
-    let is_sure = has_applied && cx.replica.is_ready() && !cx.freshness.lags(&cx.replica, cx.now);
+    cx.freshness.update(&cx.replica, cx.now);
+    let is_sure = is_current(cx);
     if cx.access.log_in(conn, cx.replica.rows().users(), auth, is_sure) {
         return Ok(Response::LoggedIn);
     }
