@@ -7,11 +7,16 @@ pub(crate) enum Silence {
     HostUnreachable,
     Timeout,
     NameUnresolved,
+    LoginRefused,
     Other,
 }
 
 /// Classifies the error of a node in a survey, which may have been read from a file.
 pub(crate) fn silence(error: &str) -> Silence {
+    let refusals = ["UNAUTHENTICATED", "AUTH_FAILED", "does not know all users"];
+    if refusals.iter().any(|refusal| error.contains(refusal)) {
+        return Silence::LoginRefused;
+    }
     match error.rsplit_once("connect: ") {
         Some((_, why)) if why.to_lowercase().contains("refused") => Silence::PortClosed,
         Some(_) => Silence::HostUnreachable,

@@ -347,6 +347,9 @@ fn revival(error: &str) -> &'static str {
              and otherwise restart it"
         }
         Silence::NameUnresolved => "its name cannot be resolved, so check DNS and its --advertise",
+        Silence::LoginRefused => {
+            "it runs, but does not accept this login. Read its log for the reason, such as a wrong --data-dir"
+        }
         Silence::Other => "start it if it is down",
     }
 }
@@ -445,7 +448,8 @@ fn lost_data_dir(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding>
         Err(why) => format!(
             "if its files still exist elsewhere, stop the node, move them back, and start it again. If they were deleted, do not stop it yet: \
                  while it runs, it may still have data that the other nodes lack ({why}). First read that data (beachctl scan, with --stale if \
-                 the node is a member of a cluster), then restore a backup"
+                 the node is a member of a cluster). If it is the only member, then restore a backup. Otherwise bring back the nodes that are \
+                 down, and run doctor again"
         ),
     };
     Some(finding("lost_data_dir", Level::Now, &[node], what).seen(reason).todo(todo))

@@ -36,7 +36,7 @@ fn explain(cause: &str, user: &str) -> (&'static str, String) {
             format!("give the client the current token of this user. If that is lost, run beachctl user token {user}, and give all its clients the new one"),
         ),
         "unknown_user" => ("no user with a token has this name", "correct the name in the client, or add the user (beachctl user add)".into()),
-        "no_login" => ("it does not log in", "give the client a user and a token (beachctl --user and --token-file)".into()),
+        "no_login" => ("it does not log in", "give the client a user and a token (beachctl --user and --token-file), or add a user for its certificate".into()),
         "no_right" => (
             "its user lacks a right",
             format!("the client's error message names the missing right. To allow access to a prefix, run beachctl user grant {user} PREFIX with --read or --write"),
