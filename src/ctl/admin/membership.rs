@@ -217,6 +217,27 @@ fn find(document: &Members, node: NodeId) -> MemberState {
     }
 }
 
+/// Like [`members`]. The leader counts a voter as live for an election timeout after its last
+/// reply. If the node already runs on a new disk, this waits until that time has passed.
+fn members_after_restart(
+    session: &mut Session,
+    node: NodeId,
+    wait: Wait,
+) -> Result<Document<Members>, Failure> {
+    let until = Instant::now() + wait.wait;
+    loop {
+        let document = members(session)?;
+        let Some(member) = document.member(node.0) else { return Ok(document) };
+        let known = (member.incarnation.as_str(), document.cluster_uid.as_deref());
+        let is_outdated = find(&document, node) == MemberState::LiveVoter
+            && check_new_life(session, node, &member.client_address, known).is_ok();
+        if !is_outdated || Instant::now() >= until {
+            return Ok(document);
+        }
+        std::thread::sleep(PAUSE);
+    }
+}
+
 /// Makes the node a voter that the leader hears, by the steps that are missing. Returns the last
 /// change, and whether any step was needed.
 pub(super) fn make_voter(
@@ -224,7 +245,7 @@ pub(super) fn make_voter(
     args: &Replace,
 ) -> Result<(LogIndex, bool), Failure> {
     let node = NodeId(args.node);
-    let document = members(session)?;
+    let document = members_after_restart(session, node, args.wait)?;
     let step = |text: String| eprintln!("beachctl: {text}");
     let add_at = match find(&document, node) {
         MemberState::Unknown => {
