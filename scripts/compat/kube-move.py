@@ -40,9 +40,10 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from lib.hosts import create_bridge, run
 from lib.kube_api import NETWORK_ERRORS, revision_of
 from lib.kube_control import APISERVER, CONTROLLERS, ControlPlane, Deployment
-from lib.kube_hosts import Host, create_bridge, run
+from lib.kube_hosts import NETWORK, Host
 from lib.kube_load import Load, wait_for_writes
 from lib.kube_store import Store
 from lib.launch import Launcher, isolate
@@ -61,7 +62,7 @@ class Story:
 
     def __init__(self) -> None:
         """Starts the cluster on etcd."""
-        create_bridge(LAUNCHER)
+        create_bridge(LAUNCHER, NETWORK)
         self.store = Store(LAUNCHER, [Host(LAUNCHER, f"store{number}", number) for number in [1, 2, 3]])
         self.store.generate_manifests()
         self.control = ControlPlane(Host(LAUNCHER, "control", 4), NODES)

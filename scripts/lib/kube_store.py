@@ -13,7 +13,8 @@ import ssl
 from pathlib import Path
 from typing import Any
 
-from .kube_hosts import Host, attempt, extra_args, flag_value, run
+from .hosts import attempt, run
+from .kube_hosts import Host, extra_args, flag_value
 from .launch import Launcher
 
 CLIENT_PORT, PEER_PORT = 2379, 2380
