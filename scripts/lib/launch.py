@@ -113,13 +113,16 @@ def member_flags(kind: str, number: int, client: str, peers: Sequence[str], form
     return flags
 
 
-def isolate(*unshare_flags: str, env: Mapping[str, str] = os.environ) -> None:
-    """Runs the script again in new namespaces, and returns only there. They have only a loopback interface, and their end kills every process."""
+def isolate(*unshare_flags: str, env: Mapping[str, str] = os.environ, keeps_users: bool = False) -> None:
+    """Runs the script again in new namespaces, and returns only there. They have only a loopback interface, and their end kills every process.
+
+    With `keeps_users`, the script can run programs as other users, and only root can start it.
+    """
     if os.environ.get("BEACH_SCRIPT_IS_ISOLATED"):
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         return
     need("ip", "unshare")
-    unshare = ["unshare", "--map-root-user", "--net", "--mount", "--pid", "--kill-child", *unshare_flags]
+    unshare = ["unshare", *([] if keeps_users else ["--map-root-user"]), "--net", "--mount", "--pid", "--kill-child", *unshare_flags]
     if subprocess.run([*unshare, "true"]).returncode:
         cannot_run("this user may not create a network namespace")
     os.execvpe("unshare", [*unshare, sys.executable, "-B", *sys.argv], {**env, "BEACH_SCRIPT_IS_ISOLATED": "yes"})
