@@ -168,7 +168,7 @@ impl Probe {
     }
 }
 
-/// Why a read fails. It is the server's own, because a probe needs no login.
+/// Why a read fails. The read runs as the server itself, because a probe needs no login.
 pub(crate) async fn read_failure(call: &Call, is_serializable: bool) -> Option<String> {
     let barrier = call.shared().barrier;
     if let Some(state) = barrier {

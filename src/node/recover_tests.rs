@@ -480,3 +480,19 @@ fn second_recovery_leaves_a_rewritten_key_alone() {
     let written = LogImage::read_after(&env_of(&disk), &dir().join("raft"), last).unwrap();
     assert_eq!(written.len(), 6, "the membership, and the five other keys");
 }
+
+#[test]
+fn wrong_clock_is_refused_before_any_change() {
+    let disk = minority();
+    let before = files(&disk, dir());
+    let clock = std::sync::Arc::new(beachdb_env::sim::SimClock::dated(1 << 50));
+    let env = beachdb_env::Env { clock, ..env_of(&disk) };
+
+    let recovery = Recovery::prepare(&env, dir(), fresh(NEW), &NewCluster::default()).unwrap();
+    let error = recovery.carry_out().unwrap_err().to_string();
+    assert!(error.contains("Check the clock of this machine"), "{error}");
+    assert_eq!(files(&disk, dir()), before);
+
+    recover(&disk, NEW).unwrap();
+    check_serves(&disk, NEW, true, "with the right clock");
+}

@@ -42,7 +42,8 @@ pub(crate) struct Claims {
 pub(crate) fn is_claim(replica: &Replica, node: NodeId, address: &str) -> bool {
     let Some(member) = replica.raft().membership().member(node) else { return false };
 
-    // The rest of its own log may have the member's name, without which a stranger would yield.
+    // The unapplied entries may contain the member's name. A claim without that name could stop a
+    // node of an unrelated cluster.
     let is_replaying =
         !replica.has_caught_up() && replica.machine().applied().0 < replica.raft().commit();
     replica.is_member()

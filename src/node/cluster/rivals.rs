@@ -1,9 +1,10 @@
 //! [`Rivals`]: the nodes of other clusters that clients may take for this one.
 //!
-//! A rival has the same cluster name. It has claimed this node, leads beside the only voter, or serves
-//! the same data according to an [inquiry](super::inquiry). The list is only reported, and never stops a node.
+//! A rival has the same cluster name. It has claimed this node, or serves the same data according
+//! to an [inquiry](super::inquiry), or acts as leader although this node is the only voter. The
+//! list is only reported, and never stops a node.
 //!
-//! Invariant: an entry ends with its cause, because all of these signs repeat themselves.
+//! Invariant: an entry expires only after its cause has ended, because each of these events recurs.
 
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{ClusterUid, Nanos};

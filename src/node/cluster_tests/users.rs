@@ -420,6 +420,8 @@ fn lagging_node_refuses_no_certificate_and_no_right_for_good() {
     assert_eq!(replies(&mut cluster), [Some(ErrorCode::NotLeader); 3]);
     let status = ask(&mut cluster, behind, STRANGER, Request::Status);
     assert_eq!(code(&status), Some(ErrorCode::Unauthenticated));
+    let users = [BOB, CAROL].map(|conn| code(&ask(&mut cluster, behind, conn, Request::Users)));
+    assert_eq!(users, [Some(ErrorCode::PermissionDenied), Some(ErrorCode::NotLeader)]);
 
     cluster.hold(behind, Lane::Log, false);
     cluster.pass(500);

@@ -100,8 +100,8 @@ fn plans_in(entries: &[Entry]) -> BTreeSet<Bytes> {
     entries.iter().filter(is_plan).map(|entry| entry.payload.clone()).collect()
 }
 
-/// Makes a cluster that has never had a leader jump again, to the present reading of the clock. Any
-/// other log is returned as it is. The engine has applied the entries up to `applied`. Blocks.
+/// Repeats the revision jump with the current clock, if the cluster has never had a leader. Any
+/// other log is returned unchanged. The engine has applied the entries up to `applied`. Blocks.
 ///
 /// The new history is appended, because a crash must never leave the log without one. It clears the
 /// roster, so the plans of the initial voters follow it again. The next start completes them.

@@ -65,12 +65,6 @@ pub fn of_members(one: &[ReplicaId], other: &[ReplicaId]) -> Kinship {
     kinship(one, |it| other.contains(&it)).max(kinship(other, |it| one.contains(&it)))
 }
 
-/// Whether two clusters were made from the same data.
-#[must_use]
-pub const fn are_siblings(one: ClusterUid, other: ClusterUid) -> bool {
-    !one.is_none() && one.0 & MARK_BITS == other.0 & MARK_BITS
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -83,13 +77,12 @@ mod tests {
     #[test]
     fn descent_follows_incarnations_and_not_numbers() {
         let [one, other] = [5, 6].map(|random| descendant(ClusterUid(random), members(77)));
-        assert!(one != other && are_siblings(one, other));
+        assert_ne!(one, other);
         assert_eq!(of_cluster(one, &members(77)[..1]), Kinship::ByReplica);
         assert_eq!(of_members(&members(77)[1..], &members(77)), Kinship::ByReplica);
 
         assert_eq!(of_cluster(one, &members(78)), Kinship::None);
         assert_eq!(of_members(&members(77), &members(78)), Kinship::None);
-        assert!(!are_siblings(one, descendant(ClusterUid(5), members(78))));
     }
 
     #[test]

@@ -236,10 +236,11 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
     Verdict { report: report(me, node, hello.wanted, call, is_named), answer }
 }
 
-/// Settings may change with a restore, so the same data outweighs them.
+/// Whether the caller contradicts this node's settings. A caller with related data is never
+/// foreign, because a restore may change the settings.
 fn is_foreign(me: &Me, node: &Receiver, hello: &PeerHello, remarks: Remarks) -> bool {
     let uid = hello.cluster_uid;
-    let is_related = descent::are_siblings(uid, me.cluster_uid)
+    let is_related = (!uid.is_none() && uid == me.cluster_uid)
         || descent::of_cluster(uid, &node.members) == Kinship::ByReplica;
     me.expectations.is_foreign(remarks)
         && !is_related

@@ -412,9 +412,9 @@ impl Lifecycle {
 
     /// Another cluster has claimed the replica `me`. Returns whether the state changes.
     ///
-    /// A claim for another number stops a cluster only if it `is_named` like this node, because its
-    /// address may be mistyped. For the same reason, the list of a restored cluster stops only a
-    /// cluster that is new.
+    /// The address in a claim may be mistyped. So a claim for a different number stops a cluster
+    /// only if it has this node's name (`is_named`). For the same reason, the list of a restored
+    /// cluster stops only a cluster that is new.
     pub fn claimed(
         &mut self,
         now: Nanos,

@@ -2,7 +2,7 @@
 //!
 //! The node surveys its old members first. It has bound its own peer port by then, but does not
 //! answer there. So of two reachable nodes with the flag, at least one finds the other silent or
-//! leading, and refuses. A program at an old address that has other data has no say.
+//! leading, and refuses. The node ignores a program with unrelated data at an old address.
 //!
 //! The file `FORCED` records that the flag has acted. Only a start without the flag removes it, so
 //! a flag that stays in a unit does not split the cluster after it has grown again.
@@ -113,10 +113,22 @@ fn ask(
     let question = Survey { source, token: config.expectations().token(), ..Survey::default() };
 
     let mut running = 0;
-    for (address, is_voter) in &members {
+    let mut completes_majority = |is_voter: bool, voters: usize| {
+        running += usize::from(is_voter);
+        2 * running > voters
+    };
+    let known_voters = members.values().filter(|is_voter| **is_voter).count() + 1;
+
+    for (address, &is_voter) in &members {
         let objection = match survey(address, tls, &question) {
             Err(SurveyError::Unreachable(_)) => continue,
-            Err(SurveyError::NoReply(error)) if is_other_program(&error) => {
+            // One such certificate is a stranger's. Many suggest that this node has the wrong CA.
+            Err(SurveyError::NoReply(error))
+                if is_untrusted(&error) && completes_majority(is_voter, known_voters) =>
+            {
+                format!("may belong to a running majority that has another CA ({error})")
+            }
+            Err(SurveyError::NoReply(error)) if is_untrusted(&error) || is_garbled(&error) => {
                 let error = error.to_string();
                 log::warn!(
                     "start: ignored a program at an old address at={address} error={error:?}"
@@ -127,10 +139,9 @@ fn ask(
             Ok(reply) if is_unrelated(&reply, old, config) => continue,
             Ok(reply) if reply.has_leader => "has a leader".to_owned(),
             Ok(reply) => {
-                running += usize::from(*is_voter && reply.uid == old.0 && !reply.is_free);
                 let voters =
                     if reply.voters.is_empty() { members.len() + 1 } else { reply.voters.len() };
-                if 2 * running <= voters {
+                if !completes_majority(is_voter && reply.uid == old.0 && !reply.is_free, voters) {
                     continue;
                 }
                 "belongs to a running majority".to_owned()
@@ -146,13 +157,16 @@ fn ask(
     Ok(())
 }
 
-/// Whether the answer is in another protocol, or has a certificate from an unknown authority. A
-/// member that is forcing too is silent instead, and one that dislikes this node's certificate
-/// sends an alert.
-fn is_other_program(error: &std::io::Error) -> bool {
-    let Some(cause) = error.get_ref() else { return false };
-    let fault = cause.downcast_ref::<SessionError>().and_then(|it| it.fault);
-    cause.is::<FrameError>() || fault == Some(CertificateFault::Untrusted)
+/// Whether the answer is in another protocol. A member that is forcing too is silent instead.
+fn is_garbled(error: &std::io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<FrameError>())
+}
+
+/// Whether the answer has a certificate from an unknown authority. A member that dislikes this
+/// node's certificate sends an alert instead.
+fn is_untrusted(error: &std::io::Error) -> bool {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<SessionError>());
+    cause.is_some_and(|it| it.fault == Some(CertificateFault::Untrusted))
 }
 
 /// Whether a node belongs neither to the `old` cluster, nor to one that was made from its data.

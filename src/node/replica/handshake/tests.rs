@@ -220,6 +220,9 @@ fn restore_of_an_etcd_snapshot_does_not_outweigh_a_token() {
     let remarks = Remarks { token: Some(hash_of("theirs")), ..Remarks::default() };
     let hello = with_remarks(call(retired, 1, Call::Claim), remarks);
     assert_eq!(judge(&me, &node, &hello).report, None);
+
+    me.cluster_uid = descent::descendant(OURS, [ReplicaId { node: NodeId(1), incarnation: 1 }]);
+    assert_eq!(judge(&me, &node, &hello).report, None, "both clusters have the same mark");
 }
 
 /// Guarantee: C9

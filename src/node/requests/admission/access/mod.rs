@@ -421,8 +421,11 @@ pub(crate) fn check(
         let user = cx.access.who(caller, cx.replica.rows().users());
         if let Err(denied) = judge(user, &command.operation) {
             let mut refusal = denied.refusal(user, opcode);
-            cx.freshness.update(&cx.replica, cx.now);
-            check_refusal_is_final(cx, caller, opcode)?;
+            // A document describes this node, so a user whom it knows needs no other node.
+            if user.is_none() || !matches!(command.operation, Operation::Document(_)) {
+                cx.freshness.update(&cx.replica, cx.now);
+                check_refusal_is_final(cx, caller, opcode)?;
+            }
             if let Some(advice) =
                 lockout_advice(&cx.replica, cx.access.has_certificate(caller.conn))
             {
