@@ -1,5 +1,6 @@
 //! What the server needs beyond the released API.
 
+pub use crate::cluster::{comparison::ReplicasStatus, rivals::RivalStatus};
 pub use crate::directory::import::import_members;
 pub use crate::directory::jump::jump_warnings;
 pub use crate::directory::lockout::lockout_advice;

@@ -345,7 +345,8 @@ fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
     reason = "the other provider resists quantum computers, and takes a C compiler, cmake, and minutes"
 )]
 fn provider() -> Arc<CryptoProvider> {
-    // A client sends a key share for its first group, and P-384 costs many times as much as the others.
+    // A client sends a key share for its first group, and P-384 costs many times as much as the
+    // others.
     let mut provider = ring::default_provider();
     provider.kx_groups.sort_by_key(|group| group.name() == rustls::NamedGroup::secp384r1);
     Arc::new(provider)

@@ -53,8 +53,8 @@ pub(crate) fn is_claim(replica: &Replica, node: NodeId, address: &str) -> bool {
 }
 
 impl Claims {
-    /// A cluster has called this node as its member. The claim `is_named` if it has the node's name.
-    /// The caller's peer `address` is empty if it is unknown.
+    /// A cluster has called this node as its member. The claim `is_named` if it has the node's
+    /// name. The caller's peer `address` is empty if it is unknown.
     pub fn claimed(
         &mut self,
         cx: &mut Context,

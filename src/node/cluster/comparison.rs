@@ -1,8 +1,8 @@
 //! [`Comparison`]: notices that the replica of another member differs from this one.
 //!
-//! Each pulse has two marks of the sender's [`Checksum`]. If this node has a mark at the same entry,
-//! the revisions must be equal. If both sums have the same origin, these must be equal too. A
-//! follower adopts the origin of its leader, because its data comes from there.
+//! Each pulse has two marks of the sender's [`Checksum`]. If this node has a mark at the same
+//! entry, the revisions must be equal. If both sums have the same origin, these must be equal too.
+//! A follower adopts the origin of its leader, because its data comes from there.
 //!
 //! The file `CHECKSUM` keeps the sum across a restart. It is written after each flush, because the
 //! replay of the log begins there.
@@ -52,7 +52,7 @@ pub(crate) struct Comparison {
 
 /// The field `replicas` of STATUS.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct ReplicasStatus {
+pub struct ReplicasStatus {
     /// The members whose replica differs from this one.
     pub differs_from: Vec<u64>,
     /// The members that differ from a majority of the voters, perhaps including this node.

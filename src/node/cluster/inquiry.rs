@@ -8,7 +8,7 @@
 //!
 //! | The asked node | Result |
 //! |---|---|
-//! | is down, is blank, or belongs to the old cluster or to an unrelated one | The asking node serves |
+//! | is down, is blank, or is in the old cluster or an unrelated one | The asking node serves |
 //! | is a rival | The asking node is in conflict |
 //! | is asking too | The one with the higher number is in conflict |
 //!

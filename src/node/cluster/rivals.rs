@@ -19,10 +19,11 @@ pub(crate) struct Rivals(BTreeMap<String, (ClusterUid, Nanos)>);
 
 /// A rival in STATUS.
 #[derive(Debug, serde::Serialize)]
-pub(crate) struct RivalStatus {
-    peer_address: String,
+pub struct RivalStatus {
+    /// Where its peers reach it.
+    pub peer_address: String,
     /// An older version does not reveal it.
-    cluster_uid: Option<String>,
+    pub cluster_uid: Option<String>,
 }
 
 impl Rivals {

@@ -1,8 +1,8 @@
 //! Chooses the revision at which a restored or recovered cluster continues.
 //!
-//! The first entry of the new cluster has a [`NewHistory`], which follows the time of day unless the
-//! operator has chosen a fixed jump. The directory may wait for days, while another restore serves.
-//! So the first start [renews](renew) the choice.
+//! The first entry of the new cluster has a [`NewHistory`], which follows the time of day unless
+//! the operator has chosen a fixed jump. The directory may wait for days, while another restore
+//! serves. So the first start [renews](renew) the choice.
 
 use crate::replica::apply::dry_run::{DryRun, DryRunError};
 use crate::replica::disk::region_dirs::append_entries;

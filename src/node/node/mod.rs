@@ -114,8 +114,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         claims::outdated(&mut self.router.cx, alone_since);
     }
 
-    /// Sets the peer addresses of the other nodes in `--initial-cluster`. While the node is blank, it
-    /// asks them for their cluster. Call it before the first step.
+    /// Sets the peer addresses of the other nodes in `--initial-cluster`. While the node is blank,
+    /// it asks them for their cluster. Call it before the first step.
     #[doc(hidden)]
     pub fn set_listed(&mut self, addresses: &[String]) {
         self.router.cluster.listed = Listed::new(addresses);
@@ -229,8 +229,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cluster.formation.is_seed_due(&self.router.cx)
     }
 
-    /// The reply to SURVEY, without the driver's settings. The asker `has_other_token` if both nodes
-    /// have one, and these differ.
+    /// The reply to SURVEY, without the driver's settings. The asker `has_other_token` if both
+    /// nodes have one, and these differ.
     #[doc(hidden)]
     pub fn survey(&mut self, now: Nanos, question: &Survey, has_other_token: bool) -> SurveyReply {
         self.router.cx.now = now;

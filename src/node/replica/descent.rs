@@ -4,8 +4,9 @@
 //! other 40 bits are random. Every member of the new cluster knows the uid, so descent needs no
 //! further record. A backup lacks the uid of its cluster, but it has the members.
 //!
-//! An incarnation is random, so an unrelated cluster has a matching mark only by chance. A snapshot of
-//! etcd has only numbers, which follow from addresses. Such a match is [weak](Kinship::ByNumber).
+//! An incarnation is random, so an unrelated cluster has a matching mark only by chance. A snapshot
+//! of etcd has only numbers, which follow from addresses. Such a match is
+//! [weak](Kinship::ByNumber).
 
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ClusterUid, ReplicaId};

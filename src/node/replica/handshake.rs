@@ -24,7 +24,8 @@
 //!
 //! Invariants:
 //! - Nodes of different clusters never get a link, even if both have the same name.
-//! - A caller that contradicts the node's [`Expectations`] is *foreign*, and its call has no effect.
+//! - A caller that contradicts the node's [`Expectations`] is *foreign*, and its call has no
+//!   effect.
 
 mod expectations;
 mod remarks;

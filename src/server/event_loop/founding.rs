@@ -1,5 +1,5 @@
-//! Answers surveys and calls, and changes the directory of a blank node: it chooses its [`Seed`], or adopts
-//! another number. After such a change, the loop ends at once with [`End::Reopen`].
+//! Answers surveys and calls, and changes the directory of a blank node: it chooses its [`Seed`],
+//! or adopts another number. After such a change, the loop ends at once with [`End::Reopen`].
 
 use super::End;
 use super::context::Context;

@@ -109,8 +109,8 @@ pub struct Slot {
     pub replica: Option<ReplicaId>,
     /// The peer's description of itself. Only the lane `raft` has one.
     pub facts: Option<PeerFacts>,
-    /// What the HELLO of the present attempt states. Both parts come from the same moment, because a
-    /// claim needs the member's name.
+    /// What the HELLO of the present attempt states. Both parts come from the same moment, because
+    /// a claim needs the member's name.
     statement: (Call, Remarks),
     backoff: Backoff,
     /// It has evidence only on the lane `raft`.

@@ -48,7 +48,7 @@ fn link_named_etcd_reads_flags_and_variables() {
     etcd.current_dir(dir.path()).envs([
         ("BEACHD_SEGMENT_SIZE", "2MiB"),
         ("ETCD_NAME", "shell"),
-        ("ETCD_INITIAL_CLUSTER_TOKEN", "t"),
+        ("ETCD_MAX_WALS", "5"),
         ("ETCD_LISTEN_CLIENT_URLS", &format!("http://{first},http://{second}")),
         ("ETCD_LISTEN_PEER_URLS", &format!("http://{peer},http://{other_peer}")),
     ]);
@@ -66,7 +66,7 @@ fn link_named_etcd_reads_flags_and_variables() {
     assert!(dir.path().join("sand.etcd/IDENTITY").exists());
     let log = daemon.log();
     let ignored: Vec<&str> = log.lines().filter(|line| line.contains("ignored")).collect();
-    let names = r#"names="ETCD_INITIAL_CLUSTER_TOKEN --snapshot-count""#;
+    let names = r#"names="ETCD_MAX_WALS --snapshot-count""#;
     assert!(ignored.len() == 1 && ignored[0].ends_with(names), "{log}");
 }
 

@@ -11,7 +11,7 @@ use beachdb_base::access::{
     AccessChange, AccessEntry, Rights, RoleChange, RoleStep, RosterChange, RosterStep, Secret, User,
 };
 use beachdb_base::region::KeyRange;
-use beachdb_node::internal::Output;
+use beachdb_node::internal::{Output, ReplicasStatus, RivalStatus};
 use beachdb_proto::AdminRequest;
 use beachdb_proto::internal::{Command, Description, Operation, Reply, Subject};
 
@@ -210,7 +210,10 @@ fn status_fields_are_written() {
         ..healthy.clone()
     };
     let healthy = single_node().node.with_state(healthy);
-    assert_reads::<documents::Status>(&[json!(healthy), json!(troubled), cut_off_status()]);
+    let mut split = json!(healthy);
+    split["rivals"] = json!([RivalStatus { peer_address: "a:1".to_owned(), cluster_uid: why() }]);
+    split["replicas"] = json!(ReplicasStatus { differs_from: vec![2], outliers: vec![2] });
+    assert_reads::<documents::Status>(&[json!(healthy), json!(troubled), split, cut_off_status()]);
     // STATUS has these as a `Document`, whose JSON does not show the fields of its type.
     assert_reads::<documents::WaitingTransfer>(&[json!(waiting)]);
     assert_reads::<documents::Verify>(&[json!(troubled.verify)]);

@@ -101,7 +101,7 @@ fn names_in(text: &str) -> BTreeSet<&str> {
 
 /// Whether a scrape has samples of this name.
 fn exists(name: &str) -> bool {
-    TABLE.iter().any(|info| match info.kind {
+    rows().any(|info| match info.kind {
         Kind::Histogram => ["_bucket", "_sum", "_count"]
             .iter()
             .any(|end| name.strip_suffix(end) == Some(info.name)),

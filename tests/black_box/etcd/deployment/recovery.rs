@@ -95,7 +95,7 @@ fn restored_member_directory_replaces_the_data_unless_etcd_has_run() {
     site.save_snapshots().kill();
     site.etcdctl(0, "snapshot restore old --data-dir=restored");
     let path = |name: &str| site.dir.path().join(name);
-    fs::remove_file(path("source/member")).unwrap();
+    fs::remove_dir_all(path("source/member")).unwrap();
     fs::rename(path("restored/member"), path("source/member")).unwrap();
 
     let wal = path("source/member/wal/0000000000000000-0000000000000000.wal");

@@ -1,6 +1,7 @@
 //! The tasks in which unrelated clusters with the default name reuse each other's addresses.
 //!
-//! All of them run under etcd's flags. They differ in their tokens, or else in their members' names.
+//! All of them run under etcd's flags. They differ in their tokens, or else in their members'
+//! names.
 
 use super::site::Site;
 use super::states::LISTEN_NS;

@@ -72,7 +72,8 @@ pub enum Crowd {
 pub enum Encounter {
     /// It has planned a member at the address of the operator's next member.
     PlannedMember,
-    /// It was retired, and one of its machines boots after a new node has got another one's address.
+    /// It was retired, and one of its machines boots after a new node has got another one's
+    /// address.
     RetiredMachine,
     /// Its only node gets the address of a stopped member.
     DeadMember,

@@ -20,8 +20,8 @@
 //! - A wrong name and a wrong token are refused with the same message after the same work, and a
 //!   connection of BeachDB's protocol is closed.
 //! - Only a node that [has caught up](is_current) can know that a token, a certificate, or a right
-//!   is missing. Another one answers AUTH with `BUSY`, and other requests with `NOT_LEADER`. Clients
-//!   then ask the next node.
+//!   is missing. Another one answers AUTH with `BUSY`, and other requests with `NOT_LEADER`.
+//!   Clients then ask the next node.
 //!
 //! The node that has the connection judges a request, even if it forwards the write. The leader
 //! then checks that this node has applied every change of users
