@@ -1,0 +1,114 @@
+"""The procedures of docs/security.md."""
+
+import re
+import shutil
+
+from ..manual import replace
+from ..secure_cluster import AS_APP, ENVIRONMENT, LAUNCHER, SECURE, Cluster, Node, wait_for
+from .steps import OPERATIONS, SECURITY, advised, restart
+
+
+def renew_certificates(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    cluster.admin.must(f"beachctl cert certs {node.address} --renew --days 1")
+    cluster.install_certificates(node)
+    remedy = cluster.remedy("the certificate that node 1 presents to clients expires soon")
+
+    cluster.admin.must(SECURE["Renew the certificates"].block())
+    for each in cluster.nodes:
+        cluster.install_certificates(each)
+    node.must(advised(remedy, "kill -HUP") + ' "$(cat /run/beachd.service.pid)"')
+    wait_for("the new certificates", lambda: all(finding["rule"] != "certificate" for finding in cluster.findings()), limit_s=30)
+
+
+def revoke_certificate(cluster: Cluster) -> None:
+    admin, section = cluster.admin, SECURITY["Certificates"]
+    as_retired = "beachctl --tls-cert certs/retired.pem --tls-key certs/retired.key"
+    admin.must("beachctl cert certs --client retired; touch index; echo 01 > number")
+    (admin.home / "ca.conf").write_text("[ca]\ndefault_ca = own\n[own]\ndatabase = index\ncrlnumber = number\ndefault_md = sha256\ndefault_crl_days = 1\n")
+    ca = "openssl ca -config ca.conf -cert certs/ca.pem -keyfile certs/ca.key"
+
+    def publish_list() -> None:
+        admin.must(f"{ca} -gencrl -out certs/crl.pem")
+        for node in cluster.nodes:
+            shutil.copy(admin.home / "certs/crl.pem", node.root / "etc/beachd")
+
+    publish_list()
+    settings = {node: node.config.read_text() for node in cluster.nodes}
+    name = section.inline("--tls-client-crl FILE").split()[0].removeprefix("--")
+    for node in cluster.nodes:
+        node.config.write_text(f'{settings[node]}{name} = "/etc/beachd/crl.pem"\n')
+        restart(cluster, node)
+    admin.must(f"{as_retired} ping; {ca} -revoke certs/retired.pem")
+    publish_list()
+    for node in cluster.nodes:
+        node.must("systemctl reload beachd")
+    wait_for("the refusal of the certificate", lambda: admin.attempt(f"{as_retired} ping").stdout.count("does not accept the certificate") == 3, limit_s=10)
+    cluster.check_health()
+
+    for node in cluster.nodes:
+        node.config.write_text(settings[node])
+        restart(cluster, node)
+
+
+def replace_ca(cluster: Cluster) -> None:
+    """The three steps in docs/security.md. A node restarts afterwards, so that it needs new links."""
+    admin = cluster.admin
+    admin.must(f"cp -r certs old; beachctl cert new {' '.join(node.address for node in cluster.nodes)} --client app")
+    for step in ["cat old/ca.pem new/ca.pem > certs/ca.pem", "cp new/[!c]* certs", "cp new/ca.* certs"]:
+        admin.must(step)
+        for node in cluster.nodes:
+            cluster.install_certificates(node)
+            node.must("systemctl reload beachd")
+        cluster.check_health()
+    admin.must_fail("beachctl --tls-cert old/admin.pem --tls-key old/admin.key ping", "does not trust the CA")
+    restart(cluster, cluster.nodes[0])
+
+
+def refused_clients(cluster: Cluster) -> None:
+    admin = cluster.admin
+    admin.must_fail(f"{AS_APP} get beach", "PERMISSION_DENIED")
+    remedy = cluster.remedy("the name app is refused: its user lacks a right")
+    admin.must(replace(advised(remedy, r"beachctl user grant \S+ PREFIX"), {"PREFIX": "beach --read"}))
+    wait_for("the new right", lambda: admin.attempt(f"{AS_APP} get beach").returncode == 0, limit_s=10)
+
+    as_team = "beachctl --user team --token-file team.token"
+    admin.must("beachctl user add team > team.token")
+    LAUNCHER.start("team", *admin.command(f"(echo ping; sleep 60) | {as_team}"), env=ENVIRONMENT)
+    wait_for("a connection of team", lambda: re.search(r"\bteam\b", admin.must("beachctl clients")), limit_s=10)
+    admin.must(replace(SECURITY["Users"].inline("beachctl user token"), {"NAME": "team"}))
+    admin.must(replace(SECURITY["Users"].inline("beachctl clients kill"), {"NAME": "team"}))
+    LAUNCHER.stop("team")
+    wait_for("the refusal of the old token", lambda: "AUTH_FAILED" in admin.attempt(f"{as_team} ping").stdout, limit_s=10)
+    remedy = cluster.remedy("the name team is refused: its token is wrong")
+    admin.must(advised(remedy, "beachctl user token team") + " > team.token")
+    wait_for("a login with the new token", lambda: admin.attempt(f"{as_team} ping").returncode == 0, limit_s=10)
+
+
+def regain_access(cluster: Cluster) -> None:
+    admin, section = cluster.admin, SECURITY["Regain access"]
+    admin.must("rm certs/admin.key")
+    admin.must(section.inline("beachctl cert"))
+
+    # These commands add an admin with a token, which is then lost. The user app already exists, and has a certificate.
+    admin.must(replace(SECURITY["Users"].block("user add root"), {"user add app": "user add reporter"}))
+    admin.must("export BEACHCTL_USER=root BEACHCTL_TOKEN_FILE=root.token\n" + SECURITY["Users"].block("root.token.new"))
+    admin.must("rm root.token")
+
+    settings = {node: node.config.read_text() for node in cluster.nodes}
+    _, auth, _, listen = section.inline("--auth off").split()
+    for node in cluster.nodes:
+        node.config.write_text(replace(settings[node], {'auth = "on"': f'auth = "{auth}"', f"{node.address}:7400": listen}))
+        node.must(OPERATIONS["Restart a node"].block())
+
+    def leader() -> Node | None:
+        return next((node for node in cluster.nodes if re.search(r'"role": ?"leader"', node.must("curl -s 127.0.0.1:7402/status"))), None)
+
+    node = wait_for("a leader", leader, limit_s=30)
+    node.must(node.own(section.block()) + section.inline("beachctl user token"))
+    node.copy_to(admin, "root.token")
+    node.must("rm root.token")
+    for node in cluster.nodes:
+        node.config.write_text(settings[node])
+        node.must(OPERATIONS["Restart a node"].block())
+    admin.must("beachctl --user root --token-file root.token user delete reporter; beachctl user delete root")
