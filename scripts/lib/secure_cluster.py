@@ -7,7 +7,7 @@ import shutil
 import subprocess
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from .hosts import BridgedHost, create_bridge
 from .launch import Launcher
@@ -15,6 +15,7 @@ from .manual import Page, replace
 from .script import ROOT, TARGET
 
 BIN = Path(os.environ.get("BIN", TARGET / "release")).resolve()
+OLD_BIN = Path(os.environ.get("OLD_BIN", BIN)).resolve()
 RUN = Path(os.environ.get("OUT", TARGET / "procedures")).resolve() / "run"
 NETWORK = "10.0.0"
 LAUNCHER = Launcher(RUN)
@@ -27,17 +28,22 @@ PRELUDE = 'cd; beachctl() { command beachctl --timeout 15s "$@"; }'
 AS_APP = "beachctl --tls-cert certs/app.pem --tls-key certs/app.key"
 
 
-class Machine(BridgedHost):
-    """A machine with the files of the archive. Commands run as root in /root, and are recorded in commands.log."""
+class Remedy(NamedTuple):
+    rule: str
+    text: str
 
-    def __init__(self, name: str, number: int) -> None:
+
+class Machine(BridgedHost):
+    """A machine with the files of the archive OLD or NEW. Commands run as root in /root, and are recorded in commands.log."""
+
+    def __init__(self, name: str, number: int, version: str) -> None:
         super().__init__(LAUNCHER, name, f"{NETWORK}.{number}", ["etc", "run", "usr/local", "var/lib", "root"])
         self.home = self.root / "root"
         self.home.chmod(0o700)
         self.exports = ""  # What the reader has exported in this machine's shell.
         (self.root / "etc/passwd").write_text("root:x:0:0::/root:/bin/bash\n")
         (self.root / "etc/group").write_text("root:x:0:\n")
-        shutil.copytree(RUN / "archive", self.root / "usr/local", copy_function=os.link, dirs_exist_ok=True)
+        shutil.copytree(RUN / version, self.root / "usr/local", copy_function=os.link, dirs_exist_ok=True)
 
     def command(self, script: str) -> list[str]:
         return [*self.enter, "bash", "-e", "-o", "pipefail", "-c", f"{PRELUDE}\n{self.exports}\n{script}"]
@@ -68,7 +74,7 @@ class Machine(BridgedHost):
 
 class Node(Machine):
     def __init__(self, number: int) -> None:
-        super().__init__(f"node{number}", number)
+        super().__init__(f"node{number}", number, "OLD")
         self.number = number
         self.data = self.root / "var/lib/beachd"
         self.config = self.root / "etc/beachd.toml"
@@ -77,18 +83,26 @@ class Node(Machine):
         """The manual shows node 1, and the reader puts in each machine's number and address."""
         return replace(script, {f"{NETWORK}.1": self.address}).replace("node-id = 1", f"node-id = {self.number}")
 
+    def crash(self) -> None:
+        self.must('kill -KILL "$(cat /run/beachd.service.pid)"')
+        wait_for(f"the end of {self.name}", lambda: not (self.root / "run/beachd.service.pid").exists(), limit_s=30)
+
+    def status(self) -> Any:
+        """Empty while the node does not reply."""
+        reply = self.attempt("curl -s 127.0.0.1:7402/status")
+        return json.loads(reply.stdout) if reply.returncode == 0 else {}
+
+    def state(self) -> str:
+        return str(self.status().get("state"))
+
     def wait_for_state(self, state: str) -> None:
-        def has_state() -> bool:
-            reply = self.attempt("curl -s 127.0.0.1:7402/status")
-            return reply.returncode == 0 and json.loads(reply.stdout).get("state") == state
-
-        wait_for(f"the state {state} of {self.name}", has_state, limit_s=30)
+        wait_for(f"the state {state} of {self.name}", lambda: self.state() == state, limit_s=30)
 
 
-def write_archive() -> None:
-    programs, units = RUN / "archive/bin", RUN / "archive/lib/systemd/system"
+def write_archive(version: str, binaries: Path) -> None:
+    programs, units = RUN / version / "bin", RUN / version / "lib/systemd/system"
     for directory, files in [
-        (programs, [BIN / "beachd", BIN / "beachctl", ROOT / "scripts/deploy/beachd-backup", ROOT / "scripts/lib/systemctl"]),
+        (programs, [binaries / "beachd", binaries / "beachctl", ROOT / "scripts/deploy/beachd-backup", ROOT / "scripts/lib/systemctl"]),
         (units, [*(ROOT / "scripts/deploy").glob("*.service"), ROOT / "scripts/deploy/beachd-backup.timer"]),
     ]:
         directory.mkdir(parents=True)
@@ -104,9 +118,10 @@ class Cluster:
     """Three nodes, the admin's own machine, and the keys that the cluster must have."""
 
     def __init__(self) -> None:
-        write_archive()
+        write_archive("OLD", OLD_BIN)
+        write_archive("NEW", BIN)
         create_bridge(LAUNCHER, NETWORK)
-        self.admin = Machine("admin", 100)
+        self.admin = Machine("admin", 100, "NEW")
         self.nodes = [Node(number) for number in [1, 2, 3]]
         self.keys: set[str] = set()
         self.writes = 0
@@ -151,12 +166,17 @@ class Cluster:
         self.keys.add(key)
         return key
 
+    def revision(self) -> int:
+        """The revision of a new write."""
+        return int(json.loads(self.admin.must("beachctl --json put beach shell"))["last_seq"])
+
     def findings(self) -> list[Any]:
         return list(json.loads(self.admin.attempt("beachctl --json doctor --window 200ms 2> /dev/null").stdout)["findings"])
 
-    def remedy(self, cause: str) -> str:
+    def remedy(self, cause: str) -> Remedy:
         """Waits until doctor reports this cause, and returns its remedy."""
-        return str(wait_for(f"doctor to report `{cause}`", lambda: next((it["do"] for it in self.findings() if re.search(cause, it["what"])), None), 30))
+        finding: Any = wait_for(f"doctor to report `{cause}`", lambda: next((it for it in self.findings() if re.search(cause, it["what"])), None), 30)
+        return Remedy(finding["rule"], finding["do"])
 
     def check_health(self) -> None:
         """All nodes vote, have exactly the expected keys, and require a login. No node has a key that the manual forbids there."""
@@ -169,4 +189,5 @@ class Cluster:
             self.admin.must_fail(f"beachctl {as_no_user} --endpoints {node.address}:7400 get app/1", "UNAUTHENTICATED")
             secrets = [*node.root.rglob("admin.key"), *node.root.rglob("ca.key")]
             check(not secrets, f"a node has {secrets}")
-        wait_for("a report without urgent findings", lambda: all(finding["level"] != "now" for finding in self.findings()), limit_s=30)
+        # doctor reports a rival for 35 s after its end.
+        wait_for("a report without urgent findings", lambda: all(finding["level"] != "now" for finding in self.findings()), limit_s=60)

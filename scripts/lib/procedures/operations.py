@@ -1,10 +1,11 @@
 """The procedures of docs/operations.md and docs/install.md."""
 
+import json
 import shutil
 
 from ..manual import replace
-from ..secure_cluster import INSTALL, NETWORK, SECURE, Cluster, Node, check, wait_for
-from .steps import DATA_DIR, MEMBERS, OPERATIONS, RECOVERY, advised, restart, start_on_empty_disk
+from ..secure_cluster import INSTALL, NETWORK, SECURE, Cluster, Node, Remedy, check, wait_for
+from .steps import DATA_DIR, MEMBERS, OPERATIONS, RECOVERY, added_settings, advised, found_own_cluster, rejoin, restart, start_on_empty_disk
 
 
 def everyday_commands(cluster: Cluster) -> None:
@@ -13,11 +14,16 @@ def everyday_commands(cluster: Cluster) -> None:
         admin.must(section.block("export BEACHCTL_ENDPOINTS"))
     admin.must(RECOVERY["Checkpoints"].inline("beachctl checkpoint"))
     check(any((node.data / "monday").exists() for node in cluster.nodes), "no node has the checkpoint")
-    admin.must(OPERATIONS["What fills my database?"].inline("beachctl compact"))
     for node in cluster.nodes:
         node.must(INSTALL["Start three nodes"].block("check-config"))
         node.must(OPERATIONS["Restart a node"].inline("systemctl reload"))
         restart(cluster, node)
+
+    space = OPERATIONS["What fills my database?"]
+    admin.must(replace(space.inline("beachctl usage"), {"[PREFIX]": "app/"}))
+    admin.must(space.inline("beachctl stats"))
+    admin.must(replace(space.inline("beachctl history trim"), {"1h": "1s"}))
+    admin.must(space.inline("beachctl compact"))
 
 
 def nightly_backup(cluster: Cluster) -> None:
@@ -32,6 +38,18 @@ def nightly_backup(cluster: Cluster) -> None:
         cluster.admin.must_fail(f"beachctl --tls-cert certs/backup.pem --tls-key certs/backup.key {command}", "PERMISSION_DENIED")
 
 
+def nightly_backup_with_token(cluster: Cluster) -> None:
+    """The service connects with the node's own certificate, which has no user."""
+    section, node = INSTALL["Nightly backups with TLS and logins"], cluster.nodes[2]
+    cluster.admin.must(replace(section.inline("beachctl user add"), {"add backup": "add archiver", "> ": "> certs/"}))
+    cluster.admin.copy_to(node, "certs/backup.token")
+    node.must(replace(section.block("install -D"), {"certs/backup.pem certs/backup.key": "certs/backup.token"}))
+    login = replace(section.inline("Environment="), {"=backup ": "=archiver "})
+    certificate = {f"/backup.{kind}": f"/{node.address}.{kind}" for kind in ["pem", "key"]}
+    node.must(replace(section.block("systemctl"), {"[Service]": f"[Service]\n{login}", **certificate}))
+    node.must("beachd verify /var/lib/beachd-backups/beachd-*.backup")
+
+
 def replace_disk(cluster: Cluster) -> None:
     start_on_empty_disk(cluster.nodes[2])
     cluster.admin.must(MEMBERS.inline("beachctl member replace", row="Replace a lost disk"))
@@ -44,7 +62,7 @@ def replace_disk(cluster: Cluster) -> None:
     start_on_empty_disk(node)
     cluster.write()
     command = advised(cluster.remedy("node 1 runs on an empty data directory"), r"beachctl member replace \d")
-    check(command in remedy, f"doctor had advised another command for the lost disk: {remedy}")
+    check(command in remedy.text, f"doctor had advised another command for the lost disk: {remedy.text}")
     check(all(finding["rule"] != "down" for finding in cluster.findings()), "doctor reports the running node as down")
     cluster.admin.must(command)
 
@@ -58,28 +76,41 @@ def lost_directory(cluster: Cluster) -> None:
     cluster.admin.must(advised(remedy, r"beachctl member replace \d"))
 
 
-def second_cluster(cluster: Cluster) -> None:
-    """A node without its disk founds a cluster while the others cannot reach it."""
+def found_second_cluster(cluster: Cluster) -> Remedy:
+    """Node 1 is stopped, and has no data. It founds a cluster while the others cannot reach it."""
     node, others = cluster.nodes[0], cluster.nodes[1:]
-    node.must(f"systemctl stop beachd; rm -rf {DATA_DIR}")
     for other in others:
         other.drop_packets_to(node)
-    node.must(INSTALL["Start a single node"].block("BEACHD_JOIN=false"))
-    node.must(INSTALL["Start a single node"].block("readyz"))
+    found_own_cluster(node)
     for other in others:
         other.deliver_packets_to(node)
+    return cluster.remedy("node 1 has founded a second cluster")
 
-    remedy = cluster.remedy("node 1 has founded a second cluster")
+
+def second_cluster(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    node.must(f"systemctl stop beachd; rm -rf {DATA_DIR}")
+    remedy = found_second_cluster(cluster)
     cluster.write()
-    node.must("systemctl stop beachd")
-    node.must(advised(remedy, r"beachd rejoin [^`]+"), answer="yes\n")
-    node.must(MEMBERS.inline("chown") + "; systemctl start beachd")
+    rejoin(node, advised(remedy, r"beachd rejoin [^`]+"))
     cluster.remedy("node 1 runs on an empty data directory")
     cluster.admin.must(advised(remedy, r"beachctl member replace [^`]+"))
 
 
+def claimed_while_blank(cluster: Cluster) -> None:
+    node = cluster.nodes[0]
+    node.must(f"systemctl stop beachd; rm -rf {DATA_DIR}")
+    node.must(INSTALL["Start a single node"].block("BEACHD_JOIN=false"))
+    node.wait_for_state("joining")
+    node.must(INSTALL["Start three nodes"].inline("rm /run"))
+    cluster.remedy("node 1 runs on an empty data directory")
+    others = ",".join(f"{other.address}:7400" for other in cluster.nodes[1:])
+    cluster.admin.must(replace(OPERATIONS["A first member loses its disk"].inline("beachctl --endpoints"), {"OTHERS": others, "N": "1"}))
+
+
 def add_and_remove(cluster: Cluster) -> None:
     admin, third, fourth = cluster.admin, cluster.nodes[2], Node(4)
+    advised(cluster.remedy("run on one machine"), "beachctl member add, promote, remove")
     admin.must(SECURE["Operate it"].inline("beachctl cert"))
     cluster.install(fourth)
     fourth.wait_for_state("joining")
@@ -89,9 +120,7 @@ def add_and_remove(cluster: Cluster) -> None:
 
     # Node 3 returns as doctor advises.
     remedy = cluster.remedy("node 3 was removed")
-    third.must("systemctl stop beachd")
-    third.must(advised(remedy, r"beachd rejoin [^`]+"), answer="yes\n")
-    third.must(MEMBERS.inline("chown") + "; systemctl start beachd")
+    rejoin(third, advised(remedy, r"beachd rejoin [^`]+"))
     third.wait_for_state("joining")
     admin.must(f"beachctl member add 3={third.address}:7401")
     admin.must(advised(cluster.remedy("node 3 has caught up but does not vote"), r"beachctl member promote \d"))
@@ -102,6 +131,114 @@ def add_and_remove(cluster: Cluster) -> None:
     admin.must(MEMBERS.inline("beachctl member add", row="Add a node"))
     fourth.must("systemctl stop beachd")
     admin.must(advised(cluster.remedy("node 4, a learner, does not respond"), r"beachctl member remove \d"))
+
+
+def unmounted_disks(cluster: Cluster) -> None:
+    """Node 1 has founded a second cluster, and then nodes 2 and 3 wait without data. Each one returns to its old directory."""
+    first, *others = cluster.nodes
+    unmount = f"systemctl stop beachd; mv {DATA_DIR} {DATA_DIR}.disk"
+    mount = f"systemctl stop beachd; rm -r {DATA_DIR}; mv {DATA_DIR}.disk {DATA_DIR}; systemctl start beachd"
+    first.must(unmount)
+    advised(found_second_cluster(cluster), "If its old data still exists, start it on that directory")
+    first.must(mount)
+    cluster.check_health()
+
+    for node in others:
+        node.must(unmount + "; systemctl start beachd")
+    for node in others:
+        node.wait_for_state("joining")
+    cluster.admin.must(advised(cluster.remedy("the cluster has no leader"), "beachd recover --help"))
+    for node in others:
+        node.must(mount)
+
+
+def old_majority_returns(cluster: Cluster) -> None:
+    """Node 1 is recovered, and the other nodes then start with their old data. The recovered cluster stays."""
+    section, (survivor, *others) = RECOVERY["Lost majority"], cluster.nodes
+    for node in cluster.nodes:
+        node.must("systemctl stop beachd")
+    survivor.must(section.block("chown"), answer="shore\n")
+    survivor.wait_for_state("serving")
+    cluster.write()
+    for node in others:
+        node.must("systemctl start beachd")
+
+    remedy = cluster.remedy("two clusters with the same name accept writes")
+    advised(remedy, "beachctl status and scan, with --endpoints of one node")
+    for node in cluster.nodes:
+        data = cluster.admin.must(f"export BEACHCTL_ENDPOINTS={node.address}:7400; beachctl status; beachctl scan")
+        check((f"app/write-{cluster.writes}" in data) == (node is survivor), f"{node.name} does not show the data of its own cluster")
+
+    advised(cluster.remedy("a second cluster with the same name runs"), "stop its nodes.* ends 35 s later")
+    for node in others:
+        node.must("systemctl stop beachd")
+    wait_for("the end of the finding", lambda: all(finding["rule"] != "rival" for finding in cluster.findings()), limit_s=45)
+    for node in others:
+        rejoin(node, advised(remedy, "beachd rejoin") + " --data-dir DIR")
+        node.wait_for_state("joining")
+    cluster.admin.must(section.block("member add"))
+
+
+def old_disk_images(cluster: Cluster) -> None:
+    """All nodes return to older disk images, and node 3 later returns to its newer one."""
+    admin, third = cluster.admin, cluster.nodes[2]
+
+    def term() -> int:
+        return max(int(status["term"]) for status in cluster.statuses())
+
+    # Raft itself notices a history with other terms, so both histories write in the same one.
+    shared_term = term() + 5
+
+    def begin_history(script: str) -> None:
+        for node in reversed(cluster.nodes):
+            node.crash()
+        for node in cluster.nodes:
+            node.must(f"{script}; systemctl start beachd")
+        cluster.wait_until_whole()
+        for _ in range(shared_term - term()):
+            admin.must("beachctl transfer-leader")
+        check(term() == shared_term, "the cluster has had too many elections")
+
+    begin_history(f"cp -a {DATA_DIR} older")
+    for _ in range(5):
+        admin.must("beachctl put app/lost sand")
+    admin.must(f"beachctl --endpoints {third.address}:7400 get app/lost")
+
+    begin_history(f"mv {DATA_DIR} newer; mv older {DATA_DIR}")
+    for _ in range(10):
+        cluster.write()
+    third.must(f"systemctl stop beachd; rm -r {DATA_DIR}; mv newer {DATA_DIR}")
+    cluster.write()
+    third.must("systemctl start beachd")
+
+    remedy = cluster.remedy("the data of node 3 differs from that of the majority")
+    rejoin(third, advised(remedy, "beachd rejoin --data-dir DIR"))
+    cluster.remedy("node 3 runs on an empty data directory")
+    admin.must(advised(remedy, r"beachctl member replace \d"))
+    for node in cluster.nodes:
+        node.must("rm -rf newer")
+
+
+def cut_link(cluster: Cluster) -> None:
+    one, other = (node for node in cluster.nodes if node.status()["role"] == "follower")
+    one.drop_packets_to(other)
+    command = advised(cluster.remedy("the network .* is cut"), "beachctl status --json")
+
+    def has_error() -> bool:
+        nodes = json.loads(cluster.admin.must(command))["nodes"]
+        return any(link["last_error"] for node in nodes for link in node["status"]["links"] if link["node"] == other.number)
+
+    wait_for("the last error of the link", has_error, limit_s=30)
+    one.deliver_packets_to(other)
+
+
+def tune(cluster: Cluster) -> None:
+    section = OPERATIONS["Tune a cluster"]
+    settings = "lease-reads = true\n"
+    for flag in ["--snapshot-rate", "--compression"]:
+        settings += f'{flag.removeprefix("--")} = "{section.inline(flag).split()[1]}"\n'
+    with added_settings(cluster, settings):
+        cluster.check_health()
 
 
 def alarm(cluster: Cluster) -> None:

@@ -7,8 +7,8 @@ import time
 from datetime import datetime, timezone
 
 from ..manual import replace
-from ..secure_cluster import ENVIRONMENT, LAUNCHER, NETWORK, Cluster, Node, check, wait_for
-from .steps import DATA_DIR, RECOVERY, advised
+from ..secure_cluster import ENVIRONMENT, INSTALL, LAUNCHER, NETWORK, Cluster, Node, check, wait_for
+from .steps import DATA_DIR, FIXED_JUMP, RECOVERY, advised, check_fixed_jump, found_own_cluster, rejoin, restart
 
 
 def back_up(cluster: Cluster) -> None:
@@ -56,7 +56,7 @@ def cut_log(cluster: Cluster) -> None:
 
 
 def recover_keys(cluster: Cluster) -> None:
-    revision = cluster.admin.must("beachctl --json put beach shell | grep -o '\"last_seq\":[0-9]*' | cut -d: -f2").strip()
+    revision = str(cluster.revision())
     cluster.admin.must("beachctl del app/1")
     cluster.admin.must(replace(RECOVERY["Undo a mistake"].block("beachctl export"), {"'10m ago'": revision}))
 
@@ -112,6 +112,104 @@ def restore_three_nodes(cluster: Cluster) -> None:
     finish_restore(cluster, cluster.nodes)
 
 
+def fixed_jump(cluster: Cluster) -> None:
+    revision = cluster.revision()
+    back_up(cluster)
+    prepare_restore(cluster, "monday.backup")
+    cluster.nodes[0].must(FIXED_JUMP.block() + RECOVERY["Restore three nodes"].block("beachd restore"))
+    finish_restore(cluster, cluster.nodes)
+    check_fixed_jump(revision, cluster.revision())
+
+
+def restore_with_lead(cluster: Cluster) -> None:
+    """A restore puts the revisions ahead of the clock. A backup from before then needs the flag that doctor advises."""
+    restore = RECOVERY["Restore three nodes"].block("beachd restore")
+
+    def restore_with(flag: str) -> int:
+        prepare_restore(cluster, "monday.backup")
+        cluster.nodes[0].must(replace(restore, {"--no-start": f"--no-start {flag}"}))
+        finish_restore(cluster, cluster.nodes)
+        return cluster.revision()
+
+    back_up(cluster)
+    revision = restore_with("--bump-revision 1000000000")
+    flag = advised(cluster.remedy("the revisions are ahead of the revision clock"), r"--bump-revision \d+")
+    check(restore_with(flag) > revision, "a revision repeats")
+
+
+def start_empty_nodes_first(cluster: Cluster) -> None:
+    """Nodes 2 and 3 found clusters before the restored node starts. Node 3 also restarts, so a claim does not stop it."""
+    section, (first, second, third) = RECOVERY["Restore three nodes"], cluster.nodes
+    back_up(cluster)
+    prepare_restore(cluster, "monday.backup")
+    for node in [second, third]:
+        found_own_cluster(node)
+    third.must("systemctl restart beachd")
+    third.wait_for_state("serving")
+    first.must(section.block("beachd restore") + section.block("systemctl enable"))
+
+    second.wait_for_state("conflict")
+    wait_for("the report of a rival", lambda: bool(third.status().get("rivals")), limit_s=30)
+    rejoin(second, RECOVERY["If an empty node started first"].inline("beachd rejoin"))
+    second.wait_for_state("restored")
+    states = [node.state() for node in [first, third]]
+    check(states == ["restored", "serving"], f"the restored node and its rival have the states {states}")
+
+
+def empty_node_started_first(cluster: Cluster) -> None:
+    start_empty_nodes_first(cluster)
+    rejoin(cluster.nodes[2], RECOVERY["If an empty node started first"].inline("beachd rejoin"))
+    finish_restore(cluster, [])
+
+
+def node_listed_by_mistake(cluster: Cluster) -> None:
+    first, _, third = cluster.nodes
+    start_empty_nodes_first(cluster)
+    remove = replace(RECOVERY["If an empty node started first"].inline("beachctl member remove"), {"N": "3"})
+    cluster.admin.must(f"{remove} --endpoints {first.address}:7400")
+    first.wait_for_state("serving")
+    check(third.state() == "serving", "the other cluster has stopped")
+
+    rejoin(third, "beachd rejoin --data-dir DIR")
+    third.wait_for_state("joining")
+    cluster.admin.must(f"beachctl member add 3={third.address}:7401; beachctl member promote 3")
+    finish_restore(cluster, [])
+
+
+def restore_without_list() -> str:
+    return re.sub(r"--initial-cluster \S+", "", RECOVERY["Restore three nodes"].block("beachd restore"))
+
+
+def all_nodes_restored(cluster: Cluster) -> None:
+    """Every node is restored. Only the first one serves, and the others follow doctor."""
+    first, *others = cluster.nodes
+    back_up(cluster)
+    prepare_restore(cluster, "monday.backup")
+    section = RECOVERY["Restore three nodes"]
+    for node in cluster.nodes:
+        cluster.admin.copy_to(node, "monday.backup")
+        node.must(restore_without_list() + section.block("systemctl enable"))
+        node.wait_for_state("serving" if node is first else "conflict")
+
+    for node in others:
+        remedy = cluster.remedy(f"node {node.number} has founded a second cluster")
+        rejoin(node, advised(remedy, r"beachd rejoin [^`]+"))
+        node.wait_for_state("joining")
+        cluster.admin.must(advised(remedy, r"beachctl member replace [^`]+"))
+    finish_restore(cluster, [])
+
+
+def list_at_first_start(cluster: Cluster) -> None:
+    first = cluster.nodes[0]
+    back_up(cluster)
+    prepare_restore(cluster, "monday.backup")
+    first.must(restore_without_list())
+    first.must(INSTALL["Start three nodes"].block("BEACHD_INITIAL_CLUSTER"))
+    finish_restore(cluster, cluster.nodes)
+    first.must(INSTALL["Start three nodes"].inline("rm /run"))
+    restart(cluster, first)
+
+
 def restore_without_third_node(cluster: Cluster) -> None:
     back_up(cluster)
     prepare_restore(cluster, "monday.backup")
@@ -123,7 +221,8 @@ def restore_without_third_node(cluster: Cluster) -> None:
 
     cluster.nodes[2].must("systemctl start beachd")
     cluster.nodes[2].wait_for_state("joining")
-    cluster.admin.must(f"beachctl member replace 3 --peer {NETWORK}.3:7401")
+    advised(cluster.remedy("2 voters tolerate no more failures than 1"), "beachctl member add, promote")
+    cluster.admin.must(f"beachctl member add 3={NETWORK}.3:7401; beachctl member promote 3")
 
 
 def restored_twice(cluster: Cluster) -> None:
@@ -182,6 +281,19 @@ def lost_majority(cluster: Cluster) -> None:
     last_entry = survivor.must_fail(section.block("</dev/null"), "nothing was changed")
     check(re.search(r"^ *log .*term", last_entry, re.MULTILINE) is not None, f"recover prints no line about the log: {last_entry}")
     survivor.must(section.block("chown"), answer="shore\n")
+    for node in others:
+        node.must(section.block("mktemp"))
+        node.wait_for_state("joining")
+    cluster.admin.must(section.block("member add"))
+
+
+def lost_identity(cluster: Cluster) -> None:
+    section, (survivor, *others) = RECOVERY["Lost majority"], cluster.nodes
+    for node in cluster.nodes:
+        node.must("systemctl stop beachd")
+    (survivor.data / "IDENTITY").unlink()
+    flags = replace(section.inline("--node-id"), {"NAME": "shore", "N": "1"})
+    survivor.must(replace(section.block("chown"), {"--force-new-cluster": f"--force-new-cluster {flags}"}), answer="shore\n")
     for node in others:
         node.must(section.block("mktemp"))
         node.wait_for_state("joining")

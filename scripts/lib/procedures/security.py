@@ -1,11 +1,12 @@
 """The procedures of docs/security.md."""
 
+import json
 import re
 import shutil
 
 from ..manual import replace
 from ..secure_cluster import AS_APP, ENVIRONMENT, LAUNCHER, SECURE, Cluster, Node, wait_for
-from .steps import OPERATIONS, SECURITY, advised, restart
+from .steps import OPERATIONS, SECURITY, added_settings, advised, restart
 
 
 def renew_certificates(cluster: Cluster) -> None:
@@ -21,34 +22,68 @@ def renew_certificates(cluster: Cluster) -> None:
     wait_for("the new certificates", lambda: all(finding["rule"] != "certificate" for finding in cluster.findings()), limit_s=30)
 
 
+def publish_revocations(cluster: Cluster, *certificates: str) -> None:
+    """Gives each node a new list, which has only these certificates."""
+    admin = cluster.admin
+    (admin.home / "ca.conf").write_text("[ca]\ndefault_ca = own\n[own]\ndatabase = index\ncrlnumber = number\ndefault_md = sha256\ndefault_crl_days = 1\n")
+    ca = "openssl ca -config ca.conf -cert certs/ca.pem -keyfile certs/ca.key"
+    admin.must(": > index; [ -e number ] || echo 01 > number")
+    for certificate in certificates:
+        admin.must(f"{ca} -revoke {certificate}")
+    admin.must(f"{ca} -gencrl -out certs/crl.pem")
+    for node in cluster.nodes:
+        shutil.copy(admin.home / "certs/crl.pem", node.root / "etc/beachd")
+
+
 def revoke_certificate(cluster: Cluster) -> None:
     admin, section = cluster.admin, SECURITY["Certificates"]
     as_retired = "beachctl --tls-cert certs/retired.pem --tls-key certs/retired.key"
-    admin.must("beachctl cert certs --client retired; touch index; echo 01 > number")
-    (admin.home / "ca.conf").write_text("[ca]\ndefault_ca = own\n[own]\ndatabase = index\ncrlnumber = number\ndefault_md = sha256\ndefault_crl_days = 1\n")
-    ca = "openssl ca -config ca.conf -cert certs/ca.pem -keyfile certs/ca.key"
-
-    def publish_list() -> None:
-        admin.must(f"{ca} -gencrl -out certs/crl.pem")
-        for node in cluster.nodes:
-            shutil.copy(admin.home / "certs/crl.pem", node.root / "etc/beachd")
-
-    publish_list()
-    settings = {node: node.config.read_text() for node in cluster.nodes}
+    admin.must("beachctl cert certs --client retired; beachctl user add retired --certificate retired")
+    publish_revocations(cluster)
     name = section.inline("--tls-client-crl FILE").split()[0].removeprefix("--")
-    for node in cluster.nodes:
-        node.config.write_text(f'{settings[node]}{name} = "/etc/beachd/crl.pem"\n')
-        restart(cluster, node)
-    admin.must(f"{as_retired} ping; {ca} -revoke certs/retired.pem")
-    publish_list()
-    for node in cluster.nodes:
-        node.must("systemctl reload beachd")
-    wait_for("the refusal of the certificate", lambda: admin.attempt(f"{as_retired} ping").stdout.count("does not accept the certificate") == 3, limit_s=10)
-    cluster.check_health()
 
-    for node in cluster.nodes:
-        node.config.write_text(settings[node])
-        restart(cluster, node)
+    def connections() -> list[str]:
+        nodes = json.loads(admin.must("beachctl --json clients"))["nodes"]
+        return [it["client"] for node in nodes for it in node["clients"]["connections"] if it.get("user") == "retired"]
+
+    with added_settings(cluster, f'{name} = "/etc/beachd/crl.pem"\n'):
+        LAUNCHER.start("retired", *admin.command(f"(echo ping; sleep 60) | {as_retired}"), env=ENVIRONMENT)
+        addresses = wait_for("a connection with the certificate", connections, limit_s=10)
+        publish_revocations(cluster, "certs/retired.pem")
+        for node in cluster.nodes:
+            node.must("systemctl reload beachd")
+        wait_for("the refusal of the certificate", lambda: admin.attempt(f"{as_retired} ping").stdout.count("does not accept the certificate") == 3, 10)
+        for address in addresses:
+            admin.must(replace(section.inline("beachctl clients kill"), {"ADDRESS": address}))
+        wait_for("the end of its connections", lambda: not connections(), limit_s=10)
+        LAUNCHER.stop("retired")
+        cluster.check_health()
+
+
+def revoke_node(cluster: Cluster) -> None:
+    *others, node = cluster.nodes
+    name = SECURITY["Certificates"].inline("--peer-tls-crl").removeprefix("--")
+    publish_revocations(cluster)
+    with added_settings(cluster, f'{name} = "/etc/beachd/crl.pem"\n'):
+        publish_revocations(cluster, f"certs/{node.address}.pem")
+        for other in others:
+            other.must(OPERATIONS["Restart a node"].block())
+        node.wait_for_state("unhealthy")
+        cluster.write()
+
+        cluster.admin.must(f"beachctl cert certs {node.address} --renew")
+        cluster.install_certificates(node)
+        cluster.check_health()
+
+
+def switch_peer_tls(cluster: Cluster) -> None:
+    with_tls = {node: node.config.read_text() for node in cluster.nodes}
+    without_tls = {node: re.sub("peer-tls-.*\n", "", text) + "insecure = true\n" for node, text in with_tls.items()}
+    for settings in [without_tls, with_tls]:
+        for node in cluster.nodes:
+            node.config.write_text(settings[node])
+            node.must("systemctl restart beachd")
+        cluster.check_health()
 
 
 def replace_ca(cluster: Cluster) -> None:

@@ -1,19 +1,26 @@
 """The pages of the manual, and the steps that several procedures share."""
 
 import re
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from ..manual import Page
-from ..secure_cluster import Cluster, Node, check
+from ..secure_cluster import INSTALL, Cluster, Node, Remedy, check
 
 RECOVERY, OPERATIONS, SECURITY = Page("backup-and-recovery.md"), Page("operations.md"), Page("security.md")
 MEMBERS = OPERATIONS["Change the members"]
+FIXED_JUMP = RECOVERY["A fixed jump"]
 DATA_DIR = "/var/lib/beachd"
 
+# The rules of doctor from whose remedies a procedure has taken a command.
+FOLLOWED_RULES: set[str] = set()
 
-def advised(remedy: str, pattern: str) -> str:
+
+def advised(remedy: Remedy, pattern: str) -> str:
     """The part of doctor's remedy that matches the pattern."""
-    match = re.search(pattern, remedy)
-    check(match is not None, f"the remedy lacks `{pattern}`: {remedy}")
+    match = re.search(pattern, remedy.text)
+    check(match is not None, f"the remedy lacks `{pattern}`: {remedy.text}")
+    FOLLOWED_RULES.add(remedy.rule)
     return match[0] if match else ""
 
 
@@ -25,3 +32,35 @@ def start_on_empty_disk(node: Node) -> None:
 def restart(cluster: Cluster, node: Node) -> None:
     node.must(OPERATIONS["Restart a node"].block())
     cluster.wait_until_whole()
+
+
+def found_own_cluster(node: Node) -> None:
+    """The node is stopped, and has no data."""
+    node.must(INSTALL["Start a single node"].block("BEACHD_JOIN=false"))
+    node.must(INSTALL["Start a single node"].block("readyz"))
+
+
+def rejoin(node: Node, command: str) -> None:
+    """`command` is `beachd rejoin` as the manual or doctor prints it."""
+    node.must("systemctl stop beachd")
+    node.must(command.replace("DIR", DATA_DIR), answer="yes\n")
+    node.must(MEMBERS.inline("chown") + "; systemctl start beachd")
+
+
+def check_fixed_jump(before: int, after: int, slack: int = 0) -> None:
+    """Takes the revisions of the last write before the jump, and of the first write after it."""
+    jump = int(FIXED_JUMP.block().split("=")[1])
+    check(0 <= after - (before + jump + 1) <= slack, f"the revision went from {before} to {after}, which is no jump by {jump}")
+
+
+@contextmanager
+def added_settings(cluster: Cluster, lines: str) -> Iterator[None]:
+    """Restarts the nodes one by one with these lines in their config files, and afterwards without them."""
+    settings = {node: node.config.read_text() for node in cluster.nodes}
+    for node in cluster.nodes:
+        node.config.write_text(settings[node] + lines)
+        restart(cluster, node)
+    yield
+    for node in cluster.nodes:
+        node.config.write_text(settings[node])
+        restart(cluster, node)
