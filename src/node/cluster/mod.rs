@@ -167,6 +167,8 @@ impl Cluster {
 
     /// A link is up, or its peer has reported new facts.
     pub fn peer_up(&mut self, cx: &mut Context, requests: &mut Requests, facts: PeerFacts) {
+        self.rivals.observe(&facts.peer_address, facts.cluster);
+
         // An older version sends no claims, but its reply names this node's earlier incarnation.
         let me = cx.replica.id();
         if cx.replica.is_blank() && ![0, me.incarnation].contains(&facts.known) {

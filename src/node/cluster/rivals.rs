@@ -36,6 +36,11 @@ impl Rivals {
         self.0.insert(address.to_owned(), (cluster, now)).is_none()
     }
 
+    /// The node at `address` is now in this cluster, or in none. A rival of another one has ended.
+    pub fn observe(&mut self, address: &str, cluster: ClusterUid) {
+        self.0.retain(|at, (known, _)| at != address || *known == cluster);
+    }
+
     pub fn status(&self, now: Nanos) -> Vec<RivalStatus> {
         let recent = self.0.iter().filter(|(_, (_, seen_at))| now.since(*seen_at) < MEMORY_NS);
         recent
@@ -60,5 +65,17 @@ mod tests {
         assert!(!rivals.note(Nanos(MEMORY_NS), "b:1", ClusterUid(7)));
         assert_eq!(rivals.status(Nanos(2 * MEMORY_NS - 1)).len(), 1);
         assert_eq!(rivals.status(Nanos(2 * MEMORY_NS)).len(), 0);
+    }
+
+    #[test]
+    fn rival_ends_when_its_node_leaves_that_cluster() {
+        let mut rivals = Rivals::default();
+        rivals.note(Nanos(5), "b:1", ClusterUid(7));
+        rivals.observe("b:1", ClusterUid(7));
+        rivals.observe("c:1", ClusterUid::NONE);
+        assert_eq!(rivals.status(Nanos(5)).len(), 1);
+
+        rivals.observe("b:1", ClusterUid::NONE);
+        assert_eq!(rivals.status(Nanos(5)).len(), 0);
     }
 }
