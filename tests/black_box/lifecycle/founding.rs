@@ -201,7 +201,8 @@ fn guard_file_is_no_data() {
 #[test]
 #[ignore = "long"]
 fn mistyped_member_update_stops_nobody() {
-    let ([a, _b, mut c], other) = (super::three(), lone("other"));
+    // A node with another name would ignore the claim altogether.
+    let ([a, _b, mut c], other) = (super::three(), lone("c"));
     let id = c.status()["node"].to_string();
     c.kill();
     wait_for_loss(&a, &c);

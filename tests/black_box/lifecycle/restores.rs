@@ -184,7 +184,7 @@ fn rival_that_was_down_is_reported() {
         wait_until("the rival", || host.status()["rivals"][0]["peer_address"] == rival.to_string());
         assert!(host.daemon.as_ref().unwrap().log().contains("both accept writes"));
         assert!(host.ctl("doctor").stdout.contains("a second cluster with the same name runs"));
-        assert!(host.ctl("status").stdout.contains(&format!("the same name runs at {rival}")));
+        assert!(host.ctl("status").stderr.contains(&format!("the same name runs at {rival}")));
         assert!(testkit::http_get(host.http, "/metrics").contains("\nbeachd_rivals 1\n"));
     }
     assert_eq!(first.status()["state"], "serving");

@@ -65,7 +65,7 @@ fn replica_that_differs_is_named() {
         assert_eq!(host.status()["ready"], true);
     }
     let finding = format!("the data of node {odd} differs from that of the majority");
-    assert!(hosts[0].ctl("status").stdout.contains(&finding));
+    assert!(hosts[0].ctl("status").stderr.contains(&finding));
     assert!(hosts[0].ctl("doctor").stdout.contains(&finding));
 
     // The finding ends with the replacement.

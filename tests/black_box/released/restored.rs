@@ -5,7 +5,7 @@ use super::{NO_LOGIN, Release, assert_same_response, read_manifest};
 use crate::etcd::json::{Http, b64};
 use serde_json::{Value, json};
 use std::path::Path;
-use testkit::Daemon;
+use testkit::{Daemon, program};
 
 /// Every release skips at least this many revisions at the restore of a new cluster.
 const SKIPPED: u64 = 1 << 40;
@@ -23,14 +23,49 @@ fn assert_continues(data: &Path, calls: &[(String, Value, Value)]) {
     assert_eq!(revision(&http.ok("kv/put", &json!({"key": b64("next")}))), last + 1);
 }
 
+/// Starts a node, and returns the revision of its first put.
+fn first_revision(data: &Path, calls: &[(String, Value, Value)]) -> u64 {
+    let daemon = Daemon::start(data, &["--cluster-id", "new"]);
+    let mut http = Http::connect(daemon.listen);
+    let (range, writes) = calls.split_last().expect("a range");
+    for (path, request, _) in writes {
+        http.ok(path, request);
+    }
+
+    // Only the key of the put has a new revision.
+    let found = http.ok(&range.0, &range.1);
+    let [keys, expected] = [&found, &range.2].map(|it| it["kvs"].as_array().expect("keys"));
+    assert_eq!(keys[1..], expected[1..]);
+    revision(&found)
+}
+
+/// A fixed jump counts from the end of the log, so it shows how far the release's entry skips.
+///
 /// Guarantee: B10
 #[test]
 #[ignore = "long"]
 fn released_restore_replays_its_new_history() {
     for release in Release::with("restored-unstarted") {
-        let data = release.path("restored-unstarted");
+        let (data, calls) = (release.path("restored-unstarted"), release.calls("restored"));
         assert!(read_manifest(&data).0.state.last_seq.0 < SKIPPED, "the entry is only in the log");
-        assert_continues(&data, &release.calls("restored"));
+
+        let mut recover = program(env!("CARGO_BIN_EXE_beachd"));
+        recover.args(["recover", "--force-new-cluster", "--yes", "--revision-jump=5000"]);
+        let output = recover.arg("--data-dir").arg(&data).output().expect("it runs");
+        assert!(output.status.success(), "{output:?}");
+        let released = revision(&calls.last().expect("a range").2);
+        assert_eq!(first_revision(&data, &calls), released + 5_000);
+    }
+}
+
+/// Guarantee: B10
+#[test]
+#[ignore = "long"]
+fn first_start_of_a_released_restore_never_lowers_its_revision() {
+    for release in Release::with("restored-unstarted") {
+        let calls = release.calls("restored");
+        let released = revision(&calls.last().expect("a range").2);
+        assert!(first_revision(&release.path("restored-unstarted"), &calls) >= released);
     }
 }
 
