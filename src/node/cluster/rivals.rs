@@ -36,7 +36,7 @@ impl Rivals {
         self.0.insert(address.to_owned(), (cluster, now)).is_none()
     }
 
-    /// The node at `address` is now in this cluster, or in none. A rival of another one has ended.
+    /// Forgets the rival at `address` if that node has left the rival's cluster.
     pub fn observe(&mut self, address: &str, cluster: ClusterUid) {
         self.0.retain(|at, (known, _)| at != address || *known == cluster);
     }

@@ -112,36 +112,32 @@ fn ask(
     let source = source.map(|replica| (replica.node.0, replica.incarnation)).collect();
     let question = Survey { source, token: config.expectations().token(), ..Survey::default() };
 
-    let mut running = 0;
-    let mut completes_majority = |is_voter: bool, voters: usize| {
-        running += usize::from(is_voter);
-        2 * running > voters
-    };
+    let (mut running, mut untrusted) = (0, 0);
     let known_voters = members.values().filter(|is_voter| **is_voter).count() + 1;
-
     for (address, &is_voter) in &members {
         let objection = match survey(address, tls, &question) {
             Err(SurveyError::Unreachable(_)) => continue,
-            // One such certificate is a stranger's. Many suggest that this node has the wrong CA.
-            Err(SurveyError::NoReply(error))
-                if is_untrusted(&error) && completes_majority(is_voter, known_voters) =>
-            {
-                format!("may belong to a running majority that has another CA ({error})")
-            }
             Err(SurveyError::NoReply(error)) if is_untrusted(&error) || is_garbled(&error) => {
-                let error = error.to_string();
-                log::warn!(
-                    "start: ignored a program at an old address at={address} error={error:?}"
-                );
-                continue;
+                // One untrusted certificate suggests a reused address. A majority suggests that
+                // this node has the wrong CA.
+                untrusted += usize::from(is_voter && is_untrusted(&error));
+                if 2 * untrusted <= known_voters {
+                    let error = error.to_string();
+                    log::warn!(
+                        "start: ignored a program at an old address at={address} error={error:?}"
+                    );
+                    continue;
+                }
+                format!("may belong to a running majority that has another CA ({error})")
             }
             Err(error) => format!("runs, and may be forcing too ({error})"),
             Ok(reply) if is_unrelated(&reply, old, config) => continue,
             Ok(reply) if reply.has_leader => "has a leader".to_owned(),
             Ok(reply) => {
+                running += usize::from(is_voter && reply.uid == old.0 && !reply.is_free);
                 let voters =
                     if reply.voters.is_empty() { members.len() + 1 } else { reply.voters.len() };
-                if !completes_majority(is_voter && reply.uid == old.0 && !reply.is_free, voters) {
+                if 2 * running <= voters {
                     continue;
                 }
                 "belongs to a running majority".to_owned()

@@ -421,7 +421,7 @@ pub(crate) fn check(
         let user = cx.access.who(caller, cx.replica.rows().users());
         if let Err(denied) = judge(user, &command.operation) {
             let mut refusal = denied.refusal(user, opcode);
-            // A document describes this node, so a user whom it knows needs no other node.
+            // A document describes only this node, so the refusal of a known user is final.
             if user.is_none() || !matches!(command.operation, Operation::Document(_)) {
                 cx.freshness.update(&cx.replica, cx.now);
                 check_refusal_is_final(cx, caller, opcode)?;
