@@ -605,6 +605,10 @@ fn lag(survey: &Survey) -> Vec<Finding> {
         let Some(progress) = member.progress.as_ref().filter(|progress| progress.recent) else {
             continue;
         };
+        // A new leader knows the position of a follower only after its first reply.
+        if progress.state == "probe" && progress.matched == 0 {
+            continue;
+        }
         let behind = last.saturating_sub(progress.matched);
         if progress.state == "snapshot" {
             let what = format!(

@@ -446,6 +446,20 @@ fn a_few_slow_syncs_say_nothing_of_a_disk() {
 }
 
 #[test]
+fn unknown_position_is_no_lag() {
+    let mut survey = healthy();
+    on(&mut survey, 1, |a| {
+        a.status["log"]["last_index"] = 12_000.into();
+        a.status["members"][1]["progress"]["matched"] = 12_000.into();
+        a.status["members"][2]["progress"]["matched"] = 0.into();
+    });
+    assert_eq!(one(&survey).rule, "lag");
+
+    on(&mut survey, 1, |a| a.status["members"][2]["progress"]["state"] = "probe".into());
+    assert!(rules::diagnose(&survey).is_empty());
+}
+
+#[test]
 fn lag_and_stalls_and_refusals_have_their_figures() {
     let mut survey = healthy();
     on(&mut survey, 1, |a| {
