@@ -558,12 +558,17 @@ impl Peers {
 
     /// One attempt: at an address, or at the first one of a name.
     fn dial(&mut self, now: Nanos, purpose: Purpose, address: &str) {
-        self.counts.dials += 1;
         let reached = match purpose {
             Purpose::Lane(node, Lane::Bulk) => self.reached_at(node),
             _ => None,
         };
+        if reached.is_none()
+            && let Some(addresses) = self.names.take_result(now, address)
+        {
+            return self.dial_found(now, purpose, addresses);
+        }
         if let Some(address) = reached.or_else(|| address.parse().ok()) {
+            self.counts.dials += 1;
             return self.connect(now, purpose, address);
         }
         if let Purpose::Lane(node, lane) = purpose
@@ -580,6 +585,23 @@ impl Peers {
         let raft = self.peers.get(&node)?.slot(Lane::Raft);
         let Dial::Open(token) = raft.dial else { return None };
         self.sockets.get(&token)?.stream.socket().peer().ok()?
+    }
+
+    /// Dials the first of the addresses of a name.
+    pub(super) fn dial_found(&mut self, now: Nanos, purpose: Purpose, found: VecDeque<SocketAddr>) {
+        let untried = match purpose {
+            Purpose::Lane(node, lane) => {
+                self.peers.get_mut(&node).map(|peer| &mut peer.slot_mut(lane).addresses)
+            }
+            Purpose::Introduction(id) => {
+                self.introductions.get_mut(&id).map(|it| &mut it.addresses)
+            }
+        };
+        if let Some(untried) = untried {
+            *untried = found;
+            self.counts.dials += 1;
+            self.dial_next(now, purpose);
+        }
     }
 
     /// Dials the next address of a resolved name. Returns false if none is left.

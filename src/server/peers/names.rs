@@ -6,14 +6,17 @@
 //!   with slow names therefore cannot keep this node from its members.
 //! - The queue has at most one entry for each lane of a peer and for each introduction, and both
 //!   are limited. A lookup that has timed out occupies at most one of the two jobs.
+//! - A result that comes after its attempt has timed out serves the next attempt. So a slow
+//!   resolver delays a link, but never prevents it.
 //!
-//! Addresses are not cached. Each attempt resolves the name again, so that a node that has moved is
-//! found.
+//! Each result is used once, so that a node that has moved is found.
 
 use super::Peers;
 use super::dialing::{Dial, Purpose};
-use beachdb_base::Nanos;
+use beachdb_base::limits::MAX_MEMBERS;
+use beachdb_base::{Nanos, NodeId};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
+use beachdb_proto::peer::Lane as PeerLane;
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 
@@ -21,6 +24,10 @@ use std::net::SocketAddr;
 pub(super) const RESOLVE_NS: u64 = 5_000_000_000;
 /// The most jobs that run at a time. The lane has one more thread, for password hashes.
 const AT_WORK: usize = 2;
+/// An unused result expires after this time.
+const FRESH_NS: u64 = 30_000_000_000;
+/// The maximum number of unused results.
+const MAX_RESULTS: usize = 4 * MAX_MEMBERS;
 
 /// A name to resolve, and the purpose of its addresses.
 #[derive(Debug)]
@@ -36,9 +43,26 @@ struct Lookup {
 pub(super) struct Names {
     waiting: VecDeque<Lookup>,
     at_work: BTreeMap<JobId, Lookup>,
+    /// The addresses that no attempt has used yet, by name, with the time of their arrival.
+    results: BTreeMap<String, (VecDeque<SocketAddr>, Nanos)>,
 }
 
 impl Names {
+    /// Takes the unused result for this name, unless it is outdated.
+    pub fn take_result(&mut self, now: Nanos, name: &str) -> Option<VecDeque<SocketAddr>> {
+        let (addresses, found_at) = self.results.remove(name)?;
+        (now.since(found_at) < FRESH_NS).then_some(addresses)
+    }
+
+    /// Keeps a result for the next attempt. The oldest one makes room.
+    fn keep_result(&mut self, now: Nanos, name: String, addresses: VecDeque<SocketAddr>) {
+        if self.results.len() >= MAX_RESULTS {
+            let oldest = self.results.values().map(|(_, found_at)| *found_at).min();
+            self.results.retain(|_, (_, found_at)| Some(*found_at) != oldest);
+        }
+        self.results.insert(name, (addresses, now));
+    }
+
     /// Drops the waiting lookup for this purpose.
     pub fn forget(&mut self, purpose: Purpose) {
         self.waiting.retain(|lookup| lookup.purpose != purpose);
@@ -91,7 +115,12 @@ impl Peers {
     /// Ends a lookup that has timed out.
     pub(super) fn stop_resolving(&mut self, now: Nanos, purpose: Purpose) {
         self.names.forget(purpose);
-        let why = "the name was not resolved within 5 s";
+        self.lookup_failed(now, purpose, "the name was not resolved within 5 s");
+    }
+
+    /// An attempt ends without an address.
+    fn lookup_failed(&mut self, now: Nanos, purpose: Purpose, why: &str) {
+        self.counts.dials += 1;
         self.dial_ended(now, purpose, why, 0);
     }
 
@@ -100,40 +129,57 @@ impl Peers {
         let Some(Lookup { purpose, name, .. }) = self.names.at_work.remove(&done.id) else {
             return Err(done);
         };
+        let found = done.output.downcast::<Result<Vec<SocketAddr>, String>>();
+        let found = found.map_or_else(|_| Err("no addresses".to_owned()), |found| *found);
+
+        // The result also answers the attempts that began while the job was running.
+        let same = self.names.waiting.iter().filter(|lookup| lookup.name == name);
+        let mut purposes: Vec<Purpose> = same.map(|lookup| lookup.purpose).collect();
+        purposes.push(purpose);
+        purposes.retain(|purpose| self.awaits_name(*purpose, &name));
+        self.names.waiting.retain(|lookup| lookup.name != name);
         self.start_resolving();
-        let slot = match purpose {
-            Purpose::Lane(node, lane) => self
-                .peers
-                .get_mut(&node)
-                .filter(|peer| peer.address() == name)
-                .map(|peer| peer.slot_mut(lane))
-                .filter(|slot| matches!(slot.dial, Dial::Resolving(_)))
-                .map(|slot| &mut slot.addresses),
-            Purpose::Introduction(id) => {
-                self.introductions.get_mut(&id).map(|introduction| &mut introduction.addresses)
+
+        let addresses = match found {
+            Ok(addresses) => VecDeque::from(addresses),
+            Err(why) => {
+                let why = format!("the name cannot be resolved: {why}");
+                purposes.into_iter().for_each(|purpose| self.lookup_failed(now, purpose, &why));
+                return Ok(());
             }
         };
-        // Otherwise the result is no longer needed.
-        let Some(slot) = slot else { return Ok(()) };
-        let found = done.output.downcast::<Result<Vec<SocketAddr>, String>>();
-        match found.map_or_else(|_| Err("no addresses".to_owned()), |found| *found) {
-            Ok(addresses) => {
-                *slot = VecDeque::from(addresses);
-                self.dial_next(now, purpose);
-            }
-            Err(why) => {
-                self.dial_ended(now, purpose, &format!("the name cannot be resolved: {why}"), 0);
+        if purposes.is_empty() || purposes.iter().any(|it| matches!(it, Purpose::Lane(..))) {
+            self.names.keep_result(now, name, addresses.clone());
+        }
+        for purpose in purposes {
+            match purpose {
+                Purpose::Lane(node, lane) => self.dial_again(now, node, lane),
+                Purpose::Introduction(_) => self.dial_found(now, purpose, addresses.clone()),
             }
         }
         Ok(())
+    }
+
+    fn awaits_name(&self, purpose: Purpose, name: &str) -> bool {
+        match purpose {
+            Purpose::Lane(node, lane) => self.peers.get(&node).is_some_and(|peer| {
+                peer.address() == name && matches!(peer.slot(lane).dial, Dial::Resolving(_))
+            }),
+            Purpose::Introduction(id) => self.introductions.contains_key(&id),
+        }
+    }
+
+    /// Begins the attempt again, because its HELLO may have become outdated during the lookup.
+    fn dial_again(&mut self, now: Nanos, node: NodeId, lane: PeerLane) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.slot_mut(lane).dial = Dial::Waiting(now);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use beachdb_base::NodeId;
-    use beachdb_proto::peer::Lane as PeerLane;
 
     fn want(names: &mut Names, node: u64, member: bool) {
         let purpose = Purpose::Lane(NodeId(node), PeerLane::Raft);
@@ -150,6 +196,19 @@ mod tests {
             names.at_work.insert(JobId(*next_job), lookup);
         }
         nodes
+    }
+
+    #[test]
+    fn result_is_used_once_and_only_while_it_is_fresh() {
+        let mut names = Names::default();
+        let found = VecDeque::from([SocketAddr::from(([127, 0, 0, 1], 1))]);
+        for at in 0..=MAX_RESULTS as u64 {
+            names.keep_result(Nanos(at), format!("n{at}:1"), found.clone());
+        }
+        assert_eq!(names.take_result(Nanos(999), "n0:1"), None, "the oldest one has made room");
+        assert_eq!(names.take_result(Nanos(FRESH_NS), "n1:1"), Some(found));
+        assert_eq!(names.take_result(Nanos(FRESH_NS), "n1:1"), None);
+        assert_eq!(names.take_result(Nanos(FRESH_NS + 2), "n2:1"), None);
     }
 
     /// Guarantee: N9

@@ -216,3 +216,14 @@ fn same_seed_gives_the_same_run_with_and_without_tls() {
         assert_eq!(run(&options, None, false, None), report);
     }
 }
+
+/// A member learns the name of another one while the lookup of its address hangs.
+#[test]
+fn claim_after_a_slow_lookup_has_the_name() {
+    check_seed(30_037);
+}
+
+#[test]
+fn lease_clock_of_the_older_numbering_is_no_expiry() {
+    check_seed(40_336);
+}
