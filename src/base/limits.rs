@@ -100,8 +100,8 @@ pub const MAX_INLINE_BYTES: usize = 64 << 10;
 /// How long a client has for the TLS handshake, in nanoseconds, before the connection is closed.
 /// Nodes have the same time as for HELLO.
 pub const TLS_HANDSHAKE_NS: u64 = 10_000_000_000;
-/// Most clients in a TLS handshake. For the next one the oldest of them is disconnected, counted,
-/// and logged. On the peer port these connections count towards the connections of peers.
+/// Most clients in a TLS handshake. Further clients wait for their turn. On the peer port these
+/// connections count towards the connections of peers.
 pub const MAX_TLS_HANDSHAKES: usize = 1_024;
 /// About how many bytes one read takes from the socket of a TLS connection. The rest waits until
 /// other connections were read.

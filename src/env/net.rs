@@ -75,6 +75,8 @@ pub trait Stream: Debug {
     fn peer(&self) -> io::Result<Option<SocketAddr>>;
     /// Limits the socket's unsent bytes to about this number.
     fn limit_unsent(&self, bytes: u32) -> io::Result<()>;
+    /// Makes the socket fail if the other host stops answering while the connection is idle.
+    fn keep_alive(&self, keepalive: Keepalive) -> io::Result<()>;
     /// The counters of TCP, if the system has them.
     fn tcp_counters(&self) -> Option<TcpCounters>;
     /// The descriptor of a real socket, for [`Network::run_batch`].
@@ -99,6 +101,15 @@ impl io::Write for dyn Stream {
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
+}
+
+/// The times of TCP's keepalive.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Keepalive {
+    /// The first probe follows after this much silence.
+    pub interval: Duration,
+    /// The socket fails if no probe is answered within this time.
+    pub timeout: Duration,
 }
 
 /// The address of a listening socket.

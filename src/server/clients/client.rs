@@ -69,6 +69,11 @@ impl ShortReads {
         event.is_readable || event.is_closed
     }
 
+    /// Whether the other side has closed its end.
+    pub const fn is_closed(self) -> bool {
+        self.closed
+    }
+
     /// Reads once, and sets `readable` to whether more may follow without another edge. Returns
     /// `None` if no bytes are available now.
     pub fn read(
@@ -179,7 +184,8 @@ impl Client {
     pub fn silent_since(&self) -> Option<Nanos> {
         let is_over = self.refused || self.lingering.is_some();
         let is_unsent = self.socket.is_unsent() && !self.socket.is_handshaking();
-        let may_be_silent = !is_over && !is_unsent && self.queued.is_none();
+        let is_waiting = self.queued.is_some() || self.socket.awaits_step();
+        let may_be_silent = !is_over && !is_unsent && !is_waiting;
         self.connection.idle_since().filter(|_| may_be_silent)
     }
 

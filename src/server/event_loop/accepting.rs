@@ -1,10 +1,10 @@
 //! [`Acceptor`]: accepts a bounded number of clients in each turn. Above the connection limit, an
 //! idle connection is closed to make room, or else the new client receives an error.
 //!
-//! - At the limit of TLS handshakes, the oldest unfinished one is closed.
 //! - At the connection limit, the connection that has been silent the longest is closed. It must
 //!   have been silent for [`IDLE`], or for [`LONG_HANDSHAKE`] during a handshake. Clients that have
 //!   yet to log in are closed first, and their traffic does not count as activity.
+//! - Before that, an address with a longer queue of [`Handshakes`] loses its newest connection.
 //! - If no connection is silent, a user with more than 7/8 of the connections loses the newest one.
 //!
 //! So neither silent clients nor one user can lock out others. An active client keeps its
@@ -12,6 +12,7 @@
 
 use super::client_table::Clients;
 use super::context::Context;
+use super::handshakes::Handshakes;
 use super::service::Node;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
@@ -20,7 +21,6 @@ use crate::net::transport::Transport;
 use crate::observation::counters::CloseReason;
 use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
-use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use beachdb_node::{Event, NodeState};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use std::cmp::Reverse;
@@ -111,7 +111,13 @@ impl Acceptor {
     }
 
     /// Accepts the waiting connections, unless the listener pauses.
-    pub fn accept(&mut self, cx: &mut Context, clients: &mut Clients, is_draining: bool) {
+    pub fn accept(
+        &mut self,
+        cx: &mut Context,
+        clients: &mut Clients,
+        handshakes: &mut Handshakes,
+        is_draining: bool,
+    ) {
         if self.next_wakeup(clients).is_none() {
             return;
         }
@@ -120,6 +126,9 @@ impl Acceptor {
             match self.listeners.as_mut().map(|listeners| listeners.accept_due(cx.now)) {
                 Some(Ok(Some(accepted))) => {
                     self.is_failing = false;
+                    if is_at_limit(cx, clients) {
+                        handshakes.make_room_for(cx, clients, accepted.from.ip());
+                    }
                     self.open(cx, clients, accepted, is_draining);
                 }
                 Some(Ok(None)) | None => break,
@@ -147,17 +156,6 @@ impl Acceptor {
         Accepted { socket, from: peer, security }: Accepted,
         is_draining: bool,
     ) {
-        let is_tls = security != Security::Plain;
-        if is_tls
-            && cx.settings.tls.is_full()
-            && !self.make_room(cx, clients, |one| one.is_handshaking)
-        {
-            cx.counters.refused += 1;
-            return log::warn!(
-                "clients: closed a new connection, too many TLS handshakes are incomplete client={peer} limit={MAX_TLS_HANDSHAKES}"
-            );
-        }
-
         let refused = !self.finds_place(cx, clients);
 
         if refused {
@@ -169,12 +167,9 @@ impl Acceptor {
             cx.counters.accepted += 1;
         }
 
-        let tls = if !is_tls {
-            Ok(None)
-        } else if cx.service.node().sends_clients_away() {
-            cx.settings.tls.accept_preferring_http1()
-        } else {
-            cx.settings.tls.accept()
+        let tls = match security {
+            Security::Plain => Ok(None),
+            _ => cx.settings.tls.session(cx.service.node().sends_clients_away()),
         };
         let tls = match tls {
             Ok(tls) => tls,
@@ -184,7 +179,14 @@ impl Acceptor {
                 );
             }
         };
-        let socket = Transport::greeted(cx.now, socket, tls).with_security(security);
+        // A Unix socket has no probes, and needs none.
+        if let Err(e) = socket.keep_alive(cx.limits.keepalive) {
+            log::debug!(
+                "clients: cannot set TCP keepalive client={peer} error={:?}",
+                e.to_string()
+            );
+        }
+        let socket = Transport::of_client(cx.now, socket, tls).with_security(security);
         let is_local = peer.ip().to_canonical().is_loopback();
         let mut connection = Connection::new(cx.now, is_local).within(&cx.limits.memory);
         if is_draining {
@@ -208,33 +210,24 @@ impl Acceptor {
     /// Whether the connection limit allows one more. It may close another connection for that.
     fn finds_place(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
         let now = cx.now;
-        if clients.len() - clients.refused() < cx.limits.max_connections
-            || beachdb_base::planted!(ConnectionsAreUnbounded)
-        {
+        if !is_at_limit(cx, clients) {
             return true;
         }
         if now < self.nobody_silent_until || beachdb_base::planted!(SilentClientsStay) {
             return false;
         }
 
-        let is_long = |one: &Silent| !one.is_handshaking || now.since(one.since) >= LONG_HANDSHAKE;
-        if self.make_room(cx, clients, is_long) || take_from_heavy_user(cx, clients) {
+        if self.make_room(cx, clients) || take_from_heavy_user(cx, clients) {
             return true;
         }
         self.nobody_silent_until = now.plus(LOOK_AGAIN);
         false
     }
 
-    /// Closes the longest-silent connection that `may_go` accepts. Returns false if there is none.
-    fn make_room(
-        &mut self,
-        cx: &mut Context,
-        clients: &mut Clients,
-        may_go: impl Fn(&Silent) -> bool,
-    ) -> bool {
+    /// Closes the longest-silent connection. Returns false if there is none.
+    fn make_room(&mut self, cx: &mut Context, clients: &mut Clients) -> bool {
         let silent = self.silent.get_or_insert_with(|| list_silent(cx, clients));
-        let Some(at) = silent.iter().rposition(may_go) else { return false };
-        let Silent { is_handshaking, key, .. } = silent.remove(at);
+        let Some(Silent { is_handshaking, key, .. }) = silent.pop() else { return false };
 
         let address = clients[key].caller.address;
         if is_handshaking {
@@ -252,6 +245,11 @@ impl Acceptor {
         }
         true
     }
+}
+
+fn is_at_limit(cx: &Context, clients: &Clients) -> bool {
+    clients.len() - clients.refused() >= cx.limits.max_connections
+        && !beachdb_base::planted!(ConnectionsAreUnbounded)
 }
 
 /// Closes the newest connection of a user who has more than their share. Returns false if there
@@ -276,12 +274,13 @@ fn list_silent(cx: &Context, clients: &Clients) -> Vec<Silent> {
         let silent_since = client.silent_since()?;
         let is_handshaking = client.socket.is_handshaking();
         let needs_login = cx.service.node().is_stranger(key.number());
-        let since = if needs_login { client.socket.opened_at() } else { silent_since };
-        let may_go = is_handshaking || cx.now.since(since) >= IDLE;
+        let has_no_activity = is_handshaking || needs_login;
+        let since = if has_no_activity { client.socket.handshake_since() } else { silent_since };
+        let may_go = cx.now.since(since) >= if is_handshaking { LONG_HANDSHAKE } else { IDLE };
         may_go.then_some(Silent { needs_login, since, is_handshaking, key })
     });
     let mut silent: Vec<Silent> = silent.collect();
-    silent.sort_unstable_by_key(|one| (one.needs_login, Reverse(one.since)));
+    silent.sort_unstable_by_key(|one| (one.needs_login || one.is_handshaking, Reverse(one.since)));
     silent
 }
 

@@ -45,6 +45,7 @@ mod context;
 mod draining;
 mod founding;
 mod front;
+mod handshakes;
 mod logins;
 mod membership;
 mod neighbors;
@@ -91,6 +92,7 @@ use beachdb_proto::internal::Reply;
 use beachdb_proto::internal::Survey;
 use client_table::Clients;
 use draining::Stopping;
+use handshakes::Handshakes;
 use logins::Logins;
 use membership::Leaving;
 use readiness::Readiness;
@@ -142,6 +144,7 @@ pub struct EventLoop {
 
     // The parts.
     acceptor: Acceptor,
+    handshakes: Handshakes,
     logins: Logins,
     shedder: Shedder,
     admin: ClientAdmin,
@@ -184,6 +187,7 @@ impl EventLoop {
             clients: Clients::default(),
             readiness: Readiness::new(listen, http_address),
             acceptor: Acceptor::new(cx.now, listener),
+            handshakes: Handshakes::default(),
             logins: Logins::default(),
             shedder: Shedder::default(),
             admin: ClientAdmin::default(),
@@ -299,7 +303,9 @@ impl EventLoop {
         if !self.readiness.is_announced() && !self.stopping.is_asked() {
             self.acceptor.await_first_election(&self.cx);
         }
-        self.acceptor.accept(&mut self.cx, &mut self.clients, self.stopping.is_asked());
+        let is_draining = self.stopping.is_asked();
+        self.acceptor.accept(&mut self.cx, &mut self.clients, &mut self.handshakes, is_draining);
+        self.handshakes.allow_steps(&mut self.cx, &mut self.clients);
         self.check_due_logins(now);
         self.serve_ready();
         self.admin.answer_questions(&mut self.cx, &mut self.clients);
@@ -424,6 +430,7 @@ impl EventLoop {
         let wakeups = [
             self.cx.service.next_wakeup(),
             self.cx.peers.next_wakeup(),
+            self.handshakes.next_wakeup(&self.cx, &self.clients),
             self.logins.next_wakeup(),
             self.cx.next_sweep(),
             self.acceptor.next_wakeup(&self.clients),

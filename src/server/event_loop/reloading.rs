@@ -8,6 +8,7 @@ use crate::settings::budget::Budget;
 use crate::settings::config::{Config, settings};
 use beachdb_base::limits::RequestMemory;
 use beachdb_env::Completion;
+use beachdb_env::net::Keepalive;
 use std::time::Duration;
 
 /// The settings of a loop that can change while it runs.
@@ -18,6 +19,8 @@ pub struct Limits {
     pub memory: RequestMemory,
     /// The timeouts of client connections.
     pub timeouts: Timeouts,
+    /// The probes of new client connections.
+    pub keepalive: Keepalive,
     /// How long queued requests have after SIGTERM, in nanoseconds.
     pub drain_timeout: u64,
     /// The threshold of the slow log, in nanoseconds. `u64::MAX` turns it off.
@@ -37,6 +40,10 @@ impl Limits {
             max_connections,
             memory: budget.request_memory(),
             timeouts: Timeouts::of(config),
+            keepalive: Keepalive {
+                interval: config.get(&settings::KEEPALIVE_INTERVAL),
+                timeout: config.get(&settings::KEEPALIVE_TIMEOUT),
+            },
             drain_timeout: nanos(config.get(&settings::DRAIN_TIMEOUT)),
             slow_log: nanos(config.get(&settings::SLOW_LOG)),
             p99_bound: nanos(config.get(&settings::P99_BOUND)),

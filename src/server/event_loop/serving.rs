@@ -185,7 +185,11 @@ impl EventLoop {
                     front.cx.counters.etcd_bytes.received += n as u64;
                 }
             }
-            Ok(None) => {}
+            Ok(None) => {
+                if client.socket.take_step_request() {
+                    self.handshakes.push(key, client);
+                }
+            }
             Err(e) => {
                 front.admin.note_failed_read(now, front.address, &e);
                 log_failed("reading", key, &e);

@@ -18,6 +18,9 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
         }
         return;
     }
+    if client.socket.awaits_admission() && !client.refused {
+        return;
+    }
     if client.socket.is_late(cx.now) {
         cx.counters.timeouts += 1;
         return clients.close(cx, key, CloseReason::Failed);

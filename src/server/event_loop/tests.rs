@@ -199,11 +199,15 @@ impl Standing for Scripted {
     }
 }
 
+const KEEPALIVE: net::Keepalive =
+    net::Keepalive { interval: Duration::from_secs(17), timeout: Duration::from_secs(21) };
+
 fn limits(max_connections: usize, timeouts: Timeouts) -> Limits {
     Limits {
         max_connections,
         memory: RequestMemory::default(),
         timeouts,
+        keepalive: KEEPALIVE,
         drain_timeout: 500_000_000,
         slow_log: SLOW.as_nanos() as u64 / 2,
         p99_bound: u64::MAX,
@@ -684,7 +688,7 @@ fn by_hand(clock: &sim::SimClock) -> Assembled {
 fn accept(it: &mut EventLoop, now: Nanos) {
     it.cx.now = now;
     it.acceptor.on_event();
-    it.acceptor.accept(&mut it.cx, &mut it.clients, false);
+    it.acceptor.accept(&mut it.cx, &mut it.clients, &mut it.handshakes, false);
 }
 
 fn say(node: &mut Client, frame: &PeerFrame) {

@@ -4,7 +4,8 @@
 use super::socket_batch::SocketBatch;
 use super::tcp_info;
 use beachdb_env::net::{
-    Event, Listener, Network, Operation, Place, Resolver, Stream, TcpCounters, WAKE_TOKEN, Waker,
+    Event, Keepalive, Listener, Network, Operation, Place, Resolver, Stream, TcpCounters,
+    WAKE_TOKEN, Waker,
 };
 use beachdb_env::os::deepen_backlog;
 use beachdb_env::os::special_files::remove_socket;
@@ -12,7 +13,7 @@ use mio::event::Source;
 use mio::net::TcpStream;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
-use socket2::{Domain, SockAddr, SockRef, Socket, Type};
+use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::net::{Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs};
@@ -23,6 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const EVENTS_PER_WAIT: usize = 1_024;
+/// One lost probe must not end a connection.
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// What mio reports of a connection. An urgent byte counts as readable, too.
 #[cfg(target_os = "linux")]
@@ -218,6 +221,13 @@ impl Stream for OsStream {
 
     fn limit_unsent(&self, bytes: u32) -> io::Result<()> {
         SockRef::from(&self.socket).set_tcp_notsent_lowat(bytes)
+    }
+
+    fn keep_alive(&self, Keepalive { interval, timeout }: Keepalive) -> io::Result<()> {
+        // The kernel counts whole seconds.
+        let pause = (timeout / KEEPALIVE_PROBES).max(Duration::from_secs(1));
+        let times = TcpKeepalive::new().with_time(interval).with_interval(pause);
+        SockRef::from(&self.socket).set_tcp_keepalive(&times.with_retries(KEEPALIVE_PROBES))
     }
 
     fn tcp_counters(&self) -> Option<TcpCounters> {

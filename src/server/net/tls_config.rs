@@ -294,25 +294,25 @@ impl TlsConfig {
         Arc::strong_count(&self.places) > MAX_TLS_HANDSHAKES
     }
 
-    /// Starts TLS for an accepted client connection. Returns `None` if the port does not use TLS.
-    pub fn accept(&self) -> Result<Option<(Session, Place)>, String> {
-        self.begin(self.client.as_ref())
+    /// Counts one more unfinished client handshake.
+    pub(crate) fn place(&self) -> Place {
+        Place { _one_of: Arc::clone(&self.places) }
     }
 
-    /// The same while the node refuses HTTP/2, so that probes and scrapes choose HTTP/1.1.
-    pub(crate) fn accept_preferring_http1(&self) -> Result<Option<(Session, Place)>, String> {
-        self.begin(self.client.clone().map(|tls| tls.with_protocols(&["http/1.1", "h2"])).as_ref())
+    /// Starts TLS for an accepted client connection. Returns `None` if the port does not use TLS.
+    /// A node that refuses HTTP/2 `prefers_http1`, so that probes and scrapes choose that protocol.
+    pub(crate) fn session(&self, prefers_http1: bool) -> Result<Option<Session>, String> {
+        let session = match &self.client {
+            None => return Ok(None),
+            Some(tls) if prefers_http1 => tls.clone().with_protocols(&["http/1.1", "h2"]).accept(),
+            Some(tls) => tls.accept(),
+        };
+        session.map(Some).map_err(|e| e.to_string())
     }
 
     /// Starts TLS on the HTTP port, which has its own limit on connections.
     pub(crate) fn accept_http(&self) -> Option<Session> {
         self.client.clone()?.with_protocols(&["http/1.1"]).accept().ok()
-    }
-
-    fn begin(&self, tls: Option<&ServerTls>) -> Result<Option<(Session, Place)>, String> {
-        let Some(tls) = tls else { return Ok(None) };
-        let session = tls.accept().map_err(|e| e.to_string())?;
-        Ok(Some((session, Place { _one_of: Arc::clone(&self.places) })))
     }
 
     /// Starts a job that reads the files again, if there are any.

@@ -16,6 +16,21 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 /// The first byte of every TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
 
+/// The progress of a step of a client's handshake through the queues of the event loop.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Step {
+    /// The connection needs no permission, or its handshake is complete.
+    Free,
+    /// It waits for the client.
+    Idle,
+    /// The client's message stays in the socket.
+    Asked,
+    /// The connection is in a queue.
+    Queued,
+    /// The next read takes the step.
+    Allowed,
+}
+
 /// A non-blocking TCP socket, with its TLS session if it has one.
 #[derive(Debug)]
 pub struct Transport {
@@ -28,7 +43,10 @@ pub struct Transport {
     /// [`Transport::take_names`] has returned the names.
     introduced: bool,
     opened_at: Nanos,
-    /// Held until the handshake is complete.
+    /// When the connection was opened, or admitted to its handshake.
+    handshake_since: Nanos,
+    step: Step,
+    /// Held from the admission until the handshake is complete.
     place: Option<Place>,
 }
 
@@ -45,15 +63,51 @@ impl Transport {
             allows_plain: false,
             introduced: false,
             opened_at: now,
+            handshake_since: now,
+            step: Step::Free,
             place: None,
         }
     }
 
-    /// An accepted client connection, whose handshake counts against the limit until it is
-    /// complete.
-    pub fn greeted(now: Nanos, socket: Box<dyn Stream>, tls: Option<(Session, Place)>) -> Self {
-        let (tls, place) = tls.unzip();
-        Self { place, ..Self::accepted(now, socket, tls) }
+    /// An accepted client connection, whose handshake waits for [`Transport::allow_step`].
+    pub fn of_client(now: Nanos, socket: Box<dyn Stream>, tls: Option<Session>) -> Self {
+        let step = if tls.is_some() { Step::Idle } else { Step::Free };
+        Self { step, ..Self::accepted(now, socket, tls) }
+    }
+
+    /// Whether a read has found a message of the handshake. This is true once for each step.
+    pub fn take_step_request(&mut self) -> bool {
+        let has_asked = self.step == Step::Asked;
+        if has_asked {
+            self.step = Step::Queued;
+        }
+        has_asked
+    }
+
+    /// Whether the handshake waits for this side.
+    pub const fn awaits_step(&self) -> bool {
+        matches!(self.step, Step::Asked | Step::Queued | Step::Allowed)
+    }
+
+    /// Whether it waits for its first step.
+    pub const fn awaits_admission(&self) -> bool {
+        self.awaits_step() && self.place.is_none()
+    }
+
+    /// Counts the handshake against the limit, and starts its timeout.
+    pub fn admit(&mut self, now: Nanos, place: Place) {
+        self.place = Some(place);
+        self.handshake_since = now;
+    }
+
+    /// Lets the next read take a step of the handshake.
+    pub fn allow_step(&mut self) {
+        self.step = Step::Allowed;
+    }
+
+    /// The time from which a slow handshake is the other side's fault.
+    pub const fn handshake_since(&self) -> Nanos {
+        self.handshake_since
     }
 
     /// Lets the client omit TLS if its endpoint has both schemes.
@@ -115,7 +169,9 @@ impl Transport {
 
     /// Whether the handshake takes too long.
     pub fn is_late(&self, now: Nanos) -> bool {
-        now.since(self.opened_at) > TLS_HANDSHAKE_NS && self.is_handshaking()
+        now.since(self.handshake_since) > TLS_HANDSHAKE_NS
+            && self.is_handshaking()
+            && !self.awaits_admission()
     }
 
     /// Whether accepted bytes are still unsent. Call [`Transport::push`] at the next edge.
@@ -189,18 +245,30 @@ impl Read for Transport {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
         if self.awaits_first_byte {
             let mut first = [0];
-            if self.socket.peek(&mut first)? > 0 && first[0] != TLS_HANDSHAKE {
+            if self.socket.peek(&mut first)? == 0 {
+                self.step = Step::Free;
+            } else if first[0] != TLS_HANDSHAKE {
                 self.tls = None;
                 self.plain_on_tls = !self.allows_plain;
+                self.step = Step::Free;
             }
             self.awaits_first_byte = false;
         }
+        if self.step == Step::Idle {
+            self.step = Step::Asked;
+        }
+        if matches!(self.step, Step::Asked | Step::Queued) {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+
         let read = match &mut self.tls {
             None => self.socket.read(out),
             Some(tls) => tls.read(&mut self.socket, out),
         };
-        if self.place.is_some() && !self.is_handshaking() {
-            self.place = None;
+        if self.step == Step::Allowed && self.is_handshaking() {
+            self.step = Step::Idle;
+        } else if self.step == Step::Allowed {
+            (self.step, self.place) = (Step::Free, None);
         }
         read
     }

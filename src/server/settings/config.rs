@@ -93,7 +93,8 @@ A flag overrides an environment variable (BEACHD_DATA_DIR, ...), and a variable 
   beachd print-config --config /etc/beachd.toml     every setting, and where its value comes from
 
 SIGHUP reloads the config file. These settings change without a restart: log, max-connections, idle-timeout,
-frame-timeout, drain-timeout, snapshot-rate, cache, history, slow-log, p99-bound. The log lists the settings that
+frame-timeout, keepalive-interval, keepalive-timeout, drain-timeout, snapshot-rate, cache, history, slow-log,
+p99-bound. The log lists the settings that
 have changed and those that need a restart.
 SIGUSR1 writes the node's last events to a file in the data directory, for beachctl trace show.
 

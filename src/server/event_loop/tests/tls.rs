@@ -1,9 +1,11 @@
 //! Clients and nodes that speak TLS, with a loop that is turned by hand.
 
 use super::*;
-use crate::net::tls_config::{PeerPort, PeerTls, TlsFiles};
+use crate::net::tls_config::{PeerPort, PeerTls, Place, TlsFiles};
 use crate::peers::PEER_TURN_BYTES;
-use beachdb_base::limits::{MAX_TLS_HANDSHAKES, TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
+use beachdb_base::limits::{
+    MAX_TLS_HANDSHAKES, TLS_HANDSHAKE_COST_BYTES, TLS_HANDSHAKE_NS, TLS_READ_BYTES,
+};
 use beachdb_tls::{ClientTls, Identity, Session};
 use std::io::{ErrorKind, IoSlice};
 use std::path::Path;
@@ -69,6 +71,16 @@ impl Turning {
         let alice = identity("alice");
         let tls = ClientTls::load(&self.disk, Some(ca), Some(&alice), Some("beach.example"));
         Guest::new(self.listen, tls.unwrap().connect("").unwrap())
+    }
+
+    /// Counts as this many unfinished handshakes.
+    fn take_places(&self, count: usize) -> Vec<Place> {
+        (0..count).map(|_| self.it.cx.settings.tls.place()).collect()
+    }
+
+    /// The number of clients that wait for their handshake.
+    fn waiting(&self) -> usize {
+        self.it.clients.values().filter(|client| client.socket.awaits_admission()).count()
     }
 
     /// From now on nodes speak TLS, with this.
@@ -156,41 +168,79 @@ fn a_silent_client_stays_and_one_that_does_not_take_what_tls_holds_for_it_goes()
 
 /// Guarantee: T3
 #[test]
-fn unfinished_handshakes_are_bounded_and_a_finished_one_gives_its_place_back() {
+fn handshake_waits_for_a_place_and_a_silent_client_takes_none() {
     let mut turning = Turning::new(PATIENT);
-    let one = || turning.it.cx.settings.tls.accept().unwrap().unwrap().1;
-    let mut others: Vec<_> = (0..MAX_TLS_HANDSHAKES).map(|_| one()).collect();
-    let mut refused = turning.guest();
-    turning.until("a refusal", &mut refused, |_, refused| refused.end.is_some());
-    assert!(matches!(refused.end, Some(Err(_))), "{:?}", refused.end);
-    assert_eq!((turning.it.cx.counters.refused, turning.it.clients.len()), (1, 0));
+    let mut others = turning.take_places(MAX_TLS_HANDSHAKES);
+    let mut guest = turning.guest();
+    turning.until("a wait", &mut guest, |it, _| it.waiting() == 1);
+    (0..10).for_each(|_| turning.turn());
+    assert_eq!(turning.waiting(), 1);
+    let much_later = turning.it.cx.now.plus(2 * TLS_HANDSHAKE_NS);
+    assert!(turning.it.clients.values().all(|client| !client.socket.is_late(much_later)));
+
+    // The guests use the one free place, one after the other.
+    let _silent = Client::connect(turning.listen).unwrap();
     others.pop();
-    // Both guests use the one free slot, one after the other.
-    let guests = [turning.greeted(), turning.greeted()];
-    let silent = Client::connect(turning.listen).unwrap();
-    turning.turn();
-    assert!(turning.it.cx.settings.tls.is_full(), "one that says nothing has a place");
-    drop(silent);
-    let begin = Instant::now();
-    while turning.it.cx.settings.tls.is_full() {
-        assert!(begin.elapsed() < Duration::from_secs(10), "its place is lost");
-        turning.turn();
+    for mut guest in [guest, turning.guest()] {
+        turning.until("a handshake", &mut guest, |_, guest| !guest.tls.is_handshaking());
+        guest.ping(1);
+        turning.until("a reply", &mut guest, |_, guest| !guest.got.is_empty());
     }
-    assert_eq!((turning.it.cx.counters.refused, turning.it.clients.len()), (1, guests.len()));
+    assert!(!turning.it.cx.settings.tls.is_full());
+    assert_eq!(turning.it.cx.counters.refused, 0);
 }
 
 /// Guarantee: T3
 #[test]
-fn the_oldest_unfinished_handshake_makes_room_for_the_next_one() {
+fn only_a_stalled_handshake_makes_room() {
     let mut turning = Turning::new(PATIENT);
-    let one = || turning.it.cx.settings.tls.accept().unwrap().unwrap().1;
-    let others: Vec<_> = (1..MAX_TLS_HANDSHAKES).map(|_| one()).collect();
-    let silent = Client::connect(turning.listen).unwrap();
-    turning.turn();
-    assert!(turning.it.cx.settings.tls.is_full());
-    let guest = turning.greeted();
+    let _others = turning.take_places(MAX_TLS_HANDSHAKES - 1);
+    let begin = Instant::now();
+    let mut stalling = Client::connect(turning.listen).unwrap();
+    stalling.write_all(&[0x16]).unwrap();
+    while !turning.it.cx.settings.tls.is_full() {
+        assert!(begin.elapsed() < Duration::from_secs(10), "it gets no place");
+        turning.turn();
+    }
+
+    let _guest = turning.greeted();
+    assert!(begin.elapsed() >= Duration::from_nanos(handshakes::STALLED));
     assert_eq!((turning.it.cx.counters.refused, turning.it.clients.len()), (1, 1));
-    drop((others, silent, guest));
+}
+
+/// Guarantee: T3
+#[test]
+fn turn_begins_few_handshakes_and_none_for_a_client_that_has_left() {
+    let mut turning = Turning::new(PATIENT);
+    let others = turning.take_places(MAX_TLS_HANDSHAKES);
+    let mut leaving = turning.guest();
+    turning.until("a wait", &mut leaving, |it, _| it.waiting() == 1);
+    let mut crowd: Vec<Guest> = (0..9).map(|_| turning.guest()).collect();
+    drop(leaving);
+    turning.until("a queue", &mut crowd[0], |it, _| {
+        it.waiting() == 10 && it.it.clients.values().any(|client| client.short_reads.is_closed())
+    });
+
+    drop(others);
+    turning.turn();
+    assert_eq!((turning.it.clients.len(), turning.waiting()), (9, 9 - handshakes::STEPS_PER_TURN));
+}
+
+/// Guarantee: M8, T3
+#[test]
+fn waiting_crowd_of_one_address_keeps_no_other_one_out() {
+    let mut turning = Turning::new(PATIENT);
+    let others = turning.take_places(MAX_TLS_HANDSHAKES);
+    let limit = turning.it.cx.limits.max_connections;
+    let mut crowd: Vec<Guest> = (0..limit).map(|_| turning.guest()).collect();
+    turning.until("a queue", &mut crowd[0], |it, _| it.waiting() == limit);
+
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
+    socket.connect(&turning.listen.into()).unwrap();
+    turning.until("room", &mut crowd[0], |it, _| it.waiting() == limit - 1);
+    assert_eq!((turning.it.clients.len(), turning.it.clients.refused()), (limit, 0));
+    drop(others);
 }
 
 /// Guarantee: T3
@@ -224,4 +274,19 @@ fn what_a_node_sends_is_read_in_one_turn() {
     // It is no frame.
     turning.until("a refusal", &mut node, |_, node| !node.got.is_empty());
     assert_ne!(turning.it.cx.peers.next_wakeup(), Some(Nanos::ZERO), "there is more to read");
+}
+
+/// Guarantee: M4
+#[test]
+fn kernel_probes_idle_clients() {
+    let mut turning = Turning::new(PATIENT);
+    let _guest = turning.greeted();
+    let client = turning.it.clients.values().next().unwrap();
+    let descriptor = client.socket.socket().descriptor().unwrap();
+    let socket = socket2::SockRef::from(&descriptor);
+
+    assert!(socket.keepalive().unwrap());
+    assert_eq!(socket.tcp_keepalive_time().unwrap(), KEEPALIVE.interval);
+    let probes = socket.tcp_keepalive_retries().unwrap();
+    assert_eq!(socket.tcp_keepalive_interval().unwrap() * probes, KEEPALIVE.timeout);
 }

@@ -169,7 +169,7 @@ table! {
     "Client connections" {
         Connections = Gauge "beachd_connections" [] "Client connections open now.";
         Accepted = Counter "beachd_connections_accepted" [] "Client connections accepted.";
-        Refused = Counter "beachd_connections_refused" [] "Client connections refused: over the limit, or closed because too many TLS \
+        Refused = Counter "beachd_connections_refused" [] "Client connections refused: over the limit, or closed because their TLS \
             handshakes were incomplete.";
         Closed = Counter "beachd_connections_closed" ["reason"] "Client connections closed: finished, failed, slow_reader, or killed.";
         Timeouts = Counter "beachd_connection_timeouts" [] "Connections closed because they were idle or slow.";

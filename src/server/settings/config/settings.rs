@@ -205,6 +205,10 @@ settings! {
                disconnects a client that takes longer, or that does not read any of its replies for this long",
         manual: "Maximum time for a client to send a request, plus 1 s for each 64 KiB. A client that reads none of its replies for this \
                  long is also disconnected", ..TIMEOUT }
+    KEEPALIVE_INTERVAL: Duration = { name: "keepalive-interval", range: (1_000, 3_600_000, "1s to 1h"), default: Fixed("15s"),
+        help: "Send TCP keepalive probes to a client that has been silent for this long; a change applies to new connections", ..TIMEOUT }
+    KEEPALIVE_TIMEOUT: Duration = { name: "keepalive-timeout", range: (3_000, 3_600_000, "3s to 1h"), default: Fixed("15s"),
+        help: "Close a connection whose host answers no keepalive probe for this long; a change applies to new connections", ..TIMEOUT }
     DRAIN_TIMEOUT: Duration = { name: "drain-timeout", default: Fixed("15s"),
         help: "Time for queued requests to finish after SIGTERM or SIGINT; after that, their connections are closed", ..TIMEOUT }
     HEARTBEAT: Duration = { name: "heartbeat", range: (5, 10_000, "5ms to 10s"), default: Fixed("100ms"),

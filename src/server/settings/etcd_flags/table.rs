@@ -94,6 +94,8 @@ const RULES: &[(&str, Rule)] = &[
     ("host-whitelist", to("--etcd-json-hosts")),
     ("enable-grpc-gateway", switch("--etcd-json")),
     ("max-request-bytes", to("--etcd-max-request-size")),
+    ("grpc-keepalive-interval", to("--keepalive-interval")),
+    ("grpc-keepalive-timeout", to("--keepalive-timeout")),
     ("max-txn-ops", to("--etcd-max-txn-ops")),
 
     ("auth-token", differs(&["simple"], OWN_TOKENS)),

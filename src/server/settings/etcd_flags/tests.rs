@@ -126,6 +126,19 @@ fn syntax_of_go_and_variables() {
 }
 
 #[test]
+fn keepalive_flags_never_turn_the_probes_off() {
+    for (given, expected) in
+        [("5s", Some("5000ms")), ("2h", Some("30000ms")), ("0", None), ("x", None)]
+    {
+        let line =
+            line(&format!("etcd --grpc-keepalive-interval={given} --grpc-keepalive-timeout=1s"));
+        assert_eq!(setting(&line, "keepalive-interval").as_deref(), expected);
+        assert_eq!(line.ignored_warning().is_some(), expected.is_none(), "{given}");
+        assert_eq!(load(&line).get(&settings::KEEPALIVE_TIMEOUT).as_secs(), 3);
+    }
+}
+
+#[test]
 fn unused_settings_are_named() {
     let line = line("ETCD_X=1 ETCD_MAX_WALS=1 HOME=/ etcd --cert-file c --client-cert-auth");
     assert_eq!(line.ignored, ["--cert-file", "--client-cert-auth", "ETCD_MAX_WALS", "ETCD_X"]);

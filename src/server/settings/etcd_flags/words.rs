@@ -28,6 +28,7 @@ pub fn settings(flags: &mut Flags) -> Settings {
         out.push((MEMBER, serde_json::to_string(&member).expect("it has a form in JSON")));
     }
     limits(flags, &mut out);
+    keepalive(flags, &mut out);
     tuning(flags, &mut out);
     out
 }
@@ -56,6 +57,19 @@ fn limits(flags: &mut Flags, out: &mut Settings) {
                 flags.warnings.push(format!("--{name} cannot raise the limit of {most} {unit}"));
             }
         }
+    }
+}
+
+/// etcd sends TCP keepalive probes in addition to its pings. So neither 0 nor a long interval
+/// disables the probes.
+fn keepalive(flags: &mut Flags, out: &mut Settings) {
+    for (name, least_ms, most_ms) in
+        [("grpc-keepalive-interval", 1_000, 30_000), ("grpc-keepalive-timeout", 3_000, 3_600_000)]
+    {
+        // Any other value stays, and the log names it as ignored.
+        let Some(ms @ 1..) = flags.peek(name).and_then(duration_ms) else { continue };
+        flags.take(name);
+        out.push((table::setting_of(name), format!("{}ms", ms.clamp(least_ms, most_ms))));
     }
 }
 
@@ -92,11 +106,13 @@ fn tuning(flags: &mut Flags, out: &mut Settings) {
     }
 }
 
-/// Reads a number of hours, or a duration of Go such as `1h30m`.
-fn retention_ms(mut text: &str) -> Option<u64> {
-    if let Ok(hours) = text.parse::<u64>() {
-        return hours.checked_mul(3_600_000);
-    }
+/// Reads a number of hours, or a duration.
+fn retention_ms(text: &str) -> Option<u64> {
+    text.parse::<u64>().map_or_else(|_| duration_ms(text), |hours| hours.checked_mul(3_600_000))
+}
+
+/// Reads a duration of Go, such as `1h30m`.
+fn duration_ms(mut text: &str) -> Option<u64> {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut ms = 0.0;
     while !text.is_empty() {

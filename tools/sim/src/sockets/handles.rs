@@ -2,7 +2,7 @@
 
 use super::{SharedTcp, host_named, ip_of};
 use beachdb_env::net::{
-    Event, Listener, Network, Operation, Place, Resolver, Stream, TcpCounters, Waker,
+    Event, Keepalive, Listener, Network, Operation, Place, Resolver, Stream, TcpCounters, Waker,
 };
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
@@ -140,6 +140,11 @@ impl Stream for SimStream {
 
     /// A segment leaves as soon as it is written, so no byte is unsent.
     fn limit_unsent(&self, _bytes: u32) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// The model has no probes, so only the server's own timeouts end a dead connection.
+    fn keep_alive(&self, _keepalive: Keepalive) -> io::Result<()> {
         Ok(())
     }
 
