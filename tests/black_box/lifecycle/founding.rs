@@ -201,16 +201,16 @@ fn guard_file_is_no_data() {
 #[test]
 #[ignore = "long"]
 fn mistyped_member_update_stops_nobody() {
-    // A node with another name would ignore the claim altogether.
-    let ([a, _b, mut c], other) = (super::three(), lone("c"));
+    let ([a, _b, mut c], other) = (super::three(), lone("other"));
     let id = c.status()["node"].to_string();
     c.kill();
     wait_for_loss(&a, &c);
     a.ctl(&format!("member update {id}={}", other.peer)).ok();
-    wait_until("a claim", || {
-        other.daemon.as_ref().unwrap().log().contains("may serve clients too")
-    });
+
+    // The claim has the name of the member, so it is not meant for this node.
+    wait_until("a claim", || other.daemon.as_ref().unwrap().log().contains("peers: refused"));
     other.ctl("put k own").ok();
+    assert_eq!(other.status()["rivals"].as_array().map(Vec::len), Some(0));
 }
 
 /// Guarantee: N12
