@@ -113,7 +113,9 @@ impl Handshakes {
 
     /// Makes the next connections ready for a step of their handshakes.
     pub fn allow_steps(&mut self, cx: &mut Context, clients: &mut Clients) {
-        self.allowed.retain(|key| clients.get(*key).is_some_and(|it| it.queued.is_some()));
+        let is_pending = |it: &Client| it.queued.is_some() && it.socket.has_allowed_step();
+        self.allowed.retain(|key| clients.get(*key).is_some_and(is_pending));
+
         while self.allowed.len() < STEPS_PER_TURN {
             let is_new_due = self.continuing.is_empty() || self.steps_since_new + 1 >= NEW_ONE_IN;
             let new = if is_new_due { self.admit(cx, clients) } else { None };

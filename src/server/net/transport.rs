@@ -105,6 +105,11 @@ impl Transport {
         self.step = Step::Allowed;
     }
 
+    /// Whether that read has yet to happen.
+    pub const fn has_allowed_step(&self) -> bool {
+        matches!(self.step, Step::Allowed)
+    }
+
     /// The time from which a slow handshake is the other side's fault.
     pub const fn handshake_since(&self) -> Nanos {
         self.handshake_since

@@ -226,6 +226,27 @@ fn turn_begins_few_handshakes_and_none_for_a_client_that_has_left() {
     assert_eq!((turning.it.clients.len(), turning.waiting()), (9, 9 - handshakes::STEPS_PER_TURN));
 }
 
+/// Guarantee: T3
+#[test]
+fn busy_clients_hold_no_steps_after_their_handshakes() {
+    let mut turning = Turning::new(PATIENT);
+    let (mut guests, mut ids) = (Vec::new(), 1..);
+    let begin = Instant::now();
+    for at in 0..=handshakes::STEPS_PER_TURN {
+        guests.push(turning.guest());
+        while guests[at].got.is_empty() {
+            assert!(begin.elapsed() < Duration::from_secs(10), "guest {at} is kept out");
+            for guest in &mut guests {
+                guest.listen();
+                if !guest.tls.is_handshaking() {
+                    guest.ping(ids.next().unwrap());
+                }
+            }
+            turning.turn();
+        }
+    }
+}
+
 /// Guarantee: M8, T3
 #[test]
 fn waiting_crowd_of_one_address_keeps_no_other_one_out() {
