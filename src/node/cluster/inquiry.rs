@@ -52,7 +52,7 @@ impl Note for OldMembers {
 
 impl OldMembers {
     /// The log is not applied yet, so the rows have the members of the backup. A node that has none
-    /// of their addresses asks nobody, so a rehearsal of a restore never calls the real cluster.
+    /// of their addresses asks no member. So a trial restore never calls the real cluster.
     fn of_backup(replica: &Replica) -> Self {
         let (rows, address) = (replica.rows(), &replica.config().peer_address);
         let Some((_, members)) = rows.members() else { return Self::default() };

@@ -136,7 +136,7 @@ impl PeerCalls {
 }
 
 /// The claim in the first bytes that a node has read. Under etcd's flags, a blank node takes any
-/// number as its own, and any other node takes the number that comes with its name.
+/// number as its own, and any other node accepts the number if the claim has its name.
 fn claim_in(request: &[u8], node: &SimNode, flags: &Flags) -> Option<Obligation> {
     let (is_etcd, name) = (flags.is_etcd, flags.member_name());
     let Ok(PeerFrame::Hello(hello)) = peer::decode(first_frame(request)?) else { return None };

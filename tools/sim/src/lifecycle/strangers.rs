@@ -74,7 +74,7 @@ fn expect_service(site: &mut Site, slot: usize) -> Verdict {
     })
 }
 
-/// Leaves the machine as if nobody had used it.
+/// Erases the machine's disk, and marks the machine as unused.
 fn clear(site: &mut Site, slot: usize) {
     site.erase(slot);
     site.world.machines[slot].was_used = false;
