@@ -184,6 +184,7 @@ bugs! {
     FullReadEmptiesSocket: "a read that fills its buffer counts as the last one, so the other bytes wait for a later event",
     BatchSendsTwice: "the bytes that a batch has sent stay in the output, and are sent again",
     OutputIsUnbounded: "the replies that slow readers leave unread have no common limit",
+    ReadersAreClosed: "while replies fill their memory, a client loses its connection although it keeps reading",
     InputIsUnbounded: "incomplete requests have no common limit",
     ConnectionsAreUnbounded: "the server accepts clients beyond --max-connections",
     SilentClientsStay: "silent connections keep their places at the limit, and lock out new clients",

@@ -4,7 +4,7 @@ use crate::Status;
 use crate::internal::NodePort;
 use crate::token::Credentials;
 use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
-use beachdb_base::limits::MAX_ADDRESS_BYTES;
+use beachdb_base::limits::{MAX_ADDRESS_BYTES, MAX_SCAN_BYTES};
 use beachdb_base::txn::{Txn, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::internal::{Command, History, Operation, Subject, TxnCommand, WatchCommand};
@@ -54,8 +54,14 @@ impl Ask {
         let txn = TxnRef::from(txn);
         txn.check(is_large, max_ops)?;
         let bytes = txn.request_bytes()?;
-        let command =
-            TxnCommand { txn, is_large, history: History::Exact, batch: None, is_cleanup: false };
+        let command = TxnCommand {
+            txn,
+            is_large,
+            history: History::Exact,
+            batch: None,
+            is_cleanup: false,
+            page_bytes: MAX_SCAN_BYTES,
+        };
         Ok(Self::Txn { txn: Box::new(command), bytes, is_stale })
     }
 

@@ -10,6 +10,7 @@ use crate::codec::{Input, MessageLimits, error_json};
 use crate::deflection::{Availability, DEFLECTED, Deflections};
 use crate::internal::RequestLimits;
 use crate::login::{self, CallLogin, Logins};
+use crate::memory::NodeMemory;
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
 use crate::observer::{CallReports, CallStart};
 use crate::range::CountCache;
@@ -17,11 +18,10 @@ use crate::route::Method;
 use crate::{Code, Codec, Condition, NodeView, Opening, Output, Status};
 use beachdb_base::access::AccessEntry;
 use beachdb_base::access::{AccessChange, SERVER_USER};
-use beachdb_base::change::Change;
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_BATCH_BYTES, MAX_BATCH_OPS};
 use beachdb_base::txn::{Txn, TxnResult};
 use beachdb_base::{Nanos, SequenceNumber};
-use beachdb_proto::internal::{Description, Refusal, Reply, Subject};
+use beachdb_proto::internal::{Description, Refusal, Reply, Subject, found_bytes};
 use beachdb_proto::{Effect, ErrorCode, Response};
 use bytes::Buf;
 use slotmap::{Key, SlotMap};
@@ -146,6 +146,10 @@ pub(crate) struct Shared {
     pub held_bytes: usize,
     /// The replies that no task has taken yet. Invariant: `reply_bytes <= held_bytes`.
     pub reply_bytes: usize,
+    /// `None` if the driver makes no reports. Only [`NodeView::max_held_bytes`] applies then.
+    pub memory: Option<NodeMemory>,
+    /// The refusals for lack of memory that the driver has not counted yet.
+    pub refusals: u64,
     /// The bytes of the messages that were decoded in this run.
     pub decoded_bytes: usize,
     pub logins: Logins,
@@ -214,7 +218,8 @@ impl Shared {
         let Some(task) = self.tasks.get_mut(id) else { return };
         let is_served = !is_server && reply.code().is_none();
         let bytes = match &reply {
-            Reply::Done(response) => reply_bytes(response),
+            Reply::Done(Response::Stats(page)) => page.len(),
+            Reply::Done(response) => found_bytes(response),
             Reply::Described(description) => description.memory_bytes(),
             Reply::Refused(_) => 0,
         };
@@ -258,7 +263,11 @@ impl Shared {
     }
 
     /// Ends a call and all of its tasks, unless it has ended already.
-    pub fn end(&mut self, id: CallId, status: Status) {
+    pub fn end(&mut self, id: CallId, mut status: Status) {
+        // A client opens a stream again only after this code.
+        if status == Status::TOO_MANY_REQUESTS && self.call(id).is_some_and(|it| it.is_stream) {
+            status.code = Code::Unavailable;
+        }
         let Some(call) = self.take_call(id, Some(status.code)) else { return };
         let mut output = |output| self.outputs.push_back((id, output));
         match status.code {
@@ -276,17 +285,6 @@ impl Shared {
             }
             code => output(Output::Whole(code.http(), error_json(&status, call.is_stream))),
         }
-    }
-}
-
-fn reply_bytes(response: &Response) -> usize {
-    match response {
-        Response::Txn(result) => result.entry_bytes(),
-        Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
-        Response::Leases(reply) => reply.bytes(),
-        Response::Stats(page) => page.len(),
-        Response::Stale { answer, .. } => reply_bytes(answer),
-        _ => 0,
     }
 }
 
@@ -321,6 +319,12 @@ impl MemoryReservation {
         self.shared.borrow_mut().held_bytes += bytes;
         self.bytes += bytes;
         self.bytes
+    }
+
+    /// Stops counting some of its bytes.
+    pub fn release(&mut self, bytes: usize) {
+        self.bytes -= bytes;
+        self.shared.borrow_mut().held_bytes -= bytes;
     }
 }
 
@@ -454,6 +458,11 @@ impl Call {
         .await;
     }
 
+    /// Whether a task of this call is in the middle of a response.
+    pub fn is_sending_pieces(&self) -> bool {
+        self.shared().call(self.id).is_some_and(|call| call.deferred.is_some())
+    }
+
     /// The next message if it has arrived.
     pub fn try_message<M: Message>(&self) -> Result<Option<M>, Status> {
         Ok(self.take_message(&mut self.shared())?.map(|(message, _)| message))
@@ -477,6 +486,9 @@ impl Call {
             && request.encoded_len() as u64 > most
         {
             return Err(Status::TOO_LARGE);
+        }
+        if matches!(message, Ok(Some(_))) && self.method != Method::LeaseKeepAlive {
+            shared.check_limit()?;
         }
         message
     }

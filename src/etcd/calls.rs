@@ -14,6 +14,7 @@ use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
 use crate::deflection::{Availability, is_deflectable, is_resumable};
 use crate::internal::NodePort;
 use crate::login::Logins;
+use crate::memory::{FEW_BYTES, NodeMemory};
 use crate::observer::CallStart;
 use crate::route::Method;
 use crate::{
@@ -32,8 +33,6 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-/// The approximate memory of one task and its call.
-const TASK_BYTES: usize = 2 << 10;
 /// One [`Calls::run`] polls at most this many tasks, so that other connections are served, too.
 const TASKS_PER_RUN: usize = 1_024;
 /// A run also ends after it has decoded this many bytes.
@@ -362,6 +361,34 @@ impl Calls {
         self.shared.borrow_mut().limits = limits;
     }
 
+    /// Call it before each run.
+    #[doc(hidden)]
+    pub fn set_memory(&mut self, memory: Option<NodeMemory>) {
+        self.shared.borrow_mut().memory = memory;
+    }
+
+    /// The number of refusals for lack of memory since the last call.
+    #[doc(hidden)]
+    pub fn take_refusals(&mut self) -> u64 {
+        std::mem::take(&mut self.shared.borrow_mut().refusals)
+    }
+
+    /// The calls that hold much undecoded input, each with its bytes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn incomplete(&self) -> Vec<(CallId, usize)> {
+        let shared = self.shared.borrow();
+        let calls = shared.calls.iter();
+        let sizes = calls.filter_map(|(id, call)| Some((id, call.as_ref()?.input.len())));
+        sizes.filter(|(_, bytes)| *bytes > FEW_BYTES).collect()
+    }
+
+    /// Ends one of these calls to free its input.
+    #[doc(hidden)]
+    pub fn refuse_incomplete(&mut self, id: CallId) {
+        self.shared.borrow_mut().end(id, Status::TOO_MANY_REQUESTS);
+    }
+
     fn end_all(&mut self, is_meant: fn(&CallState) -> bool) {
         let shared = &mut *self.shared.borrow_mut();
         for id in shared.calls.keys().collect::<Vec<CallId>>() {
@@ -410,7 +437,7 @@ impl Calls {
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         let shared = self.shared.borrow();
-        shared.held_bytes + shared.counts.bytes() + shared.tasks.len() * TASK_BYTES
+        shared.working_bytes() + shared.reply_bytes
     }
 
     /// The memory of the replies that no task has taken yet. [`Calls::held_bytes`] includes it.
@@ -434,6 +461,7 @@ impl Drop for Calls {
 /// The first task of a call.
 async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     let call = &call;
+    call.shared().check_limit()?;
     if opening.method == Method::Metrics {
         // A scrape needs no login, and does not wait for a node that is starting.
         return Box::pin(cluster::metrics(call)).await;

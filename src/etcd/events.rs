@@ -6,7 +6,7 @@
 //! reads can make the events much larger than the changes, so a batch may end early. A single
 //! revision that exceeds a batch is read in pages while it is sent.
 
-use crate::call::{Call, MemoryReservation};
+use crate::call::{Call, MemoryReservation, unexpected};
 use crate::codec::{Body, PagedList, Pages, Sender, list_bytes};
 use crate::messages::{Event, KeyValue, WatchCreateRequest, WatchResponse};
 use crate::range::{RangePage, Read, Scan, bound, key_value};
@@ -102,7 +102,7 @@ pub(crate) struct Batch {
     /// Instead of `events`: a revision that is too large for memory.
     large: Option<EventPages>,
     fragment: bool,
-    _held: MemoryReservation,
+    held: MemoryReservation,
 }
 
 /// The events of the changes, and the last revision that they cover. `previous` has the last puts
@@ -123,12 +123,17 @@ pub(crate) async fn events(
             filter.event(change, last.insert(&change.key, change).and_then(entry), oldest)
         });
         let events: Vec<Event> = events.collect();
-        let _held = call.hold(memory_bytes(&events));
-        return Ok((Batch { events, large: None, fragment: filter.fragment, _held }, through));
+        let held = call.hold(memory_bytes(&events));
+        return Ok((Batch { events, large: None, fragment: filter.fragment, held }, through));
     }
     let first = changes.first().map_or(through, |change| change.seq);
     let change_bytes = changes.iter().map(Change::size).sum();
     let mut held = call.hold(change_bytes);
+    let needs_reads = filter.prev_kv || changes.iter().any(is_range_delete);
+    if needs_reads {
+        call.admit(change_bytes)?;
+    }
+
     let end = changes.len();
     let changes = Rc::new(changes);
     let mut pages = EventPages { changes, at: 0, end, filter, oldest, deleted: None };
@@ -136,11 +141,12 @@ pub(crate) async fn events(
     let mut large = None;
     while let Some(revision) = pages.revision() {
         let bytes = held.add(0) - change_bytes;
-        if bytes > BATCH_BYTES && revision > first {
+        let is_short = needs_reads && !call.may_collect(bytes);
+        if (bytes > BATCH_BYTES || is_short) && revision > first {
             through = revision.prev();
             break;
         }
-        if bytes > REVISION_BYTES {
+        if bytes > REVISION_BYTES || is_short {
             let end = pages.changes.partition_point(|change| change.seq == first);
             large = Some(EventPages { at: 0, end, deleted: None, ..pages });
             through = first;
@@ -165,9 +171,13 @@ pub(crate) async fn events(
             Err(status) => return Err(status),
         }
     }
-    let mut batch = Batch { events, large, fragment: filter.fragment, _held: held };
+    let mut batch = Batch { events, large, fragment: filter.fragment, held };
     batch.retain_through(through);
     Ok((batch, through))
+}
+
+const fn is_range_delete(change: &Change) -> bool {
+    matches!(change.kind, ChangeKind::DeleteRange { .. })
 }
 
 fn memory_bytes(events: &[Event]) -> usize {
@@ -179,6 +189,10 @@ fn memory_bytes(events: &[Event]) -> usize {
 impl Batch {
     pub const fn is_empty(&self) -> bool {
         self.events.is_empty() && self.large.is_none()
+    }
+
+    pub const fn is_in_memory(&self) -> bool {
+        self.large.is_none()
     }
 
     /// Drops the events after a revision.
@@ -196,84 +210,37 @@ impl Batch {
         through: SequenceNumber,
     ) -> Result<(), Status> {
         let head = WatchResponse { header: call.header(through), watch_id, ..Default::default() };
-        let room = || {
-            FRAGMENT_BYTES - WatchResponse { fragment: true, ..head.clone() }.encoded_len() as u64
-        };
-        if self.large.is_none() && !(self.fragment && list_bytes(&self.events) >= room()) {
-            call.send(&WatchResponse { events: self.events, ..head });
-            return Ok(());
-        }
-        let room = room();
-        Box::pin(self.send_large(call, head, room)).await
-    }
-
-    /// `room` is the limit on the events of a fragment.
-    async fn send_large(self, call: &Call, head: WatchResponse, room: u64) -> Result<(), Status> {
-        let mut list = None;
-        if let Some(pages) = self.large.clone().filter(|_| !self.fragment) {
-            let mut measured = pages.clone();
-            let mut bytes = 0;
-            while let Some(page) = measured.next(call).await? {
-                bytes += list_bytes(&page);
+        match self.large {
+            Some(pages) => return Box::pin(pages.send(call, head, self.held)).await,
+            None if self.fragment => {
+                fragments(&head, self.events, true).iter().for_each(|one| call.send(one));
             }
-            list = Some(PagedList { pages, bytes });
+            None => call.send(&WatchResponse { events: self.events, ..head }),
         }
-        // A canceled watch must not leave a part of a response, so another task sends it.
-        let sender = Sender::new(call).await;
-        let watch = call.shared().running;
-        let is_sent = Rc::new(Cell::new(false));
-        let report = Rc::clone(&is_sent);
-        call.spawn(async move {
-            let call = sender.call.clone();
-            let batch = self;
-            let sent = match list {
-                Some(_) => {
-                    Body::new(call.codec, &head).with_list((11, "events"), list).send(sender).await
-                }
-                None => batch.send_fragments(sender, head, room).await,
-            };
-            report.set(true);
-            call.shared().ready.push_back(watch);
-            // The client resumes its watches on a new stream.
-            sent.map_err(|status| Status::own(Code::Unavailable, status.message))
-        });
-        call.wait(|_, _| is_sent.get().then_some(())).await;
         Ok(())
     }
+}
 
-    async fn send_fragments(
-        mut self,
-        sender: Sender,
-        head: WatchResponse,
-        room: u64,
-    ) -> Result<(), Status> {
-        let call = sender.call.clone();
-        let mut response = WatchResponse { fragment: true, ..head };
-        let mut bytes = 0;
-        let mut page = Some(std::mem::take(&mut self.events));
-        while let Some(events) = page {
-            let _held = call.hold(memory_bytes(&response.events) + memory_bytes(&events));
-            for event in events {
-                let event_bytes = list_bytes(std::slice::from_ref(&event));
-                if bytes > 0 && bytes + event_bytes >= room {
-                    let encoded = call.codec.encode(&response, true);
-                    response.events.clear();
-                    bytes = 0;
-                    sender.send(encoded).await?;
-                }
-                bytes += event_bytes;
-                response.events.push(event);
-            }
-            page = match &mut self.large {
-                Some(pages) => pages.next(&call).await?,
-                None => None,
-            };
+/// Divides events into fragments. With `is_last`, the final one completes the response.
+fn fragments(head: &WatchResponse, events: Vec<Event>, is_last: bool) -> Vec<WatchResponse> {
+    let empty = WatchResponse { fragment: true, ..head.clone() };
+    let room = FRAGMENT_BYTES - empty.encoded_len() as u64;
+    let mut all = Vec::new();
+    let mut next = empty.clone();
+    let mut bytes = 0;
+    for event in events {
+        let event_bytes = list_bytes(std::slice::from_ref(&event));
+        if bytes > 0 && bytes + event_bytes >= room {
+            all.push(std::mem::replace(&mut next, empty.clone()));
+            bytes = 0;
         }
-        response.fragment = false;
-        sender.send(call.codec.encode(&response, true)).await?;
-        sender.finish();
-        Ok(())
+        bytes += event_bytes;
+        next.events.push(event);
     }
+    if is_last || bytes > 0 {
+        all.push(WatchResponse { fragment: !is_last, ..next });
+    }
+    all
 }
 
 /// A cursor over the events of some changes. It does not move if a read fails.
@@ -291,6 +258,62 @@ struct EventPages {
 }
 
 impl EventPages {
+    /// Sends the events while it reads them. `held` is the memory of the changes.
+    async fn send(
+        self,
+        call: &Call,
+        head: WatchResponse,
+        held: MemoryReservation,
+    ) -> Result<(), Status> {
+        let mut measured = self.clone();
+        let mut bytes = 0;
+        while let Some(page) = measured.next(call).await? {
+            bytes += list_bytes(&page);
+        }
+
+        // A canceled watch must not leave a part of a response, so another task sends it.
+        let sender = Sender::new(call).await;
+        let watch = call.shared().running;
+        let is_sent = Rc::new(Cell::new(false));
+        let report = Rc::clone(&is_sent);
+        call.spawn(async move {
+            let _held = held;
+            let call = sender.call.clone();
+            let sent = if self.filter.fragment {
+                self.send_fragments(sender, head, bytes).await
+            } else {
+                let list = Some(PagedList { pages: self, bytes });
+                Body::new(call.codec, &head).with_list((11, "events"), list).send(sender).await
+            };
+            report.set(true);
+            call.shared().ready.push_back(watch);
+            // The client resumes its watches on a new stream.
+            sent.map_err(|status| Status::own(Code::Unavailable, status.message))
+        });
+        call.wait(|_, _| is_sent.get().then_some(())).await;
+        Ok(())
+    }
+
+    /// `bytes` is the length of all events, which shows the last fragment.
+    async fn send_fragments(
+        mut self,
+        sender: Sender,
+        head: WatchResponse,
+        mut bytes: u64,
+    ) -> Result<(), Status> {
+        let call = sender.call.clone();
+        while bytes > 0 {
+            let page = self.next(&call).await?.ok_or_else(unexpected)?;
+            bytes = bytes.checked_sub(list_bytes(&page)).ok_or_else(unexpected)?;
+            for fragment in fragments(&head, page, bytes == 0) {
+                sender.send(call.codec.encode(&fragment, true));
+            }
+            sender.room().await;
+        }
+        sender.finish();
+        Ok(())
+    }
+
     /// The revision of the next event; `None` after the last change.
     fn revision(&self) -> Option<SequenceNumber> {
         self.changes[..self.end].get(self.at).map(|change| change.seq)
@@ -351,7 +374,6 @@ impl Pages for EventPages {
     async fn next(&mut self, call: &Call) -> Result<Option<Vec<Event>>, Status> {
         let all = Rc::clone(&self.changes);
         let changes = &all[self.at..self.end];
-        let is_range = |change: &Change| matches!(change.kind, ChangeKind::DeleteRange { .. });
         match changes.first().map(|change| &change.kind) {
             None => return Ok(None),
             Some(ChangeKind::DeleteRange { end }) if self.filter.deletes => {
@@ -363,7 +385,7 @@ impl Pages for EventPages {
             true => MAX_TXN_READS.min(call.view().max_txn_ops),
             false => MAX_SCAN_ENTRIES,
         };
-        let len = changes.iter().take(most).take_while(|change| !is_range(change)).count();
+        let len = changes.iter().take(most).take_while(|change| !is_range_delete(change)).count();
         let changes = &changes[..len.max(1)];
         let mut previous = match self.filter.prev_kv {
             true => Box::pin(self.previous(call, changes)).await?.into_iter(),

@@ -1,6 +1,7 @@
 //! What the server needs beyond the released API.
 
 pub use crate::deflection::{Availability, DEFLECTED};
+pub use crate::memory::NodeMemory;
 pub use crate::snapshot::restored_wal::{RestoredMembers, is_empty_wal};
 
 use crate::{CallObserver, Condition, LoginInputs, NodeView};

@@ -16,7 +16,7 @@ use crate::messages::{
     ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use crate::range::{self, KVS, RangePage, Read, Selection, bound, key_value, keys, memory_bytes};
-use crate::{Code, Codec, NodeView, Status, lease};
+use crate::{Code, Codec, Status, lease};
 use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX};
 use beachdb_base::txn::{
     Compare, CompareIs, CompareTarget, OpResult, ReadPart, Txn, TxnOp, TxnResult, TxnSummary,
@@ -29,8 +29,6 @@ use std::collections::BTreeMap;
 const PREV_KVS: (u32, &str) = (3, "prev_kvs");
 /// The revision of a new cluster.
 const FIRST_REVISION: SequenceNumber = SequenceNumber(1);
-/// While a connection holds too much memory, it refuses transactions whose lists exceed this size.
-const FEW_OPS_BYTES: usize = 8 << 10;
 
 pub(crate) async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let mut txn = Txn::default();
@@ -139,14 +137,11 @@ fn body(
 }
 
 async fn txn(call: &Call, request: TxnRequest) -> Result<(TxnResponse, Lists), Status> {
-    let NodeView { max_txn_ops, max_held_bytes, .. } = call.view();
     let configured = call.shared().limits.txn_ops.unwrap_or(usize::MAX);
-    check_lists(&request, max_txn_ops.min(configured))?;
+    check_lists(&request, call.view().max_txn_ops.min(configured))?;
     let list_bytes = list_bytes(&request);
     let mut held = call.hold(list_bytes);
-    if list_bytes > FEW_OPS_BYTES && call.shared().held_bytes > max_held_bytes {
-        return Err(Status::TOO_MANY_REQUESTS);
-    }
+    call.admit(list_bytes)?;
     let is_compacted = call.view().floor > Some(FIRST_REVISION);
     let translation = Translation { is_compacted };
     let result = match call
@@ -527,6 +522,7 @@ impl Results<'_> {
         }
         let parts = self.parts(&read).ok_or_else(unexpected)?;
         self.held.add(parts.iter().map(Read::memory_bytes).sum());
+        self.held.release(memory_bytes(&found.entries));
         let selection = Selection::new(request, parts, found, self.changes > 0);
         match Box::pin(selection.complete(self.call, &mut self.held)).await {
             Ok((response, list)) => {

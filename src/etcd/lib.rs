@@ -17,6 +17,7 @@
 //! | `calls` | [`Calls`]: the calls of one connection, and their tasks |
 //! | `call` | what a task can wait for |
 //! | `ask` | what a task can ask of the node |
+//! | `memory` | how much the tasks of all connections may keep |
 //! | `internal`, `compat` | the interface to the node; [`Backend`], its released form |
 //! | `outage` | calls at a node that is starting or has no leader |
 //! | `timeout` | the time limit that a client sets for a call that waits |
@@ -56,6 +57,7 @@ mod kv;
 mod lease;
 mod login;
 mod members;
+mod memory;
 pub mod messages;
 mod observer;
 mod outage;

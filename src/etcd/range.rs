@@ -9,7 +9,7 @@ mod selection;
 pub(crate) use selection::{Scan, Selection};
 
 use crate::call::{Call, unexpected};
-use crate::codec::{Body, Outgoing, Pages, Sender, list_bytes};
+use crate::codec::{Body, Outgoing, Pages, list_bytes};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
@@ -172,12 +172,6 @@ impl Read {
     pub const fn lacks(&self, found: &RangePage) -> bool {
         found.more && found.entries.len() < self.limit
     }
-}
-
-/// Whether a task may keep `bytes` for one response.
-pub(crate) fn has_memory(call: &Call, bytes: usize) -> bool {
-    let most = call.view().max_held_bytes;
-    bytes <= MAX_RANGE_BYTES && call.shared().held_bytes <= most
 }
 
 /// The first key after that of an entry.
@@ -378,7 +372,7 @@ pub(crate) async fn serve(
 pub(crate) async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     match serve(call, request).await? {
         Outgoing::Whole(response) => Ok(response),
-        // The other calls of the connection hold its memory.
+        // Other calls hold the memory.
         Outgoing::InPieces(_) => Err(Status::TOO_MANY_REQUESTS),
     }
 }
@@ -393,24 +387,31 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     }
     let (read, found, seq) = first_page(call, &request).await?;
     let mut selection = Selection::new(&request, Vec::from_iter(read), found, false);
-    let message = |response| RangeStreamResponse { range_response: Some(response) };
-    let sender = Sender::new(call).await;
-    let mut kvs = Vec::new();
-    let mut bytes = 0;
+    let send = |kvs, rest| {
+        call.send(&RangeStreamResponse { range_response: Some(RangeResponse { kvs, ..rest }) })
+    };
+    let mut last = Vec::new();
     while let Some(page) = selection.next(call).await? {
-        let _page = call.hold((CHUNK_BYTES + list_bytes(&page)) as usize + size_of_val(&page[..]));
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
         for kv in page {
             let kv_bytes = list_bytes(std::slice::from_ref(&kv));
             if bytes > 0 && bytes + kv_bytes > CHUNK_BYTES {
-                let chunk = RangeResponse { kvs: std::mem::take(&mut kvs), ..Default::default() };
-                sender.send(call.codec.encode(&message(chunk), true)).await?;
+                send(std::mem::take(&mut kvs), RangeResponse::default());
                 bytes = 0;
             }
             bytes += kv_bytes;
             kvs.push(kv);
         }
+
+        // The last entries share their message with the summary.
+        if selection.is_at_end() {
+            last = kvs;
+        } else if !kvs.is_empty() {
+            send(kvs, RangeResponse::default());
+            call.room().await;
+        }
     }
-    sender.finish();
-    call.send(&message(RangeResponse { header: call.header(seq), kvs, ..selection.summary() }));
+    send(last, RangeResponse { header: call.header(seq), ..selection.summary() });
     Ok(())
 }

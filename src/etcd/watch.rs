@@ -388,6 +388,10 @@ impl Watch {
         // If the events are compacted, the client continues after this revision.
         self.next = changes.changes.first().map_or(self.next, |first| first.seq.max(self.next));
         let (mut events, mut through) = events(&self.call, changes, previous, self.filter).await?;
+        if events.is_in_memory() && self.call.is_sending_pieces() {
+            // These events would occupy the memory that the other response needs to finish.
+            return Ok(());
+        }
         if let Some(limit) = self.stream.borrow().limit() {
             // The later events are read again after the progress response.
             through = through.min(limit);

@@ -9,17 +9,14 @@
 //!
 //! Both forms accept fields in any order, so the lists follow the other fields of their message.
 
+use super::rope::RopeWriter;
 use super::{Codec, IN_STREAM, Rope};
 use crate::call::{Call, CallId, Shared, Work};
 use crate::json::Json;
 use crate::messages::Message;
 use crate::{Code, Output, Status};
-use beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS;
-use bytes::BufMut;
+use bytes::{Buf, BufMut};
 use prost::encoding::{WireType, encode_key, encode_varint, message};
-
-/// The bytes that are collected before they are passed to the transport.
-const PIECE_BYTES: usize = 256 << 10;
 
 /// The number of a field in protobuf, and its name in JSON.
 pub(crate) type Field = (u32, &'static str);
@@ -165,17 +162,21 @@ impl<P: Pages> Body<P> {
             Piece::Encoded(bytes) => size_of::<Piece<P>>() + bytes.len(),
             Piece::List(..) => size_of::<Piece<P>>(),
         };
-        let _held = call.hold(PIECE_BYTES + self.pieces.iter().map(of_piece).sum::<usize>());
+        let mut held = call.hold(self.pieces.iter().map(of_piece).sum());
         for piece in self.pieces {
+            held.release(of_piece(&piece));
             match piece {
-                Piece::Encoded(bytes) => sender.append(&mut out, &bytes).await?,
-                Piece::List(tag, list) => list.send(tag, &sender, &mut out).await?,
+                Piece::Encoded(bytes) => out.extend(bytes),
+                Piece::List(tag, list) => {
+                    sender.send(std::mem::take(&mut out).into());
+                    list.send(tag, &sender).await?;
+                }
             }
         }
         if self.codec == Codec::Json {
             out.extend(["}", after].concat().bytes());
         }
-        sender.output(Output::Message(out.into()));
+        sender.send(out.into());
         if self.codec == Codec::Json && !call.is_stream {
             sender.output(Output::End(Status::OK));
         }
@@ -185,32 +186,29 @@ impl<P: Pages> Body<P> {
 }
 
 impl<P: Pages> PagedList<P> {
-    async fn send(mut self, tag: u32, sender: &Sender, out: &mut Vec<u8>) -> Result<(), Status> {
+    async fn send(mut self, tag: u32, sender: &Sender) -> Result<(), Status> {
         let call = &sender.call;
         let differs = || Status::own(Code::Internal, "two reads of one revision differ");
         let mut comma = "";
         while let Some(items) = self.pages.next(call).await? {
             let bytes = list_bytes(&items);
             self.bytes = self.bytes.checked_sub(bytes).ok_or_else(differs)?;
-            let _held = call.hold(bytes as usize + size_of_val(&items[..]));
-            let mut encoded = Vec::new();
-            let mut text = String::new();
-            for item in items {
-                encoded.clear();
-                text.clear();
-                let bytes = match call.codec {
-                    Codec::Grpc => {
-                        message::encode(tag, &item, &mut encoded);
-                        &encoded[..]
-                    }
-                    Codec::Json => {
+            match call.codec {
+                Codec::Grpc => {
+                    let mut out = RopeWriter::with_capacity(0);
+                    items.into_iter().for_each(|item| message::encode(tag, &item, &mut out));
+                    sender.send(out.finish());
+                }
+                Codec::Json => {
+                    let mut text = String::new();
+                    for item in items {
                         text.push_str(std::mem::replace(&mut comma, ","));
                         item.write(&[], &mut text);
-                        text.as_bytes()
                     }
-                };
-                sender.append(out, bytes).await?;
+                    sender.send(text.into());
+                }
             }
+            sender.room().await;
         }
         if self.bytes == 0 { Ok(()) } else { Err(differs()) }
     }
@@ -241,32 +239,25 @@ impl Sender {
         }
     }
 
-    /// Sends bytes, and waits until the client has taken them. It waits only as long as the node
-    /// keeps the revision pinned.
-    pub async fn send(&self, bytes: Rope) -> Result<(), Status> {
-        self.output(Output::Message(bytes));
-        let until = self.call.now().plus(WIRE_SNAPSHOT_TTL_MS * 1_000_000);
+    /// Passes bytes to the transport.
+    pub fn send(&self, bytes: Rope) {
+        // An empty chunk would end a response of HTTP/1.1.
+        if bytes.has_remaining() {
+            self.output(Output::Message(bytes));
+        }
+    }
+
+    /// Waits until the client has taken them.
+    pub async fn room(&self) {
         let has_room = |shared: &mut Shared, task| {
             let state = shared.call(self.id)?;
             if !state.is_full {
-                return Some(Ok(()));
+                return Some(());
             }
             state.writers.push(task);
-            shared.sleepers.insert(task);
-            (shared.now > until).then_some(Err(Status::TIMED_OUT))
+            None
         };
-        self.call.wait(has_room).await
-    }
-
-    /// Appends to `out`, and sends each full piece. The last byte always stays in `out`.
-    async fn append(&self, out: &mut Vec<u8>, bytes: &[u8]) -> Result<(), Status> {
-        for part in bytes.chunks(PIECE_BYTES) {
-            if out.len() >= PIECE_BYTES {
-                self.send(std::mem::take(out).into()).await?;
-            }
-            out.extend_from_slice(part);
-        }
-        Ok(())
+        self.call.wait(has_room).await;
     }
 
     /// Lets the other tasks send again.

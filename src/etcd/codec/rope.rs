@@ -49,6 +49,12 @@ impl Rope {
         front
     }
 
+    /// The parts that are long enough to be shared with other ropes.
+    #[doc(hidden)]
+    pub fn values(&self) -> impl Iterator<Item = &Bytes> {
+        self.rest.iter().filter(|part| part.len() >= SHARED_BYTES)
+    }
+
     /// All bytes in one part.
     #[must_use]
     pub fn joined(&self) -> Bytes {

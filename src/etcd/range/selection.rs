@@ -9,19 +9,19 @@
 //! cursor while a slow client receives a long response.
 
 use super::{
-    MAX_RANGE_BYTES, RangePage, Read, after, has_memory, is_filtered, is_selected, is_sorted,
-    limit, memory_bytes, order, selected,
+    MAX_RANGE_BYTES, RangePage, Read, after, is_filtered, is_selected, is_sorted, limit,
+    memory_bytes, order, selected,
 };
 use crate::call::{Call, MemoryReservation};
 use crate::codec::{PagedList, Pages, list_bytes};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse};
 use crate::{Code, Status};
-use beachdb_base::limits::DEFAULT_DEADLINE_MS;
+use beachdb_base::limits::WIRE_SNAPSHOT_TTL_MS;
 use beachdb_base::txn::Entry;
 use std::rc::Rc;
 
 /// The intended size of a further page.
-const PAGE_BYTES: usize = 1 << 20;
+const PAGE_BYTES: usize = 512 << 10;
 
 /// A cursor over ascending, disjoint ranges. Each range has its own revision.
 #[derive(Clone)]
@@ -64,11 +64,16 @@ impl Scan {
         if let Some(resume) = self.resume.as_ref().filter(|resume| **resume > read.keys.0) {
             read.keys.0.clone_from(resume);
         }
-        let until = call.now().plus(DEFAULT_DEADLINE_MS * 1_000_000);
+
+        // The response has begun, so a page waits for as long as its revision stays pinned.
+        let until = call.now().plus(WIRE_SNAPSHOT_TTL_MS * 1_000_000);
         let page = loop {
             // This node has applied the revision, so a stale read is exact.
             match read.page(&call.with_new_deadline(), true).await {
-                Err(status) if status == Status::TOO_MANY_REQUESTS && call.now() < until => {
+                Err(status)
+                    if [Status::TOO_MANY_REQUESTS, Status::TIMED_OUT].contains(&status)
+                        && call.now() < until =>
+                {
                     call.sleep().await
                 }
                 result => break result?.0,
@@ -130,6 +135,11 @@ impl Selection {
         }
     }
 
+    /// Whether an unsorted selection has returned its last page.
+    pub fn is_at_end(&self) -> bool {
+        self.scan.at == self.scan.parts.len() || self.left == 0 && self.count.is_some()
+    }
+
     /// The response without header and entries. It is valid after the last page.
     pub fn summary(&self) -> RangeResponse {
         let count = self.count.unwrap_or(self.seen);
@@ -145,10 +155,8 @@ impl Selection {
         call: &Call,
         held: &mut MemoryReservation,
     ) -> Result<(RangeResponse, Option<PagedList<Self>>), Status> {
-        let own = held.add(0);
-        let others = call.shared().held_bytes.saturating_sub(own);
-        if !self.is_owed && others > call.view().max_held_bytes {
-            return Err(Status::TOO_MANY_REQUESTS);
+        if !self.is_owed {
+            call.admit(held.add(0) + if is_sorted(&self.request) { PAGE_BYTES } else { 0 })?;
         }
         let left = self.left;
         let mut kept = Some((Vec::new(), call.hold(0)));
@@ -159,7 +167,8 @@ impl Selection {
             let Some((kvs, own)) = &mut kept else { continue };
             let own_bytes = own.add(page_bytes as usize + size_of_val(&page[..]));
             kvs.extend(page);
-            kept.take_if(|_| own_bytes > 0 && !has_memory(call, held.add(0) + own_bytes));
+            let fits = held.add(0) + own_bytes <= MAX_RANGE_BYTES && call.may_collect(own_bytes);
+            kept.take_if(|_| own_bytes > 0 && !fits);
         }
         let summary = self.summary();
         if let Some((kvs, mut own)) = kept {
@@ -212,7 +221,8 @@ impl Selection {
             let mut bytes = held.add(memory_bytes(&page));
             best.extend(page);
             loop {
-                let is_full = bytes > PAGE_BYTES && best.len() > 1 && !has_memory(call, bytes);
+                let fits = bytes <= MAX_RANGE_BYTES && call.may_sort_more();
+                let is_full = bytes > PAGE_BYTES && best.len() > 1 && !fits;
                 if !is_full && best.len() / 2 < self.left {
                     break;
                 }

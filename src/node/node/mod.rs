@@ -503,6 +503,21 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         &mut self.router.cx.admission.stages
     }
 
+    /// Reports the memory of the unsent replies, in total and for each connection. A driver that
+    /// calls this must do so at the end of every turn, because large reads wait for this memory.
+    #[doc(hidden)]
+    pub fn report_unsent(&mut self, total: usize, of_connection: &dyn Fn(u64) -> usize) {
+        self.router.cx.admission.reply_memory.report(total, of_connection);
+    }
+
+    /// Whether all large reads of some user have to wait for that memory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn lacks_reply_memory(&self) -> bool {
+        let cx = &self.router.cx;
+        cx.admission.reply_memory.is_full(&cx.replica.config().request_memory)
+    }
+
     /// The result of a read is not sent, because the driver has no room for it: its client receives
     /// `BUSY`.
     pub fn read_refused(&mut self, opcode: proto::Opcode) {

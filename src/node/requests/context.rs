@@ -4,13 +4,15 @@ use crate::internal::Output;
 use crate::replica::Replica;
 use crate::replica::apply::ReplayLack;
 use crate::replica::disk::space;
+use crate::replica::machine::Scanner;
 use crate::replica::raft::peers::{Lack, NO_LEADER_RETRY_MS};
 use crate::requests::admission::access::{Caller, ConnectionAuth};
-use crate::requests::admission::fair_queue::UserId;
+use crate::requests::admission::fair_queue::{Room, UserId};
 use crate::requests::admission::regions::Routers;
 use crate::requests::admission::{Admission, Arrival, BusyReason, Ticket};
 use crate::requests::freshness::Freshness;
 use crate::requests::leadership::Leadership;
+use crate::requests::reads::size::ReadSize;
 use crate::{FatalError, LinkStatus};
 use beachdb_base::access::{SERVER_USER, User};
 use beachdb_base::{Nanos, ReplicaId};
@@ -45,6 +47,16 @@ pub(crate) struct Context {
     fatal: Option<FatalError>,
 }
 
+impl Room for Context {
+    /// A drain must not wait for slow readers, so a node that stops admits every read.
+    #[inline]
+    fn has_room(&self, user: UserId, conn: Option<u64>) -> bool {
+        self.admission.reply_memory.admits(&self.replica.config().request_memory, user, conn)
+            || self.replica.is_stopping()
+            || beachdb_base::planted!(OutputIsUnbounded)
+    }
+}
+
 impl Context {
     pub fn new(replica: Replica) -> Self {
         let config = replica.config();
@@ -74,6 +86,23 @@ impl Context {
 
     pub const fn take_fatal(&mut self) -> Option<FatalError> {
         self.fatal.take()
+    }
+
+    /// Whether there is memory for a large reply to this request.
+    #[inline]
+    pub fn has_room_for(&self, ticket: &Ticket) -> bool {
+        self.has_room(ticket.user, Some(ticket.origin.conn))
+    }
+
+    /// Whether a read must wait for memory. Its size is estimated only if memory is short.
+    pub fn must_wait(
+        &mut self,
+        ticket: &mut Ticket,
+        estimate: impl FnOnce(&dyn Scanner) -> ReadSize,
+    ) -> bool {
+        !self.has_room_for(ticket)
+            && self.admission.classify(ticket, || estimate(self.replica.machine()))
+                != ReadSize::Small
     }
 
     /// Answers a request, which then leaves the queue.

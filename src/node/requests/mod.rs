@@ -346,7 +346,7 @@ impl Requests {
 
     /// When reads and watches have work while the data directory is in doubt.
     pub fn next_wakeup_in_doubt(&self, cx: &Context) -> Option<Nanos> {
-        let is_runnable = self.watches.has_runnable() || self.reads.has_runnable(cx);
+        let is_runnable = self.watches.has_runnable(cx) || self.reads.has_runnable(cx);
         let times = [
             is_runnable.then_some(Nanos::ZERO),
             Feature::next_wakeup(&self.txns, cx),

@@ -71,6 +71,9 @@ pub struct Clients {
     pub users: Vec<Load>,
     pub connections: Vec<Connection>,
     pub refused: Vec<Refusal>,
+    /// The limits that clients have hit. It is empty for a node before version 0.4.
+    #[serde(default)]
+    pub limits: Vec<Refusal>,
 }
 
 /// The load of one connection, or of all connections of a user.

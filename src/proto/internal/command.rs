@@ -79,6 +79,8 @@ pub struct TxnCommand<'a> {
     pub batch: Option<BatchRef<'a>>,
     /// It cleans up after a call that has ended, so no client would repeat it at another node.
     pub is_cleanup: bool,
+    /// A range returns no further entry after the reply has reached this size.
+    pub page_bytes: usize,
 }
 
 /// The states that the historical reads of a transaction can see.
@@ -191,6 +193,7 @@ impl<'a> Operation<'a> {
             history: History::of_batch(&batch),
             batch: Some(batch),
             is_cleanup: false,
+            page_bytes: usize::MAX,
         }))
     }
 

@@ -19,4 +19,4 @@ pub use command::{Command, History, Operation, TxnCommand, WatchCommand};
 pub use description::{
     Description, ListedUser, MemberList, RosterLine, Subject, Summary, UserList,
 };
-pub use reply::{Cause, Refusal, Reply};
+pub use reply::{Cause, Refusal, Reply, found_bytes};

@@ -3,6 +3,7 @@
 use super::Description;
 use crate::{Effect, ErrorCode, ErrorReply, Response};
 use beachdb_base::access::AccessRefusal;
+use beachdb_base::change::Change;
 
 #[derive(Debug)]
 pub enum Reply {
@@ -65,6 +66,26 @@ impl Reply {
             Self::Refused(refusal) => Response::Error(refusal.error),
             Self::Described(_) => unreachable!("no request asks for a description"),
         }
+    }
+}
+
+/// The bytes of the keys and values in the answer to a read.
+#[must_use]
+#[inline]
+pub fn found_bytes(response: &Response) -> usize {
+    match response {
+        Response::Value { value, .. } => value.len(),
+        Response::Values(reply) => {
+            reply.values.iter().flatten().map(|(_, value)| value.len()).sum()
+        }
+        Response::Scan(page) => {
+            page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
+        }
+        Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
+        Response::Txn(result) => result.entry_bytes(),
+        Response::Leases(reply) => reply.bytes(),
+        Response::Stale { answer, .. } => found_bytes(answer),
+        _ => 0,
     }
 }
 

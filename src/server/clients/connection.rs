@@ -28,20 +28,19 @@ mod binary;
 mod input;
 mod text;
 
-use crate::clients::etcd::EtcdPort;
+use crate::clients::etcd::{EtcdPort, SharedValues};
 use crate::clients::output::Output;
 use crate::nanos;
 use crate::settings::config::Config;
 use crate::settings::config::settings::{FRAME_TIMEOUT, IDLE_TIMEOUT};
 use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt, Verifier};
-use beachdb_base::change::Change;
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
-    REQUESTS_PER_ROUND, RequestMemory, SMALL_READ_BYTES,
+    REQUESTS_PER_ROUND, RequestMemory,
 };
-use beachdb_etcd::CallObserver;
-use beachdb_etcd::internal::Availability;
+use beachdb_etcd::internal::{Availability, NodeMemory};
+use beachdb_etcd::{CallId, CallObserver};
 pub use beachdb_etcd::{Condition, NodeView};
 use beachdb_node::NodeState;
 use beachdb_proto::frame::{self, CrcPolicy};
@@ -195,6 +194,18 @@ pub trait Sink {
     fn availability(&self) -> Availability {
         Availability::Normal
     }
+    /// The memory of the other connections.
+    #[doc(hidden)]
+    fn memory(&self) -> Option<NodeMemory> {
+        None
+    }
+    /// This many calls of etcd's API were refused for lack of memory.
+    #[doc(hidden)]
+    fn note_memory_refusals(&mut self, _count: u64) {}
+    #[doc(hidden)]
+    fn shared_values(&self) -> Option<Rc<SharedValues>> {
+        None
+    }
     /// The page `/metrics`.
     fn metrics(&self) -> String {
         String::new()
@@ -315,8 +326,6 @@ pub struct Connection {
     most_in_flight_bytes: usize,
     /// Reads get `BUSY` while more bytes than this are unsent.
     most_output_bytes: usize,
-    /// The same limit for etcd's API, whose responses count as held input.
-    most_etcd_bytes: usize,
     /// The server stops, and the goodbye is due after the last reply.
     leaving: bool,
     /// The server is about to stop.
@@ -344,7 +353,6 @@ impl Connection {
             crc: if loopback { CrcPolicy::OptionalOnLoopback } else { CrcPolicy::Required },
             most_in_flight_bytes: memory.connection_queued_bytes,
             most_output_bytes: memory.connection_output_bytes,
-            most_etcd_bytes: memory.input_bytes / 2,
             leaving: false,
             is_winding_down: false,
             active_at: now,
@@ -356,7 +364,6 @@ impl Connection {
         Self {
             most_in_flight_bytes: memory.connection_queued_bytes,
             most_output_bytes: memory.connection_output_bytes,
-            most_etcd_bytes: memory.input_bytes / 2,
             ..self
         }
     }
@@ -430,12 +437,7 @@ impl Connection {
     /// with changes keeps a small result. A large result becomes an error with the effect
     /// *applied*.
     pub fn refusal(&self, response: &Response, has_room: bool) -> Option<Response> {
-        let waiting = self.etcd().map_or(0, EtcdPort::unsent_bytes);
-        let fits = self.common.output.len() + waiting <= self.most_output_bytes
-            && waiting <= self.most_etcd_bytes;
-        // The calls of a gRPC connection are independent, so a small one overtakes large ones.
-        let overtakes = || self.etcd().is_some() && found_bytes(response) < SMALL_READ_BYTES;
-        if has_room && fits || overtakes() {
+        if has_room && self.common.output.len() <= self.most_output_bytes {
             return None;
         }
         let is_read = match response {
@@ -622,7 +624,43 @@ impl Connection {
             Protocol::Text(text) => text.in_flight_bytes().unwrap_or(0),
             Protocol::Undecided | Protocol::Etcd(_) | Protocol::Ended(_) => 0,
         };
-        self.held_bytes() + in_flight + self.common.output.held_bytes()
+        self.held_bytes() + in_flight + self.unsent_bytes()
+    }
+
+    /// The memory of the replies that the client has not received yet.
+    pub(crate) fn unsent_bytes(&self) -> usize {
+        self.common.output.held_bytes() + self.etcd().map_or(0, EtcdPort::unsent_bytes)
+    }
+
+    /// Since when the client has taken none of these replies, although it could have.
+    pub(crate) fn unread_since(&self) -> Option<Nanos> {
+        if !self.common.output.is_empty() {
+            return Some(self.common.taken_at);
+        }
+        self.etcd().filter(|etcd| !etcd.is_runnable())?.blocked_since()
+    }
+
+    /// Whether the client has sent nothing for `silence_ns`, or its incomplete frame is older than
+    /// the default deadline.
+    pub(crate) fn has_stalled_input(&self, now: Nanos, silence_ns: u64) -> bool {
+        let age_ms = now.since(self.input.partial_since().unwrap_or(now)) / 1_000_000;
+        now.since(self.common.received_at) >= silence_ns || age_ms > DEFAULT_DEADLINE_MS
+    }
+
+    /// Its incomplete requests, each with its bytes. Only etcd's API has calls.
+    pub(crate) fn incomplete(&self) -> Vec<(Option<CallId>, usize)> {
+        match self.etcd() {
+            Some(etcd) => etcd.incomplete().into_iter().map(|(id, len)| (Some(id), len)).collect(),
+            None if self.held_bytes() > 0 => vec![(None, self.held_bytes())],
+            None => Vec::new(),
+        }
+    }
+
+    /// Refuses one of these calls.
+    pub(crate) fn refuse_call(&mut self, call: CallId) {
+        if let Protocol::Etcd(etcd) = &mut self.protocol {
+            etcd.refuse_incomplete(call);
+        }
     }
 
     /// The number of its requests that the node has not answered.
@@ -685,7 +723,10 @@ impl Connection {
 
     /// Whether [`Connection::resume`] may find a request, and is allowed to take it.
     pub fn can_resume(&self) -> bool {
-        let has_work = self.etcd().map_or(!self.input.is_starved(), EtcdPort::is_runnable);
+        let has_work = match self.etcd() {
+            Some(etcd) => etcd.is_runnable() && !etcd.waits_for_socket(&self.common.output),
+            None => !self.input.is_starved(),
+        };
         has_work && !self.common.closing && !self.paused()
     }
 
@@ -721,8 +762,9 @@ impl Connection {
     /// Ends the connection if the client has not sent or read for too long. Frees the spare memory
     /// of an idle connection.
     pub fn check_time(&mut self, now: Nanos, timeouts: Timeouts) -> Patience {
+        let is_unread = self.unread_since().is_some_and(|since| now.since(since) > timeouts.frame);
         if let Protocol::Etcd(etcd) = &mut self.protocol {
-            if etcd.blocked_since().is_some_and(|since| now.since(since) > timeouts.frame) {
+            if is_unread && etcd.blocks_much() {
                 return Patience::Deaf;
             }
             etcd.tick();
@@ -922,24 +964,6 @@ impl Connection {
             etcd.abandon(now, sink);
             self.close_gently();
         }
-    }
-}
-
-/// Bytes of the keys and values in the answer to a read.
-pub(crate) fn found_bytes(response: &Response) -> usize {
-    match response {
-        Response::Value { value, .. } => value.len(),
-        Response::Values(reply) => {
-            reply.values.iter().flatten().map(|(_, value)| value.len()).sum()
-        }
-        Response::Scan(page) => {
-            page.entries.iter().map(|entry| entry.key.len() + entry.value.len()).sum()
-        }
-        Response::Changes { changes, .. } => changes.changes.iter().map(Change::size).sum(),
-        Response::Txn(result) => result.entry_bytes(),
-        Response::Leases(reply) => reply.bytes(),
-        Response::Stale { answer, .. } => found_bytes(answer),
-        _ => 0,
     }
 }
 

@@ -11,13 +11,16 @@
 //! Invariants:
 //! - Work happens only in [`EtcdPort::drive`], so the loop's budgets apply. A reply only makes the
 //!   connection runnable.
-//! - [`EtcdPort::held_bytes`] changes only there, in [`EtcdPort::abandon`], and in
-//!   [`EtcdPort::deliver`].
+//! - [`EtcdPort::held_bytes`] and [`EtcdPort::unsent_bytes`] change only in methods that take
+//!   `&mut self`, after which the loop counts them again.
 
 mod authority;
 mod http1;
 mod http2;
+mod response_memory;
 mod websocket;
+
+pub use response_memory::SharedValues;
 
 use crate::clients::connection::Sink;
 use crate::clients::output::Output;
@@ -26,7 +29,7 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
 use beachdb_etcd::internal::{Accounts, Availability, Health, NodePort};
 use beachdb_etcd::{
-    CallObserver, Calls, Codec, Condition, Head, LoginInputs, NodeView, Opening, Refusal,
+    CallId, CallObserver, Calls, Codec, Condition, Head, LoginInputs, NodeView, Opening, Refusal,
     is_etcd_path,
 };
 use beachdb_node::NodeState;
@@ -155,7 +158,8 @@ pub struct EtcdPort {
     is_http2: bool,
     is_winding_down: bool,
     held_bytes: usize,
-    /// Since when more than [`MAX_BLOCKED_BYTES`] have waited without progress.
+    unsent_bytes: usize,
+    /// Since when responses have waited for the client's flow control without progress.
     blocked_since: Option<Nanos>,
 }
 
@@ -176,6 +180,7 @@ impl EtcdPort {
             is_http2,
             is_winding_down: false,
             held_bytes: 0,
+            unsent_bytes: 0,
             blocked_since: None,
         })
     }
@@ -195,7 +200,9 @@ impl EtcdPort {
         if self.is_winding_down {
             self.calls.end_endless();
         }
+        self.calls.set_memory(sink.memory());
         self.calls.poll(now, &mut Node { sink });
+        sink.note_memory_refusals(self.calls.take_refusals());
         if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
             && sink.is_stranger()
         {
@@ -207,16 +214,26 @@ impl EtcdPort {
         self.transport.send(&mut self.calls, output);
         // The answer to a ping is no progress.
         self.blocked_since.take_if(|_| output.len() - unsent > 1 << 10);
-        let is_blocked = self.transport.blocked_bytes() > MAX_BLOCKED_BYTES;
+        let is_blocked = self.transport.blocked_bytes() > 0;
         self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
         self.count_held_bytes();
     }
 
     /// The reply to a request. The next [`EtcdPort::drive`] uses it.
     pub fn deliver(&mut self, request_id: u64, reply: Reply) {
-        let before = self.calls.held_bytes();
         self.calls.deliver(request_id, reply);
-        self.held_bytes += self.calls.held_bytes() - before;
+        self.unsent_bytes = self.transport.blocked_bytes() + self.calls.reply_bytes();
+    }
+
+    /// The calls that hold a large incomplete request, each with its bytes.
+    pub fn incomplete(&self) -> Vec<(CallId, usize)> {
+        self.calls.incomplete()
+    }
+
+    /// Refuses one of them. The other calls continue.
+    pub fn refuse_incomplete(&mut self, call: CallId) {
+        self.calls.refuse_incomplete(call);
+        self.count_held_bytes();
     }
 
     /// Cancels all calls after a disconnect, and tries to delete the keys of waiting Lock and
@@ -228,8 +245,9 @@ impl EtcdPort {
     }
 
     fn count_held_bytes(&mut self) {
-        self.held_bytes =
-            self.transport.input_bytes() + self.transport.blocked_bytes() + self.calls.held_bytes();
+        let replies = self.calls.reply_bytes();
+        self.held_bytes = self.transport.input_bytes() + self.calls.held_bytes() - replies;
+        self.unsent_bytes = self.transport.blocked_bytes() + replies;
     }
 
     /// Time has passed.
@@ -266,6 +284,11 @@ impl EtcdPort {
         self.calls.is_runnable() || self.transport.is_runnable()
     }
 
+    /// Whether the socket must take some of `output` before more responses are written to it.
+    pub const fn waits_for_socket(&self, output: &Output) -> bool {
+        self.is_http2 && output.len() >= http2::WRITE_BYTES
+    }
+
     /// Whether the client uses HTTP/2.
     pub const fn is_http2(&self) -> bool {
         self.is_http2
@@ -297,18 +320,23 @@ impl EtcdPort {
         self.calls.is_busy()
     }
 
-    /// Since when the client has left large responses unread.
+    /// Since when the client's flow control has stopped its responses.
     pub const fn blocked_since(&self) -> Option<Nanos> {
         self.blocked_since
     }
 
-    /// All memory that the client makes this connection hold, apart from the output.
+    /// Whether these responses are too large to wait without a time limit.
+    pub fn blocks_much(&self) -> bool {
+        self.transport.blocked_bytes() > MAX_BLOCKED_BYTES
+    }
+
+    /// The memory of its requests and calls.
     pub const fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
-    /// The part of it that is on its way to the client.
-    pub fn unsent_bytes(&self) -> usize {
-        self.transport.blocked_bytes() + self.calls.reply_bytes()
+    /// The memory of the responses that are not in the output yet.
+    pub const fn unsent_bytes(&self) -> usize {
+        self.unsent_bytes
     }
 }

@@ -19,6 +19,7 @@ use crate::clients::connection::Connection;
 use crate::net::listeners::{Accepted, Listeners, Security};
 use crate::net::transport::Transport;
 use crate::observation::counters::CloseReason;
+use crate::observation::limit_hits::Limit;
 use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
 use beachdb_node::{Event, NodeState};
@@ -160,6 +161,12 @@ impl Acceptor {
 
         if refused {
             cx.counters.refused += 1;
+            if cx.hit(Limit::Connections, peer) {
+                log::warn!(
+                    "clients: refused a connection, raise max-connections to allow more client={peer} limit={}",
+                    cx.limits.max_connections
+                );
+            }
             if clients.refused() >= MAX_REFUSED {
                 return;
             }
@@ -232,15 +239,19 @@ impl Acceptor {
         let address = clients[key].caller.address;
         if is_handshaking {
             cx.counters.refused += 1;
-            log::warn!(
-                "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={address}"
-            );
+            if cx.hit(Limit::Connections, address) {
+                log::warn!(
+                    "clients: closed a connection with an incomplete TLS handshake to make room for a new one client={address}"
+                );
+            }
             clients.close(cx, key, CloseReason::Failed);
         } else {
             cx.counters.timeouts += 1;
-            log::info!(
-                "clients: closed an idle connection to make room for a new one client={address}"
-            );
+            if cx.hit(Limit::Connections, address) {
+                log::info!(
+                    "clients: closed an idle connection to make room for a new one client={address}"
+                );
+            }
             evict_idle(cx, clients, key);
         }
         true
@@ -258,11 +269,13 @@ fn take_from_heavy_user(cx: &mut Context, clients: &mut Clients) -> bool {
     let Some((user, key)) = clients.heavy_user(cx.limits.max_connections) else {
         return false;
     };
-    log::warn!(
-        "clients: closed a connection of a user who has almost all of them client={} user={}",
-        clients[key].caller.address,
-        field_value(user)
-    );
+    if cx.hit(Limit::Connections, clients[key].caller.address) {
+        log::warn!(
+            "clients: closed a connection of a user who has almost all of them client={} user={}",
+            clients[key].caller.address,
+            field_value(user)
+        );
+    }
     cx.counters.refused += 1;
     clients.close(cx, key, CloseReason::Killed);
     true

@@ -189,6 +189,7 @@ impl ClientAdmin {
             "users": users.iter().map(|(user, load)| load.json(user)).collect::<Vec<_>>(),
             "connections": clients.iter().take(MAX_LISTED).map(connection).collect::<Vec<_>>(),
             "refused": self.refused.json(cx.now),
+            "limits": cx.counters.limits.json(cx.now),
         });
         document.to_string().into()
     }

@@ -4,7 +4,9 @@ use super::context::Context;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
+use crate::clients::etcd::SharedValues;
 use crate::observation::counters::{CloseReason, Gauges};
+use crate::observation::limit_hits::Limit;
 use crate::observation::logging::field_value;
 use beachdb_base::Nanos;
 use beachdb_base::limits::reserve_for_others;
@@ -15,6 +17,7 @@ use slotmap::SlotMap;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Index, IndexMut};
+use std::rc::Rc;
 
 /// The longest time that a connection lingers, so that the client can read its last replies. It
 /// also limits the time after the node is drained.
@@ -37,6 +40,8 @@ pub(super) struct Clients {
     input_bytes: usize,
     /// The sum of [`Client::counted_output`].
     output_bytes: usize,
+    /// The values that this sum counts more than once.
+    pub shared_values: Rc<SharedValues>,
 }
 
 impl Index<ClientKey> for Clients {
@@ -95,15 +100,15 @@ impl Clients {
     }
 
     /// The memory of all unsent replies.
-    pub const fn output_bytes(&self) -> usize {
-        self.output_bytes
+    pub fn output_bytes(&self) -> usize {
+        self.output_bytes.saturating_sub(self.shared_values.repeated_bytes())
     }
 
     pub fn gauges(&self) -> Gauges {
         Gauges {
             connections: self.len(),
             input_bytes: self.input_bytes,
-            output_bytes: self.output_bytes,
+            output_bytes: self.output_bytes(),
         }
     }
 
@@ -115,7 +120,7 @@ impl Clients {
     pub fn remove(&mut self, key: ClientKey) -> Option<Client> {
         let client = self.slots.remove(key)?;
         debug_assert_eq!(client.counted_input, client.connection.held_bytes());
-        debug_assert_eq!(client.counted_output, client.connection.output().held_bytes());
+        debug_assert_eq!(client.counted_output, client.connection.unsent_bytes());
         self.input_bytes -= client.counted_input;
         self.output_bytes -= client.counted_output;
         self.refused -= usize::from(client.refused);
@@ -126,7 +131,7 @@ impl Clients {
     pub fn recount(&mut self, key: ClientKey) {
         let Client { connection, counted_input, counted_output, .. } = &mut self.slots[key];
         let input = connection.held_bytes();
-        let output = connection.output().held_bytes();
+        let output = connection.unsent_bytes();
         self.input_bytes = self.input_bytes + input - std::mem::replace(counted_input, input);
         self.output_bytes = self.output_bytes + output - std::mem::replace(counted_output, output);
     }
@@ -232,13 +237,15 @@ impl Clients {
     /// Closes a connection whose client does not take its replies.
     pub fn close_slow_reader(&mut self, cx: &mut Context, key: ClientKey) {
         let Client { connection, caller, .. } = &self[key];
-        log::info!(
-            "clients: closed a slow reader connection={} unsent_bytes={} client={} user={}",
-            key.number(),
-            connection.output().len(),
-            caller.address,
-            field_value(caller.user.as_deref().unwrap_or("no login"))
-        );
+        if cx.hit(Limit::SlowReader, caller.address) {
+            log::info!(
+                "clients: closed a slow reader connection={} unsent_bytes={} client={} user={}",
+                key.number(),
+                connection.unsent_bytes(),
+                caller.address,
+                field_value(caller.user.as_deref().unwrap_or("no login"))
+            );
+        }
         self.close(cx, key, CloseReason::SlowReader);
     }
 
@@ -305,18 +312,6 @@ impl Clients {
             *sum = sum.saturating_add(cost(&client.connection));
         }
         sums
-    }
-
-    /// The connections whose cost is not 0. They are ordered by their user's total cost and then by
-    /// their own cost, the highest first.
-    pub fn costliest(&self, cost: impl Fn(&Connection) -> u64) -> Vec<ClientKey> {
-        let by_user = self.sum_by_user(&cost);
-        let costs = self
-            .iter()
-            .map(|(key, client)| (by_user[&client.caller.user], cost(&client.connection), key));
-        let mut costs: Vec<_> = costs.filter(|(_, own, _)| *own > 0).collect();
-        costs.sort_unstable();
-        costs.into_iter().rev().map(|(.., key)| key).collect()
     }
 }
 

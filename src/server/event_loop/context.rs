@@ -8,6 +8,7 @@ use crate::clients::rules::ClientRules;
 use crate::daemon::system::System;
 use crate::net::tls_config::TlsConfig;
 use crate::observation::counters::{Counters, Gauges, process_metrics};
+use crate::observation::limit_hits::Limit;
 use crate::observation::metrics::etcd::{self, CallCounts};
 use crate::observation::metrics::{Scrape, node_metrics};
 use crate::peers::Peers;
@@ -19,6 +20,7 @@ use beachdb_env::{Clock, Env, Jobs};
 use beachdb_etcd::Condition;
 use beachdb_node::Event;
 use beachdb_node::internal::Output;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -110,6 +112,12 @@ impl Context {
     #[inline]
     pub fn step(&mut self, at: Nanos, event: Event<'_>) {
         self.service.handle(at, event, &mut self.effects);
+    }
+
+    /// Counts that a client has hit a limit. Returns whether the caller should log it.
+    #[must_use]
+    pub fn hit(&mut self, limit: Limit, client: SocketAddr) -> bool {
+        self.counters.limits.note(self.now, limit, client)
     }
 
     /// Gives the node the present state of the links, for its status.

@@ -5,13 +5,14 @@ use super::context::Context;
 use super::logins::Logins;
 use super::recording::Recording;
 use crate::clients::connection::{Incoming, LoginStep, Sink};
+use crate::clients::etcd::SharedValues;
 use crate::clients::rules::ClientRules;
 use crate::observation::counters::Gauges;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, RegionId};
-use beachdb_etcd::internal::Availability;
+use beachdb_etcd::internal::{Availability, NodeMemory};
 use beachdb_etcd::{CallObserver, Condition, NodeView};
 use beachdb_node::internal::Output;
 use beachdb_node::{Event, NodeState, Origin};
@@ -28,6 +29,9 @@ pub(super) struct Front<'a> {
     pub logins: &'a mut Logins,
     /// As of the beginning of the connection's turn.
     pub gauges: Gauges,
+    /// The connection's part of [`Gauges::input_bytes`].
+    pub own_input_bytes: usize,
+    pub shared_values: Rc<SharedValues>,
     /// When the connection's turn began.
     pub at: Nanos,
     pub conn: u64,
@@ -151,6 +155,22 @@ impl Sink for Front<'_> {
 
     fn availability(&self) -> Availability {
         super::membership::availability(self.cx)
+    }
+
+    fn memory(&self) -> Option<NodeMemory> {
+        Some(NodeMemory {
+            limit: self.cx.limits.memory.input_bytes,
+            others: self.gauges.input_bytes - self.own_input_bytes,
+            unsent: self.gauges.output_bytes,
+        })
+    }
+
+    fn note_memory_refusals(&mut self, count: u64) {
+        (0..count).for_each(|_| super::request_limits::note_refusal(self.cx, self.address));
+    }
+
+    fn shared_values(&self) -> Option<Rc<SharedValues>> {
+        Some(Rc::clone(&self.shared_values))
     }
 
     fn condition(&self) -> Condition {

@@ -16,6 +16,7 @@ use super::client_table::Clients;
 use super::context::Context;
 use crate::clients::client::{Client, ClientKey};
 use crate::observation::counters::CloseReason;
+use crate::observation::limit_hits::Limit;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_TLS_HANDSHAKES;
 use std::collections::{BTreeMap, VecDeque};
@@ -87,10 +88,12 @@ impl Handshakes {
         {
             let Some(client) = clients.get(key) else { continue };
             let was_counted = !client.refused;
-            log::warn!(
-                "clients: closed a connection of the address with the most waiting TLS handshakes client={}",
-                client.caller.address
-            );
+            if cx.hit(Limit::Connections, client.caller.address) {
+                log::warn!(
+                    "clients: closed a connection of the address with the most waiting TLS handshakes client={}",
+                    client.caller.address
+                );
+            }
             clients.close(cx, key, CloseReason::Failed);
             if was_counted {
                 cx.counters.refused += 1;
@@ -162,10 +165,12 @@ impl Handshakes {
         }
 
         let Some(key) = self.stalled(cx.now, clients) else { return false };
-        log::warn!(
-            "clients: closed a stalled TLS handshake to make room for a new one client={} limit={MAX_TLS_HANDSHAKES}",
-            clients[key].caller.address
-        );
+        if cx.hit(Limit::Handshake, clients[key].caller.address) {
+            log::warn!(
+                "clients: closed a stalled TLS handshake to make room for a new one client={} limit={MAX_TLS_HANDSHAKES}",
+                clients[key].caller.address
+            );
+        }
         cx.counters.refused += 1;
         clients.close(cx, key, CloseReason::Failed);
         true

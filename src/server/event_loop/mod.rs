@@ -53,10 +53,11 @@ mod ports;
 mod readiness;
 mod recording;
 mod reloading;
+mod reply_limits;
+mod request_limits;
 mod sending;
 mod service;
 mod serving;
-mod shedding;
 mod sweep;
 mod website;
 
@@ -72,6 +73,7 @@ use crate::clients::request_records::RequestRecord;
 use crate::daemon::system::SIGNAL_TOKEN;
 use crate::net::listeners::Listeners;
 use crate::observation::http::HttpPort;
+use crate::observation::limit_hits::Limit;
 use crate::observation::recorder::{Dumper, Recorder};
 use crate::peers::{Happened, Peers};
 use crate::settings::reload::Reloader;
@@ -87,9 +89,9 @@ use beachdb_env::{Completion, Jobs, Lane};
 use beachdb_node::internal::Output;
 use beachdb_node::internal::handshake::Report;
 use beachdb_node::{Action, Event, Origin};
-use beachdb_proto::Opcode;
 use beachdb_proto::internal::Reply;
 use beachdb_proto::internal::Survey;
+use beachdb_proto::{ErrorCode, Opcode};
 use client_table::Clients;
 use draining::Stopping;
 use handshakes::Handshakes;
@@ -97,7 +99,7 @@ use logins::Logins;
 use membership::Leaving;
 use readiness::Readiness;
 use recording::Recording;
-use shedding::Shedder;
+use request_limits::RequestLimits;
 use signal_hook::consts::{SIGHUP, SIGUSR1};
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -146,7 +148,7 @@ pub struct EventLoop {
     acceptor: Acceptor,
     handshakes: Handshakes,
     logins: Logins,
-    shedder: Shedder,
+    request_limits: RequestLimits,
     admin: ClientAdmin,
     website: Website,
     recording: Recording,
@@ -189,7 +191,7 @@ impl EventLoop {
             acceptor: Acceptor::new(cx.now, listener),
             handshakes: Handshakes::default(),
             logins: Logins::default(),
-            shedder: Shedder::default(),
+            request_limits: RequestLimits::default(),
             admin: ClientAdmin::default(),
             website: Website::new(http),
             recording: Recording::new(Recorder::new(dumper, cx.limits.p99_bound)),
@@ -312,8 +314,8 @@ impl EventLoop {
         self.start_stretch();
 
         // 5. The reads may have exceeded a memory limit.
-        self.shedder.shed_input(&mut self.cx, &mut self.clients);
-        self.shedder.shed_http2(&mut self.cx, &mut self.clients);
+        self.request_limits.limit_input(&mut self.cx, &mut self.clients);
+        self.request_limits.limit_http2(&mut self.cx, &mut self.clients);
 
         // 6. Run the node's timers, and end its turn, which submits all admitted writes as one log
         //    group. Both steps read the clock again. The requests of this turn must not look newer
@@ -345,8 +347,9 @@ impl EventLoop {
 
         // 8. Do the work that no request waits for. Timeouts are checked after this turn's reads
         //    and writes, so that a late loop does not blame its clients.
-        self.shedder.end_turn(now, &self.clients);
+        self.request_limits.end_turn(now, &self.clients);
         self.sweep();
+        reply_limits::report(&mut self.cx, &self.clients);
         self.recording.end_turn(&mut self.cx);
         self.ask_for_clocks();
         self.website.serve_viewers(&mut self.cx);
@@ -392,9 +395,6 @@ impl EventLoop {
         self.carry_out()?;
         self.cx.peers.flush(self.cx.now);
         sending::send_all(&mut self.cx, &mut self.clients);
-
-        // Only the bytes that the sockets did not take count against the output limit.
-        shedding::shed_output(&mut self.cx, &mut self.clients);
         let ns = self.cx.clock.now().since(begin);
         self.cx.service.node_mut().stages_mut().record(Stage::Respond, ns);
         Ok(())
@@ -420,8 +420,10 @@ impl EventLoop {
 
     /// When the next turn is due without an event, but not before `now`.
     fn next_wakeup(&mut self, now: Nanos) -> Option<Nanos> {
-        let has_work =
-            !self.clients.ready.is_empty() || !self.cx.effects.is_empty() || self.has_more_http();
+        let has_work = !self.clients.ready.is_empty()
+            || !self.clients.dirty.is_empty()
+            || !self.cx.effects.is_empty()
+            || self.has_more_http();
         if has_work || self.should_busy_poll(now) {
             return Some(now);
         }
@@ -666,26 +668,36 @@ impl EventLoop {
 
     /// Encodes a reply into the output of its connection, and records its request.
     fn reply(&mut self, origin: Origin, opcode: Opcode, mut reply: Reply, mut path: Breakdown) {
-        // Look for memory first, because making room may close connections.
         let key = ClientKey::of(origin.conn);
-        let has_room = match &reply {
-            Reply::Done(response) => {
-                self.shedder.finds_room_for(&mut self.cx, &mut self.clients, key, response)
-            }
-            _ => true,
-        };
-        let Some(client) = self.clients.get_mut(key) else {
+        let Some(client) = self.clients.get(key) else {
             self.cx.counters.late_replies += 1;
             return;
         };
 
         // A result that the connection cannot take is replaced with an error.
-        if let Reply::Done(response) = &reply
-            && let Some(refusal) = client.connection.refusal(response, has_room)
-        {
-            self.cx.service.read_refused(opcode);
-            reply = refusal.into();
+        let address = client.caller.address;
+        match &reply {
+            Reply::Done(response) => {
+                let has_room = reply_limits::has_room(&self.cx, &self.clients, client, response);
+                if let Some(refusal) = client.connection.refusal(response, has_room) {
+                    self.cx.service.read_refused(opcode);
+                    reply = refusal.into();
+                    if self.cx.hit(Limit::ReplyMemory, address) {
+                        log::warn!(
+                            "clients: refused a result for lack of memory, raise request-memory to allow more client={address}"
+                        );
+                    }
+                }
+            }
+            Reply::Refused(refusal) if refusal.error.code == ErrorCode::Busy => {
+                if self.cx.hit(Limit::Busy, address) {
+                    let reason = &refusal.error.message;
+                    log::info!("clients: replied BUSY client={address} reason={reason:?}");
+                }
+            }
+            Reply::Refused(_) | Reply::Described(_) => {}
         }
+        let client = &mut self.clients[key];
         if let Some(code) = reply.code() {
             self.admin.note_error(self.cx.now, client, opcode, code);
         }
@@ -726,6 +738,7 @@ impl EventLoop {
             self.serve_http(HTTP);
         }
         let http_needs_sweep = self.website.sweep(self.cx.now);
+        reply_limits::close_stalled(&mut self.cx, &mut self.clients);
         for key in self.clients.keys() {
             sweep::check_timeouts(&mut self.cx, &mut self.clients, key);
         }

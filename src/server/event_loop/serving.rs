@@ -2,14 +2,16 @@
 
 use super::client_table::log_failed;
 use super::front::Front;
-use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET};
+use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET, reply_limits};
 use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
 use crate::clients::connection::LoginStep;
 use crate::clients::login_delays::WaitingLogin;
 use crate::observation::counters::CloseReason;
+use crate::observation::limit_hits::Limit;
 use beachdb_base::Nanos;
 use beachdb_env::net::{MAX_BATCH_SOCKETS, Operation};
 use std::io;
+use std::rc::Rc;
 
 const _: () = assert!(MAX_BATCH_SOCKETS * SMALL_READ_BYTES <= READ_BUDGET_BYTES);
 
@@ -32,6 +34,7 @@ impl EventLoop {
     pub(super) fn serve_ready(&mut self) {
         // The time spent on peers and finished jobs does not count against the clients' budget.
         let began = self.cx.clock.now();
+        reply_limits::pause_slow_readers(&self.cx, &mut self.clients);
         let mut waiting = std::mem::take(&mut self.clients.ready);
         if self.is_behind {
             self.clients.alternate_users(&mut waiting);
@@ -109,6 +112,7 @@ impl EventLoop {
     pub(super) fn serve(&mut self, at: Nanos, key: ClientKey, input: Input) {
         let now = self.cx.now;
         let gauges = self.clients.gauges();
+        let shared_values = Rc::clone(&self.clients.shared_values);
         let Some(client) = self.clients.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
         let arrived = match input {
@@ -128,6 +132,8 @@ impl EventLoop {
             recording: &mut self.recording,
             logins: &mut self.logins,
             gauges,
+            own_input_bytes: client.counted_input,
+            shared_values,
             at,
             conn: key.number(),
             address: client.caller.address,
@@ -173,7 +179,7 @@ impl EventLoop {
                 if !client.refused {
                     front.introduce(client.socket.take_names());
                 }
-                self.shedder.note_input(n);
+                self.request_limits.note_input(n);
                 // The first byte may have decided this.
                 front.uses_tls = client.socket.is_tls();
                 if client.socket.is_plain_on_tls() {
@@ -191,6 +197,10 @@ impl EventLoop {
                 }
             }
             Err(e) => {
+                let address = front.address;
+                if e.kind() == io::ErrorKind::TimedOut && front.cx.hit(Limit::DeadHost, address) {
+                    log::info!("clients: closed the connection of a dead host client={address}");
+                }
                 front.admin.note_failed_read(now, front.address, &e);
                 log_failed("reading", key, &e);
                 failed = true;
@@ -198,7 +208,7 @@ impl EventLoop {
         }
         let has_new_user = front.has_new_user;
         if !was_http2 && client.connection.http2_silence(now).is_some() {
-            self.shedder.note_http2();
+            self.request_limits.note_http2();
         }
         client.usage.total.requests += self.cx.counters.requests - requests;
         let has_output = !client.connection.output().is_empty();

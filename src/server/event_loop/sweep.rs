@@ -5,12 +5,14 @@ use super::context::Context;
 use crate::clients::client::ClientKey;
 use crate::clients::connection::Patience;
 use crate::observation::counters::CloseReason;
+use crate::observation::limit_hits::Limit;
 
 pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: ClientKey) {
     // The user of a certificate may have been added after the handshake.
     clients.identify(cx, key);
     let client = &mut clients[key];
     client.usage.sample(cx.now);
+    let address = client.caller.address;
 
     if let Some(since) = client.lingering {
         if cx.now.since(since) >= LINGER {
@@ -23,13 +25,16 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
     }
     if client.socket.is_late(cx.now) {
         cx.counters.timeouts += 1;
+        if cx.hit(Limit::Handshake, address) {
+            log::info!("clients: closed a TLS handshake that took too long client={address}");
+        }
         return clients.close(cx, key, CloseReason::Failed);
     }
 
     let timeouts = cx.limits.timeouts;
     // Replies that TLS has taken are not in the connection's output any more.
     if client.socket.is_unsent() && client.connection.is_deaf(cx.now, timeouts) {
-        return clients.close(cx, key, CloseReason::SlowReader);
+        return clients.close_slow_reader(cx, key);
     }
 
     if client.readable {
@@ -37,10 +42,16 @@ pub(super) fn check_timeouts(cx: &mut Context, clients: &mut Clients, key: Clien
     }
     match client.connection.check_time(cx.now, timeouts) {
         Patience::Fine if client.connection.can_resume() => clients.requeue(cx, key),
+        // A socket reports room only after much of its buffer is free. A write shows the progress
+        // of a slow reader sooner.
+        Patience::Fine if !client.connection.output().is_empty() => clients.mark_dirty(key),
         Patience::Fine => {}
-        Patience::Deaf => clients.close(cx, key, CloseReason::SlowReader),
+        Patience::Deaf => clients.close_slow_reader(cx, key),
         Patience::Told => {
             cx.counters.timeouts += 1;
+            if cx.hit(Limit::Timeout, address) {
+                log::info!("clients: closed an idle or stalled connection client={address}");
+            }
             clients.note_output(key);
         }
     }

@@ -821,25 +821,29 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
     let seq = SequenceNumber::ZERO;
     let applied = SequenceNumber::ZERO;
     let value = Response::Value { seq, applied, value: vec![7; MAX_VALUE_BYTES].into() };
-    // A client with an unsent value is not read. The five other clients ask again a second later,
-    // and each of their replies closes one connection.
-    for (id, asking, stay) in [(1, 10, 10), (2, 5, 5)] {
-        clients.iter_mut().for_each(|client| send(client, GET, id));
-        let now = clock.now();
-        while small.borrow().kept.len() < asking {
-            accept(&mut it, now);
-            for key in it.clients.keys() {
-                it.clients[key].readable = true;
-                it.serve(now, key, serving::Input::Socket);
-            }
+    clients.iter_mut().for_each(|client| send(client, GET, 1));
+    let now = clock.now();
+    while small.borrow().kept.len() < clients.len() {
+        accept(&mut it, now);
+        for key in it.clients.keys() {
+            it.clients[key].readable = true;
+            it.serve(now, key, serving::Input::Socket);
         }
-        let kept = std::mem::take(&mut small.borrow_mut().kept);
-        for origin in kept {
-            it.reply(origin, Opcode::Get, value.clone().into(), Breakdown::begun(now, 0));
-        }
-        shedding::shed_output(&mut it.cx, &mut it.clients);
-        assert_eq!((it.clients.len(), it.clients.output_bytes() / MAX_VALUE_BYTES), (stay, 5));
-        clock.advance(1_000_000_000);
+    }
+    it.clients.keys().into_iter().for_each(|key| it.clients[key].queued = None);
+    let kept = std::mem::take(&mut small.borrow_mut().kept);
+    for origin in &kept {
+        it.reply(*origin, Opcode::Get, value.clone().into(), Breakdown::begun(now, 0));
+    }
+
+    // Five clients get their values, and the others get `BUSY`. Only the first one keeps reading.
+    it.cx.service.node_mut().report_unsent(usize::MAX, &|_| 0);
+    for (ns, stay, values) in [(reply_limits::UNREAD_NS - 1, 10, 5), (1, 6, 1)] {
+        clock.advance(ns);
+        it.cx.now = clock.now();
+        it.clients[ClientKey::of(kept[0].conn)].connection.taken(clock.now());
+        reply_limits::close_stalled(&mut it.cx, &mut it.clients);
+        assert_eq!((it.clients.len(), it.clients.output_bytes() / MAX_VALUE_BYTES), (stay, values));
     }
 }
 

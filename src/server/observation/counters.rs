@@ -1,5 +1,6 @@
 //! The counters of the event loop.
 
+use crate::observation::limit_hits::LimitHits;
 use crate::observation::metrics::{Durations, Label, Metric, Scrape, etcd, seconds};
 use beachdb_env::os::Usage;
 
@@ -40,6 +41,8 @@ pub struct Counters {
     pub closed: [u64; 4],
     /// Connections that were ended because they were idle or slow.
     pub timeouts: u64,
+    /// Why clients were refused, delayed, or disconnected.
+    pub limits: LimitHits,
     /// Requests given to the node.
     pub requests: u64,
     /// Replies put into the output of a connection.
@@ -98,6 +101,7 @@ impl Counters {
         for (reason, label) in CloseReason::ALL {
             out.of(Metric::Closed, label, self.closed[reason as usize]);
         }
+        self.limits.metrics(out);
         out.durations(Metric::TurnTime, &self.turn_time);
         out.durations(Metric::WakeLag, &self.wake_lag);
         etcd::add_clients(out, self.etcd_bytes);

@@ -2,6 +2,7 @@
 
 pub mod counters;
 pub mod http;
+pub mod limit_hits;
 mod log_outputs;
 pub mod logging;
 pub mod metrics;

@@ -37,6 +37,8 @@ pub(crate) struct DecodedTxn {
     places: Vec<Range<usize>>,
     /// The memory of the outline.
     pub bytes: usize,
+    /// As in [`TxnCommand`](beachdb_proto::internal::TxnCommand).
+    pub page_bytes: usize,
 }
 
 impl DecodedTxn {
@@ -45,9 +47,17 @@ impl DecodedTxn {
         is_large: bool,
         history: History,
         places: Vec<Range<usize>>,
+        page_bytes: usize,
     ) -> Arc<Self> {
         drop_put_values(&mut outline);
-        Arc::new(Self { bytes: outline.memory_bytes(), outline, is_large, history, places })
+        Arc::new(Self {
+            bytes: outline.memory_bytes(),
+            outline,
+            is_large,
+            history,
+            places,
+            page_bytes,
+        })
     }
 
     /// The state that its read at `snapshot` sees.
@@ -65,7 +75,7 @@ impl DecodedTxn {
             at..at + value.len()
         };
         let places = txn.values.iter().map(place).collect();
-        Self::new(txn.outline, entry.is_large_txn(), History::of_batch(entry), places)
+        Self::new(txn.outline, entry.is_large_txn(), History::of_batch(entry), places, usize::MAX)
     }
 
     /// The values of its puts, in the order of the encoding.

@@ -9,6 +9,9 @@
 //! a member that has been charged once. The items of one size and connection keep their order.
 //!
 //! Without the size level, a new connection would wait for one item from every other connection.
+//!
+//! A member that has no [`Room`] for a large reply is skipped. It keeps its place, and its small
+//! items are still served.
 
 use crate::requests::reads::size::ReadSize;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -23,6 +26,12 @@ pub(crate) struct UserId(pub u64);
 
 /// The user, the size, and the connection of a request.
 pub(crate) type Requester = (UserId, ReadSize, u64);
+
+/// Decides whose items may be served if they are not small.
+pub(crate) trait Room {
+    /// Without `conn`, the answer is whether any connection of the user could have room.
+    fn has_room(&self, user: UserId, conn: Option<u64>) -> bool;
+}
 
 /// A member's total cost, and a number that orders members with equal costs by arrival.
 type Place = (u64, u64);
@@ -54,14 +63,23 @@ impl<K: Ord + Copy, Q: Default> Level<K, Q> {
         queue
     }
 
-    /// Calls `take` with the queue of the next member. `take` also returns whether that queue is
-    /// empty now.
-    fn serve<T>(&mut self, take: impl FnOnce(&mut Q) -> Option<(T, bool)>) -> Option<(T, bool)> {
-        let ((cost, _), key) = *self.order.first()?;
-        self.now = self.now.max(cost);
-        let (item, is_empty) = take(&mut self.members.get_mut(&key)?.1)?;
+    /// The members with their queues, in the order of service.
+    fn in_order(&self) -> impl Iterator<Item = (K, &Q)> {
+        self.order.iter().map(|(_, key)| (*key, &self.members[key].1))
+    }
+
+    /// Calls `take` with the queue of a member. `take` also returns whether that queue is empty
+    /// now.
+    fn serve<T>(
+        &mut self,
+        key: K,
+        take: impl FnOnce(&mut Q) -> Option<(T, bool)>,
+    ) -> Option<(T, bool)> {
+        let (place, queue) = self.members.get_mut(&key)?;
+        self.now = self.now.max(place.0);
+        let (item, is_empty) = take(queue)?;
         if is_empty {
-            self.order.pop_first();
+            self.order.remove(&(*place, key));
             self.members.remove(&key);
         }
         self.charge(key, ITEM_COST);
@@ -76,9 +94,22 @@ impl<K: Ord + Copy, Q: Default> Level<K, Q> {
             return None;
         };
         self.order.remove(&(*place, key));
-        place.0 += cost as u64;
+        // A member that was skipped has earned no credit in that time.
+        place.0 = place.0.max(self.now) + cost as u64;
         self.order.insert((*place, key));
         Some(queue)
+    }
+
+    /// Keeps the members for whose queues `has_items` returns true. Returns whether any is left.
+    fn retain(&mut self, mut has_items: impl FnMut(&mut Q) -> bool) -> bool {
+        self.members.retain(|key, (place, queue)| {
+            let stays = has_items(queue);
+            if !stays {
+                self.order.remove(&(*place, *key));
+            }
+            stays
+        });
+        !self.members.is_empty()
     }
 
     fn queues(&self) -> impl Iterator<Item = &Q> {
@@ -121,11 +152,62 @@ impl<T> FairQueue<T> {
     }
 
     pub fn pop(&mut self) -> Option<T> {
+        self.pop_of(self.next(|_, _| true)?)
+    }
+
+    /// The next item that is small, or whose requester has room.
+    pub fn pop_within(&mut self, room: &impl Room) -> Option<T> {
+        self.pop_of(self.next(|user, conn| room.has_room(user, conn))?)
+    }
+
+    /// Whether [`FairQueue::pop_within`] would return an item.
+    pub fn has_next_within(&self, room: &impl Room) -> bool {
+        self.next(|user, conn| room.has_room(user, conn)).is_some()
+    }
+
+    #[inline]
+    fn next(&self, has_room: impl Fn(UserId, Option<u64>) -> bool) -> Option<Requester> {
+        if self.is_empty() {
+            return None;
+        }
+
+        for (user, sizes) in self.users.in_order() {
+            for (size, connections) in sizes.in_order() {
+                // If the user has no room, the search need not visit thousands of connections.
+                let passes = |conn| size == ReadSize::Small || has_room(user, conn);
+                if passes(None)
+                    && let Some((_, conn)) = connections.order.iter().find(|it| passes(Some(it.1)))
+                {
+                    return Some((user, size, *conn));
+                }
+            }
+        }
+        None
+    }
+
+    fn pop_of(&mut self, (user, size, conn): Requester) -> Option<T> {
         let take = |items: &mut VecDeque<T>| Some((items.pop_front()?, items.is_empty()));
-        let (item, _) =
-            self.users.serve(|sizes| sizes.serve(|connections| connections.serve(take)))?;
+        let (item, _) = self
+            .users
+            .serve(user, |sizes| sizes.serve(size, |connections| connections.serve(conn, take)))?;
         self.len -= 1;
         Some(item)
+    }
+
+    /// Removes and returns the items for which `is_meant` returns true.
+    pub fn take_if(&mut self, mut is_meant: impl FnMut(&T) -> bool) -> Vec<T> {
+        let mut taken = Vec::new();
+        let mut take_from = |items: &mut VecDeque<T>| {
+            if items.iter().any(&mut is_meant) {
+                let (meant, others) = items.drain(..).partition(&mut is_meant);
+                *items = others;
+                taken.extend(meant);
+            }
+            !items.is_empty()
+        };
+        self.users.retain(|sizes| sizes.retain(|connections| connections.retain(&mut take_from)));
+        self.len -= taken.len();
+        taken
     }
 
     /// Charges the bytes that an item has cost. This delays the other items of its connection,
@@ -211,6 +293,29 @@ mod tests {
             }
             assert_eq!(served.iter().filter(|conn| **conn == 1).count(), 3, "{served:?}");
         }
+    }
+
+    #[test]
+    fn connection_without_room_keeps_only_its_large_items() {
+        struct AllBut(u64);
+        impl Room for AllBut {
+            fn has_room(&self, _: UserId, conn: Option<u64>) -> bool {
+                conn != Some(self.0)
+            }
+        }
+
+        let mut queue = Queue::default();
+        for (conn, bytes) in [(1, 1 << 20), (1, 2 << 20), (2, 3 << 20), (1, 10)] {
+            add(&mut queue, (1, conn), 1, bytes);
+        }
+        let served = std::iter::from_fn(|| queue.pop_within(&AllBut(1))).map(|(_, bytes)| bytes);
+        assert_eq!(served.collect::<Vec<_>>(), [3 << 20, 10]);
+        assert!(!queue.has_next_within(&AllBut(1)) && queue.has_next_within(&AllBut(2)));
+
+        for bytes in [2 << 20, 1 << 20] {
+            assert_eq!(queue.take_if(|item| item.1 == bytes).len(), 1);
+        }
+        assert!(queue.is_empty() && queue.users.order.is_empty());
     }
 
     #[test]

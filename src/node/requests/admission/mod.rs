@@ -9,6 +9,7 @@
 //! - The queue has limits on requests, bytes, and the expected wait ([`service_rate`]).
 //! - A user with many requests is refused before one with few ([`shares`]).
 //! - Watches have a separate limit, which users share ([`watch_places`]).
+//! - A large read waits until there is memory for its reply ([`reply_memory`]).
 //! - Writes slow down while flush and compaction lag
 //!   ([`throttle`](crate::requests::writes::throttle)).
 //! - A user begins a limited number of sessions per second ([`session_pace`]).
@@ -51,7 +52,7 @@ use beachdb_base::breakdown::Breakdown;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::trace::{Stage, StageStats};
 use beachdb_proto as proto;
-use beachdb_proto::internal::{Cause, Command, Refusal, Reply};
+use beachdb_proto::internal::{Cause, Command, Refusal, Reply, found_bytes};
 use beachdb_proto::{ErrorCode, ErrorReply, Opcode};
 use std::sync::Arc;
 
@@ -60,6 +61,7 @@ pub mod fair_queue;
 pub mod hello;
 mod overload_trace;
 pub mod regions;
+mod reply_memory;
 pub mod service_rate;
 pub mod session_pace;
 pub mod shares;
@@ -68,6 +70,7 @@ mod watch_places;
 
 use access::Caller;
 use overload_trace::OverloadTrace;
+use reply_memory::ReplyMemory;
 use service_rate::{RETRY_AFTER_MS_MAX, ServiceRate, WINDOW_NS, Wait};
 use session_pace::SessionPace;
 use shares::Shares;
@@ -319,6 +322,7 @@ pub(crate) struct Admission {
     pub overload: OverloadTrace,
     /// Limits how many sessions a user may begin.
     pub session_pace: SessionPace,
+    pub reply_memory: ReplyMemory,
 
     // The limits, and the load that counts against them.
     max_requests: usize,
@@ -362,6 +366,7 @@ impl Admission {
             overload: OverloadTrace::default(),
             last_expiry_scan: Nanos::ZERO,
             session_pace: SessionPace::default(),
+            reply_memory: ReplyMemory::default(),
             max_requests,
             max_bytes,
             requests: 0,
@@ -647,6 +652,9 @@ impl Admission {
             return;
         }
         self.count_reply(ticket.opcode, reply.code());
+        if let Reply::Done(response) = &reply {
+            self.reply_memory.add(ticket.user, ticket.origin.conn, found_bytes(response));
+        }
 
         // Only successes and timeouts measure the queue. Other errors may return without waiting.
         let waited = matches!(reply.code(), None | Some(ErrorCode::DeadlineExceeded));

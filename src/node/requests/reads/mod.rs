@@ -44,7 +44,7 @@ use beachdb_base::trace::Stage;
 use beachdb_base::txn::TxnResult;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, SequenceNumber};
 use beachdb_env::Completion;
-use beachdb_proto::internal::{Refusal, Reply};
+use beachdb_proto::internal::{Refusal, Reply, found_bytes};
 use beachdb_proto::{ErrorCode, MultiGetReply, MultiGetRequest, Response, ScanRequest};
 use beachdb_raft::ReadId;
 use next_leader::NextLeader;
@@ -158,7 +158,7 @@ pub(crate) struct Reads {
     turn: Vec<(Ticket, ReadWork)>,
     /// The stale reads of this turn.
     stale: Vec<(Ticket, ReadWork)>,
-    /// The reads that wait only for a turn with bytes left, each with whether it is stale.
+    /// The reads that wait for a turn with bytes left or for memory, each with whether it is stale.
     backlog: FairQueue<(Ticket, ReadWork, bool)>,
     /// Bytes of the values in the replies of this turn.
     turn_bytes: usize,
@@ -243,10 +243,10 @@ impl Reads {
     /// Whether a turn would find something to do without any event.
     pub fn has_runnable(&self, cx: &Context) -> bool {
         let config = cx.replica.config();
-        !self.backlog.is_empty()
+        self.backlog.has_next_within(cx)
             || !self.stale.is_empty()
-            || self.scans.has_runnable(config)
-            || !self.multi_gets.is_empty() && self.may_hold_more(config)
+            || self.scans.has_runnable(cx)
+            || self.multi_gets.has_next_within(cx) && self.may_hold_more(config)
             || self.needs_round(cx)
                 && !leadership::reads_wait(cx)
                 && self.next_leader.ask_at().is_none()
@@ -334,7 +334,7 @@ impl Reads {
         }
     }
 
-    /// Serves a read now, unless the turn has no bytes left or other reads wait.
+    /// Serves a read now, unless the turn has no bytes left, other reads wait, or memory is short.
     #[inline]
     fn serve_or_defer(
         &mut self,
@@ -342,7 +342,7 @@ impl Reads {
         others: &mut Others<'_>,
         (ticket, work, is_stale): (&mut Ticket, ReadWork, bool),
     ) {
-        if self.turn_bytes < READ_TURN_BYTES && self.backlog.is_empty() {
+        if self.turn_bytes < READ_TURN_BYTES && self.backlog.is_empty() && cx.has_room_for(ticket) {
             self.serve(cx, others, (ticket, work, is_stale));
         } else {
             cx.admission.classify(ticket, || ReadSize::of_work(cx.replica.machine(), &work));
@@ -355,7 +355,7 @@ impl Reads {
     /// receives messages from other nodes.
     fn serve_backlog(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         while self.turn_bytes < READ_TURN_BYTES
-            && let Some((mut ticket, work, is_stale)) = self.backlog.pop()
+            && let Some((mut ticket, work, is_stale)) = self.backlog.pop_within(cx)
         {
             if cx.admission.is_open(&ticket) {
                 let requester = ticket.requester();
@@ -400,8 +400,10 @@ impl Reads {
     fn run_multi_gets(&mut self, cx: &mut Context, others: &mut Others<'_>) {
         self.examined_bytes = 0;
         while self.examined_bytes < READ_TURN_BYTES && self.may_hold_more(cx.replica.config()) {
-            let Some((mut ticket, work, stale)) = self.multi_gets.pop() else { return };
-            if cx.admission.is_open(&ticket) {
+            let Some((mut ticket, work, stale)) = self.multi_gets.pop_within(cx) else { return };
+            if cx.must_wait(&mut ticket, |machine| ReadSize::of_work(machine, &work)) {
+                self.multi_gets.push(ticket.requester(), (ticket, work, stale));
+            } else if cx.admission.is_open(&ticket) {
                 let requester = ticket.requester();
                 let before = self.examined_bytes;
                 self.serve_now(cx, others, &mut ticket, work, stale);
@@ -597,16 +599,7 @@ impl Reads {
 /// The bytes of the values that an action carries.
 pub(super) fn value_bytes(action: &Output) -> usize {
     let Output::Reply { reply: Reply::Done(response), .. } = action else { return 0 };
-    let answer = match response {
-        Response::Stale { answer, .. } => answer,
-        other => other,
-    };
-    match answer {
-        Response::Value { value, .. } => value.len(),
-        Response::Txn(result) => result.entry_bytes(),
-        Response::Leases(reply) => reply.bytes(),
-        _ => 0,
-    }
+    found_bytes(response)
 }
 
 /// The values of a MULTI_GET; `None`: they do not fit in a reply.
@@ -694,6 +687,7 @@ impl Feature for Reads {
     /// Answers the reads whose deadline passed, and returns the earliest deadline of the others. A
     /// read with a job leaves when the job is done, and a running scan leaves at its next slice.
     fn expire(&mut self, cx: &mut Context) -> Nanos {
+        self.scans.expire_fresh(cx);
         let mut earliest = Nanos::MAX;
         let mut has_passed = |ticket: &Ticket| {
             let passed = ticket.deadline <= cx.now;
@@ -714,12 +708,12 @@ impl Feature for Reads {
         gone.extend(
             turn.extract_if(.., |(ticket, _)| has_passed(ticket)).map(|(ticket, _)| ticket),
         );
+        let mut unserved: Vec<Ticket> = Vec::new();
+        unserved.extend(backlog.take_if(|it| has_passed(&it.0)).into_iter().map(|it| it.0));
+        unserved.extend(multi_gets.take_if(|it| has_passed(&it.0)).into_iter().map(|it| it.0));
+
         // These reads leave their queues in a later turn.
-        let scans = scans.tickets();
-        let multi_gets = multi_gets.iter().map(|(ticket, ..)| ticket);
-        let backlog = backlog.iter().map(|(ticket, ..)| ticket);
-        let waiting =
-            stale.iter().map(|(ticket, _)| ticket).chain(backlog).chain(multi_gets).chain(scans);
+        let waiting = stale.iter().map(|(ticket, _)| ticket).chain(scans.tickets());
         let mut expired: Vec<Ticket> =
             waiting.filter(|ticket| has_passed(ticket)).cloned().collect();
         for ticket in disk.tickets().filter(|ticket| has_passed(ticket)) {
@@ -728,11 +722,14 @@ impl Feature for Reads {
             expired.push(ticket);
         }
         disk.skip_expired(cx.now);
-        for ticket in gone.iter().chain(&expired) {
+        for ticket in gone.iter().chain(&unserved).chain(&expired) {
             cx.expired_in_queue(ticket);
         }
         for ticket in &gone {
             cx.admission.finish(ticket);
+        }
+        for ticket in &unserved {
+            cx.admission.forget(ticket);
         }
         earliest
     }

@@ -11,6 +11,7 @@
 
 use super::disk::{DiskReads, Parked};
 use super::pager::Pager;
+use super::size::ReadSize;
 use super::wire_snapshots::WireSnapshots;
 use super::{aged, check_snapshot, read_failed};
 use crate::NodeConfig;
@@ -173,8 +174,9 @@ impl Scans {
         &self.wire
     }
 
-    pub fn has_runnable(&self, config: &NodeConfig) -> bool {
-        !self.running.is_empty() || !self.fresh.is_empty() && self.may_run_another(config)
+    pub fn has_runnable(&self, cx: &Context) -> bool {
+        !self.running.is_empty()
+            || self.may_run_another(cx.replica.config()) && self.fresh.has_next_within(cx)
     }
 
     fn may_run_another(&self, config: &NodeConfig) -> bool {
@@ -182,11 +184,25 @@ impl Scans {
     }
 
     /// The scan whose turn it is.
-    fn next(&mut self, config: &NodeConfig) -> Option<Scan> {
-        if self.may_run_another(config) {
-            self.running.extend(self.fresh.pop());
+    fn next(&mut self, cx: &mut Context) -> Option<Scan> {
+        while self.may_run_another(cx.replica.config())
+            && let Some(mut scan) = self.fresh.pop_within(cx)
+        {
+            if !cx.must_wait(&mut scan.ticket, |machine| ReadSize::of_scan(machine, &scan.plan)) {
+                self.running.push_back(scan);
+                break;
+            }
+            self.fresh.push(scan.ticket.requester(), scan);
         }
         self.running.pop_front()
+    }
+
+    /// Ends the expired scans that have not begun, because they may never get memory.
+    pub fn expire_fresh(&mut self, cx: &mut Context) {
+        for scan in self.fresh.take_if(|scan| scan.ticket.deadline <= cx.now) {
+            cx.expired_in_queue(&scan.ticket);
+            self.end(cx, scan, false);
+        }
     }
 
     /// Releases the states whose scans have not continued in time. If disk space is short, it
@@ -237,7 +253,7 @@ impl Scans {
     pub fn run(&mut self, cx: &mut Context, disk: &mut DiskReads) {
         let mut steps = 0;
         while steps < SCAN_TURN_STEPS {
-            let Some(mut scan) = self.next(cx.replica.config()) else { return };
+            let Some(mut scan) = self.next(cx) else { return };
             scan.ticket.path.until(Stage::Queue, cx.now);
             if scan.ticket.deadline <= cx.now || !cx.admission.is_open(&scan.ticket) {
                 cx.expired_in_queue(&scan.ticket);

@@ -3,6 +3,7 @@
 //! An estimate costs about as much as a small read. It is therefore made only for reads that wait.
 
 use super::ReadWork;
+use super::scans::ScanPlan;
 use crate::replica::machine::Scanner;
 use beachdb_base::SequenceNumber;
 use beachdb_base::limits::SMALL_READ_BYTES;
@@ -34,6 +35,10 @@ impl ReadSize {
         Estimate::new(machine).add(ReadExtent::Key(key), snapshot).size()
     }
 
+    pub fn of_scan(machine: &dyn Scanner, plan: &ScanPlan) -> Self {
+        Estimate::new(machine).add(plan.extent(), plan.snapshot()).size()
+    }
+
     pub fn of_txn(machine: &dyn Scanner, txn: &Txn) -> Self {
         Estimate::new(machine).add_txn(txn).size()
     }
@@ -45,9 +50,7 @@ impl ReadSize {
                 let keys = keys.iter().map(|key| ReadExtent::Key(key));
                 keys.fold(Estimate::new(machine), |sum, key| sum.add(key, *snapshot)).size()
             }
-            ReadWork::Scan(plan) => {
-                Estimate::new(machine).add(plan.extent(), plan.snapshot()).size()
-            }
+            ReadWork::Scan(plan) => Self::of_scan(machine, plan),
             ReadWork::Txn(txn) => Self::of_txn(machine, txn),
             ReadWork::LastSeq => Self::Small,
             // Long listings have a queue of their own.

@@ -78,8 +78,6 @@ pub(crate) struct AppliedTxn {
 /// Transactions that are decided, or only read.
 #[derive(Default)]
 pub(crate) struct Txns {
-    /// Replies wait only because the turn's share of bytes was used.
-    has_runnable: bool,
     /// The general queue, and that of small reads.
     queues: [ReplyQueue; 2],
     /// The replies that wait for a job.
@@ -178,9 +176,10 @@ impl Txns {
     }
 
     /// The next reply that may continue. Small reads come first.
-    fn next(&mut self, config: &NodeConfig) -> Option<TxnReply> {
+    fn next(&mut self, cx: &Context) -> Option<TxnReply> {
+        let config = cx.replica.config();
         let mut open = self.queues.iter_mut().rev().filter(|queue| queue.may_run(config));
-        open.find_map(|queue| queue.resumed.pop_front().or_else(|| queue.waiting.pop()))
+        open.find_map(|queue| queue.resumed.pop_front().or_else(|| queue.waiting.pop_within(cx)))
     }
 
     /// Answers the transactions that were applied in this event, or begins to read for them.
@@ -211,7 +210,7 @@ impl Txns {
         let mut job = None;
         if let Some((key, keys_only)) = only_key(&txn)
             && cx.admission.is_open(&ticket)
-            && self.queues[0].is_free(cx.replica.config())
+            && self.queues[0].is_free(cx, &ticket)
         {
             match read_key(cx.replica.machine(), key, seq, keys_only) {
                 Ok(Lookup::Ready(VersionedSlice { entries, .. })) => {
@@ -247,7 +246,7 @@ impl Txns {
 
     /// Reads for a reply now, or lets it wait in the queue for its size.
     fn begin_reply(&mut self, cx: &mut Context, mut reply: TxnReply) {
-        if self.queue_of(&reply).is_free(cx.replica.config()) {
+        if self.queue_of(&reply).is_free(cx, &reply.ticket) {
             return self.run(cx, reply, Next::Continue);
         }
         let estimate = || ReadSize::of_txn(cx.replica.machine(), &reply.txn);
@@ -284,12 +283,9 @@ impl Txns {
     }
 
     fn run_waiting(&mut self, cx: &mut Context) {
-        while let Some(reply) = self.next(cx.replica.config()) {
+        while let Some(reply) = self.next(cx) {
             self.run(cx, reply, Next::Continue);
         }
-        let places = cx.replica.config().request_memory.scans;
-        self.has_runnable =
-            self.queues.iter().any(|queue| queue.has_waiting() && queue.parked < places);
     }
 
     fn run(&mut self, cx: &mut Context, mut reply: TxnReply, mut next: Next) {
@@ -327,8 +323,8 @@ impl Txns {
 
 impl ReplyQueue {
     /// Whether a new reply may begin at once.
-    fn is_free(&self, config: &NodeConfig) -> bool {
-        !self.has_waiting() && self.may_run(config)
+    fn is_free(&self, cx: &Context, ticket: &Ticket) -> bool {
+        !self.has_next(cx) && self.may_run(cx.replica.config()) && cx.has_room_for(ticket)
     }
 
     /// Sends a reply, and charges its bytes to this turn and to its requester.
@@ -340,8 +336,9 @@ impl ReplyQueue {
         self.waiting.charge(ticket.requester(), bytes);
     }
 
-    fn has_waiting(&self) -> bool {
-        !self.resumed.is_empty() || !self.waiting.is_empty()
+    /// Whether a reply waits for something other than memory.
+    fn has_next(&self, cx: &Context) -> bool {
+        !self.resumed.is_empty() || self.waiting.has_next_within(cx)
     }
 
     fn may_run(&self, config: &NodeConfig) -> bool {
@@ -459,7 +456,7 @@ impl TxnReply {
             SequenceNumber::ZERO => self.before,
             snapshot => self.txn.state_at(replica.rows(), snapshot),
         };
-        match reading.read_slice(replica.machine(), at) {
+        match reading.read_slice(replica.machine(), at, self.txn.page_bytes) {
             Ok(Lookup::Ready(found)) => self.add(found),
             Ok(Lookup::Disk(read)) => Next::Read(read),
             Err(fault) => Next::Done(read_failed(self.changed, &fault).into()),
@@ -476,7 +473,7 @@ impl TxnReply {
                 reading.pager.advance(slice.resume);
             }
             (ReplyStage::Read(reading), JobResult::Slice(slice)) => {
-                fits = reading.add(slice, self.txn.is_large)
+                fits = reading.add(slice, &self.txn)
             }
             _ => unreachable!("a stage ends only after its job"),
         }
@@ -538,6 +535,7 @@ impl Reading {
         &self,
         machine: &dyn Scanner,
         at: SequenceNumber,
+        page_bytes: usize,
     ) -> Result<Lookup<JobResult>, ReadFault> {
         let read = self.read.as_ref().expect("it has begun");
         let keys = self.pager.slice(at, true, CACHED_KEYS);
@@ -550,9 +548,10 @@ impl Reading {
         if self.further > 0 {
             return Ok(machine.count(&keys)?.map(JobResult::Count));
         }
+        let room = page_bytes.min(MAX_MULTI_GET_BYTES).saturating_sub(self.bytes);
         let entries = SliceRange {
             limit: entry_limit(read) + 1 - self.entries.len(),
-            max_bytes: MAX_SCAN_BYTES.min(MAX_MULTI_GET_BYTES - self.bytes).max(1),
+            max_bytes: room.clamp(1, MAX_SCAN_BYTES),
             keys_only: read.keys_only,
             ..keys
         };
@@ -561,15 +560,16 @@ impl Reading {
 
     /// Adds a slice. `false`: the result does not fit in a reply. A large transaction leaves the
     /// entries out instead, and its client reads them afterwards.
-    fn add(&mut self, slice: VersionedSlice, is_large: bool) -> bool {
+    fn add(&mut self, slice: VersionedSlice, txn: &DecodedTxn) -> bool {
         let read = self.read.as_mut().expect("it has begun");
         for mut entry in slice.entries {
             if read.keys_only {
                 entry.value = Bytes::new();
             }
             let bytes = entry.reply_bytes();
-            let is_full = self.bytes + bytes > MAX_MULTI_GET_BYTES;
-            if is_full && self.entries.is_empty() && !is_large {
+            let is_full = self.bytes + bytes > MAX_MULTI_GET_BYTES
+                || self.bytes >= txn.page_bytes && !self.entries.is_empty();
+            if is_full && self.entries.is_empty() && !txn.is_large {
                 return false;
             }
             if is_full || self.further > 0 || self.entries.len() == entry_limit(read) {
@@ -640,8 +640,12 @@ fn other_write() -> Refusal {
 }
 
 impl Feature for Txns {
-    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
-        self.has_runnable.then_some(Nanos::ZERO).or_else(|| self.paged.next_expiry())
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+        let places = cx.replica.config().request_memory.scans;
+        if self.queues.iter().any(|queue| queue.parked < places && queue.has_next(cx)) {
+            return Some(Nanos::ZERO);
+        }
+        self.paged.next_expiry()
     }
 
     fn tick(&mut self, cx: &mut Context) {
@@ -665,6 +669,12 @@ impl Feature for Txns {
                     if reply.changed { proto::Effect::Applied } else { proto::Effect::NotApplied };
                 cx.reply(ticket, ticket.expired(cx.now, effect));
             }
+        }
+
+        // A reply that waits for memory may never have its turn, and must not keep its pins.
+        for mut reply in self.queues[0].waiting.take_if(|it| it.ticket.deadline <= cx.now) {
+            self.release_pins(cx, &mut reply);
+            cx.admission.forget(&reply.ticket);
         }
         earliest
     }

@@ -34,7 +34,6 @@
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
 use crate::FEATURE_HISTORY;
-use crate::internal::Output;
 use crate::replica::Phase;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{Lookup, ReadFault};
@@ -45,7 +44,8 @@ use crate::requests::barrier;
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
 use crate::requests::leadership;
-use crate::requests::reads::fault_code;
+use crate::requests::reads::size::ReadSize;
+use crate::requests::reads::{fault_code, value_bytes};
 use crate::requests::writes::forwarding;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::breakdown::Breakdown;
@@ -56,7 +56,7 @@ use beachdb_base::limits::{
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, Lane};
-use beachdb_proto::internal::{Refusal, Reply, WatchCommand};
+use beachdb_proto::internal::{Refusal, WatchCommand};
 use beachdb_proto::{self as proto, ErrorCode, Response};
 use pacing::Pacing;
 use previous::{Added, Previous};
@@ -130,6 +130,8 @@ impl Extend<Watch> for FairQueue<Watch> {
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     ready: FairQueue<Watch>,
+    /// The watches that wait for memory. They keep no changes, and look them up again.
+    without_room: FairQueue<Watch>,
     /// The watches that need changes from the sstables.
     searches: Searches,
     results: SearchResults,
@@ -160,8 +162,11 @@ impl Watches {
     }
 
     /// Whether a turn would find something to do without any event.
-    pub fn has_runnable(&self) -> bool {
-        !self.ready.is_empty() || self.authorized_to.is_some() || self.waiting.is_behind()
+    pub fn has_runnable(&self, cx: &Context) -> bool {
+        !self.ready.is_empty()
+            || self.without_room.has_next_within(cx)
+            || self.authorized_to.is_some()
+            || self.waiting.is_behind()
     }
 
     /// Ends the time for which a watch waits. Returns false if no such watch waits yet.
@@ -268,11 +273,14 @@ impl Watches {
         let mut steps = SCAN_TURN_STEPS;
         let mut turn_bytes = 0;
         while steps > 0 && turn_bytes < READ_TURN_BYTES {
-            let Some(watch) = self.ready.pop() else { break };
+            // The watches that have waited for memory get it first, but only for half of the turn.
+            let is_early = turn_bytes < READ_TURN_BYTES / 2;
+            let oldest = if is_early { self.without_room.pop_within(cx) } else { None };
+            let Some(watch) = oldest.or_else(|| self.ready.pop()) else { break };
             let requester = watch.ticket.requester();
             let first = cx.out.len();
             self.look_for_changes(cx, watch, &mut steps);
-            let bytes = cx.out[first..].iter().map(change_bytes).sum();
+            let bytes = cx.out[first..].iter().map(value_bytes).sum();
             self.ready.charge(requester, bytes);
             turn_bytes += bytes;
         }
@@ -398,12 +406,12 @@ impl Watches {
             return self.ready.extend([watch]);
         }
         if !watch.needs_previous {
-            return end_watch(cx, &watch, found);
+            return self.reply_or_wait(cx, watch, found);
         }
         let only_txns_from = cx.replica.apply.recent_changes.only_txns_from();
         let has_waited = watch.has_waited_for_previous;
         match self.previous.add_to(cx.replica.machine(), only_txns_from, has_waited, found, steps) {
-            Added::Reply(found) => end_watch(cx, &watch, found),
+            Added::Reply(found) => self.reply_or_wait(cx, watch, found),
             Added::Wait => {
                 if cx.replica.is_stopping() {
                     let refused = cx.refuse_stopping(watch.ticket.opcode);
@@ -426,6 +434,19 @@ impl Watches {
             }
             Added::Failed(fault) => watch_failed(cx, &watch, &fault),
         }
+    }
+
+    /// Answers a watch, unless its reply is large and has no memory.
+    fn reply_or_wait(&mut self, cx: &mut Context, watch: Watch, found: Changes) {
+        let size = ReadSize::of_bytes(found.changes.iter().map(Change::size).sum());
+        if size == ReadSize::Small || cx.has_room_for(&watch.ticket) {
+            return end_watch(cx, &watch, found);
+        }
+
+        let Ticket { user, origin, deadline, .. } = watch.ticket;
+        cx.admission.expects_deadline(deadline);
+        let watch = Watch { was_delayed: true, has_waited_for_previous: false, ..watch };
+        self.without_room.push((user, size, origin.conn), watch);
     }
 
     /// Answers the waiting watches of clients that may no longer read their range.
@@ -496,19 +517,9 @@ fn too_old(ticket: &Ticket, from: SequenceNumber, first: SequenceNumber) -> Refu
     Refusal::new(ErrorCode::SnapshotTooOld, proto::Effect::refused(ticket.opcode), message)
 }
 
-/// Bytes of the changes that an action carries.
-fn change_bytes(action: &Output) -> usize {
-    match action {
-        Output::Reply { reply: Reply::Done(Response::Changes { changes, .. }), .. } => {
-            changes.changes.iter().map(Change::size).sum()
-        }
-        _ => 0,
-    }
-}
-
 impl Feature for Watches {
-    fn next_wakeup(&self, _cx: &Context) -> Option<Nanos> {
-        if self.has_runnable() {
+    fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
+        if self.has_runnable(cx) {
             return Some(Nanos::ZERO);
         }
         self.waiting.next_end().into_iter().chain(self.pacing.next_due()).min()
@@ -526,7 +537,9 @@ impl Feature for Watches {
         late.extend(self.previous.take(|watch| watch.ticket.deadline <= cx.now));
         late.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
         late.extend(self.early.extract_if(.., |watch| watch.ticket.deadline <= cx.now));
-        let early = self.early.iter().map(|watch| watch.ticket.deadline);
+        late.extend(self.without_room.take_if(|watch| watch.ticket.deadline <= cx.now));
+        let early =
+            self.early.iter().chain(self.without_room.iter()).map(|watch| watch.ticket.deadline);
         let reading =
             self.searches.next_deadline().into_iter().chain(self.previous.next_deadline());
         let earliest = early.chain(reading).min().unwrap_or(Nanos::MAX);

@@ -11,11 +11,12 @@
 //!   streams that it keeps.
 
 use super::authority::AuthorityFilter;
+use super::response_memory::{Counted, SharedValues};
 use super::{Sink, Transport};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Rope, Status};
+use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Status};
 use bytes::{Buf, BytesMut};
 use h2::server::{self, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
@@ -46,6 +47,11 @@ const WINDOW_BYTES: u32 = 1 << 20;
 const CALLS_PER_ROUND: usize = 32;
 /// `h2` reads this many bytes before its new streams are taken.
 const RATION_BYTES: usize = 16 << 10;
+/// `h2` copies about this many bytes of responses to the output at a time. The rest keeps sharing
+/// its values, and a small response can overtake it.
+pub(super) const WRITE_BYTES: usize = 128 << 10;
+/// `h2` reads nothing while the requests whose calls have not started take more memory than this.
+const MAX_ACCEPTED_BYTES: usize = 1 << 20;
 
 /// The bytes between `h2` and the socket.
 #[derive(Debug, Default)]
@@ -59,6 +65,8 @@ struct Buffers {
     output: Output,
     /// `h2` has more to write than `output` takes.
     is_full: bool,
+    /// The connection ends, so `h2` may not get another step.
+    is_last_write: bool,
 }
 
 #[derive(Debug)]
@@ -93,7 +101,8 @@ impl AsyncWrite for Pipe {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let buffers = &mut *self.0.borrow_mut();
-        if buffers.output.len() >= CONNECTION_OUTPUT_SOFT_BYTES {
+        let most = if buffers.is_last_write { CONNECTION_OUTPUT_SOFT_BYTES } else { WRITE_BYTES };
+        if buffers.output.len() >= most {
             buffers.is_full = true;
             return Poll::Pending;
         }
@@ -143,49 +152,6 @@ impl Wake for StreamWaker {
     }
 }
 
-/// The memory of a waiting message, in addition to its bytes.
-const MESSAGE_BYTES: usize = 192;
-
-/// Bytes of a response. The whole response is counted until `h2` has written or dropped all parts.
-#[derive(Debug, Default)]
-struct Counted(Rope, Option<Rc<Charge>>);
-
-/// A share of the memory of a connection's responses.
-#[derive(Debug)]
-struct Charge(usize, Rc<Cell<usize>>);
-
-impl Counted {
-    fn wrap(rope: Rope, total: &Rc<Cell<usize>>) -> Self {
-        let bytes = MESSAGE_BYTES + rope.remaining();
-        total.update(|total| total + bytes);
-        Self(rope, Some(Rc::new(Charge(bytes, Rc::clone(total)))))
-    }
-
-    fn split_to(&mut self, len: usize) -> Self {
-        Self(self.0.split_to(len), self.1.clone())
-    }
-}
-
-impl Buf for Counted {
-    fn remaining(&self) -> usize {
-        self.0.remaining()
-    }
-
-    fn chunk(&self) -> &[u8] {
-        self.0.chunk()
-    }
-
-    fn advance(&mut self, count: usize) {
-        self.0.advance(count);
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.1.update(|total| total - self.0);
-    }
-}
-
 #[derive(Debug)]
 enum State {
     Handshake(Pin<Box<server::Handshake<Pipe, Counted>>>),
@@ -208,6 +174,8 @@ struct Stream {
     blocked: VecDeque<Counted>,
     /// Follows `blocked`.
     end: Option<Status>,
+    /// `None` unless the call is a watch.
+    shared: Option<Rc<SharedValues>>,
 }
 
 /// The state of one HTTP/2 connection, with a stream for each open call.
@@ -306,7 +274,7 @@ impl Stream {
                 (status, bytes.into())
             }
         };
-        self.blocked.push_back(Counted::wrap(bytes, total));
+        self.blocked.push_back(Counted::wrap(bytes, total, self.shared.as_ref()));
         if self.body.is_none() {
             self.body = Some(self.reply.send_response(head(status, self.content_type), false)?);
         }
@@ -408,7 +376,8 @@ impl Http2 {
     fn poll(&mut self) {
         self.has_fresh_input = false;
         self.buffers.borrow_mut().is_full = false;
-        self.buffers.borrow_mut().ration = RATION_BYTES;
+        let has_room = self.accepted_bytes <= MAX_ACCEPTED_BYTES;
+        self.buffers.borrow_mut().ration = if has_room { RATION_BYTES } else { 0 };
         self.woken.connection.store(false, Ordering::Relaxed);
         let cx = &mut Context::from_waker(&self.waker);
         loop {
@@ -422,6 +391,10 @@ impl Http2 {
                 },
                 State::Open(open) => match open.poll_accept(cx) {
                     Poll::Pending if self.buffers.borrow().ration > 0 => return,
+                    Poll::Pending if self.accepted_bytes > MAX_ACCEPTED_BYTES => {
+                        self.has_fresh_input = true;
+                        return;
+                    }
                     Poll::Pending => {
                         self.buffers.borrow_mut().ration = RATION_BYTES;
                         continue;
@@ -478,6 +451,7 @@ impl Http2 {
             body: None,
             blocked: VecDeque::new(),
             end: None,
+            shared: if parts.uri.path().ends_with("/Watch") { sink.shared_values() } else { None },
         };
         self.streams.insert(id, Box::new(stream));
         self.advance(id, calls, |stream, calls| stream.read(id, calls));
@@ -565,6 +539,7 @@ impl Transport for Http2 {
 
     fn close(&mut self) {
         self.is_closing = true;
+        self.buffers.borrow_mut().is_last_write = true;
         self.wind_down();
     }
 

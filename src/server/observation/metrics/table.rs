@@ -172,6 +172,7 @@ table! {
         Refused = Counter "beachd_connections_refused" [] "Client connections refused: over the limit, or closed because their TLS \
             handshakes were incomplete.";
         Closed = Counter "beachd_connections_closed" ["reason"] "Client connections closed: finished, failed, slow_reader, or killed.";
+        LimitHits = Counter "beachd_limit_hits" ["limit"] "Times that a client was refused, delayed, or disconnected, by the limit that applied.";
         Timeouts = Counter "beachd_connection_timeouts" [] "Connections closed because they were idle or slow.";
         AcceptFailures = Counter "beachd_accept_failures" [] "Connections that could not be accepted because no file descriptors were left.";
         InputHeld = Gauge "beachd_input_held_bytes" [] "Bytes of incomplete requests.";

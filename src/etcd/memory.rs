@@ -1,0 +1,78 @@
+//! The memory that calls keep while they wait for the node. All connections share one limit.
+//!
+//! | Used | Effect above this |
+//! |---|---|
+//! | 1/4, with the unsent replies | A long list is not collected. It is read again while it is sent |
+//! | 1/2 | A sort works in smaller parts |
+//! | 3/4 | New work that needs this memory waits or is refused |
+//! | All | A connection that holds more than [`FEW_BYTES`] can begin no request |
+//!
+//! Invariant: a task passes its entries to the transport before it waits for its client. They then
+//! count as unsent replies, against which the node admits every further read.
+
+use crate::Status;
+use crate::call::{Call, Shared};
+
+/// A call or a connection may always hold this much.
+pub(crate) const FEW_BYTES: usize = 16 << 10;
+
+/// The memory of the node, as one connection sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct NodeMemory {
+    /// The limit on the requests and calls of all connections.
+    pub limit: usize,
+    /// The part of it that the other connections hold.
+    pub others: usize,
+    /// The unsent replies of all connections.
+    pub unsent: usize,
+}
+
+impl Shared {
+    /// The memory of this connection's calls, without their replies.
+    pub fn working_bytes(&self) -> usize {
+        /// The approximate memory of one task and its call.
+        const TASK_BYTES: usize = 2 << 10;
+        self.held_bytes - self.reply_bytes + self.counts.bytes() + self.tasks.len() * TASK_BYTES
+    }
+
+    /// Whether the calls of all connections and `more` bytes fit in this many quarters of the limit.
+    fn fits(&self, more: usize, quarters: usize) -> bool {
+        match self.memory {
+            Some(node) => node.others + self.working_bytes() + more <= node.limit / 4 * quarters,
+            None => self.held_bytes + more <= self.view.max_held_bytes,
+        }
+    }
+
+    /// Refuses a new call or message if the limit is reached, unless the connection holds little.
+    pub fn check_limit(&mut self) -> Result<(), Status> {
+        if self.memory.is_none() || self.fits(0, 4) || self.working_bytes() <= FEW_BYTES {
+            return Ok(());
+        }
+        Err(self.refusal())
+    }
+
+    fn refusal(&mut self) -> Status {
+        self.refusals += 1;
+        Status::TOO_MANY_REQUESTS
+    }
+}
+
+impl Call {
+    /// Whether a task that has collected `bytes` may keep them, although it could read them again.
+    pub fn may_collect(&self, bytes: usize) -> bool {
+        let shared = self.shared();
+        let unsent = shared.memory.map_or(0, |node| node.unsent);
+        bytes <= FEW_BYTES || shared.fits(unsent, 1)
+    }
+
+    /// Whether a sort may keep the entries that it has.
+    pub fn may_sort_more(&self) -> bool {
+        self.shared().fits(0, 2)
+    }
+
+    /// Refuses new work that holds `bytes` while it waits for the node, if memory is short.
+    pub fn admit(&self, bytes: usize) -> Result<(), Status> {
+        let shared = &mut *self.shared();
+        if bytes <= FEW_BYTES || shared.fits(0, 3) { Ok(()) } else { Err(shared.refusal()) }
+    }
+}

@@ -1,0 +1,186 @@
+//! [`RequestLimits`]: bounds the memory of incomplete requests, and of HTTP/2's buffers.
+//!
+//! A request gets memory only for the bytes that have arrived, so it cannot be admitted before it
+//! begins. If too many arrive at once, the server refuses those in which it has invested least.
+//! The others finish, even if the refused clients retry at once.
+//!
+//! Each limit is checked once per turn, so a turn may exceed it by what the turn reads.
+
+use super::client_table::Clients;
+use super::context::Context;
+use crate::clients::client::{Client, ClientKey};
+use crate::observation::limit_hits::Limit;
+use beachdb_base::Nanos;
+use beachdb_base::limits::{RESERVED_FRACTION, SMALL_READ_BYTES, reserve_for_others};
+use beachdb_etcd::CallId;
+use beachdb_node::ServiceRate;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply};
+use std::cmp::Reverse;
+use std::net::SocketAddr;
+
+/// A request has stalled if its client has sent nothing for this long.
+const STALLED_NS: u64 = 250_000_000;
+/// After a search has not freed enough memory, the next search waits this long.
+const LOOK_AGAIN_NS: u64 = 10_000_000;
+/// The buffers of an HTTP/2 connection take up to twice this much, even if it is idle.
+const OUTPUT_PER_HTTP2: usize = 20 << 10;
+/// A connection without a login counts as this many. It cannot count as more than all others,
+/// because every new connection begins without a login.
+const NO_LOGIN_WEIGHT: u64 = 8;
+
+/// An incomplete request. The smallest one in this order is refused first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Incomplete {
+    /// The memory of all requests of its user.
+    user_bytes: Reverse<u64>,
+    is_arriving: bool,
+    bytes: usize,
+    key: ClientKey,
+    call: Option<CallId>,
+}
+
+/// Enforces the limits of all connections together.
+#[derive(Default)]
+pub(super) struct RequestLimits {
+    /// An upper bound on the number of HTTP/2 connections. They are counted only if it exceeds the
+    /// limit.
+    http2_bound: usize,
+    /// How fast clients send the rest of half-received requests.
+    input_rate: ServiceRate,
+    next_search: Nanos,
+}
+
+impl RequestLimits {
+    /// A connection has read this many bytes.
+    pub fn note_input(&mut self, bytes: usize) {
+        self.input_rate.served(bytes);
+    }
+
+    /// A connection has begun to use HTTP/2.
+    pub const fn note_http2(&mut self) {
+        self.http2_bound += 1;
+    }
+
+    pub fn end_turn(&mut self, now: Nanos, clients: &Clients) {
+        self.input_rate.turn(now, clients.input_bytes() > 0);
+    }
+
+    /// Refuses incomplete requests until there is room for the others.
+    pub fn limit_input(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let limit = cx.limits.memory.input_bytes;
+        let for_large = limit - limit / RESERVED_FRACTION;
+        if clients.input_bytes() <= for_large
+            || cx.now < self.next_search
+            || beachdb_base::planted!(InputIsUnbounded)
+        {
+            return;
+        }
+
+        // A large request is refused alone. The reserve remains for small ones.
+        let requests = list_incomplete(cx.now, clients);
+        for &Incomplete { key, call, .. } in &requests {
+            if clients.input_bytes() <= for_large {
+                return;
+            }
+            let retry_after_ms = self.input_rate.retry_after_ms(0, clients.input_bytes());
+            let connection = &mut clients[key].connection;
+            if let Some(call) = call {
+                connection.refuse_call(call);
+            } else if !connection.skip_partial_frame(cx.now, retry_after_ms) {
+                continue;
+            }
+            note_skipped(cx, clients, key);
+        }
+
+        // A short frame or a line of text cannot be skipped, so its connection must end. A client
+        // that is still sending a small request is spared.
+        for Incomplete { key, call, is_arriving, bytes, .. } in requests {
+            let is_spared = call.is_some() || is_arriving && bytes < SMALL_READ_BYTES;
+            if clients.input_bytes() > limit
+                && !is_spared
+                && clients[key].connection.refuse_partial(cx.now)
+            {
+                note_skipped(cx, clients, key);
+            }
+        }
+        if (for_large + 1..=limit).contains(&clients.input_bytes()) {
+            self.next_search = cx.now.plus(LOOK_AGAIN_NS);
+        }
+    }
+
+    /// Allows one HTTP/2 connection for each [`OUTPUT_PER_HTTP2`] of the memory for replies.
+    ///
+    /// Above that, the user with the most connections loses the one that has been idle the longest.
+    /// If none is idle, the new connections end. A busy one is closed only to end a user's monopoly.
+    pub fn limit_http2(&mut self, cx: &mut Context, clients: &mut Clients) {
+        let most = cx.limits.memory.output_bytes / OUTPUT_PER_HTTP2;
+        if self.http2_bound <= most {
+            return;
+        }
+
+        let now = cx.now;
+        let counts =
+            clients.sum_by_user(|connection| connection.http2_silence(now).is_some().into());
+        let rank = |(key, client): (ClientKey, &Client)| {
+            let silence = client.connection.http2_silence(now)?;
+            let count = counts[&client.caller.user];
+            let has_login = client.caller.user.is_some();
+            let is_heavy = count as usize + reserve_for_others(count as usize, most) > most;
+            let is_idle = client.connection.idle_since().is_some();
+            if !is_idle && !(has_login && is_heavy) {
+                return Some((0, false, client.socket.opened_at().0, key));
+            }
+            let weight = if has_login { 1 } else { NO_LOGIN_WEIGHT };
+            Some((count * weight, is_idle, silence, key))
+        };
+        let mut ranked: Vec<_> = clients.iter().filter_map(rank).collect();
+        ranked.sort_unstable();
+        self.http2_bound = ranked.len().min(most);
+
+        let message = "the server has no memory for more HTTP/2 connections";
+        let error = ErrorReply::new(ErrorCode::TooManyConnections, Effect::NotApplied, message);
+        for (.., key) in ranked.into_iter().skip(most) {
+            let Client { connection, caller, .. } = &mut clients[key];
+            if cx.hit(Limit::Http2Connections, caller.address) {
+                log::warn!(
+                    "clients: closed an HTTP/2 connection, raise request-memory to allow more client={} limit={most}",
+                    caller.address
+                );
+            }
+            connection.refuse(now, &error);
+            cx.counters.refused += 1;
+            clients.note_output(key);
+        }
+    }
+}
+
+/// All incomplete requests, in the order in which they are refused.
+fn list_incomplete(now: Nanos, clients: &Clients) -> Vec<Incomplete> {
+    let by_user = clients.sum_by_user(|connection| connection.held_bytes() as u64);
+    let mut requests = Vec::new();
+    for (key, client) in clients.iter() {
+        let user_bytes = Reverse(by_user[&client.caller.user]);
+        let is_arriving =
+            client.wants_read() || !client.connection.has_stalled_input(now, STALLED_NS);
+        for (call, bytes) in client.connection.incomplete() {
+            requests.push(Incomplete { user_bytes, is_arriving, bytes, key, call });
+        }
+    }
+    requests.sort_unstable();
+    requests
+}
+
+fn note_skipped(cx: &mut Context, clients: &mut Clients, key: ClientKey) {
+    cx.counters.skipped_frames += 1;
+    note_refusal(cx, clients[key].caller.address);
+    clients.note_output(key);
+}
+
+/// Counts and logs a request that was refused, because requests fill their memory.
+pub(super) fn note_refusal(cx: &mut Context, client: SocketAddr) {
+    if cx.hit(Limit::RequestMemory, client) {
+        log::warn!(
+            "clients: refused a request for lack of memory, raise request-memory to allow more client={client}"
+        );
+    }
+}
