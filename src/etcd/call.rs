@@ -7,7 +7,7 @@
 
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
-use crate::deflection::{Availability, DEFLECTED, Deflections};
+use crate::deflection::{self, Attempt, Availability, DEFLECTED, Deflections, Retry};
 use crate::internal::RequestLimits;
 use crate::login::{self, CallLogin, Logins};
 use crate::memory::NodeMemory;
@@ -294,6 +294,7 @@ pub(crate) struct Call {
     shared: Rc<RefCell<Shared>>,
     id: CallId,
     method: Method,
+    retry: Retry,
     pub codec: Codec,
     pub is_stream: bool,
     /// The client wants an error instead of a wait while there is no leader.
@@ -367,6 +368,7 @@ impl Call {
             needs_leader: opening.needs_leader,
             is_server: false,
             method: opening.method,
+            retry: opening.retry,
             deadline: now.plus(opening.timeout_ns),
             ends_at: opening.limit_ns.map(|ns| now.plus(ns)),
         }
@@ -621,9 +623,8 @@ impl Call {
     /// Fails if the node is cut off, and the client should repeat this call at another node.
     pub fn deflect(&self, checksum: u32) -> Result<(), Status> {
         let shared = &mut *self.shared();
-        if shared.availability == Availability::CutOff
-            && shared.deflections.deflects(shared.now, self.method, checksum)
-        {
+        let attempt = Attempt { at: shared.now, method: self.method, checksum, retry: self.retry };
+        if shared.availability == Availability::CutOff && shared.deflections.deflects(attempt) {
             return Err(DEFLECTED);
         }
         Ok(())
@@ -638,8 +639,14 @@ impl Call {
 
     async fn exchange(&self, ask: Ask) -> Result<Reply, Status> {
         let checksum = if ask.needs_leader() { self.take_deflectable() } else { None };
-        if let Some(checksum) = checksum {
+        let is_cut_off = self.shared().availability == Availability::CutOff;
+        if let Some(checksum) = checksum
+            && is_cut_off
+        {
             self.deflect(checksum)?;
+            if matches!(self.retry, Retry::Often { .. }) {
+                Box::pin(deflection::wait_briefly(self)).await?;
+            }
         }
         if crate::outage::must_wait(self, &ask) {
             let deadline = if self.method.is_long() { Nanos::MAX } else { self.deadline };

@@ -11,7 +11,7 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
-use crate::deflection::{Availability, is_deflectable, is_resumable};
+use crate::deflection::{Availability, Retry, is_deflectable, is_resumable};
 use crate::internal::NodePort;
 use crate::login::Logins;
 use crate::memory::{FEW_BYTES, NodeMemory};
@@ -114,8 +114,9 @@ impl Calls {
         let is_json = call.codec == Codec::Json;
         let is_stream = call.is_stream;
         let is_endless = opening.method.is_long() && opening.method != Method::Snapshot;
-        let is_resumable = !is_json && is_resumable(opening.method);
-        let is_deflectable = !is_json && is_deflectable(opening.method);
+        let retries = opening.retry != Retry::Unknown;
+        let is_resumable = retries && is_resumable(opening.method);
+        let is_deflectable = retries && is_deflectable(opening.method);
         let login = shared.logins.open(id, opening.token.take());
         let opened = Some(CallStart::new(&opening, now));
         shared.reports.start(opening.method);
@@ -467,7 +468,7 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         return Box::pin(cluster::metrics(call)).await;
     }
     let needs_leader = opening.needs_leader && is_deflectable(opening.method);
-    if (needs_leader || is_resumable(opening.method)) && call.codec != Codec::Json {
+    if (needs_leader || is_resumable(opening.method)) && opening.retry != Retry::Unknown {
         // The body may not have arrived yet.
         call.deflect(0)?;
     }

@@ -135,6 +135,7 @@ mod tests {
             limit_ns: None,
             token: None,
             needs_leader: true,
+            retry: crate::deflection::Retry::Once,
         };
         let mut calls = Calls::default();
         let id: CallId = calls.open(Nanos::ZERO, opening);

@@ -5,6 +5,7 @@
 //! resolve to this machine. Without TLS and logins, a JSON request must therefore name the server
 //! in a way that no page controls.
 
+use crate::deflection::Retry;
 use crate::{Code, Codec, Probe};
 use beachdb_base::limits::{DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS};
 
@@ -141,6 +142,7 @@ pub struct Opening {
     pub(crate) token: Option<String>,
     /// The client wants an error instead of a wait while there is no leader.
     pub(crate) needs_leader: bool,
+    pub(crate) retry: Retry,
 }
 
 impl Opening {
@@ -227,6 +229,7 @@ pub fn route(
             .min(MAX_DEADLINE_MS * 1_000_000),
         token,
         needs_leader: needs_leader == Some("true"),
+        retry: if is_grpc { Retry::of_grpc(head, method, timeout_ns) } else { Retry::Unknown },
     })
 }
 

@@ -10,6 +10,8 @@ use beachdb_node::{NodeState, PeerFacts};
 const EXIT_DELAY_NS: u64 = 1_000_000_000;
 /// A node that is cut off ends its streams this often, because a client may have returned to it.
 const MOVE_STREAMS_NS: u64 = 5_000_000_000;
+/// It also sweeps this often, because some reads wait only briefly before they are deflected.
+const CUT_OFF_SWEEP_NS: u64 = 100_000_000;
 
 pub(super) fn availability(cx: &Context) -> Availability {
     let node = cx.service.node();
@@ -48,6 +50,9 @@ impl Leaving {
         if availability == Availability::CutOff && self.next_move <= cx.now {
             self.next_move = cx.now.plus(MOVE_STREAMS_NS);
             clients.move_streams(cx);
+        }
+        if availability == Availability::CutOff && !clients.is_empty() {
+            cx.sweep_by(cx.now.plus(CUT_OFF_SWEEP_NS));
         }
 
         let is_removed =

@@ -31,13 +31,18 @@ fn head(stream: u32, flags: u8) -> Vec<u8> {
 }
 
 pub fn head_of(path: &str, stream: u32, flags: u8) -> Vec<u8> {
+    head_with(path, stream, flags, &[])
+}
+
+pub fn head_with(path: &str, stream: u32, flags: u8, more: &[(&str, &str)]) -> Vec<u8> {
     let headers = [
         (":method", "POST"),
         (":scheme", "http"),
         (":path", path),
         ("content-type", "application/grpc"),
     ];
-    frame(HEADERS, flags, stream, &headers.map(|(name, value)| header(name, value)).concat())
+    let block = headers.iter().chain(more).flat_map(|(name, value)| header(name, value));
+    frame(HEADERS, flags, stream, &block.collect::<Vec<u8>>())
 }
 
 /// A call that reads the key `large`.

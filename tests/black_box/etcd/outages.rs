@@ -2,7 +2,8 @@
 
 use super::json::{Http, b64, start};
 use super::misbehaving::{
-    DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, SETTINGS, frame, head_of, next_frame,
+    DATA, END_HEADERS, END_STREAM, HEADERS, PING, PREFACE, SETTINGS, frame, head_of, head_with,
+    next_frame,
 };
 use crate::slow_disks::slow_syncs;
 use serde_json::{Value, json};
@@ -25,10 +26,18 @@ fn connect_grpc(to: SocketAddr) -> TcpStream {
     socket
 }
 
-/// A call that puts the key `k`.
-fn put(stream: u32) -> Vec<u8> {
+/// The headers of etcd's Go client.
+const GO_CLIENT: [(&str, &str); 2] =
+    [("user-agent", "grpc-go/1.64.0"), ("client-api-version", "3.5")];
+
+/// A call of the service KV for the key `k`.
+fn call(method: &str, stream: u32, headers: &[(&str, &str)]) -> Vec<u8> {
     let body = frame(DATA, END_STREAM, stream, b"\0\0\0\0\x03\x0a\x01k");
-    [head_of("/etcdserverpb.KV/Put", stream, END_HEADERS), body].concat()
+    [head_with(&format!("/etcdserverpb.KV/{method}"), stream, END_HEADERS, headers), body].concat()
+}
+
+fn put(stream: u32) -> Vec<u8> {
+    call("Put", stream, &GO_CLIENT)
 }
 
 /// The stream and the body of the next frame of this kind.
@@ -293,6 +302,19 @@ fn etcd_last_survivor_deflects_a_call_once() {
     socket.write_all(&[check, frame(DATA, END_STREAM, 5, &[0; 5])].concat()).expect("it is open");
     assert_eq!(next_of(&mut socket, DATA), (5, b"\0\0\0\0\x02\x08\x02".to_vec()), "NOT_SERVING");
 
+    // The C library would not repeat its call, so that waits at once.
+    let mut python = connect_grpc(cluster.node(1).listen);
+    let agent = [("user-agent", "grpc-python/1.51.1 grpc-c/29.0.0 (linux; chttp2)")];
+    python.write_all(&call("Put", 1, &agent)).expect("it is open");
+
+    // Equal reads may come from different callers, so none of them stays here.
+    let reads = [7, 9].map(|stream| call("Range", stream, &GO_CLIENT));
+    socket.write_all(&reads.concat()).expect("it is open");
+    for stream in [7, 9] {
+        assert_eq!(next_of(&mut socket, RST_STREAM), (stream, REFUSED_STREAM.to_vec()));
+    }
+
     cluster.spawn(2);
     assert_eq!(next_of(&mut socket, DATA).0, 3);
+    assert_eq!(next_of(&mut python, DATA).0, 1);
 }
