@@ -194,6 +194,11 @@ pub trait Sink {
     fn availability(&self) -> Availability {
         Availability::Normal
     }
+    /// Whether this new gRPC connection should wait until the node serves, instead of being refused.
+    #[doc(hidden)]
+    fn holds_connection(&mut self) -> bool {
+        false
+    }
     /// The memory of the other connections.
     #[doc(hidden)]
     fn memory(&self) -> Option<NodeMemory> {
@@ -547,6 +552,13 @@ impl Connection {
             if etcd.is_finished() {
                 self.close_gently();
             }
+        }
+    }
+
+    /// The node serves again, so a connection that was held gets its first frame.
+    pub(crate) fn release(&mut self) {
+        if let Protocol::Etcd(etcd) = &mut self.protocol {
+            etcd.release();
         }
     }
 
@@ -928,15 +940,19 @@ impl Connection {
                 }
                 step
             }
-            Wire::Http if let Some(etcd) = EtcdPort::of_request(bytes) => {
+            Wire::Http if let Some(mut etcd) = EtcdPort::of_request(bytes) => {
                 // A gRPC client sends no call before the server's first frame. If the connection
                 // ends without one, the client uses its other nodes.
-                let is_refused = etcd.is_http2()
+                let is_unserved = etcd.is_http2()
                     && (self.is_winding_down
                         || sink.view().is_starting
                         || sink.availability() == Availability::Closed);
+                let is_held = is_unserved && !self.is_winding_down && sink.holds_connection();
+                if is_held {
+                    etcd.hold();
+                }
                 self.protocol = Protocol::Etcd(Box::new(etcd));
-                if is_refused {
+                if is_unserved && !is_held {
                     self.close_gently();
                 }
                 self.drive_etcd(now, bytes, sink);

@@ -15,6 +15,7 @@
 //!   `&mut self`, after which the loop counts them again.
 
 mod authority;
+mod held;
 mod http1;
 mod http2;
 mod response_memory;
@@ -34,6 +35,7 @@ use beachdb_etcd::{
 };
 use beachdb_node::NodeState;
 use beachdb_proto::internal::{Command, Reply};
+use held::Held;
 use http1::Http1;
 use http2::Http2;
 use std::rc::Rc;
@@ -58,6 +60,10 @@ trait Transport: std::fmt::Debug {
     /// Asks the client to use another node. Calls that it has already sent are still served.
     fn wind_down(&mut self) {
         self.close();
+    }
+    /// The transport with which a [`Held`] connection continues.
+    fn released(&self) -> Option<Http2> {
+        None
     }
     /// Whether `receive` or `send` would do something without new bytes.
     fn is_runnable(&self) -> bool;
@@ -183,6 +189,17 @@ impl EtcdPort {
             unsent_bytes: 0,
             blocked_since: None,
         })
+    }
+
+    /// Withholds the first frame of a new HTTP/2 connection until [`EtcdPort::release`].
+    pub fn hold(&mut self) {
+        self.transport = Box::new(Held::Waiting(0));
+    }
+
+    pub fn release(&mut self) {
+        if let Some(http2) = self.transport.released() {
+            self.transport = Box::new(http2);
+        }
     }
 
     /// Takes `fresh` bytes, which may be none, and does everything that can be done now.

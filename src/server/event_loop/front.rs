@@ -4,10 +4,13 @@ use super::admin::ClientAdmin;
 use super::context::Context;
 use super::logins::Logins;
 use super::recording::Recording;
+use super::returning::Returning;
+use crate::clients::client::ClientKey;
 use crate::clients::connection::{Incoming, LoginStep, Sink};
 use crate::clients::etcd::SharedValues;
 use crate::clients::rules::ClientRules;
 use crate::observation::counters::Gauges;
+use crate::observation::limit_hits::Limit;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
@@ -27,6 +30,7 @@ pub(super) struct Front<'a> {
     pub admin: &'a mut ClientAdmin,
     pub recording: &'a mut Recording,
     pub logins: &'a mut Logins,
+    pub returning: &'a mut Returning,
     /// As of the beginning of the connection's turn.
     pub gauges: Gauges,
     /// The connection's part of [`Gauges::input_bytes`].
@@ -155,6 +159,21 @@ impl Sink for Front<'_> {
 
     fn availability(&self) -> Availability {
         super::membership::availability(self.cx)
+    }
+
+    fn holds_connection(&mut self) -> bool {
+        let (state, client) = (self.state(), self.address);
+        let may_recover = !matches!(state, NodeState::Conflict | NodeState::Removed);
+        if may_recover && self.returning.holds(self.cx.now, ClientKey::of(self.conn), client.ip()) {
+            return true;
+        }
+        if self.cx.hit(Limit::NotServing, client) {
+            let state = state.name();
+            log::info!(
+                "clients: refused a gRPC connection, because this node does not serve client={client} state={state}"
+            );
+        }
+        false
     }
 
     fn memory(&self) -> Option<NodeMemory> {

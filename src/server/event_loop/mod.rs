@@ -55,6 +55,7 @@ mod recording;
 mod reloading;
 mod reply_limits;
 mod request_limits;
+mod returning;
 mod sending;
 mod service;
 mod serving;
@@ -100,6 +101,7 @@ use membership::Leaving;
 use readiness::Readiness;
 use recording::Recording;
 use request_limits::RequestLimits;
+use returning::Returning;
 use signal_hook::consts::{SIGHUP, SIGUSR1};
 use std::io::{self, IsTerminal};
 use std::sync::Arc;
@@ -154,6 +156,7 @@ pub struct EventLoop {
     recording: Recording,
     readiness: Readiness,
     leaving: Leaving,
+    returning: Returning,
     stopping: Stopping,
     region: Option<RegionHandle>,
 
@@ -196,6 +199,7 @@ impl EventLoop {
             website: Website::new(http),
             recording: Recording::new(Recorder::new(dumper, cx.limits.p99_bound)),
             leaving: Leaving::default(),
+            returning: Returning::default(),
             stopping: Stopping::default(),
             region,
             events: Vec::new(),
@@ -336,6 +340,7 @@ impl EventLoop {
             );
             self.stopping.begin_drain(&mut self.cx, &mut self.clients);
         }
+        self.returning.poll(&mut self.cx, &mut self.clients);
         if self.stopping.continue_drain(&mut self.cx, &self.clients) {
             self.acceptor.close();
         }
@@ -438,6 +443,7 @@ impl EventLoop {
             self.acceptor.next_wakeup(&self.clients),
             self.readiness.next_wakeup(),
             self.leaving.next_wakeup(),
+            self.returning.next_wakeup(),
             self.website.next_wakeup(),
             self.cx.settings.tls.next_poll(),
             self.stopping.next_wakeup(now, self.cx.limits.drain_timeout),

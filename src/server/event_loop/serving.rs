@@ -131,6 +131,7 @@ impl EventLoop {
             admin: &mut self.admin,
             recording: &mut self.recording,
             logins: &mut self.logins,
+            returning: &mut self.returning,
             gauges,
             own_input_bytes: client.counted_input,
             shared_values,

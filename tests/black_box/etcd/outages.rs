@@ -318,3 +318,32 @@ fn etcd_last_survivor_deflects_a_call_once() {
     assert_eq!(next_of(&mut socket, DATA).0, 3);
     assert_eq!(next_of(&mut python, DATA).0, 1);
 }
+
+/// Guarantee: N14
+#[test]
+#[ignore = "long"]
+fn etcd_client_that_returns_is_held_until_the_node_serves() {
+    let mut cluster = Cluster::prepared(2);
+    cluster.spawn(1);
+    wait_until("it runs", || cluster.node(1).status().is_some());
+    let at = cluster.node(1).listen;
+    let connect_twice = || {
+        assert_eq!(connect_grpc(at).read(&mut [0]).ok(), Some(0), "the first attempt is refused");
+        std::thread::sleep(Duration::from_secs(1));
+        connect_grpc(at)
+    };
+
+    // A library that does not wait for the first frame must not stall here.
+    let mut eager = connect_twice();
+    eager.write_all(&put(1)).expect("it is open");
+    assert_eq!(eager.read(&mut [0]).ok(), Some(0));
+
+    let mut held = connect_twice();
+    assert_eq!([(); 2].map(|()| next_frame(&mut held).0), [SETTINGS, GOAWAY], "the round ends");
+
+    let mut held = connect_twice();
+    cluster.spawn(2);
+    assert_eq!(next_frame(&mut held).0, SETTINGS);
+    held.write_all(&put(1)).expect("it is open");
+    assert_eq!(next_of(&mut held, DATA).0, 1);
+}
