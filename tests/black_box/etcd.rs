@@ -2,6 +2,7 @@
 //! `scripts/compat/etcd-e2e.sh` runs etcd's own tests.
 
 mod connections;
+mod crowds;
 mod deletes;
 mod deployment;
 mod election;

@@ -95,6 +95,58 @@ pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
     found.collect()
 }
 
+/// The effect of a limit that a crowd can reach, with its level and its remedy.
+fn explain_limit(limit: &str) -> Option<(Level, &'static str, &'static str)> {
+    const MORE_MEMORY: &str = "if this recurs, raise request-memory, and restart the nodes one by one";
+    Some(match limit {
+        "connections" => (
+            Level::Soon,
+            "it has refused or replaced connections",
+            "if these clients are intended, raise max-connections and the open-file limit",
+        ),
+        "http2_connections" => (Level::Soon, "it has closed HTTP/2 connections", MORE_MEMORY),
+        "request_memory" => (Level::Soon, "it has refused large requests", MORE_MEMORY),
+        "reply_memory" => (Level::Soon, "it has refused large results", MORE_MEMORY),
+        "reply_wait" => (Level::Note, "large reads have waited for memory", MORE_MEMORY),
+        "slow_reader" => (
+            Level::Note,
+            "it has disconnected clients that stopped reading",
+            "check whether that client is paused or overloaded. With more request-memory and a longer frame-timeout, the node waits longer",
+        ),
+        _ => return None,
+    })
+}
+
+/// The limits that the clients of each node have reached recently.
+pub(super) fn crowds(survey: &Survey) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (node, answer) in survey.answers() {
+        let Some(clients) = &answer.clients else { continue };
+        let Some(largest) = clients.users.iter().max_by_key(|load| load.connections) else {
+            continue;
+        };
+        let who = match &largest.user {
+            Some(user) => format!("of user {user}"),
+            None => "without a login".to_owned(),
+        };
+
+        for hits in clients.limits.iter().filter(|hits| hits.last_ms_ago <= RECENT_MS) {
+            let Some((level, effect, todo)) = explain_limit(&hits.cause) else { continue };
+            let seen = format!(
+                "hits of {}: {} since the node started; the last one {} ago, by {}; the largest group now: {} connections {who}",
+                hits.cause,
+                grouped(hits.count),
+                time(hits.last_ms_ago * 1_000_000),
+                hits.last_client,
+                grouped(largest.connections)
+            );
+            let what = format!("a crowd of clients has reached a limit of node {node}: {effect}");
+            found.push(finding("crowd", level, &[node], what).seen(seen).todo(todo));
+        }
+    }
+    found
+}
+
 /// Nodes that refuse beachctl itself, unless `new_cluster` reports them.
 pub(super) fn refused_operator(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let refusal = answer.refusal.as_ref().filter(|_| new_cluster::age(&answer.status).is_none())?;

@@ -18,17 +18,17 @@ use testkit::{Daemon, PATIENCE};
 
 const WINDOW_UPDATE: u8 = 8;
 /// The keys of [`large_node`]. They exceed one reply of the node and the memory of a response.
-const KEYS: usize = 40;
+pub const KEYS: usize = 40;
 const VALUE_BYTES: usize = 512 << 10;
 
 /// One gRPC call. It receives 64 KiB, and the rest only after [`Grpc::open_window`].
-struct Grpc {
+pub struct Grpc {
     socket: TcpStream,
     received: Vec<u8>,
 }
 
 impl Grpc {
-    fn begin(daemon: &Daemon, method: &str, request: &impl Message) -> Self {
+    pub fn begin(daemon: &Daemon, method: &str, request: &impl Message) -> Self {
         let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
         socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         let head = head_of(&format!("/etcdserverpb.{method}"), 1, END_HEADERS);
@@ -45,14 +45,14 @@ impl Grpc {
         }
     }
 
-    fn open_window(mut self) -> Self {
+    pub fn open_window(mut self) -> Self {
         let updates = [0, 1].map(|id| frame(WINDOW_UPDATE, 0, id, &(1_u32 << 30).to_be_bytes()));
         self.socket.write_all(&updates.concat()).expect("it is open");
         self
     }
 
     /// Waits until `len` bytes have arrived. Returns `None` if the call ends before.
-    fn receive(&mut self, len: usize) -> Option<()> {
+    pub fn receive(&mut self, len: usize) -> Option<()> {
         while self.received.len() < len {
             let mut head = [0; 9];
             self.socket.read_exact(&mut head).expect("a frame");
@@ -67,7 +67,7 @@ impl Grpc {
         Some(())
     }
 
-    fn next<M: Message + Default>(&mut self) -> Option<M> {
+    pub fn next<M: Message + Default>(&mut self) -> Option<M> {
         self.receive(5)?;
         let end = 5 + u32::from_be_bytes(self.received[1..5].try_into().ok()?) as usize;
         self.receive(end)?;
@@ -76,7 +76,7 @@ impl Grpc {
     }
 }
 
-fn call<M: Message + Default>(daemon: &Daemon, method: &str, request: &impl Message) -> M {
+pub fn call<M: Message + Default>(daemon: &Daemon, method: &str, request: &impl Message) -> M {
     Grpc::begin(daemon, method, request).open_window().next().expect("a response")
 }
 
@@ -97,7 +97,7 @@ fn key(n: usize) -> String {
 }
 
 /// A node with little memory for requests. The value of each key repeats its number.
-fn large_node() -> (tempfile::TempDir, Daemon) {
+pub fn large_node() -> (tempfile::TempDir, Daemon) {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &["--request-memory", "160MiB"]);
     Http::connect(daemon.listen).put("a", "begins the history");
@@ -109,7 +109,7 @@ fn large_node() -> (tempfile::TempDir, Daemon) {
 }
 
 /// The numbers of entries of [`large_node`]. It also checks their values.
-fn numbers<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> Vec<usize> {
+pub fn numbers<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> Vec<usize> {
     let number = |kv: &KeyValue| {
         let n = usize::from(kv.value[0]);
         assert!(kv.key == key(n) && kv.value == vec![kv.value[0]; VALUE_BYTES], "{:?}", kv.key);
@@ -118,7 +118,7 @@ fn numbers<'a>(kvs: impl IntoIterator<Item = &'a KeyValue>) -> Vec<usize> {
     kvs.into_iter().map(number).collect()
 }
 
-fn all_keys() -> RangeRequest {
+pub fn all_keys() -> RangeRequest {
     RangeRequest { key: "k".into(), range_end: "l".into(), ..RangeRequest::default() }
 }
 
