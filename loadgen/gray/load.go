@@ -31,6 +31,8 @@ type user struct {
 	events    timeline
 	lease     clientv3.LeaseID
 	gaveUp    atomic.Bool // The library no longer renews the lease.
+
+	puts, gets history
 }
 
 func newPinnedUser(n *node) *user {
@@ -63,17 +65,19 @@ func (u *user) prepare(n *node, ttlSeconds int64) {
 }
 
 // send paces puts and gets until the end, and then waits for their replies.
-func (u *user) send(puts, gets *recorder, end time.Time) {
+func (u *user) send(puts, gets *recorder, isOver func() bool) {
 	var tasks taskGroup
-	tasks.start(func() { u.pace(puts, end, func() error { return u.put(u.key, randomValue(valueBytes)) }) })
-	tasks.start(func() { u.pace(gets, end, func() error { return u.get(u.key) }) })
+	put := func() error { return u.put(u.key, randomValue(valueBytes)) }
+	get := func() error { return u.get(u.key) }
+	tasks.start(func() { u.pace(puts, isOver, func() error { return u.puts.record(put) }) })
+	tasks.start(func() { u.pace(gets, isOver, func() error { return u.gets.record(get) }) })
 	tasks.Wait()
 }
 
 // pace sends requests at random intervals. Only a blocking client waits for each reply.
-func (u *user) pace(r *recorder, end time.Time, request func() error) {
+func (u *user) pace(r *recorder, isOver func() bool, request func() error) {
 	var inFlight taskGroup
-	for time.Now().Before(end) {
+	for !isOver() {
 		inFlight.start(func() { r.measure(request) })
 		time.Sleep(time.Duration((0.5 + rand.Float64()) / u.perSecond * float64(time.Second)))
 		if u.isBlocking() {
@@ -97,10 +101,9 @@ type groupFigures struct {
 	WatchSilenceMs int64          `json:"watch_silence_ms"`
 }
 
-// run continues after the measured period, so that a silent watch has events when it recovers.
-func (g *group) run(measured period) {
+func (g *group) run(measured period, isOver func() bool) {
 	g.puts, g.gets = newRecorder(measured), newRecorder(measured)
-	inParallel(len(g.users), func(i int) { g.users[i].send(g.puts, g.gets, measured.end.Add(requestTimeout)) })
+	inParallel(len(g.users), func(i int) { g.users[i].send(g.puts, g.gets, isOver) })
 }
 
 func (g *group) figures(measured period, leader *node) groupFigures {

@@ -88,11 +88,8 @@ func main() {
 
 func isEtcd() bool { return *server == "etcd" }
 
-func listScenarios(names []string) {
-	if len(names) == 0 {
-		names = allScenarios()
-	}
-	for _, name := range names {
+func listScenarios(patterns []string) {
+	for _, name := range selectScenarios(patterns) {
 		// Go reads the clocks without the C library, so the clock hook has no effect on etcd.
 		if parseScenario(name).hook != clockHook || !isEtcd() {
 			fmt.Println(name)

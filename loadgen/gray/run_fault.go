@@ -4,6 +4,7 @@ package main
 
 import (
 	"math/rand"
+	"sync/atomic"
 	"time"
 )
 
@@ -15,9 +16,10 @@ const (
 )
 
 type faultFigures struct {
-	Spread       groupFigures `json:"spread"`
-	PinnedSick   groupFigures `json:"pinned_sick"`
-	PinnedOthers groupFigures `json:"pinned_others"`
+	Spread       groupFigures    `json:"spread"`
+	PinnedSick   groupFigures    `json:"pinned_sick"`
+	PinnedOthers groupFigures    `json:"pinned_others"`
+	OneEndpoint  recoveryFigures `json:"one_endpoint"`
 
 	Began       time.Time     `json:"began"`
 	TermChanges uint64        `json:"term_changes"`
@@ -33,9 +35,11 @@ type faultFigures struct {
 
 func runFault(f fault, sickRole string) faultFigures {
 	var spread, pinnedSick, pinnedOthers group
+	var oneEndpoint recovery
 	pinned := map[*node]*user{}
 	for _, n := range nodes {
 		pinned[n] = newPinnedUser(n)
+		oneEndpoint = append(oneEndpoint, &pinned[n].puts, &pinned[n].gets)
 		spread.users = append(spread.users, newSpreadUser(n, 10), newSpreadUser(n, 5))
 	}
 
@@ -54,13 +58,22 @@ func runFault(f fault, sickRole string) faultFigures {
 	measured := periodFrom(time.Now().Add(warmUp), *seconds)
 	figures := faultFigures{Began: measured.start, SickNode: sick.id}
 	var tasks taskGroup
-	tasks.start(func() { spread.run(measured) })
-	tasks.start(func() { pinnedSick.run(measured) })
-	tasks.start(func() { pinnedOthers.run(measured) })
+	var isOver atomic.Bool
+	tasks.start(func() { spread.run(measured, isOver.Load) })
+	tasks.start(func() { pinnedSick.run(measured, isOver.Load) })
+	tasks.start(func() { pinnedOthers.run(measured, isOver.Load) })
 	time.Sleep(warmUp)
 
 	sentAwayBefore := countSentAway()
-	tasks.start(func() { f.inject(incident{measured, sick, peer}) })
+	var repaired time.Time
+	tasks.start(func() {
+		i := incident{measured, sick, peer}
+		f.inject(i)
+		i.awaitEnd()
+		repaired = time.Now()
+		oneEndpoint.await(repaired, sick)
+		isOver.Store(true)
+	})
 	tasks.start(func() { figures.HarnessStallMs = longestStall(measured.end).Milliseconds() })
 
 	time.Sleep(earliestDiagnosis)
@@ -75,6 +88,7 @@ func runFault(f fault, sickRole string) faultFigures {
 	figures.Spread = spread.figures(measured, leader)
 	figures.PinnedSick = pinnedSick.figures(measured, leader)
 	figures.PinnedOthers = pinnedOthers.figures(measured, leader)
+	figures.OneEndpoint = oneEndpoint.figures(repaired)
 	figures.TermChanges = lastTerm - firstTerm
 	figures.SentAway = countSentAway() - sentAwayBefore
 	figures.SickLeads = leader == sick

@@ -42,7 +42,8 @@ func measureRoundTrips(c client, rtt time.Duration) roundTripFigures {
 
 	// Paced requests overlap, so they are slower if a node has only one round in flight.
 	paced := user{client: c, key: "key", perSecond: 100}
-	paced.send(recorders["paced_put"], recorders["paced_get"], time.Now().Add(3*time.Second))
+	end := time.Now().Add(3 * time.Second)
+	paced.send(recorders["paced_put"], recorders["paced_get"], func() bool { return time.Now().After(end) })
 
 	// Many writers fill the replication window.
 	flood, began := recorders["flood_put"], time.Now()

@@ -4,6 +4,7 @@ package main
 
 import (
 	"log"
+	"path"
 	"strings"
 	"time"
 )
@@ -25,7 +26,7 @@ type scenario struct {
 	run  func() (figures any)
 }
 
-func allScenarios() []string {
+func faultScenarios() []string {
 	var names []string
 	for _, f := range clusterFaults {
 		names = append(names, f.name)
@@ -33,7 +34,44 @@ func allScenarios() []string {
 	for _, f := range nodeFaults {
 		names = append(names, "leader-"+f.name, "follower-"+f.name)
 	}
-	return append(names, "rtt-30ms", "rtt-150ms", "full-load")
+	return names
+}
+
+func allScenarios() []string {
+	return append(faultScenarios(), "rtt-30ms", "rtt-150ms", "full-load")
+}
+
+// selectScenarios returns each name once, because two runs of a scenario would share their logs.
+func selectScenarios(patterns []string) (names []string) {
+	if len(patterns) == 0 {
+		return allScenarios()
+	}
+	isSelected := map[string]bool{}
+	for _, pattern := range patterns {
+		for _, name := range expand(pattern) {
+			if !isSelected[name] {
+				isSelected[name] = true
+				names = append(names, name)
+			}
+		}
+	}
+	return names
+}
+
+func expand(pattern string) (names []string) {
+	if pattern == "faults" {
+		return faultScenarios()
+	}
+	for _, name := range allScenarios() {
+		if matches, _ := path.Match(pattern, name); matches {
+			names = append(names, name)
+		}
+	}
+	// The list lacks some valid names, such as rtt-80ms.
+	if names == nil {
+		return []string{pattern}
+	}
+	return names
 }
 
 func parseScenario(name string) scenario {

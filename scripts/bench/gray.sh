@@ -2,7 +2,8 @@
 # gray.sh: measures what one sick node costs the clients of BeachDB and of etcd (loadgen/gray).
 #
 #   bash scripts/bench/gray.sh                             runs all scenarios, and prints the tables
-#   bash scripts/bench/gray.sh leader-far follower-full    runs only these
+#   bash scripts/bench/gray.sh leader-far '*-disk-*'       runs only these
+#   bash scripts/bench/gray.sh faults                      runs all but rtt-TIME and full-load
 #   bash scripts/bench/gray.sh list                        prints the names of all scenarios
 #
 # Scenarios:
@@ -11,6 +12,9 @@
 #   rtt-TIME     all nodes are healthy and have this round-trip time, such as rtt-30ms
 #   full-load    all nodes are healthy and under closed-loop load, beside two busy loops
 # The last two saturate the cores, so they always run alone. Clock faults run only on BeachDB.
+#
+# Each fault has clients that know all nodes, and clients with one endpoint. Each kind has a table.
+# The load continues until the latter have returned, but at most for 30 s after the fault.
 #
 # Variables, with their defaults:
 #   SECONDS_EACH  60              the length of a fault

@@ -3,9 +3,10 @@
 
     python3 scripts/bench/gray_table.py FILE...
 
-Each cell is BeachDB / etcd. The table of faults describes the clients that know all nodes. If a
-scenario has several runs with the same options, the last one counts. The exit code is 1 if BeachDB
-misses a target.
+Each cell is BeachDB / etcd. The first table of faults describes the clients that know all nodes,
+and the second one those with one endpoint. A return time of "inf" means that a client has not
+returned, for example because its node has exited. If a scenario has several runs with the same
+options, the last one counts. The exit code is 1 if BeachDB misses a target.
 """
 
 import json
@@ -77,14 +78,15 @@ class Column(NamedTuple):
     title: str
     read: Callable[[Figures], Any]  # Returns a number.
     decimals: int = 0
-    # A figure is worse than etcd's if it exceeds etcd's * NOISE_FACTOR + slack.
+    # A figure is worse than etcd's if it exceeds etcd's * factor + slack.
     slack: float = math.inf
+    factor: float = NOISE_FACTOR
 
     def cell(self, pair: Pair) -> str:
         return " / ".join(f"{self.read(pair[server]):,.{self.decimals}f}" if server in pair else "–" for server in ("beachd", "etcd"))
 
     def is_worse(self, pair: Pair) -> bool:
-        return "etcd" in pair and self.read(pair["beachd"]) > self.read(pair["etcd"]) * NOISE_FACTOR + self.slack
+        return "etcd" in pair and self.read(pair["beachd"]) > self.read(pair["etcd"]) * self.factor + self.slack
 
 
 def total(group: Figures, field: str) -> int:
@@ -110,6 +112,10 @@ FAULT_COLUMNS = [
     SILENCE,
     Column("Put p50, ms", lambda f: f["spread"]["put"].get("p50_ms", math.inf), decimals=1, slack=5),
     TERMS,
+]
+ONE_ENDPOINT_COLUMNS = [
+    Column("Failed requests", lambda f: f["failed"], slack=0, factor=1.1),
+    Column("Return after the fault, s", lambda f: f.get("return_ms", math.inf) / 1000, decimals=1, slack=2, factor=1),
 ]
 ROUND_TRIP_COLUMNS = [
     *(round_trips(kind) for kind in ("single_put", "single_get", "paced_put", "paced_get", "flood_put")),
@@ -192,6 +198,10 @@ def add_run(tables: dict[str, Table], run: dict[str, Any]) -> None:
         options += ", native client" if run["native"] else ""
         table = tables.setdefault(f"Faults of {run['seconds']} s, {options}", Table(FAULT_COLUMNS, check_fault))
         table.rows[scenario][server] = figures
+        # The file may also have runs of an older version.
+        if "one_endpoint" in figures:
+            table = tables.setdefault(f"Faults of {run['seconds']} s, {options}, clients with one endpoint", Table(ONE_ENDPOINT_COLUMNS))
+            table.rows[scenario][server] = figures["one_endpoint"]
 
 
 def main() -> int:
