@@ -20,7 +20,7 @@
 # wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior (in the background, while other parts wait)
 # extras    the long tier of tests, the guide's last chapter, the load generators for etcd and for other engines,
-#           a short run of the benchmarks, rolling upgrades from all releases, the incidents for doctor, and all procedures of the manual
+#           a short run of the benchmarks, a small crowd, rolling upgrades from all releases, the incidents for doctor, and all procedures of the manual
 # dist      the files of a release are built, and each way to install BeachDB is tested (as root, in a clean checkout)
 # kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back
 # kubeadm   kubeadm and real kubelets use the image that dist has built (as root)
@@ -130,6 +130,7 @@ part_miri() { execute chrt --idle 0 bash scripts/miri.sh; }
 part_extras() {
   execute bash .ci/run long guide_planted peers bench upgrade && execute python3 -B scripts/incidents.py --seed "$SEED" &&
     execute python3 -B scripts/procedures.py --slow || return
+  execute env SERVERS=beachd OUT="$1/crowd" bash scripts/bench/kube.sh crowd -crowd 300 -lists 30 || return
   # The part `upgrade` has built the programs of 0.3.0.
   execute env OLD_BIN=target/upgrade/26fc368bdb1e7403d640232a5290592c6e88667c python3 -B scripts/procedures.py
 }

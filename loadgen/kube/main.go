@@ -2,7 +2,7 @@
 // scripts/bench/kube.sh builds and runs it, and explains its modes.
 //
 // Lost, repeated, or reordered events, a missing prev_kv, and wrong counts end the program with
-// exit code 1.
+// exit code 1. The mode crowd reports its wrong events as figures instead.
 package main
 
 import (
@@ -15,7 +15,7 @@ import (
 
 var (
 	endpoint   = flag.String("endpoint", "", "addresses of the servers, separated by commas")
-	pid        = flag.String("pid", "", "processes of the servers, separated by spaces")
+	pid        = flag.String("pid", "", "processes of the servers in that order, separated by spaces")
 	certs      = flag.String("certs", "", "use mutual TLS, with this directory from scripts/certs.sh")
 	dir        = flag.String("dir", "", "data directory of the server")
 	cgroupFile = flag.String("cgroup-usage", "", "file with the memory use of the server's cgroup")
@@ -32,14 +32,18 @@ var (
 	watchedPuts = flag.Int("watched-puts", 2000, "compare: puts that the many watchers receive")
 	interval    = flag.Duration("interval", 5*time.Minute, "sustained: time between compactions")
 	intervals   = flag.Int("intervals", 6, "sustained: number of intervals")
+	crowdSize   = flag.Int("crowd", 2000, "crowd: watching clients")
+	lists       = flag.Int("lists", 50, "crowd: lists of all objects after each restart")
 	launched    = flag.Int64("launched", 0, "restart: Unix time of the server's launch, in ns")
 )
 
 var modes = map[string]func(){
-	"compare":   compare,
-	"sustained": sustained,
-	"large":     large,
-	"restart":   restart,
+	"compare":    compare,
+	"sustained":  sustained,
+	"large":      large,
+	"crowd":      runCrowd,
+	"saturation": saturation,
+	"restart":    restart,
 }
 
 func main() {
@@ -47,7 +51,7 @@ func main() {
 	mode := modes[flag.Arg(0)]
 	if mode == nil || flag.NArg() != 1 || *endpoint == "" || *pid == "" || *dir == "" {
 		log.Fatal("usage: kube -endpoint ADDRESS -pid PID -dir DIR [FLAG…] " +
-			"compare|sustained|large|restart")
+			"compare|sustained|large|crowd|saturation|restart")
 	}
 	if *objects < 1000 || *nodes < 100 {
 		log.Fatal("there must be at least 1,000 objects and 100 nodes")
@@ -55,7 +59,10 @@ func main() {
 	if *workers < 1 || *workers > *objects/2 || *workers > *nodes {
 		log.Fatal("there must be a worker, and a node and two objects for each worker")
 	}
-	go sampleMemory()
+	// The processes of a crowd change, so that mode takes its own samples.
+	if flag.Arg(0) != "crowd" {
+		go sampleMemory()
+	}
 	mode()
 }
 
@@ -69,6 +76,9 @@ func must(err error) {
 func limited() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), *patience)
 }
+
+// together runs the jobs at the same time, and waits for all of them.
+func together(jobs ...func()) { parallel(len(jobs), func(i int) { jobs[i]() }) }
 
 // parallel runs work for 0 to count-1 at the same time, and waits for all of them.
 func parallel(count int, work func(worker int)) {

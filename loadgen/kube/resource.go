@@ -26,7 +26,7 @@ type resource struct {
 }
 
 func connect() *clientv3.Client {
-	client, err := clientv3.New(clientv3.Config{Endpoints: endpoints(), TLS: clientTLS()})
+	client, err := clientv3.New(clientConfig())
 	must(err)
 	return client
 }
@@ -38,6 +38,11 @@ func newResource(name string, count, valueBytes int) *resource {
 		client:     connect(),
 		revisions:  make([]int64, count),
 	}
+}
+
+// through returns the same objects for a different client. Its writes do not count for watchers.
+func (r *resource) through(client *clientv3.Client) *resource {
+	return &resource{prefix: r.prefix, valueBytes: r.valueBytes, client: client, revisions: r.revisions}
 }
 
 func (r *resource) key(i int) string {

@@ -75,16 +75,20 @@ func awaitRewrites() {
 // procNumber returns the number after a name in one of the server's files in /proc.
 func procNumber(file, name string) (sum float64) {
 	for _, member := range strings.Fields(*pid) {
-		text, err := os.ReadFile(fmt.Sprintf("/proc/%s/%s", member, file))
-		_, rest, isFound := strings.Cut(string(text), "\n"+name+":")
-		if !isFound {
-			log.Fatalf("the server has ended: it has no %s (read error: %v)", name, err)
-		}
-		number, err := strconv.ParseFloat(strings.Fields(rest)[0], 64)
+		number, err := processNumber(member, file, name)
 		must(err)
 		sum += number
 	}
 	return sum
+}
+
+func processNumber(process, file, name string) (float64, error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%s/%s", process, file))
+	_, rest, isFound := strings.Cut(string(text), "\n"+name+":")
+	if !isFound {
+		return 0, fmt.Errorf("the server has ended: it has no %s (read error: %v)", name, err)
+	}
+	return strconv.ParseFloat(strings.Fields(rest)[0], 64)
 }
 
 var peakHeapKiB atomic.Int64

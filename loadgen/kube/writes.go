@@ -90,11 +90,10 @@ func (c cluster) paced(phase string, during func()) {
 		load := func(r *resource, rate float64) {
 			pace(rate, writers, isOver, func(i int, at time.Time) { r.update(i, writers, at) })
 		}
-		jobs := []func(){
+		together(
 			func() { load(c.leases, 500) },
 			func() { load(c.pods, 100) },
 			func() { during(); isDone.Store(true) },
-		}
-		parallel(len(jobs), func(i int) { jobs[i]() })
+		)
 	})
 }

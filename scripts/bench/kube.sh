@@ -16,6 +16,16 @@
 #       compaction follows each interval.
 #   OBJECTS=8000000 bash scripts/bench/kube.sh large
 #       beachd stores the objects in key order, and then serves random gets and a count.
+#   bash scripts/bench/kube.sh crowd
+#       Three members with TLS restart in turn, under 2,000 watching clients (-crowd) and 100 small
+#       puts per second. After each restart, 50 new clients (-lists) each list 20 MiB. The exit code
+#       is 1 if beachd closes a connection or changes its leader other than by a restart, loses or
+#       repeats an event, or does not serve a list or a watcher within a minute (-patience).
+#   MEMORY=512M SERVERS=beachd bash scripts/bench/kube.sh crowd
+#       Each member has its own cgroup with this limit.
+#   bash scripts/bench/kube.sh saturation
+#       More and more clients list 20 MiB, and then update pods. The fewest clients that reach 90 %
+#       of the best rate saturate the server. The last step has ten times as many.
 #
 # Variables, with their defaults for compare, sustained, and large:
 #   OBJECTS       200000, 1000000, none     objects of 4 KiB
@@ -23,14 +33,16 @@
 #   ROUNDS        5, 1, 1
 #   MEMORY        none, 2G, none            the limit of a new cgroup that holds only the server
 #   SECONDS_EACH  3, unused, 20             the length of each phase of paced writes or random gets
-#   BEACHD (target/release/beachd), ETCD (etcd), OUT (target/kube/MODE)
+#   B (target/release), BEACHD (B/beachd), ETCD (etcd), OUT (target/kube/MODE)
+# crowd and saturation run one round on both servers with 5,120 objects. SECONDS_EACH (1.5) is the
+# length of a step of saturation. TLS needs etcd 3.5 or later.
 # Arguments after the mode are flags of loadgen/kube, such as `-interval 1m -intervals 4` or
 # `-nodes 20000`. See loadgen/kube/main.go.
 #
-# beachd has its default settings. etcd has kubeadm's settings and a quota of 8 GiB. OUT gets
-# table.md, and ROUND.SERVER.tsv with each figure as soon as it is measured. Lost, repeated, or
-# reordered events fail the run. The script needs python3 and the Debian packages golang-go and
-# golang-etcd-server-dev, and it exits with 3 without them.
+# beachd has its default settings, and so has etcd in a crowd. Otherwise, etcd has kubeadm's settings
+# and a quota of 8 GiB. OUT gets table.md, and ROUND.SERVER.tsv with each figure as soon as it is
+# measured. Lost, repeated, or reordered events fail the run. The script needs python3 and the Debian
+# packages golang-go and golang-etcd-server-dev, and it exits with 3 without them.
 set -euo pipefail
 . "$(dirname "$0")/../lib/cgroup.sh"
 cd "$ROOT"
@@ -41,10 +53,15 @@ case $mode in
   compare) : "${OBJECTS:=200000}" "${SERVERS:=beachd etcd}" "${ROUNDS:=5}" ;;
   sustained) : "${OBJECTS:=1000000}" "${MEMORY:=2G}"; flags=(-nodes 100000 "${flags[@]}") ;;
   large) : "${OBJECTS:?set it to the number of objects of 4 KiB}" "${SECONDS_EACH:=20}" ;;
+  crowd)
+    : "${OBJECTS:=5120}" "${SERVERS:=beachd etcd}" "${MEMBERS:=3}" "${TLS:=1}"
+    flags=(-patience 1m "${flags[@]}")
+    ;;
+  saturation) : "${OBJECTS:=5120}" "${SERVERS:=beachd etcd}" "${SECONDS_EACH:=1.5}" ;;
   *) usage ;;
 esac
 : "${SERVERS:=beachd}" "${ROUNDS:=1}" "${MEMORY:=none}" "${SECONDS_EACH:=3}" "${PHASES:=*}"
-: "${BEACHD:=target/release/beachd}" "${ETCD:=etcd}" "${OUT:=target/kube/$mode}"
+: "${BEACHD:=${B:-target/release}/beachd}" "${ETCD:=etcd}" "${OUT:=target/kube/$mode}"
 : "${MEMBERS:=1}" "${TLS:=0}"
 [[ $ROUNDS =~ ^[1-9][0-9]*$ && $MEMBERS = [135] && $TLS = [01] ]] || usage
 read -ra servers <<< "$SERVERS"
@@ -62,11 +79,16 @@ for server in "${servers[@]}"; do
 done
 if [ "$MEMORY" != none ]; then
   bytes=$(numfmt --from=iec "$MEMORY")
-  if ! make_cgroup "$bytes"; then
+  if [ "$mode" = crowd ]; then
+    for _ in $(seq "$MEMBERS"); do
+      make_cgroup "$bytes" || cannot_run "this machine permits no memory cgroup"
+    done
+  elif ! make_cgroup "$bytes"; then
     say "this machine permits no memory cgroup, so the server runs WITHOUT the limit of $MEMORY"
     MEMORY=none
   fi
 fi
+ulimit -n hard # Each client has its own connection.
 make_work_dir "$OUT"
 rm -f "$OUT"/*.tsv "$OUT/table.md"
 GOPATH=/usr/share/gocode GO111MODULE=off go build -o "$WORK_DIR/kube" ./loadgen/kube
@@ -83,26 +105,43 @@ if [ "$TLS" = 1 ]; then
   # etcd verifies the addresses of its peers, and only server.pem contains them.
   etcd_tls=(--{,peer-}cert-file="$certs/server.pem" --{,peer-}key-file="$certs/server.key"
     --peer-client-cert-file="$certs/node.pem" --peer-client-key-file="$certs/node.key"
-    --{,peer-}client-cert-auth --{,peer-}trusted-ca-file="$certs/ca.pem"
-    --experimental-peer-skip-client-san-verification --enable-grpc-gateway=false)
+    --{,peer-}client-cert-auth --{,peer-}trusted-ca-file="$certs/ca.pem" --enable-grpc-gateway=false)
 fi
 
+etcd_flag() { # NAME: prints the flag, which is experimental in older versions
+  if [[ $("$ETCD" --help 2>&1) = *" --$1"* ]]; then echo "--$1"; else echo "--experimental-$1"; fi
+}
 set_command() { # SERVER
   command=(in_cgroup "$BEACHD" "${beachd_tls[@]}")
   [ "$1" = etcd ] || return 0
-  # The name of this flag depends on etcd's version.
-  local notify=--watch-progress-notify-interval
-  [[ $("$ETCD" --help 2>&1) = *" $notify"* ]] || notify=--experimental-${notify#--}
-  command=(in_cgroup "$ETCD" --snapshot-count 10000 --quota-backend-bytes $((8 << 30)) "$notify=5s")
-  command+=("${etcd_tls[@]}")
+  command=(in_cgroup "$ETCD" "${etcd_tls[@]}")
+  [ "$TLS" = 0 ] || command+=("$(etcd_flag peer-skip-client-san-verification)")
+  [ "$mode" != crowd ] || return 0
+  command+=(--snapshot-count 10000 --quota-backend-bytes $((8 << 30)))
+  command+=("$(etcd_flag watch-progress-notify-interval)=5s")
 }
 measure() { # FILE ARGUMENTS…: appends the figures of the running servers
-  "$WORK_DIR/kube" -endpoint "$ENDPOINTS" -pid "${!LOG_OF[*]}" -dir "$WORK_DIR/data" \
+  "$WORK_DIR/kube" -endpoint "$ENDPOINTS" -pid "${MEMBER_PIDS[*]}" -dir "$WORK_DIR/data" \
     -cgroup-usage "$CGROUP_USAGE" -objects "$OBJECTS" -seconds "$SECONDS_EACH" -phases "$PHASES" \
     "${tls_flags[@]}" "${flags[@]}" "${@:2}" >> "$1" && return
   ! was_out_of_memory || say "the kernel killed the server at the limit of $MEMORY"
   say "the run failed; its figures are in $1, and the server's log is in $OUT"
   exit 1
+}
+measure_crowd() { # FILE: stops and starts members at the request of loadgen/kube/members.go
+  local requests=$WORK_DIR/requests replies=$WORK_DIR/replies driver action number
+  [ -p "$requests" ] || mkfifo "$requests" "$replies"
+  measure "$1" crowd 3> "$requests" < "$replies" &
+  driver=$!
+  # The replies are also open for reading, so that a failed driver causes no SIGPIPE.
+  while read -r action number; do
+    case $action in
+      stop) stop TERM "${MEMBER_PIDS[number]}" ;;
+      start) launch_member "$number"; wait_for_member "$number" ;;
+    esac
+    echo "${MEMBER_PIDS[number]}"
+  done < "$requests" 1<> "$replies"
+  wait "$driver"
 }
 is_selected() { # PHASE
   local pattern
@@ -115,11 +154,11 @@ run_server() { # ROUND SERVER
   say "round $1 of $2 writes $figures; the load average is $(cut -d' ' -f1 /proc/loadavg)"
   set_command "$2"
   start_cluster "$2" "$MEMBERS" "$OUT" "$WORK_DIR/data" "${command[@]}"
-  measure "$figures" "$mode"
+  if [ "$mode" = crowd ]; then measure_crowd "$figures"; else measure "$figures" "$mode"; fi
   stop KILL "${!LOG_OF[@]}"
-  if [[ $mode != sustained && $MEMBERS = 1 && $TLS = 0 ]] && is_selected restart_after_kill; then
+  if [[ $mode =~ compare|large && $MEMBERS = 1 && $TLS = 0 ]] && is_selected restart_after_kill; then
     launched=$(date +%s%N)
-    launch "$OUT/${2}1.log" "${command[@]}" --data-dir "$WORK_DIR/data/1" "${MEMBER_FLAGS[@]}"
+    launch_member 1
     measure "$figures" -launched "$launched" restart
     stop KILL $!
   fi

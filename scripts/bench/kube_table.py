@@ -4,7 +4,7 @@
     python3 scripts/bench/kube_table.py DIR 'SERVER VERSION'...
 
 DIR has the files ROUND.SERVER.tsv. Each value is the median of the rounds. With two servers, the
-ratio is the median of the ratios within a round.
+ratio is the median of the ratios within a round. The exit code is 1 if beachd has failed a crowd.
 """
 
 import sys
@@ -22,6 +22,11 @@ INTERVAL_COLUMNS = (
     "writes_per_s", "failed_writes", "write_p99_ms", "event_p50_ms", "event_p99_ms",
     "events_behind", "cpu_cores", "peak_heap_mib", "cgroup_mib", "disk_mib",
 )
+CROWD_FAILURES = (
+    "lost_events", "repeated_events", "closed_connections", "leader_changes", "failed_lists",
+    "unserved_watchers",
+)
+FAILURES = ("failed_writes", *CROWD_FAILURES)
 
 
 def read_figures(directory: Path) -> Figures:
@@ -46,11 +51,11 @@ def cell(name: str, rounds: Rounds) -> str:
     if name == "error":
         return "; ".join(f"round {number}: {error}" for number, error in rounds.items())
     values = [float(value) for value in rounds.values()]
-    return f"{sum(values):,.0f}" if name == "failed_writes" else format_median(values)
+    return f"{sum(values):,.0f}" if name in FAILURES else format_median(values)
 
 
 def ratio(name: str, ours: Rounds, theirs: Rounds) -> str:
-    if name in ("error", "failed_writes"):
+    if name in ("error", *FAILURES):
         return ""
     pairs = [(float(ours[number]), float(theirs[number])) for number in ours if number in theirs]
     # Leaving out only the rounds in which the peer has 0 would hide its best rounds.
@@ -93,6 +98,11 @@ def main() -> None:
     if intervals:
         for server, title in titles.items():
             print_intervals(intervals, server, title)
+
+    failed = [name for name in CROWD_FAILURES if cell(name, figures["crowd"][name]["beachd"]) != "0"]
+    if failed:
+        print(f"\nbeachd has FAILED: {', '.join(failed)}")
+        sys.exit(1)
 
 
 if __name__ == "__main__":

@@ -1,17 +1,17 @@
 # shellcheck shell=bash
-# A memory cgroup for launched servers, which is removed when the script exits. This file includes
-# launch.sh.
+# Memory cgroups for launched servers, which are removed when the script exits. The members of a
+# cluster take a cgroups in turn. This file includes launch.sh.
 
 # shellcheck source=launch.sh
 . "$(dirname "${BASH_SOURCE[0]}")/launch.sh"
 
-CGROUP=       # the directory of the cgroup, if there is one
-CGROUP_USAGE= # the file with its memory use in bytes
+CGROUPS=()    # their directories
+CGROUP_USAGE= # the file with the last one's memory use in bytes
 
-trap 'clean_up; remove_cgroup' EXIT
+trap 'clean_up; remove_cgroups' EXIT
 
-make_cgroup() { # BYTES: sets CGROUP and CGROUP_USAGE, or fails if the machine does not permit it
-  local parent files
+make_cgroup() { # BYTES: adds a cgroup and sets CGROUP_USAGE, or fails if the machine does not permit it
+  local parent files cgroup
   if grep -q :memory: /proc/self/cgroup; then
     parent=/sys/fs/cgroup/memory$(sed -n 's/.*:memory://p' /proc/self/cgroup)
     files=(memory.limit_in_bytes memory.swappiness memory.usage_in_bytes)
@@ -24,24 +24,25 @@ make_cgroup() { # BYTES: sets CGROUP and CGROUP_USAGE, or fails if the machine d
       parent=${parent%/*}
     done
   fi
-  mkdir "$parent/beach-bench-$$" || return 1
-  CGROUP=$parent/beach-bench-$$
-  if ! { echo "$1" > "$CGROUP/${files[0]}" && (in_cgroup true); }; then
-    remove_cgroup
+  cgroup=$parent/beach-bench-$$-${#CGROUPS[@]}
+  mkdir "$cgroup" || return 1
+  CGROUPS+=("$cgroup")
+  if ! { echo "$1" > "$cgroup/${files[0]}" && (in_cgroup true); }; then
+    remove_cgroups
     return 1
   fi
-  [ ! -e "$CGROUP/${files[1]}" ] || echo 0 > "$CGROUP/${files[1]}"
+  [ ! -e "$cgroup/${files[1]}" ] || echo 0 > "$cgroup/${files[1]}"
   # shellcheck disable=SC2034 # the scripts use it
-  CGROUP_USAGE=$CGROUP/${files[2]}
+  CGROUP_USAGE=$cgroup/${files[2]}
 }
-remove_cgroup() {
-  [ -z "$CGROUP" ] || rmdir "$CGROUP"
-  CGROUP=
+remove_cgroups() {
+  [ ${#CGROUPS[@]} = 0 ] || rmdir "${CGROUPS[@]}"
+  CGROUPS=()
 }
-in_cgroup() { # COMMAND…: replaces this shell with the command, in the cgroup if there is one
-  [ -z "$CGROUP" ] || echo $BASHPID > "$CGROUP/cgroup.procs" || exit 1
+in_cgroup() { # COMMAND…: replaces this shell with the command, in a cgroup if there is one
+  [ ${#CGROUPS[@]} = 0 ] || echo $BASHPID > "${CGROUPS[${MEMBER:-0} % ${#CGROUPS[@]}]}/cgroup.procs" || exit 1
   exec "$@"
 }
-was_out_of_memory() { # whether the kernel has killed a process of the cgroup
-  [ -n "$CGROUP" ] && grep -qs '^oom_kill [1-9]' "$CGROUP"/memory.{events,oom_control}
+was_out_of_memory() { # whether the kernel has killed a process of a cgroup
+  [ ${#CGROUPS[@]} != 0 ] && grep -qs '^oom_kill [1-9]' "${CGROUPS[@]/%//memory.events}" "${CGROUPS[@]/%//memory.oom_control}"
 }

@@ -6,6 +6,7 @@
 . "$(dirname "${BASH_SOURCE[0]}")/script.sh"
 
 LOG_OF=() # by process id, for each process that was launched and not yet reaped
+MEMBER_PIDS=() MEMBER_COMMANDS=() MEMBER_PROBES=() # by number, for the last cluster
 WORK_DIR=
 ETCD_SCHEME=http # of the URLs of etcd's members
 
@@ -98,15 +99,25 @@ start_cluster() { # beachd|etcd SIZE LOG_DIR DATA_DIR COMMAND…: sets ENDPOINTS
   mapfile -t addresses < <(free_ports $((3 * size)) | sed 's/^/127.0.0.1:/')
   local clients=("${addresses[@]:0:size}") peers=("${addresses[@]:size:size}") probes=("${addresses[@]:2*size}")
   [ "$kind" = etcd ] || path=/readyz probe_flag=--http=
+  MEMBER_PIDS=()
   for i in "${!clients[@]}"; do
     member_flags "$kind" $((i + 1)) "${clients[i]}" "${peers[@]}"
     MEMBER_FLAGS+=("$probe_flag${probes[i]}")
     : > "$logs/$kind$((i + 1)).log"
-    launch "$logs/$kind$((i + 1)).log" "${@:5}" --data-dir "$data/$((i + 1))" "${MEMBER_FLAGS[@]}"
+    MEMBER_COMMANDS[i + 1]=$(printf '%q ' "$logs/$kind$((i + 1)).log" "${@:5}" --data-dir "$data/$((i + 1))" "${MEMBER_FLAGS[@]}")
+    MEMBER_PROBES[i + 1]=${probes[i]}$path
+    launch_member $((i + 1))
   done
-  for i in "${!probes[@]}"; do wait_for "node $((i + 1)) of $kind" answers_ok "${probes[i]}" $path; done
+  for i in "${!MEMBER_PIDS[@]}"; do wait_for_member "$i"; done
   ENDPOINTS=$(IFS=,; echo "${clients[*]}")
 }
+launch_member() { # NUMBER: of the last cluster, also after a stop. A COMMAND that is a function finds the number in MEMBER
+  # shellcheck disable=SC2034 # the command may use it
+  local MEMBER=$1
+  eval "launch ${MEMBER_COMMANDS[$1]}"
+  MEMBER_PIDS[$1]=$!
+}
+wait_for_member() { wait_for "node $1" answers_ok "${MEMBER_PROBES[$1]%/*}" "/${MEMBER_PROBES[$1]#*/}"; } # NUMBER
 start_listener() { # LOG COMMAND…: any other server, such as Valkey. A free port replaces `{port}` in the command. Sets ENDPOINTS
   local port command=("${@:2}")
   port=$(free_ports 1)

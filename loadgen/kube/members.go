@@ -1,0 +1,133 @@
+// The members of a cluster that restarts, and the connections that they close.
+//
+// kube.sh owns the processes. It reads "stop NUMBER" or "start NUMBER" from this program's file 3,
+// and replies on the standard input with the member's process id.
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/clientv3"
+	"google.golang.org/grpc"
+)
+
+type member struct {
+	number       int
+	address      string
+	pid          atomic.Value // A string, which is empty while the member restarts.
+	stoppedTimes atomic.Int64
+}
+
+func (m *member) isRestarting() bool { return m.pid.Load() == "" }
+
+type members struct {
+	all         []*member
+	script      *os.File
+	closed      atomic.Int64 // Connections that have ended, but not through a restart.
+	peakHeapKiB atomic.Int64 // Of any one member.
+}
+
+func newMembers() *members {
+	c := &members{script: os.NewFile(3, "the pipe to kube.sh")}
+	for i, process := range strings.Fields(*pid) {
+		m := &member{number: i + 1, address: endpoints()[i]}
+		m.pid.Store(process)
+		c.all = append(c.all, m)
+		go c.sampleMemory(m)
+	}
+	return c
+}
+
+func (c *members) sampleMemory(m *member) {
+	for ; ; time.Sleep(20 * time.Millisecond) {
+		process := m.pid.Load().(string)
+		if process == "" {
+			continue
+		}
+		heap, err := processNumber(process, "status", "RssAnon")
+		if err != nil && m.pid.Load() == process {
+			log.Fatalf("member %d: %v", m.number, err)
+		}
+		raise(&c.peakHeapKiB, int64(heap))
+	}
+}
+
+func (c *members) request(action string, m *member) (process string) {
+	_, err := fmt.Fprintln(c.script, action, m.number)
+	must(err)
+	_, err = fmt.Scanln(&process)
+	must(err)
+	return process
+}
+
+// stop returns when the process has ended.
+func (c *members) stop(m *member) {
+	m.pid.Store("")
+	c.request("stop", m)
+	m.stoppedTimes.Add(1)
+}
+
+// start returns when the member is ready.
+func (c *members) start(m *member) { m.pid.Store(c.request("start", m)) }
+
+// connect returns a client that knows the given members. Until ctx ends, the end of each of its
+// connections counts. It does not matter which side closes the socket first, because a server can
+// also end a connection with GOAWAY, with a TLS alert, or by never finishing the handshake.
+func (c *members) connect(ctx context.Context, known ...*member) *clientv3.Client {
+	config := clientConfig()
+	config.Endpoints = nil
+	byAddress := map[string]*member{}
+	for _, m := range known {
+		config.Endpoints = append(config.Endpoints, m.address)
+		byAddress[m.address] = m
+	}
+
+	dial := func(attempt context.Context, address string) (net.Conn, error) {
+		m := byAddress[address]
+		stoppedTimes := m.stoppedTimes.Load()
+		socket, err := new(net.Dialer).DialContext(attempt, "tcp", address)
+		if err != nil {
+			return nil, err
+		}
+		return &observedConn{Conn: socket, onClose: func() {
+			// A busy client may notice the end of a process only after the restart.
+			if ctx.Err() == nil && !m.isRestarting() && m.stoppedTimes.Load() == stoppedTimes {
+				c.closed.Add(1)
+			}
+		}}, nil
+	}
+	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial)}
+	client, err := clientv3.New(config)
+	must(err)
+	return client
+}
+
+type observedConn struct {
+	net.Conn
+	once    sync.Once
+	onClose func()
+}
+
+func (c *observedConn) Close() error {
+	c.once.Do(c.onClose)
+	return c.Conn.Close()
+}
+
+func (m *member) isLeader() bool {
+	client := connect()
+	defer client.Close()
+	ctx, cancel := limited()
+	defer cancel()
+	status, err := client.Status(ctx, m.address)
+	must(err)
+	return status.Leader == status.Header.MemberId
+}
