@@ -622,12 +622,16 @@ impl Call {
 
     /// Fails if the node is cut off, and the client should repeat this call at another node.
     pub fn deflect(&self, checksum: u32) -> Result<(), Status> {
+        let attempt = self.attempt(checksum);
         let shared = &mut *self.shared();
-        let attempt = Attempt { at: shared.now, method: self.method, checksum, retry: self.retry };
         if shared.availability == Availability::CutOff && shared.deflections.deflects(attempt) {
             return Err(DEFLECTED);
         }
         Ok(())
+    }
+
+    fn attempt(&self, checksum: u32) -> Attempt {
+        Attempt { at: self.now(), method: self.method, checksum, retry: self.retry }
     }
 
     /// Returns the checksum of the call's body, if the call may be deflected. It does so only once.
@@ -643,9 +647,11 @@ impl Call {
         if let Some(checksum) = checksum
             && is_cut_off
         {
-            self.deflect(checksum)?;
-            if matches!(self.retry, Retry::Often { .. }) {
-                Box::pin(deflection::wait_briefly(self)).await?;
+            match self.method {
+                Method::Range => {
+                    Box::pin(deflection::deflect_read(self, self.attempt(checksum))).await?
+                }
+                _ => self.deflect(checksum)?,
             }
         }
         if crate::outage::must_wait(self, &ask) {

@@ -6,9 +6,12 @@
 //! A client that knows no other node repeats the call here, and a second refusal would fail it. So
 //! the repeated call waits for a leader, as it does in etcd.
 //!
-//! Nothing marks a repeated call, so a new read of a popular key looks like one. But etcd's Go client
-//! also repeats a failed read itself, up to 100 times. Its read therefore waits only for
-//! [`READ_WAIT_NS`], and is then refused again.
+//! Nothing marks a repeated call, so a new read of a popular key looks like one. Such a read is
+//! refused again only if that is harmless:
+//!
+//! - The client has another node, because some refused calls have not come back. To make this
+//!   visible, equal reads are refused in bursts, which a steady stream of new reads cannot match.
+//! - The client is etcd's Go client, which repeats a failed read up to 100 times.
 //!
 //! A node that sends its clients away also refuses unfinished calls with `REFUSED_STREAM`.
 //!
@@ -42,6 +45,12 @@ pub enum Availability {
 
 /// A repeated call arrives within this time.
 const REPEAT_NS: u64 = 100_000_000;
+/// The time between two bursts of refusals of equal reads.
+const BURST_NS: u64 = 500_000_000;
+/// A client has another node if this many calls have not come back within [`EVIDENCE_NS`]. A single
+/// one may have been canceled.
+const MOVED_CALLS: usize = 4;
+const EVIDENCE_NS: u64 = 10_000_000_000;
 /// How long a read of etcd's Go client waits if it looks repeated.
 const READ_WAIT_NS: u64 = 300_000_000;
 /// gRPC sends a shorter timeout in microseconds.
@@ -86,14 +95,26 @@ pub(crate) const fn is_deflectable(method: Method) -> bool {
     matches!(method, Range | Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke)
 }
 
-/// Refuses a read that looked repeated, unless the node reaches its majority soon.
-pub(crate) async fn wait_briefly(call: &Call) -> Result<(), Status> {
-    let until = call.now().plus(READ_WAIT_NS);
+/// Fails if the client should repeat this read at another node. It returns as soon as the node
+/// reaches its majority.
+pub(crate) async fn deflect_read(call: &Call, read: Attempt) -> Result<(), Status> {
+    let refuse_at = call.shared().deflections.plan_read(read);
     while call.shared().availability == Availability::CutOff {
-        if call.now() >= until {
-            return Err(DEFLECTED);
+        let now = call.now();
+        let is_due = refuse_at.is_some_and(|at| at <= now);
+        if is_due || call.shared().deflections.has_other_node(now) {
+            let is_known = call.shared().deflections.remember(Attempt { at: now, ..read });
+            return if is_known { Err(DEFLECTED) } else { Ok(()) };
         }
-        call.sleep().await;
+
+        let waited = now.since(read.at);
+        match read.retry {
+            Retry::Often { .. } if refuse_at.is_none() && waited >= READ_WAIT_NS => {
+                return Err(DEFLECTED);
+            }
+            _ if waited >= 2 * BURST_NS => break,
+            _ => call.sleep().await,
+        }
     }
     Ok(())
 }
@@ -123,22 +144,65 @@ impl Attempt {
 
 /// The recent refusals of one connection.
 #[derive(Debug, Default)]
-pub(crate) struct Deflections(VecDeque<Attempt>);
+pub(crate) struct Deflections {
+    /// The refusals of the last [`REPEAT_NS`] after which no equal call has arrived.
+    awaited: VecDeque<Attempt>,
+    /// The refused reads of the last [`BURST_NS`].
+    reads: VecDeque<Attempt>,
+    /// The times of the last [`MOVED_CALLS`] refusals whose calls have not come back.
+    moved: VecDeque<Nanos>,
+}
 
 impl Deflections {
-    /// Returns whether this call is refused.
+    /// Returns whether this call is refused now.
     pub fn deflects(&mut self, attempt: Attempt) -> bool {
-        while self.0.pop_front_if(|refused| attempt.at.since(refused.at) > REPEAT_NS).is_some() {}
+        !self.takes_repetition(attempt) && self.remember(attempt)
+    }
 
-        if let Some(first) = self.0.iter().position(|refused| attempt.may_repeat(refused)) {
-            self.0.remove(first);
+    /// When a read is refused; `None` if it may have been refused before.
+    fn plan_read(&mut self, read: Attempt) -> Option<Nanos> {
+        // A new read may arrive before the repeated one, so all early reads are in doubt.
+        self.takes_repetition(read);
+        match self.reads.iter().rfind(|refused| read.may_repeat(refused)) {
+            Some(last) if read.at.since(last.at) <= REPEAT_NS => None,
+            Some(last) => Some(last.at.plus(BURST_NS)),
+            None => Some(read.at),
+        }
+    }
+
+    fn has_other_node(&mut self, now: Nanos) -> bool {
+        self.expire(now);
+        self.moved.len() == MOVED_CALLS
+    }
+
+    fn takes_repetition(&mut self, attempt: Attempt) -> bool {
+        self.expire(attempt.at);
+        let first = self.awaited.iter().position(|refused| attempt.may_repeat(refused));
+        first.and_then(|at| self.awaited.remove(at)).is_some()
+    }
+
+    /// Records a refusal. Returns false if there is no room, so that the call must wait.
+    fn remember(&mut self, refused: Attempt) -> bool {
+        if self.awaited.len() == MAX_REMEMBERED {
             return false;
         }
-        if self.0.len() == MAX_REMEMBERED {
-            return false;
+        self.awaited.push_back(refused);
+        if refused.method == Method::Range {
+            if self.reads.len() == MAX_REMEMBERED {
+                self.reads.pop_front();
+            }
+            self.reads.push_back(refused);
         }
-        self.0.push_back(attempt);
         true
+    }
+
+    fn expire(&mut self, now: Nanos) {
+        while let Some(moved) = self.awaited.pop_front_if(|it| now.since(it.at) > REPEAT_NS) {
+            self.moved.truncate(MOVED_CALLS - 1);
+            self.moved.push_front(moved.at);
+        }
+        self.moved.retain(|at| now.since(*at) <= EVIDENCE_NS);
+        while self.reads.pop_front_if(|it| now.since(it.at) >= BURST_NS).is_some() {}
     }
 }
 
@@ -146,16 +210,36 @@ impl Deflections {
 mod tests {
     use super::*;
 
+    fn read(at_ms: u64) -> Attempt {
+        let at = Nanos::from_millis(at_ms);
+        Attempt { at, method: Method::Range, checksum: 7, retry: Retry::Once }
+    }
+
     #[test]
     fn equal_read_with_a_later_deadline_is_no_repetition() {
-        let read = |at_ms: u64, timeout_ms: u64| Attempt {
-            at: Nanos::from_millis(at_ms),
-            method: Method::Range,
-            checksum: 7,
+        let timed = |at_ms, timeout_ms| Attempt {
             retry: Retry::Often { timeout_ns: Some(Nanos::from_millis(timeout_ms).0) },
+            ..read(at_ms)
         };
-        let mut deflections = Deflections::default();
-        let reads = [read(0, 1_000), read(10, 1_000), read(12, 998)];
-        assert_eq!(reads.map(|it| deflections.deflects(it)), [true, true, false]);
+        assert!(!timed(10, 1_000).may_repeat(&timed(0, 1_000)));
+        assert!(timed(10, 990).may_repeat(&timed(0, 1_000)));
+    }
+
+    #[test]
+    fn burst_of_equal_reads_shows_whether_the_client_has_another_node() {
+        for has_one_node in [true, false] {
+            let mut deflections = Deflections::default();
+            let mut plans = Vec::new();
+            for ms in (0..=620).step_by(20) {
+                plans.push(deflections.plan_read(read(ms)));
+                let due = plans.iter().filter(|at| **at == Some(read(ms).at)).count();
+                (0..due).for_each(|_| assert!(deflections.remember(read(ms))));
+                if has_one_node {
+                    (0..due).for_each(|_| assert_eq!(deflections.plan_read(read(ms + 1)), None));
+                }
+            }
+            assert_eq!(deflections.has_other_node(read(620).at), !has_one_node);
+            assert!(!deflections.has_other_node(read(620).at.plus(EVIDENCE_NS)));
+        }
     }
 }

@@ -97,7 +97,8 @@ pub(super) fn refused_clients(survey: &Survey) -> Vec<Finding> {
 
 /// The effect of a limit that a crowd can reach, with its level and its remedy.
 fn explain_limit(limit: &str) -> Option<(Level, &'static str, &'static str)> {
-    const MORE_MEMORY: &str = "if this recurs, raise request-memory, and restart the nodes one by one";
+    const MORE_MEMORY: &str =
+        "if this recurs, raise request-memory, and restart the nodes one by one";
     Some(match limit {
         "connections" => (
             Level::Soon,

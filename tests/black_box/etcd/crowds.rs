@@ -79,7 +79,10 @@ fn etcd_list_waits_for_the_memory_of_clients_that_do_not_read() {
 fn etcd_upload_without_memory_is_refused_alone() {
     let (_dir, daemon) = large_node();
     let padding = " ".repeat(6 << 20);
-    let head = format!("POST /v3/kv/put HTTP/1.1\r\nGrpc-Timeout: 100S\r\nContent-Length: {}", padding.len() + 14);
+    let head = format!(
+        "POST /v3/kv/put HTTP/1.1\r\nGrpc-Timeout: 100S\r\nContent-Length: {}",
+        padding.len() + 14
+    );
     let uploads = [(); 6].map(|()| {
         let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
         socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");

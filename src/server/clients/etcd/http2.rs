@@ -225,7 +225,10 @@ impl Head for RequestHead<'_> {
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        match self.headers.iter().find(|(key, _)| *key == name) {
+        // The first `user-agent` may be the authority, which `AuthorityFilter` has renamed.
+        let mut found = self.headers.iter().filter(|(key, _)| *key == name);
+        let found = if name == "user-agent" { found.next_back() } else { found.next() };
+        match found {
             // A value that is not text must not look like a missing header.
             Some((_, value)) => Some(value.to_str().unwrap_or("?")),
             None if name == "host" => Some(self.parts.uri.authority()?.as_str()),
