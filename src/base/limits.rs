@@ -137,13 +137,11 @@ pub const CONNECTION_OUTPUT_SOFT_BYTES: usize = 1 << 20;
 /// its bytes. If there is no space for the largest frame, gets and scans receive `BUSY`, so that a
 /// slow but active reader is not disconnected.
 pub const CONNECTION_OUTPUT_HARD_BYTES: usize = CONNECTION_OUTPUT_SOFT_BYTES + 4 * (16 << 20);
-/// Most bytes of incomplete requests, over all connections. Above it frames are skipped and
-/// answered with `BUSY`, beginning with those that have held the most memory for the longest time.
+/// Most bytes of incomplete requests, over all connections. Above 7/8 of it, large frames are
+/// skipped and answered with `BUSY`, beginning with those that have stalled.
 pub const MAX_INPUT_BYTES: usize = 256 << 20;
-/// Most unsent reply bytes, over all connections. Above it connections are closed, beginning with
-/// the clients that have left the most bytes unread for the longest time. If there is no space for
-/// the largest frame, connections with many bytes that have been unread for long are closed. If
-/// there are none, large results of gets and scans are replaced by `BUSY`.
+/// Most unsent reply bytes, over all connections. Above half of it, large reads wait, and clients
+/// that have stopped reading are disconnected. A result that does not fit is replaced by `BUSY`.
 pub const MAX_OUTPUT_BYTES: usize = 512 << 20;
 /// Most unsent bytes on one connection to a peer. Above it entries and chunks of snapshots are
 /// dropped; Raft tolerates the loss and sends them again. The limit is larger than Raft's window,
