@@ -61,8 +61,12 @@ impl Removals {
         }
     }
 
-    /// Records the removals that were applied, even as part of a snapshot.
+    /// Records the applied changes of the members, even as part of a snapshot.
     pub fn follow_members(&mut self, cx: &mut Context) {
+        if let Some(record) = cx.replica.follow_voters() {
+            note::write_later::<Self, _>(&mut cx.replica, record);
+        }
+
         let Some(applied) = cx.replica.rows().members() else { return };
         if !self.former.follow(cx.replica.id(), applied) {
             return;

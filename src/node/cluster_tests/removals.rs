@@ -342,6 +342,40 @@ fn late_refusal_spares_a_node_that_has_added_members_since() {
     assert_eq!(cluster.node(1).state(), NodeState::Serving);
 }
 
+/// Guarantee: C9
+#[test]
+fn only_voter_remembers_the_last_change_of_voters() {
+    let (mut cluster, _) = Cluster::with_leader(1, tiny);
+    let since = |cluster: &Cluster| cluster.node(1).remarks(NodeId(2)).voters_since;
+    let remove_and_forget = |cluster: &mut Cluster, node| {
+        cluster.admin(1, Admin::Remove(NodeId(node))).unwrap();
+        cluster.crash(node, CrashKind::Process);
+        let removed_at = cluster.node(1).raft().membership_index();
+        outgrow(cluster, 1, removed_at);
+        cluster.crash(1, CrashKind::Process);
+        cluster.restart(1);
+        cluster.elect();
+        removed_at
+    };
+
+    // The record needs the uid, which this cluster gets at its second start.
+    cluster.restart(1);
+    cluster.elect();
+
+    // A learner changes nothing, even after the log has released its entries.
+    let founded_at = since(&cluster).unwrap();
+    cluster.join(2, 0);
+    cluster.admin(1, Admin::AddLearner(learner(cluster.replica(2)))).unwrap();
+    remove_and_forget(&mut cluster, 2);
+    assert_eq!(since(&cluster), Some(founded_at));
+
+    // After a real shrink, the old record would let the removed voter stop this node.
+    grow(&mut cluster, 1, 3, 0);
+    assert_eq!(since(&cluster), None);
+    let removed_at = remove_and_forget(&mut cluster, 3);
+    assert_eq!(since(&cluster), Some(removed_at));
+}
+
 /// A member refuses the present HELLO of this node.
 fn refuse_as_outdated(cluster: &mut Cluster, node: u64) {
     let (now, since) = (cluster.now(), cluster.node(node).remarks(NodeId(2)).alone_since.unwrap());

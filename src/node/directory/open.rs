@@ -453,6 +453,7 @@ impl Node<RaftLog, EngineMachine> {
         let members_at =
             node.router.cx.replica.rows().members().map_or(LogIndex::ZERO, |(at, _)| *at);
         node.router.cx.replica.lifecycle_mut().resume(origin, left, members_at);
+        node.router.cx.replica.resume_voters();
         node.router.cluster.removals.resume(&node.router.cx.replica);
         node.router.cluster.comparison.resume(&mut node.router.cx.replica);
         node.router.cluster.inquiry = Inquiry::open(&node.router.cx.replica)?;

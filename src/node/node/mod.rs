@@ -103,7 +103,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let member = replica.raft().membership().member(to);
         let entry = member.and_then(|member| replica.rows().roster().get(member.replica));
         let name = entry.filter(|it| !it.name.is_empty()).map(|it| handshake::hash_of(&it.name));
-        Remarks { token: None, name, alone_since: replica.alone_since() }
+        let (alone_since, voters_since) = (replica.alone_since(), replica.voters_since());
+        Remarks { name, alone_since, voters_since, ..Remarks::default() }
     }
 
     /// Reports that a member has refused a HELLO as [outdated](handshake::OUTDATED). `alone_since`
@@ -160,8 +161,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         listed.push(replica.id().node);
         listed.sort_unstable();
 
+        // A crash may lower the commit index. However, a leader appends a membership only after
+        // the previous one is committed.
         let raft = replica.raft();
-        let committed = match raft.membership_at(raft.commit()) {
+        let before_newest = LogIndex(raft.membership_index().0.saturating_sub(1));
+        let committed = match raft.membership_at(raft.commit().max(before_newest)) {
             Some((set_at, members)) => (*set_at, members.voters().map(|it| it.node).collect()),
             None => Default::default(),
         };

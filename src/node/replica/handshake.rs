@@ -20,7 +20,8 @@
 //!
 //! Under etcd's flags, the number of a new node is only the hash of its address. A member that has
 //! moved keeps its old number. So while such a node is blank, it takes a claim for any number, and
-//! adopts the number in an invitation.
+//! adopts the number in an invitation. A caller with BeachDB's own flags has no token, so its claim
+//! needs the node's number or name.
 //!
 //! Invariants:
 //! - Nodes of different clusters never get a link, even if both have the same name.
@@ -32,7 +33,7 @@ mod remarks;
 
 pub use expectations::Expectations;
 pub(crate) use expectations::hash_of;
-pub use remarks::Remarks;
+pub use remarks::{Flags, Remarks};
 
 use super::descent::{self, Kinship};
 use crate::{LOG_FEATURES, NodeState, PeerFacts};
@@ -163,7 +164,7 @@ pub struct Verdict {
     pub answer: Result<(), ErrorReply>,
 }
 
-/// The HELLO of a node that expects to reach `wanted`. It adds its token to the `remarks`.
+/// The HELLO of a node that expects to reach `wanted`. It adds its settings to the `remarks`.
 #[must_use]
 pub fn hello(
     me: &Me,
@@ -173,7 +174,8 @@ pub fn hello(
     call: Call,
     remarks: Remarks,
 ) -> PeerHello {
-    let remarks = Remarks { token: me.expectations.token(), ..remarks };
+    let remarks =
+        Remarks { token: me.expectations.token(), flags: Some(me.expectations.flags()), ..remarks };
     PeerHello {
         min_version: PEER_PROTOCOL_VERSION,
         max_version: PEER_PROTOCOL_VERSION,
@@ -233,8 +235,7 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
     let answer = check_call(me, node, hello, call)
         .and_then(|()| check_hello(me, node, hello))
         .and_then(|()| check_history(me, node, hello, remarks));
-    let is_named = me.expectations.is_named(remarks);
-    Verdict { report: report(me, node, hello.wanted, call, is_named), answer }
+    Verdict { report: report(me, node, hello.wanted, call, remarks), answer }
 }
 
 /// Whether the caller contradicts this node's settings. A caller with related data is never
@@ -260,7 +261,7 @@ fn check_expectations(
     let is_free = node.is_blank && me.cluster_uid.is_none();
     let is_foreign = is_foreign(me, node, hello, remarks);
 
-    let is_founding = is_free && expected.is_founder() || hello.list != 0;
+    let is_founding = is_free && expected.flags() == Flags::Founder || hello.list != 0;
     if is_founding && is_foreign {
         let differing = if expected.has_other_token(remarks.token) {
             "the connecting node has another --initial-cluster-token"
@@ -304,11 +305,17 @@ fn check_history(
     remarks: Remarks,
 ) -> Result<(), ErrorReply> {
     let (committed_at, voters) = &node.committed;
-    let Some(since) = remarks.alone_since.filter(|since| since < committed_at) else {
+    let (own, other) = (me.replica.node, hello.replica.node);
+
+    // An image may have changed addresses or learners alone, which explains no other voters.
+    let since = match remarks.voters_since {
+        Some(since) if *voters != [other] => Some(since),
+        _ => remarks.alone_since,
+    };
+    let Some(since) = since.filter(|since| since < committed_at) else {
         return Ok(());
     };
 
-    let (own, other) = (me.replica.node, hello.replica.node);
     let code = if voters.contains(&other) { OUTDATED } else { ErrorCode::WrongCluster };
     let message = format!(
         "node {other} is the only voter since entry {since}, but node {own} has other members since \
@@ -317,10 +324,18 @@ fn check_history(
     refuse(code, message)
 }
 
-fn report(me: &Me, node: &Receiver, wanted: NodeId, call: Call, is_named: bool) -> Option<Report> {
+fn report(
+    me: &Me,
+    node: &Receiver,
+    wanted: NodeId,
+    call: Call,
+    remarks: Remarks,
+) -> Option<Report> {
     let own = me.replica.node;
     let has_members = !node.members.is_empty();
-    let is_meant = wanted == own || node.has_derived_number;
+    let is_named = me.expectations.is_named(remarks);
+    let may_have_moved = is_named || remarks.flags != Some(Flags::Native);
+    let is_meant = wanted == own || node.has_derived_number && may_have_moved;
     let is_established = has_members && !node.is_new;
     let has_other_number = node.has_derived_number && ![NodeId::ZERO, own].contains(&wanted);
     let may_found = node.state == NodeState::Blank;
@@ -332,7 +347,9 @@ fn report(me: &Me, node: &Receiver, wanted: NodeId, call: Call, is_named: bool) 
         Call::UnprovenClaim if is_meant && !is_established => claimed(wanted),
         Call::InvitationWithClaim if may_found => claimed(own),
         // The restored cluster has not added this node yet, so it names no member.
-        Call::InvitationWithClaim if has_members => claimed(NodeId::ZERO),
+        Call::InvitationWithClaim if has_members => {
+            Some(Report::Claimed { member: NodeId::ZERO, is_named: false })
+        }
         Call::Invitation | Call::InvitationWithClaim if has_other_number && !may_found => {
             Some(Report::Offered(wanted))
         }

@@ -52,6 +52,7 @@ use rows::session_shares::SharesProposal;
 use snapshots::log_retention::LogRetention;
 use snapshots::receive::Receiver;
 use snapshots::send::Sender;
+use sole_voter::SoleVoter;
 use step::{Consequences, Step};
 
 pub mod apply;
@@ -70,6 +71,7 @@ pub mod pace;
 pub mod raft;
 pub mod rows;
 pub mod snapshots;
+mod sole_voter;
 pub mod step;
 
 pub(crate) type BoxedParts = Parts<Box<Log>, Box<dyn Machine + Send>>;
@@ -113,6 +115,7 @@ pub(crate) struct Replica {
     pub apply: Applier,
     shares: SharesProposal,
     dating: Dating,
+    sole_voter: SoleVoter,
     pub sender: Sender,
     receiver: Receiver,
     retention: LogRetention,
@@ -170,6 +173,7 @@ impl Replica {
             apply: Applier::new(&mut core, committed, parts.users_changed),
             shares: SharesProposal::default(),
             dating: Dating::default(),
+            sole_voter: SoleVoter::default(),
             sender: Sender::new(core.config.snapshot_rate),
             receiver: Receiver::default(),
             retention: LogRetention::default(),
@@ -177,6 +181,17 @@ impl Replica {
             neighbors: Neighbors::default(),
             core,
         }
+    }
+
+    /// Reads the record of the only voter from the data directory. Blocks.
+    pub fn resume_voters(&mut self) {
+        self.sole_voter = disk::note::read(self).unwrap_or_default();
+    }
+
+    /// Follows the applied membership. Returns the record of the only voter if it has changed.
+    pub fn follow_voters(&mut self) -> Option<SoleVoter> {
+        let (applied, _) = self.core.replicated.members()?;
+        self.sole_voter.follow(&self.core.raft, *applied).then_some(self.sole_voter)
     }
 
     /// See [`Raft::request_address`].
@@ -309,6 +324,7 @@ impl Replica {
             shares: _,
             dating: _,
             neighbors: _,
+            sole_voter: _,
         } = self;
         let timeout = core.config.raft.election_timeout_ns;
         let is_open = core.phase != Phase::Closing;
@@ -900,6 +916,11 @@ impl Replica {
     pub fn alone_since(&self) -> Option<LogIndex> {
         let is_only_voter = self.core.raft.membership().voters().eq([self.id()]);
         (is_only_voter && !beachdb_base::planted!(OldImageFollows)).then(|| self.membership_index())
+    }
+
+    /// The entry that has last changed the voters, if this node is the only one.
+    pub fn voters_since(&self) -> Option<LogIndex> {
+        self.sole_voter.since(&self.core.raft, self.alone_since()?)
     }
 
     /// Whether a read needs no other node, and the state has every acknowledged write.

@@ -679,7 +679,8 @@ impl Peers {
 
         Some(match &introduction.kind {
             ProbeKind::Invitation(call) => {
-                hello(Lane::Raft, introduction.node, *call, Remarks::default())
+                let remarks = self.me.expectations.invitation(*call, &introduction.address);
+                hello(Lane::Raft, introduction.node, *call, remarks)
             }
             ProbeKind::Survey(_) if introduction.is_older => {
                 PeerLink::dialed(now, compat::inquiry(&self.me, introduction.node))

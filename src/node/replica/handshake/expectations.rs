@@ -3,7 +3,7 @@
 //! Addresses are reused, and most clusters have the default name. So neither shows that a caller
 //! belongs to the cluster that the operator has meant.
 
-use super::Remarks;
+use super::{Call, Flags, Remarks};
 use beachdb_base::address::Address;
 use beachdb_base::hash::key_hash;
 
@@ -12,8 +12,10 @@ use beachdb_base::hash::key_hash;
 pub struct Expectations {
     token: Option<u64>,
     name: Option<u64>,
-    is_founder: bool,
+    flags: Flags,
     others: Vec<String>,
+    /// The peer address and the name of each member in etcd's `--initial-cluster`.
+    names: Vec<(String, u64)>,
 }
 
 /// The form in which a token or a name is sent.
@@ -24,6 +26,12 @@ pub(crate) fn hash_of(text: &str) -> u64 {
 /// Whether both values are present, and differ.
 fn differ(one: Option<u64>, other: Option<u64>) -> bool {
     one.is_some() && other.is_some() && one != other
+}
+
+fn is_same_address(one: &str, other: &str) -> bool {
+    let normal = |text: &str| Address::parse(text).map(|it| it.normal()).ok();
+    let one = normal(one);
+    one.is_some() && one == normal(other)
 }
 
 impl Expectations {
@@ -37,7 +45,24 @@ impl Expectations {
     /// `--initial-cluster-state` is `existing`.
     #[must_use]
     pub fn of_etcd(self, name: &str, token: Option<&str>, is_founder: bool) -> Self {
-        Self { token: token.map(hash_of), name: Some(hash_of(name)), is_founder, ..self }
+        let flags = if is_founder { Flags::Founder } else { Flags::Joiner };
+        Self { token: token.map(hash_of), name: Some(hash_of(name)), flags, ..self }
+    }
+
+    /// Adds the name that etcd's `--initial-cluster` gives the member at `address`.
+    pub fn add_name(&mut self, address: &str, name: &str) {
+        self.names.push((address.to_owned(), hash_of(name)));
+    }
+
+    /// The remarks of an invitation to `address`. The list names only the initial voters of a
+    /// restored cluster, because it may be outdated for later members.
+    #[must_use]
+    pub fn invitation(&self, call: Call, address: &str) -> Remarks {
+        if call != Call::InvitationWithClaim {
+            return Remarks::default();
+        }
+        let listed = self.names.iter().find(|(at, _)| is_same_address(at, address));
+        Remarks { name: listed.map(|(_, name)| *name), ..Remarks::default() }
     }
 
     /// The hash of the token.
@@ -58,13 +83,16 @@ impl Expectations {
         differ(self.token, token)
     }
 
-    /// As in etcd, the token of a node that joins has no meaning.
-    pub(super) const fn is_founder(&self) -> bool {
-        self.is_founder
+    pub(super) const fn flags(&self) -> Flags {
+        self.flags
     }
 
     /// Whether the caller means a node of another cluster. Without two tokens, the names decide.
     pub(super) fn is_foreign(&self, remarks: Remarks) -> bool {
+        // A node may join with any token, so its token does not outrank a matching name.
+        if remarks.flags == Some(Flags::Joiner) && self.is_named(remarks) {
+            return false;
+        }
         if self.token.is_some() && remarks.token.is_some() {
             return self.has_other_token(remarks.token);
         }
@@ -77,8 +105,6 @@ impl Expectations {
     }
 
     pub(super) fn lists(&self, address: &str) -> bool {
-        let normal = |text: &str| Address::parse(text).map(|it| it.normal()).ok();
-        let address = normal(address);
-        address.is_some() && self.others.iter().any(|other| normal(other) == address)
+        self.others.iter().any(|other| is_same_address(other, address))
     }
 }

@@ -9,6 +9,20 @@ use std::fmt::Write;
 const TOKEN: &str = "token";
 const NAME: &str = "name";
 const ALONE: &str = "alone";
+const VOTERS: &str = "voters";
+const FLAGS: &str = "flags";
+
+/// The kind of flags that a node was started with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Flags {
+    /// BeachDB's own, which have neither a name nor a token.
+    #[default]
+    Native = 0,
+    /// etcd's, with `--initial-cluster-state new`.
+    Founder = 1,
+    /// etcd's, with `--initial-cluster-state existing`. No cluster has checked its token.
+    Joiner = 2,
+}
 
 /// An older version sends none of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -19,13 +33,23 @@ pub struct Remarks {
     pub name: Option<u64>,
     /// The sender is the only voter in its newest membership, which this entry has set.
     pub alone_since: Option<LogIndex>,
+    /// The entry that has made it the only voter.
+    pub voters_since: Option<LogIndex>,
+    /// How the sender was started.
+    pub flags: Option<Flags>,
 }
 
 impl Remarks {
     /// Appends the words to the name of the software.
     pub(super) fn after(self, mut software: String) -> String {
-        let alone_since = self.alone_since.map(|index| index.0);
-        for (key, value) in [(TOKEN, self.token), (NAME, self.name), (ALONE, alone_since)] {
+        let words = [
+            (TOKEN, self.token),
+            (NAME, self.name),
+            (ALONE, self.alone_since.map(|index| index.0)),
+            (VOTERS, self.voters_since.map(|index| index.0)),
+            (FLAGS, self.flags.map(|flags| flags as u64)),
+        ];
+        for (key, value) in words {
             if let Some(value) = value {
                 write!(software, " {key}={value:x}").expect("writing to a string");
             }
@@ -41,6 +65,13 @@ impl Remarks {
             let (_, value) = words.find(|(found, _)| *found == key)?;
             u64::from_str_radix(value, 16).ok()
         };
-        Self { token: find(TOKEN), name: find(NAME), alone_since: find(ALONE).map(LogIndex) }
+        let kinds = [Flags::Native, Flags::Founder, Flags::Joiner];
+        Self {
+            token: find(TOKEN),
+            name: find(NAME),
+            alone_since: find(ALONE).map(LogIndex),
+            voters_since: find(VOTERS).map(LogIndex),
+            flags: kinds.into_iter().find(|kind| find(FLAGS) == Some(*kind as u64)),
+        }
     }
 }

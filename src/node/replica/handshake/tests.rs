@@ -54,7 +54,15 @@ fn receiver(kind: Kind, has_derived_number: bool) -> (Me, Receiver) {
 }
 
 fn call(from: ClusterUid, wanted: u64, call: Call) -> PeerHello {
-    hello(&me(2, from), (from.is_none(), 0), Lane::Raft, NodeId(wanted), call, Remarks::default())
+    let expectations = Expectations::default().of_etcd("second", None, true);
+    hello(
+        &Me { expectations, ..me(2, from) },
+        (from.is_none(), 0),
+        Lane::Raft,
+        NodeId(wanted),
+        call,
+        Remarks::default(),
+    )
 }
 
 fn refusal(verdict: Verdict) -> Option<ErrorCode> {
@@ -153,7 +161,7 @@ fn foreign_claims_have_no_effect() {
     ];
     for (own, token, name, counts) in rows {
         let remarks =
-            Remarks { token: token.map(hash_of), name: name.map(hash_of), alone_since: None };
+            Remarks { token: token.map(hash_of), name: name.map(hash_of), ..Remarks::default() };
         for kind in [Founding, NewlyFounded, Serving] {
             let (mut me, node) = receiver(kind, true);
             me.expectations = Expectations::default().of_etcd("first", own, true);
@@ -161,6 +169,51 @@ fn foreign_claims_have_no_effect() {
             assert_eq!(verdict.report.is_some(), counts, "{kind:?}, {own:?}, {token:?}, {name:?}");
             assert_eq!(verdict.answer.is_ok(), counts && kind == Founding);
         }
+    }
+}
+
+/// Guarantee: N12, N17
+#[test]
+fn claim_for_another_number_depends_on_the_callers_flags() {
+    // The caller's flags and token, the name in its claim, and whether the claim counts.
+    let rows = [
+        (Some(Flags::Joiner), Some("theirs"), Some("first"), true),
+        (Some(Flags::Joiner), Some("theirs"), Some("other"), false),
+        (Some(Flags::Joiner), Some("theirs"), None, false),
+        (Some(Flags::Joiner), Some("ours"), Some("renamed"), true),
+        (Some(Flags::Founder), Some("theirs"), Some("first"), false),
+        (Some(Flags::Native), None, None, false),
+        (Some(Flags::Native), None, Some("first"), true),
+        (None, None, None, true),
+    ];
+    for (flags, token, name, counts) in rows {
+        let (mut me, node) = receiver(Founding, true);
+        me.expectations = Expectations::default().of_etcd("first", Some("ours"), true);
+        let remarks = Remarks {
+            flags,
+            token: token.map(hash_of),
+            name: name.map(hash_of),
+            ..Remarks::default()
+        };
+        let verdict = judge(&me, &node, &with_remarks(call(THEIRS, 3, Call::Claim), remarks));
+        assert_eq!(verdict.report.is_some(), counts, "{flags:?}, {token:?}, {name:?}");
+    }
+}
+
+/// A named claim would also stop a cluster that is no longer new.
+///
+/// Guarantee: N12, N17
+#[test]
+fn name_in_an_invitation_only_spares_other_nodes() {
+    let (mut me, node) = receiver(Serving, true);
+    me.expectations = Expectations::default().of_etcd("first", None, true);
+    let unnamed = Report::Claimed { member: NodeId::ZERO, is_named: false };
+    for (name, expected) in [("first", Some(unnamed)), ("other", None)] {
+        let mut inviter = Expectations::default();
+        inviter.add_name("N1:1", name);
+        let remarks = inviter.invitation(Call::InvitationWithClaim, "n1:1");
+        let hello = with_remarks(call(THEIRS, 0, Call::InvitationWithClaim), remarks);
+        assert_eq!(judge(&me, &node, &hello).report, expected);
     }
 }
 
@@ -228,17 +281,24 @@ fn restore_of_an_etcd_snapshot_does_not_outweigh_a_token() {
 /// Guarantee: C9
 #[test]
 fn only_voter_of_an_old_image_is_refused() {
-    // The entry since which node 2 is alone, the committed voters at entry 9, and the refusal.
+    // The last changes of node 2's voters and members, the voters at entry 9, and the refusal.
     let rows = [
-        (9, vec![2], None),
-        (10, vec![1, 2], None),
-        (8, vec![1, 2], Some(OUTDATED)),
-        (8, vec![1], Some(ErrorCode::WrongCluster)),
+        (9, 9, vec![2], None),
+        (0, 9, vec![2], None),
+        (0, 8, vec![2], Some(OUTDATED)),
+        (0, 12, vec![1, 2], Some(OUTDATED)),
+        (10, 12, vec![1, 2], None),
+        (8, 8, vec![1, 2], Some(OUTDATED)),
+        (8, 12, vec![1], Some(ErrorCode::WrongCluster)),
     ];
-    for (since, voters, expected) in rows {
+    for (changed, since, voters, expected) in rows {
         let (me, mut node) = receiver(Serving, false);
         node.committed = (LogIndex(9), voters.into_iter().map(NodeId).collect());
-        let remarks = Remarks { alone_since: Some(LogIndex(since)), ..Remarks::default() };
+        let remarks = Remarks {
+            alone_since: Some(LogIndex(since)),
+            voters_since: Some(LogIndex(changed)),
+            ..Remarks::default()
+        };
         let hello = with_remarks(call(OURS, 1, Call::Plain), remarks);
         assert_eq!(refusal(judge(&me, &node, &hello)), expected, "{since}");
     }

@@ -80,8 +80,14 @@ impl MemberSettings {
         let has_joined = identity.is_some_and(|identity| identity.joining);
         let may_found = listed.is_ok() && !asks_to_join && !has_joined;
         let others = list.iter().flatten().filter(|it| it.name != *name && it.address != address);
-        let expectations = Expectations::listing(others.map(|it| it.address.clone()).collect())
+        let mut expectations = Expectations::listing(others.map(|it| it.address.clone()).collect())
             .of_etcd(&flags.name, flags.token.as_deref(), !flags.is_existing);
+
+        // The others compare these names with their `--name`, which may differ from etcdutl's.
+        for entry in flags.list.iter().flat_map(|text| flags.parse_list(text)).flatten() {
+            expectations.add_name(&entry.address, &entry.name);
+        }
+
         let list = match (list, Entry::new(name, &address)) {
             (Ok(list), Ok(own))
                 if may_found || keeps_address || identity.is_some() && list.len() > 1 =>
