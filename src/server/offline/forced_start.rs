@@ -7,6 +7,7 @@
 //! The file `FORCED` records that the flag has acted. Only a start without the flag removes it, so
 //! a flag that stays in a unit does not split the cluster after it has grown again.
 
+use super::health;
 use super::restore::warn_of_recovery_jump;
 use crate::settings::config::{Config, Formation, settings};
 use crate::settings::start_plan::SeedState;
@@ -21,6 +22,7 @@ use beachdb_proto::internal::{Survey, SurveyReply};
 use beachdb_tls::{CertificateFault, ClientTls, SessionError};
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io::Read;
 use std::path::Path;
 
 const MARK: &str = "FORCED";
@@ -117,9 +119,14 @@ fn ask(
     for (address, &is_voter) in &members {
         let objection = match survey(address, tls, &question) {
             Err(SurveyError::Unreachable(_)) => continue,
-            Err(SurveyError::NoReply(error)) if is_untrusted(&error) || is_garbled(&error) => {
-                // One untrusted certificate suggests a reused address. A majority suggests that
-                // this node has the wrong CA.
+            // The data of a waiting import may come from that etcd.
+            Err(SurveyError::NoReply(_)) if plan.is_some() && is_etcd(address) => {
+                log::warn!("start: ignored an etcd at an old address at={address}");
+                continue;
+            }
+            Err(error) if is_untrusted(&error) || is_garbled(&error) => {
+                // One node with other TLS settings suggests a reused address. A majority suggests
+                // that the settings of this node are wrong.
                 untrusted += usize::from(is_voter && is_untrusted(&error));
                 if 2 * untrusted <= known_voters {
                     let error = error.to_string();
@@ -128,7 +135,9 @@ fn ask(
                     );
                     continue;
                 }
-                format!("may belong to a running majority that has another CA ({error})")
+                format!(
+                    "may belong to a running majority that has another CA, or requires TLS ({error})"
+                )
             }
             Err(error) => format!("runs, and may be forcing too ({error})"),
             Ok(reply) if is_unrelated(&reply, old, config) => continue,
@@ -153,14 +162,27 @@ fn ask(
     Ok(())
 }
 
+/// Whether etcd has this peer port. It ignores a survey, because it waits for a line of HTTP.
+fn is_etcd(address: &str) -> bool {
+    let Ok(socket) = health::get(address, "/version") else { return false };
+    let mut page = String::new();
+    socket.take(4 << 10).read_to_string(&mut page).is_ok() && page.contains("\"etcdserver\"")
+}
+
 /// Whether the answer is in another protocol. A member that is forcing too is silent instead.
-fn is_garbled(error: &std::io::Error) -> bool {
+fn is_garbled(error: &SurveyError) -> bool {
+    let SurveyError::NoReply(error) = error else { return false };
     error.get_ref().is_some_and(|cause| cause.is::<FrameError>())
 }
 
-/// Whether the answer has a certificate from an unknown authority. A member that dislikes this
-/// node's certificate sends an alert instead.
-fn is_untrusted(error: &std::io::Error) -> bool {
+/// Whether the answer has a certificate from an unknown authority, or demands TLS from a node
+/// without it. A member that dislikes this node's certificate sends an alert instead.
+fn is_untrusted(error: &SurveyError) -> bool {
+    let error = match error {
+        SurveyError::NoReply(error) => error,
+        SurveyError::Refused(why) => return why.starts_with("this node requires TLS"),
+        SurveyError::Unreachable(_) => return false,
+    };
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<SessionError>());
     cause.is_some_and(|it| it.fault == Some(CertificateFault::Untrusted))
 }

@@ -66,6 +66,13 @@ pub fn run(args: &HealthArgs) -> Result<(), HealthError> {
 
 /// The beginning of the answer, up to the status.
 fn ask(http: &str) -> io::Result<Vec<u8>> {
+    let mut answer = vec![0; b"HTTP/1.1 200".len()];
+    get(http, "/healthz")?.read_exact(&mut answer)?;
+    Ok(answer)
+}
+
+/// Requests a page, and returns the socket on which the answer arrives.
+pub(super) fn get(http: &str, path: &str) -> io::Result<TcpStream> {
     let mut last =
         io::Error::new(io::ErrorKind::NotFound, "the name does not resolve to an address");
     let Address { host, port, .. } =
@@ -79,10 +86,9 @@ fn ask(http: &str) -> io::Result<Vec<u8>> {
             }
         };
         socket.set_read_timeout(Some(PATIENCE))?;
-        socket.write_all(format!("GET /healthz HTTP/1.1\r\nHost: {http}\r\n\r\n").as_bytes())?;
-        let mut answer = vec![0; b"HTTP/1.1 200".len()];
-        socket.read_exact(&mut answer)?;
-        return Ok(answer);
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n");
+        socket.write_all(request.as_bytes())?;
+        return Ok(socket);
     }
     Err(last)
 }
