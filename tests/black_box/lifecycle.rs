@@ -2,6 +2,7 @@
 //! exactly as it is printed.
 
 mod founding;
+mod identity;
 mod init;
 mod members;
 mod restores;
