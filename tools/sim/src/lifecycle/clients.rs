@@ -8,6 +8,7 @@ use super::timeline::Reply;
 use super::wire::{Arrival, Dialer, FrameConnection, GrpcConnection};
 use super::world::{Machine, SharedWitness};
 use crate::hooks::{Verdict, Violation};
+use crate::shape::pick;
 use beachdb_base::{LogIndex, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_proto::{ErrorCode, Response};
@@ -54,6 +55,8 @@ struct Client {
     witness: SharedWitness,
     random: SimRandom,
     memory: Memory,
+    /// The slots at which the operator waits for its write. It is usually empty.
+    awaited_at: Vec<usize>,
     link: Option<Link>,
     waiting: Option<Waiting>,
     /// When it gives up its call, or begins the next one.
@@ -74,6 +77,7 @@ impl LastingClients {
             witness: Rc::clone(witness),
             random: random.fork(),
             memory: Memory::default(),
+            awaited_at: Vec::new(),
             link: None,
             waiting: None,
             acts_at: Nanos::ZERO,
@@ -90,6 +94,12 @@ impl LastingClients {
     /// The calls that have succeeded.
     pub fn acknowledged(&self) -> u64 {
         self.clients.iter().map(|client| client.acknowledged).sum()
+    }
+
+    /// Once the faults have stopped, one native client only writes in a session at these slots.
+    /// Random calls might never do so. An empty list releases the client.
+    pub fn direct_to(&mut self, slots: &[usize]) {
+        self.clients[0].awaited_at = slots.to_vec();
     }
 
     /// Lets the clients act whose time has come.
@@ -143,15 +153,26 @@ impl Client {
     }
 
     fn call(&mut self, dialer: &Dialer, machines: &[Machine], is_calm: bool) -> Verdict {
+        let is_directed = is_calm && !self.awaited_at.is_empty();
+        self.link.take_if(|link| is_directed && !self.awaited_at.contains(&link.slot));
         if self.link.is_none() {
-            self.link = Some(self.connect(dialer, machines, is_calm));
+            let slot = if is_directed {
+                pick(&mut self.random, &self.awaited_at)
+            } else {
+                self.random.below(machines.len() as u64) as usize
+            };
+            self.link = Some(self.connect(dialer, machines, slot, is_calm));
         }
 
         let deadline_ms = 100 + self.random.below(3_900);
         let sent_at = self.witness.borrow().fastest_now;
         self.waiting = Some(match &mut self.link.as_mut().expect("it has connected").connection {
             Connection::Frames(connection) => {
-                let call = self.memory.next_call(&mut self.random, is_calm);
+                let call = if is_directed {
+                    self.memory.next_session_call(&mut self.random)
+                } else {
+                    self.memory.next_call(&mut self.random)
+                };
                 let id = self.witness.borrow_mut().judge.sent(call, sent_at);
                 call.queue(connection, id, deadline_ms as u32);
                 Waiting { call, id, sent_at }
@@ -170,8 +191,7 @@ impl Client {
         self.poll()
     }
 
-    fn connect(&mut self, dialer: &Dialer, machines: &[Machine], is_calm: bool) -> Link {
-        let slot = self.random.below(machines.len() as u64) as usize;
+    fn connect(&self, dialer: &Dialer, machines: &[Machine], slot: usize, is_calm: bool) -> Link {
         let to = machines[slot].flags.client_socket();
         let connection = if self.number < NATIVE_CLIENTS {
             Connection::Frames(FrameConnection::new(dialer.dial(to).registered(self.number)).into())

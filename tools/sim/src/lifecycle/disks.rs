@@ -8,8 +8,8 @@ use super::{broken, members, restores};
 use crate::hooks::Verdict;
 use crate::rot::cut_newest_segment;
 use crate::slot::repair;
-use beachdb_base::ReplicaId;
 use beachdb_base::batch::{BatchRef, WriteBatch};
+use beachdb_base::{Nanos, ReplicaId};
 use beachdb_env::Random;
 use beachdb_env::sim::{CrashKind, SimDisk};
 use beachdb_node::NodeState;
@@ -21,7 +21,8 @@ pub const ROLLED_BACK_ALONE: &str = "operator: started an image from before the 
 pub const CUT: &str = "operator: replaced a member with a cut log";
 pub const CUT_ALONE: &str = "operator: recovered the only member after its log was cut";
 pub const DIVERGED: &str = "old image acknowledged a write alone";
-pub const MARKS: [&str; 5] = [DIVERGED, CUT, CUT_ALONE, ROLLED_BACK, ROLLED_BACK_ALONE];
+pub const MOVED: &str = "old image called its former learner from a new address";
+pub const MARKS: [&str; 6] = [MOVED, DIVERGED, CUT, CUT_ALONE, ROLLED_BACK, ROLLED_BACK_ALONE];
 
 /// How long an old image runs at most before the operator replaces it.
 const LONGEST_RUN_MS: u64 = 8_000;
@@ -30,8 +31,10 @@ const LONGEST_RUN_MS: u64 = 8_000;
 pub struct Image {
     disk: SimDisk,
     replica: ReplicaId,
-    /// The cluster had no other member then.
+    /// The cluster had no other voter then.
     is_alone: bool,
+    /// The learner of that only voter, and its address.
+    learner: Option<(ReplicaId, String)>,
 }
 
 /// Copies the disk of each member that has no image yet.
@@ -41,9 +44,28 @@ pub fn take_images(site: &mut Site) {
         if site.images.get(&slot).is_none_or(|image| image.replica != replica) {
             let seed = site.random.next_u64();
             let disk = site.machine(slot).disk.fork(seed);
-            site.images.insert(slot, Image { disk, replica, is_alone: site.members.len() == 1 });
+            site.images.insert(
+                slot,
+                Image { disk, replica, is_alone: site.members.len() == 1, learner: None },
+            );
         }
     }
+}
+
+/// Sometimes replaces the image of the only voter while the node in `added` is its learner.
+pub fn take_image_with_learner(site: &mut Site, added: usize) {
+    let [slot, _] = site.members[..] else { return };
+    let Some(member) = members::committed_member(site, added) else { return };
+    let Some(node) = site.node(slot) else { return };
+    let replica = node.replica();
+    if !node.raft().membership().voters().eq([replica]) || site.random.chance(1, 3) {
+        return;
+    }
+
+    let seed = site.random.next_u64();
+    let disk = site.machine(slot).disk.fork(seed);
+    let learner = Some((member.replica, site.address(added)));
+    site.images.insert(slot, Image { disk, replica, is_alone: true, learner });
 }
 
 /// Waits until the other members have all entries that a stopped one may have helped to commit.
@@ -71,7 +93,8 @@ pub fn roll_back(site: &mut Site) -> Verdict {
     site.stop(slot);
     await_others(site, slot)?;
 
-    let Image { disk, replica, is_alone } = site.images.remove(&slot).expect("it was found");
+    let Image { disk, replica, is_alone, learner } =
+        site.images.remove(&slot).expect("it was found");
     repair(&disk);
     disk.crash(CrashKind::PowerLoss);
     site.world.note(format_args!("=== n{} gets an old image of its disk", slot + 1));
@@ -81,6 +104,16 @@ pub fn roll_back(site: &mut Site) -> Verdict {
         site.judge().forks.insert(replica.node);
     }
     site.marks.add(if is_alone { ROLLED_BACK_ALONE } else { ROLLED_BACK }, 1);
+
+    // No member dials a new address, so the image must be able to reach its former learner.
+    let flags = site.machine(slot).flags.clone();
+    let place = |slot: &usize| Some((site.machine(*slot).replica()?, site.address(*slot)));
+    if learner.is_some_and(|learner| site.members.iter().filter_map(place).any(|it| it == learner))
+    {
+        outgrow_members(site, slot)?;
+        site.world.machines[slot].flags.change_address();
+        site.marks.add(MOVED, 1);
+    }
     if is_alone {
         write_alone(site, slot)?;
         site.wait("old-image-stops", |site| site.state(slot) == Some(NodeState::Conflict))?;
@@ -91,8 +124,25 @@ pub fn roll_back(site: &mut Site) -> Verdict {
     site.await_write()?;
 
     site.rejoin(slot)?;
+    site.world.machines[slot].flags = flags;
     site.start_again(slot)?;
     members::replace(site, slot)
+}
+
+/// The image writes alone for a while, so that its next membership may have the highest index.
+fn outgrow_members(site: &mut Site, slot: usize) -> Verdict {
+    let newest = site.leader().map(|(_, leader)| leader.raft().membership_index());
+    let ms = LONGEST_RUN_MS / 4;
+    let end = site.world.now().plus(Nanos::from_millis(ms).0);
+    site.world.cut_off(slot, ms);
+    site.start_again(slot)?;
+
+    while site.world.now() < end && site.node(slot).map(|node| node.applied()) < newest {
+        write(site, slot)?;
+        site.pause(1)?;
+    }
+    site.stop(slot);
+    Ok(())
 }
 
 /// A local client may write before the other members reach the only voter of an old image.
@@ -101,7 +151,10 @@ fn write_alone(site: &mut Site, slot: usize) -> Verdict {
     site.world.cut_off(slot, ms);
     site.start_again(slot)?;
     site.pause_up_to(1 + ms)?;
+    write(site, slot)
+}
 
+fn write(site: &mut Site, slot: usize) -> Verdict {
     let mut batch = WriteBatch::new();
     batch.put(b"alone", &0_u64.to_be_bytes()).expect("within the limits");
     let batch = BatchRef::of_valid(batch.as_bytes());

@@ -208,6 +208,7 @@ pub fn add(site: &mut Site, slot: usize) -> Verdict {
     site.members.push(slot);
     site.marks.add(PLANNED, 1);
     site.repeat("member-is-added", |site| {
+        super::disks::take_image_with_learner(site, slot);
         match committed_member(site, slot) {
             Some(Member { role: MemberRole::Voter, .. }) => return Ok(Some(())),
             Some(Member { replica, .. }) if as_learner => {
@@ -232,6 +233,7 @@ fn has_outdated_list(site: &Site, slot: usize) -> bool {
 fn add_with_beachctl(site: &mut Site, slot: usize, node: NodeId) -> Verdict {
     site.members.push(slot);
     site.repeat("member-is-added", |site| {
+        super::disks::take_image_with_learner(site, slot);
         match committed_member(site, slot) {
             Some(Member { role: MemberRole::Voter, .. }) => return Ok(Some(())),
             Some(_) => site.command(AdminRequest::Promote(node))?,

@@ -22,15 +22,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    pub fn next_call(&mut self, random: &mut SimRandom, is_calm: bool) -> Call {
+    pub fn next_call(&mut self, random: &mut SimRandom) -> Call {
         let (key, value) = (pick(random, &KEYS), random.next_u64());
-
-        // The operator waits for a write in a session. A client that replaces its session must not
-        // leave the cluster before this write.
-        if is_calm && (self.session.is_none() || self.sequence == 0) {
-            return self.session_call(key, value);
-        }
-
         match random.below(16) {
             0..=2 => self.session_call(key, value),
             3..=5 => self.lease_call(random),
@@ -39,6 +32,11 @@ impl Memory {
             9..=12 => Call::StaleGet(key),
             _ => Call::Get(key),
         }
+    }
+
+    /// The next step towards a write in a session.
+    pub fn next_session_call(&mut self, random: &mut SimRandom) -> Call {
+        self.session_call(pick(random, &KEYS), random.next_u64())
     }
 
     /// The next call of a client that uses etcd's API.

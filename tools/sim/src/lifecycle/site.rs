@@ -259,7 +259,10 @@ impl Site {
     pub fn await_write(&mut self) -> Verdict {
         let writes = |site: &Self| site.judge().session_writes(site.cluster);
         let before = writes(self);
-        self.wait("cluster-serves", |site| writes(site) > before)
+        self.world.clients.direct_to(&self.members);
+        self.wait("cluster-serves", |site| writes(site) > before)?;
+        self.world.clients.direct_to(&[]);
+        Ok(())
     }
 
     /// Waits until all members serve, and know each other as voters.

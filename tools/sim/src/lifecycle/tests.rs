@@ -227,3 +227,17 @@ fn claim_after_a_slow_lookup_has_the_name() {
 fn lease_clock_of_the_older_numbering_is_no_expiry() {
     check_seed(40_336);
 }
+
+/// No roaming client has tried a write in a session at the recovered node.
+#[test]
+fn client_writes_where_the_operator_waits() {
+    let options = RunOptions { seed: 54_227, nodes: 5, minutes: 0.25, begin: Begin::Operator };
+    assert_eq!(run(&options, None, false, None).violation, None);
+}
+
+/// Guarantee: C9
+#[test]
+fn old_disk_image_at_a_new_address_stops_nobody() {
+    let alone = Task::Found { tools: Tools::Native, voters: 1, one_dies: false };
+    check(&[alone, Task::Grow, Task::Grow, Task::RollBack], &[disks::MOVED]);
+}

@@ -134,9 +134,10 @@ impl Flags {
         self.name_of(self.home)
     }
 
-    /// Clusters with tokens need no names of their own.
+    /// Founders with tokens need no names of their own. Only the operator's cluster has joiners.
     fn name_of(&self, slot: usize) -> String {
-        let owner = if self.deployment.has_tokens { Owner::Production } else { self.owner };
+        let shares_names = self.deployment.has_tokens && self.owner == Owner::Retired;
+        let owner = if shares_names { Owner::Staging } else { self.owner };
         format!("{owner:?}-{}", slot + 1)
     }
 

@@ -77,7 +77,7 @@ pub struct World {
     /// See [`WorldView::fastest_clock`](crate::hooks::WorldView::fastest_clock).
     fastest: LocalClock,
     tcp: SharedTcp,
-    clients: LastingClients,
+    pub clients: LastingClients,
     events: BTreeMap<(Nanos, u64), What>,
     last_event: u64,
     plan: Vec<TimedFault>,
