@@ -22,7 +22,7 @@ use beachdb_proto::internal::{Survey, SurveyReply};
 use beachdb_tls::{CertificateFault, ClientTls, SessionError};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 const MARK: &str = "FORCED";
@@ -165,8 +165,10 @@ fn ask(
 /// Whether etcd has this peer port. It ignores a survey, because it waits for a line of HTTP.
 fn is_etcd(address: &str) -> bool {
     let Ok(socket) = health::get(address, "/version") else { return false };
-    let mut page = String::new();
-    socket.take(4 << 10).read_to_string(&mut page).is_ok() && page.contains("\"etcdserver\"")
+
+    // etcd may keep the connection open, so the search ends at the first key of its JSON.
+    let parts = BufReader::new(socket.take(4 << 10)).split(b'"');
+    parts.map_while(Result::ok).any(|part| part == b"etcdserver")
 }
 
 /// Whether the answer is in another protocol. A member that is forcing too is silent instead.

@@ -86,7 +86,7 @@ pub(super) fn get(http: &str, path: &str) -> io::Result<TcpStream> {
             }
         };
         socket.set_read_timeout(Some(PATIENCE))?;
-        let request = format!("GET {path} HTTP/1.1\r\nHost: {http}\r\nConnection: close\r\n\r\n");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: {http}\r\n\r\n");
         socket.write_all(request.as_bytes())?;
         return Ok(socket);
     }
