@@ -3,6 +3,8 @@
 //! The operator reads the node's gauges as a monitoring system does. etcd's flags cannot lower the
 //! limits, so a crowd that would reach a limit does not meet such a node.
 
+mod reading;
+
 use super::calls::Call;
 use super::site::Site;
 use super::wire::{Arrival, FrameConnection};
@@ -21,7 +23,7 @@ pub const PIPELINED: &str = "crowd: all pipelined requests were answered";
 pub const DRAINED: &str = "crowd: all writers learned their outcomes in a drain";
 pub const DEAF: &str = "crowd: unread replies filled their memory";
 pub const STALLING: &str = "crowd: incomplete requests filled their memory";
-pub const MARKS: [&str; 5] = [SILENT, PIPELINED, DRAINED, DEAF, STALLING];
+pub const MARKS: [&str; 6] = [SILENT, PIPELINED, DRAINED, DEAF, STALLING, reading::SERVED];
 
 const LARGE_KEY: &[u8] = b"large";
 const LARGE_BYTES: usize = 32 << 10;
@@ -40,6 +42,7 @@ pub fn meet(site: &mut Site, crowd: Crowd) -> Verdict {
         Crowd::Pipelining => pipeline(site, slot),
         Crowd::Deaf => ignore_replies(site, slot),
         Crowd::Stalling => stall_requests(site, slot),
+        Crowd::Reading => reading::meet(site, slot),
     }
 }
 
@@ -57,22 +60,22 @@ fn send_for(site: &mut Site, crowd: &mut [FrameConnection], ms: u64) -> Verdict 
     Ok(())
 }
 
-/// Checks a gauge against its limit. Returns whether it has reached half of the limit.
+/// Checks a gauge against its limit. Returns whether it has reached the share at which work waits.
 fn check_gauge(site: &mut Site, slot: usize, name: &str, limit: usize) -> Verdict<bool> {
     let value = site.gauge(slot, name)?.unwrap_or(0);
     if value > limit {
         broken("limits-hold", format!("n{} has {name} {value}, above {limit}", slot + 1))?;
     }
-    Ok(value >= limit / 2)
+    Ok(value >= limit / 16 * 7)
 }
 
 /// Writes the value that the crowd reads, and waits until the node has it.
-fn put_large_value(site: &mut Site, slot: usize) -> Verdict {
+fn put_large_value(site: &mut Site, slot: usize, key: &[u8]) -> Verdict {
     site.repeat("cluster-serves", |site| {
         let mut value = site.random.next_u64().to_be_bytes().to_vec();
         value.resize(LARGE_BYTES, 0);
         let mut batch = WriteBatch::new();
-        batch.put(LARGE_KEY, &value).expect("within the limits");
+        batch.put(key, &value).expect("within the limits");
 
         let batch = BatchRef::of_valid(batch.as_bytes());
         let reply = site.ask(slot, &Request::Write { opcode: Opcode::Write, batch })?;
@@ -161,7 +164,7 @@ fn connect_and_ping(site: &mut Site, slot: usize, count: usize) -> Verdict<Vec<F
 
 /// First the requests exceed a small read. Then the replies exceed the buffers of a socket.
 fn pipeline(site: &mut Site, slot: usize) -> Verdict {
-    put_large_value(site, slot)?;
+    put_large_value(site, slot, LARGE_KEY)?;
     let life = site.machine(slot).life;
     let mut crowd = connect_and_ping(site, slot, 6)?;
 
@@ -219,24 +222,38 @@ fn write_during_drain(site: &mut Site, slot: usize) -> Verdict {
     Ok(())
 }
 
-fn ignore_replies(site: &mut Site, slot: usize) -> Verdict {
-    put_large_value(site, slot)?;
-    let limit = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES).output_bytes;
+/// Requests a reply of [`MAX_VALUE_BYTES`].
+fn queue_large_read(connection: &mut FrameConnection, deadline_ms: u32) {
     let keys = KeyList::of([LARGE_KEY; MAX_VALUE_BYTES / LARGE_BYTES]).expect("the key is valid");
+    let request = Request::StaleMultiGet(keys.as_request(SequenceNumber::ZERO));
+    connection.queue(1, &request, deadline_ms);
+}
 
+fn check_unsent(site: &mut Site, slot: usize) -> Verdict<bool> {
+    let limit = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES).output_bytes;
+    check_gauge(site, slot, "beachd_output_unsent_bytes", limit)
+}
+
+/// Waits until the node serves a read that needs memory.
+fn await_large_read(site: &mut Site, slot: usize) -> Verdict {
+    let request = Request::StaleGet { key: LARGE_KEY, snapshot: SequenceNumber::ZERO };
+    site.repeat_every(200, "large-reads-return", |site| {
+        Ok(matches!(site.ask(slot, &request)?, Some(Response::Stale { .. })).then_some(()))
+    })
+}
+
+fn ignore_replies(site: &mut Site, slot: usize) -> Verdict {
+    put_large_value(site, slot, LARGE_KEY)?;
+    let limit = RequestMemory::of(MIN_REQUEST_MEMORY_BYTES).output_bytes;
     let mut crowd = connect(site, slot, limit / MAX_VALUE_BYTES + 3);
-    for connection in &mut crowd {
-        connection.queue(
-            1,
-            &Request::StaleMultiGet(keys.as_request(SequenceNumber::ZERO)),
-            DEADLINE_MS,
-        );
-    }
+    crowd.iter_mut().for_each(|connection| queue_large_read(connection, DEADLINE_MS));
     send_for(site, &mut crowd, 200)?;
-    if check_gauge(site, slot, "beachd_output_unsent_bytes", limit)? {
+    if check_unsent(site, slot)? {
         site.marks.add(DEAF, 1);
     }
-    Ok(())
+
+    // The crowd is still connected, but must not keep the memory from others.
+    await_large_read(site, slot)
 }
 
 fn stall_requests(site: &mut Site, slot: usize) -> Verdict {

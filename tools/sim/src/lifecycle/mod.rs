@@ -62,7 +62,7 @@ use site::Site;
 use world::World;
 
 /// The planted bugs that only the operator's world can show.
-pub const BUGS: [Bug; 22] = [
+pub const BUGS: [Bug; 23] = [
     Bug::JoinsAnyCluster,
     Bug::BelievesForeignClaims,
     Bug::OldImageFollows,
@@ -78,6 +78,7 @@ pub const BUGS: [Bug; 22] = [
     Bug::FullReadEmptiesSocket,
     Bug::BatchSendsTwice,
     Bug::OutputIsUnbounded,
+    Bug::ReadersAreClosed,
     Bug::InputIsUnbounded,
     Bug::ConnectionsAreUnbounded,
     Bug::SilentClientsStay,

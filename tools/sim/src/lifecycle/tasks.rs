@@ -64,6 +64,8 @@ pub enum Crowd {
     Deaf,
     /// They never complete their large requests.
     Stalling,
+    /// They request more than the memory for replies holds, and read it.
+    Reading,
 }
 
 /// Where an unrelated cluster with the same name meets the operator's one.
@@ -196,8 +198,14 @@ fn draw(random: &mut SimRandom) -> Task {
         19 => Task::RollBack,
         20 => Task::CutLog,
         21..=23 => {
-            let crowds =
-                [Crowd::Silent, Crowd::Pipelining, Crowd::Writing, Crowd::Deaf, Crowd::Stalling];
+            let crowds = [
+                Crowd::Silent,
+                Crowd::Pipelining,
+                Crowd::Writing,
+                Crowd::Deaf,
+                Crowd::Stalling,
+                Crowd::Reading,
+            ];
             Task::Meet(pick(random, &crowds))
         }
         24 => Task::Rotate,

@@ -197,11 +197,18 @@ fn cut_log_is_refused_and_mended() {
     }
 }
 
-/// Guarantee: M5, M7, M8, M10
+/// Guarantee: M5, M7, M8, M10, M15
 #[test]
 fn crowds_stay_within_the_limits() {
-    let crowds = [Crowd::Silent, Crowd::Pipelining, Crowd::Writing, Crowd::Deaf, Crowd::Stalling]
-        .map(Task::Meet);
+    let crowds = [
+        Crowd::Silent,
+        Crowd::Pipelining,
+        Crowd::Writing,
+        Crowd::Deaf,
+        Crowd::Stalling,
+        Crowd::Reading,
+    ]
+    .map(Task::Meet);
     check(&[&[found(Tools::Native)], &crowds[..]].concat(), &crowds::MARKS);
 }
 

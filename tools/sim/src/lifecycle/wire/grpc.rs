@@ -16,6 +16,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The flag for compression, and the length of a message.
 const PREFIX_BYTES: usize = 5;
 
+/// The window of the connection, and of each stream.
+const WINDOW_BYTES: u32 = 1 << 20;
+
 /// Why a call has no response.
 #[derive(Debug, thiserror::Error)]
 pub enum GrpcFailure {
@@ -43,7 +46,9 @@ pub struct GrpcConnection {
 impl GrpcConnection {
     pub fn new(channel: Channel) -> Self {
         let channel = Rc::new(RefCell::new(channel));
-        let handshake = pin!(h2::client::handshake(Pipe(Rc::clone(&channel))));
+        let mut builder = h2::client::Builder::new();
+        builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
+        let handshake = pin!(builder.handshake(Pipe(Rc::clone(&channel))));
         let Poll::Ready(Ok((requests, driver))) =
             handshake.poll(&mut Context::from_waker(Waker::noop()))
         else {
@@ -61,6 +66,7 @@ impl GrpcConnection {
     pub fn begin(&mut self, method: &str, request: &impl prost::Message, timeout_ms: u32) {
         let head = http::Request::post(format!("http://beachdb/etcdserverpb.{method}"))
             .header("content-type", "application/grpc")
+            .header("user-agent", "grpc-go/simulated")
             .header("grpc-timeout", format!("{timeout_ms}m"));
         let head = head.body(()).expect("the method is a valid path");
         let message = request.encode_to_vec();

@@ -7,4 +7,4 @@ mod grpc;
 
 pub use channel::{Channel, Dialer};
 pub use frames::{Arrival, FrameConnection};
-pub use grpc::GrpcConnection;
+pub use grpc::{GrpcConnection, GrpcFailure};
