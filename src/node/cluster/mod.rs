@@ -36,6 +36,7 @@ use removals::Removals;
 use rivals::Rivals;
 use split::Splits;
 use state_record::StateRecord;
+use tokens::MixedTokens;
 use transfers::Transfers;
 
 pub mod backup;
@@ -57,6 +58,7 @@ pub mod rivals;
 pub mod split;
 pub mod state_record;
 pub mod survey;
+pub mod tokens;
 pub mod transfers;
 pub mod wire;
 
@@ -68,6 +70,7 @@ features! {
         pub members: Members,
         pub transfers: Transfers,
         pub claims: Claims,
+        pub mixed_tokens: MixedTokens,
         pub inquiry: Inquiry,
         pub listed: Listed,
         pub rivals: Rivals,

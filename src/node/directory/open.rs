@@ -29,6 +29,7 @@ use super::seed::Seed;
 use super::target::initial_voter;
 use crate::StateMachine;
 use crate::cluster::inquiry::Inquiry;
+use crate::cluster::tokens::MixedTokens;
 use crate::cluster::{formation, readiness};
 use crate::identity;
 use crate::identity::{IdentityFile, Origin};
@@ -456,6 +457,7 @@ impl Node<RaftLog, EngineMachine> {
         node.router.cx.replica.resume_voters();
         node.router.cluster.removals.resume(&node.router.cx.replica);
         node.router.cluster.comparison.resume(&mut node.router.cx.replica);
+        node.router.cluster.mixed_tokens = MixedTokens::open(&node.router.cx.replica);
         node.router.cluster.inquiry = Inquiry::open(&node.router.cx.replica)?;
         if node.is_inquiring() && !node.router.cluster.inquiry.asks_anybody() {
             let replica = &mut node.router.cx.replica;

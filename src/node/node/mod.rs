@@ -3,6 +3,7 @@
 use crate::StateMachine;
 use crate::cluster::claims;
 use crate::cluster::listed::{self, Listed};
+use crate::cluster::tokens::MixedTokens;
 use crate::cluster::{Cluster, formation, inquiry, survey};
 use crate::identity::{Claim, IdentityFile};
 use crate::internal::{OutgoingPulse, Output, ProbeKind, TcpQuality};
@@ -95,6 +96,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         claims.claimed(&mut self.router.cx, rivals, Claim { member, by }, is_named, address);
     }
 
+    /// Reports that the node has accepted a peer with a different token.
+    #[doc(hidden)]
+    pub fn accepted_other_token(&mut self) {
+        self.router.cluster.mixed_tokens.found(&mut self.router.cx.replica);
+    }
+
     /// What this node adds to its HELLO for the member `to`.
     #[doc(hidden)]
     #[must_use]
@@ -104,7 +111,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let entry = member.and_then(|member| replica.rows().roster().get(member.replica));
         let name = entry.filter(|it| !it.name.is_empty()).map(|it| handshake::hash_of(&it.name));
         let (alone_since, voters_since) = (replica.alone_since(), replica.voters_since());
-        Remarks { name, alone_since, voters_since, ..Remarks::default() }
+        let omits_token = self.router.cluster.mixed_tokens != MixedTokens::No;
+        Remarks { name, alone_since, voters_since, omits_token, ..Remarks::default() }
     }
 
     /// Reports that a member has refused a HELLO as [outdated](handshake::OUTDATED). `alone_since`

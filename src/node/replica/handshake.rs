@@ -153,6 +153,8 @@ pub enum Report {
     },
     /// A leader wants to add the node under this other number.
     Offered(NodeId),
+    /// The sender is accepted, although its token differs.
+    OtherToken,
 }
 
 /// The decision about a HELLO.
@@ -174,8 +176,8 @@ pub fn hello(
     call: Call,
     remarks: Remarks,
 ) -> PeerHello {
-    let remarks =
-        Remarks { token: me.expectations.token(), flags: Some(me.expectations.flags()), ..remarks };
+    let token = if remarks.omits_token { None } else { me.expectations.token() };
+    let remarks = Remarks { token, flags: Some(me.expectations.flags()), ..remarks };
     PeerHello {
         min_version: PEER_PROTOCOL_VERSION,
         max_version: PEER_PROTOCOL_VERSION,
@@ -235,6 +237,9 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
     let answer = check_call(me, node, hello, call)
         .and_then(|()| check_hello(me, node, hello))
         .and_then(|()| check_history(me, node, hello, remarks));
+    if answer.is_ok() && me.expectations.has_other_token(remarks.token) {
+        return Verdict { report: Some(Report::OtherToken), answer };
+    }
     Verdict { report: report(me, node, hello.wanted, call, remarks), answer }
 }
 

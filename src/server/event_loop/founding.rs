@@ -58,6 +58,7 @@ pub(super) fn take_call(
         Report::Claimed { member, is_named } => {
             node.claimed_from(now, address, cluster, member, is_named);
         }
+        Report::OtherToken => node.accepted_other_token(),
         Report::Offered(number) => return take_number(cx, number),
     }
     Ok(())

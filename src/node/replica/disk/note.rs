@@ -18,6 +18,7 @@ use std::path::Path;
 pub const FORMER: &str = "FORMER";
 pub const INQUIRY: &str = "INQUIRY";
 pub const ALONE: &str = "ALONE";
+pub const MIXED: &str = "MIXED";
 pub const CHECKSUM: &str = "CHECKSUM";
 
 const VERSION: u32 = 1;
@@ -41,7 +42,8 @@ struct File<T> {
 
 /// Whether a file is a note, or is about to replace one.
 pub(crate) fn is_name(name: &str) -> bool {
-    [FORMER, INQUIRY, ALONE, CHECKSUM].contains(&name.strip_suffix(TEMP_SUFFIX).unwrap_or(name))
+    [FORMER, INQUIRY, ALONE, MIXED, CHECKSUM]
+        .contains(&name.strip_suffix(TEMP_SUFFIX).unwrap_or(name))
 }
 
 /// Returns the note, if the replica's cluster has one. Blocks.

@@ -89,10 +89,6 @@ impl Expectations {
 
     /// Whether the caller means a node of another cluster. Without two tokens, the names decide.
     pub(super) fn is_foreign(&self, remarks: Remarks) -> bool {
-        // A node may join with any token, so its token does not outrank a matching name.
-        if remarks.flags == Some(Flags::Joiner) && self.is_named(remarks) {
-            return false;
-        }
         if self.token.is_some() && remarks.token.is_some() {
             return self.has_other_token(remarks.token);
         }

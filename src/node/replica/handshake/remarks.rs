@@ -37,6 +37,8 @@ pub struct Remarks {
     pub voters_since: Option<LogIndex>,
     /// How the sender was started.
     pub flags: Option<Flags>,
+    /// The members have different tokens, so HELLO gets none. This field is not sent.
+    pub omits_token: bool,
 }
 
 impl Remarks {
@@ -68,6 +70,7 @@ impl Remarks {
         let kinds = [Flags::Native, Flags::Founder, Flags::Joiner];
         Self {
             token: find(TOKEN),
+            omits_token: false,
             name: find(NAME),
             alone_since: find(ALONE).map(LogIndex),
             voters_since: find(VOTERS).map(LogIndex),

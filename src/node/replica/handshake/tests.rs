@@ -177,7 +177,8 @@ fn foreign_claims_have_no_effect() {
 fn claim_for_another_number_depends_on_the_callers_flags() {
     // The caller's flags and token, the name in its claim, and whether the claim counts.
     let rows = [
-        (Some(Flags::Joiner), Some("theirs"), Some("first"), true),
+        (Some(Flags::Joiner), Some("theirs"), Some("first"), false),
+        (Some(Flags::Joiner), None, Some("first"), true),
         (Some(Flags::Joiner), Some("theirs"), Some("other"), false),
         (Some(Flags::Joiner), Some("theirs"), None, false),
         (Some(Flags::Joiner), Some("ours"), Some("renamed"), true),

@@ -134,10 +134,9 @@ impl Flags {
         self.name_of(self.home)
     }
 
-    /// Founders with tokens need no names of their own. Only the operator's cluster has joiners.
+    /// Clusters with tokens need no names of their own.
     fn name_of(&self, slot: usize) -> String {
-        let shares_names = self.deployment.has_tokens && self.owner == Owner::Retired;
-        let owner = if shares_names { Owner::Staging } else { self.owner };
+        let owner = if self.deployment.has_tokens { Owner::Production } else { self.owner };
         format!("{owner:?}-{}", slot + 1)
     }
 
