@@ -4,8 +4,8 @@ use crate::Status;
 use crate::internal::NodePort;
 use crate::token::Credentials;
 use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
-use beachdb_base::limits::{MAX_ADDRESS_BYTES, MAX_SCAN_BYTES};
-use beachdb_base::txn::{Txn, TxnRef};
+use beachdb_base::limits::MAX_ADDRESS_BYTES;
+use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::internal::{Command, History, Operation, Subject, TxnCommand, WatchCommand};
 use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest};
@@ -60,7 +60,7 @@ impl Ask {
             history: History::Exact,
             batch: None,
             is_cleanup: false,
-            page_bytes: MAX_SCAN_BYTES,
+            is_paged: true,
         };
         Ok(Self::Txn { txn: Box::new(command), bytes, is_stale })
     }
@@ -73,6 +73,12 @@ impl Ask {
     /// Whether its reply is written at once, and can have megabytes.
     pub const fn is_document(&self) -> bool {
         matches!(self, Self::Metrics | Self::Describe(_))
+    }
+
+    /// Whether it reads a page of a range, and may therefore wait long for memory.
+    pub fn is_page(&self) -> bool {
+        let Self::Txn { txn, .. } = self else { return false };
+        matches!(txn.txn.outline.then_ops[..], [TxnOp::Read { end: Some(_), .. }])
     }
 
     /// Whether it is a read that the node answers from its own state.

@@ -63,6 +63,7 @@ pub(crate) struct Task {
 pub(crate) struct Sent {
     pub task: TaskId,
     pub is_watch: bool,
+    pub is_page: bool,
     /// The request has the rights of the server, so its success proves no login.
     pub is_server: bool,
 }
@@ -132,6 +133,8 @@ pub(crate) struct Shared {
     pub ended: Vec<TaskId>,
     /// Requests that wait because too many are in flight.
     pub unsent: VecDeque<Unsent>,
+    /// Pages have their own queue, so that other requests pass them.
+    pub unsent_pages: VecDeque<Unsent>,
     /// Watches do not count as in flight, so they are all sent at the end of the run.
     pub unsent_watches: VecDeque<Unsent>,
     pub sent: BTreeMap<u64, Sent>,
@@ -207,10 +210,12 @@ impl Shared {
             || self.logins.has_pending()
             || !self.sent.is_empty()
             || !self.unsent.is_empty()
+            || !self.unsent_pages.is_empty()
             || !self.outputs.is_empty();
         if !has_ids && self.tasks.capacity() > KEPT_TASKS {
             (self.calls, self.tasks, self.ready, self.unsent, self.outputs) = Default::default();
             (self.ended, self.abandoned, self.hurried, self.unsent_watches) = Default::default();
+            self.unsent_pages = VecDeque::new();
         }
     }
 
@@ -670,6 +675,8 @@ impl Call {
             shared.held_bytes += bytes;
             let queue = if matches!(ask, Ask::Watch { .. }) {
                 &mut shared.unsent_watches
+            } else if ask.is_page() {
+                &mut shared.unsent_pages
             } else {
                 &mut shared.unsent
             };

@@ -6,7 +6,7 @@
 //! - The id of a call is valid until the call is closed.
 //! - A task runs only when something that it waits for has happened.
 //! - At most [`MAX_CONNECTION_IN_FLIGHT`] requests are in flight, and further ones wait here.
-//!   Watches do not count.
+//!   Watches do not count, and pages of ranges take at most half.
 //! - [`Calls::held_bytes`] counts all memory whose size a client controls.
 
 use crate::ask::Ask;
@@ -33,6 +33,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
+/// The most pages of ranges in flight.
+const MAX_PAGES: usize = MAX_CONNECTION_IN_FLIGHT / 2;
 /// One [`Calls::run`] polls at most this many tasks, so that other connections are served, too.
 const TASKS_PER_RUN: usize = 1_024;
 /// A run also ends after it has decoded this many bytes.
@@ -97,6 +99,8 @@ pub struct Calls {
     shared: Rc<RefCell<Shared>>,
     /// The requests in flight, without watches. Invariant: at most [`MAX_CONNECTION_IN_FLIGHT`].
     working: usize,
+    /// The pages of ranges among them.
+    pages: usize,
 }
 
 impl std::fmt::Debug for Calls {
@@ -188,8 +192,11 @@ impl Calls {
     #[doc(hidden)]
     pub fn deliver(&mut self, id: u64, reply: Reply) {
         let shared = &mut *self.shared.borrow_mut();
-        let Some(Sent { task, is_watch, is_server }) = shared.sent.remove(&id) else { return };
+        let Some(Sent { task, is_watch, is_page, is_server }) = shared.sent.remove(&id) else {
+            return;
+        };
         self.working -= usize::from(!is_watch);
+        self.pages -= usize::from(is_page);
         shared.keep_reply(task, reply, is_server);
     }
 
@@ -205,7 +212,9 @@ impl Calls {
     #[must_use]
     pub fn is_runnable(&self) -> bool {
         let shared = self.shared.borrow();
-        let may_send = !shared.unsent.is_empty() && self.working < MAX_CONNECTION_IN_FLIGHT;
+        let has_page = !shared.unsent_pages.is_empty() && self.pages < MAX_PAGES;
+        let may_send =
+            (has_page || !shared.unsent.is_empty()) && self.working < MAX_CONNECTION_IN_FLIGHT;
         may_send
             || shared.logins.has_pending()
             || !shared.ready.is_empty()
@@ -247,11 +256,14 @@ impl Calls {
         // 3. Send the requests. The node writes a document immediately, and it can have megabytes,
         //    so a run asks for at most one.
         let mut has_asked_for_document = false;
-        while let Some(Unsent { task, user, ask, bytes, deadline }) = shared
-            .unsent
-            .pop_front_if(|_| self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_document)
-            .or_else(|| shared.unsent_watches.pop_front())
-        {
+        loop {
+            let has_room = self.working < MAX_CONNECTION_IN_FLIGHT && !has_asked_for_document;
+            let next = shared
+                .unsent_pages
+                .pop_front_if(|_| has_room && self.pages < MAX_PAGES)
+                .or_else(|| shared.unsent.pop_front_if(|_| has_room))
+                .or_else(|| shared.unsent_watches.pop_front());
+            let Some(Unsent { task, user, ask, bytes, deadline }) = next else { break };
             shared.held_bytes -= bytes;
             has_asked_for_document |= ask.is_document();
             if matches!(ask, Ask::Metrics) {
@@ -261,7 +273,11 @@ impl Calls {
                 let id = shared.last_request;
                 let is_watch = matches!(ask, Ask::Watch { .. });
                 self.working += usize::from(!is_watch);
-                shared.sent.insert(id, Sent { task, is_watch, is_server: user == SERVER_USER });
+                let is_page = ask.is_page();
+                self.pages += usize::from(is_page);
+                shared
+                    .sent
+                    .insert(id, Sent { task, is_watch, is_page, is_server: user == SERVER_USER });
                 if is_watch {
                     shared.tasks[task].watching = Some(id);
                 }

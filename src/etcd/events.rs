@@ -331,11 +331,11 @@ impl EventPages {
                 start.map(read).map(|read| Read { keys_only: !prev_kv, ..read }),
             ))
         });
-        let Some(entries) = scan.next(call, usize::MAX).await? else {
+        let entries = scan.next(call, usize::MAX).await?.unwrap_or_default();
+        if scan.is_at_end() {
             self.deleted = None;
             self.at += 1;
-            return Ok(Vec::new());
-        };
+        }
         let event =
             |entry: Entry| deleted(entry.key.clone(), *seq, prev_kv.then(|| key_value(entry)));
         Ok(entries.into_iter().map(event).collect())

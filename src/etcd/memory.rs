@@ -65,9 +65,14 @@ impl Call {
         bytes <= FEW_BYTES || shared.fits(unsent, 1)
     }
 
-    /// Whether a sort may keep the entries that it has.
-    pub fn may_sort_more(&self) -> bool {
-        self.shared().fits(0, 2)
+    /// Whether a sort may keep its `bytes`. Each smaller part costs it another scan, so only a
+    /// large part yields to unsent replies.
+    pub fn may_sort(&self, bytes: usize) -> bool {
+        let shared = self.shared();
+        match shared.memory {
+            Some(node) if bytes > node.limit / 16 => shared.fits(node.unsent, 2),
+            _ => shared.fits(0, 2),
+        }
     }
 
     /// Refuses new work that holds `bytes` while it waits for the node, if memory is short.

@@ -39,6 +39,10 @@ impl Scan {
         Self { parts: parts.into(), at: 0, resume: None, page_entries: usize::MAX }
     }
 
+    pub fn is_at_end(&self) -> bool {
+        self.at == self.parts.len()
+    }
+
     /// Moves the cursor past the entries.
     fn skip(&mut self, entries: &[Entry]) {
         let Some(last) = entries.last() else { return };
@@ -137,7 +141,7 @@ impl Selection {
 
     /// Whether an unsorted selection has returned its last page.
     pub fn is_at_end(&self) -> bool {
-        self.scan.at == self.scan.parts.len() || self.left == 0 && self.count.is_some()
+        self.scan.is_at_end() || self.left == 0 && self.count.is_some()
     }
 
     /// The response without header and entries. It is valid after the last page.
@@ -221,7 +225,7 @@ impl Selection {
             let mut bytes = held.add(memory_bytes(&page));
             best.extend(page);
             loop {
-                let fits = bytes <= MAX_RANGE_BYTES && call.may_sort_more();
+                let fits = bytes <= MAX_RANGE_BYTES && call.may_sort(bytes);
                 let is_full = bytes > PAGE_BYTES && best.len() > 1 && !fits;
                 if !is_full && best.len() / 2 < self.left {
                     break;

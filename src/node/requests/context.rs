@@ -50,8 +50,8 @@ pub(crate) struct Context {
 impl Room for Context {
     /// A drain must not wait for slow readers, so a node that stops admits every read.
     #[inline]
-    fn has_room(&self, user: UserId, conn: Option<u64>) -> bool {
-        self.admission.reply_memory.admits(&self.replica.config().request_memory, user, conn)
+    fn has_room(&self, user: UserId, size: ReadSize, conn: Option<u64>) -> bool {
+        self.admission.reply_memory.admits(&self.replica.config().request_memory, user, size, conn)
             || self.replica.is_stopping()
             || beachdb_base::planted!(OutputIsUnbounded)
     }
@@ -91,7 +91,7 @@ impl Context {
     /// Whether there is memory for a large reply to this request.
     #[inline]
     pub fn has_room_for(&self, ticket: &Ticket) -> bool {
-        self.has_room(ticket.user, Some(ticket.origin.conn))
+        self.has_room(ticket.user, ReadSize::Large, Some(ticket.origin.conn))
     }
 
     /// Whether a read must wait for memory. Its size is estimated only if memory is short.

@@ -79,8 +79,8 @@ pub struct TxnCommand<'a> {
     pub batch: Option<BatchRef<'a>>,
     /// It cleans up after a call that has ended, so no client would repeat it at another node.
     pub is_cleanup: bool,
-    /// A range returns no further entry after the reply has reached this size.
-    pub page_bytes: usize,
+    /// The sender continues a range that was cut, so the node may choose shorter pages.
+    pub is_paged: bool,
 }
 
 /// The states that the historical reads of a transaction can see.
@@ -193,7 +193,7 @@ impl<'a> Operation<'a> {
             history: History::of_batch(&batch),
             batch: Some(batch),
             is_cleanup: false,
-            page_bytes: usize::MAX,
+            is_paged: false,
         }))
     }
 

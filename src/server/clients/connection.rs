@@ -649,7 +649,21 @@ impl Connection {
         if !self.common.output.is_empty() {
             return Some(self.common.taken_at);
         }
-        self.etcd().filter(|etcd| !etcd.is_runnable())?.blocked_since()
+        self.etcd()?.blocked_since().filter(|_| !self.can_resume())
+    }
+
+    /// Ends the gRPC calls whose responses the client does not take. Returns false if it does not
+    /// even read its socket.
+    pub(crate) fn reset_unread_calls(&mut self) -> bool {
+        match &mut self.protocol {
+            Protocol::Etcd(etcd)
+                if self.common.output.is_empty() && etcd.blocked_since().is_some() =>
+            {
+                etcd.reset_blocked();
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Whether the client has sent nothing for `silence_ns`, or its incomplete frame is older than

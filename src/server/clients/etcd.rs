@@ -75,6 +75,12 @@ trait Transport: std::fmt::Debug {
     fn input_bytes(&self) -> usize;
     /// Bytes of responses that wait for the client's flow control.
     fn blocked_bytes(&self) -> usize;
+    /// Whether the client has taken some of these since the last call.
+    fn take_progress(&mut self) -> bool {
+        false
+    }
+    /// Ends their calls, and drops them.
+    fn reset_blocked(&mut self, _calls: &mut Calls) {}
 }
 
 /// The call that a request makes, if the server allows it.
@@ -204,7 +210,6 @@ impl EtcdPort {
 
     /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
     pub fn drive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink, output: &mut Output) {
-        let unsent = output.len();
         self.transport.feed(fresh);
         if !sink.has_time() {
             return self.count_held_bytes();
@@ -229,8 +234,9 @@ impl EtcdPort {
             }
         }
         self.transport.send(&mut self.calls, output);
-        // The answer to a ping is no progress.
-        self.blocked_since.take_if(|_| output.len() - unsent > 1 << 10);
+        if self.transport.take_progress() {
+            self.blocked_since = None;
+        }
         let is_blocked = self.transport.blocked_bytes() > 0;
         self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or(now));
         self.count_held_bytes();
@@ -340,6 +346,13 @@ impl EtcdPort {
     /// Since when the client's flow control has stopped its responses.
     pub const fn blocked_since(&self) -> Option<Nanos> {
         self.blocked_since
+    }
+
+    /// Ends the calls of these responses. The other calls continue.
+    pub fn reset_blocked(&mut self) {
+        self.transport.reset_blocked(&mut self.calls);
+        self.blocked_since = None;
+        self.count_held_bytes();
     }
 
     /// Whether these responses are too large to wait without a time limit.

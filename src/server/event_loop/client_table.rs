@@ -234,7 +234,8 @@ impl Clients {
         }
     }
 
-    /// Closes a connection whose client does not take its replies.
+    /// Frees the replies that a client does not take. If it ignores only some streams, these end.
+    /// Otherwise its connection is closed.
     pub fn close_slow_reader(&mut self, cx: &mut Context, key: ClientKey) {
         let Client { connection, caller, .. } = &self[key];
         if cx.hit(Limit::SlowReader, caller.address) {
@@ -245,6 +246,9 @@ impl Clients {
                 caller.address,
                 field_value(caller.user.as_deref().unwrap_or("no login"))
             );
+        }
+        if !self[key].socket.is_unsent() && self[key].connection.reset_unread_calls() {
+            return self.note_output(key);
         }
         self.close(cx, key, CloseReason::SlowReader);
     }

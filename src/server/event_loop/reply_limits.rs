@@ -16,8 +16,8 @@ use beachdb_proto::Response;
 use beachdb_proto::internal::found_bytes;
 
 /// While memory is short, a client may leave its replies unread for this long. It is short enough
-/// that a waiting read gets the memory before the usual deadlines.
-pub(super) const UNREAD_NS: u64 = 3_000_000_000;
+/// that a waiting read gets the memory before the default deadline.
+pub(super) const UNREAD_NS: u64 = 5_000_000_000;
 /// Large results leave this fraction of the limit to small ones.
 const SMALL_FRACTION: usize = 16;
 

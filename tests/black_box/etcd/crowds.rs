@@ -1,6 +1,9 @@
 //! Many clients at once at a node with little memory. They wait, and keep their connections.
 
 use super::json::Http;
+use super::misbehaving::{
+    DATA, END_HEADERS, END_STREAM, PREFACE, SETTINGS, frame, head_of, next_frame,
+};
 use super::ranges::{Grpc, KEYS, all_keys, call, large_node, numbers};
 use beachdb_etcd::messages::{
     RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
@@ -58,7 +61,7 @@ fn etcd_value_of_many_watchers_counts_once() {
 fn etcd_list_waits_for_the_memory_of_clients_that_do_not_read() {
     let (_dir, daemon) = large_node();
     let first_keys = RangeRequest { limit: 6, ..all_keys() };
-    let _deaf = [(); 10].map(|()| Grpc::begin(&daemon, "KV/Range", &first_keys));
+    let _deaf = [(); 45].map(|()| Grpc::begin(&daemon, "KV/Range", &first_keys));
     wait_until("the memory is full", || hits(&daemon, "reply_wait") > 0.0);
 
     let list = Grpc::begin(&daemon, "KV/Range", &all_keys());
@@ -71,6 +74,41 @@ fn etcd_list_waits_for_the_memory_of_clients_that_do_not_read() {
     let doctor = beachctl(&["--endpoints", &daemon.listen.to_string(), "doctor"], b"");
     let report = format!("{doctor:?}");
     assert!(report.contains("crowd") && report.contains("request-memory"), "{report}");
+}
+
+/// Guarantee: M15
+#[test]
+#[ignore = "long"]
+fn etcd_unread_stream_ends_alone() {
+    const RST_STREAM: u8 = 3;
+    const WINDOW_UPDATE: u8 = 8;
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--frame-timeout", "1s"]);
+    daemon.connect().put_patiently(b"l", &vec![7; 2 << 20]).written();
+    daemon.connect().put_patiently(b"s", &[7; 2_000]).written();
+    let get = |stream, key: &[u8]| {
+        let body = frame(DATA, END_STREAM, stream, &[b"\0\0\0\0\x03\x0a\x01", key].concat());
+        [head_of("/etcdserverpb.KV/Range", stream, END_HEADERS), body].concat()
+    };
+
+    // The window of stream 1 never opens, but the client keeps reading other responses.
+    let mut socket = TcpStream::connect(daemon.listen).expect("beachd listens");
+    socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    let window = frame(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
+    let start = [PREFACE.into(), frame(SETTINGS, 0, 0, b""), window, get(1, b"l")];
+    socket.write_all(&start.concat()).expect("it is open");
+    let (mut stream, mut was_reset) = (1, false);
+    wait_until("a response after the reset", || {
+        stream += 2;
+        socket.write_all(&get(stream, b"s")).expect("it is open");
+        loop {
+            match next_frame(&mut socket) {
+                (RST_STREAM, 1, _) => was_reset = true,
+                (DATA, of, _) if of == stream => return was_reset,
+                _ => {}
+            }
+        }
+    });
 }
 
 /// Guarantee: M5

@@ -38,7 +38,7 @@ pub(crate) struct DecodedTxn {
     /// The memory of the outline.
     pub bytes: usize,
     /// As in [`TxnCommand`](beachdb_proto::internal::TxnCommand).
-    pub page_bytes: usize,
+    pub is_paged: bool,
 }
 
 impl DecodedTxn {
@@ -47,7 +47,7 @@ impl DecodedTxn {
         is_large: bool,
         history: History,
         places: Vec<Range<usize>>,
-        page_bytes: usize,
+        is_paged: bool,
     ) -> Arc<Self> {
         drop_put_values(&mut outline);
         Arc::new(Self {
@@ -56,7 +56,7 @@ impl DecodedTxn {
             is_large,
             history,
             places,
-            page_bytes,
+            is_paged,
         })
     }
 
@@ -75,7 +75,7 @@ impl DecodedTxn {
             at..at + value.len()
         };
         let places = txn.values.iter().map(place).collect();
-        Self::new(txn.outline, entry.is_large_txn(), History::of_batch(entry), places, usize::MAX)
+        Self::new(txn.outline, entry.is_large_txn(), History::of_batch(entry), places, false)
     }
 
     /// The values of its puts, in the order of the encoding.

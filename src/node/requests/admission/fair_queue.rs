@@ -30,7 +30,7 @@ pub(crate) type Requester = (UserId, ReadSize, u64);
 /// Decides whose items may be served if they are not small.
 pub(crate) trait Room {
     /// Without `conn`, the answer is whether any connection of the user could have room.
-    fn has_room(&self, user: UserId, conn: Option<u64>) -> bool;
+    fn has_room(&self, user: UserId, size: ReadSize, conn: Option<u64>) -> bool;
 }
 
 /// A member's total cost, and a number that orders members with equal costs by arrival.
@@ -152,21 +152,21 @@ impl<T> FairQueue<T> {
     }
 
     pub fn pop(&mut self) -> Option<T> {
-        self.pop_of(self.next(|_, _| true)?)
+        self.pop_of(self.next(|_, _, _| true)?)
     }
 
     /// The next item that is small, or whose requester has room.
     pub fn pop_within(&mut self, room: &impl Room) -> Option<T> {
-        self.pop_of(self.next(|user, conn| room.has_room(user, conn))?)
+        self.pop_of(self.next(|user, size, conn| room.has_room(user, size, conn))?)
     }
 
     /// Whether [`FairQueue::pop_within`] would return an item.
     pub fn has_next_within(&self, room: &impl Room) -> bool {
-        self.next(|user, conn| room.has_room(user, conn)).is_some()
+        self.next(|user, size, conn| room.has_room(user, size, conn)).is_some()
     }
 
     #[inline]
-    fn next(&self, has_room: impl Fn(UserId, Option<u64>) -> bool) -> Option<Requester> {
+    fn next(&self, has_room: impl Fn(UserId, ReadSize, Option<u64>) -> bool) -> Option<Requester> {
         if self.is_empty() {
             return None;
         }
@@ -174,7 +174,7 @@ impl<T> FairQueue<T> {
         for (user, sizes) in self.users.in_order() {
             for (size, connections) in sizes.in_order() {
                 // If the user has no room, the search need not visit thousands of connections.
-                let passes = |conn| size == ReadSize::Small || has_room(user, conn);
+                let passes = |conn| size == ReadSize::Small || has_room(user, size, conn);
                 if passes(None)
                     && let Some((_, conn)) = connections.order.iter().find(|it| passes(Some(it.1)))
                 {
@@ -299,7 +299,7 @@ mod tests {
     fn connection_without_room_keeps_only_its_large_items() {
         struct AllBut(u64);
         impl Room for AllBut {
-            fn has_room(&self, _: UserId, conn: Option<u64>) -> bool {
+            fn has_room(&self, _: UserId, _: ReadSize, conn: Option<u64>) -> bool {
                 conn != Some(self.0)
             }
         }

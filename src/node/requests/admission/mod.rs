@@ -809,7 +809,7 @@ const fn is_privileged(opcode: Opcode) -> bool {
 const fn queue_of(opcode: Opcode, size: Option<ReadSize>) -> usize {
     match (size, opcode) {
         (Some(ReadSize::Large), _) => LARGE_READ_QUEUE,
-        (Some(ReadSize::Medium), _) => MEDIUM_READ_QUEUE,
+        (Some(ReadSize::Lookup | ReadSize::Medium), _) => MEDIUM_READ_QUEUE,
         (_, Opcode::Scan) => SCAN_QUEUE,
         _ if opcode.is_write() => WRITE_QUEUE,
         _ => GET_QUEUE,

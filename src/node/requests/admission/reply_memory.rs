@@ -13,10 +13,14 @@
 //! - A user leaves a [reserve](reserve_for_others) for the other users.
 //! - A connection gets no more after it holds as much as is free. So one that holds little passes
 //!   those whose clients read slowly.
+//! - Lookups may use another eighth, so they pass a crowd of slow lists.
 
 use super::fair_queue::UserId;
-use beachdb_base::limits::{RequestMemory, SMALL_READ_BYTES, reserve_for_others};
+use crate::requests::reads::size::ReadSize;
+use beachdb_base::limits::{MAX_SCAN_BYTES, RequestMemory, SMALL_READ_BYTES, reserve_for_others};
 use std::collections::BTreeMap;
+
+const SHORT_PAGE_BYTES: usize = 128 << 10;
 
 /// The memory of the replies that the driver has not sent yet.
 #[derive(Debug, Default)]
@@ -60,8 +64,14 @@ impl ReplyMemory {
     /// Whether a large read may begin. Without `conn`, it answers for a connection that holds
     /// nothing.
     #[inline]
-    pub fn admits(&self, limits: &RequestMemory, user: UserId, conn: Option<u64>) -> bool {
-        let limit = limits.output_bytes / 2;
+    pub fn admits(
+        &self,
+        limits: &RequestMemory,
+        user: UserId,
+        size: ReadSize,
+        conn: Option<u64>,
+    ) -> bool {
+        let limit = limits.output_bytes / 8 * if size == ReadSize::Lookup { 5 } else { 4 };
         let free = limit.saturating_sub(self.total.unwrap_or(0));
         let of_user = self.users.get(&user).copied().unwrap_or(0);
         let of_connection = match conn.and_then(|conn| self.connections.get(&conn)) {
@@ -72,10 +82,16 @@ impl ReplyMemory {
             && of_connection < free.min(limits.connection_output_bytes / 2)
     }
 
+    /// The size of a page whose client asks for the next one by itself. Pages shrink long before
+    /// memory is full, so that many slow readers fit.
+    pub fn page_bytes(&self, limits: &RequestMemory) -> usize {
+        if self.total > Some(limits.output_bytes / 8) { SHORT_PAGE_BYTES } else { MAX_SCAN_BYTES }
+    }
+
     /// Whether all large reads of some user have to wait.
     pub fn is_full(&self, limits: &RequestMemory) -> bool {
         let mut users = self.users.keys().copied().chain([UserId::default()]);
-        users.any(|user| !self.admits(limits, user, None))
+        users.any(|user| !self.admits(limits, user, ReadSize::Large, None))
     }
 }
 
@@ -88,7 +104,7 @@ mod tests {
     /// Adds replies of 1 MiB while they are admitted, and returns their number.
     fn fill(memory: &mut ReplyMemory, user: u64, conn: u64) -> usize {
         let mut replies = 0;
-        while memory.admits(&RequestMemory::default(), UserId(user), Some(conn)) {
+        while memory.admits(&RequestMemory::default(), UserId(user), ReadSize::Large, Some(conn)) {
             memory.add(UserId(user), conn, MIB);
             replies += 1;
         }
@@ -105,6 +121,7 @@ mod tests {
         let others: usize = (2..100).map(|conn| fill(&mut memory, 1, conn)).sum();
         assert_eq!(25 + others, 256 / 8 * 7);
         assert!(memory.is_full(&RequestMemory::default()));
+        assert!(memory.admits(&RequestMemory::default(), UserId(1), ReadSize::Lookup, Some(101)));
         assert_eq!(fill(&mut memory, 2, 100), 16);
 
         memory.report(0, &|_| 0);

@@ -18,6 +18,8 @@ const LARGE_BYTES: usize = 512 << 10;
 pub(crate) enum ReadSize {
     #[default]
     Small,
+    /// It is not small, but returns only single keys or counts, and its reply is not large.
+    Lookup,
     Medium,
     Large,
 }
@@ -32,7 +34,10 @@ impl ReadSize {
     }
 
     pub fn of_key(machine: &dyn Scanner, key: &[u8], snapshot: SequenceNumber) -> Self {
-        Estimate::new(machine).add(ReadExtent::Key(key), snapshot).size()
+        match Estimate::new(machine).add(ReadExtent::Key(key), snapshot).size() {
+            Self::Medium => Self::Lookup,
+            size => size,
+        }
     }
 
     pub fn of_scan(machine: &dyn Scanner, plan: &ScanPlan) -> Self {
@@ -40,7 +45,14 @@ impl ReadSize {
     }
 
     pub fn of_txn(machine: &dyn Scanner, txn: &Txn) -> Self {
-        Estimate::new(machine).add_txn(txn).size()
+        let work = Estimate::new(machine).add_txn(txn).size();
+        if work != Self::Small
+            && let Some(reply) = Estimate::new(machine).add_lookups(txn)
+            && reply.size() != Self::Large
+        {
+            return Self::Lookup;
+        }
+        work
     }
 
     pub fn of_work(machine: &dyn Scanner, work: &ReadWork) -> Self {
@@ -80,9 +92,21 @@ impl<'a> Estimate<'a> {
         let more = match self.size() {
             ReadSize::Small => self.machine.estimate_read(extent, at),
             // This bounds the lookups of a read with many parts.
-            ReadSize::Medium | ReadSize::Large => ReadExtent::ENTRY_BYTES,
+            ReadSize::Lookup | ReadSize::Medium | ReadSize::Large => ReadExtent::ENTRY_BYTES,
         };
         Self { bytes: self.bytes.saturating_add(more), ..self }
+    }
+
+    /// Adds the entries that the reads return; `None` if one of them may return several.
+    fn add_lookups(self, txn: &Txn) -> Option<Self> {
+        txn.then_ops.iter().chain(&txn.else_ops).try_fold(self, |sum, op| match op {
+            TxnOp::Read { end: Some(_), limit, .. } if *limit != 1 => None,
+            TxnOp::Read { start, end, snapshot, .. } => {
+                Some(sum.add(extent(start, end.as_deref(), 1), *snapshot))
+            }
+            TxnOp::Txn(txn) => sum.add_lookups(txn),
+            _ => Some(sum),
+        })
     }
 
     /// Adds the compares and the reads of all branches.

@@ -21,7 +21,7 @@ pub(crate) fn admit(
     command: TxnCommand<'_>,
     is_stale: bool,
 ) -> Result<(), Refusal> {
-    let TxnCommand { txn, is_large, history, batch, page_bytes, .. } = command;
+    let TxnCommand { txn, is_large, history, batch, is_paged, .. } = command;
     let max_ops = cx.replica.config().max_txn_ops;
     match batch {
         Some(batch) if !batch.is_txn() => return Err(invalid(BatchError::Empty)),
@@ -35,7 +35,7 @@ pub(crate) fn admit(
 
     if !txn.outline.has_changes() {
         let work =
-            ReadWork::Txn(DecodedTxn::new(txn.outline, is_large, history, Vec::new(), page_bytes));
+            ReadWork::Txn(DecodedTxn::new(txn.outline, is_large, history, Vec::new(), is_paged));
         return reads.admit(cx, arrival, work, is_stale);
     }
     if is_stale {
@@ -61,7 +61,7 @@ pub(crate) fn admit(
             if let Some(batch) = batch.filter(|batch| batch.client_id() != 0) {
                 encoded.set_client(batch.client_id(), batch.client_sequence(), batch.acked_below());
             }
-            let decoded = DecodedTxn::new(txn.outline, is_large, history, places, page_bytes);
+            let decoded = DecodedTxn::new(txn.outline, is_large, history, places, is_paged);
             (BatchRef::of_valid(encoded.as_bytes()), decoded)
         }
     };

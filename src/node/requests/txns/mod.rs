@@ -148,6 +148,8 @@ struct Reading {
     further: u64,
     /// The bytes of all entries so far.
     bytes: usize,
+    /// A range returns no further entry after `bytes` has reached this size.
+    page_bytes: usize,
     /// A read has ended before its limit, because the reply is full.
     is_cut: bool,
 }
@@ -291,6 +293,12 @@ impl Txns {
     fn run(&mut self, cx: &mut Context, mut reply: TxnReply, mut next: Next) {
         for _ in 0..SLICES_PER_TURN {
             if matches!(next, Next::Continue) && cx.admission.is_open(&reply.ticket) {
+                if let ReplyStage::Read(reading) = &mut reply.stage
+                    && reply.txn.is_paged
+                {
+                    let limits = &cx.replica.config().request_memory;
+                    reading.page_bytes = cx.admission.reply_memory.page_bytes(limits);
+                }
                 next = reply.step(&mut cx.replica, self.paged.oldest());
             }
         }
@@ -456,7 +464,7 @@ impl TxnReply {
             SequenceNumber::ZERO => self.before,
             snapshot => self.txn.state_at(replica.rows(), snapshot),
         };
-        match reading.read_slice(replica.machine(), at, self.txn.page_bytes) {
+        match reading.read_slice(replica.machine(), at) {
             Ok(Lookup::Ready(found)) => self.add(found),
             Ok(Lookup::Disk(read)) => Next::Read(read),
             Err(fault) => Next::Done(read_failed(self.changed, &fault).into()),
@@ -473,7 +481,7 @@ impl TxnReply {
                 reading.pager.advance(slice.resume);
             }
             (ReplyStage::Read(reading), JobResult::Slice(slice)) => {
-                fits = reading.add(slice, &self.txn)
+                fits = reading.add(slice, self.txn.is_large)
             }
             _ => unreachable!("a stage ends only after its job"),
         }
@@ -500,6 +508,7 @@ impl Reading {
             entries,
             further: 0,
             bytes: 0,
+            page_bytes: MAX_MULTI_GET_BYTES,
             is_cut: false,
         }
     }
@@ -535,7 +544,6 @@ impl Reading {
         &self,
         machine: &dyn Scanner,
         at: SequenceNumber,
-        page_bytes: usize,
     ) -> Result<Lookup<JobResult>, ReadFault> {
         let read = self.read.as_ref().expect("it has begun");
         let keys = self.pager.slice(at, true, CACHED_KEYS);
@@ -548,7 +556,7 @@ impl Reading {
         if self.further > 0 {
             return Ok(machine.count(&keys)?.map(JobResult::Count));
         }
-        let room = page_bytes.min(MAX_MULTI_GET_BYTES).saturating_sub(self.bytes);
+        let room = self.page_bytes.saturating_sub(self.bytes);
         let entries = SliceRange {
             limit: entry_limit(read) + 1 - self.entries.len(),
             max_bytes: room.clamp(1, MAX_SCAN_BYTES),
@@ -560,7 +568,7 @@ impl Reading {
 
     /// Adds a slice. `false`: the result does not fit in a reply. A large transaction leaves the
     /// entries out instead, and its client reads them afterwards.
-    fn add(&mut self, slice: VersionedSlice, txn: &DecodedTxn) -> bool {
+    fn add(&mut self, slice: VersionedSlice, is_large: bool) -> bool {
         let read = self.read.as_mut().expect("it has begun");
         for mut entry in slice.entries {
             if read.keys_only {
@@ -568,8 +576,8 @@ impl Reading {
             }
             let bytes = entry.reply_bytes();
             let is_full = self.bytes + bytes > MAX_MULTI_GET_BYTES
-                || self.bytes >= txn.page_bytes && !self.entries.is_empty();
-            if is_full && self.entries.is_empty() && !txn.is_large {
+                || self.bytes >= self.page_bytes && !self.entries.is_empty();
+            if is_full && self.entries.is_empty() && !is_large {
                 return false;
             }
             if is_full || self.further > 0 || self.entries.len() == entry_limit(read) {

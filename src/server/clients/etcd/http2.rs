@@ -15,7 +15,7 @@ use super::response_memory::{Counted, SharedValues};
 use super::{Sink, Transport};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
-use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
+use beachdb_base::limits::{CONNECTION_OUTPUT_SOFT_BYTES, SMALL_READ_BYTES};
 use beachdb_etcd::{self as etcd, CallId, Calls, Codec, Head, Opening, Status};
 use bytes::{Buf, BytesMut};
 use h2::server::{self, SendResponse};
@@ -172,6 +172,8 @@ struct Stream {
     body: Option<SendStream<Counted>>,
     /// What waits for the client's window.
     blocked: VecDeque<Counted>,
+    /// The bytes that the window has taken.
+    written: u64,
     /// Follows `blocked`.
     end: Option<Status>,
     /// `None` unless the call is a watch.
@@ -193,6 +195,8 @@ pub(super) struct Http2 {
     accepted_at: Nanos,
     /// The memory of all responses that are not written yet.
     blocked_bytes: Rc<Cell<usize>>,
+    /// The client has taken bytes of a response that had to wait.
+    has_progress: bool,
     /// `h2` has not been polled since bytes arrived.
     has_fresh_input: bool,
     is_closing: bool,
@@ -277,7 +281,11 @@ impl Stream {
                 (status, bytes.into())
             }
         };
-        self.blocked.push_back(Counted::wrap(bytes, total, self.shared.as_ref()));
+
+        // Most events leave at once, and are not worth the bookkeeping.
+        let may_stay = bytes.remaining() >= SMALL_READ_BYTES || !self.blocked.is_empty();
+        let shared = if may_stay { self.shared.as_ref() } else { None };
+        self.blocked.push_back(Counted::wrap(bytes, total, shared));
         if self.body.is_none() {
             self.body = Some(self.reply.send_response(head(status, self.content_type), false)?);
         }
@@ -313,6 +321,7 @@ impl Stream {
                 room => room,
             };
             let part = bytes.split_to(room);
+            self.written += part.remaining() as u64;
             self.blocked.pop_front_if(|rest| !rest.has_remaining());
             body.send_data(part, false)?;
         }
@@ -370,6 +379,7 @@ impl Http2 {
             accepted_bytes: 0,
             accepted_at: Nanos::ZERO,
             blocked_bytes: Rc::default(),
+            has_progress: false,
             has_fresh_input: false,
             is_closing: false,
         }
@@ -453,6 +463,7 @@ impl Http2 {
             reply,
             body: None,
             blocked: VecDeque::new(),
+            written: 0,
             end: None,
             shared: if parts.uri.path().ends_with("/Watch") { sink.shared_values() } else { None },
         };
@@ -468,7 +479,10 @@ impl Http2 {
         first: impl FnOnce(&mut Stream, &mut Calls) -> Result<(), h2::Error>,
     ) {
         let Some(stream) = self.streams.get_mut(id) else { return };
-        match first(stream, calls).and_then(|()| stream.write()) {
+        let (was_blocked, written) = (!stream.blocked.is_empty(), stream.written);
+        let result = first(stream, calls).and_then(|()| stream.write());
+        self.has_progress |= was_blocked && stream.written > written;
+        match result {
             Ok(false) if stream.blocked.is_empty() => calls.has_room(id),
             Ok(false) => {}
             // It is complete, or the client has cancelled it.
@@ -572,6 +586,22 @@ impl Transport for Http2 {
 
     fn input_bytes(&self) -> usize {
         self.buffers.borrow().input.len() + self.accepted_bytes
+    }
+
+    fn take_progress(&mut self) -> bool {
+        // While `h2` has more to write, the responses wait for the socket instead.
+        std::mem::take(&mut self.has_progress) || self.buffers.borrow().is_full
+    }
+
+    fn reset_blocked(&mut self, calls: &mut Calls) {
+        self.streams.retain(|id, stream| {
+            if !stream.blocked.is_empty() {
+                // After this code, etcd's clients open a watch again.
+                stream.reply.send_reset(Reason::INTERNAL_ERROR);
+                calls.close(id);
+            }
+            stream.blocked.is_empty()
+        });
     }
 
     fn blocked_bytes(&self) -> usize {

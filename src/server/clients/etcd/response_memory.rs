@@ -3,7 +3,6 @@
 //! Each connection counts its whole responses. One event may be in the responses of thousands of
 //! watchers, so the node's total omits the [`SharedValues`] that were counted more than once.
 
-use beachdb_base::limits::SMALL_READ_BYTES;
 use beachdb_etcd::Rope;
 use bytes::{Buf, Bytes};
 use std::cell::{Cell, RefCell};
@@ -63,14 +62,12 @@ struct Charge {
 }
 
 impl Counted {
-    /// Adds a response to its connection's `total`, and the values of a large one to `shared`.
+    /// Adds a response to its connection's `total`, and its values to `shared`.
     pub fn wrap(rope: Rope, total: &Rc<Cell<usize>>, shared: Option<&Rc<SharedValues>>) -> Self {
         let bytes = MESSAGE_BYTES + rope.remaining();
         total.update(|total| total + bytes);
         let mut charge = Charge { bytes, total: Rc::clone(total), shared: None };
-        if let Some(shared) = shared
-            && bytes >= SMALL_READ_BYTES
-        {
+        if let Some(shared) = shared {
             rope.values().for_each(|value| shared.add(value));
             charge.shared = Some((Rc::clone(shared), rope.values().cloned().collect()));
         }
