@@ -16,11 +16,12 @@ mod reader;
 pub(crate) use reader::BoltReader;
 pub use reader::Source;
 
-const PAGE_BYTES: usize = 4_096;
+use std::collections::BTreeMap;
+
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
-/// The children of a full branch. With etcd's keys of 17 bytes, one page has room for 123.
-const FANOUT: usize = 120;
+/// The room for one child in a branch. It suits etcd's keys of 17 bytes.
+const CHILD_BYTES: usize = 34;
 pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 const FORMAT_VERSION: u32 = 2;
 const FREE_LIST_PAGE: u64 = 2;
@@ -34,53 +35,131 @@ const FREE_LIST: u16 = 0x10;
 /// The flag of an element whose value is a bucket.
 const IS_BUCKET: u32 = 0x01;
 
-type Pair = (Vec<u8>, Vec<u8>);
 /// The first key of a page, and its number.
 type Child = (Vec<u8>, u64);
 
+/// The size of a file's pages. bbolt reads it from the first page.
+#[derive(Clone, Copy)]
+pub(crate) struct PageSize(usize);
+
+impl PageSize {
+    pub const USUAL: Self = Self(4_096);
+    /// etcdutl finds the checksum only after a multiple of this.
+    pub const LEAST: Self = Self(512);
+
+    pub const fn bytes(self) -> usize {
+        self.0
+    }
+
+    /// The pages of a leaf with only this pair; `None` if two such pairs fit in one page.
+    pub const fn own_leaf_pages(self, pair_bytes: usize) -> Option<u64> {
+        let bytes = ELEMENT_BYTES + pair_bytes;
+        if self.fits(2 * bytes) { None } else { Some(self.pages(bytes)) }
+    }
+
+    const fn fits(self, body_bytes: usize) -> bool {
+        PAGE_HEADER_BYTES + body_bytes <= self.0
+    }
+
+    const fn pages(self, body_bytes: usize) -> u64 {
+        (PAGE_HEADER_BYTES + body_bytes).div_ceil(self.0) as u64
+    }
+
+    /// The children of a full branch.
+    const fn fanout(self) -> usize {
+        self.0 / CHILD_BYTES
+    }
+}
+
+/// The pairs of a leaf that is not written yet.
+#[derive(Default)]
+struct Leaf {
+    /// The lengths of each key and its value.
+    lengths: Vec<(usize, usize)>,
+    data: Vec<u8>,
+}
+
+impl Leaf {
+    fn push(&mut self, key: &[u8], value: &[u8]) {
+        self.lengths.push((key.len(), value.len()));
+        self.data.extend(key);
+        self.data.extend(value);
+    }
+
+    const fn bytes(&self) -> usize {
+        self.lengths.len() * ELEMENT_BYTES + self.data.len()
+    }
+}
+
 /// Writes a bbolt file sequentially, one bucket after the other.
 pub(crate) struct BoltWriter {
-    output: Vec<u8>,
+    page_size: PageSize,
+    /// `None` if it only counts the pages.
+    output: Option<Vec<u8>>,
     next_page: u64,
-    leaf: Vec<Pair>,
-    leaf_bytes: usize,
+    leaf: Leaf,
     /// The children that have no parent yet, from the lowest level up.
     levels: Vec<Vec<Child>>,
-    buckets: Vec<Pair>,
+    /// The root page of each bucket.
+    buckets: BTreeMap<&'static str, u64>,
 }
 
 impl BoltWriter {
-    /// `file_bytes` is 0 in the first pass. In the second pass, it is the length that
-    /// [`BoltWriter::finish`] has returned.
-    pub fn new(file_bytes: u64) -> Self {
-        let mut output = Vec::new();
-        for number in 0..FREE_LIST_PAGE {
-            append_page(
-                &mut output,
-                number,
-                META,
-                0,
-                &meta(file_bytes / PAGE_BYTES as u64, number),
-            );
-        }
-        append_page(&mut output, FREE_LIST_PAGE, FREE_LIST, 0, &[]);
+    /// The writer of the first pass, which has no output.
+    pub fn counter(page_size: PageSize) -> Self {
         let (leaf, levels, buckets) = Default::default();
-        Self { output, next_page: FIRST_DATA_PAGE, leaf, leaf_bytes: 0, levels, buckets }
+        Self { page_size, output: None, next_page: FIRST_DATA_PAGE, leaf, levels, buckets }
+    }
+
+    /// `file_bytes` is the length that [`BoltWriter::finish`] has returned in the first pass.
+    pub fn new(page_size: PageSize, file_bytes: u64) -> Self {
+        let mut file = Self { output: Some(Vec::new()), next_page: 0, ..Self::counter(page_size) };
+        for number in 0..FREE_LIST_PAGE {
+            file.write_page(META, 0, &[&meta(page_size, file_bytes, number)]);
+        }
+        file.write_page(FREE_LIST, 0, &[]);
+        file
     }
 
     /// Adds a pair to the current bucket. Keys must ascend.
-    pub fn put(&mut self, key: Vec<u8>, value: Vec<u8>) {
-        let bytes = ELEMENT_BYTES + key.len() + value.len();
-        if !self.leaf.is_empty() && PAGE_HEADER_BYTES + self.leaf_bytes + bytes > PAGE_BYTES {
+    pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
+        let (key, value) = (key.as_ref(), value.as_ref());
+        if !self.page_size.fits(self.leaf.bytes() + ELEMENT_BYTES + key.len() + value.len()) {
             self.end_leaf();
         }
-        self.leaf.push((key, value));
-        self.leaf_bytes += bytes;
+        self.leaf.push(key, value);
     }
 
-    /// Ends the current bucket, and gives it a name. Names must ascend.
-    pub fn end_bucket(&mut self, name: &str) {
+    /// Writes a leaf with one pair at the next page. Such leaves may come in any order.
+    pub fn write_own_leaf(&mut self, key: &[u8], value: &[u8]) {
+        self.write_page(LEAF, 1, &[&leaf_elements(&[(key.len(), value.len())], 0), key, value]);
+    }
+
+    /// Adds such a leaf to the current bucket, in place of a [`BoltWriter::put`].
+    pub fn link_leaf(&mut self, key: &[u8], page: u64) {
         self.end_leaf();
+        self.add_child(0, (key.to_vec(), page));
+    }
+
+    pub const fn next_page(&self) -> u64 {
+        self.next_page
+    }
+
+    /// Counts pages without writing them, and returns the number of the first one.
+    pub const fn count_pages(&mut self, pages: u64) -> u64 {
+        self.next_page += pages;
+        self.next_page - pages
+    }
+
+    /// Ends the current bucket, and gives it a name.
+    pub fn end_bucket(&mut self, name: &'static str) {
+        // Even an empty bucket has a root.
+        self.end_leaf();
+        if self.levels.is_empty() {
+            let page = self.write_leaf(&Leaf::default(), 0);
+            self.link_leaf(&[], page);
+        }
+
         let mut level = 0;
         let root = loop {
             let children = std::mem::take(&mut self.levels[level]);
@@ -91,28 +170,37 @@ impl BoltWriter {
             self.write_branch(level, children);
         };
         self.levels.clear();
-        self.buckets.push((name.into(), bucket(root)));
+        self.buckets.insert(name, root);
     }
 
     /// Writes the list of buckets, and returns the length of the file.
     pub fn finish(&mut self) -> u64 {
-        let buckets = std::mem::take(&mut self.buckets);
+        let mut buckets = Leaf::default();
+        self.buckets.iter().for_each(|(name, root)| buckets.push(name.as_bytes(), &bucket(*root)));
         let number = self.write_leaf(&buckets, IS_BUCKET);
         assert_eq!(number + 1, self.next_page, "the list of buckets is the last page");
-        self.next_page * PAGE_BYTES as u64
+        self.next_page * self.page_size.bytes() as u64
     }
 
     /// The bytes that were written since the last call.
     pub fn take_output(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.output)
+        self.output.as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    pub fn output_bytes(&self) -> usize {
+        self.output.as_ref().map_or(0, Vec::len)
     }
 
     fn end_leaf(&mut self) {
-        let mut pairs = std::mem::take(&mut self.leaf);
-        self.leaf_bytes = 0;
-        let number = self.write_leaf(&pairs, 0);
-        let first = pairs.drain(..).next().unwrap_or_default().0;
-        self.add_child(0, (first, number));
+        let Some(&(key_bytes, _)) = self.leaf.lengths.first() else { return };
+        let mut leaf = std::mem::take(&mut self.leaf);
+        let number = self.write_leaf(&leaf, 0);
+        self.add_child(0, (leaf.data[..key_bytes].to_vec(), number));
+
+        // The next leaf reuses the memory.
+        leaf.lengths.clear();
+        leaf.data.clear();
+        self.leaf = leaf;
     }
 
     fn add_child(&mut self, level: usize, child: Child) {
@@ -122,8 +210,8 @@ impl BoltWriter {
         let children = &mut self.levels[level];
         children.push(child);
         // Two children are kept, because the next branch needs at least two.
-        if children.len() == FANOUT + 2 {
-            let full = children.drain(..FANOUT).collect();
+        if children.len() == self.page_size.fanout() + 2 {
+            let full = children.drain(..self.page_size.fanout()).collect();
             self.write_branch(level + 1, full);
         }
     }
@@ -136,40 +224,47 @@ impl BoltWriter {
                 .copy_from_slice(&[sizes.as_flattened(), &page.to_le_bytes()].concat());
             body.extend(key);
         }
-        let number = self.write_page(BRANCH, children.len(), &body);
+        let number = self.write_page(BRANCH, children.len(), &[&body]);
         self.add_child(level, (children.swap_remove(0).0, number));
     }
 
-    fn write_leaf(&mut self, pairs: &[Pair], flags: u32) -> u64 {
-        let mut body = vec![0; pairs.len() * ELEMENT_BYTES];
-        for ((key, value), at) in pairs.iter().zip((0..).step_by(ELEMENT_BYTES)) {
-            let element = [flags, (body.len() - at) as u32, key.len() as u32, value.len() as u32];
-            body[at..at + ELEMENT_BYTES]
-                .copy_from_slice(element.map(u32::to_le_bytes).as_flattened());
-            body.extend(key);
-            body.extend(value);
-        }
-        self.write_page(LEAF, pairs.len(), &body)
+    fn write_leaf(&mut self, leaf: &Leaf, flags: u32) -> u64 {
+        self.write_page(
+            LEAF,
+            leaf.lengths.len(),
+            &[&leaf_elements(&leaf.lengths, flags), &leaf.data],
+        )
     }
 
-    fn write_page(&mut self, kind: u16, elements: usize, body: &[u8]) -> u64 {
-        let number = self.next_page;
-        self.next_page += append_page(&mut self.output, number, kind, elements, body);
+    /// Writes a page, and overflow pages if the body is long. Returns its number.
+    fn write_page(&mut self, kind: u16, elements: usize, body: &[&[u8]]) -> u64 {
+        let pages = self.page_size.pages(body.iter().map(|piece| piece.len()).sum());
+        let number = self.count_pages(pages);
+        let Some(output) = &mut self.output else { return number };
+
+        let bytes = pages as usize * self.page_size.bytes();
+        let end = output.len() + bytes;
+        output.reserve(bytes);
+        output.extend(number.to_le_bytes());
+        output.extend(kind.to_le_bytes());
+        output.extend((elements as u16).to_le_bytes());
+        output.extend((pages as u32 - 1).to_le_bytes());
+        body.iter().for_each(|piece| output.extend_from_slice(piece));
+        output.resize(end, 0);
         number
     }
 }
 
-/// Appends a page, and overflow pages if the body is long. Returns the number of pages.
-fn append_page(output: &mut Vec<u8>, number: u64, kind: u16, elements: usize, body: &[u8]) -> u64 {
-    let pages = (PAGE_HEADER_BYTES + body.len()).div_ceil(PAGE_BYTES);
-    let end = output.len() + pages * PAGE_BYTES;
-    output.extend(number.to_le_bytes());
-    output.extend(kind.to_le_bytes());
-    output.extend((elements as u16).to_le_bytes());
-    output.extend((pages as u32 - 1).to_le_bytes());
-    output.extend(body);
-    output.resize(end, 0);
-    pages as u64
+/// The elements of a leaf whose keys and values have these lengths.
+fn leaf_elements(lengths: &[(usize, usize)], flags: u32) -> Vec<u8> {
+    let mut key_at = lengths.len() * ELEMENT_BYTES;
+    let mut elements = Vec::with_capacity(key_at);
+    for &(key, value) in lengths {
+        let element = [flags, (key_at - elements.len()) as u32, key as u32, value as u32];
+        elements.extend(element.map(u32::to_le_bytes).as_flattened());
+        key_at += key + value;
+    }
+    elements
 }
 
 /// A bucket's root page, and its unused counter.
@@ -177,8 +272,9 @@ fn bucket(root: u64) -> Vec<u8> {
     [root, 0].map(u64::to_le_bytes).concat()
 }
 
-fn meta(pages: u64, transaction: u64) -> Vec<u8> {
-    let mut body = [MAGIC, FORMAT_VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat();
+fn meta(PageSize(page_bytes): PageSize, file_bytes: u64, transaction: u64) -> Vec<u8> {
+    let pages = file_bytes / page_bytes as u64;
+    let mut body = [MAGIC, FORMAT_VERSION, page_bytes as u32, 0].map(u32::to_le_bytes).concat();
     body.extend(bucket(pages.saturating_sub(1)));
     body.extend([FREE_LIST_PAGE, pages, transaction].map(u64::to_le_bytes).concat());
     body.extend(fnv1a(&body).to_le_bytes());
@@ -193,6 +289,11 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const PAGE_BYTES: usize = PageSize::USUAL.bytes();
+    const FANOUT: usize = PageSize::USUAL.fanout();
+
+    type Pair = (Vec<u8>, Vec<u8>);
 
     fn number<const N: usize>(bytes: &[u8], at: usize) -> usize {
         bytes[at..at + N].iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte))
@@ -222,7 +323,7 @@ mod tests {
             // Each pair fills a leaf, and some need two pages.
             let pair = |n: usize| (n.to_be_bytes().to_vec(), vec![n as u8; 2_100 + n % 21 * 100]);
             let write = |file_bytes| {
-                let mut writer = BoltWriter::new(file_bytes);
+                let mut writer = BoltWriter::new(PageSize::USUAL, file_bytes);
                 (0..count).map(pair).for_each(|(key, value)| writer.put(key, value));
                 writer.end_bucket("key");
                 (writer.finish(), writer.take_output())

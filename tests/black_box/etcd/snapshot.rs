@@ -1,10 +1,15 @@
 //! Snapshots move the data between BeachDB and a real etcd, in both directions.
 
+use super::json::Http;
 use super::{Running, etcdctl, has_etcdctl};
 use crate::certs::Authority;
 use crate::users::{as_user, guarded, token};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use beachdb::base::batch::WriteBatch;
+use beachdb_etcd::SnapshotFile;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use testkit::{Daemon, has_program, program, wait_until};
@@ -92,6 +97,114 @@ fn etcd_is_restored_from_a_snapshot() {
     assert_eq!((&rest["count"], &rest["kvs"][2]["version"]), (&3.into(), &3.into()));
 }
 
+/// With these flags, the data of a test exceeds the cache and the memory for sorting.
+const LITTLE_MEMORY: [&str; 4] = ["--request-memory", "160MiB", "--cache", "1MiB"];
+
+/// Writes keys in a scattered order, with values of these lengths in turn, and returns them.
+fn scatter(daemon: &Daemon, keys: u32, lengths: &[usize]) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let pairs = Vec::from_iter((0..keys).zip(lengths.iter().cycle()).map(|(n, &length)| {
+        (format!("k{:08x}", n.wrapping_mul(2_654_435_761)).into_bytes(), vec![n as u8; length])
+    }));
+    let mut client = daemon.connect();
+    for chunk in pairs.chunks(500) {
+        let mut batch = WriteBatch::new();
+        chunk.iter().for_each(|(key, value)| batch.put(key, value).expect("it fits"));
+        client.write(&batch).written();
+    }
+    pairs.into_iter().collect()
+}
+
+/// Downloads a snapshot, and calls `meanwhile` before it reads the first bytes.
+fn download(daemon: &Daemon, meanwhile: impl FnOnce()) -> Vec<u8> {
+    let mut stream = Http::connect(daemon.listen);
+    stream.begin("maintenance/snapshot", &serde_json::json!({}));
+    assert_eq!(stream.response().0, 200);
+    meanwhile();
+
+    let mut file = Vec::new();
+    let mut is_checksum = false;
+    loop {
+        let message = stream.next();
+        let blob = message["blob"].as_str().expect("the download continues");
+        STANDARD.decode_vec(blob, &mut file).expect("base64");
+        if is_checksum {
+            return file;
+        }
+        is_checksum = message["remaining_bytes"].is_null();
+    }
+}
+
+fn pairs_in(file: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut pairs = BTreeMap::new();
+    let read = SnapshotFile::open(file).expect("it is whole").each_change::<String>(|change| {
+        let (_, value) = change.put.expect("a put");
+        assert!(pairs.insert(change.key.to_vec(), value.to_vec()).is_none());
+        Ok(())
+    });
+    read.expect("the records are in order");
+    pairs
+}
+
+fn page_bytes(file: &[u8]) -> u32 {
+    u32::from_le_bytes(*file[24..].first_chunk().expect("a meta page"))
+}
+
+/// Guarantee: R5
+#[test]
+fn download_outlasts_a_compaction() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &LITTLE_MEMORY);
+    // The small records need two parts. The large ones fill the sockets before the last scan.
+    let pairs = scatter(&daemon, 12_000, &[0, 900, 1_300, 5_000]);
+    let file = download(&daemon, || {
+        let mut http = Http::connect(daemon.listen);
+        http.ok("kv/deleterange", &serde_json::json!({"key": "AA==", "range_end": "AA=="}));
+        let revision = http.put("later", "1");
+        http.ok("kv/compaction", &serde_json::json!({"revision": revision}));
+        http.ok("maintenance/defragment", &serde_json::json!({}));
+    });
+    assert!(pairs_in(&file) == pairs);
+    assert_eq!(page_bytes(&file), 4_096);
+}
+
+#[test]
+#[ignore = "long"]
+fn many_records_need_few_reads_and_restore_from_small_pages() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = dir.path();
+    let daemon = Daemon::start(&dir.join("beachd"), &LITTLE_MEMORY);
+    let pairs = scatter(&daemon, 60_000, &[10, 150, 400, 900]);
+    Http::connect(daemon.listen).ok("maintenance/defragment", &serde_json::json!({}));
+    let reads = || -> usize {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", daemon.pid())).expect("it runs");
+        io.lines().find_map(|line| line.strip_prefix("syscr: ")?.parse().ok()).expect("a count")
+    };
+
+    let before = reads();
+    let file = download(&daemon, || ());
+    let reads = reads() - before;
+    assert!(reads < pairs.len() / 2, "{reads} reads");
+    assert!(pairs_in(&file) == pairs);
+    assert_eq!(page_bytes(&file), 512);
+
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    std::fs::write(dir.join("keys.db"), file).expect("it is written");
+    let _etcd = restore(dir);
+    let read = ["get", "k1", "--prefix", "-w", "json"];
+    assert!(json(at_etcd(dir, &read))["kvs"] == json(etcdctl(daemon.listen, &read))["kvs"]);
+
+    // etcd can change this tree, and a defragmentation replaces its pages.
+    let deleted = json(at_etcd(dir, &["del", "k2", "l", "-w", "json"]));
+    at_etcd(dir, &["compact", "--physical", &deleted["header"]["revision"].to_string()])
+        .expect("a compaction");
+    at_etcd(dir, &["defrag"]).expect("a defragmentation");
+    at_etcd(dir, &["snapshot", "save", "again.db"]).expect("it is saved");
+    assert!(page_bytes(&std::fs::read(dir.join("again.db")).expect("it exists")) >= 4_096);
+    assert!(json(at_etcd(dir, &read))["kvs"] == json(etcdctl(daemon.listen, &read))["kvs"]);
+}
+
 /// Runs `beachd restore` from `keys.db` into the directory `name`, and returns what it prints.
 fn import(dir: &Path, name: &str, flags: &[&str]) -> Result<String, String> {
     let mut restore = program(env!("CARGO_BIN_EXE_beachd"));
@@ -136,7 +249,7 @@ fn etcd_snapshot_keeps_its_revisions() {
     }
     assert!(etcdctl(kept.listen, &at("2")).is_err_and(|why| why.contains("compacted")));
     let create = serde_json::json!({"key": "AA==", "range_end": "AA==", "start_revision": 3, "prev_kv": true});
-    let mut watch = super::json::Http::watch(kept.listen, &create);
+    let mut watch = Http::watch(kept.listen, &create);
     etcdctl(kept.listen, &["lease", "revoke", &lease]).expect("the lease exists");
     let mut events = Vec::new();
     while events.len() < 7 {

@@ -1,0 +1,213 @@
+//! [`KeyBucket`]: writes the bucket `key`, which is ordered by revision, from scans by key.
+//!
+//! Only the tree must be in order, not its pages. A *large* record fills over half of a page. It
+//! gets a leaf of its own, which is sent as soon as a scan finds it. *Small* records share leaves,
+//! so they are sorted in memory, together with the page numbers of the large ones.
+//!
+//! ```text
+//!  plan    scan ─▶ sort the lengths ─▶ the page size, the file's length, and the parts
+//!  write   scan ─▶ all large records │ leaves and branches of part 1
+//!          scan ─▶                     leaves and branches of part 2 …
+//! ```
+//!
+//! A *part* is a range of places that fits in memory. If there would be many parts, the file gets
+//! smaller pages, so that more records are large.
+
+use super::download::Download;
+use super::pinned::PinnedKeys;
+use super::slots::{Earliest, Place, Slot};
+use super::{REVISION_KEY_BYTES, reads_differ, revision_key};
+use crate::Status;
+use crate::bolt::{BoltWriter, PageSize};
+use crate::call::Call;
+use crate::messages::KeyValue;
+use beachdb_base::SequenceNumber;
+use prost::Message;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// Up to this many parts, a file keeps the usual page size.
+const FEW_PARTS: u64 = 3;
+/// The slots that a plan sorts before other requests have their turn.
+const SLOTS_PER_TURN: usize = 4_096;
+
+/// A slot with the page number of a large record, or with the offset of a small one in its part.
+type Located = (Slot, u64);
+
+/// The records from one place to the start of the next part.
+#[derive(Default)]
+struct Part {
+    start: Place,
+    records: usize,
+    /// The total length of its small records.
+    small_bytes: usize,
+}
+
+/// The plan of the bucket.
+pub(super) struct KeyBucket<'a> {
+    call: &'a Call,
+    keys: PinnedKeys<'a>,
+    max_bytes: usize,
+    page_size: PageSize,
+    parts: Vec<Part>,
+    /// The revision of the last record.
+    last_change: SequenceNumber,
+}
+
+impl<'a> KeyBucket<'a> {
+    /// Plans parts of at most `max_bytes`, and reports the lease of each key. Also returns a writer
+    /// that has counted the bucket's pages.
+    pub async fn plan(
+        call: &'a Call,
+        keys: PinnedKeys<'a>,
+        max_bytes: usize,
+        mut note_lease: impl FnMut(u64),
+    ) -> Result<(Self, BoltWriter), Status> {
+        // The first scan also finds out how much each page size would have to sort.
+        let mut held = call.hold(0);
+        let mut earliest = Earliest::new(Place::default(), max_bytes);
+        let (mut usual_bytes, mut least_bytes) = (0, 0);
+        keys.scan(async |position, record| {
+            let slot = slot_of(position, &record);
+            held.add(earliest.offer(slot));
+            usual_bytes += memory_bytes(slot, PageSize::USUAL) as u64;
+            least_bytes += memory_bytes(slot, PageSize::LEAST) as u64;
+            note_lease(record.lease as u64);
+        })
+        .await?;
+
+        // Small pages can double the file, so they must at least halve the scans.
+        let is_usual = usual_bytes <= (FEW_PARTS * max_bytes as u64).max(2 * least_bytes);
+        let page_size = if is_usual { PageSize::USUAL } else { PageSize::LEAST };
+        let last_change = SequenceNumber::ZERO;
+        let mut bucket = Self { call, keys, max_bytes, page_size, parts: Vec::new(), last_change };
+
+        // The number of leaves depends on the order of the lengths.
+        let mut counter = BoltWriter::counter(page_size);
+        loop {
+            let (slots, next) = earliest.finish();
+            bucket.count(slots, &mut counter).await;
+
+            // The next selection needs no more memory than the full one that is still reserved.
+            let Some(start) = next else { break };
+            earliest = Earliest::new(start, max_bytes);
+            bucket.keys.scan(async |at, record| _ = earliest.offer(slot_of(at, &record))).await?;
+        }
+        bucket.end(&mut counter);
+        Ok((bucket, counter))
+    }
+
+    /// Adds ascending slots to the parts, and blank records of their lengths to `counter`.
+    async fn count(&mut self, slots: impl Iterator<Item = Slot>, counter: &mut BoltWriter) {
+        let blank = vec![0; self.page_size.bytes()];
+        for (slot, number) in slots.zip(1..) {
+            let room = self.max_bytes.saturating_sub(memory_bytes(slot, self.page_size));
+            if self.parts.last().is_none_or(|part| part.memory_bytes() > room) {
+                self.parts.push(Part { start: slot.place(), ..Part::default() });
+            }
+            let part = self.parts.last_mut().expect("a part has room");
+            part.records += 1;
+            self.last_change = slot.revision;
+
+            let key = revision_key(slot.place());
+            if let Some(pages) = own_pages(slot, self.page_size) {
+                let page = counter.count_pages(pages);
+                counter.link_leaf(&key, page);
+            } else {
+                part.small_bytes += slot.bytes as usize;
+                counter.put(key, &blank[..slot.bytes as usize]);
+            }
+
+            // Only a request returns control to the event loop. Its result does not matter.
+            if number % SLOTS_PER_TURN == 0 {
+                _ = self.call.last_seq(true).await;
+            }
+        }
+    }
+
+    pub const fn page_size(&self) -> PageSize {
+        self.page_size
+    }
+
+    /// Writes the bucket with one scan for each part.
+    pub async fn write(self, file: &mut BoltWriter, to: &mut Download<'_>) -> Result<(), Status> {
+        // The memory is reserved once, so that no other call takes it between two parts.
+        let _held = self.call.hold(self.parts.iter().map(Part::memory_bytes).max().unwrap_or(0));
+        let first_large_page = file.next_page();
+        for (number, part) in self.parts.iter().enumerate() {
+            let end = self.parts.get(number + 1).map(|next| next.start);
+            let mut slots = BinaryHeap::<Reverse<Located>>::with_capacity(part.records);
+            let mut small = Vec::with_capacity(part.small_bytes);
+
+            // Only the first scan sends the large records. The others derive the same page numbers.
+            let mut page = first_large_page;
+            let collect = async |position, record: KeyValue| {
+                let slot = slot_of(position, &record);
+                let place = slot.place();
+                let is_in_part = place >= part.start && end.is_none_or(|end| place < end);
+                if let Some(pages) = own_pages(slot, self.page_size) {
+                    if number == 0 {
+                        debug_assert_eq!(page, file.next_page());
+                        file.write_own_leaf(&revision_key(place), &record.encode_to_vec());
+                        to.send_batch(file).await;
+                    }
+                    if is_in_part {
+                        slots.push(Reverse((slot, page)));
+                    }
+                    page += pages;
+                } else if is_in_part {
+                    slots.push(Reverse((slot, small.len() as u64)));
+                    record.encode(&mut small).expect("a vector grows");
+                }
+            };
+            self.keys.scan(collect).await?;
+            if (slots.len(), small.len()) != (part.records, part.small_bytes) {
+                return Err(reads_differ());
+            }
+
+            // The tree needs the records in the order of their places.
+            while let Some(Reverse((slot, at))) = slots.pop() {
+                let key = revision_key(slot.place());
+                match own_pages(slot, self.page_size) {
+                    Some(_) => file.link_leaf(&key, at),
+                    None => file.put(key, &small[at as usize..][..slot.bytes as usize]),
+                }
+                to.send_batch(file).await;
+            }
+        }
+        self.end(file);
+        Ok(())
+    }
+
+    fn end(&self, file: &mut BoltWriter) {
+        // etcdutl takes the file's revision from the last record, and itself writes an empty one.
+        if self.last_change < self.keys.revision() {
+            file.put(revision_key((self.keys.revision(), 0)), []);
+        }
+        file.end_bucket("key");
+    }
+}
+
+impl Part {
+    const fn memory_bytes(&self) -> usize {
+        self.records * size_of::<Located>() + self.small_bytes
+    }
+}
+
+fn slot_of(position: u32, record: &KeyValue) -> Slot {
+    let bytes = record.encoded_len() as u32;
+    Slot { revision: SequenceNumber(record.mod_revision as u64), position, bytes }
+}
+
+/// The pages of a large record's leaf; `None` for a small record.
+const fn own_pages(slot: Slot, page_size: PageSize) -> Option<u64> {
+    page_size.own_leaf_pages(REVISION_KEY_BYTES + slot.bytes as usize)
+}
+
+/// The memory of a record in its part.
+const fn memory_bytes(slot: Slot, page_size: PageSize) -> usize {
+    match own_pages(slot, page_size) {
+        Some(_) => size_of::<Located>(),
+        None => size_of::<Located>() + slot.bytes as usize,
+    }
+}

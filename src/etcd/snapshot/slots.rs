@@ -1,0 +1,97 @@
+//! [`Slot`]: the unit by which records are sorted. [`Earliest`] selects slots in bounded memory.
+//!
+//! The slots are kept in heaps, because sorting millions at once would stall the event loop.
+
+use beachdb_base::SequenceNumber;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// A record's key in the file: the revision of its last change, and its position in a scan.
+pub(super) type Place = (SequenceNumber, u32);
+
+/// A record without its bytes. Slots are ordered by their places.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct Slot {
+    pub revision: SequenceNumber,
+    pub position: u32,
+    /// The length of the record.
+    pub bytes: u32,
+}
+
+impl Slot {
+    pub const fn place(self) -> Place {
+        (self.revision, self.position)
+    }
+}
+
+/// The earliest slots from a place on.
+pub(super) struct Earliest {
+    start: Place,
+    max_slots: usize,
+    slots: BinaryHeap<Slot>,
+    is_cut: bool,
+}
+
+impl Earliest {
+    pub fn new(start: Place, max_bytes: usize) -> Self {
+        let max_slots = (max_bytes / size_of::<Slot>()).max(2);
+        Self { start, max_slots, slots: BinaryHeap::new(), is_cut: false }
+    }
+
+    /// Returns the bytes by which its memory has grown.
+    pub fn offer(&mut self, slot: Slot) -> usize {
+        if slot.place() < self.start {
+            return 0;
+        }
+        let (len, capacity) = (self.slots.len(), self.slots.capacity());
+        if len == self.max_slots {
+            self.is_cut = true;
+            let mut latest = self.slots.peek_mut().expect("the heap is full");
+            if slot < *latest {
+                *latest = slot;
+            }
+            return 0;
+        }
+
+        // The heap's own doubling would exceed the limit.
+        if len == capacity {
+            self.slots.reserve_exact(len.clamp(1, self.max_slots - len));
+        }
+        self.slots.push(slot);
+        (self.slots.capacity() - capacity) * size_of::<Slot>()
+    }
+
+    /// The slots in ascending order, and the first place that is left for another selection.
+    pub fn finish(mut self) -> (impl Iterator<Item = Slot>, Option<Place>) {
+        let next = if self.is_cut { self.slots.pop() } else { None };
+        let reversed: Vec<_> = self.slots.into_vec().into_iter().map(Reverse).collect();
+        let mut heap = BinaryHeap::from(reversed);
+        (std::iter::from_fn(move || Some(heap.pop()?.0)), next.map(Slot::place))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn selections_have_each_slot_once_and_in_order() {
+        let slot =
+            |n| Slot { revision: SequenceNumber(u64::from(n) * 7 % 31), position: n, bytes: n };
+        let mut sorted = Vec::from_iter((0..256).map(slot));
+        sorted.sort_unstable();
+
+        for max_bytes in [2, 3, 100, 255, 256, 257].map(|slots| slots * size_of::<Slot>()) {
+            let mut found = Vec::new();
+            let mut next = Some(Place::default());
+            while let Some(start) = next {
+                let mut earliest = Earliest::new(start, max_bytes);
+                assert!((0..256).map(|n| earliest.offer(slot(n))).sum::<usize>() <= max_bytes);
+                let (slots, rest) = earliest.finish();
+                found.extend(slots);
+                next = rest;
+            }
+            assert_eq!(found, sorted, "{max_bytes} bytes");
+        }
+    }
+}
