@@ -15,7 +15,7 @@
 
 use super::download::Download;
 use super::pinned::PinnedKeys;
-use super::slots::{Earliest, Place, Slot};
+use super::slots::{Earliest, Place, RUN_SLOTS, Slot, merge};
 use super::{REVISION_KEY_BYTES, reads_differ, revision_key};
 use crate::Status;
 use crate::bolt::{BoltWriter, PageSize};
@@ -23,13 +23,9 @@ use crate::call::Call;
 use crate::messages::KeyValue;
 use beachdb_base::SequenceNumber;
 use prost::Message;
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 
 /// Up to this many parts, a file keeps the usual page size.
 const FEW_PARTS: u64 = 3;
-/// The slots that a plan sorts before other requests have their turn.
-const SLOTS_PER_TURN: usize = 4_096;
 
 /// A slot with the page number of a large record, or with the offset of a small one in its part.
 type Located = (Slot, u64);
@@ -97,10 +93,10 @@ impl<'a> KeyBucket<'a> {
         Ok((bucket, counter))
     }
 
-    /// Adds ascending slots to the parts, and blank records of their lengths to `counter`.
-    async fn count(&mut self, slots: impl Iterator<Item = Slot>, counter: &mut BoltWriter) {
+    /// Adds the next slots to the parts, and blank records of their lengths to `counter`.
+    async fn count(&mut self, slots: Vec<Slot>, counter: &mut BoltWriter) {
         let blank = vec![0; self.page_size.bytes()];
-        for (slot, number) in slots.zip(1..) {
+        for (slot, number) in sorted(self.call, slots, |slot| slot.place()).await.zip(1_usize..) {
             let room = self.max_bytes.saturating_sub(memory_bytes(slot, self.page_size));
             if self.parts.last().is_none_or(|part| part.memory_bytes() > room) {
                 self.parts.push(Part { start: slot.place(), ..Part::default() });
@@ -118,9 +114,8 @@ impl<'a> KeyBucket<'a> {
                 counter.put(key, &blank[..slot.bytes as usize]);
             }
 
-            // Only a request returns control to the event loop. Its result does not matter.
-            if number % SLOTS_PER_TURN == 0 {
-                _ = self.call.last_seq(true).await;
+            if number.is_multiple_of(RUN_SLOTS) {
+                let_others_run(self.call).await;
             }
         }
     }
@@ -136,7 +131,7 @@ impl<'a> KeyBucket<'a> {
         let first_large_page = file.next_page();
         for (number, part) in self.parts.iter().enumerate() {
             let end = self.parts.get(number + 1).map(|next| next.start);
-            let mut slots = BinaryHeap::<Reverse<Located>>::with_capacity(part.records);
+            let mut slots = Vec::<Located>::with_capacity(part.records);
             let mut small = Vec::with_capacity(part.small_bytes);
 
             // Only the first scan sends the large records. The others derive the same page numbers.
@@ -152,11 +147,11 @@ impl<'a> KeyBucket<'a> {
                         to.send_batch(file).await;
                     }
                     if is_in_part {
-                        slots.push(Reverse((slot, page)));
+                        slots.push((slot, page));
                     }
                     page += pages;
                 } else if is_in_part {
-                    slots.push(Reverse((slot, small.len() as u64)));
+                    slots.push((slot, small.len() as u64));
                     record.encode(&mut small).expect("a vector grows");
                 }
             };
@@ -166,7 +161,7 @@ impl<'a> KeyBucket<'a> {
             }
 
             // The tree needs the records in the order of their places.
-            while let Some(Reverse((slot, at))) = slots.pop() {
+            for (slot, at) in sorted(self.call, slots, |(slot, _)| slot.place()).await {
                 let key = revision_key(slot.place());
                 match own_pages(slot, self.page_size) {
                     Some(_) => file.link_leaf(&key, at),
@@ -192,6 +187,24 @@ impl Part {
     const fn memory_bytes(&self) -> usize {
         self.records * size_of::<Located>() + self.small_bytes
     }
+}
+
+/// Sorts the items by their places, in short steps.
+async fn sorted<T: Copy>(
+    call: &Call,
+    mut items: Vec<T>,
+    place: impl Fn(&T) -> Place,
+) -> impl Iterator<Item = T> {
+    for run in items.chunks_mut(RUN_SLOTS) {
+        run.sort_unstable_by_key(&place);
+        let_others_run(call).await;
+    }
+    merge(items, place)
+}
+
+/// Only a request returns control to the event loop. Its result does not matter.
+async fn let_others_run(call: &Call) {
+    _ = call.last_seq(true).await;
 }
 
 fn slot_of(position: u32, record: &KeyValue) -> Slot {

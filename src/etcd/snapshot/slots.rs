@@ -1,10 +1,14 @@
 //! [`Slot`]: the unit by which records are sorted. [`Earliest`] selects slots in bounded memory.
 //!
-//! The slots are kept in heaps, because sorting millions at once would stall the event loop.
+//! Sorting millions of slots at once would stall the event loop, so [`merge`] takes sorted runs.
 
 use beachdb_base::SequenceNumber;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
+
+/// The length of a sorted run.
+pub(super) const RUN_SLOTS: usize = 8_192;
 
 /// A record's key in the file: the revision of its last change, and its position in a scan.
 pub(super) type Place = (SequenceNumber, u32);
@@ -61,13 +65,31 @@ impl Earliest {
         (self.slots.capacity() - capacity) * size_of::<Slot>()
     }
 
-    /// The slots in ascending order, and the first place that is left for another selection.
-    pub fn finish(mut self) -> (impl Iterator<Item = Slot>, Option<Place>) {
+    /// The slots in any order, and the first place that is left for another selection.
+    pub fn finish(mut self) -> (Vec<Slot>, Option<Place>) {
         let next = if self.is_cut { self.slots.pop() } else { None };
-        let reversed: Vec<_> = self.slots.into_vec().into_iter().map(Reverse).collect();
-        let mut heap = BinaryHeap::from(reversed);
-        (std::iter::from_fn(move || Some(heap.pop()?.0)), next.map(Slot::place))
+        (self.slots.into_vec(), next.map(Slot::place))
     }
+}
+
+/// Returns the items by ascending place. Each run of [`RUN_SLOTS`] items must be sorted.
+pub(super) fn merge<T: Copy>(
+    items: Vec<T>,
+    place: impl Fn(&T) -> Place,
+) -> impl Iterator<Item = T> {
+    let starts = (0..items.len()).step_by(RUN_SLOTS);
+    let mut heads: BinaryHeap<_> = starts.map(|at| Reverse((place(&items[at]), at))).collect();
+    std::iter::from_fn(move || {
+        let mut head = heads.peek_mut()?;
+        let Reverse((_, at)) = *head;
+        let next = at + 1;
+        if next == items.len() || next.is_multiple_of(RUN_SLOTS) {
+            PeekMut::pop(head);
+        } else {
+            *head = Reverse((place(&items[next]), next));
+        }
+        Some(items[at])
+    })
 }
 
 #[cfg(test)]
@@ -87,7 +109,8 @@ mod tests {
             while let Some(start) = next {
                 let mut earliest = Earliest::new(start, max_bytes);
                 assert!((0..256).map(|n| earliest.offer(slot(n))).sum::<usize>() <= max_bytes);
-                let (slots, rest) = earliest.finish();
+                let (mut slots, rest) = earliest.finish();
+                slots.sort_unstable();
                 found.extend(slots);
                 next = rest;
             }

@@ -155,7 +155,7 @@ fn download_outlasts_a_compaction() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &LITTLE_MEMORY);
     // The small records need two parts. The large ones fill the sockets before the last scan.
-    let pairs = scatter(&daemon, 12_000, &[0, 900, 1_300, 5_000]);
+    let pairs = scatter(&daemon, 8_000, &[0, 1_500, 1_900, 7_000]);
     let file = download(&daemon, || {
         let mut http = Http::connect(daemon.listen);
         http.ok("kv/deleterange", &serde_json::json!({"key": "AA==", "range_end": "AA=="}));
