@@ -4,7 +4,8 @@ use super::*;
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
-use beachdb_base::txn::{Txn, TxnOp};
+use beachdb_base::limits::MAX_SCAN_ENTRIES;
+use beachdb_base::txn::{OpResult, Txn, TxnOp};
 use beachdb_env::Lane;
 
 /// Anything less than this is low. It is more than the log can give up.
@@ -173,6 +174,27 @@ fn full_follower_drops_its_own_history() {
         .map(|node| cluster.ask(node, Request::Get { key: b"first", snapshot: first }));
     assert!(matches!(kept, Response::Value { .. }), "{kept:?}");
     assert_eq!(error(Some(dropped)).code, ErrorCode::SnapshotTooOld);
+}
+
+/// Guarantee: F6
+#[test]
+fn paged_read_never_fills_a_disk_for_good() {
+    let (mut cluster, node) = with_history(1);
+    let mut batch = WriteBatch::new();
+    (0..=MAX_SCAN_ENTRIES).for_each(|n| batch.put(n.to_string().as_bytes(), b"").unwrap());
+    cluster.send_batch(node, &batch);
+    cluster.pass(1_000);
+
+    // The reply is full, so its state stays pinned.
+    let (start, end, snapshot) = (b"0".to_vec(), Some(b"a".to_vec()), SequenceNumber::ZERO);
+    let read = TxnOp::Read { start, end, limit: 0, keys_only: true, count: false, snapshot };
+    let page = cluster.txn(node, &Txn { then_ops: vec![read], ..Txn::default() }).unwrap();
+    assert!(matches!(page.ops[..], [OpResult::Read { more: true, .. }]));
+
+    cluster.shrink_disk(node, SMALL_DISK_BYTES);
+    for n in 0..500 {
+        put_patiently(&mut cluster, &format!("key-{}", n % 10), &"x".repeat(8_000));
+    }
 }
 
 #[test]

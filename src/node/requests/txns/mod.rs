@@ -657,7 +657,10 @@ impl Feature for Txns {
     }
 
     fn tick(&mut self, cx: &mut Context) {
-        for seq in self.paged.expire(cx.now) {
+        // A pin keeps old versions, so a disk that stays full ends all pins. Their reads continue
+        // as long as the history has their states.
+        let needs_space = cx.replica.space.is_low_for_long() || cx.replica.space.log_is_full();
+        for seq in self.paged.expire(if needs_space { Nanos::MAX } else { cx.now }) {
             cx.replica.machine_mut().release_snapshot(seq);
         }
     }
