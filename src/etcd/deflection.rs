@@ -15,8 +15,8 @@
 //!
 //! A node that sends its clients away also refuses unfinished calls with `REFUSED_STREAM`.
 //!
-//! Invariant: a call is refused only before it has changed anything, and only if its client is known
-//! to [retry](Retry).
+//! Invariant: a call is refused only before it has changed anything, and only if its client is
+//! known to [retry](Retry).
 
 use crate::call::Call;
 use crate::route::Method;

@@ -2,7 +2,7 @@
 //!
 //! | Used | Effect above this |
 //! |---|---|
-//! | 1/4, with the unsent replies | A long list is not collected. It is read again while it is sent |
+//! | 1/4, with the unsent replies | A long list is not kept, but read again while it is sent |
 //! | 1/2 | A sort works in smaller parts |
 //! | 3/4 | New work that needs this memory waits or is refused |
 //! | All | A connection that holds more than [`FEW_BYTES`] can begin no request |
@@ -11,7 +11,7 @@
 //! count as unsent replies, against which the node admits every further read.
 
 use crate::Status;
-use crate::call::{Call, Shared};
+use crate::call::{Call, MemoryReservation, Shared};
 
 /// A call or a connection may always hold this much.
 pub(crate) const FEW_BYTES: usize = 16 << 10;
@@ -35,7 +35,7 @@ impl Shared {
         self.held_bytes - self.reply_bytes + self.counts.bytes() + self.tasks.len() * TASK_BYTES
     }
 
-    /// Whether the calls of all connections and `more` bytes fit in this many quarters of the limit.
+    /// Whether all calls and `more` bytes fit in this many quarters of the limit.
     fn fits(&self, more: usize, quarters: usize) -> bool {
         match self.memory {
             Some(node) => node.others + self.working_bytes() + more <= node.limit / 4 * quarters,
@@ -73,6 +73,14 @@ impl Call {
             Some(node) if bytes > node.limit / 16 => shared.fits(node.unsent, 2),
             _ => shared.fits(0, 2),
         }
+    }
+
+    /// Waits until `bytes` fit, and reserves them.
+    pub async fn reserve(&self, bytes: usize) -> MemoryReservation {
+        while self.shared().memory.is_some() && !self.shared().fits(bytes, 3) {
+            self.sleep().await;
+        }
+        self.hold(bytes)
     }
 
     /// Refuses new work that holds `bytes` while it waits for the node, if memory is short.

@@ -74,13 +74,16 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
         // If the node drops the pin, the history keeps the revision until the next Compact.
         watch::history_floor(call, Rc::default()).await?;
     }
+
+    // Until the plan shows what the download needs, it reserves the most that it may use.
+    let share = call.view().max_held_bytes / 2;
+    let planning = call.reserve(share).await;
     outage::try_to_catch_up(call).await;
     let keys = PinnedKeys::new(call).await?;
     let revision = keys.revision();
     let mut others = OtherBuckets::read(call, revision).await?;
 
     // Very many leases must not leave so little memory that the scans never end.
-    let share = call.view().max_held_bytes / 2;
     let unused = share.saturating_sub(TRANSIT_BYTES + others.memory_bytes());
     let sort_bytes = unused.max(share / 4).min(MAX_SORT_BYTES);
 
@@ -93,6 +96,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let (bucket, mut counter) = KeyBucket::plan(call, keys, sort_bytes, note_lease).await?;
     others.write(&mut counter, None).await;
     let file_bytes = counter.finish();
+    drop(planning);
 
     let mut file = BoltWriter::new(bucket.page_size(), file_bytes);
     let mut download = Download::new(call, revision, file_bytes);

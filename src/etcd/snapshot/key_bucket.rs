@@ -60,12 +60,11 @@ impl<'a> KeyBucket<'a> {
         mut note_lease: impl FnMut(u64),
     ) -> Result<(Self, BoltWriter), Status> {
         // The first scan also finds out how much each page size would have to sort.
-        let mut held = call.hold(0);
         let mut earliest = Earliest::new(Place::default(), max_bytes);
         let (mut usual_bytes, mut least_bytes) = (0, 0);
         keys.scan(async |position, record| {
             let slot = slot_of(position, &record);
-            held.add(earliest.offer(slot));
+            earliest.offer(slot);
             usual_bytes += memory_bytes(slot, PageSize::USUAL) as u64;
             least_bytes += memory_bytes(slot, PageSize::LEAST) as u64;
             note_lease(record.lease as u64);
@@ -84,10 +83,9 @@ impl<'a> KeyBucket<'a> {
             let (slots, next) = earliest.finish();
             bucket.count(slots, &mut counter).await;
 
-            // The next selection needs no more memory than the full one that is still reserved.
             let Some(start) = next else { break };
             earliest = Earliest::new(start, max_bytes);
-            bucket.keys.scan(async |at, record| _ = earliest.offer(slot_of(at, &record))).await?;
+            bucket.keys.scan(async |at, record| earliest.offer(slot_of(at, &record))).await?;
         }
         bucket.end(&mut counter);
         Ok((bucket, counter))

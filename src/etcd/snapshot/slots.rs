@@ -42,10 +42,9 @@ impl Earliest {
         Self { start, max_slots, slots: BinaryHeap::new(), is_cut: false }
     }
 
-    /// Returns the bytes by which its memory has grown.
-    pub fn offer(&mut self, slot: Slot) -> usize {
+    pub fn offer(&mut self, slot: Slot) {
         if slot.place() < self.start {
-            return 0;
+            return;
         }
         let (len, capacity) = (self.slots.len(), self.slots.capacity());
         if len == self.max_slots {
@@ -54,7 +53,7 @@ impl Earliest {
             if slot < *latest {
                 *latest = slot;
             }
-            return 0;
+            return;
         }
 
         // The heap's own doubling would exceed the limit.
@@ -62,7 +61,6 @@ impl Earliest {
             self.slots.reserve_exact(len.clamp(1, self.max_slots - len));
         }
         self.slots.push(slot);
-        (self.slots.capacity() - capacity) * size_of::<Slot>()
     }
 
     /// The slots in any order, and the first place that is left for another selection.
@@ -108,7 +106,8 @@ mod tests {
             let mut next = Some(Place::default());
             while let Some(start) = next {
                 let mut earliest = Earliest::new(start, max_bytes);
-                assert!((0..256).map(|n| earliest.offer(slot(n))).sum::<usize>() <= max_bytes);
+                (0..256).for_each(|n| earliest.offer(slot(n)));
+                assert!(earliest.slots.capacity() * size_of::<Slot>() <= max_bytes);
                 let (mut slots, rest) = earliest.finish();
                 slots.sort_unstable();
                 found.extend(slots);

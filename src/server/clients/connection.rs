@@ -194,7 +194,7 @@ pub trait Sink {
     fn availability(&self) -> Availability {
         Availability::Normal
     }
-    /// Whether this new gRPC connection should wait until the node serves, instead of being refused.
+    /// Whether this new gRPC connection waits until the node serves, instead of being refused.
     #[doc(hidden)]
     fn holds_connection(&mut self) -> bool {
         false

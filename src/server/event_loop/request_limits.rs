@@ -111,7 +111,8 @@ impl RequestLimits {
     /// Allows one HTTP/2 connection for each [`OUTPUT_PER_HTTP2`] of the memory for replies.
     ///
     /// Above that, the user with the most connections loses the one that has been idle the longest.
-    /// If none is idle, the new connections end. A busy one is closed only to end a user's monopoly.
+    /// If none is idle, the new connections end. A busy one is closed only if its user has
+    /// almost all of them.
     pub fn limit_http2(&mut self, cx: &mut Context, clients: &mut Clients) {
         let most = cx.limits.memory.output_bytes / OUTPUT_PER_HTTP2;
         if self.http2_bound <= most {

@@ -1,6 +1,6 @@
 //! [`Returning`]: holds the connections of gRPC clients that return to a node that does not serve.
 //!
-//! gRPC waits longer after each refused connection, up to two minutes. A client that knows only this
+//! gRPC waits longer after each refused connection, up to two minutes. A client with only this
 //! node would therefore stay away long after the node has recovered. But a client that takes its
 //! endpoints in order needs a refusal to move on. Only the first kind comes back:
 //!
