@@ -113,8 +113,9 @@ def slow_leader(cluster: Cluster) -> None:
 def stopped(cluster: Cluster) -> None:
     node = cluster.follower()
     LAUNCHER.processes[f"node{node}"].send_signal(signal.SIGSTOP)
-    expect(diagnose(cluster, f"node {node} does not respond", never="port is closed"), r"accepts connections.*kill -CONT")
+    expect(diagnose(cluster, f"node {node} does not respond.*paused", never="port is closed|network"), r"accepts connections.*kill -CONT")
     LAUNCHER.processes[f"node{node}"].send_signal(signal.SIGCONT)
+    diagnose(cluster, f"node {node} was paused", level="soon|note", never="is cut|disk has just stalled", after_s=0)
 
 
 def wiped(cluster: Cluster) -> None:

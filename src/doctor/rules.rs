@@ -7,6 +7,7 @@
 mod clients;
 mod directories;
 mod network;
+mod pauses;
 mod splits;
 pub(crate) mod states;
 mod syncs;
@@ -84,7 +85,7 @@ const RULES: &[Rule] = &[
     Rule::Several(one_machine),
     Rule::Cluster(even_voters),
     Rule::Cluster(unstable),
-    Rule::Node(stood_still),
+    Rule::Node(pauses::stood_still),
     Rule::Node(network::throttled),
     Rule::Cluster(clocks),
     Rule::Node(debt),
@@ -268,7 +269,10 @@ fn voters(survey: &Survey) -> Vec<Finding> {
             };
             // A new leader counts every voter as recent, even before its first reply.
             voter.progress.as_ref().is_some_and(|it| it.recent && it.matched > 0)
-                || survey.answers().flat_map(|(_, answer)| &answer.status.links).any(reaches)
+                || survey.answers().any(|(_, answer)| {
+                    answer.status.links.iter().any(reaches)
+                        && !network::has_gone_silent(answer, voter.node)
+                })
         })
     };
     let silent: Vec<u64> = voters.iter().copied().filter(|node| !answers.contains(node)).collect();
@@ -307,7 +311,15 @@ fn voters(survey: &Survey) -> Vec<Finding> {
             _ if up == majority => (Level::Now, "one more failure will stop writes"),
             _ => (Level::Soon, "writes continue"),
         };
-        let what = format!("{} {verb} not respond; {then}", named(&down));
+        let mut what = format!("{} {verb} not respond; {then}", named(&down));
+
+        // The kernel accepts connections for a process that does not run.
+        let is_paused = |node: &u64| matches!(compat::silence(&reason(&[*node])), Silence::Timeout);
+        let paused: Vec<u64> = down.iter().copied().filter(is_paused).collect();
+        if !paused.is_empty() {
+            what = format!("{what} ({} may be paused)", named(&paused));
+        }
+
         let seen = format!(
             "{up} of {} voters run, and {majority} are needed; {}",
             voters.len(),
@@ -340,7 +352,7 @@ fn revival(error: &str) -> &'static str {
     match compat::silence(error) {
         Silence::PortClosed => "its port is closed, so start the node",
         Silence::HostUnreachable => {
-            "its host cannot be reached, so check the machine and the network"
+            "its host cannot be reached, so check the machine and the network. The machine may be paused"
         }
         Silence::Timeout => {
             "its port accepts connections, but it does not reply. Resume it if it is stopped (kill -CONT) or its machine is paused, \
@@ -580,7 +592,11 @@ fn not_ready(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     if answer.status.data_dir_lost.is_some() || states::is_out_of_service(answer) {
         return None;
     }
+    if pauses::is_resuming(answer) && answer.status.state.as_deref() == Some("unhealthy") {
+        return None;
+    }
     let is_explained = leader(survey).is_some()
+        || pauses::is_resuming(answer)
         || network::is_cut_from_leader(survey, node)
         || directories::all_wait_to_join(survey)
         || survey.leader().is_some() && directories::is_without_data(survey, node, answer);
@@ -633,7 +649,7 @@ fn lag(survey: &Survey) -> Vec<Finding> {
                 grouped(progress.matched),
                 grouped(last),
             );
-            let todo = "wait if it was just started. Otherwise compare its disk and its network link with those of the other nodes";
+            let todo = "wait if it was just started or paused. Otherwise compare its disk and its network link with those of the other nodes";
             found.push(finding("lag", Level::Soon, &[node], what).seen(seen).todo(todo));
         }
     }
@@ -796,21 +812,6 @@ fn unstable(survey: &Survey) -> Option<Finding> {
         .todo("look for a node that stalls or loses packets. On a slow network, raise --election-timeout on all nodes"))
 }
 
-/// Pauses of the process or the machine.
-fn stood_still(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
-    let times = answer.stats.recent.as_ref()?.stood_still;
-    if times == 0 {
-        return None;
-    }
-    let now =
-        survey.seconds > 0.0 && answer.grown(|stats| Some(stats.tally.as_ref()?.stood_still)) > 0;
-    let level = if now { Level::Soon } else { Level::Note };
-    let what = format!("node {node} was stalled for half a second or more");
-    Some(finding("stood_still", level, &[node], what)
-        .seen(format!("stalls in the last 15 minutes: {times}"))
-        .todo("check whether its machine was paused or migrated, swaps, or shares its processors with other busy systems"))
-}
-
 /// Clocks that jumped, or are not synchronized.
 fn clocks(survey: &Survey) -> Option<Finding> {
     let ahead: Vec<(u64, i64, i64)> = survey
@@ -932,8 +933,13 @@ fn snapshots(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
 }
 
 /// Links that do not keep up.
-fn links(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
-    let slow = answer.status.links.iter().find(|link| link.slow)?;
+fn links(survey: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
+    // Other rules report an end that is silent or was just paused.
+    let is_explained = |to: u64| match survey.answers().find(|(other, _)| *other == to) {
+        Some((_, other)) => pauses::is_resuming(other) || pauses::is_resuming(answer),
+        None => network::has_gone_silent(answer, to),
+    };
+    let slow = answer.status.links.iter().find(|link| link.slow && !is_explained(link.node))?;
     let Link { node: to, lane, dropped, .. } = slow;
     let what = format!("node {to} is slow to receive the messages of node {node}");
     let queued = size(slow.queued_bytes);

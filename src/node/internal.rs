@@ -70,6 +70,8 @@ pub struct TcpQuality {
     pub loss_percent: u64,
     /// The loss rate outside bursts, because a burst causes its own losses.
     pub baseline_loss_percent: u64,
+    /// Like `loss_percent`, but it also counts losses that are too few to prove a bad link.
+    pub suspected_loss_percent: u64,
 }
 
 /// The identity in a data directory, even if a recovery was interrupted there. Blocks.

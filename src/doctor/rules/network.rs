@@ -3,7 +3,7 @@
 //! Each member measures its links. The bad links of one kind make one finding, which names the node
 //! that they have in common, if there is one.
 
-use super::{finding, has_new_directory, named};
+use super::{finding, has_new_directory, named, pauses};
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
 use beachdb_proto::documents::PeerHealth;
@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A link is cut if it has missed this many pulses, and at least for as long as a dial may take.
 const CUT_PULSES: u64 = 10;
 const CUT_MS: u64 = 3_000;
+/// The pulses of one election timeout.
+const SILENT_PULSES: u64 = 5;
 const LOSS_PERCENT: u64 = 2;
 /// A link is slow if its round trip reaches both this time and this multiple of the fastest one.
 const SLOW_US: u64 = 50_000;
@@ -36,18 +38,35 @@ fn measured(answer: &Answer, other: u64) -> Option<&PeerHealth> {
     answer.status.health.as_ref()?.peers.iter().find(|peer| peer.node == other)
 }
 
-/// The links between members that both reply. Other rules explain a node that does not.
+/// A link of this node is cut after this time without a reply.
+pub(super) fn cut_limit_ms(answer: &Answer) -> u64 {
+    let pulse_ms = answer.status.health.as_ref().map_or(0, |it| it.pulse_ms);
+    CUT_MS.max(CUT_PULSES.saturating_mul(pulse_ms))
+}
+
+/// Whether `other` has stopped replying to a node's pulses. The link to a paused process stays up
+/// for some seconds longer. An older version has never replied to them.
+pub(super) fn has_gone_silent(answer: &Answer, other: u64) -> bool {
+    let Some(health) = &answer.status.health else { return false };
+    let limit_ms = SILENT_PULSES.saturating_mul(health.pulse_ms);
+    measured(answer, other).is_some_and(|it| it.round_trip_us > 0 && it.unanswered_ms >= limit_ms)
+}
+
+/// The links between members that both reply. Other rules explain a node that does not, or that was
+/// just paused.
 fn links(survey: &Survey) -> Links {
-    let members = || survey.answers().filter(|(node, it)| !has_new_directory(survey, *node, it));
+    let members = || {
+        survey
+            .answers()
+            .filter(|(node, it)| !has_new_directory(survey, *node, it) && !pauses::is_resuming(it))
+    };
     let mut links = Links::new();
     for (a, at_a) in members() {
         for (b, at_b) in
             members().filter(|(b, it)| a < *b && it.status.cluster_uid == at_a.status.cluster_uid)
         {
             let Some((there, back)) = measured(at_a, b).zip(measured(at_b, a)) else { continue };
-            let pulse_ms = |at: &Answer| at.status.health.as_ref().map_or(0, |it| it.pulse_ms);
-            let limit_ms =
-                CUT_MS.max(CUT_PULSES.saturating_mul(pulse_ms(at_a).max(pulse_ms(at_b))));
+            let limit_ms = cut_limit_ms(at_a).max(cut_limit_ms(at_b));
 
             // Use the shorter outage, because one node may have just started. Use each end's
             // shorter round trip too: a slow event loop delays only pulses, and delayed

@@ -1,6 +1,6 @@
 //! The rules about the time that a sync of the log takes.
 
-use super::{clients, finding};
+use super::{clients, finding, pauses};
 use crate::survey::{Answer, Survey, time};
 use crate::{Finding, Level};
 use beachdb_base::trace::Stage;
@@ -40,13 +40,18 @@ pub(super) struct LogSync {
     is_large: bool,
 }
 
+/// The last syncs that have begun after the node's last pause.
 fn last_syncs(answer: &Answer) -> impl Iterator<Item = LogSync> {
-    answer.stats.recent.iter().flat_map(|recent| recent.syncs.iter().flatten()).map(|sync| {
-        let documents::LogSync { ns, bytes, age_ms, .. } = *sync;
-        let is_large =
-            bytes >= LARGE_SYNC_BYTES && bytes as f64 >= HEALTHY_BYTES_PER_S * ns as f64 / 1e9;
-        LogSync { ns, bytes, is_recent: age_ms <= RECENT_MS, is_large }
-    })
+    let resumed_ms = pauses::resumed_ms(answer).unwrap_or(u64::MAX);
+    let all = answer.stats.recent.iter().flat_map(|recent| recent.syncs.iter().flatten());
+    all.filter(move |sync| sync.age_ms.saturating_add(sync.ns / 1_000_000) < resumed_ms).map(
+        |sync| {
+            let documents::LogSync { ns, bytes, age_ms, .. } = *sync;
+            let is_large =
+                bytes >= LARGE_SYNC_BYTES && bytes as f64 >= HEALTHY_BYTES_PER_S * ns as f64 / 1e9;
+            LogSync { ns, bytes, is_recent: age_ms <= RECENT_MS, is_large }
+        },
+    )
 }
 
 /// The newest of the syncs that users wait for noticeably, if there are enough of them.
@@ -87,7 +92,8 @@ pub(super) struct SyncTime {
 /// `None`: the syncs say nothing about the disk.
 pub(super) fn log_syncs(answer: &Answer) -> Option<SyncTime> {
     let syncing_ms = answer.stats.recent.as_ref().and_then(|recent| recent.syncing_ms);
-    let hanging = syncing_ms.filter(|ms| *ms >= HANGING_SYNC_MS);
+    let resumed_ms = pauses::resumed_ms(answer).unwrap_or(u64::MAX);
+    let hanging = syncing_ms.map(|ms| ms.min(resumed_ms)).filter(|ms| *ms >= HANGING_SYNC_MS);
     let urgent = hanging
         .map(|ms| ("still running after", ms * 1_000_000))
         .or_else(|| Some(("just now", urgent_sync_ns(answer)?)));
@@ -176,7 +182,7 @@ pub(super) fn slow_disks(survey: &Survey) -> Vec<Finding> {
 /// A disk that stalls from time to time is often fast when doctor looks.
 pub(super) fn stalled_recently(_: &Survey, node: u64, answer: &Answer) -> Option<Finding> {
     let longest_ms = answer.status.health.as_ref()?.longest_sync_ms;
-    if longest_ms < HANGING_SYNC_MS || is_disk_urgent(answer) {
+    if longest_ms < HANGING_SYNC_MS || is_disk_urgent(answer) || pauses::is_resuming(answer) {
         return None;
     }
     Some(

@@ -43,6 +43,8 @@ pub struct Cluster {
     intercepted: Vec<Message>,
     /// The pulses from and to this node are delayed by [`DISTANCE_MS`].
     pub distant: Option<u64>,
+    /// Whether pulses arrive with their strain, which those of 0.3.0 lack.
+    pub carries_strain: bool,
     /// The pulses on their way, each with its time of arrival and its sender.
     pulses: Vec<(Nanos, ReplicaId, OutgoingPulse)>,
     messages: u64,
@@ -84,6 +86,7 @@ impl Cluster {
             intercepts: |_| false,
             intercepted: Vec::new(),
             distant: None,
+            carries_strain: true,
             pulses: Vec::new(),
             messages: 0,
             next_request: 1,
@@ -209,9 +212,10 @@ impl Cluster {
             }
         }
 
-        for (_, from, OutgoingPulse { to, pulse, .. }) in
+        for (_, from, OutgoingPulse { to, mut pulse, .. }) in
             self.pulses.extract_if(.., |it| it.0 <= now)
         {
+            pulse.strain = pulse.strain.filter(|_| self.carries_strain);
             if self.nodes.is_up(to.node.0) && !self.cuts.contains(&(from.node.0, to.node.0)) {
                 self.nodes.driver(to.node.0).node.receive_pulse(now, from, pulse, false);
             }

@@ -1,6 +1,7 @@
 //! Which nodes send their clients away, and where the leadership moves.
 
 use super::*;
+use crate::internal::TcpQuality;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_env::Lane;
@@ -18,6 +19,21 @@ impl Cluster {
 
     fn closed(&self) -> Vec<u64> {
         self.running().into_iter().filter(|node| self.node(*node).sends_clients_away()).collect()
+    }
+
+    /// Sets the packet loss that a node measures on all its links. A low one is only suspected.
+    fn measure_loss(&mut self, node: u64, percent: u64) {
+        let proven = if percent < 5 { 0 } else { percent };
+        let quality = TcpQuality {
+            round_trip_us: 0,
+            loss_percent: proven,
+            baseline_loss_percent: proven,
+            suspected_loss_percent: percent,
+        };
+        for other in self.others(node) {
+            let to = self.replica(other);
+            self.driver(node).node.set_tcp_quality(to, quality);
+        }
     }
 
     fn cut_link(&mut self, a: u64, b: u64) {
@@ -69,6 +85,91 @@ fn hung_disk_keeps_its_clients_if_no_follower_serves() {
     cluster.send_put(leader, "k", "v");
     cluster.pass(2_000);
     assert_eq!((cluster.node(sick).state(), cluster.closed()), (NodeState::Unhealthy, vec![]));
+}
+
+/// Guarantee: N15
+#[test]
+fn equal_packet_loss_moves_neither_clients_nor_the_leader() {
+    let (mut cluster, leader) = Cluster::watched(3, true);
+    (1..=3).for_each(|node| cluster.measure_loss(node, 4));
+    cluster.pass(400);
+
+    // Each node in turn is lucky for two seconds.
+    for lucky in [1, 2, 3, 1, 2, 3] {
+        (1..=3).for_each(|node| cluster.measure_loss(node, if node == lucky { 0 } else { 10 }));
+        for _ in 0..20 {
+            cluster.pass(100);
+            assert_eq!((cluster.leaders(), cluster.closed()), (vec![leader], vec![]));
+        }
+    }
+
+    // The loss does not excuse a hung disk.
+    let sick = cluster.another(leader);
+    (1..=3).for_each(|node| cluster.measure_loss(node, 10));
+    cluster.hold(sick, Lane::Log, true);
+    cluster.put(leader, "k", "v");
+    cluster.run_until(1_500, |cluster| cluster.closed() == [sick]);
+}
+
+/// Guarantee: N14
+#[test]
+fn lossy_follower_closes_after_two_pulses_even_among_older_members() {
+    for carries_strain in [true, false] {
+        let (mut cluster, leader) = Cluster::watched(3, true);
+        cluster.carries_strain = carries_strain;
+        let sick = cluster.another(leader);
+        cluster.measure_loss(sick, 8);
+        cluster.run_until(400, |cluster| cluster.closed() == [sick]);
+        cluster.measure_loss(sick, 0);
+        cluster.run_until(200, |cluster| cluster.closed().is_empty());
+    }
+}
+
+/// Guarantee: N14
+#[test]
+fn follower_reopens_when_the_other_one_becomes_as_bad() {
+    let (mut cluster, leader) = Cluster::watched(3, true);
+    let [first, second] = cluster.others(leader)[..] else { unreachable!() };
+    cluster.measure_loss(first, 20);
+    cluster.run_until(400, |cluster| cluster.closed() == [first]);
+    cluster.measure_loss(second, 20);
+    cluster.pass(400);
+    assert!(cluster.closed().is_empty());
+}
+
+/// Guarantee: N15
+#[test]
+fn followers_that_stall_in_turn_keep_their_clients() {
+    let (mut cluster, leader) = Cluster::watched(3, true);
+    let followers = cluster.others(leader);
+    for (round, steps) in [9, 18, 18, 18, 18].into_iter().enumerate() {
+        let slow = followers[round % 2];
+        cluster.hold(slow, Lane::Log, true);
+        for _ in 0..steps {
+            cluster.put(leader, "k", "v");
+            cluster.pass(100);
+            assert_eq!((cluster.leaders(), cluster.closed()), (vec![leader], vec![]));
+        }
+        cluster.hold(slow, Lane::Log, false);
+    }
+}
+
+#[test]
+fn sync_that_spans_a_pause_is_no_stall() {
+    let (mut cluster, leader) = Cluster::watched(3, true);
+    let paused = cluster.another(leader);
+    cluster.hold(paused, Lane::Log, true);
+    cluster.put(leader, "k", "v");
+    cluster.pass(5_000);
+    let now = cluster.now();
+    cluster.driver(paused).node.note_stand_still(now);
+    cluster.pass(1_000);
+
+    let router = &cluster.node(paused).router;
+    let health = serde_json::to_value(router.health.status(&router.cx)).unwrap();
+    for field in ["resumed_ms", "longest_sync_ms"] {
+        assert!((500..=1_000).contains(&health[field].as_u64().unwrap()), "{health}");
+    }
 }
 
 #[test]

@@ -84,6 +84,8 @@ pub struct Health {
     pub pulse_ms: u64,
     pub timer_delay_ms: u64,
     pub longest_sync_ms: u64,
+    #[doc(hidden)]
+    pub resumed_ms: Option<u64>,
     pub peers: Vec<PeerHealth>,
 }
 

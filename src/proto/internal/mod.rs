@@ -13,7 +13,9 @@ mod description;
 mod reply;
 
 pub use crate::peer::notice::{FEATURE_NOTICES, Notice};
-pub use crate::peer::pulse::{Digest, FEATURE_DIGESTS, FEATURE_PULSES, Mark, Pulse};
+pub use crate::peer::pulse::{
+    Digest, FEATURE_DIGESTS, FEATURE_PULSES, FEATURE_STRAIN, Mark, Pulse, Strain,
+};
 pub use crate::peer::survey::{Asker, Founding, Survey, SurveyReply};
 pub use command::{Command, History, Operation, TxnCommand, WatchCommand};
 pub use description::{

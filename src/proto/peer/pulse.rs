@@ -7,10 +7,22 @@ use beachdb_base::{LogIndex, Nanos, SequenceNumber, Term};
 const OPCODE: u8 = 0x52;
 const ROWS: usize = 10;
 const DIGEST_ROWS: usize = 7;
+const STRAIN_ROWS: usize = 2;
 /// The bit in HELLO by which a node accepts these frames.
 pub const FEATURE_PULSES: u64 = 1 << 22;
 /// The bit in HELLO by which a node accepts a pulse with a [`Digest`].
 pub const FEATURE_DIGESTS: u64 = 1 << 27;
+/// The bit in HELLO by which a node accepts a pulse with a [`Strain`].
+pub const FEATURE_STRAIN: u64 = 1 << 28;
+
+/// The worst conditions that a follower's clients have recently had.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Strain {
+    /// The delay from its lag, its link to the leader, or its event loop.
+    pub delay_ns: u64,
+    /// The share of lost packets on its link to the leader.
+    pub loss_percent: u64,
+}
 
 /// The state of a replica after it has applied one entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -77,6 +89,8 @@ pub struct Pulse {
     pub is_receiving: bool,
     /// Only a node with [`FEATURE_DIGESTS`] sends or receives it.
     pub digest: Option<Digest>,
+    /// Only a node with [`FEATURE_STRAIN`] sends or receives it.
+    pub strain: Option<Strain>,
 }
 
 impl Pulse {
@@ -101,6 +115,9 @@ impl Pulse {
         if let Some(digest) = self.digest {
             out.extend_from_slice(digest.to_rows().map(u64::to_be_bytes).as_flattened());
         }
+        if let Some(Strain { delay_ns, loss_percent }) = self.strain {
+            out.extend_from_slice([delay_ns, loss_percent].map(u64::to_be_bytes).as_flattened());
+        }
         open.finish(out)
     }
 
@@ -114,8 +131,15 @@ impl Pulse {
 
         let (rows, []) = frame[HEADER_BYTES..].as_chunks() else { return None };
         let (rows, further) = rows.split_first_chunk::<ROWS>()?;
-        let digest = match <[[u8; 8]; DIGEST_ROWS]>::try_from(further) {
-            Ok(further) => Some(Digest::from_rows(further.map(u64::from_be_bytes))),
+        let (digest, further) = match further.split_first_chunk::<DIGEST_ROWS>() {
+            Some((rows, rest)) => (Some(Digest::from_rows(rows.map(u64::from_be_bytes))), rest),
+            None => (None, further),
+        };
+        let strain = match <[[u8; 8]; STRAIN_ROWS]>::try_from(further) {
+            Ok(rows) => {
+                let [delay_ns, loss_percent] = rows.map(u64::from_be_bytes);
+                Some(Strain { delay_ns, loss_percent })
+            }
             Err(_) if further.is_empty() => None,
             Err(_) => return None,
         };
@@ -148,6 +172,7 @@ impl Pulse {
             may_lead: flags & 2 != 0,
             is_receiving: flags & 4 != 0,
             digest,
+            strain,
         })
     }
 }
@@ -172,6 +197,7 @@ mod tests {
             may_lead: true,
             is_receiving: true,
             digest: None,
+            strain: None,
         };
         let mut bytes = Vec::new();
         pulse.encode(&mut bytes).unwrap();
@@ -195,5 +221,18 @@ mod tests {
         assert_eq!(&bytes[HEADER_BYTES + 8 * ROWS..], rows.map(u64::to_be_bytes).as_flattened());
         assert_eq!(Pulse::decode(&bytes), Some(pulse));
         assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), None);
+    }
+
+    #[test]
+    fn strain_is_last_with_or_without_a_digest() {
+        for digest in [None, Some(Digest::default())] {
+            let strain = Some(Strain { delay_ns: 1, loss_percent: 2 });
+            let pulse = Pulse { digest, strain, ..Pulse::default() };
+            let mut bytes = Vec::new();
+            pulse.encode(&mut bytes).unwrap();
+            assert!(bytes.ends_with([1, 2].map(u64::to_be_bytes).as_flattened()));
+            assert_eq!(Pulse::decode(&bytes), Some(pulse));
+            assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), None);
+        }
     }
 }

@@ -178,7 +178,8 @@ impl RegionLoop {
             features: node.config().features()
                 | beachdb_proto::peer::FEATURE_REPORTS
                 | beachdb_proto::internal::FEATURE_NOTICES
-                | beachdb_proto::internal::FEATURE_DIGESTS,
+                | beachdb_proto::internal::FEATURE_DIGESTS
+                | beachdb_proto::internal::FEATURE_STRAIN,
             expectations: place.opening.expectations.clone(),
         };
         let jobs = Arc::clone(&env.jobs);

@@ -7,7 +7,7 @@ use super::dialing::{Dial, Purpose};
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
 use beachdb_node::internal::{OutgoingPulse, TcpQuality};
-use beachdb_proto::internal::{FEATURE_DIGESTS, FEATURE_PULSES, Pulse};
+use beachdb_proto::internal::{FEATURE_DIGESTS, FEATURE_PULSES, FEATURE_STRAIN, Pulse};
 use beachdb_proto::peer::Lane;
 
 impl Peers {
@@ -21,8 +21,9 @@ impl Peers {
 
         for (token, features) in routes {
             let digest = pulse.digest.filter(|_| features & FEATURE_DIGESTS != 0);
+            let strain = pulse.strain.filter(|_| features & FEATURE_STRAIN != 0);
             if let Some(socket) = self.sockets.get_mut(&token) {
-                socket.link.send_pulse(&Pulse { digest, ..pulse });
+                socket.link.send_pulse(&Pulse { digest, strain, ..pulse });
                 self.mark_dirty(token);
             }
         }

@@ -14,7 +14,7 @@ const BURST_BYTES: f64 = 32_768.0;
 const BURST_MEASUREMENTS: u32 = 5;
 
 /// Decaying counts of segments.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Segments {
     sent: f64,
     lost: f64,
@@ -30,7 +30,11 @@ impl Segments {
         if self.lost < MIN_LOST {
             return 0;
         }
-        (100.0 * self.lost / self.sent.max(self.lost)).round() as u64
+        self.suspected_loss_percent()
+    }
+
+    fn suspected_loss_percent(&self) -> u64 {
+        (100.0 * self.lost / self.sent.max(self.lost).max(1.0)).round() as u64
     }
 }
 
@@ -67,14 +71,19 @@ impl TcpMeter {
         let lost = grown(info.retransmitted, before.retransmitted)
             - grown(info.duplicates, before.duplicates);
         self.all.add(sent, lost);
+
+        // A burst cannot prove that a link is bad, but it can prove that the link has recovered.
         if self.burst_left == 0 {
             self.outside_bursts.add(sent, lost);
+        } else if self.all.loss_percent() < self.outside_bursts.loss_percent() {
+            self.outside_bursts = self.all;
         }
 
         TcpQuality {
             round_trip_us: info.round_trip_us.into(),
             loss_percent: self.all.loss_percent(),
             baseline_loss_percent: self.outside_bursts.loss_percent(),
+            suspected_loss_percent: self.all.suspected_loss_percent(),
         }
     }
 }
@@ -101,5 +110,10 @@ mod tests {
         assert_eq!(send(2, 10, 1_400, 10).1, 0);
         assert_eq!(send(10, 4, 100, 0), (49, 0));
         assert_eq!(send(200, 20, 100, 4), (20, 20));
+
+        // Steady traffic ends the evidence only if it loses less.
+        assert_eq!(send(10, 400, 100, 80), (20, 20));
+        assert_eq!(send(100, 400, 100, 0), (0, 0));
+        assert_eq!(send(10, 4, 100, 0), (0, 0));
     }
 }

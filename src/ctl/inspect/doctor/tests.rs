@@ -309,6 +309,48 @@ fn leaders_and_pauses_are_judged_by_the_last_minutes_not_by_the_life_of_the_node
     assert_eq!((found.rule, found.level), ("stood_still", Level::Note));
 }
 
+/// No message from or to node 3 has been answered for 8 s, but its links are still up.
+fn unanswered() -> Survey {
+    let mut survey = healthy();
+    for node in 1..=3 {
+        let peers = (1..=3).filter(|other| *other != node).map(|other| {
+            let ms = if node == 3 || other == 3 { 8_000 } else { 0 };
+            json!({"node": other, "unanswered_ms": ms, "round_trip_us": 100})
+        });
+        let health = json!({"pulse_ms": 200, "peers": Vec::from_iter(peers)});
+        on(&mut survey, node, |a| {
+            a.status["health"] = health.clone();
+            for link in a.status["links"].as_array_mut().unwrap() {
+                link["slow"] = (link["node"] == 3).into();
+            }
+        });
+    }
+    survey
+}
+
+#[test]
+fn pause_is_named_while_it_lasts() {
+    let mut survey = unanswered();
+    survey.nodes[2].answer = Err("timed out".into());
+    on(&mut survey, 1, |a| a.members["members"][2]["progress"]["recent"] = false.into());
+    assert!(one(&survey).what.ends_with("(node 3 may be paused)"));
+}
+
+#[test]
+fn pause_explains_only_the_measurements_that_span_it() {
+    let rules_after = |resumed_ms: u64| {
+        let mut survey = unanswered();
+        on(&mut survey, 3, |a| {
+            let sync = json!({"ns": 8_000_000_000_u64, "bytes": 100, "age_ms": 0});
+            a.status["health"]["resumed_ms"] = resumed_ms.into();
+            a.stats["recent"] = json!({"leader_changes": 1, "stood_still": 1, "syncs": [sync], "syncing_ms": 8_000});
+        });
+        Vec::from_iter(rules::diagnose(&survey).into_iter().map(|it| it.rule))
+    };
+    assert_eq!(rules_after(10), ["stood_still"]);
+    assert_eq!(rules_after(9_000)[..2], ["cut_link", "slow_disk"]);
+}
+
 #[test]
 fn clocks_that_are_apart_are_told_unless_asking_took_as_long() {
     let mut survey = healthy();

@@ -99,12 +99,22 @@ impl Contact {
         self.delays.push(round_trip_ns.max(overdue_ns).min(max_ns));
     }
 
-    /// The cost of this link. A varying delay may come from a busy node instead of the network. It
-    /// therefore counts fully only up to the round trip that TCP has measured.
+    /// The cost of this link.
     pub fn distance_ns(&self) -> u64 {
+        self.delay_ns() + self.tcp.loss_percent * LOSS_PERCENT_NS
+    }
+
+    /// The distance, if even a few lost packets are typical of this link.
+    pub fn suspected_distance_ns(&self) -> u64 {
+        self.delay_ns() + self.tcp.suspected_loss_percent * LOSS_PERCENT_NS
+    }
+
+    /// A varying delay may come from a busy node instead of the network. It therefore counts fully
+    /// only up to the round trip that TCP has measured.
+    fn delay_ns(&self) -> u64 {
         let steady_ns = self.delays.min() + self.delays.mean() / 4;
         let network_ns = self.delays.mean().min(self.tcp.round_trip_us * 1_000);
-        steady_ns.max(network_ns) + self.tcp.loss_percent * LOSS_PERCENT_NS
+        steady_ns.max(network_ns)
     }
 
     /// The mean time that messages lose in queues and retransmissions.

@@ -12,8 +12,10 @@
 //! | No writes | It cannot store or apply a put, but another member can |
 //!
 //! Invariants:
-//! - A node sends its clients away only while another follower freshly reports that it serves. The
-//!   report of a leader is not enough, because the fault may be that of its own links.
+//! - A node sends its clients away only while another follower freshly reports that it serves, and
+//!   is [clearly better](fault). The report of a leader is not enough, because the fault may be
+//!   that of its own links.
+//! - Each cause is measured with and without clients, so the state ends with its cause.
 //! - A node stops reporting that it serves one pulse before it sends clients away. If all nodes
 //!   fail, they therefore send clients away only until the last such report expires.
 //! - The limit on the lag grows with the syncs of the majority, so slow disks on all nodes make no
@@ -26,17 +28,21 @@ use crate::internal::{OutgoingPulse, TcpQuality};
 use crate::replica::lifecycle::{Cause, Unhealthy};
 use crate::requests::Requests;
 use crate::requests::context::Context;
-use beachdb_base::{Nanos, ReplicaId, Term};
-use beachdb_proto::internal::{FEATURE_PULSES, Pulse};
+use beachdb_base::{Nanos, NodeId, ReplicaId, Term};
+use beachdb_proto::internal::{FEATURE_PULSES, Pulse, Strain};
 use beachdb_raft::Event;
 use contact::{Contact, ContactStatus};
+use fault::Fault;
 use lag::Lag;
+use pauses::Pauses;
 use placement::Placement;
 use samples::Samples;
 use std::collections::BTreeMap;
 
 mod contact;
+mod fault;
 mod lag;
+mod pauses;
 mod placement;
 mod samples;
 
@@ -47,8 +53,8 @@ const LAG_SYNCS: u64 = 4;
 /// The jitter of the link to the leader is multiplied by this factor and added to the lag. High
 /// jitter indicates that the link is about to stall.
 const JITTER_WEIGHT: u64 = 4;
-/// A link that loses this share of its packets keeps up only while the node has no clients.
-const MAX_LOSS_PERCENT: u64 = 8;
+/// A follower reports its worst measurements of this many pulses.
+const RECENT_PULSES: usize = 16;
 
 /// The pulses of the other members, and what follows from them.
 #[derive(Debug, Default)]
@@ -64,9 +70,14 @@ pub(crate) struct Health {
     /// The evidence at the last pulse.
     suspicion: Option<Unhealthy>,
     placement: Placement,
+    pauses: Pauses,
     /// How late the pulses were sent, and how long the syncs took.
     lateness: Samples<16>,
     syncs: Samples<64>,
+    /// The measurements with which the other members compare their own.
+    delays: Samples<RECENT_PULSES>,
+    losses: Samples<RECENT_PULSES>,
+    distances: Samples<RECENT_PULSES>,
 }
 
 /// The field `health` of STATUS.
@@ -78,6 +89,7 @@ pub(crate) struct HealthStatus {
     pulse_ms: u64,
     timer_delay_ms: u64,
     longest_sync_ms: u64,
+    resumed_ms: Option<u64>,
     peers: Vec<ContactStatus>,
 }
 
@@ -149,6 +161,11 @@ impl Health {
     /// A node becomes unhealthy only at a pulse, but it recovers in any turn. An operator has
     /// chosen the leader of `chosen_term`.
     pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests, chosen_term: Term) {
+        // A pause within a turn is reported after that turn, which may have sampled a long sync.
+        if self.pauses.follow(cx) {
+            self.syncs = Samples::default();
+        }
+
         if self.next_wakeup(cx).is_some_and(|at| at <= cx.now) {
             self.placement.note_choice(chosen_term);
             self.beat(cx, requests);
@@ -162,7 +179,8 @@ impl Health {
     fn beat(&mut self, cx: &mut Context, requests: &mut Requests) {
         let (now, timeout_ns) = (cx.now, timeout_ns(cx));
         let period_ns = timeout_ns / PULSES_PER_TIMEOUT;
-        self.lateness.push(now.since(self.next_pulse));
+        let late_ns = if self.contacts.is_empty() { 0 } else { now.since(self.next_pulse) };
+        self.lateness.push(late_ns);
         self.next_pulse = now.plus(period_ns);
 
         // 1. Measure the links, the disks, and the progress of the others.
@@ -171,12 +189,13 @@ impl Health {
             contact.sample(now, period_ns, timeout_ns);
         }
         let own_sync_ns = cx.replica.tally().sync_ns(now);
-        self.syncs.push(own_sync_ns);
+        self.syncs.push(self.pauses.sync_ns(cx));
         cx.quorum_sync_ns = self.quorum_sync_ns(cx, own_sync_ns);
         cx.route_ns = self.contacts.values().filter_map(|it| it.shortest_ns).max().unwrap_or(0);
         if let Some(applied) = self.fresh_pulses(cx).map(|(_, pulse)| pulse.applied).max() {
             self.lag.mark(now, applied);
         }
+        self.sample_strain(cx, late_ns);
 
         // 2. Decide, and report the result. A pulse that may not arrive takes both connections.
         self.judge(cx, requests);
@@ -209,6 +228,29 @@ impl Health {
         for member in members.members().filter(|member| member.replica != cx.replica.id()) {
             self.contacts.entry(member.replica).or_insert_with(|| Contact::new(cx.now));
         }
+    }
+
+    /// Records what clients would find here, and what this node would offer as the leader.
+    fn sample_strain(&mut self, cx: &Context, late_ns: u64) {
+        // The limit keeps one long delay from excusing a node that has stopped working.
+        self.lag.follow(cx.now, cx.replica.machine().applied().0);
+        self.delays.push(self.delay_ns(cx).max(late_ns).min(timeout_ns(cx)));
+        self.losses.push(self.leader_link(cx).map_or(0, |it| it.tcp.suspected_loss_percent));
+
+        // A busy event loop would delay each commit, as a long route does.
+        let distance_ns = of_majority(cx, |voter| {
+            self.contacts.get(&voter).map_or(0, Contact::suspected_distance_ns)
+        });
+        self.distances.push(distance_ns.max(late_ns));
+    }
+
+    fn leader_link(&self, cx: &Context) -> Option<&Contact> {
+        self.contacts.get(&cx.replica.raft().leader()?)
+    }
+
+    /// The delay that a follower's clients must expect.
+    fn delay_ns(&self, cx: &Context) -> u64 {
+        self.lag.ns(cx.now) + JITTER_WEIGHT * self.leader_link(cx).map_or(0, Contact::jitter_ns)
     }
 
     fn hears_majority(&self, cx: &Context) -> bool {
@@ -259,12 +301,7 @@ impl Health {
             if cx.replica.leads() { Some(cx.now) } else { cx.replica.raft().leader_heard() };
         self.had_leader_at = self.had_leader_at.max(heard_at.unwrap_or_default());
 
-        let serving = self.fresh_pulses(cx).find(|(_, pulse)| pulse.serves).map(|(it, _)| it.node);
-        Some(Unhealthy { cause: self.cause(cx, serving.is_some())?, serving })
-    }
-
-    fn cause(&self, cx: &Context, another_serves: bool) -> Option<Cause> {
-        let (replica, now, timeout_ns) = (&cx.replica, cx.now, timeout_ns(cx));
+        let replica = &cx.replica;
         if !replica.is_member()
             || replica.is_alone()
             || replica.lifecycle().barrier().is_some()
@@ -273,43 +310,72 @@ impl Health {
             return None;
         }
 
-        let leader = replica.raft().leader();
-        let is_leader_silent = now.since(self.had_leader_at) >= timeout_ns;
-        if (is_leader_silent || leader.is_none()) && !self.hears_majority(cx) {
-            return Some(Cause::CutOff);
-        }
-        if is_leader_silent {
-            return Some(Cause::NoLeader);
+        // An outage makes a node unhealthy even if its clients have no better place.
+        if let Some(fault) = self.outage(cx) {
+            return Some(Unhealthy { cause: fault.cause(), serving: self.better_node(cx, fault) });
         }
 
-        if self.has_only_hung_disk(cx) {
-            return Some(Cause::Disk);
-        }
-
-        // The other causes need a follower that serves. A leader hands over instead.
-        if !another_serves || replica.leads() {
+        // The other causes need a better follower. A leader hands over instead.
+        if replica.leads() {
             return None;
         }
-        if !replica.accepts_writes() {
-            return Some(Cause::NoWrites);
-        }
-        let link = leader.and_then(|leader| self.contacts.get(&leader));
-        if let Some(contact) = link
-            && let Some(pulse) = contact.pulse(now, timeout_ns)
-            && pulse.held_ns.min(contact.unanswered_ns(now)) >= 2 * timeout_ns
-        {
-            return Some(Cause::Unheard);
-        }
+        let faults = [
+            (!replica.accepts_writes()).then_some(Fault::NoWrites),
+            self.unheard(cx),
+            self.lagging(cx),
+            self.leader_link(cx).map(|it| Fault::Loss(it.tcp.baseline_loss_percent)),
+        ];
+        faults.into_iter().flatten().find_map(|fault| {
+            let node = self.better_node(cx, fault)?;
+            Some(Unhealthy { cause: fault.cause(), serving: Some(node) })
+        })
+    }
 
+    /// A follower that serves, and is clearly better than a node with this fault. An older version
+    /// reports no strain, and is assumed to have none.
+    fn better_node(&self, cx: &Context, fault: Fault) -> Option<NodeId> {
+        let is_better =
+            |it: &Pulse| it.serves && fault.is_worse_than(it.strain.unwrap_or_default());
+        self.fresh_pulses(cx).find(|(_, pulse)| is_better(pulse)).map(|(it, _)| it.node)
+    }
+
+    /// The lack of a leader or of a working disk.
+    fn outage(&self, cx: &Context) -> Option<Fault> {
+        let silent_ns = cx.now.since(self.had_leader_at);
+        let is_leader_silent = silent_ns >= timeout_ns(cx);
+        if (is_leader_silent || cx.replica.raft().leader().is_none()) && !self.hears_majority(cx) {
+            // A former leader has already waited an election timeout for the majority.
+            return Some(Fault::Delay(Cause::CutOff, silent_ns.max(timeout_ns(cx))));
+        }
+        if is_leader_silent {
+            return Some(Fault::Delay(Cause::NoLeader, silent_ns));
+        }
+        if self.has_only_hung_disk(cx) {
+            return Some(Fault::Delay(Cause::Disk, cx.replica.tally().running_sync_ns(cx.now)));
+        }
+        None
+    }
+
+    fn unheard(&self, cx: &Context) -> Option<Fault> {
+        let link = self.leader_link(cx)?;
+        let unheard_ns =
+            link.pulse(cx.now, timeout_ns(cx))?.held_ns.min(link.unanswered_ns(cx.now));
+        if unheard_ns < 2 * timeout_ns(cx) {
+            return None;
+        }
+        Some(Fault::Delay(Cause::Unheard, unheard_ns))
+    }
+
+    fn lagging(&self, cx: &Context) -> Option<Fault> {
         // A node that makes progress may lag for longer. Once it is unhealthy, it must catch up
         // almost fully to recover.
         let limit_ns = stall_ns(cx, cx.quorum_sync_ns);
-        let has_lagged = replica.lifecycle().unhealthy().is_some_and(|it| it.cause == Cause::Lag);
+        let has_lagged =
+            cx.replica.lifecycle().unhealthy().is_some_and(|it| it.cause == Cause::Lag);
         let max_lag_ns = if has_lagged { limit_ns / 2 } else { limit_ns.saturating_mul(2) };
-        let lag_ns = self.lag.ns(now) + JITTER_WEIGHT * link.map_or(0, Contact::jitter_ns);
-        let is_lossy = link.is_some_and(|it| it.tcp.baseline_loss_percent >= MAX_LOSS_PERCENT);
-        if self.lag.stalled_ns(now) >= limit_ns || lag_ns >= max_lag_ns || is_lossy {
-            return Some(Cause::Lag);
+        let delay_ns = self.delay_ns(cx);
+        if self.lag.stalled_ns(cx.now) >= limit_ns || delay_ns >= max_lag_ns {
+            return Some(Fault::Delay(Cause::Lag, delay_ns));
         }
         None
     }
@@ -337,17 +403,24 @@ impl Health {
                 || replica.raft().leader() == Some(*voter)
                 || followers.iter().any(|it| it.replica == *voter && it.recent)
         };
-        let distance_ns = |voter| self.contacts.get(&voter).map_or(0, Contact::distance_ns);
+
+        // A move must be a clear gain, so only a follower reports its worst case.
+        let distance_ns = if replica.leads() {
+            of_majority(cx, |voter| self.contacts.get(&voter).map_or(0, Contact::distance_ns))
+        } else {
+            self.distances.max()
+        };
 
         let mut pulse = Pulse {
             sent_at: now,
             applied,
             sync_ns,
             reach: replica.raft().membership().voters().filter(is_reached).count() as u64,
-            distance_ns: of_majority(cx, distance_ns),
+            distance_ns,
             serves,
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
             digest: Some(replica.apply.checksum.digest()),
+            strain: Some(Strain { delay_ns: self.delays.max(), loss_percent: self.losses.max() }),
             ..Pulse::default()
         };
         self.placement.describe(cx, &mut pulse);
@@ -364,6 +437,7 @@ impl Health {
             pulse_ms: timeout_ns(cx) / PULSES_PER_TIMEOUT / 1_000_000,
             timer_delay_ms: self.lateness.median() / 1_000_000,
             longest_sync_ms: self.syncs.max() / 1_000_000,
+            resumed_ms: self.pauses.resumed_ns(cx).map(|ns| ns / 1_000_000),
             peers: peers.map(|(of, it)| it.status(of.node.0, cx.now)).collect(),
         }
     }

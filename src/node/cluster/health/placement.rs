@@ -10,6 +10,8 @@
 //! Invariants:
 //! - The cluster makes at most one such move in [`REST_NS`]. The old leader announces this time.
 //! - The successor has caught up, and its disk is healthy.
+//! - A follower reports its worst recent distance, so it does not look better because of one good
+//!   moment under a load or a packet loss that all nodes share.
 //! - A former leader keeps reporting the distance that it had while it led. Otherwise, a load that
 //!   saturates the links of any leader would move the leadership in a circle.
 

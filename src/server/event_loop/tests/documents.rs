@@ -95,6 +95,7 @@ fn cut_off_status() -> Value {
     let config = NodeConfig { bootstrap, ..NodeConfig::new("data", "beach", NodeId(3), 7) };
     let mut driver = SimDriver::new(Node::open(config, env).unwrap(), &sim);
     driver.node.watch_health(true);
+    driver.node.note_stand_still(Nanos::ZERO);
     (0..10).for_each(|_| driver.pass(200));
     json!(driver.node.with_state(driver.node.status(NOW)))
 }
