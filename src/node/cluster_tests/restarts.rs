@@ -129,3 +129,31 @@ fn replay_without_a_leader_never_applies_what_is_truncated_later() {
         cluster.same_state();
     }
 }
+
+#[test]
+fn snapshot_waits_for_a_slow_follower_but_not_for_a_dead_one() {
+    for dies in [false, true] {
+        let (mut cluster, leader) = Cluster::with_leader(3, tiny);
+        let follower = cluster.another(leader);
+        let counters = |it: &Cluster| it.node(leader).router.cx.replica.sender.counters();
+        crash_and_outgrow(&mut cluster, leader, follower);
+
+        // The follower accepts a snapshot only after it has checked its space, in the same lane.
+        cluster.hold(leader, beachdb_env::Lane::Replica, true);
+        cluster.restart(follower);
+        cluster.pass(2_000);
+        cluster.hold(follower, beachdb_env::Lane::Maintenance, true);
+        cluster.hold(leader, beachdb_env::Lane::Replica, false);
+        cluster.pass(30_000);
+        assert_eq!((counters(&cluster).started, counters(&cluster).failed), (1, 0));
+
+        if dies {
+            cluster.crash(follower, CrashKind::Process);
+            cluster.run_until(3_000, |it| counters(it).failed == 1);
+        } else {
+            cluster.hold(follower, beachdb_env::Lane::Maintenance, false);
+            cluster.run_until(3_000, |it| it.installed(follower) == 1);
+            assert_eq!(counters(&cluster).started, 1);
+        }
+    }
+}

@@ -59,6 +59,9 @@ const MAX_SNAPSHOT_TRANSFERS: usize = 2;
 
 /// Election timeouts without a reply from the receiver after which a transfer is given up.
 const GIVE_UP_TIMEOUTS: u64 = 20;
+/// The same while the follower replies to heartbeats. A disk or a link may be slow, and a new
+/// transfer would be just as late at the same piece.
+const GIVE_UP_ALIVE_TIMEOUTS: u64 = 300;
 /// The longest backoff after failed transfers, in election timeouts.
 const MOST_REST_TIMEOUTS: u64 = 8;
 
@@ -496,7 +499,10 @@ impl Sender {
             .collect();
         for to in due {
             let Some(transfer) = self.transfers.get_mut(&to) else { continue };
-            if transfer.heard_at.plus(GIVE_UP_TIMEOUTS * timeout) <= step.now {
+            let is_alive =
+                core.raft.status().followers.iter().any(|it| it.replica == to && it.recent);
+            let timeouts = if is_alive { GIVE_UP_ALIVE_TIMEOUTS } else { GIVE_UP_TIMEOUTS };
+            if transfer.heard_at.plus(timeouts * timeout) <= step.now {
                 self.fail(core, step, to, "got no reply from the receiver");
                 continue;
             }
