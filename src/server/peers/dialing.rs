@@ -726,6 +726,7 @@ impl Peers {
         }
         if let Kind::Dialed { connected, purpose, .. } = &mut socket.kind {
             *connected = true;
+            socket.link.begin_next_step(now);
             if let Purpose::Introduction(id) = purpose
                 && let Some(introduction) = self.introductions.get_mut(id)
             {

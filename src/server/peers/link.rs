@@ -43,7 +43,7 @@ use std::io::{self, Write};
 /// The longest frame of a handshake, and the longest that the dialed side sends. This limits the
 /// memory that an unknown node can occupy.
 const MAX_HANDSHAKE_BYTES: usize = 4 << 10;
-/// From the first byte of a connection to the end of its handshake.
+/// The time for the handshake of an accepted link, and for each step of that of a dialed one.
 pub const HANDSHAKE_NS: u64 = 3_000_000_000;
 /// A dialed link sends a PING this often.
 const PING_NS: u64 = 1_000_000_000;
@@ -138,7 +138,7 @@ pub struct PeerLink {
     stage: Stage,
     inbox: Inbox,
     out: Outbound,
-    /// When the stage began.
+    /// When the stage, or the present step of a dial, began.
     since: Nanos,
     heard_at: Nanos,
     /// The peer's socket did not take everything at the last write.
@@ -471,6 +471,14 @@ impl PeerLink {
     pub fn send_notice(&mut self, notice: &Notice) {
         if self.out.push(Class::Urgent, 1_024, |out| notice.encode(out).is_ok()).is_err() {
             log::debug!("peers: no room for a notice unsent_bytes={}", self.unsent());
+        }
+    }
+
+    /// The TCP or the TLS handshake has ended. The next step of a dialed link gets its own time,
+    /// because a slow route would exceed a common limit in every attempt.
+    pub fn begin_next_step(&mut self, now: Nanos) {
+        if self.side == Side::Dialed && self.stage == Stage::Greeting {
+            self.since = now;
         }
     }
 

@@ -448,7 +448,11 @@ impl Peers {
                 if needs_notice { standing.notice_of_replacement(from.replica) } else { None };
             socket.link.set_notice(notice);
         }
+        let was_handshaking = socket.stream.is_handshaking();
         let read = socket.short_reads.read(&mut socket.stream, &mut socket.readable, scratch);
+        if was_handshaking && !socket.stream.is_handshaking() {
+            socket.link.begin_next_step(now);
+        }
         let cost = socket.stream.cost();
         let mut received = std::mem::take(&mut self.received);
         let (total, broken) = match &read {

@@ -389,3 +389,12 @@ fn arbitrary_bytes_never_panic() {
         }
     }
 }
+
+#[test]
+fn each_step_of_a_dial_has_its_own_time() {
+    let mut dialed = PeerLink::dialed(at(0), hello());
+    let mut accepted = PeerLink::accepted(at(0));
+    dialed.begin_next_step(at(2_000));
+    accepted.begin_next_step(at(2_000));
+    assert_eq!((dialed.next_deadline(), accepted.next_deadline()), (at(5_000), at(3_000)));
+}
