@@ -4,17 +4,18 @@
 //! Invariant: there is one thread for each name, however many calls want the name or have given it
 //! up. Later calls wait for the same result.
 //!
-//! Addresses are not cached, except that results that came too late are kept for a minute. Each
-//! connection resolves its name again, so that a node that has moved is found.
+//! Addresses are not cached, except that late results are kept for a minute. Each connection
+//! resolves its name again, so that a node that has moved is found.
 
 use beachdb_base::address::Address;
-use beachdb_env::os::{pause, within};
+use beachdb_env::Clock;
+use beachdb_env::os::{OsClock, pause, within};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-/// How long a result is kept if it arrived after all callers had given up.
+/// How long a late result is kept.
 const KEPT: Duration = Duration::from_secs(60);
 
 type Answer = Result<Vec<SocketAddr>, String>;
@@ -48,7 +49,7 @@ fn look_up(
     time: Duration,
     ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static,
 ) -> Answer {
-    let lookup = begin(name, ask);
+    let lookup = begin(name, time, ask);
     let answer = lock(&lookup.answer);
     let waited = lookup.came.wait_timeout_while(answer, time, |answer| answer.is_none());
     let (answer, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -57,7 +58,11 @@ fn look_up(
 }
 
 /// Starts to resolve a name, unless another call has started it.
-fn begin(name: &str, ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static) -> Arc<Lookup> {
+fn begin(
+    name: &str,
+    time: Duration,
+    ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static,
+) -> Arc<Lookup> {
     let mut lookups = lock(&LOOKUPS);
     lookups.retain(|_, lookup| lookup.strong_count() > 0);
     if let Some(lookup) = lookups.get(name).and_then(Weak::upgrade) {
@@ -68,12 +73,14 @@ fn begin(name: &str, ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static) 
     drop(lookups);
     let there = Arc::clone(&lookup);
     let name = name.to_owned();
+    let clock = OsClock::new();
+    let late_at = clock.now().plus((time / 2).as_nanos() as u64);
     // Start the thread without waiting. Each caller waits for the result itself.
     within(Duration::ZERO, move || {
         let answer = ask(&name);
-        // With several nodes, each lookup gets only a part of a call's time. A result that is too
-        // late for all callers is kept for the next call.
-        let is_late = answer.is_ok() && Arc::strong_count(&there) == 1;
+        // With several nodes, each lookup gets only a part of a call's time. A result that has used
+        // most of it may leave too little for the connection, so it is kept for the next call.
+        let is_late = answer.is_ok() && clock.now() >= late_at;
         *lock(&there.answer) = Some(answer);
         there.came.notify_all();
         if is_late {
@@ -113,5 +120,21 @@ mod tests {
         pause(Duration::from_millis(50));
         let kept = look_up("beach:7400", Duration::from_secs(45), |_| Err("asked again".into()));
         assert_eq!(kept, found());
+    }
+
+    #[test]
+    fn result_that_leaves_little_time_serves_the_next_call() {
+        let time = Duration::from_millis(200);
+        let found = vec![SocketAddr::from(([127, 0, 0, 1], 7400))];
+        let answer = Ok(found.clone());
+        drop(look_up("slow:7400", time, move |_| {
+            pause(time * 3 / 4);
+            answer
+        }));
+
+        // A thread that keeps nothing has ended by now.
+        pause(time / 4);
+        let kept = look_up("slow:7400", Duration::from_secs(45), |_| Err("asked again".into()));
+        assert_eq!(kept, Ok(found));
     }
 }
