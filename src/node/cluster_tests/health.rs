@@ -173,6 +173,19 @@ fn sync_that_spans_a_pause_is_no_stall() {
 }
 
 #[test]
+fn lossy_leader_closes_soon_after_its_handover() {
+    let (mut cluster, sick) = Cluster::watched(3, true);
+    cluster.measure_loss(sick, 20);
+    for other in cluster.others(sick) {
+        let quality = TcpQuality { suspected_loss_percent: 20, ..TcpQuality::default() };
+        let to = cluster.replica(sick);
+        cluster.driver(other).node.set_tcp_quality(to, quality);
+    }
+    cluster.elect_without(sick);
+    cluster.run_until(800, |cluster| cluster.closed() == [sick]);
+}
+
+#[test]
 fn minority_of_two_is_cut_off() {
     let (mut cluster, leader) = Cluster::watched(5, true);
     let minority = [leader, cluster.another(leader)];

@@ -78,6 +78,8 @@ pub(crate) struct Health {
     delays: Samples<RECENT_PULSES>,
     losses: Samples<RECENT_PULSES>,
     distances: Samples<RECENT_PULSES>,
+    /// The leader under which `delays` and `losses` were measured.
+    measured_leader: Option<ReplicaId>,
 }
 
 /// The field `health` of STATUS.
@@ -232,6 +234,14 @@ impl Health {
 
     /// Records what clients would find here, and what this node would offer as the leader.
     fn sample_strain(&mut self, cx: &Context, late_ns: u64) {
+        // The strain that a sick leader has caused must not excuse that node as a follower.
+        let leader = cx.replica.raft().leader();
+        if leader.is_some() && leader != self.measured_leader {
+            self.measured_leader = leader;
+            self.delays = Samples::default();
+            self.losses = Samples::default();
+        }
+
         // The limit keeps one long delay from excusing a node that has stopped working.
         self.lag.follow(cx.now, cx.replica.machine().applied().0);
         self.delays.push(self.delay_ns(cx).max(late_ns).min(timeout_ns(cx)));
