@@ -74,6 +74,7 @@ const RULES: &[Rule] = &[
     Rule::Node(refused),
     Rule::Node(clients::refused_logins),
     Rule::Several(clients::refused_clients),
+    Rule::Several(clients::crowds),
     Rule::Node(not_ready),
     Rule::Several(slow_disks),
     Rule::Node(syncs::stalled_recently),
