@@ -23,6 +23,7 @@
 //! What it does not do: open sockets, watch files, or decide what a name may do.
 
 mod explain;
+mod fallback;
 mod issue;
 mod names;
 mod pem;
@@ -126,7 +127,8 @@ impl<'a> Clients<'a> {
 /// What a port needs to speak TLS.
 #[derive(Clone, Debug)]
 pub struct ServerTls {
-    config: Arc<ServerConfig>,
+    /// Without P-384 for the key exchange, and with it.
+    configs: [Arc<ServerConfig>; 2],
     not_after_s: Option<u64>,
     refused: RefusedName,
     /// The subjects of the trusted CAs, each with whether it has a revocation list.
@@ -161,13 +163,10 @@ impl ServerTls {
             policy.dials_as.as_ref().map(|own| read_certificates(disk, &own.cert)).transpose()?;
         let not_after_s =
             chain.iter().chain(dialing.iter().flatten()).filter_map(not_after_s).min();
-        let builder = ServerConfig::builder_with_provider(policy.provider())
-            .with_protocol_versions(&policy.versions())
-            .map_err(|e| bad(&identity.cert, &e))?;
         let refused = RefusedName::default();
         let mut has_list = BTreeMap::new();
-        let builder = match clients {
-            None => builder.with_no_client_auth(),
+        let verifier = match clients {
+            None => WebPkiClientVerifier::no_client_auth(),
             Some(Clients { ca, crl, .. }) => {
                 let roots = Arc::new(read_authorities(disk, ca)?);
                 let lists =
@@ -191,19 +190,25 @@ impl ServerTls {
                 let name = client_name.filter(|name| *name != ANY_NAME);
                 let name = name.map(server_name).transpose()?;
                 let refused = refused.clone();
-                builder.with_client_cert_verifier(Arc::new(ClientVerifier {
-                    authority,
-                    name,
-                    allowed: policy.names.clone(),
-                    refused,
-                }))
+                Arc::new(ClientVerifier { authority, name, allowed: policy.names.clone(), refused })
             }
         };
-        let mut config =
-            builder.with_single_cert(chain, key).map_err(|e| mismatch(identity, &e))?;
-        config.send_tls13_tickets = 0;
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        Ok(Self { config: Arc::new(config), not_after_s, refused, has_list })
+
+        let config = |has_p384: bool| -> Result<_, TlsError> {
+            let mut provider = policy.provider();
+            let groups = &mut Arc::make_mut(&mut provider).kx_groups;
+            groups.retain(|group| has_p384 || group.name() != rustls::NamedGroup::secp384r1);
+            let mut config = ServerConfig::builder_with_provider(provider)
+                .with_protocol_versions(&policy.versions())
+                .map_err(|e| bad(&identity.cert, &e))?
+                .with_client_cert_verifier(Arc::clone(&verifier))
+                .with_single_cert(chain.clone(), key.clone_key())
+                .map_err(|e| mismatch(identity, &e))?;
+            config.send_tls13_tickets = 0;
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            Ok(Arc::new(config))
+        };
+        Ok(Self { configs: [config(false)?, config(true)?], not_after_s, refused, has_list })
     }
 
     /// Whether a CA that is still trusted had a revocation list in `earlier`, and has none now. All
@@ -217,17 +222,18 @@ impl ServerTls {
     /// is accepted, too.
     #[must_use]
     pub fn with_protocols(mut self, protocols: &[&str]) -> Self {
-        Arc::make_mut(&mut self.config).alpn_protocols =
-            protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        for config in &mut self.configs {
+            Arc::make_mut(config).alpn_protocols =
+                protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        }
         self
     }
 
     /// A connection that was accepted.
     pub fn accept(&self) -> Result<Session, rustls::Error> {
-        Ok(Session::new(
-            ServerConnection::new(Arc::clone(&self.config))?.into(),
-            self.refused.clone(),
-        ))
+        let [usual, with_p384] = self.configs.clone();
+        let session = Session::new(ServerConnection::new(usual)?.into(), self.refused.clone());
+        Ok(session.with_fallback(fallback::Fallback::new(with_p384)))
     }
 
     /// When the first certificate in its chain expires, in seconds since 1970. The authorities that

@@ -19,10 +19,11 @@
 //! and [`Session::wait`] are for a blocking socket, whose timeouts appear as `WouldBlock`. After a
 //! timeout, a handshake can continue on either kind of socket.
 
+use super::fallback::Fallback;
 use super::names;
 use super::refusal::{RefusedName, SessionError};
 use beachdb_base::limits::{TLS_HANDSHAKE_COST_BYTES, TLS_READ_BYTES};
-use rustls::Connection;
+use rustls::{Connection, PeerIncompatible};
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
 
 /// The TLS state of one connection, with its buffers.
@@ -33,6 +34,8 @@ pub struct Session {
     cost: usize,
     progress: bool,
     refused: RefusedName,
+    /// A server has it until its first reply.
+    fallback: Option<Fallback>,
 }
 
 /// Reads a socket once, and notes whether the read was short.
@@ -51,7 +54,23 @@ impl<S: Read> Read for Once<'_, S> {
 
 impl Session {
     pub(super) const fn new(tls: Connection, refused: RefusedName) -> Self {
-        Self { tls, more: true, cost: 0, progress: false, refused }
+        Self { tls, more: true, cost: 0, progress: false, refused, fallback: None }
+    }
+
+    pub(super) fn with_fallback(self, fallback: Fallback) -> Self {
+        Self { fallback: Some(fallback), ..self }
+    }
+
+    fn read_tls(&mut self, socket: &mut dyn Read) -> io::Result<usize> {
+        match &mut self.fallback {
+            Some(fallback) => fallback.read_tls(&mut self.tls, socket),
+            None => self.tls.read_tls(socket),
+        }
+    }
+
+    #[cfg(test)]
+    pub(super) fn group(&self) -> Option<rustls::NamedGroup> {
+        Some(self.tls.negotiated_key_exchange_group()?.name())
     }
 
     /// On a blocking socket: continues the handshake by at most one read, so that the caller can
@@ -59,7 +78,7 @@ impl Session {
     pub fn handshake<S: Read + Write>(&mut self, socket: &mut S) -> io::Result<bool> {
         self.flush(socket)?;
         if self.tls.is_handshaking() {
-            if self.tls.read_tls(socket)? == 0 {
+            if self.read_tls(socket)? == 0 {
                 return Err(self.cut());
             }
             self.process(socket)?;
@@ -75,7 +94,7 @@ impl Session {
         if let Some(n) = self.plaintext(out)? {
             return Ok(n);
         }
-        self.tls.read_tls(socket)?;
+        self.read_tls(socket)?;
         self.process(socket)?;
         self.plaintext(out)?.ok_or_else(|| ErrorKind::Interrupted.into())
     }
@@ -112,7 +131,7 @@ impl Session {
                 return if filled > 0 { Ok(filled) } else { Err(ErrorKind::Interrupted.into()) };
             }
             let mut once = Once { socket, emptied: false };
-            match self.tls.read_tls(&mut once) {
+            match self.read_tls(&mut once) {
                 Ok(n) => {
                     emptied = once.emptied;
                     self.cost += n;
@@ -152,7 +171,13 @@ impl Session {
     /// Processes the received records, and sends the replies that TLS itself requires.
     fn process<S: Write>(&mut self, socket: &mut S) -> io::Result<()> {
         let greeted = !self.tls.is_handshaking();
-        let done = self.tls.process_new_packets();
+        let mut done = self.tls.process_new_packets().map(drop);
+        if let Some(fallback) = self.fallback.take_if(|_| done.is_err() || self.tls.wants_write())
+            && done == Err(PeerIncompatible::NoKxGroupsInCommon.into())
+        {
+            done = fallback.replace(&mut self.tls);
+        }
+
         // A reply or a result of the handshake shows that keys and certificates were processed.
         if !greeted && (done.is_err() || self.tls.wants_write() || !self.tls.is_handshaking()) {
             self.cost += TLS_HANDSHAKE_COST_BYTES;

@@ -474,6 +474,31 @@ fn tls_1_2_is_only_for_clients() {
 }
 
 #[test]
+fn key_exchange_uses_p384_only_without_a_choice() {
+    use rustls::NamedGroup::{X25519, secp384r1};
+    let handles = files(&["beach", "alice"]);
+    for version in rustls::ALL_VERSIONS {
+        for offered in [&[X25519, secp384r1][..], &[secp384r1]] {
+            let mut provider = provider();
+            Arc::make_mut(&mut provider).kx_groups.retain(|it| offered.contains(&it.name()));
+            let (chain, key) = read_identity(&handles.disk, &identity("alice")).unwrap();
+            let roots = read_authorities(&handles.disk, Path::new("/ca.pem")).unwrap();
+            let config = ClientConfig::builder_with_provider(provider)
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .with_root_certificates(roots)
+                .with_client_auth_cert(chain, key)
+                .unwrap();
+            let tls = ClientTls { config: Arc::new(config), name: None, called: BTreeMap::new() };
+            let mut client = tls.connect("beach.example:7400").unwrap();
+            let mut server = pair(&handles, None).1;
+            shake(&mut client, &mut server, &mut [End::default(), End::default()]).unwrap();
+            assert_eq!(server.group(), Some(offered[0]));
+        }
+    }
+}
+
+#[test]
 fn ca_as_end_certificate_is_explained() {
     let handles = files(&[]);
     let chain = read_certificates(&handles.disk, Path::new("/ca.pem")).unwrap();
