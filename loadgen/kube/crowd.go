@@ -4,16 +4,13 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"log"
-	"sync"
 	"sync/atomic"
 	"time"
 )
 
 const (
-	smallPutsPerSecond = 100
-	changesPerSecond   = 2 // Each watcher receives each change.
+	changesPerSecond = 2 // Each watcher receives each change.
 
 	// The objects of the watched resource.
 	changingObject, markerObject = 0, 1
@@ -24,8 +21,7 @@ type crowd struct {
 	pods     *resource
 	watchers *crowdWatchers
 
-	isWaiting             atomic.Bool // A member is ready again, and the crowd is not yet served.
-	putsInCrowd, allPuts  histogram
+	puts                  *smallPuts
 	failedLists           atomic.Int64
 	unservedWatchers      int
 	termsOfLeaderRestarts uint64
@@ -45,12 +41,12 @@ func runCrowd() {
 	c.unservedWatchers = c.watchers.await()
 	connectTime := time.Since(start)
 
+	c.puts = startSmallPuts()
 	var isDone atomic.Bool
 	isOver := func(time.Time) bool { return isDone.Load() }
 	change := func(_ int, planned time.Time) { watched.put(changingObject, planned) }
 	together(
 		func() { pace(changesPerSecond, 1, isOver, change) },
-		func() { c.putSmallObjects(isOver) },
 		func() {
 			for _, m := range c.members.all {
 				time.Sleep(time.Second)
@@ -59,9 +55,11 @@ func runCrowd() {
 			isDone.Store(true)
 		},
 	)
+	c.puts.finish()
 
 	report(phase, "lost_events", float64(c.watchers.lost()))
 	report(phase, "repeated_events", float64(c.watchers.repeated.Load()))
+	report(phase, "missing_prev_kv", float64(c.watchers.partial.Load()))
 	report(phase, "closed_connections", float64(c.members.closed.Load()))
 	report(phase, "leader_changes", float64(c.term()-firstTerm-c.termsOfLeaderRestarts))
 	report(phase, "failed_lists", float64(c.failedLists.Load()))
@@ -69,7 +67,6 @@ func runCrowd() {
 	restarts := float64(len(c.members.all))
 	report(phase, "served_ms", ms(c.servedTime)/restarts)
 	report(phase, "member_peak_heap_mib", float64(c.members.peakHeapKiB.Load())/1024)
-	c.putsInCrowd.take().report(phase, "put")
 
 	const details = "details"
 	report(details, "first_connect_ms", ms(connectTime))
@@ -77,7 +74,6 @@ func runCrowd() {
 	report(details, "ready_ms", ms(c.readyTime)/restarts)
 	report(details, "lists_served_ms", ms(c.listTime)/restarts)
 	report(details, "watchers_served_ms", ms(c.watchTime)/restarts)
-	report(details, "whole_run_put_p99_ms", c.allPuts.take().p99)
 	report(details, "terms_of_leader_restarts", float64(c.termsOfLeaderRestarts))
 	report(details, "canceled_watches", float64(c.watchers.canceled.Load()))
 	report(details, "failed_writes", float64(failedWrites.Load()))
@@ -104,7 +100,7 @@ func (c *crowd) restart(m *member) {
 		c.termsOfLeaderRestarts += c.term() - termBefore
 	}
 
-	c.isWaiting.Store(true)
+	c.puts.setInCrowd(true)
 	together(
 		func() {
 			parallel(*lists, c.list)
@@ -115,7 +111,7 @@ func (c *crowd) restart(m *member) {
 			c.watchTime += time.Since(launched)
 		},
 	)
-	c.isWaiting.Store(false)
+	c.puts.setInCrowd(false)
 	c.servedTime += time.Since(launched)
 }
 
@@ -129,26 +125,4 @@ func (c *crowd) list(i int) {
 	if err := c.pods.through(client).list(0); err != nil && c.failedLists.Add(1) == 1 {
 		log.Printf("the first failed list: %v", err)
 	}
-}
-
-// putSmallObjects uses a client that knows all members. Each put has its own key, so that it never
-// waits for an earlier one.
-func (c *crowd) putSmallObjects(isOver func(time.Time) bool) {
-	client := c.members.connect(context.Background(), c.members.all...)
-	var inFlight sync.WaitGroup
-	pace(smallPutsPerSecond, 1, isOver, func(_ int, planned time.Time) {
-		prefix := fmt.Sprintf("/registry/events/%d/", planned.UnixNano())
-		r := &resource{prefix: prefix, valueBytes: leaseBytes, client: client, revisions: []int64{0}}
-		isInCrowd := c.isWaiting.Load()
-		inFlight.Add(1)
-		go func() {
-			defer inFlight.Done()
-			r.put(0, planned)
-			c.allPuts.add(time.Since(planned))
-			if isInCrowd {
-				c.putsInCrowd.add(time.Since(planned))
-			}
-		}()
-	})
-	inFlight.Wait()
 }

@@ -14,6 +14,7 @@ type crowdWatchers struct {
 	watched  *resource
 	all      []watcher
 	repeated atomic.Int64 // Events whose revision does not rise.
+	partial  atomic.Int64 // Updates without their previous value.
 	canceled atomic.Int64 // Watches that the client library did not resume by itself.
 }
 
@@ -38,7 +39,10 @@ func (ws *crowdWatchers) follow(w *watcher, client *clientv3.Client) {
 					ws.repeated.Add(1)
 					continue
 				}
-				w.accept(event, true)
+				if event.IsModify() && event.PrevKv == nil {
+					ws.partial.Add(1)
+				}
+				w.accept(event, event.PrevKv != nil)
 			}
 		}
 		ws.canceled.Add(1)

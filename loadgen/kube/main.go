@@ -38,12 +38,13 @@ var (
 )
 
 var modes = map[string]func(){
-	"compare":    compare,
-	"sustained":  sustained,
-	"large":      large,
-	"crowd":      runCrowd,
-	"saturation": saturation,
-	"restart":    restart,
+	smallPutsMode: runSmallPuts,
+	"compare":     compare,
+	"sustained":   sustained,
+	"large":       large,
+	"crowd":       runCrowd,
+	"saturation":  saturation,
+	"restart":     restart,
 }
 
 func main() {
@@ -60,7 +61,7 @@ func main() {
 		log.Fatal("there must be a worker, and a node and two objects for each worker")
 	}
 	// The processes of a crowd change, so that mode takes its own samples.
-	if flag.Arg(0) != "crowd" {
+	if flag.Arg(0) != "crowd" && flag.Arg(0) != smallPutsMode {
 		go sampleMemory()
 	}
 	mode()

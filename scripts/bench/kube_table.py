@@ -23,7 +23,8 @@ INTERVAL_COLUMNS = (
     "events_behind", "cpu_cores", "peak_heap_mib", "cgroup_mib", "disk_mib",
 )
 CROWD_FAILURES = (
-    "lost_events", "repeated_events", "closed_connections", "leader_changes", "failed_lists",
+    "lost_events", "repeated_events", "missing_prev_kv",
+    "closed_connections", "leader_changes", "failed_lists",
     "unserved_watchers",
 )
 FAILURES = ("failed_writes", *CROWD_FAILURES)
