@@ -110,6 +110,8 @@ pub(crate) struct CallState {
     /// Their size, which counts as memory of replies until they are output.
     pub deferred_bytes: usize,
     pub has_sent: bool,
+    /// When its last whole response was produced.
+    pub sent_at: Nanos,
     /// The node has accepted one of its requests.
     pub is_served: bool,
     /// `None` without a token and a user.
@@ -561,6 +563,7 @@ impl Call {
 
     pub fn output(&self, output: Output) {
         let shared = &mut *self.shared();
+        let now = shared.now;
         if let Some(call) = shared.call(self.id) {
             if let Some(deferred) = &mut call.deferred {
                 let bytes =
@@ -574,6 +577,7 @@ impl Call {
             let released = std::mem::take(&mut call.deferred_bytes);
             call.is_full = true;
             call.has_sent = true;
+            call.sent_at = now;
             shared.held_bytes -= released;
             shared.reply_bytes -= released;
             shared.outputs.push_back((self.id, output));

@@ -102,7 +102,9 @@ pub(crate) async fn deflect_read(call: &Call, read: Attempt) -> Result<(), Statu
     while call.shared().availability == Availability::CutOff {
         let now = call.now();
         let is_due = refuse_at.is_some_and(|at| at <= now);
-        if is_due || call.shared().deflections.has_other_node(now) {
+        // Canceled calls can look like moved ones. A client that retries by itself would then use
+        // up its attempts.
+        if is_due || read.retry == Retry::Once && call.shared().deflections.has_other_node(now) {
             let is_known = call.shared().deflections.remember(Attempt { at: now, ..read });
             return if is_known { Err(DEFLECTED) } else { Ok(()) };
         }

@@ -7,14 +7,18 @@
 //! | 3/4 | New work that needs this memory waits or is refused |
 //! | All | A connection that holds more than [`FEW_BYTES`] can begin no request |
 //!
-//! Invariant: a task passes its entries to the transport before it waits for its client. They then
-//! count as unsent replies, against which the node admits every further read.
+//! A list or a watch passes its entries to the transport before it waits for its client. They then
+//! count as unsent replies, against which the node admits every further read. Only the download of
+//! a snapshot keeps a large [reservation](Call::reserve) meanwhile.
 
 use crate::Status;
-use crate::call::{Call, MemoryReservation, Shared};
+use crate::call::{Call, CallId, MemoryReservation, Shared};
 
 /// A call or a connection may always hold this much.
 pub(crate) const FEW_BYTES: usize = 16 << 10;
+
+/// A download may keep its memory from others for this long while its client reads nothing.
+const STALLED_NS: u64 = 15_000_000_000;
 
 /// The memory of the node, as one connection sees it.
 #[derive(Clone, Copy, Debug)]
@@ -51,6 +55,17 @@ impl Shared {
         Err(self.refusal())
     }
 
+    fn lacks(&self, bytes: usize) -> bool {
+        self.memory.is_some() && !self.fits(bytes, 3)
+    }
+
+    fn check_download(&mut self, id: CallId, bytes: usize) -> Result<(), Status> {
+        let now = self.now;
+        let is_stalled =
+            self.call(id).is_some_and(|it| it.is_full && now.since(it.sent_at) >= STALLED_NS);
+        if is_stalled && self.lacks(bytes) { Err(self.refusal()) } else { Ok(()) }
+    }
+
     fn refusal(&mut self) -> Status {
         self.refusals += 1;
         Status::TOO_MANY_REQUESTS
@@ -75,11 +90,20 @@ impl Call {
         }
     }
 
-    /// Waits until `bytes` fit, and reserves them.
+    /// Waits until `bytes` fit, and reserves them for a download. If its client later stops
+    /// reading, the call ends as soon as a further download of this size would have to wait.
     pub async fn reserve(&self, bytes: usize) -> MemoryReservation {
-        while self.shared().memory.is_some() && !self.shared().fits(bytes, 3) {
+        while self.shared().lacks(bytes) {
             self.sleep().await;
         }
+
+        let call = self.clone();
+        self.spawn(async move {
+            loop {
+                call.sleep().await;
+                call.shared().check_download(call.id(), bytes)?;
+            }
+        });
         self.hold(bytes)
     }
 

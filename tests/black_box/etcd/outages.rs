@@ -329,7 +329,7 @@ fn etcd_client_that_returns_is_held_until_the_node_serves() {
     let at = cluster.node(1).listen;
     let connect_twice = || {
         assert_eq!(connect_grpc(at).read(&mut [0]).ok(), Some(0), "the first attempt is refused");
-        std::thread::sleep(Duration::from_secs(1));
+        testkit::let_time_pass(Duration::from_secs(1));
         connect_grpc(at)
     };
 

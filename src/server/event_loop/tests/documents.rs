@@ -330,6 +330,10 @@ fn clients_fields_are_written() {
     let mut refused = RefusedClients::default();
     refused.note(NOW, "10.0.0.9:5000".parse().unwrap(), Some("app"), Cause::WrongToken);
     *clients.pointer_mut("/refused").unwrap() = refused.json(NOW).into();
+    let mut limits = crate::observation::limit_hits::LimitHits::default();
+    assert!(limits.note(NOW, Limit::Busy, "10.0.0.9:5000".parse().unwrap()));
+    *clients.pointer_mut("/limits").unwrap() = limits.json(NOW).into();
+    *clients.pointer_mut("/limits/0/user").unwrap() = "app".into();
     *clients.pointer_mut("/users/0/user").unwrap() = "app".into();
     *clients.pointer_mut("/connections/0/user").unwrap() = "app".into();
     assert_reads::<documents::Clients>(&[clients]);
