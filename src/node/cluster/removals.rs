@@ -61,6 +61,11 @@ impl Removals {
         }
     }
 
+    /// The replicas whose removal this node has applied.
+    pub fn former(&self) -> Vec<ReplicaId> {
+        self.former.replicas()
+    }
+
     /// Records the applied changes of the members, even as part of a snapshot.
     pub fn follow_members(&mut self, cx: &mut Context) {
         if let Some(record) = cx.replica.follow_voters() {

@@ -1,52 +1,57 @@
-//! [`MixedTokens`]: remembers that the members of this cluster have different tokens.
+//! [`MixedTokens`]: the members whose token differs from that of this node.
 //!
 //! A node may join with any `--initial-cluster-token`. If the founder then loses its disk, it would
-//! ignore this node's claims, and found a second cluster. So a node omits its token after it has
-//! accepted a peer with a different one, and the members' names decide instead.
+//! ignore this node's claims, and found a second cluster. So a claim for such a member states that
+//! the tokens are mixed, and the names decide instead.
 
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
 use crate::replica::disk::note::{self, Note};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
+use beachdb_base::NodeId;
+use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_env::Completion;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
-/// The file has no fields of its own.
-#[derive(Serialize, Deserialize)]
-struct Record {}
-
-impl Note for Record {
-    const NAME: &str = note::MIXED;
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct MixedTokens {
+    nodes: BTreeSet<u64>,
+    /// The file needs the cluster's uid, which a node learns only when it joins.
+    #[serde(skip)]
+    is_unrecorded: bool,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) enum MixedTokens {
-    #[default]
-    No,
-    /// The file needs the cluster's uid, which a node learns only when it joins.
-    Unrecorded,
-    Recorded,
+impl Note for MixedTokens {
+    const NAME: &str = note::MIXED;
 }
 
 impl MixedTokens {
     /// Reads the file. Blocks.
     pub fn open(replica: &Replica) -> Self {
-        if note::read::<Record>(replica).is_some() { Self::Recorded } else { Self::No }
+        note::read(replica).unwrap_or_default()
     }
 
-    /// The node has accepted a peer with a different token.
-    pub fn found(&mut self, replica: &mut Replica) {
-        if *self == Self::No {
-            *self = Self::Unrecorded;
+    pub fn contains(&self, node: NodeId) -> bool {
+        self.nodes.contains(&node.0)
+    }
+
+    /// This node has accepted a peer, and both have a token.
+    pub fn compared(&mut self, replica: &mut Replica, node: NodeId, differs: bool) {
+        // A node that joins does not know its members yet, so others leave only a full list.
+        if self.nodes.len() > MAX_MEMBERS {
+            self.nodes.retain(|it| replica.raft().membership().member(NodeId(*it)).is_some());
         }
+        self.is_unrecorded |=
+            if differs { self.nodes.insert(node.0) } else { self.nodes.remove(&node.0) };
         self.record(replica);
     }
 
     fn record(&mut self, replica: &mut Replica) {
-        if *self == Self::Unrecorded && !replica.is_blank() && !replica.is_stopping() {
-            note::write_later::<Self, _>(replica, Record {});
-            *self = Self::Recorded;
+        if self.is_unrecorded && !replica.is_blank() && !replica.is_stopping() {
+            note::write_later::<Self, _>(replica, self.clone());
+            self.is_unrecorded = false;
         }
     }
 }

@@ -3,7 +3,6 @@
 use crate::StateMachine;
 use crate::cluster::claims;
 use crate::cluster::listed::{self, Listed};
-use crate::cluster::tokens::MixedTokens;
 use crate::cluster::{Cluster, formation, inquiry, survey};
 use crate::identity::{Claim, IdentityFile};
 use crate::internal::{OutgoingPulse, Output, ProbeKind, TcpQuality};
@@ -96,10 +95,10 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         claims.claimed(&mut self.router.cx, rivals, Claim { member, by }, is_named, address);
     }
 
-    /// Reports that the node has accepted a peer with a different token.
+    /// Reports that the node has accepted a peer, and whether its token differs.
     #[doc(hidden)]
-    pub fn accepted_other_token(&mut self) {
-        self.router.cluster.mixed_tokens.found(&mut self.router.cx.replica);
+    pub fn compared_tokens(&mut self, node: NodeId, differs: bool) {
+        self.router.cluster.mixed_tokens.compared(&mut self.router.cx.replica, node, differs);
     }
 
     /// What this node adds to its HELLO for the member `to`.
@@ -111,8 +110,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let entry = member.and_then(|member| replica.rows().roster().get(member.replica));
         let name = entry.filter(|it| !it.name.is_empty()).map(|it| handshake::hash_of(&it.name));
         let (alone_since, voters_since) = (replica.alone_since(), replica.voters_since());
-        let omits_token = self.router.cluster.mixed_tokens != MixedTokens::No;
-        Remarks { name, alone_since, voters_since, omits_token, ..Remarks::default() }
+        let is_mixed = self.router.cluster.mixed_tokens.contains(to);
+        Remarks { name, alone_since, voters_since, is_mixed, ..Remarks::default() }
     }
 
     /// Reports that a member has refused a HELLO as [outdated](handshake::OUTDATED). `alone_since`
@@ -185,6 +184,8 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             listed_clusters: self.router.cluster.listed.clusters(),
             members: raft.membership().members().map(|member| member.replica).collect(),
             committed,
+            removed: self.router.cluster.removals.former(),
+            voters_since: replica.voters_since(),
             is_new: replica.lifecycle().has_founded_recently(now),
             has_serving_cluster: survey::has_running_cluster(replica)
                 && replica.state() != NodeState::Restored,

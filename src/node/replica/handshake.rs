@@ -86,6 +86,10 @@ pub struct Receiver {
     pub members: Vec<ReplicaId>,
     /// The entry of its last membership that is known to be committed, and the voters in it.
     pub committed: (LogIndex, Vec<NodeId>),
+    /// The replicas whose removal it has applied.
+    pub removed: Vec<ReplicaId>,
+    /// As in [`Remarks`], if it is the only voter itself.
+    pub voters_since: Option<LogIndex>,
     /// This process has recently founded or formed its cluster.
     pub is_new: bool,
     /// Its cluster serves clients.
@@ -153,8 +157,13 @@ pub enum Report {
     },
     /// A leader wants to add the node under this other number.
     Offered(NodeId),
-    /// The sender is accepted, although its token differs.
-    OtherToken,
+    /// The sender is accepted, and both nodes have a token.
+    Tokens {
+        /// The sender.
+        node: NodeId,
+        /// Whether its token differs.
+        differs: bool,
+    },
 }
 
 /// The decision about a HELLO.
@@ -176,7 +185,7 @@ pub fn hello(
     call: Call,
     remarks: Remarks,
 ) -> PeerHello {
-    let token = if remarks.omits_token { None } else { me.expectations.token() };
+    let token = me.expectations.token();
     let remarks = Remarks { token, flags: Some(me.expectations.flags()), ..remarks };
     PeerHello {
         min_version: PEER_PROTOCOL_VERSION,
@@ -237,8 +246,14 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
     let answer = check_call(me, node, hello, call)
         .and_then(|()| check_hello(me, node, hello))
         .and_then(|()| check_history(me, node, hello, remarks));
-    if answer.is_ok() && me.expectations.has_other_token(remarks.token) {
-        return Verdict { report: Some(Report::OtherToken), answer };
+
+    // An accepted claim matters only to a node that is about to found a cluster.
+    if let (Some(own), Some(other)) = (me.expectations.token(), remarks.token)
+        && answer.is_ok()
+        && node.state != NodeState::Blank
+    {
+        let tokens = Report::Tokens { node: hello.replica.node, differs: own != other };
+        return Verdict { report: Some(tokens), answer };
     }
     Verdict { report: report(me, node, hello.wanted, call, remarks), answer }
 }
@@ -302,7 +317,8 @@ fn check_expectations(
 /// Keeps the only voter of an old disk image away from the members that were added later.
 ///
 /// The only voter has every committed entry. So a later committed membership in which it votes
-/// proves that it has lost data. If it does not vote there, this node may be the one with old data.
+/// proves that it has lost data. So does its removal by later voters. In any other case, this node
+/// may be the one with old data.
 fn check_history(
     me: &Me,
     node: &Receiver,
@@ -321,7 +337,11 @@ fn check_history(
         return Ok(());
     };
 
-    let code = if voters.contains(&other) { OUTDATED } else { ErrorCode::WrongCluster };
+    // An old image can remove a learner alone, but that does not change its voters.
+    let was_removed =
+        node.removed.contains(&hello.replica) && node.voters_since.is_none_or(|own| own > since);
+    let code =
+        if voters.contains(&other) || was_removed { OUTDATED } else { ErrorCode::WrongCluster };
     let message = format!(
         "node {other} is the only voter since entry {since}, but node {own} has other members since \
          entry {committed_at}: one of them runs on an old copy of its data"
@@ -339,7 +359,13 @@ fn report(
     let own = me.replica.node;
     let has_members = !node.members.is_empty();
     let is_named = me.expectations.is_named(remarks);
-    let may_have_moved = is_named || remarks.flags != Some(Flags::Native);
+    let may_have_moved = match remarks.flags {
+        _ if is_named => true,
+        Some(Flags::Native) => false,
+        Some(_) => me.expectations.token().is_none_or(|own| remarks.token == Some(own)),
+        // An older version sends neither a name nor a token.
+        None => true,
+    };
     let is_meant = wanted == own || node.has_derived_number && may_have_moved;
     let is_established = has_members && !node.is_new;
     let has_other_number = node.has_derived_number && ![NodeId::ZERO, own].contains(&wanted);

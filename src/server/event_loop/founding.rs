@@ -58,7 +58,7 @@ pub(super) fn take_call(
         Report::Claimed { member, is_named } => {
             node.claimed_from(now, address, cluster, member, is_named);
         }
-        Report::OtherToken => node.accepted_other_token(),
+        Report::Tokens { node: peer, differs } => node.compared_tokens(peer, differs),
         Report::Offered(number) => return take_number(cx, number),
     }
     Ok(())

@@ -172,6 +172,8 @@ impl Standing for Scripted {
             listed_clusters: Vec::new(),
             members: Vec::new(),
             committed: Default::default(),
+            removed: Vec::new(),
+            voters_since: None,
             is_new: false,
             has_serving_cluster: false,
             has_derived_number,

@@ -538,7 +538,11 @@ impl Peers {
                     slot.dial = Dial::Idle;
                     continue;
                 }
-                let statement = (self.call_to(node), standing.remarks(node));
+
+                // A cluster may have stopped before its roster had any names.
+                let mut remarks = standing.remarks(node);
+                remarks.name = remarks.name.or_else(|| self.me.expectations.name_at(&address));
+                let statement = (self.call_to(node), remarks);
                 if let Some(peer) = self.peers.get_mut(&node) {
                     peer.slot_mut(lane).statement = statement;
                 }

@@ -331,7 +331,7 @@ impl Core {
         let verdict = handshake::judge(&me(node), &receiver, hello);
         match verdict.report {
             Some(Report::Claimed { member, .. }) => node.claimed(now, member, hello.cluster_uid),
-            Some(Report::OtherToken) => unreachable!("no node has a token"),
+            Some(Report::Tokens { .. }) => unreachable!("no node has a token"),
             Some(Report::Offered(_)) => unreachable!("no number is derived from an address"),
             None => {}
         }

@@ -46,6 +46,10 @@ impl FormerMembers {
         list
     }
 
+    pub fn replicas(&self) -> Vec<ReplicaId> {
+        self.removed.keys().copied().collect()
+    }
+
     pub fn removed_at(&self, replica: ReplicaId) -> Option<LogIndex> {
         self.removed.get(&replica).copied()
     }

@@ -61,8 +61,14 @@ impl Expectations {
         if call != Call::InvitationWithClaim {
             return Remarks::default();
         }
-        let listed = self.names.iter().find(|(at, _)| is_same_address(at, address));
-        Remarks { name: listed.map(|(_, name)| *name), ..Remarks::default() }
+        Remarks { name: self.name_at(address), ..Remarks::default() }
+    }
+
+    /// The hash of the name that the list gives this address.
+    #[must_use]
+    pub fn name_at(&self, address: &str) -> Option<u64> {
+        let (_, name) = self.names.iter().find(|(at, _)| is_same_address(at, address))?;
+        Some(*name)
     }
 
     /// The hash of the token.
@@ -89,7 +95,7 @@ impl Expectations {
 
     /// Whether the caller means a node of another cluster. Without two tokens, the names decide.
     pub(super) fn is_foreign(&self, remarks: Remarks) -> bool {
-        if self.token.is_some() && remarks.token.is_some() {
+        if self.token.is_some() && remarks.token.is_some() && !remarks.is_mixed {
             return self.has_other_token(remarks.token);
         }
         differ(self.name, remarks.name)

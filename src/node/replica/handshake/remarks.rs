@@ -11,6 +11,7 @@ const NAME: &str = "name";
 const ALONE: &str = "alone";
 const VOTERS: &str = "voters";
 const FLAGS: &str = "flags";
+const MIXED: &str = "mixed";
 
 /// The kind of flags that a node was started with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -37,8 +38,8 @@ pub struct Remarks {
     pub voters_since: Option<LogIndex>,
     /// How the sender was started.
     pub flags: Option<Flags>,
-    /// The members have different tokens, so HELLO gets none. This field is not sent.
-    pub omits_token: bool,
+    /// The called member had a token that differs from that of the sender.
+    pub is_mixed: bool,
 }
 
 impl Remarks {
@@ -47,6 +48,7 @@ impl Remarks {
         let words = [
             (TOKEN, self.token),
             (NAME, self.name),
+            (MIXED, self.is_mixed.then_some(1)),
             (ALONE, self.alone_since.map(|index| index.0)),
             (VOTERS, self.voters_since.map(|index| index.0)),
             (FLAGS, self.flags.map(|flags| flags as u64)),
@@ -70,7 +72,7 @@ impl Remarks {
         let kinds = [Flags::Native, Flags::Founder, Flags::Joiner];
         Self {
             token: find(TOKEN),
-            omits_token: false,
+            is_mixed: find(MIXED).is_some(),
             name: find(NAME),
             alone_since: find(ALONE).map(LogIndex),
             voters_since: find(VOTERS).map(LogIndex),

@@ -46,6 +46,8 @@ fn receiver(kind: Kind, has_derived_number: bool) -> (Me, Receiver) {
         listed_clusters: Vec::new(),
         members: Vec::from_iter(has_members.then_some(me(1, OURS).replica)),
         committed: Default::default(),
+        removed: Vec::new(),
+        voters_since: None,
         is_new: kind == NewlyFounded,
         has_serving_cluster: matches!(kind, NewlyFounded | Serving),
         has_derived_number,
@@ -183,6 +185,7 @@ fn claim_for_another_number_depends_on_the_callers_flags() {
         (Some(Flags::Joiner), Some("theirs"), None, false),
         (Some(Flags::Joiner), Some("ours"), Some("renamed"), true),
         (Some(Flags::Founder), Some("theirs"), Some("first"), false),
+        (Some(Flags::Founder), None, None, false),
         (Some(Flags::Native), None, None, false),
         (Some(Flags::Native), None, Some("first"), true),
         (None, None, None, true),
@@ -351,4 +354,35 @@ fn newcomers_are_checked_by_the_table() {
             other => panic!("{other:?}"),
         }
     }
+}
+
+/// Guarantee: C9, N13
+#[test]
+fn image_of_a_removed_voter_is_outdated() {
+    let since = Some(LogIndex(5));
+    let remarks = Remarks { alone_since: since, voters_since: since, ..Remarks::default() };
+    let hello = with_remarks(call(OURS, 1, Call::Claim), remarks);
+
+    // If the receiver has always been the only voter, it is the image.
+    for (voters_since, expected) in [(9, OUTDATED), (0, ErrorCode::WrongCluster)] {
+        let (me, mut node) = receiver(Serving, false);
+        node.committed = (LogIndex(9), vec![NodeId(1)]);
+        node.removed = vec![hello.replica];
+        node.voters_since = Some(LogIndex(voters_since));
+        assert_eq!(refusal(judge(&me, &node, &hello)), Some(expected));
+    }
+}
+
+/// Guarantee: N12
+#[test]
+fn names_decide_if_the_tokens_were_mixed() {
+    let [token, name] = ["theirs", "first"].map(|text| Some(hash_of(text)));
+    let remarks = Remarks { token, name, is_mixed: true, ..Remarks::default() };
+    let reports = [Founding, Serving].map(|kind| {
+        let (mut me, node) = receiver(kind, true);
+        me.expectations = Expectations::default().of_etcd("first", Some("ours"), true);
+        judge(&me, &node, &with_remarks(call(OURS, 1, Call::Claim), remarks)).report
+    });
+    let claimed = Report::Claimed { member: NodeId(1), is_named: true };
+    assert_eq!(reports, [claimed, Report::Tokens { node: NodeId(2), differs: true }].map(Some));
 }
