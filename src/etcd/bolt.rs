@@ -44,7 +44,7 @@ pub(crate) struct PageSize(usize);
 
 impl PageSize {
     pub const USUAL: Self = Self(4_096);
-    /// etcdutl finds the checksum only after a multiple of this.
+    /// etcdutl finds the checksum only if the length of the database is a multiple of this size.
     pub const LEAST: Self = Self(512);
 
     pub const fn bytes(self) -> usize {

@@ -294,7 +294,7 @@ impl EventPages {
         Ok(())
     }
 
-    /// `bytes` is the length of all events, which shows the last fragment.
+    /// `bytes` is the total length of the events, which is needed to recognize the last fragment.
     async fn send_fragments(
         mut self,
         sender: Sender,

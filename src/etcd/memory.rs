@@ -80,8 +80,8 @@ impl Call {
         bytes <= FEW_BYTES || shared.fits(unsent, 1)
     }
 
-    /// Whether a sort may keep its `bytes`. Each smaller part costs it another scan, so only a
-    /// large part yields to unsent replies.
+    /// Whether a sort may keep its `bytes`. Smaller parts need more scans, so unsent replies count
+    /// only against a large part.
     pub fn may_sort(&self, bytes: usize) -> bool {
         let shared = self.shared();
         match shared.memory {

@@ -78,7 +78,7 @@ impl<'a> PinnedKeys<'a> {
 
     async fn next_page(&self, scan: &mut Scan) -> Result<Option<Vec<Entry>>, Status> {
         loop {
-            // Each full reply pins the revision anew, so the node cannot enforce the limit.
+            // Each full reply creates a new pin, so the node cannot limit the total time.
             if self.call.now() >= self.pinned_until {
                 check_kept(self.call, self.revision.0 as i64).map_err(|_| self.dropped())?;
             }

@@ -39,7 +39,8 @@ impl MixedTokens {
 
     /// This node has accepted a peer, and both have a token.
     pub fn compared(&mut self, replica: &mut Replica, node: NodeId, differs: bool) {
-        // A node that joins does not know its members yet, so others leave only a full list.
+        // A joining node does not know its members yet, so non-members are dropped only when the
+        // list is full.
         if self.nodes.len() > MAX_MEMBERS {
             self.nodes.retain(|it| replica.raft().membership().member(NodeId(*it)).is_some());
         }

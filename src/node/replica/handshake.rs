@@ -328,7 +328,8 @@ fn check_history(
     let (committed_at, voters) = &node.committed;
     let (own, other) = (me.replica.node, hello.replica.node);
 
-    // An image may have changed addresses or learners alone, which explains no other voters.
+    // An old image can change addresses or learners alone. If the voters differ, only its last
+    // change of the voters counts.
     let since = match remarks.voters_since {
         Some(since) if *voters != [other] => Some(since),
         _ => remarks.alone_since,

@@ -15,7 +15,7 @@
 //!   `&mut self`, after which the loop counts them again.
 
 mod authority;
-mod held;
+mod deferred_handshake;
 mod http1;
 mod http2;
 mod response_memory;
@@ -35,7 +35,7 @@ use beachdb_etcd::{
 };
 use beachdb_node::NodeState;
 use beachdb_proto::internal::{Command, Reply};
-use held::Held;
+use deferred_handshake::DeferredHandshake;
 use http1::Http1;
 use http2::Http2;
 use std::rc::Rc;
@@ -61,7 +61,7 @@ trait Transport: std::fmt::Debug {
     fn wind_down(&mut self) {
         self.close();
     }
-    /// The transport with which a [`Held`] connection continues.
+    /// The transport with which a [`DeferredHandshake`] continues.
     fn released(&self) -> Option<Http2> {
         None
     }
@@ -199,7 +199,7 @@ impl EtcdPort {
 
     /// Withholds the first frame of a new HTTP/2 connection until [`EtcdPort::release`].
     pub fn hold(&mut self) {
-        self.transport = Box::new(Held::Waiting(0));
+        self.transport = Box::new(DeferredHandshake::Waiting(0));
     }
 
     pub fn release(&mut self) {

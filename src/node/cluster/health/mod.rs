@@ -234,7 +234,8 @@ impl Health {
 
     /// Records what clients would find here, and what this node would offer as the leader.
     fn sample_strain(&mut self, cx: &Context, late_ns: u64) {
-        // The strain that a sick leader has caused must not excuse that node as a follower.
+        // Forget the strain under the old leader. Otherwise, that sick node would find no clearly
+        // better follower.
         let leader = cx.replica.raft().leader();
         if leader.is_some() && leader != self.measured_leader {
             self.measured_leader = leader;
@@ -242,7 +243,8 @@ impl Health {
             self.losses = Samples::default();
         }
 
-        // The limit keeps one long delay from excusing a node that has stopped working.
+        // Cap the delay, so that this follower still looks better than a node that has stopped
+        // working.
         self.lag.follow(cx.now, cx.replica.machine().applied().0);
         self.delays.push(self.delay_ns(cx).max(late_ns).min(timeout_ns(cx)));
         self.losses.push(self.leader_link(cx).map_or(0, |it| it.tcp.suspected_loss_percent));

@@ -59,8 +59,8 @@ const MAX_SNAPSHOT_TRANSFERS: usize = 2;
 
 /// Election timeouts without a reply from the receiver after which a transfer is given up.
 const GIVE_UP_TIMEOUTS: u64 = 20;
-/// The same while the follower replies to heartbeats. A disk or a link may be slow, and a new
-/// transfer would be just as late at the same piece.
+/// The limit while the follower replies to heartbeats. With a slow disk or link, a new transfer
+/// would time out at the same piece.
 const GIVE_UP_ALIVE_TIMEOUTS: u64 = 300;
 /// The longest backoff after failed transfers, in election timeouts.
 const MOST_REST_TIMEOUTS: u64 = 8;

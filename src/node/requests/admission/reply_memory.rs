@@ -11,8 +11,8 @@
 //!
 //! Invariants:
 //! - A user leaves a [reserve](reserve_for_others) for the other users.
-//! - A connection gets no more after it holds as much as is free. So one that holds little passes
-//!   those whose clients read slowly.
+//! - A connection waits if its unsent replies are as large as the free memory. Connections with few
+//!   unsent bytes therefore overtake slow readers.
 //! - Lookups may use another eighth, so they pass a crowd of slow lists.
 
 use super::fair_queue::UserId;

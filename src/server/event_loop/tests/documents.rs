@@ -5,6 +5,7 @@ use super::{PATIENT, Running, hear_all, send};
 use crate::clients::caller::Caller;
 use crate::clients::refused_clients::{Cause, RefusedClients};
 use crate::clients::request_records::{RequestRecord, RequestRecords};
+use crate::observation::limit_hits::{Limit, LimitHits};
 use crate::settings::config;
 use beachdb_base::ReplicaId;
 use beachdb_base::access::{
@@ -330,7 +331,7 @@ fn clients_fields_are_written() {
     let mut refused = RefusedClients::default();
     refused.note(NOW, "10.0.0.9:5000".parse().unwrap(), Some("app"), Cause::WrongToken);
     *clients.pointer_mut("/refused").unwrap() = refused.json(NOW).into();
-    let mut limits = crate::observation::limit_hits::LimitHits::default();
+    let mut limits = LimitHits::default();
     assert!(limits.note(NOW, Limit::Busy, "10.0.0.9:5000".parse().unwrap()));
     *clients.pointer_mut("/limits").unwrap() = limits.json(NOW).into();
     *clients.pointer_mut("/limits/0/user").unwrap() = "app".into();

@@ -175,7 +175,7 @@ table! {
         LimitHits = Counter "beachd_limit_hits" ["limit"] "Times that a client was refused, delayed, or disconnected, by the limit that applied.";
         Timeouts = Counter "beachd_connection_timeouts" [] "Connections closed because they were idle or slow.";
         AcceptFailures = Counter "beachd_accept_failures" [] "Connections that could not be accepted because no file descriptors were left.";
-        InputHeld = Gauge "beachd_input_held_bytes" [] "Bytes of incomplete requests.";
+        InputHeld = Gauge "beachd_input_held_bytes" [] "Bytes of incomplete requests, and of the open calls of etcd's API.";
         OutputUnsent = Gauge "beachd_output_unsent_bytes" [] "Memory of the replies that clients have not read completely.";
         WireRequests = Counter "beachd_wire_requests" [] "Requests passed from connections to the node.";
         WireReplies = Counter "beachd_wire_replies" [] "Replies passed from the node to connections.";

@@ -1,4 +1,4 @@
-//! [`Held`]: a gRPC connection to which the server has not sent its first frame.
+//! [`DeferredHandshake`]: a gRPC connection to which the server has not sent its first frame.
 //!
 //! Go's library sends no call before that frame, and etcd's client uses its other endpoints
 //! meanwhile. Other libraries might wait here instead of trying their next endpoint. They send
@@ -16,7 +16,7 @@ const SETTINGS: &[u8] = b"\0\0\0\x04\0\0\0\0\0";
 const GOAWAY: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\0\0\0\0\0\0\0\0";
 
 #[derive(Debug)]
-pub(super) enum Held {
+pub(super) enum DeferredHandshake {
     /// This many bytes of [`GO_OPENING`] have arrived.
     Waiting(usize),
     /// The connection ends with a complete handshake, which resets the client's backoff.
@@ -24,7 +24,7 @@ pub(super) enum Held {
     Ended,
 }
 
-impl Transport for Held {
+impl Transport for DeferredHandshake {
     fn feed(&mut self, bytes: &[u8]) {
         match self {
             Self::Waiting(len) if GO_OPENING[*len..].starts_with(bytes) => *len += bytes.len(),
