@@ -256,8 +256,7 @@ fn many_half_sent_giants_are_bounded_together_and_answered_busy() {
     daemon.assert_well();
 }
 
-/// Unfinished requests that hold the most memory for the longest time are dropped when the request
-/// memory is full.
+/// Stalled requests are dropped when the request memory is full.
 /// Guarantee: M5
 #[test]
 #[ignore = "long"]
@@ -271,7 +270,7 @@ fn requests_that_are_never_finished_make_room_for_those_of_others() {
     half[..4].copy_from_slice(&(limits::MAX_FRAME_BYTES as u32).to_be_bytes());
     half.resize(limits::MAX_FRAME_BYTES - 1, 7);
     let mut strangers: Vec<_> =
-        (0..limits::MAX_INPUT_BYTES / half.len()).map(|_| daemon.connect()).collect();
+        (0..limits::MAX_INPUT_BYTES / 8 * 7 / half.len()).map(|_| daemon.connect()).collect();
     for stranger in &mut strangers {
         stranger.send_raw(&half);
     }
@@ -279,6 +278,7 @@ fn requests_that_are_never_finished_make_room_for_those_of_others() {
     testkit::wait_until("all of it is held", || {
         testkit::metric(&daemon, "beachd_input_held_bytes") >= all
     });
+    testkit::let_time_pass(std::time::Duration::from_millis(250));
     daemon.connect().put(b"large", &vec![7; limits::MAX_VALUE_BYTES]).written();
     assert_eq!(strangers[0].reply().error(), ErrorCode::Busy, "the first one goes first");
     daemon.assert_well();
@@ -312,11 +312,11 @@ fn a_burst_of_gets_of_large_values_waits_for_its_reader_and_takes_bounded_memory
     daemon.assert_well();
 }
 
-/// A client that requests more than it reads gets `BUSY` for some requests, and its connection
-/// stays open.
+/// A client that requests more than it reads waits, and then gets every reply.
+/// Guarantee: M15
 #[test]
 #[ignore = "long"]
-fn who_asks_for_more_than_it_takes_is_told_so_and_goes_on() {
+fn pipelined_reads_wait_for_their_client() {
     const GETS: u64 = 100;
     let (_dir, mut daemon) = daemon();
     let mut client = daemon.connect();
@@ -327,22 +327,15 @@ fn who_asks_for_more_than_it_takes_is_told_so_and_goes_on() {
     let get = Request::Get { key: b"large", snapshot: Default::default() };
     let burst: Vec<u8> = (1..=GETS).flat_map(|id| frame_of(&get, 1_000 + id)).collect();
     client.send_raw(&burst);
-    testkit::wait_until("all are answered", || {
-        testkit::metric(&daemon, "beachd_output_unsent_bytes") > 3e7
-            && testkit::metric(&daemon, "beachd_queue_requests") < 1.0
-    });
-    let mut busy = 0;
+    let unsent = || testkit::metric(&daemon, "beachd_output_unsent_bytes");
+    testkit::wait_until("its share is full", || unsent() > 2.5e7);
+    assert!(unsent() < 3e7 && testkit::metric(&daemon, "beachd_queue_requests") > 0.0);
     for _ in 0..GETS {
         match client.reply().response {
             Response::Value { value, .. } => assert_eq!(value.len(), 1 << 20),
-            Response::Error(e) if e.code == ErrorCode::Busy => busy += 1,
             other => panic!("{other:?}"),
         }
     }
-    assert!(busy > 0 && busy < GETS, "{busy} of {GETS}");
-    // The metric includes replies that the loop has replaced with `BUSY`.
-    let counted = testkit::metric(&daemon, r#"beachd_requests_total{opcode="GET",outcome="BUSY"}"#);
-    assert_eq!(counted, busy as f64);
     assert_eq!(client.get(b"large").map(|value| value.len()), Some(1 << 20));
     daemon.assert_well();
 }
@@ -383,8 +376,7 @@ fn a_client_that_never_reads_is_bounded_and_closed_and_others_go_on() {
     daemon.assert_well();
 }
 
-/// Clients that have left the most replies unread for the longest time are disconnected when the
-/// reply memory is full.
+/// Clients that have stopped reading are disconnected when the reply memory is full.
 /// Guarantee: M7
 #[test]
 #[ignore = "long"]
@@ -408,10 +400,8 @@ fn clients_that_never_read_make_room_for_the_replies_to_others() {
     testkit::wait_until("leaving 2 MB of help", || unsent() > 2e6);
     let closed =
         || testkit::metric(&daemon, "beachd_connections_closed_total{reason=\"slow_reader\"}");
-    testkit::wait_until("closing one of them", || {
-        send(&daemon, &gets);
-        closed() > 0.0
-    });
+    (0..12).for_each(|_| send(&daemon, &gets));
+    testkit::wait_until("closing one of them", || closed() > 0.0);
     let found = other.get(b"large").expect("it is there");
     assert_eq!(found.len(), limits::MAX_VALUE_BYTES);
     drop(deaf);

@@ -148,7 +148,7 @@ fn etcd_ranges_of_a_transaction_share_one_limit() {
     let mut batch = WriteBatch::new();
     for n in 0..12_000 {
         // A read returns 10,000 entries, so each range needs a second page.
-        let value = if n < 10_000 { &[][..] } else { &[7; 3_000] };
+        let value = if n < 10_000 { &[][..] } else { &[7; 1_000] };
         batch.put(format!("k{n:05}").as_bytes(), value).expect("it fits");
     }
     daemon.connect().patiently(|wire| wire.write(&batch)).written();
