@@ -9,6 +9,7 @@ use crate::hooks::SimNode;
 use crate::sockets::{Tap, host_at};
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ClusterUid, LogIndex, ReplicaId};
+use beachdb_node::NodeState;
 use beachdb_node::internal::handshake::Remarks;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::peer::{self, PeerFrame};
@@ -31,6 +32,7 @@ pub enum Obligation {
 /// An open connection of a restored node that looks for a rival.
 struct Inquiry {
     asker: ReplicaId,
+    cluster: ClusterUid,
     address: String,
     cluster_name: String,
     source: Option<(ClusterUid, LogIndex)>,
@@ -42,6 +44,8 @@ pub struct PeerCalls {
     /// The clusters that have dialed each address, because they expected a member there.
     expected: BTreeMap<String, BTreeSet<ClusterUid>>,
     inquiries: BTreeMap<u64, Inquiry>,
+    /// The replicas that have inquired.
+    askers: BTreeSet<ReplicaId>,
     /// The addresses that an inquiry has dialed.
     asked: BTreeSet<String>,
     /// The replicas whose inquiry was answered by a node with data.
@@ -100,14 +104,21 @@ impl PeerCalls {
         if node.is_inquiring() {
             let inquiry = Inquiry {
                 asker: node.replica(),
+                cluster: node.cluster(),
                 address: node.config().peer_address.clone(),
                 cluster_name: node.identity().cluster_id.clone(),
                 source: cluster.source(),
                 has_reached_rival: false,
             };
             self.inquiries.insert(id, inquiry);
+            self.askers.insert(node.replica());
             self.asked.insert(address);
             return;
+        }
+
+        // A slow lookup can delay a question until another answer has ended the inquiry.
+        if self.askers.contains(&node.replica()) && node.state() == NodeState::Conflict {
+            self.asked.insert(address.clone());
         }
 
         // A restored cluster also expects the members that it has only planned.
@@ -125,8 +136,10 @@ impl PeerCalls {
             self.answered.insert(inquiry.asker);
         }
 
+        // The connection may open so late that the asker has added this node in the meantime.
         let members = node.raft().membership();
         inquiry.has_reached_rival = node.is_ready()
+            && node.cluster() != inquiry.cluster
             && cluster.source() == inquiry.source
             && node.identity().cluster_id == inquiry.cluster_name
             && members.replica(node.replica()).is_some()

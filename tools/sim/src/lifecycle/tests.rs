@@ -248,3 +248,13 @@ fn old_disk_image_at_a_new_address_stops_nobody() {
     let alone = Task::Found { tools: Tools::Native, voters: 1, one_dies: false };
     check(&[alone, Task::Grow, Task::Grow, Task::RollBack], &[disks::MOVED]);
 }
+
+#[test]
+fn question_after_a_slow_lookup_still_counts() {
+    check_seed(61_779);
+}
+
+#[test]
+fn late_answer_of_an_own_member_shows_no_rival() {
+    check_seed(61_897);
+}
