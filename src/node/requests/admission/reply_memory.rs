@@ -13,7 +13,8 @@
 //! - A user leaves a [reserve](reserve_for_others) for the other users.
 //! - A connection waits if its unsent replies are as large as the free memory. Connections with few
 //!   unsent bytes therefore overtake slow readers.
-//! - Lookups may use another eighth, so they pass a crowd of slow lists.
+//! - Lookups may use another eighth, so they pass a crowd of slow lists. So may a user who holds
+//!   nothing, because the running reads of another user can use up the reserve.
 
 use super::fair_queue::UserId;
 use crate::requests::reads::size::ReadSize;
@@ -71,9 +72,10 @@ impl ReplyMemory {
         size: ReadSize,
         conn: Option<u64>,
     ) -> bool {
-        let limit = limits.output_bytes / 8 * if size == ReadSize::Lookup { 5 } else { 4 };
-        let free = limit.saturating_sub(self.total.unwrap_or(0));
         let of_user = self.users.get(&user).copied().unwrap_or(0);
+        let is_light = size == ReadSize::Lookup || of_user == 0 && !self.users.is_empty();
+        let limit = limits.output_bytes / 8 * if is_light { 5 } else { 4 };
+        let free = limit.saturating_sub(self.total.unwrap_or(0));
         let of_connection = match conn.and_then(|conn| self.connections.get(&conn)) {
             Some((_, bytes)) => *bytes,
             None => 0,

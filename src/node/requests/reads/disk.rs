@@ -14,12 +14,13 @@
 //! therefore do not wait for a whole window of reads that have no client.
 
 use super::scans::Scan;
+use super::size::ReadSize;
 use super::{Reads, Values};
 use crate::replica::Replica;
 use crate::replica::jobs::JobOwner;
 use crate::replica::machine::{ReadFault, Slice, Versioned};
 use crate::requests::admission::Ticket;
-use crate::requests::admission::fair_queue::FairQueue;
+use crate::requests::admission::fair_queue::{FairQueue, Room};
 use crate::requests::freshness::StaleView;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, JobId, JobOutput, Lane};
@@ -98,6 +99,8 @@ pub(super) struct DiskReads {
     submitted: BTreeMap<JobId, Parked>,
     /// The reads that wait for a place in the window.
     queued: FairQueue<(Parked, ReadJob)>,
+    /// The gets that wait for memory. Other reads already hold entries, so they continue.
+    without_room: FairQueue<(Parked, ReadJob)>,
     window: usize,
     /// Bytes that jobs have found since the start, and those of them that the loop has taken.
     found_bytes: Arc<AtomicU64>,
@@ -111,6 +114,7 @@ impl Default for DiskReads {
         Self {
             submitted: BTreeMap::new(),
             queued: FairQueue::default(),
+            without_room: FairQueue::default(),
             window: MAX_SUBMITTED_READS,
             found_bytes: Arc::default(),
             taken_bytes: 0,
@@ -121,19 +125,22 @@ impl Default for DiskReads {
 
 impl DiskReads {
     pub fn len(&self) -> usize {
-        self.submitted.len() + self.queued.len()
+        self.submitted.len() + self.queued.len() + self.without_room.len()
     }
 
     pub fn tickets(&self) -> impl Iterator<Item = &Ticket> {
         self.submitted
             .values()
-            .chain(self.queued.iter().map(|(parked, _)| parked))
+            .chain(self.queued.iter().chain(self.without_room.iter()).map(|(parked, _)| parked))
             .map(Parked::ticket)
     }
 
     /// The caller answers all reads that have expired by `now`, so their jobs need not run.
-    pub fn skip_expired(&self, now: Nanos) {
+    /// Returns those that leave now, because they may never get memory.
+    pub fn skip_expired(&mut self, now: Nanos) -> Vec<Ticket> {
         self.expired_to.store(now.0, Ordering::Relaxed);
+        let expired = self.without_room.take_if(|(parked, _)| parked.ticket().deadline <= now);
+        expired.iter().map(|(parked, _)| parked.ticket().clone()).collect()
     }
 
     /// Parks a read until `job` has returned its result.
@@ -156,8 +163,30 @@ impl DiskReads {
     }
 
     /// The next read for [`DiskReads::submit`], if the window has a place for it.
-    pub fn next_queued(&mut self) -> Option<(Parked, ReadJob)> {
-        (self.submitted.len() < self.window).then(|| self.queued.pop())?
+    pub fn next_queued(&mut self, room: &impl Room) -> Option<(Parked, ReadJob)> {
+        if self.submitted.len() >= self.window {
+            return None;
+        }
+
+        // The reads that have their memory again join the others, which keeps the order fair.
+        if let Some(read) = self.without_room.pop_within(room) {
+            self.queued.put_back(read.0.ticket().requester(), read);
+        }
+        loop {
+            let read = self.queued.pop()?;
+            let requester @ (user, size, conn) = read.0.ticket().requester();
+            let may_wait = matches!(read.0, Parked::Get { .. }) && size != ReadSize::Small;
+            let is_expired = read.0.ticket().deadline.0 <= self.expired_to.load(Ordering::Relaxed);
+            if !may_wait || is_expired || room.has_room(user, size, Some(conn)) {
+                return Some(read);
+            }
+            self.without_room.push(requester, read);
+        }
+    }
+
+    /// Whether a get that has waited for memory can be submitted now.
+    pub fn has_runnable(&self, room: &impl Room) -> bool {
+        self.submitted.len() < self.window && self.without_room.has_next_within(room)
     }
 
     pub fn submit(&mut self, replica: &mut Replica, parked: Parked, job: ReadJob) {

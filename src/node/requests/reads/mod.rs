@@ -246,6 +246,7 @@ impl Reads {
         self.backlog.has_next_within(cx)
             || !self.stale.is_empty()
             || self.scans.has_runnable(cx)
+            || self.disk.has_runnable(cx)
             || self.multi_gets.has_next_within(cx) && self.may_hold_more(config)
             || self.needs_round(cx)
                 && !leadership::reads_wait(cx)
@@ -494,7 +495,7 @@ impl Reads {
     /// Submits the reads that wait for the disk. It runs at the end of the turn, so that the
     /// skipped reads are among them. A get whose client no longer waits is dropped.
     pub fn submit_queued(&mut self, cx: &mut Context) {
-        while let Some((parked, job)) = self.disk.next_queued() {
+        while let Some((parked, job)) = self.disk.next_queued(cx) {
             match parked {
                 Parked::Get { ticket, .. } if !cx.admission.is_open(&ticket) => {
                     cx.admission.forget(&ticket)
@@ -721,7 +722,7 @@ impl Feature for Reads {
             ticket.path.until(Stage::ReadJob, cx.now);
             expired.push(ticket);
         }
-        disk.skip_expired(cx.now);
+        unserved.extend(disk.skip_expired(cx.now));
         for ticket in gone.iter().chain(&unserved).chain(&expired) {
             cx.expired_in_queue(ticket);
         }
