@@ -128,7 +128,8 @@ impl RequestLimits {
             let has_login = client.caller.user.is_some();
             let is_heavy = count as usize + reserve_for_others(count as usize, most) > most;
             let is_idle = client.connection.idle_since().is_some();
-            if !is_idle && !(has_login && is_heavy) {
+            let may_close = is_idle || (has_login && is_heavy);
+            if !may_close {
                 return Some((0, false, client.socket.opened_at().0, key));
             }
             let weight = if has_login { 1 } else { NO_LOGIN_WEIGHT };
