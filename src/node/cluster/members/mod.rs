@@ -205,7 +205,19 @@ impl Members {
 /// the roster to the membership, which makes it [proven](super::claims).
 fn newly_proven(cx: &Context) -> Option<(ReplicaId, &str)> {
     let members = cx.replica.raft().membership();
-    if !cx.replica.leads() || members.members().count() == 1 {
+    if !cx.replica.leads() {
+        return None;
+    }
+
+    // A recovery that has lost the membership leaves no address, so no member could dial this one.
+    let own_address = &cx.replica.config().peer_address;
+    if let Some(own) = members.replica(cx.replica.id())
+        && cx.replica.rows().roster().peer_address(own).is_empty()
+        && !own_address.is_empty()
+    {
+        return Some((own.replica, own_address));
+    }
+    if members.members().count() == 1 {
         return None;
     }
 
@@ -215,7 +227,7 @@ fn newly_proven(cx: &Context) -> Option<(ReplicaId, &str)> {
             return None;
         }
         let found_at = if member.replica == cx.replica.id() {
-            &cx.replica.config().peer_address
+            own_address
         } else {
             let link = cx.replica.peers().linked().get(&member.replica.node);
             &link.filter(|facts| facts.replica == member.replica)?.peer_address

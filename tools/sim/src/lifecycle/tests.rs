@@ -258,3 +258,9 @@ fn question_after_a_slow_lookup_still_counts() {
 fn late_answer_of_an_own_member_shows_no_rival() {
     check_seed(61_897);
 }
+
+/// The only voter is recovered from an empty log. A second voter is added, and then moves.
+#[test]
+fn recovered_node_stores_its_missing_address() {
+    check_seed(63_404);
+}
