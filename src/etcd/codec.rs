@@ -9,7 +9,7 @@
 mod body;
 mod rope;
 
-pub(crate) use body::{Body, Outgoing, PagedList, Pages, Sender, list_bytes};
+pub(crate) use body::{Body, Outgoing, PagedList, Pages, Sender, list_bytes, split_list};
 pub use rope::Rope;
 
 use crate::json::Json;

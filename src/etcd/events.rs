@@ -7,7 +7,7 @@
 //! revision that exceeds a batch is read in pages while it is sent.
 
 use crate::call::{Call, MemoryReservation, unexpected};
-use crate::codec::{Body, PagedList, Pages, Sender, list_bytes};
+use crate::codec::{Body, PagedList, Pages, Sender, list_bytes, split_list};
 use crate::messages::{Event, KeyValue, WatchCreateRequest, WatchResponse};
 use crate::range::{RangePage, Read, Scan, bound, key_value};
 use crate::{Code, Status};
@@ -223,22 +223,14 @@ impl Batch {
 
 /// Divides events into fragments. With `is_last`, the final one completes the response.
 fn fragments(head: &WatchResponse, events: Vec<Event>, is_last: bool) -> Vec<WatchResponse> {
-    let empty = WatchResponse { fragment: true, ..head.clone() };
-    let room = FRAGMENT_BYTES - empty.encoded_len() as u64;
-    let mut all = Vec::new();
-    let mut next = empty.clone();
-    let mut bytes = 0;
-    for event in events {
-        let event_bytes = list_bytes(std::slice::from_ref(&event));
-        if bytes > 0 && bytes + event_bytes >= room {
-            all.push(std::mem::replace(&mut next, empty.clone()));
-            bytes = 0;
-        }
-        bytes += event_bytes;
-        next.events.push(event);
-    }
-    if is_last || bytes > 0 {
-        all.push(WatchResponse { fragment: !is_last, ..next });
+    let fragment = |events| WatchResponse { fragment: true, events, ..head.clone() };
+    let room = FRAGMENT_BYTES - fragment(Vec::new()).encoded_len() as u64;
+
+    // A fragment stays below the limit.
+    let (full, last) = split_list(events, room - 1);
+    let mut all = Vec::from_iter(full.into_iter().map(fragment));
+    if is_last || !last.is_empty() {
+        all.push(WatchResponse { fragment: !is_last, ..fragment(last) });
     }
     all
 }

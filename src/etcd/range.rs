@@ -9,7 +9,7 @@ mod selection;
 pub(crate) use selection::{Scan, Selection};
 
 use crate::call::{Call, unexpected};
-use crate::codec::{Body, Outgoing, Pages, list_bytes};
+use crate::codec::{Body, Outgoing, Pages, split_list};
 use crate::messages::{KeyValue, RangeRequest, RangeResponse, RangeStreamResponse};
 use crate::watch::FIRST_CHANGE;
 use crate::{Code, Status};
@@ -392,17 +392,8 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     };
     let mut last = Vec::new();
     while let Some(page) = selection.next(call).await? {
-        let mut kvs = Vec::new();
-        let mut bytes = 0;
-        for kv in page {
-            let kv_bytes = list_bytes(std::slice::from_ref(&kv));
-            if bytes > 0 && bytes + kv_bytes > CHUNK_BYTES {
-                send(std::mem::take(&mut kvs), RangeResponse::default());
-                bytes = 0;
-            }
-            bytes += kv_bytes;
-            kvs.push(kv);
-        }
+        let (full, kvs) = split_list(page, CHUNK_BYTES);
+        full.into_iter().for_each(|kvs| send(kvs, RangeResponse::default()));
 
         // The last entries share their message with the summary.
         if selection.is_at_end() {

@@ -112,10 +112,6 @@ fn revision_key((revision, position): Place) -> [u8; REVISION_KEY_BYTES] {
     key
 }
 
-fn reads_differ() -> Status {
-    Status::own(Code::Internal, "two reads of one revision differ")
-}
-
 impl OtherBuckets {
     async fn read(call: &Call, revision: SequenceNumber) -> Result<Self, Status> {
         let access = StoredAccess::of_cluster(call).await?;

@@ -134,6 +134,16 @@ impl Status {
         Self { code, message: format!("beachdb: {message}").into() }
     }
 
+    /// The error for a second pass over a revision that does not match the first one.
+    pub(crate) fn reads_differ() -> Self {
+        Self::own(Code::Internal, "two reads of one revision differ")
+    }
+
+    /// Whether a read has failed only because the node is busy.
+    pub(crate) fn is_overload(&self) -> bool {
+        [Self::TOO_MANY_REQUESTS, Self::TIMED_OUT].contains(self)
+    }
+
     /// The message, encoded for the trailer `grpc-message`.
     #[must_use]
     pub fn percent_encoded(&self) -> String {

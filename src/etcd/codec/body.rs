@@ -41,6 +41,23 @@ pub(crate) fn list_bytes(items: &[impl Message]) -> u64 {
     message::encoded_len_repeated(1, items) as u64
 }
 
+/// Divides a list into parts of at most `max_bytes`. A longer item is a part by itself. Returns the
+/// full parts, and the last one.
+pub(crate) fn split_list<M: Message>(items: Vec<M>, max_bytes: u64) -> (Vec<Vec<M>>, Vec<M>) {
+    let (mut full, mut last) = (Vec::new(), Vec::new());
+    let mut bytes = 0;
+    for item in items {
+        let item_bytes = list_bytes(std::slice::from_ref(&item));
+        if bytes > 0 && bytes + item_bytes > max_bytes {
+            full.push(std::mem::take(&mut last));
+            bytes = 0;
+        }
+        bytes += item_bytes;
+        last.push(item);
+    }
+    (full, last)
+}
+
 enum Piece<P> {
     Encoded(Vec<u8>),
     List(u32, PagedList<P>),
@@ -188,11 +205,10 @@ impl<P: Pages> Body<P> {
 impl<P: Pages> PagedList<P> {
     async fn send(mut self, tag: u32, sender: &Sender) -> Result<(), Status> {
         let call = &sender.call;
-        let differs = || Status::own(Code::Internal, "two reads of one revision differ");
         let mut comma = "";
         while let Some(items) = self.pages.next(call).await? {
             let bytes = list_bytes(&items);
-            self.bytes = self.bytes.checked_sub(bytes).ok_or_else(differs)?;
+            self.bytes = self.bytes.checked_sub(bytes).ok_or_else(Status::reads_differ)?;
             match call.codec {
                 Codec::Grpc => {
                     let mut out = RopeWriter::with_capacity(0);
@@ -210,7 +226,7 @@ impl<P: Pages> PagedList<P> {
             }
             sender.room().await;
         }
-        if self.bytes == 0 { Ok(()) } else { Err(differs()) }
+        if self.bytes == 0 { Ok(()) } else { Err(Status::reads_differ()) }
     }
 }
 

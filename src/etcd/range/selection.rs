@@ -74,12 +74,7 @@ impl Scan {
         let page = loop {
             // This node has applied the revision, so a stale read is exact.
             match read.page(&call.with_new_deadline(), true).await {
-                Err(status)
-                    if [Status::TOO_MANY_REQUESTS, Status::TIMED_OUT].contains(&status)
-                        && call.now() < until =>
-                {
-                    call.sleep().await
-                }
+                Err(status) if status.is_overload() && call.now() < until => call.sleep().await,
                 result => break result?.0,
             }
         };

@@ -36,7 +36,7 @@ impl<'a> Download<'a> {
     /// Sends the last pages and the checksum.
     pub async fn finish(mut self, mut file: BoltWriter) -> Result<(), Status> {
         if file.finish() != self.file_bytes {
-            return Err(super::reads_differ());
+            return Err(Status::reads_differ());
         }
         self.send(&mut file).await;
 

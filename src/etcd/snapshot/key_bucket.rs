@@ -16,7 +16,7 @@
 use super::download::Download;
 use super::pinned::PinnedKeys;
 use super::slots::{Earliest, Place, RUN_SLOTS, Slot, merge};
-use super::{REVISION_KEY_BYTES, reads_differ, revision_key};
+use super::{REVISION_KEY_BYTES, revision_key};
 use crate::Status;
 use crate::bolt::{BoltWriter, PageSize};
 use crate::call::Call;
@@ -155,7 +155,7 @@ impl<'a> KeyBucket<'a> {
             };
             self.keys.scan(collect).await?;
             if (slots.len(), small.len()) != (part.records, part.small_bytes) {
-                return Err(reads_differ());
+                return Err(Status::reads_differ());
             }
 
             // The tree needs the records in the order of their places.

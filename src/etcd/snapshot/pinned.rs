@@ -33,7 +33,7 @@ impl<'a> PinnedKeys<'a> {
         let keys_from = |start, revision| Read::all((start, Some(Vec::new())), revision);
         let (RangePage { entries, more, .. }, revision) = loop {
             match keys_from(Vec::new(), SequenceNumber::ZERO).page(call, true).await {
-                Err(status) if is_overload(&status) => call.sleep().await,
+                Err(status) if status.is_overload() => call.sleep().await,
                 result => break result?,
             }
         };
@@ -83,7 +83,7 @@ impl<'a> PinnedKeys<'a> {
                 check_kept(self.call, self.revision.0 as i64).map_err(|_| self.dropped())?;
             }
             match scan.next(self.call, usize::MAX).await {
-                Err(status) if is_overload(&status) => self.call.sleep().await,
+                Err(status) if status.is_overload() => self.call.sleep().await,
                 Err(status) if status == Status::COMPACTED => return Err(self.dropped()),
                 result => return result,
             }
@@ -116,8 +116,4 @@ async fn renew(call: Call, revision: SequenceNumber, until: Nanos) -> Result<(),
         _ = read.page(&call, true).await;
     }
     Ok(())
-}
-
-fn is_overload(status: &Status) -> bool {
-    [Status::TOO_MANY_REQUESTS, Status::TIMED_OUT].contains(status)
 }
