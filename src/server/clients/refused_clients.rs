@@ -97,13 +97,25 @@ impl RefusedClients {
         let mut entries: Vec<&Entry> = self.0.iter().collect();
         entries.sort_by_key(|entry| Reverse(entry.last_at));
         let json = |entry: &Entry| {
-            json!({
-                "user": entry.user, "cause": entry.cause.name(), "count": entry.count,
-                "last_ms_ago": now.since(entry.last_at) / 1_000_000, "last_client": entry.last_client.to_string(),
-            })
+            let last = (entry.last_at, entry.last_client);
+            refusal_json(now, entry.user.as_deref(), entry.cause.name(), entry.count, last)
         };
         entries.into_iter().map(json).collect()
     }
+}
+
+/// One [`Refusal`](beachdb_proto::documents::Refusal) in the list of clients.
+pub(crate) fn refusal_json(
+    now: Nanos,
+    user: Option<&str>,
+    cause: &str,
+    count: u64,
+    (last_at, last_client): (Nanos, SocketAddr),
+) -> Value {
+    json!({
+        "user": user, "cause": cause, "count": count,
+        "last_ms_ago": now.since(last_at) / 1_000_000, "last_client": last_client.to_string(),
+    })
 }
 
 #[cfg(test)]

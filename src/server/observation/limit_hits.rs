@@ -1,8 +1,9 @@
 //! [`LimitHits`]: counts why the server has refused, delayed, or disconnected clients.
 
+use crate::clients::refused_clients::refusal_json;
 use crate::observation::metrics::{Metric, Scrape};
 use beachdb_base::Nanos;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::net::SocketAddr;
 
 /// The shortest time between two log lines about one limit.
@@ -81,15 +82,11 @@ impl LimitHits {
         }
     }
 
-    /// The limits that were hit, for the list of clients.
+    /// The limits that were hit, as the list of clients shows them.
     pub fn json(&self, now: Nanos) -> Vec<Value> {
         let of_limit = |(limit, label): (Limit, &str)| {
             let Hits { count, last, .. } = self.0[limit as usize];
-            let (at, client) = last?;
-            Some(json!({
-                "user": null, "cause": label, "count": count,
-                "last_ms_ago": now.since(at) / 1_000_000, "last_client": client.to_string(),
-            }))
+            Some(refusal_json(now, None, label, count, last?))
         };
         LIMITS.into_iter().filter_map(of_limit).collect()
     }
