@@ -50,6 +50,7 @@ struct Small {
     stop: bool,
     hands_over: bool,
     stood_still: usize,
+    refused_reads: usize,
     recorded: Vec<TraceEvent>,
     /// The time that came with the last message of another node, and with the last end of a turn.
     heard_at: Option<Nanos>,
@@ -146,7 +147,9 @@ impl Service for Scripted {
     fn next_wakeup(&self) -> Option<Nanos> {
         None
     }
-    fn read_refused(&mut self, _: Opcode) {}
+    fn read_refused(&mut self, _: Opcode) {
+        self.small.borrow_mut().refused_reads += 1;
+    }
     fn record(&mut self, _: Nanos, event: TraceEvent) {
         self.small.borrow_mut().recorded.push(event);
     }
@@ -839,6 +842,7 @@ fn who_reads_is_not_closed_because_many_ask_for_large_values_at_once() {
     }
 
     // Five clients get their values, and the others get `BUSY`. Only the first one keeps reading.
+    assert_eq!(small.borrow().refused_reads, 5);
     it.cx.service.node_mut().report_unsent(usize::MAX, &|_| 0);
     for (ns, stay, values) in [(reply_limits::UNREAD_NS - 1, 10, 5), (1, 6, 1)] {
         clock.advance(ns);
