@@ -13,8 +13,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"go.etcd.io/etcd/clientv3"
 )
 
 const (
@@ -60,8 +58,7 @@ func runSmallPuts() {
 		isDone.Store(true)
 	}()
 
-	client, err := clientv3.New(clientConfig())
-	must(err)
+	client := connect()
 	var inCrowd, all histogram
 	var inFlight sync.WaitGroup
 	isOver := func(time.Time) bool { return isDone.Load() }

@@ -79,20 +79,14 @@ func (c *members) stop(m *member) {
 // start returns when the member is ready.
 func (c *members) start(m *member) { m.pid.Store(c.request("start", m)) }
 
-// connect returns a client that knows the given members. Until ctx ends, the end of each of its
+// connect returns a client that knows only this member. Until ctx ends, the end of each of its
 // connections counts. It does not matter which side closes the socket first, because a server can
 // also end a connection with GOAWAY, with a TLS alert, or by never finishing the handshake.
-func (c *members) connect(ctx context.Context, known ...*member) *clientv3.Client {
+func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
 	config := clientConfig()
-	config.Endpoints = nil
-	byAddress := map[string]*member{}
-	for _, m := range known {
-		config.Endpoints = append(config.Endpoints, m.address)
-		byAddress[m.address] = m
-	}
+	config.Endpoints = []string{m.address}
 
 	dial := func(attempt context.Context, address string) (net.Conn, error) {
-		m := byAddress[address]
 		stoppedTimes := m.stoppedTimes.Load()
 		socket, err := new(net.Dialer).DialContext(attempt, "tcp", address)
 		if err != nil {
