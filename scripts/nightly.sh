@@ -20,7 +20,8 @@
 # wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior (in the background, while other parts wait)
 # extras    the long tier of tests, the guide's last chapter, the load generators for etcd and for other engines,
-#           a short run of the benchmarks, a small crowd, rolling upgrades from all releases, the incidents for doctor, and all procedures of the manual
+#           a short run of the benchmarks, a small crowd, rolling upgrades from all releases,
+#           the incidents for doctor, and all procedures of the manual
 # dist      the files of a release are built, and each way to install BeachDB is tested (as root, in a clean checkout)
 # kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back
 # kubeadm   kubeadm and real kubelets use the image that dist has built (as root)

@@ -39,10 +39,10 @@
 # Arguments after the mode are flags of loadgen/kube, such as `-interval 1m -intervals 4` or
 # `-nodes 20000`. See loadgen/kube/main.go.
 #
-# beachd has its default settings, and so has etcd in a crowd. Otherwise, etcd has kubeadm's settings
-# and a quota of 8 GiB. OUT gets table.md, and ROUND.SERVER.tsv with each figure as soon as it is
-# measured. Lost, repeated, or reordered events fail the run. The script needs python3 and the Debian
-# packages golang-go and golang-etcd-server-dev, and it exits with 3 without them.
+# beachd has its default settings, and so has etcd in a crowd. Otherwise, etcd has kubeadm's
+# settings and a quota of 8 GiB. OUT gets table.md, and ROUND.SERVER.tsv with each figure as soon as
+# it is measured. Lost, repeated, or reordered events fail the run. The script needs python3 and the
+# Debian packages golang-go and golang-etcd-server-dev, and it exits with 3 without them.
 set -euo pipefail
 . "$(dirname "$0")/../lib/cgroup.sh"
 cd "$ROOT"

@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # Memory cgroups for launched servers, which are removed when the script exits. The members of a
-# cluster take a cgroups in turn. This file includes launch.sh.
+# cluster take the cgroups in turn. This file includes launch.sh.
 
 # shellcheck source=launch.sh
 . "$(dirname "${BASH_SOURCE[0]}")/launch.sh"

@@ -1,8 +1,8 @@
 //! [`SoleVoter`]: the entry since which this node has been the only voter.
 //!
-//! An old disk image can append memberships alone, for a new address or for a learner. So the index
-//! of its newest membership does not show that it has missed a promotion. The last change of the
-//! voters does. The file `ALONE` keeps that index after the log has released the entry.
+//! An old disk image can change an address or a learner without any other node. So the index of its
+//! newest membership does not show that it has missed a promotion. The last change of the voters
+//! does. The file `ALONE` keeps that index after the log has released the entry.
 //!
 //! Invariant: the result is never too low, because that could stop the real cluster. Without the
 //! file, it may be too high.

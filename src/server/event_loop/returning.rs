@@ -5,9 +5,9 @@
 //! endpoints in order needs a refusal to move on. Only the first kind comes back:
 //!
 //! ```text
-//!  connect ─▶ refused ─▶ a second later, connect ─▶ held ─┬─ the node serves ─▶ served at once
-//!     ▲                                                   │
-//!     └───── the round ends with a complete handshake ◀───┘
+//!  connect ─▶ refused ─▶ connect again ─▶ held ─┬─▶ the node serves
+//!     ▲                                         │
+//!     └─ the round ends with a full handshake ◀─┘
 //! ```
 //!
 //! Invariant: an address has at most one held connection for each refusal of the same round.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  0            half of `output_bytes`           `output_bytes`
-//!  ├─ large reads begin ─┼─ running reads finish ─┤ the driver replaces results with BUSY
+//!  ├─ large reads begin ─┼─ running reads finish ─┤ results become BUSY
 //! ```
 //!
 //! A read that is not admitted stays in its [`FairQueue`](super::fair_queue::FairQueue), where it
