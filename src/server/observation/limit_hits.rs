@@ -1,7 +1,7 @@
 //! [`LimitHits`]: counts why the server has refused, delayed, or disconnected clients.
 
 use crate::clients::refused_clients::refusal_json;
-use crate::observation::metrics::{Metric, Scrape};
+use crate::observation::metrics::Scrape;
 use beachdb_base::Nanos;
 use serde_json::Value;
 use std::net::SocketAddr;
@@ -78,7 +78,7 @@ impl LimitHits {
 
     pub fn metrics(&self, out: &mut Scrape) {
         for (limit, label) in LIMITS {
-            out.of(Metric::LimitHits, label, self.0[limit as usize].count);
+            out.limit_hits(label, self.0[limit as usize].count);
         }
     }
 

@@ -129,7 +129,8 @@ impl EncodeLabelValue for LabelValue {
 
 /// The rows of all tables.
 fn rows() -> impl Iterator<Item = &'static Info> {
-    TABLE.iter().chain(ETCD_TABLE).chain([&table::SPACE, &table::RIVALS, &table::REPLICA_DIFFERS])
+    let further = [&table::SPACE, &table::RIVALS, &table::REPLICA_DIFFERS, &table::LIMIT_HITS];
+    TABLE.iter().chain(ETCD_TABLE).chain(further)
 }
 
 #[derive(Clone, Debug)]
@@ -214,6 +215,11 @@ impl Scrape {
         for node in differing {
             self.push_further(&table::REPLICA_DIFFERS, Some((*node).into()), 1);
         }
+    }
+
+    /// Adds how often a limit has applied.
+    pub(crate) fn limit_hits(&mut self, limit: &'static str, count: u64) {
+        self.push_further(&table::LIMIT_HITS, Some(limit.into()), count);
     }
 
     /// Adds a sample of a metric that has no [`Metric`].

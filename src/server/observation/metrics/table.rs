@@ -172,7 +172,6 @@ table! {
         Refused = Counter "beachd_connections_refused" [] "Client connections refused: over the limit, or closed because their TLS \
             handshakes were incomplete.";
         Closed = Counter "beachd_connections_closed" ["reason"] "Client connections closed: finished, failed, slow_reader, or killed.";
-        LimitHits = Counter "beachd_limit_hits" ["limit"] "Times that a client was refused, delayed, or disconnected, by the limit that applied.";
         Timeouts = Counter "beachd_connection_timeouts" [] "Connections closed because they were idle or slow.";
         AcceptFailures = Counter "beachd_accept_failures" [] "Connections that could not be accepted because no file descriptors were left.";
         InputHeld = Gauge "beachd_input_held_bytes" [] "Bytes of incomplete requests, and of the open calls of etcd's API.";
@@ -259,4 +258,12 @@ pub(super) const REPLICA_DIFFERS: Info = Info {
     labels: &["node"],
     help: "1 for each member whose data differs from that of a majority. Without a known majority, \
            1 for each member whose data differs from that of this node.",
+};
+
+pub(super) const LIMIT_HITS: Info = Info {
+    group: "Limits",
+    kind: Kind::Counter,
+    name: "beachd_limit_hits",
+    labels: &["limit"],
+    help: "Times that a client was refused, delayed, or disconnected, by the limit that applied.",
 };
