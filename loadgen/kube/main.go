@@ -22,6 +22,7 @@ var (
 	patience   = flag.Duration("patience", 3*time.Minute, "longest wait for a reply or an event")
 
 	objects  = flag.Int("objects", 0, "objects of 4 KiB")
+	isJSON   = flag.Bool("json", false, "write pods in JSON instead of random bytes")
 	nodes    = flag.Int("nodes", 5000, "node leases of 500 bytes")
 	workers  = flag.Int("workers", 64, "requests in flight in a saturating phase")
 	watchers = flag.Int("watchers", 2, "API servers, each with one watch for each resource")
@@ -32,6 +33,7 @@ var (
 	watchedPuts = flag.Int("watched-puts", 2000, "compare: puts that the many watchers receive")
 	interval    = flag.Duration("interval", 5*time.Minute, "sustained: time between compactions")
 	intervals   = flag.Int("intervals", 6, "sustained: number of intervals")
+	pause       = flag.Duration("pause", 30*time.Second, "sustained: final pause of the watchers, or 0")
 	crowdSize   = flag.Int("crowd", 2000, "crowd: watching clients")
 	lists       = flag.Int("lists", 50, "crowd: lists of all objects after each restart")
 	launched    = flag.Int64("launched", 0, "restart: Unix time of the server's launch, in ns")
@@ -64,6 +66,7 @@ func main() {
 	if flag.Arg(0) != "crowd" && flag.Arg(0) != smallPutsMode {
 		go sampleMemory()
 	}
+	fillStock()
 	mode()
 }
 

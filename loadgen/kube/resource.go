@@ -3,7 +3,6 @@
 package main
 
 import (
-	"encoding/binary"
 	"fmt"
 	"log"
 	"math/rand"
@@ -114,22 +113,4 @@ func (r *resource) put(i int, start time.Time) {
 // update changes a random object among those that belong to this worker.
 func (r *resource) update(worker, workers int, start time.Time) {
 	r.put(rand.Intn(len(r.revisions)/workers)*workers+worker, start)
-}
-
-var (
-	epoch = time.Now()
-	noise = make([]byte, 4*mib)
-)
-
-func init() { rand.Read(noise) }
-
-// newValue returns the time start, followed by random bytes that no server can compress.
-func newValue(size int, start time.Time) string {
-	stamp := binary.BigEndian.AppendUint64(nil, uint64(start.Sub(epoch)))
-	return string(stamp) + string(noise[rand.Intn(len(noise)-size):][:size-len(stamp)])
-}
-
-// ageOf returns the time since the start that newValue stored.
-func ageOf(value []byte) time.Duration {
-	return time.Since(epoch) - time.Duration(binary.BigEndian.Uint64(value))
 }

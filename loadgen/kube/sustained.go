@@ -5,6 +5,7 @@ package main
 import (
 	"fmt"
 	"log"
+	"os"
 	"sync/atomic"
 	"time"
 
@@ -24,6 +25,9 @@ func sustained() {
 	var isOver atomic.Bool
 	go func() {
 		c.compactPeriodically()
+		if *pause > 0 {
+			c.pauseWatchers()
+		}
 		isOver.Store(true)
 	}()
 	c.leases.renewInTurn(func(time.Time) bool { return isOver.Load() })
@@ -51,16 +55,13 @@ func (c cluster) compactPeriodically() {
 	previous := c.pods.storeRevision()
 	ticks := time.NewTicker(*interval)
 	defer ticks.Stop()
-	cpuBefore, start := serverCPU(), time.Now()
+	start := readClocks()
 	for number := 1; ; number++ {
 		<-ticks.C
-		cpu, now := serverCPU(), time.Now()
-		c.reportInterval(fmt.Sprint("interval_", number), now.Sub(start), cpu-cpuBefore)
+		start = c.reportInterval(fmt.Sprint("interval_", number), start)
 		if number == *intervals {
 			return
 		}
-		cpuBefore = cpu
-		start = now
 
 		current := c.pods.storeRevision()
 		if err := c.compact(previous); err == rpctypes.ErrCompacted {
@@ -72,13 +73,47 @@ func (c cluster) compactPeriodically() {
 	}
 }
 
-func (c cluster) reportInterval(phase string, took, cpu time.Duration) {
+// pauseWatchers ends the watches of the leases, and resumes them later. A watch that is merely not
+// read would not lag at the server, because etcd's client buffers its events without a limit.
+func (c cluster) pauseWatchers() {
+	start := readClocks()
+	for _, w := range c.leases.watchers {
+		w.stop()
+	}
+	time.Sleep(*pause)
+	start = c.reportInterval("watchers_paused", start)
+
+	for _, w := range c.leases.watchers {
+		w.start(c.leases, w.revision.Load()+1)
+	}
+	// The watchers have caught up when they lack less than 100 ms of writes.
+	for c.leases.backlog() > int64(*nodes/100) && time.Since(start.wall) < *patience {
+		time.Sleep(10 * time.Millisecond)
+	}
+	report("watchers_resumed", "caught_up_s", time.Since(start.wall).Seconds())
+	c.reportInterval("watchers_resumed", start)
+}
+
+// clocks has the time, and the CPU times of the server and the client.
+type clocks struct {
+	wall           time.Time
+	server, client time.Duration
+}
+
+func readClocks() clocks { return clocks{time.Now(), serverCPU(), cpuOf(os.Getpid())} }
+
+// reportInterval reports the time since start, and returns the start of the next interval.
+func (c cluster) reportInterval(phase string, start clocks) clocks {
+	end := readClocks()
+	took, cpu := end.wall.Sub(start.wall), end.server-start.server
 	writes, events := writeTimes.take(), eventTimes.take()
 	report(phase, "writes_per_s", writes.count/took.Seconds())
 	report(phase, "failed_writes", float64(failedWrites.Swap(0)))
 	report(phase, "cpu_cores", cpu.Seconds()/took.Seconds())
+	report(phase, "cpu_per_client_cpu", cpu.Seconds()/(end.client-start.client).Seconds())
 	writes.report(phase, "write")
 	events.report(phase, "event")
 	report(phase, "events_behind", float64(c.leases.backlog()))
 	reportFootprint(phase)
+	return end
 }

@@ -19,6 +19,7 @@ var eventTimes histogram
 type watcher struct {
 	count    atomic.Int64
 	revision atomic.Int64 // The revision of the last event, which count already includes.
+	stop     func()       // It returns after the last event of the watch.
 }
 
 func (w *watcher) accept(event *clientv3.Event, wantsPrevKV bool) {
@@ -62,20 +63,40 @@ func (r *resource) watched() *resource {
 	for i := 0; i < *watchers; i++ {
 		w := &watcher{}
 		r.watchers = append(r.watchers, w)
-		go w.follow(r.watch(context.Background(), connect(), r.storeRevision()+1))
+		w.start(r, r.storeRevision()+1)
 	}
 	return r
 }
 
-func (w *watcher) follow(responses clientv3.WatchChan) {
+func (w *watcher) start(r *resource, from int64) {
+	ctx, cancel := context.WithCancel(context.Background())
+	client, ended := connect(), make(chan struct{})
+	w.stop = func() {
+		cancel()
+		<-ended
+		client.Close()
+	}
+	responses := r.watch(ctx, client, from)
+	go func() {
+		w.follow(ctx, responses)
+		close(ended)
+	}()
+}
+
+func (w *watcher) follow(ctx context.Context, responses clientv3.WatchChan) {
 	for response := range responses {
+		if ctx.Err() != nil {
+			return
+		}
 		must(response.Err())
 		for _, event := range response.Events {
 			eventTimes.add(ageOf(event.Kv.Value))
 			w.accept(event, true)
 		}
 	}
-	log.Fatal("a watch has ended")
+	if ctx.Err() == nil {
+		log.Fatal("a watch has ended")
+	}
 }
 
 // drain waits until the watchers have the events of all writes. No write may be in flight.

@@ -13,7 +13,7 @@
 #   bash scripts/bench/kube.sh sustained
 #       beachd stores a million objects in a cgroup of 2 GiB, and 100,000 nodes renew their leases
 #       10,000 times per second. The table has a row for each of six intervals of five minutes. A
-#       compaction follows each interval.
+#       compaction follows each interval. Finally, the watchers pause for 30 s and catch up.
 #   OBJECTS=8000000 bash scripts/bench/kube.sh large
 #       beachd stores the objects in key order, and then serves random gets and a count.
 #   bash scripts/bench/kube.sh crowd
@@ -37,7 +37,7 @@
 # crowd and saturation run one round on both servers with 5,120 objects. SECONDS_EACH (1.5) is the
 # length of a step of saturation. TLS needs etcd 3.5 or later.
 # Arguments after the mode are flags of loadgen/kube, such as `-interval 1m -intervals 4` or
-# `-nodes 20000`. See loadgen/kube/main.go.
+# `-json` for objects that compress. See loadgen/kube/main.go.
 #
 # beachd has its default settings, and so has etcd in a crowd. Otherwise, etcd has kubeadm's
 # settings and a quota of 8 GiB. OUT gets table.md, and ROUND.SERVER.tsv with each figure as soon as

@@ -20,7 +20,7 @@ Figures = dict[str, dict[str, dict[str, Rounds]]]  # By phase, name, and server.
 
 INTERVAL_COLUMNS = (
     "writes_per_s", "failed_writes", "write_p99_ms", "event_p50_ms", "event_p99_ms",
-    "events_behind", "cpu_cores", "peak_heap_mib", "cgroup_mib", "disk_mib",
+    "events_behind", "cpu_cores", "cpu_per_client_cpu", "peak_heap_mib", "cgroup_mib", "disk_mib",
 )
 CROWD_FAILURES = (
     "lost_events", "repeated_events", "missing_prev_kv",
