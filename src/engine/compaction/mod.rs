@@ -17,6 +17,7 @@
 //! | `manual` | the compaction of a range on request |
 //! | `garbage` | the compaction of a range whose tombstones slow down readers |
 //! | `gap` | leaves out the sstables between the rows and the first written key |
+//! | `small_tables` | merges small sstables that overlap nothing |
 //! | `warming` | caches the new blocks of keys that were read often |
 //! | `reclaim` | what to rewrite, by the live data of each sstable |
 //! | `yielding` | pauses a merge while requests need the processor |
@@ -50,6 +51,7 @@ mod picker;
 pub mod policy;
 mod pressure;
 mod reclaim;
+mod small_tables;
 mod warming;
 mod yielding;
 

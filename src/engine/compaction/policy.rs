@@ -39,6 +39,7 @@
 //!    range delete can be forgotten.
 //! 6. Level 0 with two or more sstables, while the database is idle and the next level is not much
 //!    larger. Reads then search one sstable instead of several.
+//! 7. Small sstables that are adjacent in a level: they are merged in place (`small_tables`).
 //!
 //! A compaction of level 0 takes its oldest sstables, at most [`MAX_L0_TABLES`] times the number
 //! that triggers it. A backlog of hundreds of sstables is therefore compacted in bounded steps.
@@ -120,7 +121,7 @@ impl Default for CompactionOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// The level is above its target.
+    /// The level is above its target, or has many small sstables.
     Score,
     /// Many tombstones.
     Tombstones,
@@ -299,6 +300,7 @@ impl CompactionPolicy for Leveled {
             .or_else(|| view.pick_for_released_versions())
             .or_else(|| view.pick_for_range_deletes())
             .or_else(|| view.for_readers())
+            .or_else(|| super::small_tables::pick(view))
     }
 }
 

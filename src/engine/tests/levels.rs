@@ -71,3 +71,23 @@ fn a_scan_beside_all_tables_is_answered_from_memory() {
         assert_eq!((slice.entries.len(), &slice.entries[0].key[..]), (1, key.as_bytes()));
     }
 }
+
+#[test]
+fn small_flushes_of_ascending_keys_leave_few_tables() {
+    // The second size puts the base level above the bottom.
+    for base_bytes in [1 << 30, 1 << 20] {
+        let compaction = CompactionOptions { base_bytes, ..CompactionOptions::default() };
+        let mut rig = Rig::with(1, EngineOptions { compaction, ..options() });
+        for n in 0..300 {
+            let value = "v".repeat(if n < 4 { 1 << 20 } else { 100 });
+            rig.write(&[(&format!("q/{n:03}"), Some(&value))]);
+            rig.flush();
+            while rig.engine.start_compaction() {
+                rig.settle();
+            }
+            assert!(rig.live().len() < 25, "{} tables after {n} flushes", rig.live().len());
+        }
+        rig.reopen().unwrap();
+        assert_eq!(rig.scan(ScanOptions::default()).len(), 300);
+    }
+}

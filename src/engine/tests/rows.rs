@@ -127,7 +127,8 @@ fn history_sample_measures_a_failed_flush() {
 
 #[test]
 fn rows_do_not_widen_the_compactions_of_ordered_keys() {
-    let compaction = CompactionOptions::default();
+    // With this size, the sstables are not merged for being small.
+    let compaction = CompactionOptions { table_bytes: 4 << 10, ..CompactionOptions::default() };
     let mut rig = keys_only(Rig::with(1, EngineOptions { compaction, ..options() }));
     let mut bottom = Vec::new();
     for n in 10..50 {
