@@ -33,6 +33,7 @@ mod tree;
 use super::edit::RangeDelete;
 use arena::Arena;
 pub use arena::EntryRef;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::internal_key::{ValueKind, pack_trailer, seek_trailer};
 use beachdb_base::{KeyVersion, SequenceNumber};
 use std::ops::Deref;
@@ -91,7 +92,10 @@ impl Memtable {
         self.payload_bytes += key.len() + header.len() + value.len();
         if kind == ValueKind::Delete {
             self.deletes += 1;
-            self.last_delete = seq;
+            // Rows have no history, so the floor need not pass their tombstones.
+            if !key.starts_with(RESERVED_KEY_PREFIX) {
+                self.last_delete = seq;
+            }
         }
     }
 
@@ -175,7 +179,7 @@ impl Memtable {
         self.deletes
     }
 
-    /// The sequence number of its last tombstone; 0 without one.
+    /// The sequence number of its last tombstone of a user's key; 0 without one.
     pub(crate) const fn last_delete(&self) -> SequenceNumber {
         self.last_delete
     }

@@ -140,6 +140,16 @@ fn rising_floor_removes_the_tombstones_of_a_queue() {
     assert!(cost_of_head(&rig) < 20);
 }
 
+/// The entry that raises the floor also deletes the rows of old time marks.
+#[test]
+fn deleted_row_does_not_keep_the_tombstones_of_a_queue() {
+    let (mut rig, last) = drained_queue();
+    rig.engine.apply(LogIndex(rig.next_index), Term(1), None, &[InternalOp::delete(b"row")]);
+    rig.engine.keep_history(Some(last.next()));
+    rig.work_off();
+    assert!(cost_of_head(&rig) < 20);
+}
+
 #[test]
 fn reads_remove_the_tombstones_of_a_queue() {
     let (mut rig, last) = drained_queue();
