@@ -624,9 +624,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// The number of the log group for which at most four requests wait. `None`: no group is in
     /// flight, more requests wait, or there are other members.
     ///
-    /// The driver may busy-wait for this group, because a thread's sleep and wakeup cost as much as
-    /// a fast disk's sync. With other members, a write waits for the network anyway, and
-    /// busy-waiting slows down members that share cores.
+    /// A driver may busy-wait for this group. `beachd` sleeps instead, because polling costs a core.
     #[must_use]
     pub fn few_wait_for_log(&self) -> Option<u64> {
         let Context { replica, admission, .. } = &self.router.cx;

@@ -31,8 +31,7 @@
 //!   a clock reading and a socket read. Sent messages carry an earlier time.
 //! - *Bounded*: [`beachdb_base::limits`] limits the connections, their incomplete requests, and
 //!   their unsent bytes. If file descriptors run out, the listener pauses.
-//! - An idle loop sleeps. It polls for at most [`AWAKE`] while a few requests wait for a log group,
-//!   because a single client would otherwise pay for a wakeup with every write.
+//! - An idle loop sleeps, even while requests wait for the disk.
 //! - The key of a connection contains a generation, so a late reply never reaches a later
 //!   connection in the same slot.
 //!
@@ -120,9 +119,6 @@ const HTTP: usize = 16;
 const TURN_BUDGET: u64 = 10_000_000;
 /// A wakeup that is this late means that the process or the machine was paused.
 const PAUSE_THRESHOLD_NS: u64 = 500_000_000;
-/// How long the loop polls for a log group that only a few requests wait for. It is longer than a
-/// fast disk's sync.
-const AWAKE: u64 = 300_000;
 
 /// Why a loop has ended.
 #[derive(Debug)]
@@ -172,8 +168,6 @@ pub struct EventLoop {
     due: Option<Nanos>,
     /// The last turn had no time for all ready connections.
     is_behind: bool,
-    /// The log group that the loop polls for, and the end of the polling.
-    busy_poll: Option<(u64, Nanos)>,
 }
 
 impl EventLoop {
@@ -209,7 +203,6 @@ impl EventLoop {
             last_turn: (cx.now, cx.now),
             due: Some(cx.now),
             is_behind: false,
-            busy_poll: None,
             cx,
         }
     }
@@ -405,31 +398,13 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Whether to poll for the log group in flight, because a sleep and a wakeup add to a single
-    /// client's latency. The loop polls only while few requests wait, and at most [`AWAKE`] for
-    /// each group. Many requests keep it busy anyway.
-    fn should_busy_poll(&mut self, now: Nanos) -> bool {
-        let Some(group) = self.cx.service.few_wait_for_log() else { return false };
-        if self.region.as_ref().is_some_and(RegionHandle::is_crowded) {
-            return false;
-        }
-
-        match self.busy_poll {
-            Some((polled_group, until)) if polled_group == group => now < until,
-            _ => {
-                self.busy_poll = Some((group, now.plus(AWAKE)));
-                true
-            }
-        }
-    }
-
     /// When the next turn is due without an event, but not before `now`.
     fn next_wakeup(&mut self, now: Nanos) -> Option<Nanos> {
         let has_work = !self.clients.ready.is_empty()
             || !self.clients.dirty.is_empty()
             || !self.cx.effects.is_empty()
             || self.has_more_http();
-        if has_work || self.should_busy_poll(now) {
+        if has_work {
             return Some(now);
         }
 

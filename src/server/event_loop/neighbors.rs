@@ -5,7 +5,6 @@ use crate::ServerError;
 use crate::daemon::regions::Regions;
 use crate::settings::budget::Budget;
 use beachdb_base::RegionId;
-use beachdb_env::os;
 use beachdb_node::{Neighbors, RegionVersion};
 use std::sync::Arc;
 
@@ -19,21 +18,15 @@ pub struct RegionHandle {
     taken: Option<u64>,
     /// The number of regions that the present share of the budget is for.
     count: usize,
-    /// The process has more regions than cores, so no loop may wait awake.
-    is_crowded: bool,
 }
 
 impl RegionHandle {
     pub fn new(regions: Arc<Regions>, further: Option<RegionId>) -> Self {
-        Self { regions, further, published: None, taken: None, count: 1, is_crowded: false }
+        Self { regions, further, published: None, taken: None, count: 1 }
     }
 
     pub const fn count(&self) -> usize {
         self.count
-    }
-
-    pub const fn is_crowded(&self) -> bool {
-        self.is_crowded
     }
 
     /// Publishes the changes of this region, and takes those of the others. Returns whether the
@@ -61,11 +54,7 @@ impl RegionHandle {
         let no_room = Budget::new(reloader.config(), count).no_room();
         cx.service.node_mut().set_neighbors(Neighbors { no_room, ..self.regions.neighbors() });
 
-        let has_changed = std::mem::replace(&mut self.count, count) != count;
-        if has_changed {
-            self.is_crowded = count > os::cores();
-        }
-        Ok(has_changed)
+        Ok(std::mem::replace(&mut self.count, count) != count)
     }
 
     /// Starts the loop of another region.

@@ -59,11 +59,6 @@ pub trait Service {
         self.node().is_handing_over()
     }
 
-    /// The number of the log group in flight while only a few requests wait for it.
-    fn few_wait_for_log(&self) -> Option<u64> {
-        self.node().few_wait_for_log()
-    }
-
     /// The loop ran so late that the process or the machine must have been paused.
     fn stood_still(&mut self, now: Nanos) {
         self.node_mut().note_stand_still(now);

@@ -156,10 +156,6 @@ impl Service for Scripted {
     fn is_handing_over(&self) -> bool {
         self.small.borrow().hands_over
     }
-    /// A log group that never completes is in flight while a GET waits.
-    fn few_wait_for_log(&self) -> Option<u64> {
-        (!self.small.borrow().kept.is_empty()).then_some(7)
-    }
     fn stood_still(&mut self, _: Nanos) {
         self.small.borrow_mut().stood_still += 1;
     }
@@ -530,7 +526,7 @@ fn what_came_while_the_process_was_stopped_is_read_before_anybody_is_given_up() 
 }
 
 #[test]
-fn a_slow_log_group_is_waited_for_awake_only_for_a_moment() {
+fn loop_sleeps_while_a_request_waits() {
     let running = Running::start(100, PATIENT);
     let mut client = running.connect();
     send(&mut client, GET, 1);
@@ -540,7 +536,7 @@ fn a_slow_log_group_is_waited_for_awake_only_for_a_moment() {
     assert_eq!(hear(&mut client), Some((1, 0)));
     assert_eq!(hear(&mut client), Some((2, 0)));
     let (counters, _) = running.stop();
-    // If the loop polled for 200 ms instead of `AWAKE`, it would run about 100,000 turns.
+    // If the loop polled for 200 ms, it would run about 100,000 turns.
     assert!(counters.turns < 5_000, "{} turns", counters.turns);
 }
 
