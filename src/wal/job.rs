@@ -344,12 +344,10 @@ fn new_segment_file(
 
 /// Writes zeros over `from..to` of `file`.
 ///
-/// The writes are small because a page cache folio is as large as the write that created it. On
-/// each later write into a folio, ext4 walks all of its 4 KiB blocks. Pieces of 16 KiB instead of 1
-/// MiB take `beach-bench fillrandom` from 3.6 to 2.4 us (median), and from 2.9 to 1.3 s of kernel
-/// time for 1 M puts.
+/// Each write has one page, because a page cache folio is as large as the write that created it.
+/// Each later write into a folio walks all of its blocks, and counts the whole folio as dirty.
 pub(super) fn fill_with_zeros(file: &dyn File, from: u64, to: u64) -> IoResult<()> {
-    static ZEROS: [u8; 16 << 10] = [0; _];
+    static ZEROS: [u8; 4 << 10] = [0; _];
     let mut at = from;
     while at < to {
         let n = (to - at).min(ZEROS.len() as u64);
