@@ -48,6 +48,7 @@ pub struct Memtable {
     payload_bytes: usize,
     deletes: usize,
     last_delete: SequenceNumber,
+    smallest_seq: SequenceNumber,
     range_deletes: Vec<Arc<RangeDelete>>,
     range_delete_bytes: usize,
 }
@@ -86,6 +87,9 @@ impl Memtable {
         header: &[u8],
         value: &[u8],
     ) {
+        if self.is_empty() || seq < self.smallest_seq {
+            self.smallest_seq = seq;
+        }
         let trailer = pack_trailer(seq, kind);
         let loc = self.arena.push(key, trailer, header, value);
         self.tree.insert(&self.arena, key, trailer, loc);
@@ -145,6 +149,10 @@ impl Memtable {
     /// Like [`Memtable::get`], but returns the entry without decoding it.
     #[must_use]
     pub fn newest(&self, key: &[u8], seq: SequenceNumber) -> Option<EntryRef<'_>> {
+        // A reader of the past, such as a watch that lags, need not search the newer memtables.
+        if seq < self.smallest_seq {
+            return None;
+        }
         let cursor = self.tree.seek(&self.arena, key, seek_trailer(seq));
         self.entry(cursor).filter(|e| e.key == key)
     }

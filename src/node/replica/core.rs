@@ -77,6 +77,7 @@ impl Core {
     pub const fn state_at(&self, at: SequenceNumber, oldest: SequenceNumber) -> Before<'_> {
         let max_tombstones = self.max_tombstones;
         Before {
+            recent: None,
             machine: &*self.machine,
             leases: self.replicated.leases(),
             at,

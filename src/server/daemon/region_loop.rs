@@ -340,6 +340,7 @@ fn open_node(
     let txn_ops = config.values().find(&settings::ETCD_MAX_TXN_OPS).unwrap_or(0);
     node.max_txn_ops = txn_ops.clamp(node.max_txn_ops, MAX_BATCH_OPS);
     node.segment_bytes = budget.segment_bytes();
+    node.change_buffer_bytes = budget.change_buffer_bytes() as usize;
     let tuning = budget.tuning();
     node.reserve_bytes = tuning.reserve_bytes;
     node.memtable_bytes = tuning.memtable_bytes;

@@ -1,7 +1,7 @@
 //! [`Budget`]: each region's equal share of the memory, log space, and file descriptors.
 //!
-//! The shares of memory change whenever a region starts or ends. A log keeps the segment size that
-//! it started with.
+//! The shares of memory change whenever a region starts or ends. A region keeps the segment size and
+//! the memory for recent changes that it started with.
 
 use crate::settings::config::{Config, RESERVED_DESCRIPTORS, settings};
 use beachdb_base::limits::{
@@ -10,6 +10,9 @@ use beachdb_base::limits::{
 };
 use beachdb_base::units::show_bytes;
 use beachdb_node::Tuning;
+
+/// This holds about half a minute of changes at the highest rates of Kubernetes.
+const MAX_CHANGE_BUFFER_BYTES: u64 = 256 << 20;
 
 /// One region's share of the configured memory and log space.
 #[derive(Clone, Copy)]
@@ -43,6 +46,12 @@ impl<'a> Budget<'a> {
     pub fn request_memory(self) -> RequestMemory {
         let share = self.config.get(&settings::REQUEST_MEMORY) / self.regions;
         RequestMemory::of(share.clamp(MIN_REQUEST_MEMORY_BYTES, MAX_REQUEST_MEMORY_BYTES))
+    }
+
+    /// The memory for recent changes. It follows `request-memory`, whose default follows the memory
+    /// of the machine or cgroup.
+    pub fn change_buffer_bytes(self) -> u64 {
+        (self.config.get(&settings::REQUEST_MEMORY) / 4).min(MAX_CHANGE_BUFFER_BYTES) / self.regions
     }
 
     fn memtable_bytes(self) -> u64 {

@@ -11,6 +11,10 @@
 //! several parts, so that a reader begins near its first change. A transaction is kept as the
 //! changes that it made.
 //!
+//! Most transactions change one key, which has often changed shortly before. The buffer then has
+//! the version that the transaction compares, and the previous value that its watches report.
+//! Neither needs the engine, even if the watch lags.
+//!
 //! Invariants:
 //! - Only apply adds changes, in the order of their sequence numbers. So no reader sees a change
 //!   that may be taken back.
@@ -20,26 +24,37 @@
 
 use beachdb_base::batch::{BatchRef, Op, WriteBatch};
 use beachdb_base::change::{Change, ChangeKind, Changes, ChangesOf};
-use beachdb_base::{KeyVersion, SequenceNumber, txn};
+use beachdb_base::hash::key_hash;
+use beachdb_base::{KeyVersion, Nanos, SequenceNumber, txn};
 use bytes::{Bytes, BytesMut};
+use last_changes::LastChanges;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
+
+mod last_changes;
+#[cfg(test)]
+mod tests;
 
 /// A part ends when it has this many operations or bytes.
 const PART_OPS: usize = 128;
 const PART_BYTES: usize = 32 << 10;
 /// The keys and values of transactions are copied into shared blocks, up to this size.
 const SHARED_BYTES: usize = 1 << 10;
-/// What an entry counts in addition to its bytes.
-const ENTRY_BYTES: usize = 96;
-/// The limit until a watch has needed an older change. Watches that keep up need less.
-const FIRST_LIMIT_BYTES: usize = 4 << 20;
+/// What an entry counts in addition to its bytes, with its place in [`LastChanges`].
+const ENTRY_BYTES: usize = 160;
+/// This many bytes of the newest changes stay, even if they are old or no watch needs them.
+const MIN_BYTES: usize = 4 << 20;
+/// Further changes stay this long, once the node has had a watch.
+const KEPT_NS: u64 = 60_000_000_000;
+/// The most entries that one call drops because of their age.
+const EXPIRED_PER_CALL: usize = 1_024;
 
 /// A part, or the changes of a transaction.
 #[derive(Debug)]
 struct Entry {
     first: SequenceNumber,
     last: SequenceNumber,
+    added_at: Nanos,
     bytes: usize,
     source: Source,
 }
@@ -55,7 +70,12 @@ enum Source {
 /// Most transactions have one change, which needs no allocation here.
 #[derive(Debug)]
 enum TxnChanges {
-    One(Change),
+    /// `previous` is the last change of a key with the same hash, or 0 if that is unknown.
+    One {
+        change: Change,
+        hash: u64,
+        previous: SequenceNumber,
+    },
     Many(Vec<Change>),
 }
 
@@ -64,7 +84,7 @@ impl std::ops::Deref for TxnChanges {
 
     fn deref(&self) -> &[Change] {
         match self {
-            Self::One(change) => std::slice::from_ref(change),
+            Self::One { change, .. } => std::slice::from_ref(change),
             Self::Many(changes) => changes,
         }
     }
@@ -74,11 +94,12 @@ impl std::ops::Deref for TxnChanges {
 #[derive(Debug, Default)]
 pub(crate) struct ChangeBuffer {
     max_bytes: usize,
-    /// At most `max_bytes`.
-    limit_bytes: usize,
-    /// Whether a watch has looked at the buffer. Until then, it never grows.
+    /// Whether a watch has looked at the buffer. Until then, it has at most [`MIN_BYTES`].
     is_watched: bool,
     entries: VecDeque<Entry>,
+    last_changes: LastChanges,
+    /// The time of the last [`ChangeBuffer::expire`].
+    now: Nanos,
     bytes: usize,
     from: SequenceNumber,
     through: SequenceNumber,
@@ -95,15 +116,22 @@ pub(crate) struct ChangeBuffer {
 impl ChangeBuffer {
     /// An empty one for at most `max_bytes` of changes.
     pub fn new(max_bytes: usize) -> Self {
-        Self { max_bytes, limit_bytes: max_bytes.min(FIRST_LIMIT_BYTES), ..Self::default() }
+        Self { max_bytes, ..Self::default() }
     }
 
-    /// A watch needs the changes from `next` on. If they are gone, the buffer keeps as many as it
-    /// may from now on.
-    pub fn watched_from(&mut self, next: SequenceNumber) {
+    /// A watch needs the buffer, which may now use its whole capacity.
+    pub const fn watched(&mut self) {
         self.is_watched = true;
-        if next < self.from {
-            self.limit_bytes = self.max_bytes;
+    }
+
+    /// Drops old changes, so that only a high rate of writes takes much memory.
+    pub fn expire(&mut self, now: Nanos) {
+        self.now = now;
+        for _ in 0..EXPIRED_PER_CALL {
+            if self.bytes <= MIN_BYTES || now.since(self.entries[0].added_at) < KEPT_NS {
+                break;
+            }
+            self.drop_oldest();
         }
     }
 
@@ -159,7 +187,7 @@ impl ChangeBuffer {
         self.part_from = SequenceNumber(first.0 + self.part.len() as u64);
         self.last_of_batch = self.part_from.prev();
         let source = Source::Batch(Bytes::copy_from_slice(self.part.as_bytes()));
-        self.add(Entry { first, last: self.part_from.prev(), bytes, source });
+        self.add(first, self.part_from.prev(), bytes, source);
         if bytes > 2 * PART_BYTES {
             self.part = WriteBatch::new();
         } else {
@@ -175,6 +203,10 @@ impl ChangeBuffer {
         ranges: Vec<txn::DeletedRange>,
     ) {
         self.end_part();
+        if ranges.is_empty() {
+            self.last_changes.extend_run(seq);
+        }
+
         let mut changes = changes.into_iter().map(|(key, change)| match change {
             txn::Change::Put { value, before, lease } => {
                 Change::put(self.keep(key), KeyVersion::next(before, seq, lease), self.keep(value))
@@ -182,7 +214,10 @@ impl ChangeBuffer {
             txn::Change::Delete => Change { seq, key: self.keep(key), kind: ChangeKind::Delete },
         });
         let changes = if changes.len() == 1 && ranges.is_empty() {
-            TxnChanges::One(changes.next().expect("there is one"))
+            let change = changes.next().expect("there is one");
+            let hash = key_hash(&change.key);
+            let previous = self.last_changes.set(hash).unwrap_or_default();
+            TxnChanges::One { change, hash, previous }
         } else {
             let mut all = Vec::with_capacity(changes.len() + ranges.len());
             for (n, txn::DeletedRange { start, end, follows }) in ranges.into_iter().enumerate() {
@@ -191,10 +226,13 @@ impl ChangeBuffer {
                 all.push(Change { seq, key: start.into(), kind });
             }
             all.extend(changes);
+
+            // A search among many changes would be no faster than the engine.
+            all.iter().for_each(|change| self.last_changes.forget(key_hash(&change.key), seq));
             TxnChanges::Many(all)
         };
         let bytes = changes.iter().map(Change::size).sum();
-        self.add(Entry { first: seq, last: seq, bytes, source: Source::Txn(changes) });
+        self.add(seq, seq, bytes, Source::Txn(changes));
     }
 
     /// A small allocation that is freed now is reused while it is still in the processor's cache.
@@ -209,21 +247,51 @@ impl ChangeBuffer {
         self.block.split().freeze()
     }
 
-    fn add(&mut self, entry: Entry) {
-        debug_assert!(entry.first > self.through, "{} after {}", entry.first, self.through);
-        self.through = entry.last;
-        if self.is_watched && entry.bytes > self.limit_bytes / 2 {
-            // It would displace the changes that waiting watches have not seen yet.
-            self.limit_bytes = self.max_bytes;
+    fn add(&mut self, first: SequenceNumber, last: SequenceNumber, bytes: usize, source: Source) {
+        debug_assert!(first > self.through, "{first} after {}", self.through);
+        self.through = last;
+        self.bytes += ENTRY_BYTES + bytes;
+        self.entries.push_back(Entry { first, last, added_at: self.now, bytes, source });
+
+        let limit = if self.is_watched { self.max_bytes } else { self.max_bytes.min(MIN_BYTES) };
+        while self.bytes > limit {
+            self.drop_oldest();
         }
-        self.bytes += ENTRY_BYTES + entry.bytes;
-        self.entries.push_back(entry);
-        while self.bytes > self.limit_bytes
-            && let Some(oldest) = self.entries.pop_front()
-        {
-            self.bytes -= ENTRY_BYTES + oldest.bytes;
-            self.from = oldest.last.next();
+    }
+
+    fn drop_oldest(&mut self) {
+        let oldest = self.entries.pop_front().expect("the buffer has bytes");
+        self.bytes -= ENTRY_BYTES + oldest.bytes;
+        self.from = oldest.last.next();
+        if let Source::Txn(TxnChanges::One { hash, .. }) = oldest.source {
+            self.last_changes.forget(hash, oldest.last);
         }
+    }
+
+    /// The version of `key` in the state at `at`. The outer `None` means that it is unknown here.
+    pub fn version(&self, key: &[u8], at: SequenceNumber) -> Option<Option<KeyVersion>> {
+        let modified = self.last_changes.get(key_hash(key), at)?;
+        let (change, _) = self.only_change(modified, key)?;
+        let ChangeKind::Put { version, created, lease, .. } = change.kind else {
+            return Some(None);
+        };
+        Some(Some(KeyVersion { version, created, modified, lease }))
+    }
+
+    /// The change of `key` before the one at `seq`, if both are here.
+    pub fn previous(&self, key: &[u8], seq: SequenceNumber) -> Option<&Change> {
+        let (_, previous) = self.only_change(seq, key)?;
+        Some(self.only_change(previous, key)?.0)
+    }
+
+    /// The change at `seq` with its `previous`, if that transaction has changed only `key`.
+    fn only_change(&self, seq: SequenceNumber, key: &[u8]) -> Option<(&Change, SequenceNumber)> {
+        if seq < self.from {
+            return None;
+        }
+        let source = &self.entries_from(seq).next()?.source;
+        let Source::Txn(TxnChanges::One { change, previous, .. }) = source else { return None };
+        (change.seq == seq && change.key == key).then_some((change, *previous))
     }
 
     /// Everything up to `last` is applied.
@@ -323,11 +391,12 @@ impl ChangeBuffer {
     }
 
     fn entries_from(&self, from: SequenceNumber) -> impl Iterator<Item = &Entry> {
-        // Most readers want the newest ones.
-        let newer = self.entries.iter().rev().take(4).take_while(|entry| entry.last >= from);
-        let first = match newer.count() {
-            4 => self.entries.partition_point(|entry| entry.last < from),
-            newer => self.entries.len() - newer,
+        // If each later sequence number has its own entry, no search is needed.
+        let later = self.through.0.saturating_sub(from.0) as usize;
+        let guess = self.entries.len().saturating_sub(later.saturating_add(1));
+        let first = match self.entries.get(guess) {
+            Some(entry) if (entry.first..=entry.last).contains(&from) => guess,
+            _ => self.entries.partition_point(|entry| entry.last < from),
         };
         self.entries.range(first..)
     }
@@ -368,170 +437,5 @@ fn change(batch: &Bytes, seq: SequenceNumber, op: Op<'_>, of: &ChangesOf<'_>) ->
             Change { seq, key: batch.slice_ref(start), kind }.within(of.start, of.end)
         }
         _ => None,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use beachdb_base::limits::DEFAULT_CHANGE_BUFFER_BYTES;
-
-    fn add(buffer: &mut ChangeBuffer, first: u64, batch: &WriteBatch) {
-        let batch = BatchRef::parse(batch.as_bytes()).unwrap();
-        buffer.add_batch(SequenceNumber(first), &batch);
-        buffer.advance(SequenceNumber(first + batch.len() as u64 - 1));
-    }
-
-    fn of<'a>(from: u64, start: &'a [u8], end: &'a [u8], max_bytes: usize) -> ChangesOf<'a> {
-        let end = Some(end).filter(|end| !end.is_empty());
-        let from = SequenceNumber(from);
-        let through = SequenceNumber::MAX;
-        ChangesOf { start, end, from, through, max_bytes }
-    }
-
-    fn seqs(found: &Changes) -> (Vec<u64>, u64) {
-        (found.changes.iter().map(|change| change.seq.0).collect(), found.through.0)
-    }
-
-    /// 5: put a, 6: delete b, 7: delete range a to c, 9: a transaction puts a and c; 8 and 10
-    /// changed nothing.
-    fn filled() -> ChangeBuffer {
-        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
-        buffer.reset(SequenceNumber(4));
-        let mut batch = WriteBatch::new();
-        batch.put(b"a", b"1").unwrap();
-        batch.delete(b"b").unwrap();
-        batch.delete_range(b"a", b"c").unwrap();
-        add(&mut buffer, 5, &batch);
-        buffer.advance(SequenceNumber(8));
-        let put = |value: &[u8]| txn::Change::Put {
-            value: value.to_vec(),
-            before: None,
-            lease: Default::default(),
-        };
-        let changes = [(b"a".to_vec(), put(b"2")), (b"c".to_vec(), put(b"3"))];
-        buffer.add_txn(SequenceNumber(9), changes.into(), Vec::new());
-        buffer.advance(SequenceNumber(10));
-        buffer
-    }
-
-    #[test]
-    fn change_buffer_answers_by_range_and_never_splits_a_number() {
-        let buffer = filled();
-        let most = 1 << 20;
-        let read = |of: ChangesOf<'_>| seqs(&buffer.read(&of, &mut 1_000));
-        assert_eq!(read(of(5, b"", b"", most)), (vec![5, 6, 7, 9, 9], 10));
-        assert_eq!(read(of(6, b"b", b"c", most)), (vec![6, 7], 10));
-        assert_eq!(read(of(8, b"b", b"c", most)), (vec![], 10), "no change up to 10");
-        assert_eq!(read(of(5, b"", b"", 1)), (vec![5], 5));
-        assert_eq!(read(of(7, b"", b"", 1)), (vec![7], 7), "the next ones do not fit");
-        assert_eq!(read(of(9, b"", b"", 1)), (vec![9, 9], 10), "a large one is whole");
-        assert_eq!(read(of(11, b"", b"", 1)), (vec![], 10));
-        let cut = buffer.read(&of(7, b"b", b"bb", most), &mut 9).changes;
-        let kind = ChangeKind::DeleteRange { end: Bytes::from_static(b"bb") };
-        assert_eq!(cut, [Change { seq: SequenceNumber(7), key: "b".into(), kind }]);
-    }
-
-    #[test]
-    fn change_buffer_is_read_in_steps() {
-        let buffer = filled();
-        let mut steps = 2;
-        let found = buffer.read(&of(5, b"c", b"", 1 << 20), &mut steps);
-        assert_eq!((seqs(&found), steps), ((vec![], 7), 0));
-        let found = buffer.read(&of(8, b"c", b"", 1 << 20), &mut 2);
-        assert_eq!(seqs(&found), (vec![9], 10));
-    }
-
-    #[test]
-    fn change_buffer_is_bounded_and_says_from_where_it_is_complete() {
-        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
-        buffer.reset(SequenceNumber(0));
-        let value = vec![0; 1 << 20];
-        for n in 1..=40 {
-            if n == 7 {
-                assert_eq!(buffer.from().0, 4, "it is small at first");
-                buffer.watched_from(SequenceNumber(3));
-            }
-            let mut batch = WriteBatch::new();
-            batch.put(b"k", &value).unwrap();
-            add(&mut buffer, n, &batch);
-            assert!(buffer.bytes <= DEFAULT_CHANGE_BUFFER_BYTES);
-        }
-        let from = buffer.from().0;
-        assert_eq!((from, buffer.through().0), (10, 40));
-        let found = buffer.read(&of(from, b"", b"", usize::MAX), &mut 1_000);
-        assert_eq!(seqs(&found), ((from..=40).collect(), 40));
-        let mut keys = 0;
-        buffer.each_from(SequenceNumber(39), |_, _, _| {
-            keys += 1;
-            ControlFlow::Continue(())
-        });
-        assert_eq!(keys, 2);
-    }
-
-    #[test]
-    fn large_changes_grow_only_a_watched_buffer() {
-        let mut batch = WriteBatch::new();
-        batch.put(b"k", &vec![0; 3 << 20]).unwrap();
-        for (is_watched, from) in [(false, 3), (true, 1)] {
-            let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
-            buffer.reset(SequenceNumber(0));
-            if is_watched {
-                buffer.watched_from(SequenceNumber(1));
-            }
-            (1..=3).for_each(|n| add(&mut buffer, n, &batch));
-            assert_eq!(buffer.from().0, from);
-        }
-    }
-
-    #[test]
-    fn small_batches_share_a_part_until_a_number_is_skipped() {
-        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
-        buffer.reset(SequenceNumber(0));
-        let mut batch = WriteBatch::new();
-        batch.put(b"k", b"v").unwrap();
-        for seq in [1, 2, 3, 5, 6] {
-            buffer.add_batch(SequenceNumber(seq), &BatchRef::parse(batch.as_bytes()).unwrap());
-        }
-        buffer.add_txn(SequenceNumber(7), vec![(b"k".to_vec(), txn::Change::Delete)], Vec::new());
-        buffer.advance(SequenceNumber(8));
-        assert_eq!(buffer.entries.len(), 3);
-        let found = buffer.read(&of(2, b"", b"", 1 << 20), &mut 100);
-        assert_eq!(seqs(&found), (vec![2, 3, 5, 6, 7], 8));
-    }
-
-    /// An entry shares the allocation of its turn or of its frame with others.
-    #[test]
-    fn change_buffer_keeps_no_memory_of_the_log() {
-        let mut batch = WriteBatch::new();
-        batch.put(b"lock", b"mine").unwrap();
-        let turn = Bytes::from([batch.as_bytes(), &[0; 1 << 20]].concat());
-        let payload = turn.slice(..batch.as_bytes().len());
-        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
-        buffer.reset(SequenceNumber(0));
-        buffer.add_batch(SequenceNumber(1), &BatchRef::parse(&payload).unwrap());
-        drop(payload);
-        assert!(turn.is_unique(), "the buffer holds the whole turn");
-    }
-
-    #[test]
-    fn change_buffer_reads_a_large_batch_from_the_middle() {
-        let mut batch = WriteBatch::new();
-        (0..1_000).for_each(|n| batch.put(format!("k{n:04}").as_bytes(), b"v").unwrap());
-        let mut buffer = ChangeBuffer::new(DEFAULT_CHANGE_BUFFER_BYTES);
-        buffer.reset(SequenceNumber(0));
-        add(&mut buffer, 1, &batch);
-        let mut steps = 10_000;
-        let found = buffer.read(&of(990, b"", b"", 1 << 20), &mut steps);
-        assert_eq!(seqs(&found), ((990..=1_000).collect(), 1_000));
-        assert_eq!(&*found.changes[0].key, b"k0989");
-        assert!(10_000 - steps <= 2 * PART_OPS, "{steps}");
-    }
-
-    #[test]
-    fn long_value_keeps_no_larger_batch_alive() {
-        let batch = Bytes::from(vec![7; 1 << 20]);
-        let shares = |len| share(&batch, &batch[..len]).as_ptr() == batch.as_ptr();
-        assert_eq!([100, 2 << 10, 900 << 10].map(shares), [true, false, true]);
     }
 }

@@ -85,7 +85,12 @@ impl DryRun {
 
     fn judge(&self, entry: &Entry, batch: &BatchRef<'_>) -> Result<Judged, ReadFault> {
         let machine = self.machine();
-        let state = EntryState { machine, rows: &self.rows, max_tombstones: MAX_TXN_RANGE_KEYS };
+        let state = EntryState {
+            machine,
+            rows: &self.rows,
+            recent: None,
+            max_tombstones: MAX_TXN_RANGE_KEYS,
+        };
         let mut txns = Txns::default();
         loop {
             // Only a planted bug reads the clock.

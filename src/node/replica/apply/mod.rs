@@ -180,7 +180,7 @@ impl Applier {
     /// The log gets new entries. Their keys are read while the entries are synced and replicated.
     pub fn logged(&mut self, core: &mut Core, persist: &Persist) {
         self.user_changes.logged(&persist.entries);
-        self.txns.read_ahead(core, &persist.entries);
+        self.txns.read_ahead(core, &self.recent_changes, &persist.entries);
         self.conditions.read_ahead(core, persist);
     }
 
@@ -191,6 +191,8 @@ impl Applier {
 
     /// Lets the state machine flush and compact. `wants_flush`: another part needs a flush.
     pub fn maintain(&mut self, core: &mut Core, now: Nanos, wants_flush: bool) {
+        self.recent_changes.expire(now);
+
         // A flush also bounds the log, and so the replay after the next restart.
         let live_bytes = core.log.live_bytes();
         self.log_bytes_at_flush = self.log_bytes_at_flush.min(live_bytes);
@@ -334,7 +336,8 @@ impl Applier {
 
         // A plain write is decided at once. A transaction or a lease entry may need a read.
         let clock_ms = || self.lease_clock.now_ms(now);
-        match self.txns.judge(EntryState::of(core), &entries[0], batch, clock_ms) {
+        let state = EntryState::of(core, &self.recent_changes);
+        match self.txns.judge(state, &entries[0], batch, clock_ms) {
             Ok(Some(judged)) => return Ok(judged),
             Ok(None) => {}
             Err(read) => return Err(Need::Job(self.txns.job_for(&mut core.jobs, index, read))),

@@ -18,6 +18,7 @@
 //!
 //! [`disk_wait`](super::disk_wait) describes what follows a failed read.
 
+use super::change_buffer::ChangeBuffer;
 use super::decoded::DecodedTxns;
 use crate::ReadFault;
 use crate::replica::apply::txn_facts::stale_attachments::StaleAttachments;
@@ -64,17 +65,23 @@ impl Txns {
         self.unread.len() < WAITING_KEYS && self.unread_bytes < WAITING_BYTES
     }
 
-    /// Notes the single keys of all branches, to be read ahead.
-    fn note_keys(&mut self, index: LogIndex, txn: &Txn) {
+    /// Notes the single keys of all branches, to be read ahead. A known version needs no read.
+    fn note_keys(&mut self, index: LogIndex, txn: &Txn, is_known: &impl Fn(&[u8]) -> bool) {
         for compare in txn.compares.iter().filter(|compare| compare.end.is_none()) {
             let with_value = matches!(compare.target, CompareTarget::Value(_));
-            self.note_key(index, &compare.start, with_value);
+            if with_value || !is_known(&compare.start) {
+                self.note_key(index, &compare.start, with_value);
+            }
         }
         for op in txn.then_ops.iter().chain(&txn.else_ops) {
             match op {
-                TxnOp::Put { key, .. } | TxnOp::Delete { key } => self.note_key(index, key, false),
-                TxnOp::Update { key, value, .. } => self.note_key(index, key, value.is_none()),
-                TxnOp::Txn(txn) => self.note_keys(index, txn),
+                TxnOp::Update { key, value: None, .. } => self.note_key(index, key, true),
+                TxnOp::Put { key, .. } | TxnOp::Update { key, .. } | TxnOp::Delete { key } => {
+                    if !is_known(key) {
+                        self.note_key(index, key, false);
+                    }
+                }
+                TxnOp::Txn(txn) => self.note_keys(index, txn, is_known),
                 TxnOp::DeleteEach { .. } | TxnOp::Read { .. } => {}
             }
         }
@@ -208,13 +215,14 @@ impl Txns {
 
     /// The log gets new entries. The keys of their transactions are read while the entries are
     /// synced and replicated, so that apply finds their versions in memory.
-    pub fn read_ahead(&mut self, core: &mut Core, entries: &[Entry]) {
+    pub fn read_ahead(&mut self, core: &mut Core, recent: &ChangeBuffer, entries: &[Entry]) {
+        let is_known = |key: &[u8]| recent.version(key, recent.through()).is_some();
         for entry in entries.iter().filter(|entry| may_be_txn(&entry.payload)) {
             if !self.has_room() || !core.machine.may_read_disk() {
                 break;
             }
             if let Some(txn) = self.decoded.look_ahead(entry) {
-                self.note_keys(entry.index, &txn);
+                self.note_keys(entry.index, &txn, &is_known);
             }
         }
         self.read_next_keys(core);
@@ -279,23 +287,29 @@ fn may_be_txn(payload: &[u8]) -> bool {
 pub(crate) struct EntryState<'a> {
     pub machine: &'a dyn Machine,
     pub rows: &'a Replicated,
+    pub recent: Option<&'a ChangeBuffer>,
     pub max_tombstones: usize,
 }
 
 impl<'a> EntryState<'a> {
-    pub fn of(core: &'a Core) -> Self {
+    pub fn of(core: &'a Core, recent: &'a ChangeBuffer) -> Self {
         let Core { machine, replicated, max_tombstones, .. } = core;
-        Self { machine: &**machine, rows: replicated, max_tombstones: *max_tombstones }
+        Self {
+            machine: &**machine,
+            rows: replicated,
+            recent: Some(recent),
+            max_tombstones: *max_tombstones,
+        }
     }
 
     /// All nodes must judge alike. So only the replicated floor counts, even if this node can still
     /// read older states.
     fn before(self) -> Before<'a> {
-        let Self { machine, rows, max_tombstones } = self;
+        let Self { machine, rows, recent, max_tombstones } = self;
         let last = machine.last_seq();
         let oldest = rows.floor().unwrap_or(last).max(rows.history_from());
         let at =
             if beachdb_base::planted!(BranchAtPropose) { last.prev().max(oldest) } else { last };
-        Before { machine, leases: rows.leases(), at, oldest, max_tombstones }
+        Before { machine, recent, leases: rows.leases(), at, oldest, max_tombstones }
     }
 }

@@ -332,7 +332,7 @@ impl Watches {
         let first = cx.replica.first_change();
         let last = cx.replica.machine().last_seq();
         let is_recent = watch.next >= cx.replica.apply.recent_changes.from();
-        cx.replica.apply.recent_changes.watched_from(watch.next);
+        cx.replica.apply.recent_changes.watched();
         if watch.next < first && !(watch.has_begun && is_recent) {
             let refused = too_old(ticket, watch.next, first);
             return cx.end(ticket, refused);
@@ -408,9 +408,9 @@ impl Watches {
         if !watch.needs_previous {
             return self.reply_or_wait(cx, watch, found);
         }
-        let only_txns_from = cx.replica.apply.recent_changes.only_txns_from();
+        let buffer = &cx.replica.apply.recent_changes;
         let has_waited = watch.has_waited_for_previous;
-        match self.previous.add_to(cx.replica.machine(), only_txns_from, has_waited, found, steps) {
+        match self.previous.add_to(cx.replica.machine(), buffer, has_waited, found, steps) {
             Added::Reply(found) => self.reply_or_wait(cx, watch, found),
             Added::Wait => {
                 if cx.replica.is_stopping() {

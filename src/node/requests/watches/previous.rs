@@ -6,9 +6,10 @@
 //! ```
 //!
 //! Only the first change of a key needs a lookup, because the reply has the value before each later
-//! one. One job reads the missing values of all watches of a turn. Watches of the same range ask
-//! for the same values at about the same time, so each value is [kept](RecentValues) briefly. A
-//! change then costs one lookup, however many watches report it.
+//! one. The [`ChangeBuffer`] has the recent values. One job reads the missing values of all watches
+//! of a turn. Watches of the same range ask for the same values at about the same time, so each
+//! value is [kept](RecentValues) briefly. A change then costs at most one lookup, however many
+//! watches report it.
 //!
 //! Invariants:
 //! - A reply has the previous value for each of its changes. It ends before one that lacks it.
@@ -18,9 +19,10 @@
 use super::Watch;
 use super::recent_values::{ChangeId, MAX_VALUE_BYTES, Outcome, RecentValues};
 use crate::Origin;
+use crate::replica::apply::change_buffer::ChangeBuffer;
 use crate::replica::machine::{DiskRead, Lookup, ReadFault, Scanner};
 use beachdb_base::change::{Change, ChangeKind, Changes};
-use beachdb_base::{Nanos, SequenceNumber};
+use beachdb_base::Nanos;
 use beachdb_env::Job;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -72,11 +74,10 @@ pub(super) struct Previous {
 
 impl Previous {
     /// Puts the previous values before the changes, which are not empty. Each lookup takes a step.
-    /// From `only_txns_from` on, version 1 shows that a key had no value.
     pub fn add_to(
         &mut self,
         machine: &dyn Scanner,
-        only_txns_from: SequenceNumber,
+        buffer: &ChangeBuffer,
         has_waited: bool,
         mut found: Changes,
         steps: &mut usize,
@@ -96,12 +97,23 @@ impl Previous {
                 reads.retain(|_| *seq > first);
                 break;
             }
-            let is_new =
-                matches!(kind, ChangeKind::Put { version: 1, .. }) && *seq >= only_txns_from;
+            let is_new = matches!(kind, ChangeKind::Put { version: 1, .. })
+                && *seq >= buffer.only_txns_from();
             if !keys.insert(key) || is_new {
                 continue;
             }
             *steps = steps.saturating_sub(1);
+
+            // The apply step may have linked the change to the one before it.
+            let linked = buffer.previous(key, *seq);
+            if let Some(change) = linked.filter(|change| bytes + change.size() <= MAX_BYTES) {
+                bytes += change.size();
+                if change.kind != ChangeKind::Delete {
+                    before.push((*seq, change.clone()));
+                }
+                continue;
+            }
+
             let id = (*seq, key.clone());
             if self.next.ids.contains(&id) {
                 if *seq == first || !has_waited {

@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 /// Most results.
 const MAX_RESULTS: usize = 64;
 /// Most bytes of all results.
-const MAX_BYTES: usize = 16 << 20;
+pub(super) const MAX_BYTES: usize = 16 << 20;
 /// How long a result is kept.
 const KEPT_NS: u64 = 60_000_000_000;
 

@@ -15,6 +15,8 @@ use beachdb_env::Lane;
 /// A search collects at most this fraction of the capacity of the buffer of recent changes. That is
 /// enough for several replies, because a search may have to read whole sstables.
 const SEARCH_SHARE: usize = 4;
+/// The limit for a large buffer. The results of two searches must fit in memory together.
+const MAX_SEARCH_BYTES: usize = super::results::MAX_BYTES / 2;
 /// Most keys in the range of a small search.
 const SMALL_KEYS: usize = SCAN_SLICE_STEPS / 4;
 
@@ -46,7 +48,7 @@ pub(super) fn begin(cx: &mut Context, range: &KeyRange, from: SequenceNumber, si
         end: range.end.as_deref(),
         from,
         through: machine.last_seq(),
-        max_bytes: cx.replica.config().change_buffer_bytes / SEARCH_SHARE,
+        max_bytes: MAX_SEARCH_BYTES.min(cx.replica.config().change_buffer_bytes / SEARCH_SHARE),
     };
     let read = match machine.changes(&of) {
         Ok(Lookup::Disk(read)) => read,

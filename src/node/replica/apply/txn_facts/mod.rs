@@ -20,6 +20,7 @@
 //!   because apply waits until all of them are read. Nothing is read after the limit is exceeded.
 //!   A large transaction may delete any number of keys, because it only [`counts`] most of them.
 
+use crate::replica::apply::change_buffer::ChangeBuffer;
 use crate::replica::machine::{Lookup, Machine, ReadFault, SliceRange, VersionedSlice};
 use crate::replica::rows::leases::{Ending, Leases};
 use attachments::AttachmentChange;
@@ -57,6 +58,8 @@ pub(crate) type TxnVerdict = Result<Decision, TxnRefusal>;
 /// The state by which a transaction is judged.
 pub(crate) struct Before<'a> {
     pub machine: &'a dyn Machine,
+    /// It has some of the machine's versions, and finds them faster.
+    pub recent: Option<&'a ChangeBuffer>,
     pub leases: &'a Leases,
     /// Its sequence number.
     pub at: SequenceNumber,
@@ -216,9 +219,10 @@ impl TxnFacts {
     }
 
     fn ask<'a>(&'a self, before: &Before<'a>) -> Attempt<'a> {
-        let Before { machine, leases, at, oldest, max_tombstones } = *before;
+        let Before { machine, recent, leases, at, oldest, max_tombstones } = *before;
         Attempt {
             facts: self,
+            recent,
             machine,
             leases,
             at,
@@ -285,6 +289,7 @@ struct Missing;
 /// The questions of one attempt to judge.
 struct Attempt<'a> {
     facts: &'a TxnFacts,
+    recent: Option<&'a ChangeBuffer>,
     machine: &'a dyn Machine,
     leases: &'a Leases,
     at: SequenceNumber,
@@ -430,6 +435,9 @@ impl State for Attempt<'_> {
         }
         if let Some((_, version)) = self.last_version.as_ref().filter(|(last, _)| last == key) {
             return Ok(*version);
+        }
+        if let Some(version) = self.recent.and_then(|recent| recent.version(key, self.at)) {
+            return Ok(version);
         }
         match self.machine.get_versioned(key, Some(self.at), false) {
             Ok(Lookup::Ready(found)) => {
@@ -616,7 +624,7 @@ mod tests {
                 txn,
                 &[],
                 false,
-                &Before { machine, leases, at, oldest: at, max_tombstones: 0 },
+                &Before { machine, recent: None, leases, at, oldest: at, max_tombstones: 0 },
             ) {
                 Step::Decided(verdict) => return Ok(verdict),
                 Step::Read(read) => facts.add(read()?),
@@ -655,7 +663,14 @@ mod tests {
 
         let at = machine.last_seq();
         let leases = &Leases::default();
-        let before = Before { machine: &machine, leases, at, oldest: at, max_tombstones: RANGES };
+        let before = Before {
+            machine: &machine,
+            recent: None,
+            leases,
+            at,
+            oldest: at,
+            max_tombstones: RANGES,
+        };
         let mut facts = TxnFacts::default();
         let mut jobs = 0;
         let plan = loop {
@@ -696,7 +711,8 @@ mod tests {
 
         let at = machine.last_seq();
         let leases = &Leases::default();
-        let before = Before { machine: &machine, leases, at, oldest: at, max_tombstones: 0 };
+        let before =
+            Before { machine: &machine, recent: None, leases, at, oldest: at, max_tombstones: 0 };
         let mut facts = TxnFacts::default();
         let mut jobs = 0;
         let plan = loop {
