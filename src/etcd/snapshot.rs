@@ -23,6 +23,8 @@ mod own_logins;
 mod pinned;
 pub(crate) mod restored_wal;
 mod slots;
+#[cfg(test)]
+mod tests;
 
 use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};

@@ -1,0 +1,134 @@
+//! A download whose client stops reading, with a node whose clock and memory the test sets.
+
+use crate::deflection::Retry;
+use crate::memory::NodeMemory;
+use crate::route::{Method, Opening};
+use crate::{Backend, CallId, Calls, Code, Codec, NodeView, Output, Status};
+use beachdb_base::txn::{Entry, OpResult, TxnResult};
+use beachdb_base::{LeaseId, Nanos, SequenceNumber};
+use beachdb_proto::internal::{Description, MemberList, Reply, UserList};
+use beachdb_proto::{LeaseReply, Request, Response};
+
+const MEMORY_BYTES: usize = 64 << 20;
+const VALUE_BYTES: usize = 1 << 20;
+
+/// A node with one large key.
+#[derive(Default)]
+struct Node {
+    replies: Vec<(u64, Reply)>,
+    reads: usize,
+}
+
+impl Backend for Node {
+    fn view(&self) -> NodeView {
+        NodeView { max_held_bytes: MEMORY_BYTES / 2, max_txn_ops: 1, ..NodeView::default() }
+    }
+
+    fn request(&mut self, id: u64, request: Request<'_>, _: Nanos, _: usize) {
+        let reply = match request {
+            Request::Users => {
+                let list = UserList { required: false, users: Vec::new(), roles: [].into() };
+                Reply::Described(Box::new(Description::Users(list)))
+            }
+            Request::Members => {
+                let list =
+                    MemberList { members: Vec::new(), roster: Vec::new(), is_committed: true };
+                Reply::Described(Box::new(Description::Members(list)))
+            }
+            Request::Lease(_) => Response::Leases(LeaseReply::default()).into(),
+            _ => {
+                self.reads += 1;
+                let seq = SequenceNumber(2);
+                let entry = Entry {
+                    key: "k".into(),
+                    value: vec![0; VALUE_BYTES].into(),
+                    version: 1,
+                    created: seq,
+                    modified: seq,
+                    lease: LeaseId::ZERO,
+                };
+                let ops = vec![OpResult::Read { entries: vec![entry], more: false, count: None }];
+                Response::Txn(TxnResult { seq, succeeded: true, ops }).into()
+            }
+        };
+        self.replies.push((id, reply));
+    }
+
+    fn end_wait(&mut self, _: u64) {}
+
+    fn include_previous(&mut self, _: u64) {}
+}
+
+struct StalledDownload {
+    calls: Calls,
+    id: CallId,
+}
+
+impl StalledDownload {
+    fn new() -> Self {
+        let opening = Opening {
+            method: Method::Snapshot,
+            codec: Codec::Grpc,
+            timeout_ns: 1_000_000_000,
+            limit_ns: None,
+            token: None,
+            needs_leader: false,
+            retry: Retry::Once,
+        };
+        let mut calls = Calls::default();
+        let id = calls.open(Nanos::ZERO, opening);
+        calls.receive(id, &[0; 5], true);
+
+        let mut download = Self { calls, id };
+        download.tick(0, 0);
+        assert!(matches!(download.output(), Some(Output::Message(_))));
+        download
+    }
+
+    /// Runs the call while other connections hold `others` bytes. Returns the number of its reads,
+    /// each of which renews its pin.
+    fn tick(&mut self, second: u64, others: usize) -> usize {
+        let mut node = Node::default();
+        self.calls.set_memory(Some(NodeMemory { limit: MEMORY_BYTES, others, unsent: 0 }));
+        self.calls.tick();
+        while self.calls.is_runnable() {
+            self.calls.run(Nanos::from_millis(second * 1_000), &mut node);
+            node.replies.drain(..).for_each(|(id, reply)| self.calls.deliver(id, reply));
+        }
+        node.reads
+    }
+
+    fn output(&mut self) -> Option<Output> {
+        self.calls.take_output_of(self.id)
+    }
+}
+
+#[test]
+fn stalled_download_ends_if_another_one_would_lack_memory() {
+    let mut download = StalledDownload::new();
+    assert_eq!((download.tick(14, MEMORY_BYTES / 2), download.output()), (1, None));
+    assert!(download.calls.held_bytes() > VALUE_BYTES);
+
+    download.tick(15, MEMORY_BYTES / 2);
+    let busy = Status { code: Code::Unavailable, ..Status::TOO_MANY_REQUESTS };
+    assert_eq!(download.output(), Some(Output::End(busy)));
+    assert!(download.calls.held_bytes() < crate::memory::FEW_BYTES);
+    assert_eq!(download.tick(16, 0), 0);
+}
+
+/// Guarantee: R5
+#[test]
+fn stalled_download_keeps_its_pin_for_one_hour() {
+    let mut download = StalledDownload::new();
+    assert_eq!((download.tick(3_599, 0), download.output()), (1, None));
+    download.tick(3_600, 0);
+    assert_eq!(download.tick(3_601, 0), 0);
+}
+
+#[test]
+fn closed_download_releases_its_pin_and_memory() {
+    let mut download = StalledDownload::new();
+    download.calls.close(download.id);
+    assert_eq!(download.tick(1, 0), 0);
+    assert!(download.calls.held_bytes() < crate::memory::FEW_BYTES);
+}
