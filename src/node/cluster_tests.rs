@@ -30,6 +30,7 @@ mod ranges;
 mod reads;
 mod recover;
 mod removals;
+mod renewals;
 mod renumber;
 mod restarts;
 mod roles;

@@ -1,6 +1,7 @@
 //! Leases among several nodes: when they end, which keys end with them, and who may use them.
 
 use super::*;
+use crate::replica::apply::lease_clock::RENEWAL_PAUSE_NS;
 use crate::{FEATURE_LEASES, LOG_FEATURES};
 use beachdb_base::LeaseId;
 use beachdb_base::access::AccessChange;
@@ -565,6 +566,7 @@ fn renewal_passes_a_burst_of_writes() {
     let value = "v".repeat(20_000);
     let burst = [(); 12].map(|()| cluster.send_put(leader, "k", &value));
     let renewal = cluster.send_renewal(leader, lease);
+    cluster.pass(RENEWAL_PAUSE_NS / 1_000_000);
     followers.iter().for_each(|node| cluster.hold(*node, Lane::Log, false));
 
     assert_eq!(leases(cluster.answer(leader, renewal)).unwrap().seq.0, before + 1);

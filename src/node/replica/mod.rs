@@ -21,6 +21,7 @@ use crate::internal::Output;
 use crate::replica::log_store::Log;
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, Parts, PeerFacts, Tally};
+use apply::lease_clock::Urgency;
 use apply::txn_facts::Before;
 use apply::{
     Applied, Applier, ReplayLack, ReplayStatus, has_too_many_range_deletes, trace_machine,
@@ -644,9 +645,9 @@ impl Replica {
     }
 
     /// Takes renewals for the leader's next entry. A node that cannot write them drops them.
-    pub fn take_renewals(&mut self, renewals: &Renewals) {
+    pub fn take_renewals(&mut self, renewals: &Renewals, urgency: Urgency) {
         if self.core.raft.role() == Role::Leader && !self.is_read_only() {
-            self.apply.lease_clock.take_renewals(renewals);
+            self.apply.lease_clock.take_renewals(renewals, urgency);
         }
     }
 

@@ -34,6 +34,9 @@ use std::collections::{BTreeSet, VecDeque};
 const MS: u64 = 1_000_000;
 /// The shortest time before an entry for which no client waits, and before a second attempt.
 const PAUSE_NS: u64 = 100 * MS;
+/// Renewals that may wait are proposed this long after the last entry. They thus cause fewer than
+/// ten syncs a second.
+pub(crate) const RENEWAL_PAUSE_NS: u64 = 110 * MS;
 /// The longest time between two entries while there are leases. A restart of all nodes prolongs
 /// leases by at most this time.
 const CHECKPOINT_NS: u64 = 1_000 * MS;
@@ -47,6 +50,29 @@ const GRACE_HEARTBEATS: u64 = 2;
 const ENTRIES_PER_TIMEOUT: u64 = 4;
 /// The most log writes whose time is kept. An older entry counts as received later.
 const MAX_RECEIPTS: usize = 64;
+
+/// How soon the leader must propose a round of renewals.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub(crate) enum Urgency {
+    /// The round may wait for [`RENEWAL_PAUSE_NS`], to share a sync with others.
+    #[default]
+    MayWait,
+    Urgent,
+}
+
+impl Urgency {
+    /// A follower sends the urgency in place of the time of the entry that it requests.
+    pub const fn to_time(self) -> u64 {
+        match self {
+            Self::Urgent => 0,
+            Self::MayWait => 1,
+        }
+    }
+
+    pub const fn from_time(time: u64) -> Self {
+        if time == Self::MayWait.to_time() { Self::MayWait } else { Self::Urgent }
+    }
+}
 
 /// Measures the time during which the cluster had a leader, as far as this node knows.
 #[derive(Debug, Default)]
@@ -81,6 +107,8 @@ pub(crate) struct LeaseClock {
     /// The rounds that wait for the next entry, and their leases.
     rounds: BTreeSet<u64>,
     ids: BTreeSet<LeaseId>,
+    /// The highest urgency of these rounds.
+    urgency: Urgency,
     /// Nothing is proposed before this time.
     next_entry: Nanos,
     /// No entry without rounds is proposed before this time.
@@ -142,6 +170,7 @@ impl LeaseClock {
     pub fn step_down(&mut self, core: &Core, now: Nanos) {
         self.rounds.clear();
         self.ids.clear();
+        self.urgency = Urgency::MayWait;
         if self.leads.take().is_some() {
             self.had_leader(core, now);
         }
@@ -153,7 +182,8 @@ impl LeaseClock {
 
     /// Takes renewals for the next entry. They are dropped if the entry is full, and their node
     /// repeats them.
-    pub fn take_renewals(&mut self, renewals: &Renewals) {
+    pub fn take_renewals(&mut self, renewals: &Renewals, urgency: Urgency) {
+        self.urgency = self.urgency.max(urgency);
         if self.ids.len() + renewals.ids.len() > MAX_RENEWED_LEASES {
             return;
         }
@@ -199,8 +229,10 @@ impl LeaseClock {
                 due = due.min(self.next_checkpoint);
             }
             due.max(self.next_timer)
-        } else {
+        } else if self.urgency == Urgency::Urgent || core.replicated.leases().has_overdue() {
             Nanos::ZERO
+        } else {
+            self.proposed_at.plus(RENEWAL_PAUSE_NS)
         };
         self.next_entry(core).map(|next| next.max(due))
     }
@@ -271,6 +303,7 @@ impl LeaseClock {
     pub fn proposed(&mut self, now: Nanos, index: LogIndex) {
         self.rounds.clear();
         self.ids.clear();
+        self.urgency = Urgency::MayWait;
         self.proposed = index;
         self.proposed_at = now;
         self.next_entry = now;

@@ -25,6 +25,7 @@ use beachdb_proto::{Effect, ErrorCode, LeaseInfo};
 
 pub mod listings;
 pub mod renewals;
+mod serial_clients;
 
 /// A read of leases.
 #[derive(Clone, Copy, Debug)]

@@ -11,6 +11,9 @@
 //! rounds. A round may be in several entries, because a renewal only prolongs a lease. So a client
 //! does not notice a change of leaders.
 //!
+//! Each entry costs a sync on every member, so the leader delays a round unless it is
+//! [urgent](Rounds::urgency_of). Further rounds follow a delayed one, and share its entry.
+//!
 //! Invariants:
 //! - A round also renews the leases of all earlier rounds in flight.
 //! - A renewal is acknowledged only after an entry with its round or a later one is applied. A
@@ -18,9 +21,11 @@
 //! - The reply describes the state at its sequence number: a lease that it reports as alive exists
 //!   there.
 
+use super::serial_clients::SerialClients;
 use super::{check_owners, lease_info};
 use crate::FEATURE_LEASES;
 use crate::replica::apply::Applied;
+use crate::replica::apply::lease_clock::{RENEWAL_PAUSE_NS, Urgency};
 use crate::requests::admission::{Arrival, Ticket};
 use crate::requests::context::Context;
 use crate::requests::feature::Feature;
@@ -47,11 +52,17 @@ const LATE_TIMEOUTS: u64 = 3;
 /// heartbeat's time.
 const TRIES_PER_HEARTBEAT: u64 = 4;
 
+/// A node sends this many rounds while the leader delays its entry.
+const ROUNDS_PER_PAUSE: u64 = 5;
+/// A lease is near its end if less than this time, or less than a third of its TTL, remains.
+const NEAR_END_MS: u64 = 1_500;
+
 /// One request.
 #[derive(Debug)]
 struct Renewal {
     ticket: Ticket,
     ids: Vec<LeaseId>,
+    urgency: Urgency,
     /// The leases that a round has left out, because the user had no right to them.
     denied: BTreeSet<LeaseId>,
 }
@@ -60,6 +71,8 @@ struct Renewal {
 struct Round {
     number: u64,
     requests: Vec<Renewal>,
+    /// The urgency with which it was last sent.
+    urgency: Urgency,
     /// The round is sent again at this time, or when a different term has a leader.
     repeat: (Nanos, Term),
     /// When the round was first sent in that term.
@@ -72,6 +85,9 @@ struct Round {
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
     next: VecDeque<Renewal>,
+    /// When these requests may follow a round that the leader delays.
+    follow_at: Option<Nanos>,
+    serial_clients: SerialClients,
     /// The oldest is first, and only the newest is sent.
     in_flight: Vec<Round>,
     /// Rounds since the node started.
@@ -118,6 +134,7 @@ impl Rounds {
         self.in_flight.push(Round {
             number,
             requests,
+            urgency: Urgency::MayWait,
             repeat: (Nanos::ZERO, Term::ZERO),
             passed_at: Nanos::ZERO,
             may_be_late: false,
@@ -131,7 +148,7 @@ impl Rounds {
         let leases = cx.replica.rows().leases();
         let in_flight = self.in_flight.iter_mut().flat_map(|round| &mut round.requests);
         let mut ids = Vec::new();
-        for Renewal { ticket, ids: requested, denied } in in_flight.chain(&mut self.next) {
+        for Renewal { ticket, ids: requested, denied, .. } in in_flight.chain(&mut self.next) {
             if ids.len() + requested.len() > ROUND_LEASES {
                 break;
             }
@@ -169,8 +186,48 @@ impl Rounds {
             refused
         })?;
         let ticket = cx.admission.admit(cx.now, arrival)?;
-        self.next.push_back(Renewal { ticket, ids, denied: BTreeSet::new() });
+        let urgency = self.urgency_of(cx, &ticket, &ids);
+        self.next.push_back(Renewal { ticket, ids, urgency, denied: BTreeSet::new() });
+
+        // Do not wait for the reply to a delayed round. Many rounds in flight indicate a slow disk
+        // or link, however, and more would only add to its load.
+        if let Some(newest) = self.in_flight.last()
+            && newest.urgency == Urgency::MayWait
+        {
+            if urgency == Urgency::Urgent {
+                self.follow_at = Some(cx.now);
+            } else if self.in_flight.len() as u64 <= ROUNDS_PER_PAUSE {
+                let at = newest.passed_at.plus(RENEWAL_PAUSE_NS / ROUNDS_PER_PAUSE);
+                self.follow_at.get_or_insert(at);
+            }
+        }
         Ok(())
+    }
+
+    /// A renewal is urgent if a delay would slow down its client, or risk its lease or deadline.
+    fn urgency_of(&mut self, cx: &Context, ticket: &Ticket, ids: &[LeaseId]) -> Urgency {
+        let is_serial = self.serial_clients.renews(cx, ticket.origin.conn, ids.len());
+        let has_short_deadline = ticket.deadline.since(cx.now) < 3 * RENEWAL_PAUSE_NS;
+
+        let clock_ms = cx.replica.apply.lease_clock.now_ms(cx.now);
+        let mut leases = ids.iter().filter_map(|id| cx.replica.rows().leases().get(*id));
+        let is_near_end =
+            leases.any(|lease| lease.remaining_ms(clock_ms) < NEAR_END_MS.max(lease.ttl_ms / 3));
+
+        if is_serial || has_short_deadline || is_near_end {
+            Urgency::Urgent
+        } else {
+            Urgency::MayWait
+        }
+    }
+
+    /// The urgency of the rounds in flight. They are urgent if they have no room for a request.
+    fn urgency(&self) -> Urgency {
+        if !self.next.is_empty() {
+            return Urgency::Urgent;
+        }
+        let requests = self.in_flight.iter().flat_map(|round| &round.requests);
+        requests.map(|request| request.urgency).max().unwrap_or_default()
     }
 
     fn due_at(&self, cx: &Context) -> Option<Nanos> {
@@ -185,7 +242,7 @@ impl Rounds {
         }
         match self.in_flight.last() {
             Some(Round { repeat: (at, term), .. }) if *term == cx.replica.raft().term() => {
-                Some(*at)
+                Some(self.follow_at.unwrap_or(Nanos::MAX).min(*at))
             }
             // A leader collects while its last entry is in flight.
             None if cx.replica.leads() => cx.replica.next_lease_entry(),
@@ -211,11 +268,14 @@ impl Rounds {
             return;
         }
 
+        self.follow_at = None;
         if self.may_begin() {
             self.begin([cx.replica.config().seed, cx.replica.id().incarnation, cx.now.0]);
         }
         let term = cx.replica.raft().term();
+        let urgency = self.urgency();
         for round in &mut self.in_flight {
+            round.urgency = urgency;
             if round.repeat.1 != term {
                 round.passed_at = cx.now;
             }
@@ -225,7 +285,7 @@ impl Rounds {
         if !cx.replica.leads() {
             return self.send_round(cx);
         }
-        cx.replica.take_renewals(&self.renewals(cx));
+        cx.replica.take_renewals(&self.renewals(cx), urgency);
         if beachdb_base::planted!(RenewalAckedEarly) {
             self.answer(cx, self.in_flight.len());
         }
@@ -241,8 +301,9 @@ impl Rounds {
             return self.refuse_renewals(cx);
         }
 
+        let now_ms = round.urgency.to_time();
         let renewals = self.renewals(cx);
-        let entry = WriteBatch::lease(&LeaseChange::Clock { now_ms: 0, renewals });
+        let entry = WriteBatch::lease(&LeaseChange::Clock { now_ms, renewals });
         if !forwarding::request_entry(cx, entry)
             && let Some(round) = self.in_flight.last_mut()
         {
@@ -267,7 +328,8 @@ impl Rounds {
     /// Answers the requests of the oldest `count` rounds from the present state.
     fn answer(&mut self, cx: &mut Context, count: usize) {
         let rounds = self.in_flight.drain(..count);
-        for Renewal { ticket, ids, denied } in rounds.flat_map(|round| round.requests) {
+        for Renewal { ticket, ids, denied, .. } in rounds.flat_map(|round| round.requests) {
+            self.serial_clients.answered(ticket.origin.conn, ids.len());
             let user = cx.lease_user(ticket.caller());
             let renewed = |id| match cx.replica.rows().leases().owned(id, user) {
                 Ok(lease) if !denied.contains(&id) => lease_info(cx, id, lease),
@@ -291,10 +353,15 @@ impl Feature for Rounds {
             return;
         }
 
+        self.serial_clients.entry_applied(cx.now);
         self.in_flight.iter_mut().for_each(|round| round.may_be_late = true);
         if let Some(at) = self.in_flight.iter().rposition(|it| entry.rounds.contains(&it.number)) {
             self.answer(cx, at + 1);
         }
+    }
+
+    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
+        self.serial_clients.connection_closed(conn);
     }
 
     /// Answers the renewals whose deadline passed, and returns the earliest deadline of the others.

@@ -27,6 +27,7 @@ use super::unshare_if_sparse;
 use crate::replica::Replica;
 use crate::replica::apply::Applied;
 use crate::replica::apply::decoded::DecodedTxn;
+use crate::replica::apply::lease_clock::Urgency;
 use crate::replica::rows::Outcome;
 use crate::replica::step::Placement;
 use crate::requests::admission::fair_queue::UserId;
@@ -252,11 +253,11 @@ impl Proposals {
                 if cx.replica.lacks(FEATURE_HISTORY).is_none() {
                     cx.replica.await_history();
                 }
-            } else if let Some(LeaseChange::Clock { renewals, .. }) = batch.lease() {
+            } else if let Some(LeaseChange::Clock { now_ms, renewals }) = batch.lease() {
                 let is_unknown = cx.replica.requires_login()
                     && self.grants.after(proposal.applied, renewals.ids.clone()).is_some();
                 if !is_unknown && cx.replica.lacks(FEATURE_LEASES).is_none() {
-                    cx.replica.take_renewals(&renewals);
+                    cx.replica.take_renewals(&renewals, Urgency::from_time(now_ms));
                 }
             }
         }
