@@ -50,7 +50,7 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
     })
 }
 
-/// Starts a compaction of all tables.
+/// Starts a compaction of all tables, which also purges the log.
 pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
     call.ask(Ask::Admin(AdminRequest::Compact { start: b"", end: b"" })).await?;
     Ok(HeaderResponse { header: None })

@@ -25,6 +25,7 @@ mod health;
 mod lease_reads;
 mod lease_time;
 mod leases;
+mod log_retention;
 mod pressure;
 mod ranges;
 mod reads;

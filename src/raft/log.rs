@@ -57,6 +57,20 @@ pub trait LogStore: LogView {
     /// `index` must be durable and applied. An index that is lower than before is ignored.
     fn release_to(&mut self, index: LogIndex);
 
+    /// The index after which the entries up to `through` take about `bytes` on the disk; 0 if all
+    /// of them take less.
+    #[doc(hidden)]
+    fn index_before_bytes(&self, _through: LogIndex, _bytes: u64) -> LogIndex {
+        LogIndex::ZERO
+    }
+
+    /// Continues the log in a new file, and never reuses the present ones. Returns the index whose
+    /// [release](LogStore::release_to) deletes them.
+    #[doc(hidden)]
+    fn retire_segments(&mut self) -> LogIndex {
+        self.last().0
+    }
+
     /// Discards all entries, because a snapshot at `baseline` was installed. The log continues
     /// after `baseline`, which must not be below the current one, and keeps its hard state.
     /// `membership` is the one in force at `baseline`, with the index of the entry that set it.

@@ -547,6 +547,22 @@ impl LogStore for RaftLog {
         self.release = Some((index, id));
     }
 
+    fn index_before_bytes(&self, through: LogIndex, bytes: u64) -> LogIndex {
+        let used = self.writer.segment_files().map(|(id, _, used)| (id, used)).collect();
+        self.shape.index_before_bytes(through, bytes, &used)
+    }
+
+    fn retire_segments(&mut self) -> LogIndex {
+        // A segment may hold truncated entries, whose indexes are above the last one.
+        let highest = LogIndex(wal::internal::retire_segments(&mut self.writer));
+
+        // This record begins the new segment, even if the log is idle or already released.
+        let baseline = self.shape.baseline();
+        let id = self.append_state(SLOT_BASELINE, &encode_baseline(baseline));
+        self.release = Some((baseline.0, id));
+        highest.max(self.shape.last().0)
+    }
+
     fn reset(&mut self, baseline: (LogIndex, Term), membership: (LogIndex, Membership)) {
         let now = self.shape.baseline().0;
         assert!(baseline.0 >= now, "a reset to {} in a log from {now}", baseline.0);

@@ -14,7 +14,7 @@
 
 use beachdb_base::{LogIndex, Term};
 use beachdb_wal::{LogPos, MARK_EVERY_BYTES};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The position of an entry on the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -129,6 +129,33 @@ impl Shape {
         }
         while self.marks.pop_back_if(|mark| mark.index >= index).is_some() {}
         self.marks.push_back(Mark { index, pos });
+    }
+
+    /// The index after which the entries up to `through` take about `bytes`; 0 if all of them take
+    /// less. `used` has the length of each segment's records.
+    pub fn index_before_bytes(
+        &self,
+        through: LogIndex,
+        bytes: u64,
+        used: &BTreeMap<u64, u64>,
+    ) -> LogIndex {
+        let mut marks = self.marks.iter().rev().skip_while(|mark| mark.index > through);
+        let Some(mut later) = marks.next() else { return LogIndex::ZERO };
+
+        let mut total = 0;
+        for mark in marks {
+            let end = if mark.pos.segment() == later.pos.segment() {
+                later.pos.offset()
+            } else {
+                used.get(&mark.pos.segment()).copied().unwrap_or_default()
+            };
+            total += end.saturating_sub(mark.pos.offset());
+            if total > bytes {
+                return later.index.prev();
+            }
+            later = mark;
+        }
+        LogIndex::ZERO
     }
 
     /// Where to start reading for each of the first `most` parts of `lo..=hi`: a mark, and the last

@@ -14,7 +14,8 @@
 //!   spares until the owner allows them again, and new ones must fit in the allowed space.
 //!
 //! A released segment is recycled only while there are fewer than
-//! [`Options::max_spares`](crate::Options::max_spares) spares.
+//! [`Options::max_spares`](crate::Options::max_spares) spares. A recycled file keeps its old data
+//! until that is overwritten, so the owner can [retire](crate::internal::retire_segments) segments.
 //!
 //! Invariants:
 //! - Segments are released oldest first, with the directory synced after each, so that a crash
@@ -44,6 +45,13 @@ pub(super) struct Spare {
     pub recycled_from: u64,
 }
 
+impl Spare {
+    /// Whether it still has the data of a segment whose id is below `id`.
+    fn has_data_below(&self, id: u64) -> bool {
+        (1..id).contains(&self.recycled_from)
+    }
+}
+
 /// What the writer knows of its spares.
 #[derive(Debug)]
 pub(super) struct Spares {
@@ -58,6 +66,8 @@ pub(super) struct Spares {
     room: Option<u64>,
     /// A fill failed: wait for [`Writer::retry_maintenance`] or a release.
     backing_off: bool,
+    /// The files of segments with a lower id are not used again.
+    retired_below: u64,
 }
 
 impl Spares {
@@ -71,15 +81,20 @@ impl Spares {
             shed: false,
             room: Some(u64::MAX),
             backing_off: false,
+            retired_below: 0,
         }
     }
     pub(super) const fn reserve_is_gone(&mut self) {
         self.has_reserve = false;
     }
+    pub(super) const fn retire_below(&mut self, id: u64) {
+        self.retired_below = id;
+    }
     /// Takes a spare for a new segment.
     pub(super) fn take(&mut self) -> Option<Spare> {
         self.shed = false;
-        self.ready.pop()
+        let at = self.ready.iter().rposition(|spare| !spare.has_data_below(self.retired_below))?;
+        Some(self.ready.remove(at))
     }
 }
 
@@ -326,6 +341,13 @@ impl Writer {
             let work = Work::WriteBack { file: Arc::clone(&self.file), part };
             return Some(MaintenanceJob { disk: Arc::clone(&self.disk), work });
         }
+        let is_retired = |spare: &mut Spare| spare.has_data_below(self.spares.retired_below);
+        let retired: Vec<_> = self.spares.ready.extract_if(.., is_retired).collect();
+        if !retired.is_empty() {
+            let work = Work::Shed { spares: retired };
+            return Some(MaintenanceJob { disk: Arc::clone(&self.disk), work });
+        }
+
         let bytes = self.options.segment_bytes;
         let in_time = !self.spares.shed || self.is_half_full();
         let spares = &mut self.spares;
@@ -387,6 +409,7 @@ impl Writer {
             let Some(segment) = self.segments.pop_front() else { break };
             let recycle = self.options.preallocate
                 && self.spares.room.is_some()
+                && segment.id >= self.spares.retired_below
                 && recycled < self.options.max_spares
                 && full_size.contains(&segment.file_bytes);
             recycled += usize::from(recycle);

@@ -123,6 +123,16 @@ pub struct Writer {
     pub(super) write_back: WriteBack,
     /// Whether the next group may free the reserve, a file that sets space aside for a full disk.
     use_reserve: bool,
+    /// Whether the next group begins a new segment, even if it fits in the present one.
+    must_rotate: bool,
+}
+
+/// Makes the next group begin a new segment. The present segments are never recycled, so no file
+/// has their data after their release. Returns the highest index of the written data.
+pub fn retire_segments(writer: &mut Writer) -> u64 {
+    writer.must_rotate = true;
+    writer.spares.retire_below(writer.next_segment);
+    writer.segments.iter().filter_map(|segment| segment.max_data).max().unwrap_or(0)
 }
 
 /// What a [`Writer`] is doing.
@@ -265,6 +275,7 @@ impl Writer {
             last_marks: Vec::new(),
             truncated: false,
             use_reserve: false,
+            must_rotate: false,
         }
     }
 
@@ -435,7 +446,9 @@ impl Writer {
         // Append the group if it fits, and otherwise rotate to a new segment. A group that may use
         // the reserve gets no extra capacity, so that it takes the space of a spare file first.
         let capacity = self.capacity(sync || self.use_reserve);
-        let work = if self.end_offset_with(group.bytes.len()) <= capacity {
+        // A requested rotation is tried only once, so that it cannot block the log on a full disk.
+        let must_rotate = std::mem::take(&mut self.must_rotate);
+        let work = if !must_rotate && self.end_offset_with(group.bytes.len()) <= capacity {
             format::set_watermark(&mut group.bytes, self.durable_to);
             let use_reserve = std::mem::take(&mut self.use_reserve);
             let reserve = if use_reserve { Some(Box::new(self.reserve())) } else { None };

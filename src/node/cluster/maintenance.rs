@@ -278,6 +278,9 @@ impl Maintenance {
     pub fn compact(&mut self, cx: &mut Context, arrival: &Arrival, (start, end): (&[u8], &[u8])) {
         let response = if cx.replica.machine_mut().compact(start, end) {
             log::info!("compaction: requested by an operator");
+            if start.is_empty() && end.is_empty() {
+                cx.replica.purge_log(cx.now, &mut cx.out);
+            }
             commands::done(cx)
         } else {
             refusal("this node has no files to compact").into()

@@ -50,6 +50,8 @@ impl<L: LogStore> LogStore for BoxedErrors<L> {
         fn kick(&mut self);
         fn applied_to(&mut self, index: LogIndex);
         fn release_to(&mut self, index: LogIndex);
+        fn index_before_bytes(&self, through: LogIndex, bytes: u64) -> LogIndex;
+        fn retire_segments(&mut self) -> LogIndex;
         fn reset(&mut self, baseline: (LogIndex, Term), membership: (LogIndex, Membership));
         fn installed(&mut self, at: (LogIndex, Term), membership: (LogIndex, Membership)) -> bool;
         fn set_first_members(&mut self, membership: (LogIndex, Membership));

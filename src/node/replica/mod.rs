@@ -357,7 +357,10 @@ impl Replica {
         self.sender.tick(&mut self.core, &mut step);
         // Transfers come first, because one that has failed no longer holds the log.
         self.retention.follow_progress(&self.core, now);
-        if self.retention.expire(now) || self.retention.keeps_log_for_nobody(&self.core) {
+        if self.retention.expire(now)
+            || self.retention.keeps_log_for_nobody(&self.core)
+            || self.retention.is_purging(&self.core)
+        {
             self.release_log(&mut step);
         }
         self.run_raft(&mut step, None);
@@ -399,6 +402,15 @@ impl Replica {
         if let Some(entry) = history.due_floor(&mut self.core, &self.space, &self.peers, step.now) {
             self.propose_own(step, entry);
         }
+    }
+
+    /// Begins to remove all present entries of the log from the disk.
+    pub fn purge_log(&mut self, now: Nanos, out: &mut Vec<Output>) {
+        if self.core.phase != Phase::Running {
+            return;
+        }
+        self.retention.purge(&mut self.core, &self.space);
+        self.release_log(&mut Step::new(now, out));
     }
 
     fn release_log(&mut self, step: &mut Step<'_>) {
@@ -556,7 +568,9 @@ impl Replica {
         let dense = self.peers.allow_dense_tables(&self.core);
         self.core.machine.write_dense_tables(dense);
         self.core.machine.write_sections(self.core.replicated.timeline().since().is_some());
-        self.apply.maintain(&mut self.core, now, needs_space || self.sender.wants_flush());
+        let wants_flush =
+            needs_space || self.sender.wants_flush() || self.retention.wants_flush(&self.core);
+        self.apply.maintain(&mut self.core, now, wants_flush);
         if !self.can_apply() {
             return None;
         }

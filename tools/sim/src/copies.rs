@@ -31,6 +31,8 @@ pub const RESTORED: &str = "checkpoint restored and compared";
 pub const RESTORE_CRASHED: &str = "crashed while restoring a checkpoint";
 /// Requests for checkpoints come on this connection.
 pub(super) const COPY_CONN: u64 = OPERATOR_CONN | 1;
+/// This bit marks the id of a request for a compaction.
+const COMPACTION: u64 = 1 << 32;
 const TARGET: &str = "restored";
 const CLUSTER: &str = "copy";
 
@@ -60,10 +62,19 @@ impl Core {
         let dir = path(number).display().to_string();
         let request = Request::Admin(AdminRequest::Checkpoint { dir: &dir });
         self.ask(slot, COPY_CONN, number, &request);
+
+        // A compaction of all keys replaces the files that are being copied, and purges the log.
+        if number.is_multiple_of(2) && self.slots[slot].state == SlotState::Up {
+            let request = Request::Admin(AdminRequest::Compact { start: b"", end: b"" });
+            self.ask(slot, COPY_CONN, COMPACTION | number, &request);
+        }
     }
 
     /// The answer: from here on it is durable.
     pub(super) fn copy_answered(&mut self, slot: usize, origin: Origin, response: &Response) {
+        if origin.request_id & COMPACTION != 0 {
+            return;
+        }
         let Response::Written { index, .. } = *response else { return };
         let s = &self.slots[slot];
         let copy = Copy {

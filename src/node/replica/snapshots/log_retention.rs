@@ -1,8 +1,9 @@
 //! [`LogRetention`]: the entries that the log keeps for followers after a flush.
 //!
 //! The log is released up to the last flush, except for these entries:
-//! 1. A tail, for followers that lag a little.
-//! 2. The entries that a follower still lacks while the leader streams to it.
+//! 1. A tail, for followers that lag a little. It is limited in entries and in bytes.
+//! 2. The entries that a follower still lacks while the leader streams to it, or while it lags by
+//!    no more entries than a tail may have.
 //! 3. The entries after a snapshot that is being sent or has arrived, until its follower has caught
 //!    up.
 //!
@@ -16,12 +17,16 @@
 //! log of one segment keeps its tail: a release would free nothing, and a full follower cannot take
 //! a snapshot.
 //!
+//! An operator's compaction of all keys *purges* the log, because old entries contain overwritten
+//! values. The entries before a purge are kept only for followers that answer.
+//!
 //! The node tries to release the log after every flush. A node that accepts no puts may have
 //! nothing to flush. So it also tries when the lagging followers have caught up, when another node
 //! becomes the leader, and every second while space is low.
 
 use super::send::Sender;
 use crate::NodeConfig;
+use crate::replica::Phase;
 use crate::replica::core::Core;
 use crate::replica::disk::space::Space;
 use crate::replica::step::Step;
@@ -33,6 +38,8 @@ use std::collections::BTreeMap;
 /// Election timeouts for which the log is kept for a follower that makes no progress after its
 /// snapshot. Its compaction may delay it.
 const HOLD_TIMEOUTS: u64 = 60;
+/// The most bytes in the tail.
+const TAIL_BYTES: u64 = 64 << 20;
 
 /// The log entries that are kept for followers.
 #[derive(Debug, Default)]
@@ -41,6 +48,8 @@ pub(crate) struct LogRetention {
     holds: BTreeMap<ReplicaId, (LogIndex, Nanos)>,
     /// Without these followers, the log would be released up to this entry.
     kept_to: Option<LogIndex>,
+    /// The last entry of the latest purge.
+    purge_to: LogIndex,
 }
 
 impl LogRetention {
@@ -96,6 +105,29 @@ impl LogRetention {
         self.holds.values().map(|(_, until)| *until).min()
     }
 
+    /// Begins to remove all present entries from the disk. This needs room for a new segment.
+    pub fn purge(&mut self, core: &mut Core, space: &Space) {
+        if space.is_read_only(core) {
+            log::warn!(
+                "log: disk space is short, so the compaction may leave old values in the log"
+            );
+        } else {
+            self.purge_to = core.log.retire_segments();
+        }
+    }
+
+    /// Whether a purge waits only for a flush.
+    pub fn wants_flush(&self, core: &Core) -> bool {
+        core.machine.durable_applied().0 < self.purge_to
+            && self.purge_to <= core.machine.applied().0
+    }
+
+    /// Whether the log still has flushed entries that a purge must remove.
+    pub fn is_purging(&self, core: &Core) -> bool {
+        core.phase == Phase::Running
+            && core.log.first_index() <= self.purge_to.min(core.machine.releasable())
+    }
+
     /// Releases the log as far as the module's rules allow.
     pub fn release(
         &mut self,
@@ -114,14 +146,31 @@ impl LogRetention {
             self.kept_to = None;
             return Self::release_through(core, step, flushed);
         }
-        let mut to = LogIndex(flushed.0.saturating_sub(core.config.log_tail_entries));
+
+        // Find the start of the tail.
+        let by_entries = LogIndex(flushed.0.saturating_sub(core.config.log_tail_entries));
+        let by_bytes = core.log.index_before_bytes(flushed, TAIL_BYTES);
+        let mut to = by_entries.max(by_bytes).max(self.purge_to.min(flushed));
         let followers = core.raft.status().followers;
-        let recent = || followers.iter().filter(|follower| follower.recent);
         if needs_space {
-            to = to.max(recent().map(|follower| follower.matched).fold(flushed, LogIndex::min));
+            let recent = followers.iter().filter(|follower| follower.recent);
+            to = to.max(recent.map(|follower| follower.matched).fold(flushed, LogIndex::min));
         }
-        let streaming = recent().filter(|follower| follower.state == ProgressState::Replicate);
-        let held = streaming
+
+        // Keep more for the followers that need it. A silent one may only be restarting, so a few
+        // large entries must not cost it an even larger snapshot.
+        let waits_for_silent = !needs_space
+            && !self.is_purging(core)
+            && core.log.live_bytes() <= core.machine.snapshot_bytes();
+        let served = followers.iter().filter(|follower| {
+            let lags_little = follower.matched >= by_entries.max(core.log.first_index().prev());
+            if follower.recent {
+                lags_little || follower.state == ProgressState::Replicate
+            } else {
+                lags_little && waits_for_silent
+            }
+        });
+        let held = served
             .map(|follower| follower.matched)
             .chain(sender.lowest_source())
             .chain(self.lowest())
