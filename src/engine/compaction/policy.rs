@@ -20,9 +20,13 @@
 //! ```
 //!
 //! A compaction of level 0 reads and writes the whole base level, because the sstables of level 0
-//! contain keys from the whole range. So level 0 waits until it is as large as the base level, but
-//! never for more than twice [`CompactionOptions::l0_tables`]. 10 M random puts are then written 3
-//! times instead of 4.
+//! contain keys from the whole range. The base level then passes its excess on, which is cheaper
+//! for each byte if the excess is large. So level 0 waits until it is as large as all other levels,
+//! but never for more than three times [`CompactionOptions::l0_tables`].
+//!
+//! Frequent flushes, as for backups, can leave a level 0 with less than a tenth of the data that it
+//! overlaps. It is then compacted into the empty level above the base level. That level may in turn
+//! hold a tenth of the one below it.
 //!
 //! # What is picked, in this order
 //! 1. The level with the highest *score* of 1 or more. The score is the level's size over its
@@ -37,7 +41,7 @@
 //!    more, once they are gone: it is rewritten in place.
 //! 5. An sstable in which a range delete at or below the horizon may hide something, so that the
 //!    range delete can be forgotten.
-//! 6. Level 0 with two or more sstables, while the database is idle and the next level is not much
+//! 6. Level 0 with two or more sstables, while the database is idle and the other levels are not
 //!    larger. Reads then search one sstable instead of several.
 //! 7. Small sstables that are adjacent in a level: they are merged in place (`small_tables`).
 //!
@@ -98,8 +102,8 @@ pub struct CompactionOptions {
     pub table_bytes: u64,
     /// The largest target size of the base level.
     pub base_bytes: u64,
-    /// The number of sstables at which level 0 is compacted. If the base level is larger than they
-    /// are, it is twice this number.
+    /// The number of sstables at which level 0 is compacted. If the other levels are larger than
+    /// they are, it is up to three times this number.
     pub l0_tables: usize,
     /// The smallest number of sequence numbers after which an sstable counts as old.
     pub min_age: u64,
@@ -265,12 +269,15 @@ impl CompactionPolicy for Leveled {
         let first_nonempty = (1..base).find(|&level| levels[usize::from(level)].bytes > 0);
         shape.base = first_nonempty.unwrap_or(base);
         debug_assert!((1..=BOTTOM).contains(&shape.base));
+        for level in usize::from(shape.base)..usize::from(base) {
+            levels[level].target = levels[level + 1].bytes / FAN_OUT;
+        }
 
         // Score each level. A score of 1 or more makes its compaction due.
-        let base_level_bytes = levels[usize::from(shape.base)].bytes;
+        let deeper_bytes = bytes_below_level_0(levels);
         for (number, level) in (0u8..).zip(levels.iter_mut()) {
             level.score = match (number, level.target) {
-                (0, _) => level_0_score(level, base_level_bytes, options),
+                (0, _) => level_0_score(level, deeper_bytes, options),
                 (BOTTOM, _) => 0.0,
                 // A level that should be empty is drained with high priority.
                 (_, 0) if level.bytes > 0 => {
@@ -314,23 +321,27 @@ impl Leveled {
 
         // An unreadable sstable or a lack of space can block a level. Then try the next one.
         due.into_iter().find_map(|level| match level {
-            0 => view.level_0(Reason::Score, true),
+            0 => view.due_level_0(),
             level => view.least_overlap(level),
         })
     }
 }
 
 /// The score of level 0. It depends mainly on the number of sstables, because each slows reads.
-fn level_0_score(level: &LevelShape, base_level_bytes: u64, options: &CompactionOptions) -> f64 {
-    // Wait for as many sstables as would match the base level in size, within bounds.
+fn level_0_score(level: &LevelShape, deeper_bytes: u64, options: &CompactionOptions) -> f64 {
+    // Wait for as many sstables as would match the other levels in size, within bounds.
     let min_trigger = options.l0_tables.max(1) as f64;
-    let to_match_base = base_level_bytes as f64 * level.tables as f64 / level.bytes.max(1) as f64;
-    let trigger = to_match_base.clamp(min_trigger, 2.0 * min_trigger);
+    let to_match = deeper_bytes as f64 * level.tables as f64 / level.bytes.max(1) as f64;
+    let trigger = to_match.clamp(min_trigger, 3.0 * min_trigger);
     let by_count = level.tables as f64 / trigger;
 
     // Size counts only from two sstables on, because moving a single one often gains nothing.
     let by_bytes = level.bytes as f64 / options.base_bytes.max(1) as f64;
     if level.tables > 1 { by_count.max(by_bytes) } else { by_count }
+}
+
+fn bytes_below_level_0(levels: &[LevelShape]) -> u64 {
+    levels[1..].iter().map(|level| level.bytes).sum()
 }
 
 fn total_bytes(sstables: &[Arc<LiveTable>]) -> u64 {
@@ -422,7 +433,17 @@ impl View<'_> {
         if self.has_room(&pick) { Some(pick) } else { self.level_0_above(pick) }
     }
 
-    /// Replaces `pick`, for which the disk has no room. Compacts as many of its oldest sstables as
+    /// Like [`View::level_0`], but it rewrites no large level for a small level 0.
+    fn due_level_0(&self) -> Option<Pick> {
+        let pick = self.level_0(Reason::Score, true)?;
+        let worthwhile_bytes = (FAN_OUT * total_bytes(&pick.upper)).max(self.options.table_bytes);
+        if total_bytes(&pick.lower) > worthwhile_bytes && pick.output > 1 {
+            return self.level_0_above(pick);
+        }
+        Some(pick)
+    }
+
+    /// Replaces `pick`, which would write too much. Compacts as many of its oldest sstables as
     /// fit into the empty level above the base level.
     fn level_0_above(&self, pick: Pick) -> Option<Pick> {
         debug_assert_eq!(pick.level, 0);
@@ -691,11 +712,10 @@ impl View<'_> {
             return None;
         }
 
-        let pick = self.level_0(Reason::Quiet, true)?;
-        if total_bytes(&pick.lower) > FAN_OUT * total_bytes(&pick.upper) {
+        if bytes_below_level_0(&self.shape.levels) > self.shape.levels[0].bytes {
             return None;
         }
-        Some(pick)
+        self.level_0(Reason::Quiet, true)
     }
 
     /// Whether the disk has enough space to rewrite this sstable.

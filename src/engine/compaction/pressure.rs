@@ -5,7 +5,7 @@
 //! | what waits | from | to |
 //! |---|---|---|
 //! | memtables that wait for their flush, the active one as far as it is full | 2 | 5 |
-//! | sstables of level 0 | 3 × `l0_tables` | 9 × |
+//! | sstables of level 0 | 4 × `l0_tables` | 9 × |
 //! | debt of compaction, in bytes | 8 × the largest base level | 32 × |
 //!
 //! At pressure `p`, writes are admitted at [`RATE_AT_FULL`] / p² bytes per second. So low pressure
@@ -28,7 +28,7 @@ pub const RATE_AT_FULL: u64 = 8 << 20;
 /// The numbers of waiting memtables at which delays begin, and at which writes stop.
 const MEMTABLES: (f64, f64) = (2.0, 5.0);
 /// The same bounds for level 0, in multiples of the sstable count that triggers a compaction.
-const L0: (f64, f64) = (3.0, 9.0);
+const L0: (f64, f64) = (4.0, 9.0);
 /// The same bounds for the debt, in multiples of the base level's largest size.
 const DEBT: (f64, f64) = (8.0, 32.0);
 /// The longest total delay of a write before it is refused.

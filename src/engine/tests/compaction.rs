@@ -376,8 +376,8 @@ fn an_output_ends_where_it_would_overlap_with_too_much_of_the_level_below() {
         rig.flush();
     }
     rig.compact_all();
-    // Twice twenty keys, from the first to the last: by its size their output would be one sstable.
-    for value in ["old", "new"] {
+    // Twenty keys, from the first to the last: by its size their output would be one sstable.
+    for value in ["old", "new"].repeat(3) {
         rig.write_all(&puts((0..1_000).step_by(50), value));
         rig.flush();
     }
@@ -774,7 +774,30 @@ fn level_0_waits_until_it_is_as_large_as_what_it_is_merged_with_but_not_for_ever
         }
         round += 1;
     }
-    assert_eq!(compacted_at, [4, 4, 8, 8, 8]);
+    assert_eq!(compacted_at, [4, 4, 8, 12, 12]);
+}
+
+#[test]
+fn small_level_0_rewrites_no_large_level() {
+    let compaction = CompactionOptions { base_bytes: 1 << 30, ..tiny() };
+    let mut rig = Rig::with(1, EngineOptions { compaction, ..options() });
+    let mut write = |keys: Vec<_>| {
+        rig.write_all(&puts(keys.into_iter(), &"v".repeat(50)));
+        rig.flush();
+        rig.compact_all();
+        let bottom = rig.live().level(6).iter().map(|it| it.meta.number).collect::<Vec<_>>();
+        (rig.level_sstables(), bottom)
+    };
+    write((0..4_000).step_by(2).collect());
+    let (_, large) = write((1..4_000).step_by(2).collect());
+
+    for n in 0..30 {
+        let (levels, bottom) = write(vec![n, 3_999 - n]);
+        assert!(levels[0] < 6 && bottom == large, "{n}: {levels:?}");
+    }
+
+    // The level above passes its data on once that is worth the cost.
+    assert!((30..1_000).any(|n| write(vec![n, 3_999 - n]).1 != large));
 }
 
 /// A compaction uses few file numbers beyond those of its sstables, because the numbers are
