@@ -31,7 +31,7 @@ use super::run::RunIter;
 use super::version::{Tables, Version};
 use beachdb_base::internal_key::{self, Head, head};
 use beachdb_base::key_version::header_len;
-use beachdb_sstable::{Fetch, TableIter, Wanted};
+use beachdb_sstable::{Fetch, TableIter};
 use bytes::Bytes;
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -341,11 +341,6 @@ impl<'a> Merge<'a> {
             return Err(error.into());
         }
         Ok(())
-    }
-
-    /// See [`TableIter::heat`].
-    pub fn heat(&mut self) -> Option<Wanted> {
-        self.top_table()?.heat()
     }
 
     #[inline]

@@ -28,7 +28,6 @@ use super::super::version::{LiveTable, Tables, Version};
 use super::gap;
 use super::policy::Pick;
 use super::reclaim::Survey;
-use super::warming::HotKeys;
 use super::yielding::Pacer;
 use beachdb_base::{Nanos, SequenceNumber, internal_key};
 use beachdb_env::OpenMode;
@@ -128,7 +127,6 @@ impl CompactJob {
             measure_at: MEASURE_BYTES_MIN,
             last_key: Vec::new(),
             grandparents: Grandparents::new(&self),
-            hot: HotKeys::new(self.dir.cache.blocks().capacity(), self.build.block_bytes()),
         };
         // 2. Merge. Each output is synced when it ends.
         let merged = merge(&self, |at| outputs.add(at));
@@ -381,7 +379,6 @@ struct Outputs<'a> {
     measure_at: u64,
     last_key: Vec<u8>,
     grandparents: Grandparents<'a>,
-    hot: HotKeys,
 }
 
 impl Outputs<'_> {
@@ -393,14 +390,8 @@ impl Outputs<'_> {
             self.measure_at = self.bytes() + (self.job.spare_bytes / 8).max(MEASURE_BYTES_MIN);
         }
         at.load_value().map_err(Fault::Input)?;
-        let is_new_key = at.key().is_some_and(|(key, _)| self.last_key != key);
-        let heat = if is_new_key { at.heat() } else { None };
         let (key, trailer) = at.key().expect("the merge is at a version");
-        self.write(key, trailer, at.value_slice()).map_err(fault_of_output)?;
-        if let (Some(wanted), Some((_, builder))) = (heat, &self.open) {
-            self.hot.add(self.done.len(), builder, key, wanted);
-        }
-        Ok(())
+        self.write(key, trailer, at.value_slice()).map_err(fault_of_output)
     }
 
     fn write(&mut self, key: &[u8], trailer: u64, value: &[u8]) -> Result<(), EngineError> {
@@ -456,8 +447,7 @@ impl Outputs<'_> {
         Ok(())
     }
 
-    /// Ends the last output, makes the names durable, opens all outputs, and caches their hot
-    /// blocks.
+    /// Ends the last output, makes the names durable, and opens all outputs.
     fn finish(mut self) -> Result<Vec<Arc<LiveTable>>, EngineError> {
         self.end()?;
         let dir = &self.job.dir;
@@ -470,8 +460,12 @@ impl Outputs<'_> {
             sstable.open()?;
             Ok(sstable)
         };
-        let outputs = self.done.iter().map(open).collect::<Result<Vec<_>, EngineError>>()?;
-        self.hot.warm(dir.cache.blocks(), self.job.pick.inputs(), &outputs);
-        Ok(outputs)
+
+        let Pick { reason, level, output, .. } = self.job.pick;
+        let bytes = self.done_bytes;
+        log::debug!(
+            "compaction: written reason={reason:?} level={level} into={output} bytes={bytes}"
+        );
+        self.done.iter().map(open).collect()
     }
 }

@@ -18,7 +18,6 @@
 //! | `garbage` | the compaction of a range whose tombstones slow down readers |
 //! | `gap` | leaves out the sstables between the rows and the first written key |
 //! | `small_tables` | merges small sstables that overlap nothing |
-//! | `warming` | caches the new blocks of keys that were read often |
 //! | `reclaim` | what to rewrite, by the live data of each sstable |
 //! | `yielding` | pauses a merge while requests need the processor |
 //! | `pressure` | how much the backlog slows down writers |
@@ -52,7 +51,6 @@ pub mod policy;
 mod pressure;
 mod reclaim;
 mod small_tables;
-mod warming;
 mod yielding;
 
 pub(crate) use garbage::{Garbage, GarbageSink};

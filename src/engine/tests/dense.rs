@@ -98,19 +98,6 @@ fn compaction_rewrites_old_formats() {
     }
 }
 
-#[test]
-fn compaction_keeps_hot_keys_in_the_cache() {
-    let mut rig = with_history(2_000, 16 << 20);
-    (0..3).for_each(|_| (0..20).for_each(|n| _ = rig.get(&key(n))));
-    let before = rig.engine.table_numbers();
-    rig.rewrite_all();
-    assert!(rig.engine.table_numbers().iter().all(|number| !before.contains(number)));
-    let is_cached =
-        |n: &u64| matches!(rig.engine.get(key(*n).as_bytes(), None), Ok(Get::Found { .. }));
-    assert_eq!((0..20).filter(is_cached).count(), 20);
-    assert!((20..1_000).filter(is_cached).count() < 100);
-}
-
 /// A queue whose 10,000 entries were deleted, and the sequence number of the last delete.
 fn drained_queue() -> (Rig, SequenceNumber) {
     let compaction = CompactionOptions::default();
