@@ -61,9 +61,12 @@ fn compaction_leaves_an_overwritten_value_in_no_file() {
 }
 
 #[test]
-fn purge_waits_for_a_slow_follower_but_not_for_a_dead_one() {
+fn purge_waits_for_a_slow_follower_and_for_a_restarting_one() {
     let (mut cluster, leader) = Cluster::with_leader(5, |_| {});
     let [slow, dead, ..] = cluster.others(leader)[..] else { unreachable!() };
+    // A snapshot would be larger than the log.
+    cluster.put(leader, "large", &"v".repeat(1 << 20));
+    cluster.compact_all_keys(leader);
     cluster.crash(dead, CrashKind::PowerLoss);
     cluster.pass(3_000);
     cluster.hold(slow, Lane::Log, true);
@@ -74,10 +77,10 @@ fn purge_waits_for_a_slow_follower_but_not_for_a_dead_one() {
 
     cluster.hold(slow, Lane::Log, false);
     cluster.pass(500);
-    assert!(!cluster.has_secret(leader));
+    assert!(cluster.has_secret(leader));
     cluster.restart(dead);
-    cluster.run_until(20_000, |cluster| cluster.installed(dead) == 1);
-    assert_eq!(cluster.installed(slow), 0);
+    cluster.run_until(20_000, |cluster| !cluster.has_secret(leader));
+    assert_eq!([slow, dead].map(|node| cluster.installed(node)), [0, 0]);
 }
 
 #[test]

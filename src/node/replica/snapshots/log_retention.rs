@@ -18,7 +18,7 @@
 //! a snapshot.
 //!
 //! An operator's compaction of all keys *purges* the log, because old entries contain overwritten
-//! values. The entries before a purge are kept only for followers that answer.
+//! values. A purge removes the tail, but it waits for the entries that followers need.
 //!
 //! The node tries to release the log after every flush. A node that accepts no puts may have
 //! nothing to flush. So it also tries when the lagging followers have caught up, when another node
@@ -159,9 +159,8 @@ impl LogRetention {
 
         // Keep more for the followers that need it. A silent one may only be restarting, so a few
         // large entries must not cost it an even larger snapshot.
-        let waits_for_silent = !needs_space
-            && !self.is_purging(core)
-            && core.log.live_bytes() <= core.machine.snapshot_bytes();
+        let waits_for_silent =
+            !needs_space && core.log.live_bytes() <= core.machine.snapshot_bytes();
         let served = followers.iter().filter(|follower| {
             let lags_little = follower.matched >= by_entries.max(core.log.first_index().prev());
             if follower.recent {
