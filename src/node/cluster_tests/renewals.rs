@@ -57,6 +57,19 @@ fn serial_client_waits_only_for_its_first_renewals() {
     }
 }
 
+#[test]
+fn distant_serial_client_keeps_its_speed() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let id = cluster.grant(leader, 60_000);
+    let began = cluster.now();
+    for _ in 0..100 {
+        cluster.renew(leader, id);
+        cluster.pass(40);
+    }
+    let ms = cluster.now().since(began) / 1_000_000;
+    assert!(ms < 5_000, "{ms} ms");
+}
+
 /// Guarantee: L1
 #[test]
 fn renewal_near_the_end_of_its_lease_does_not_wait() {

@@ -296,7 +296,8 @@ impl Rounds {
     fn send_round(&mut self, cx: &mut Context) {
         let round = self.in_flight.first().expect("it has begun");
         let timeouts = if round.may_be_late { LATE_TIMEOUTS } else { LEADERLESS_TIMEOUTS };
-        let patience_ns = timeouts * cx.replica.config().raft.election_timeout_ns;
+        let patience_ns =
+            timeouts * cx.replica.config().raft.election_timeout_ns + RENEWAL_PAUSE_NS;
         if !leadership::may_reach_leader(cx) || cx.now.since(round.passed_at) >= patience_ns {
             return self.refuse_renewals(cx);
         }

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 /// A renewal is prompt if it arrives within this time after an entry with renewals.
 const PROMPT_NS: u64 = 20_000_000;
+/// The same after a reply on its own connection. A slower client loses at most half of its speed.
+const OWN_PROMPT_NS: u64 = 100_000_000;
 /// A client is serial after this many cycles in a row. A single one is often a coincidence.
 const SERIAL_CYCLES: u64 = 2;
 
@@ -19,6 +21,8 @@ const SERIAL_CYCLES: u64 = 2;
 struct Client {
     /// The value of [`SerialClients::entries`] at the last reply.
     answered_by: u64,
+    /// Its next renewal is prompt until this time. Only single connections have one.
+    prompt_until: Nanos,
     /// The number of leases that the client must still renew to complete its cycle.
     missing: usize,
     cycles: u64,
@@ -72,6 +76,7 @@ impl SerialClients {
         self.all.answered(self.entries, leases);
         if let Some(client) = self.by_connection.get_mut(&conn) {
             client.answered(self.entries, leases);
+            client.prompt_until = self.last_entry_at.plus(OWN_PROMPT_NS);
         }
     }
 
@@ -85,6 +90,7 @@ impl SerialClients {
 
         let mut is_serial = false;
         for client in [self.by_connection.entry(conn).or_default(), &mut self.all] {
+            let is_prompt = is_prompt || cx.now < client.prompt_until;
             let follows_reply = is_prompt && self.entries - client.answered_by < members;
             is_serial |= client.renews(leases, follows_reply);
         }
