@@ -24,6 +24,8 @@ pub(crate) struct Context {
     /// The options of the open. The memtables and the caches have their present sizes.
     pub options: EngineOptions,
     pub writes_dense: bool,
+    /// Whether new dense sstables are compressed, whatever the options say.
+    pub compresses_dense: bool,
     pub writes_sections: bool,
     pub clock: Arc<dyn Clock>,
     pub jobs: Jobs,
@@ -42,6 +44,7 @@ impl Context {
     pub fn new(env: &Env, options: EngineOptions, dir: TableDir, versions: Versions) -> Self {
         Self {
             writes_dense: false,
+            compresses_dense: false,
             writes_sections: false,
             clock: Arc::clone(&env.clock),
             jobs: Jobs::new(env),
@@ -85,6 +88,7 @@ impl Context {
     pub fn table_format(&self, horizon: SequenceNumber) -> TableFormat {
         TableFormat::new(&self.options, self.writes_dense.then(|| horizon.next()))
             .with_sections(self.writes_sections)
+            .with_lz4(self.writes_dense && self.compresses_dense)
     }
 
     /// Completes `edit` with the range deletes to forget, and submits it. Fails if it contradicts

@@ -100,6 +100,13 @@ impl Engine {
         self.cx.writes_dense = is_dense;
     }
 
+    /// Compresses new dense sstables, whatever the options say. Every release that reads them also
+    /// reads LZ4, so this prevents no snapshot or downgrade.
+    #[doc(hidden)]
+    pub const fn compress_dense_tables(&mut self) {
+        self.cx.compresses_dense = true;
+    }
+
     /// Chooses whether new dense sstables separate their superseded versions (format version 4).
     #[doc(hidden)]
     pub const fn write_sections(&mut self, has_sections: bool) {

@@ -21,7 +21,7 @@ const MANIFEST_ROTATE_BYTES: u64 = 4 << 20;
 /// space.
 const RESTART_INTERVAL: usize = 8;
 
-/// Options of an engine. The defaults are those of the daemon.
+/// Options of an engine. The defaults are those of the daemon, except that it compresses.
 #[derive(Clone, Debug)]
 pub struct EngineOptions {
     /// The directory, which is created if it does not exist. The owner holds its lock.
@@ -95,6 +95,13 @@ impl TableFormat {
         Self { has_sections, ..self }
     }
 
+    pub const fn with_lz4(mut self, is_forced: bool) -> Self {
+        if is_forced {
+            self.options.compression = Compression::Lz4;
+        }
+        self
+    }
+
     pub fn builder(&self, file: Arc<dyn File>) -> TableBuilder {
         let options = self.options.clone();
         match self.indexed_from {
@@ -102,9 +109,5 @@ impl TableFormat {
             Some(from) => TableBuilder::dense(file, options, from),
             None => TableBuilder::new(file, options),
         }
-    }
-
-    pub const fn block_bytes(&self) -> usize {
-        self.options.block_bytes
     }
 }

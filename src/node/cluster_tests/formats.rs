@@ -5,10 +5,14 @@ use crate::testing::internal::Host;
 use crate::types::{FEATURE_DENSE_TABLES, FEATURE_TIMELINE, FEATURES, LOG_FEATURES};
 use beachdb_env::OpenMode;
 use beachdb_env::sim::SimClock;
-use beachdb_sstable::Table;
+use beachdb_sstable::{Compression, Table};
 
-/// Fills several memtables, and returns the format version of its newest sstable.
 fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
+    next_sstable(cluster, node).format_version()
+}
+
+/// Fills several memtables, and returns the newest sstable.
+fn next_sstable(cluster: &mut Cluster, node: u64) -> Table {
     let newest =
         |cluster: &Cluster| cluster.node(node).machine().engine().table_numbers().into_iter().max();
     let before = newest(cluster);
@@ -20,7 +24,7 @@ fn next_format(cluster: &mut Cluster, node: u64) -> u8 {
     let name = beachdb_engine::manifest::table_file_name(number);
     let path = std::path::Path::new("data/engine").join(name);
     let file = cluster.host(node).env().disk.open(&path, OpenMode::Read).unwrap();
-    Table::open(file, number).unwrap().format_version()
+    Table::open(file, number).unwrap()
 }
 
 fn only_flushes(config: &mut NodeConfig) {
@@ -36,6 +40,16 @@ fn dense_tables_wait_for_every_member() {
     assert_eq!(next_format(&mut cluster, leader), 1);
     cluster.link(leader, follower, LOG_FEATURES);
     assert_eq!(next_format(&mut cluster, leader), 4);
+}
+
+#[test]
+fn default_compression_waits_for_dense_tables() {
+    let new = (Cluster::with_leader(1, only_flushes), Compression::Lz4);
+    let upgraded = (Cluster::upgraded(3, only_flushes), Compression::None);
+    for ((mut cluster, leader), expected) in [new, upgraded] {
+        cluster.driver(leader).node.compress_dense_tables();
+        assert_eq!(next_sstable(&mut cluster, leader).compression(), expected);
+    }
 }
 
 #[test]

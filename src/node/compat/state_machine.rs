@@ -310,6 +310,8 @@ state_machine! {
         /// [`StateMachine::maintain`].
         fn write_dense_tables(&mut self, _is_dense: bool) {};
         #[doc(hidden)]
+        fn compress_dense_tables(&mut self) {};
+        #[doc(hidden)]
         fn write_sections(&mut self, _has_sections: bool) {};
         /// Reports after each measurement whether writes are refused for lack of disk space.
         fn set_short_of_space(&mut self, _is_short: bool) {};

@@ -548,6 +548,18 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.admission.set_max_bytes(tuning.request_memory.queued_bytes);
     }
 
+    /// Compresses the sstables that no release without compression could read anyway.
+    #[doc(hidden)]
+    pub fn compress_dense_tables(&mut self) {
+        self.router.cx.replica.machine_mut().compress_dense_tables();
+    }
+
+    /// Changes [`NodeConfig::change_buffer_bytes`].
+    #[doc(hidden)]
+    pub const fn set_change_buffer_bytes(&mut self, bytes: usize) {
+        self.router.cx.replica.set_change_buffer_bytes(bytes);
+    }
+
     /// Changes the number of sstables that may be open at the same time.
     pub fn set_max_open_tables(&mut self, most: usize) {
         self.router.cx.replica.machine_mut().set_max_open_tables(most);
@@ -624,7 +636,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// The number of the log group for which at most four requests wait. `None`: no group is in
     /// flight, more requests wait, or there are other members.
     ///
-    /// A driver may busy-wait for this group. `beachd` sleeps instead, because polling costs a core.
+    /// A driver may busy-wait for this group. `beachd` sleeps, because polling costs a core.
     #[must_use]
     pub fn few_wait_for_log(&self) -> Option<u64> {
         let Context { replica, admission, .. } = &self.router.cx;

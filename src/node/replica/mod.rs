@@ -653,6 +653,11 @@ impl Replica {
         self.space.use_log_reserve(&mut *self.core.log);
     }
 
+    pub const fn set_change_buffer_bytes(&mut self, bytes: usize) {
+        self.core.config.change_buffer_bytes = bytes;
+        self.apply.recent_changes.set_max_bytes(bytes);
+    }
+
     /// A watch waits for the history to begin.
     pub fn await_history(&mut self) {
         self.apply.await_history(&self.core);

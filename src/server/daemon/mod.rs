@@ -146,15 +146,18 @@ fn warn_of_open_ports(config: &Config) {
 /// Warns if the settings allow more memory than is available, because the node may then be killed.
 fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
     let written = config.get(&settings::MEMTABLE_SIZE) * (1 + MAX_FROZEN_MEMTABLES as u64);
-    let wanted = written + config.get(&settings::CACHE) + config.get(&settings::REQUEST_MEMORY);
+    let changes = crate::settings::budget::Budget::new(config, 1).change_buffer_bytes();
+    let wanted =
+        written + changes + config.get(&settings::CACHE) + config.get(&settings::REQUEST_MEMORY);
     if let Some(memory) = memory.filter(|bytes| *bytes < wanted) {
         log::warn!(
             "start: the settings allow more memory than is available, lower --memtable-size, --cache, or --request-memory memory={} \
-             memtables={} cache={} requests={}",
+             memtables={} cache={} requests={} changes={}",
             show_bytes(memory),
             show_bytes(written),
             show_bytes(config.get(&settings::CACHE)),
-            show_bytes(config.get(&settings::REQUEST_MEMORY))
+            show_bytes(config.get(&settings::REQUEST_MEMORY)),
+            show_bytes(changes)
         );
     }
 }

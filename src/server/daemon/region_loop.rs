@@ -12,7 +12,7 @@ use crate::net::tls_config::{Certificates, TlsConfig};
 use crate::observation::recorder::Dumper;
 use crate::peers::{Me, Peers};
 use crate::settings::budget::Budget;
-use crate::settings::config::{Addresses, Advertised, Config, settings};
+use crate::settings::config::{Addresses, Advertised, Config, Origin, settings};
 use crate::settings::reload::Reloader;
 use crate::settings::start_plan::Opening;
 use crate::{ServerError, nanos};
@@ -334,7 +334,11 @@ fn open_node(
     let mut node = NodeConfig::new(&place.dir, &place.cluster_id, node_id, incarnation);
     node.root = place.further.map(|_| config.get(&settings::DATA_DIR));
     node.new_cluster = ClusterUid::drawn(random.next_u64());
-    node.compression = config.get(&settings::COMPRESSION);
+    // The default must not prevent an upgrade from the first release, which has no compression.
+    let is_chosen = config.values().origin(settings::COMPRESSION.setting.name) != Origin::Default;
+    if is_chosen {
+        node.compression = config.get(&settings::COMPRESSION);
+    }
     node.logins = config.get(&settings::AUTH);
     // A lower limit applies only to etcd's API.
     let txn_ops = config.values().find(&settings::ETCD_MAX_TXN_OPS).unwrap_or(0);
@@ -362,6 +366,9 @@ fn open_node(
     node.listen_for_claims(if listens { place.opening.listen_ns } else { 0 });
     node.set_listed(place.opening.expectations.others());
     node.watch_health(config.get(&settings::MOVE_LEADER));
+    if !is_chosen {
+        node.compress_dense_tables();
+    }
     if place.opening.keeps_address {
         node.keep_published_address();
     }

@@ -78,7 +78,9 @@ pub(super) fn apply(cx: &mut Context, recorder: &mut Recorder, regions: usize) {
     recorder.set_p99_bound(cx.limits.p99_bound);
 
     cx.service.node_mut().set_max_open_tables(cx.limits.open_tables);
-    cx.service.node_mut().tune(cx.now, Budget::new(reloader.config(), regions).tuning());
+    let budget = Budget::new(reloader.config(), regions);
+    cx.service.node_mut().tune(cx.now, budget.tuning());
+    cx.service.node_mut().set_change_buffer_bytes(budget.change_buffer_bytes() as usize);
     cx.service.node_mut().set_settings(reloader.shown());
 
     // A shorter timeout may expire before the planned sweep.

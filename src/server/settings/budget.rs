@@ -1,7 +1,7 @@
 //! [`Budget`]: each region's equal share of the memory, log space, and file descriptors.
 //!
-//! The shares of memory change whenever a region starts or ends. A region keeps the segment size and
-//! the memory for recent changes that it started with.
+//! The shares of memory change whenever a region starts or ends. A log keeps the segment size that
+//! it started with.
 
 use crate::settings::config::{Config, RESERVED_DESCRIPTORS, settings};
 use beachdb_base::limits::{

@@ -55,7 +55,10 @@ fn probes_need_no_login_on_either_port() {
 #[test]
 fn metrics_of_etcd_follow_the_calls() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let daemon = Daemon::start(&dir.path().join("data"), &["--memtable-size", "1MiB"]);
+    let daemon = Daemon::start(
+        &dir.path().join("data"),
+        &["--memtable-size", "1MiB", "--compression", "none"],
+    );
     let mut http = Http::connect(daemon.listen);
     let value = "x".repeat(500_000);
     for n in 0..3 {

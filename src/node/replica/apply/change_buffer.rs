@@ -119,6 +119,11 @@ impl ChangeBuffer {
         Self { max_bytes, ..Self::default() }
     }
 
+    /// The next change drops the excess.
+    pub const fn set_max_bytes(&mut self, max_bytes: usize) {
+        self.max_bytes = max_bytes;
+    }
+
     /// A watch needs the buffer, which may now use its whole capacity.
     pub const fn watched(&mut self) {
         self.is_watched = true;
@@ -132,6 +137,11 @@ impl ChangeBuffer {
                 break;
             }
             self.drop_oldest();
+        }
+
+        // A burst of small changes must not keep its ring allocated.
+        if self.entries.len() < self.entries.capacity() / 4 {
+            self.entries.shrink_to(2 * self.entries.len());
         }
     }
 

@@ -461,6 +461,10 @@ impl Tunable for EngineMachine {
         self.engine.write_dense_tables(is_dense);
     }
 
+    fn compress_dense_tables(&mut self) {
+        self.engine.compress_dense_tables();
+    }
+
     fn write_sections(&mut self, has_sections: bool) {
         self.engine.write_sections(has_sections);
     }

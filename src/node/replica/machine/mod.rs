@@ -291,6 +291,8 @@ pub(crate) trait Tunable {
     fn set_max_open_tables(&mut self, most: usize);
     /// Chooses the format of new sstables. The owner calls it before [`Background::maintain`].
     fn write_dense_tables(&mut self, is_dense: bool);
+    /// Compresses the dense sstables from now on.
+    fn compress_dense_tables(&mut self);
     /// Chooses whether dense sstables separate their superseded versions.
     fn write_sections(&mut self, has_sections: bool);
     /// Reports after each measurement whether writes are refused for lack of disk space.

@@ -244,9 +244,9 @@ settings! {
         help: "Memory for the requests and replies of all clients together, 160MiB to 64GiB; each region uses at most 2GiB of it, and a smaller value admits fewer requests at once",
         ..SIZE }
     COMPRESSION: Compression = { name: "compression", form: Choice(|name| name.parse::<Compression>().map(drop)), metavar: "KIND",
-        default: Fixed("none"),
-        help: "Compression of new tables: none or lz4. A node reads both kinds, but a version of beachd without this setting refuses \
-               lz4 tables", ..TUNING }
+        default: Fixed("lz4"),
+        help: "Compression of new tables: none or lz4. A node reads both kinds. A cluster from 0.1.0 uses the default only after \
+               it has switched to dense tables", ..TUNING }
     SEGMENT_SIZE: u64 = { name: "segment-size", default: Fixed("64MiB"),
         range: (MIN_SEGMENT_BYTES, limits::MAX_SEGMENT_BYTES, "2MiB to 1GiB"),
         help: "Size of a log file, 2MiB to 1GiB; each file is filled with zeros before it is used", ..SIZE }

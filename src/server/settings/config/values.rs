@@ -88,7 +88,7 @@ impl Values {
     }
 
     /// Where the value of the setting with this name comes from.
-    pub(super) fn origin(&self, name: &str) -> Origin {
+    pub(crate) fn origin(&self, name: &str) -> Origin {
         self.0.get(name).map(|(_, origin)| origin.clone()).unwrap_or_default()
     }
 

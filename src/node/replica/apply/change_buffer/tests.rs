@@ -1,4 +1,3 @@
-
 use super::*;
 use beachdb_base::limits::DEFAULT_CHANGE_BUFFER_BYTES;
 
