@@ -8,7 +8,7 @@
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
 use crate::deflection::{self, Attempt, Availability, DEFLECTED, Deflections, Retry};
-use crate::internal::RequestLimits;
+use crate::internal::ApiSettings;
 use crate::login::{self, CallLogin, Logins};
 use crate::memory::NodeMemory;
 use crate::messages::{HeaderResponse, Message, ResponseHeader};
@@ -164,7 +164,7 @@ pub(crate) struct Shared {
     /// See [`Health::barrier`](crate::internal::Health::barrier).
     pub barrier: Option<&'static str>,
     pub availability: Availability,
-    pub limits: RequestLimits,
+    pub settings: ApiSettings,
     pub deflections: Deflections,
     pub has_new_probe: bool,
     pub reports: CallReports,
@@ -490,7 +490,7 @@ impl Call {
         shared.held_bytes -= taken;
         shared.decoded_bytes += taken;
 
-        if let (Some(most), Ok(Some((request, _)))) = (shared.limits.bytes, &message)
+        if let (Some(most), Ok(Some((request, _)))) = (shared.settings.request_bytes, &message)
             && self.method.has_values()
             && request.encoded_len() as u64 > most
         {

@@ -374,8 +374,8 @@ impl Calls {
     }
 
     #[doc(hidden)]
-    pub fn set_limits(&mut self, limits: crate::internal::RequestLimits) {
-        self.shared.borrow_mut().limits = limits;
+    pub fn set_settings(&mut self, settings: crate::internal::ApiSettings) {
+        self.shared.borrow_mut().settings = settings;
     }
 
     /// Call it before each run.
@@ -495,7 +495,8 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
     match opening.method {
         Method::Version => cluster::version(call),
         Method::HttpHealth(probe) => Box::pin(probe::serve(call, probe)).await,
-        Method::Health => call.unary(cluster::health).await,
+        Method::Health => call.unary(crate::health::check).await,
+        Method::HealthWatch => Box::pin(crate::health::watch(call)).await,
         Method::Authenticate => call.unary(login::authenticate).await,
         Method::Unknown => {
             Err(Status::own(Code::Unimplemented, "this call of etcd's API is not supported"))

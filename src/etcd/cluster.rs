@@ -1,22 +1,16 @@
-//! The services Maintenance and Health, and the pages `/version` and `/metrics`.
+//! The service Maintenance, and the pages `/version` and `/metrics`.
 
 use crate::ask::Ask;
 use crate::call::{Call, unexpected};
-use crate::deflection::Availability;
 use crate::messages::{
-    Empty, HashKvRequest, HashKvResponse, HeaderResponse, HealthCheckResponse, MoveLeaderRequest,
-    StatusResponse,
+    Empty, HashKvRequest, HashKvResponse, HeaderResponse, MoveLeaderRequest, StatusResponse,
 };
-use crate::probe::read_failure;
 use crate::range::{Read, after, check_kept};
-use crate::{Code, ETCD_VERSION, Output, Status, watch};
+use crate::{Code, Output, Status, watch};
 use beachdb_base::{NodeId, SequenceNumber, checksum};
 use beachdb_proto::internal::{Description, Subject, Summary};
 use beachdb_proto::{AdminRequest, Response};
 use bytes::Bytes;
-
-const SERVING: i32 = 1;
-const NOT_SERVING: i32 = 2;
 
 pub(crate) async fn summary(call: &Call) -> Result<Summary, Status> {
     match call.describe(Subject::Status).await? {
@@ -26,7 +20,8 @@ pub(crate) async fn summary(call: &Call) -> Result<Summary, Status> {
 }
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    let Description::Stats { table_bytes } = call.describe(Subject::Stats).await? else {
+    let Description::Stats { table_bytes, room_bytes } = call.describe(Subject::Stats).await?
+    else {
         return Err(unexpected());
     };
     let is_learner = crate::members::is_learner(call).await?;
@@ -36,9 +31,10 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
     let mut errors = crate::alarm::errors(&status);
     errors.extend(status.leader.is_none().then(|| Status::NO_LEADER.message.into_owned()));
     errors.extend(call.shared().barrier.map(crate::probe::in_state));
-    Ok(StatusResponse {
+    let version = call.shared().settings.version;
+    let mut response = StatusResponse {
         header: call.last_header(),
-        version: ETCD_VERSION.to_owned(),
+        version: version.to_string(),
         db_size,
         leader: status.leader.unwrap_or(0),
         raft_index: status.commit,
@@ -47,7 +43,15 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
         errors,
         db_size_in_use: db_size,
         is_learner,
-    })
+        ..StatusResponse::default()
+    };
+    if let Some(storage_version) = version.of_storage() {
+        response.storage_version = storage_version;
+        response.db_size_quota = room_bytes.map_or(0, |room| db_size.saturating_add_unsigned(room));
+        // An empty message states that no downgrade is enabled.
+        response.downgrade_info = Some(Empty {});
+    }
+    Ok(response)
 }
 
 /// Starts a compaction of all tables, which also purges the log.
@@ -114,19 +118,9 @@ pub(crate) async fn hash(call: &Call, request: HashKvRequest) -> Result<HashKvRe
         }
     }
     let compact_revision = watch::compact_revision(call);
-    Ok(HashKvResponse { header: call.last_header(), hash, compact_revision })
-}
-
-/// The health service of gRPC. An ordinary election does not change its answer.
-pub(crate) async fn health(call: &Call, _: Empty) -> Result<HealthCheckResponse, Status> {
-    let is_healthy = call.shared().availability == Availability::Normal;
-    Ok(HealthCheckResponse {
-        status: if is_healthy && read_failure(call, true).await.is_none() {
-            SERVING
-        } else {
-            NOT_SERVING
-        },
-    })
+    let has_revision = call.shared().settings.version.of_storage().is_some();
+    let hash_revision = if has_revision { at.0 as i64 } else { 0 };
+    Ok(HashKvResponse { header: call.last_header(), hash, compact_revision, hash_revision })
 }
 
 pub(crate) async fn metrics(call: &Call) -> Result<(), Status> {
@@ -136,8 +130,11 @@ pub(crate) async fn metrics(call: &Call) -> Result<(), Status> {
 }
 
 pub(crate) fn version(call: &Call) -> Result<(), Status> {
-    let (cluster, _) = ETCD_VERSION.rsplit_once('.').ok_or_else(unexpected)?;
-    let body = format!("{{\"etcdserver\":\"{ETCD_VERSION}\",\"etcdcluster\":\"{cluster}.0\"}}");
+    let version = call.shared().settings.version;
+    let cluster = version.of_cluster();
+    let storage =
+        version.of_storage().map(|it| format!(r#","storage":"{it}""#)).unwrap_or_default();
+    let body = format!(r#"{{"etcdserver":"{version}","etcdcluster":"{cluster}"{storage}}}"#);
     call.output(Output::Whole(Code::Ok.http(), body.into()));
     Ok(())
 }

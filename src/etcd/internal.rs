@@ -3,6 +3,7 @@
 pub use crate::deflection::{Availability, DEFLECTED};
 pub use crate::memory::NodeMemory;
 pub use crate::snapshot::restored_wal::{RestoredMembers, is_empty_wal};
+pub use crate::version::Version;
 
 use crate::{CallObserver, Condition, LoginInputs, NodeView};
 use beachdb_base::Nanos;
@@ -10,11 +11,15 @@ use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_proto::internal::Command;
 use std::rc::Rc;
 
-/// The limits that an operator has set, besides those of BeachDB.
+/// The operator's settings for this API. Its limits apply besides those of BeachDB.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct RequestLimits {
+pub struct ApiSettings {
+    /// The version to report.
+    pub version: Version,
+    /// Whether the node was started with etcd's flags.
+    pub has_etcd_flags: bool,
     /// The encoded size of a request with values.
-    pub bytes: Option<u64>,
+    pub request_bytes: Option<u64>,
     /// The length of each list of a transaction.
     pub txn_ops: Option<usize>,
 }

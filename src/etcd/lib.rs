@@ -27,7 +27,8 @@
 //! | `users`, `roles` | the other calls of the service Auth |
 //! | `election` | the services Lock and Election |
 //! | `members` | the service Cluster |
-//! | `lease`, `cluster`, `alarm`, `snapshot` | the other services |
+//! | `lease`, `cluster`, `alarm`, `snapshot`, `health` | the other services |
+//! | `version` | the version of etcd that a node reports |
 //! | `probe` | the pages `/health`, `/livez`, and `/readyz` |
 //! | `observer` | the outcomes of calls, for metrics |
 //! | `bolt` | the file format of a snapshot |
@@ -50,6 +51,7 @@ mod compat;
 mod deflection;
 mod election;
 mod events;
+mod health;
 #[doc(hidden)]
 pub mod internal;
 mod json;
@@ -70,6 +72,7 @@ mod status;
 mod timeout;
 mod token;
 mod users;
+mod version;
 mod watch;
 
 pub use bolt::Source;
@@ -84,6 +87,5 @@ pub use snapshot::file::{SnapshotFile, StoredChange, is_snapshot};
 pub use status::{Code, Status};
 pub use token::LoginInputs;
 
-/// The version of etcd that BeachDB reports. Clients choose their features by it, and some accept
-/// only plain numbers.
-pub const ETCD_VERSION: &str = "3.5.33";
+/// The version of etcd that BeachDB reports by default. Clients choose their features by it.
+pub const ETCD_VERSION: &str = "3.6.14";

@@ -29,7 +29,11 @@ const MAX_WAIT_NS: u64 = 7_000_000_000;
 pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> {
     let is_probe = matches!(
         opening.method,
-        Method::Version | Method::HttpHealth { .. } | Method::Health | Method::Status
+        Method::Version
+            | Method::HttpHealth { .. }
+            | Method::Health
+            | Method::HealthWatch
+            | Method::Status
     );
     if !is_probe {
         let is_patient = opening.method.is_long() && !opening.needs_leader;

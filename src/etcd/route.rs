@@ -94,6 +94,7 @@ methods! {
     Observe "/v3electionpb.Election/Observe" "election/observe";
     Resign "/v3electionpb.Election/Resign" "election/resign";
     Health "/grpc.health.v1.Health/Check";
+    HealthWatch "/grpc.health.v1.Health/Watch";
 }
 
 /// The prefixes of JSON paths.
@@ -102,7 +103,7 @@ const PREFIXES: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 impl Method {
     pub const fn is_stream(self) -> bool {
         matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Snapshot | Self::Observe)
-            || matches!(self, Self::RangeStream)
+            || matches!(self, Self::RangeStream | Self::HealthWatch)
     }
 
     /// Whether its request may contain values.

@@ -85,7 +85,10 @@ fn description(response: &Response) -> Option<Description> {
         Response::Users(json) => Description::Users(users(serde_json::from_str(json).ok()?)?),
         Response::Stats(json) => {
             let stats: documents::Stats = serde_json::from_str(json).ok()?;
-            Description::Stats { table_bytes: stats.engine.table_bytes.unwrap_or(0) }
+            Description::Stats {
+                table_bytes: stats.engine.table_bytes.unwrap_or(0),
+                room_bytes: None,
+            }
         }
         _ => return None,
     })

@@ -9,6 +9,7 @@ mod election;
 mod guards;
 pub mod json;
 mod leases;
+mod libraries;
 mod logins;
 mod misbehaving;
 mod outages;

@@ -40,9 +40,7 @@ impl<'a> Download<'a> {
         }
         self.send(&mut file).await;
 
-        let header = self.call.header(self.revision);
-        let blob = Bytes::copy_from_slice(self.hash.finish().as_ref());
-        self.call.send(&SnapshotResponse { header, remaining_bytes: 0, blob });
+        self.respond(Bytes::copy_from_slice(self.hash.clone().finish().as_ref()));
         Ok(())
     }
 
@@ -53,11 +51,15 @@ impl<'a> Download<'a> {
             let blob = output.split_to(output.len().min(BLOB_BYTES));
             self.hash.update(&blob);
             self.sent_bytes += blob.len() as u64;
-
-            let header = self.call.header(self.revision);
-            let remaining_bytes = self.file_bytes.saturating_sub(self.sent_bytes);
-            self.call.send(&SnapshotResponse { header, remaining_bytes, blob });
+            self.respond(blob);
             self.call.room().await;
         }
+    }
+
+    fn respond(&self, blob: Bytes) {
+        let header = self.call.header(self.revision);
+        let remaining_bytes = self.file_bytes.saturating_sub(self.sent_bytes);
+        let version = self.call.shared().settings.version.of_storage().unwrap_or_default();
+        self.call.send(&SnapshotResponse { header, remaining_bytes, blob, version });
     }
 }

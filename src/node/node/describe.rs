@@ -19,7 +19,10 @@ pub(super) fn of(replica: &Replica, subject: Subject) -> Description {
         }),
         Subject::Stats => {
             let engine = replica.machine().engine_stats();
-            Description::Stats { table_bytes: engine.map_or(0, |engine| engine.table_bytes) }
+            let table_bytes = engine.map_or(0, |engine| engine.table_bytes);
+            let reserve = replica.config().reserve_bytes;
+            let room_bytes = replica.space.free_bytes().map(|free| free.saturating_sub(reserve));
+            Description::Stats { table_bytes, room_bytes }
         }
         Subject::Members => {
             let roster = replica.rows().roster().entries().map(|(node, entry)| RosterLine {

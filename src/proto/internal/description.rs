@@ -29,7 +29,11 @@ impl Subject {
 #[derive(PartialEq, Eq, Debug)]
 pub enum Description {
     Status(Summary),
-    Stats { table_bytes: u64 },
+    /// `room_bytes` is the free disk space beyond the reserve, if it was measured.
+    Stats {
+        table_bytes: u64,
+        room_bytes: Option<u64>,
+    },
     Members(MemberList),
     Users(UserList),
 }

@@ -207,6 +207,9 @@ pub trait Sink {
     /// This many calls of etcd's API were refused for lack of memory.
     #[doc(hidden)]
     fn note_memory_refusals(&mut self, _count: u64) {}
+    /// This many requests have violated HTTP/2.
+    #[doc(hidden)]
+    fn note_protocol_errors(&mut self, _count: u64) {}
     #[doc(hidden)]
     fn shared_values(&self) -> Option<Rc<SharedValues>> {
         None

@@ -16,6 +16,7 @@
 
 mod authority;
 mod deferred_handshake;
+mod frames;
 mod http1;
 mod http2;
 mod response_memory;
@@ -71,6 +72,10 @@ trait Transport: std::fmt::Debug {
     fn wants_bytes(&self) -> bool;
     /// Whether nothing more will be sent.
     fn is_finished(&self) -> bool;
+    /// The streams and connections that it has ended for a protocol error since the last call.
+    fn take_protocol_errors(&mut self) -> u64 {
+        0
+    }
     /// Bytes that it has received and not passed on.
     fn input_bytes(&self) -> usize;
     /// Bytes of responses that wait for the client's flow control.
@@ -216,7 +221,7 @@ impl EtcdPort {
         }
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
             self.calls.set_availability(sink.availability());
-            self.calls.set_limits(sink.rules().map(|rules| rules.limits).unwrap_or_default());
+            self.calls.set_settings(sink.rules().map(|rules| rules.api).unwrap_or_default());
             self.transport.receive(now, &mut self.calls, sink);
         }
         if self.is_winding_down {
@@ -234,6 +239,7 @@ impl EtcdPort {
             }
         }
         self.transport.send(&mut self.calls, output);
+        sink.note_protocol_errors(self.transport.take_protocol_errors());
         if self.transport.take_progress() {
             self.blocked_since = None;
         }

@@ -3,7 +3,7 @@
 use crate::net::listeners::{Endpoint, Security};
 use crate::settings::config::{Config, settings};
 use beachdb_base::address::Address;
-use beachdb_etcd::internal::RequestLimits;
+use beachdb_etcd::internal::ApiSettings;
 use beachdb_etcd::{Head, Refusal};
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ const WRONG_HOST: Refusal = Refusal {
 /// The default restricts nothing.
 #[derive(Debug, Default)]
 pub struct ClientRules {
-    pub limits: RequestLimits,
+    pub api: ApiSettings,
     /// Whether the name in a certificate is no login.
     pub ignores_names: bool,
     /// Whether the advertised address has no TLS, although others have.
@@ -31,8 +31,13 @@ impl ClientRules {
     pub(crate) fn of(config: &Config) -> Self {
         let values = config.values();
         Self {
-            limits: RequestLimits {
-                bytes: values.find(&settings::ETCD_MAX_REQUEST_SIZE),
+            api: ApiSettings {
+                version: values
+                    .get(&settings::ETCD_VERSION)
+                    .parse()
+                    .expect("the setting was checked"),
+                has_etcd_flags: config.has_etcd_flags(),
+                request_bytes: values.find(&settings::ETCD_MAX_REQUEST_SIZE),
                 txn_ops: values.find(&settings::ETCD_MAX_TXN_OPS),
             },
             ignores_names: !values.get(&settings::TLS_CLIENT_LOGINS),

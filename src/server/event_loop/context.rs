@@ -165,7 +165,12 @@ impl Context {
         node_metrics(&mut out, &figures);
         out.space(node.used_space());
         out.split_data(node.rival_count(self.now), &node.differing_members());
-        etcd::add_node(&mut out, &figures, node.config().reserve_bytes);
+        etcd::add_node(
+            &mut out,
+            &figures,
+            node.config().reserve_bytes,
+            self.settings.rules.api.version,
+        );
         process_metrics(&mut out, self.started, self.system.usage());
         out.page()
     }

@@ -188,6 +188,17 @@ impl Sink for Front<'_> {
         (0..count).for_each(|_| super::request_limits::note_refusal(self.cx, self.address));
     }
 
+    fn note_protocol_errors(&mut self, count: u64) {
+        let client = self.address;
+        for _ in 0..count {
+            if self.cx.hit(Limit::ProtocolError, client) {
+                log::warn!(
+                    "clients: reset an HTTP/2 stream for a protocol error, check the client's headers and any proxy client={client}"
+                );
+            }
+        }
+    }
+
     fn shared_values(&self) -> Option<Rc<SharedValues>> {
         Some(Rc::clone(&self.shared_values))
     }

@@ -34,10 +34,12 @@ pub enum Limit {
     Busy,
     /// A gRPC connection was refused, because the node does not serve.
     NotServing,
+    /// A stream or a connection has violated HTTP/2.
+    ProtocolError,
 }
 
 /// Each limit with its label.
-const LIMITS: [(Limit, &str); 11] = [
+const LIMITS: [(Limit, &str); 12] = [
     (Limit::Connections, "connections"),
     (Limit::Http2Connections, "http2_connections"),
     (Limit::RequestMemory, "request_memory"),
@@ -49,6 +51,7 @@ const LIMITS: [(Limit, &str); 11] = [
     (Limit::DeadHost, "dead_host"),
     (Limit::Busy, "busy"),
     (Limit::NotServing, "not_serving"),
+    (Limit::ProtocolError, "protocol_error"),
 ];
 
 #[derive(Clone, Copy, Debug, Default)]

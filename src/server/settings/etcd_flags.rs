@@ -123,7 +123,11 @@ pub fn translate(
         Reading::Help => return Invocation::Print(table::help()),
         Reading::Version => {
             let own = beachdb_version::TEXT;
-            return Invocation::Print(format!("etcd Version: {ETCD_VERSION}\nbeachd {own}\n"));
+            let variable = settings::ETCD_VERSION.setting.variable;
+            let chosen =
+                variables.iter().find(|(name, value)| name == variable && !value.is_empty());
+            let version = chosen.and_then(|(_, value)| value.to_str()).unwrap_or(ETCD_VERSION);
+            return Invocation::Print(format!("etcd Version: {version}\nbeachd {own}\n"));
         }
     };
     let mut settings = words::settings(&mut flags);

@@ -15,7 +15,7 @@ use testkit::{
 };
 
 /// `beachd` in `dir`, with the words of `line`.
-fn beachd(dir: &Path, line: &str) -> Command {
+pub fn beachd(dir: &Path, line: &str) -> Command {
     let mut command = testkit::program(beachd_program());
     command.args(line.split_whitespace()).current_dir(dir).stdin(Stdio::null());
     command.env("BEACHD_SEGMENT_SIZE", "2MiB");
@@ -41,7 +41,7 @@ fn link_named_etcd_reads_flags_and_variables() {
     let link = dir.path().join("etcd");
     std::os::unix::fs::symlink(beachd_program(), &link).expect("a link");
     let (code, version) = run(testkit::program(&link).arg("--version"));
-    assert!(code == Some(0) && version.starts_with("etcd Version: 3.5."), "{version}");
+    assert!(code == Some(0) && version.starts_with("etcd Version: 3.6."), "{version}");
 
     let [first, second, peer, other_peer, http, other_http] = [(); 6].map(|()| reserve_address());
     let mut etcd = testkit::program(&link);

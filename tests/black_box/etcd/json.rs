@@ -205,7 +205,7 @@ fn etcd_json_has_the_form_of_the_gateway() {
     }
     http.send("GET /health HTTP/1.1\r\n\r\nGET /version HTTP/1.1\r\n\r\n");
     assert_eq!(http.response(), (200, r#"{"health":"true","reason":""}"#.into()));
-    assert!(http.response().1.contains(r#""etcdcluster":"3.5.0""#));
+    assert!(http.response().1.contains(r#""etcdcluster":"3.6.0""#));
     assert_eq!(http.post_with("kv/nosuch", "", "{}"), (404, "Not Found\n".into()));
     let mut http = Http::connect(daemon.listen);
     http.send_post("kv/nosuch", "", "{}");

@@ -1,146 +1,167 @@
-//! [`AuthorityFilter`]: lets `h2` accept the requests of etcd's Go clients.
+//! [`AuthorityFilter`]: lets `h2` accept any `:authority`, as etcd does.
 //!
-//! Several versions of that client send an `:authority` that is no host, such as
-//! `http://localhost:2379` or `#initially=[localhost:2379]`. `h2` resets such a stream, and has no
-//! option to accept it. gRPC does not need this header, so the filter renames it to `user-agent`
-//! before `h2` sees it.
-//!
-//! HPACK has both names in its static table, and both have ten letters. So one byte changes, and
-//! the dynamic tables of both sides keep the same size. Only an `:authority` that is the fourth
-//! header is renamed, as in Go, because no pseudo-header may follow another header. Browsers use
-//! HTTP/2 only with TLS, where the host of a request is not checked.
+//! gRPC's libraries send their target as the authority, which is often no host: `a:2379,b:2379`,
+//! the path of a socket, or `#initially=[localhost:2379]`. `h2` resets such a stream, and has no
+//! option to accept it. gRPC does not need this header, so the filter replaces an invalid value
+//! before `h2` sees it. All other bytes pass unchanged.
+
+mod hpack;
+
+use super::frames::{
+    CONTINUATION, END_HEADERS, END_STREAM, FrameHead, HEAD_BYTES, HEADERS, MAX_BODY_BYTES, PADDED,
+    PRIORITY,
+};
+use bytes::BytesMut;
+use hpack::HeaderBlocks;
+use std::borrow::Cow;
 
 const PREFACE_BYTES: usize = 24;
-const FRAME_HEAD_BYTES: usize = 9;
-const HEADERS: u8 = 1;
-/// The flags of a HEADERS frame that has other fields before its headers. Go sets neither.
-const PADDED_OR_PRIORITY: u8 = 0x08 | 0x20;
-/// `h2` refuses a longer frame.
-const MAX_FRAME_BYTES: usize = 16 << 10;
-/// The first byte of a header with an indexed name and a literal value, which enters the dynamic
-/// table.
-const AUTHORITY: u8 = 0x40 | 1;
-const USER_AGENT: u8 = 0x40 | 58;
+const PRIORITY_BYTES: usize = 5;
+/// `h2` closes the connection before a header block has this many frames.
+const MAX_BLOCK_FRAMES: usize = 8;
 
-/// Follows the HTTP/2 frames of a client, and renames `:authority` in their headers.
+/// Follows the HTTP/2 frames of a client, and repairs their header blocks.
 #[derive(Debug)]
 pub(super) struct AuthorityFilter {
     /// The bytes up to the next frame.
     to_pass: usize,
+    /// An incomplete frame head or header block.
+    held: Vec<u8>,
+    blocks: HeaderBlocks,
+}
+
+/// Why the bytes do not begin with a header block.
+enum NoBlock {
+    Incomplete,
+    /// The frame has a different kind, or `h2` will refuse it.
+    Other,
 }
 
 impl Default for AuthorityFilter {
     fn default() -> Self {
-        Self { to_pass: PREFACE_BYTES }
+        Self { to_pass: PREFACE_BYTES, held: Vec::new(), blocks: HeaderBlocks::default() }
     }
 }
 
 impl AuthorityFilter {
-    /// Filters the next bytes of the client, and returns how many are ready. The others are the
-    /// beginning of a frame, and are passed again.
-    pub fn filter(&mut self, bytes: &mut [u8]) -> usize {
-        let mut ready = 0;
+    pub const fn held_bytes(&self) -> usize {
+        self.held.len()
+    }
+
+    /// Takes the next bytes of the client, and appends those that are ready to `out`.
+    pub fn filter(&mut self, fresh: &[u8], out: &mut BytesMut) {
+        if self.held.is_empty() {
+            let taken = self.pass_frames(fresh, out);
+            self.held = fresh[taken..].to_vec();
+            return;
+        }
+
+        let mut held = std::mem::take(&mut self.held);
+        held.extend_from_slice(fresh);
+        let taken = self.pass_frames(&held, out);
+        self.held = if taken == 0 { held } else { held[taken..].to_vec() };
+    }
+
+    /// Returns the number of bytes that it has taken.
+    fn pass_frames(&mut self, bytes: &[u8], out: &mut BytesMut) -> usize {
+        let (mut copied, mut at) = (0, 0);
         loop {
-            let passed = self.to_pass.min(bytes.len() - ready);
-            ready += passed;
+            let passed = self.to_pass.min(bytes.len() - at);
+            at += passed;
             self.to_pass -= passed;
-            let Some(&[a, b, c, kind, flags, ..]) =
-                bytes[ready..].first_chunk::<FRAME_HEAD_BYTES>()
-            else {
-                return ready;
-            };
-            let len = u32::from_be_bytes([0, a, b, c]) as usize;
-            if kind == HEADERS && flags & PADDED_OR_PRIORITY == 0 && len <= MAX_FRAME_BYTES {
-                let Some(block) = bytes[ready + FRAME_HEAD_BYTES..].get_mut(..len) else {
-                    return ready;
-                };
-                if let Some(at) = fourth_header(block).filter(|at| block[*at] == AUTHORITY) {
-                    block[at] = USER_AGENT;
+
+            let Some(head) = FrameHead::parse(&bytes[at..]) else { break };
+            match header_block(head, &bytes[at..]) {
+                Err(NoBlock::Incomplete) => break,
+                Err(NoBlock::Other) => self.to_pass = HEAD_BYTES + head.body_bytes,
+                Ok((block, frame_bytes)) => {
+                    if let Some(repaired) = self.blocks.repair(&block) {
+                        out.extend_from_slice(&bytes[copied..at]);
+                        write_block(head, &repaired, out);
+                        copied = at + frame_bytes;
+                    }
+                    at += frame_bytes;
                 }
             }
-            self.to_pass = FRAME_HEAD_BYTES + len;
         }
+        out.extend_from_slice(&bytes[copied..at]);
+        at
     }
 }
 
-/// Where the fourth header of an HPACK block begins (RFC 7541, section 6).
-fn fourth_header(block: &[u8]) -> Option<usize> {
+/// The header block with which `bytes` begin, and the length of its frames.
+fn header_block(first: FrameHead, bytes: &[u8]) -> Result<(Cow<'_, [u8]>, usize), NoBlock> {
+    let mut parts: [&[u8]; MAX_BLOCK_FRAMES] = Default::default();
     let mut at = 0;
-    let mut headers = 0;
-    loop {
-        let (index_bits, is_literal) = match *block.get(at)? {
-            0x20..0x40 => {
-                // The size of the dynamic table changes.
-                integer(block, &mut at, 5)?;
-                continue;
-            }
-            _ if headers == 3 => return Some(at),
-            0x80.. => (7, false),
-            0x40.. => (6, true),
-            _ => (4, true),
-        };
-        let has_own_name = integer(block, &mut at, index_bits)? == 0;
-        for _ in 0..usize::from(is_literal) * (1 + usize::from(has_own_name)) {
-            let len = integer(block, &mut at, 7)?;
-            at += len;
+    for n in 0..MAX_BLOCK_FRAMES {
+        let head = FrameHead::parse(&bytes[at..]).ok_or(NoBlock::Incomplete)?;
+        let kind = if n == 0 { HEADERS } else { CONTINUATION };
+        if head.kind != kind || head.stream != first.stream || head.body_bytes > MAX_BODY_BYTES {
+            break;
         }
-        headers += 1;
+        parts[n] = bytes[at + HEAD_BYTES..].get(..head.body_bytes).ok_or(NoBlock::Incomplete)?;
+        at += HEAD_BYTES + head.body_bytes;
+
+        if head.flags & END_HEADERS != 0 {
+            parts[0] = fragment(first.flags, parts[0]).ok_or(NoBlock::Other)?;
+            return Ok((if n == 0 { parts[0].into() } else { parts.concat().into() }, at));
+        }
     }
+    Err(NoBlock::Other)
 }
 
-/// Reads an integer that begins in the lowest `bits` of a byte.
-fn integer(block: &[u8], at: &mut usize, bits: u32) -> Option<usize> {
-    let mut next = || {
-        *at += 1;
-        block.get(*at - 1).map(|byte| usize::from(*byte))
-    };
-    let most = (1 << bits) - 1;
-    let mut value = next()? & most;
-    if value < most {
-        return Some(value);
+/// The body of a HEADERS frame without its padding and priority, which `h2` ignores.
+fn fragment(flags: u8, mut body: &[u8]) -> Option<&[u8]> {
+    if flags & PADDED != 0 {
+        let padding = usize::from(*body.split_off_first()?);
+        body = &body[..body.len().checked_sub(padding)?];
     }
-    for shift in [0, 7, 14] {
-        let byte = next()?;
-        value += (byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Some(value);
+    if flags & PRIORITY != 0 { body.get(PRIORITY_BYTES..) } else { Some(body) }
+}
+
+fn write_block(first: FrameHead, block: &[u8], out: &mut BytesMut) {
+    let mut head = FrameHead { flags: first.flags & END_STREAM, ..first };
+    let mut parts = block.chunks(MAX_BODY_BYTES).peekable();
+    while let Some(part) = parts.next() {
+        if parts.peek().is_none() {
+            head.flags |= END_HEADERS;
         }
+        out.extend_from_slice(&FrameHead { body_bytes: part.len(), ..head }.encode());
+        out.extend_from_slice(part);
+        head = FrameHead { kind: CONTINUATION, flags: 0, ..head };
     }
-    None
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::frames::frame;
     use super::*;
 
-    fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
-        [&[0, 0, body.len() as u8, kind, 4, 0, 0, 0, 1], body].concat()
+    #[test]
+    fn header_block_is_repaired_however_it_is_cut() {
+        let lookalike = frame(0, 0, &frame(HEADERS, END_HEADERS, b"\x41\x02#x"));
+        let valid = frame(HEADERS, END_HEADERS | PADDED, b"\x01\x41\x01x\0");
+        let around = |frames: Vec<u8>| {
+            [&[b'P'; PREFACE_BYTES][..], &lookalike, &frames, &valid, &frames].concat()
+        };
+        let invalid = [
+            frame(HEADERS, END_STREAM | PADDED | PRIORITY, b"\x02prior\x84\x41\x02#\0\0"),
+            frame(CONTINUATION, END_HEADERS, b"x\x83"),
+        ];
+        let repaired = frame(HEADERS, END_STREAM | END_HEADERS, b"\x84\x41\x01_\x83");
+
+        for step in 1..140 {
+            let (mut filter, mut out) = (AuthorityFilter::default(), BytesMut::new());
+            around(invalid.concat()).chunks(step).for_each(|piece| filter.filter(piece, &mut out));
+            assert_eq!(out, around(repaired.clone()), "{step}");
+        }
     }
 
     #[test]
-    fn only_the_authority_of_a_go_client_is_renamed() {
-        let stream = |name: u8| {
-            // A new table size, :method, :scheme, :path, and the authority.
-            let go = [b"\x3f\xe1\x1f\x83\x86\x45\x02/a", &[name][..], b"\x02#x"].concat();
-            let other_order = b"\x83\x86\x41\x01x\x45\x02/a";
-            let lookalike = frame(HEADERS, b"\x83\x86\x84\x41\x00");
-            [
-                vec![b'P'; PREFACE_BYTES],
-                frame(0, &lookalike),
-                frame(HEADERS, other_order),
-                frame(HEADERS, &go),
-            ]
-            .concat()
-        };
-        for step in 1..60 {
-            let mut filter = AuthorityFilter::default();
-            let mut bytes = Vec::new();
-            let mut ready = 0;
-            for piece in stream(AUTHORITY).chunks(step) {
-                bytes.extend_from_slice(piece);
-                ready += filter.filter(&mut bytes[ready..]);
-            }
-            assert_eq!(bytes[..ready], stream(USER_AGENT), "{step}");
-        }
+    fn endless_header_block_is_not_held() {
+        let (mut filter, mut out) = (AuthorityFilter::default(), BytesMut::new());
+        filter.filter(&[vec![b'P'; PREFACE_BYTES], frame(HEADERS, 0, b"")].concat(), &mut out);
+        filter.filter(&frame(CONTINUATION, 0, b"").repeat(MAX_BLOCK_FRAMES), &mut out);
+        assert_eq!(filter.held_bytes(), 0);
     }
 }

@@ -11,6 +11,7 @@
 //!   streams that it keeps.
 
 use super::authority::AuthorityFilter;
+use super::frames::ResetCounter;
 use super::response_memory::{Counted, SharedValues};
 use super::{Sink, Transport};
 use crate::clients::output::Output;
@@ -56,12 +57,14 @@ const MAX_ACCEPTED_BYTES: usize = 1 << 20;
 /// The bytes between `h2` and the socket.
 #[derive(Debug, Default)]
 struct Buffers {
+    /// The bytes that have passed `filter`.
     input: BytesMut,
-    /// The bytes of `input` that have passed `filter`.
-    readable: usize,
     /// The bytes that `h2` may still read in this step.
     ration: usize,
     filter: AuthorityFilter,
+    resets: ResetCounter,
+    /// The protocol errors that the server has not counted yet.
+    protocol_errors: u64,
     output: Output,
     /// `h2` has more to write than `output` takes.
     is_full: bool,
@@ -78,13 +81,12 @@ impl AsyncRead for Pipe {
         _: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Buffers { input, readable, ration, .. } = &mut *self.0.borrow_mut();
-        let len = into.remaining().min(*readable).min(*ration);
+        let Buffers { input, ration, .. } = &mut *self.0.borrow_mut();
+        let len = into.remaining().min(input.len()).min(*ration);
         if len == 0 {
             return Poll::Pending;
         }
         *ration -= len;
-        *readable -= len;
         into.put_slice(&input[..len]);
         input.advance(len);
         if input.is_empty() {
@@ -106,6 +108,7 @@ impl AsyncWrite for Pipe {
             buffers.is_full = true;
             return Poll::Pending;
         }
+        buffers.protocol_errors += buffers.resets.count(bytes);
         buffers.output.extend(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
@@ -229,10 +232,7 @@ impl Head for RequestHead<'_> {
     }
 
     fn header(&self, name: &str) -> Option<&str> {
-        // The first `user-agent` may be the authority, which `AuthorityFilter` has renamed.
-        let mut found = self.headers.iter().filter(|(key, _)| *key == name);
-        let found = if name == "user-agent" { found.next_back() } else { found.next() };
-        match found {
+        match self.headers.iter().find(|(key, _)| *key == name) {
             // A value that is not text must not look like a missing header.
             Some((_, value)) => Some(value.to_str().unwrap_or("?")),
             None if name == "host" => Some(self.parts.uri.authority()?.as_str()),
@@ -423,6 +423,7 @@ impl Http2 {
                         continue;
                     }
                     Poll::Ready(Some(Err(error))) => {
+                        self.buffers.borrow_mut().protocol_errors += u64::from(error.is_library());
                         log::debug!("clients: HTTP/2 failed error={:?}", error.to_string());
                         State::Closed
                     }
@@ -497,9 +498,8 @@ impl Http2 {
 impl Transport for Http2 {
     fn feed(&mut self, bytes: &[u8]) {
         self.has_fresh_input |= !bytes.is_empty();
-        let Buffers { input, readable, filter, .. } = &mut *self.buffers.borrow_mut();
-        input.extend_from_slice(bytes);
-        *readable += filter.filter(&mut input[*readable..]);
+        let Buffers { input, filter, .. } = &mut *self.buffers.borrow_mut();
+        filter.filter(bytes, input);
     }
 
     fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink) {
@@ -577,7 +577,7 @@ impl Transport for Http2 {
     }
 
     fn wants_bytes(&self) -> bool {
-        self.buffers.borrow().readable == 0 && self.accepted.is_empty() && !self.is_finished()
+        self.buffers.borrow().input.is_empty() && self.accepted.is_empty() && !self.is_finished()
     }
 
     fn is_finished(&self) -> bool {
@@ -585,7 +585,12 @@ impl Transport for Http2 {
     }
 
     fn input_bytes(&self) -> usize {
-        self.buffers.borrow().input.len() + self.accepted_bytes
+        let Buffers { input, filter, .. } = &*self.buffers.borrow();
+        input.len() + filter.held_bytes() + self.accepted_bytes
+    }
+
+    fn take_protocol_errors(&mut self) -> u64 {
+        std::mem::take(&mut self.buffers.borrow_mut().protocol_errors)
     }
 
     fn take_progress(&mut self) -> bool {

@@ -3,7 +3,8 @@
 use super::{BOUNDS, Durations, Info, Kind, Label, LabelValue, Sample, Scrape, TABLE, Value};
 use beachdb_base::NodeId;
 use beachdb_base::trace::Stage;
-use beachdb_etcd::{CallObserver, Code, ETCD_VERSION, GrpcMethod};
+use beachdb_etcd::internal::Version;
+use beachdb_etcd::{CallObserver, Code, GrpcMethod};
 use beachdb_node::Figures;
 use beachdb_raft::Role;
 use std::cell::{RefCell, RefMut};
@@ -86,7 +87,7 @@ const fn word(word: &'static str) -> LabelValue {
 }
 
 /// Adds the figures of the node. It refuses puts if less than `reserve_bytes` are free.
-pub fn add_node(out: &mut Scrape, figures: &Figures<'_>, reserve_bytes: u64) {
+pub fn add_node(out: &mut Scrape, figures: &Figures<'_>, reserve_bytes: u64, version: Version) {
     let mut set = |metric, value| add(out, metric, &[], Value::Whole(value));
     set(EtcdMetric::HasLeader, figures.raft.leader.is_some().into());
     set(EtcdMetric::IsLeader, (figures.raft.role == Role::Leader).into());
@@ -102,7 +103,7 @@ pub fn add_node(out: &mut Scrape, figures: &Figures<'_>, reserve_bytes: u64) {
             set(EtcdMetric::Quota, size + free.saturating_sub(reserve_bytes));
         }
     }
-    add(out, EtcdMetric::Version, &[word(ETCD_VERSION)], Value::Whole(1));
+    add(out, EtcdMetric::Version, &[LabelValue::Version(version)], Value::Whole(1));
     let counts = figures.stages.split(Stage::Sync, &BOUNDS);
     let sum_ns = figures.stages.sum_ns(Stage::Sync);
     add(out, EtcdMetric::LogSyncTime, &[], Value::Buckets { counts, sum_ns });

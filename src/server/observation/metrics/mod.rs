@@ -116,6 +116,7 @@ enum LabelValue {
     Plain(Label),
     /// A member's id, as etcd shows it.
     Hex(u64),
+    Version(beachdb_etcd::internal::Version),
 }
 
 impl EncodeLabelValue for LabelValue {
@@ -123,6 +124,7 @@ impl EncodeLabelValue for LabelValue {
         match self {
             Self::Plain(label) => label.encode(encoder),
             Self::Hex(number) => write!(encoder, "{number:x}"),
+            Self::Version(version) => write!(encoder, "{version}"),
         }
     }
 }
