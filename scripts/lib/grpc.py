@@ -1,7 +1,10 @@
 """A minimal gRPC client that sends a burst of unary calls in one write, so that the server's work does not depend on timing."""
 
+import io
 import socket
 import struct
+from collections import defaultdict
+from typing import Any
 
 DATA, HEADERS, SETTINGS, WINDOW_UPDATE = 0, 1, 4, 8
 END_STREAM, ACK, END_HEADERS = 1, 1, 4
@@ -17,6 +20,23 @@ def field(number: int, value: bytes | int) -> bytes:
     if isinstance(value, int):
         return varint(number << 3) + varint(value)
     return varint(number << 3 | 2) + varint(len(value)) + value
+
+
+def read_varint(reader: io.BytesIO) -> int:
+    byte = reader.read(1)[0]
+    return byte if byte < 128 else byte & 127 | read_varint(reader) << 7
+
+
+def fields(message: bytes) -> defaultdict[int, list[Any]]:
+    """The values of a protobuf message by field number. They are bytes or numbers."""
+    values: defaultdict[int, list[Any]] = defaultdict(list)
+    reader = io.BytesIO(message)
+    while reader.tell() < len(message):
+        number, wire_type = divmod(read_varint(reader), 8)
+        assert wire_type in (0, 2), f"field {number} has the wire type {wire_type}"
+        value = read_varint(reader)
+        values[number].append(value if wire_type == 0 else reader.read(value))
+    return values
 
 
 def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:

@@ -1,0 +1,1 @@
+"""The parts of client-matrix.sh. Begin with run.py."""
