@@ -26,6 +26,7 @@
 # kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back
 # kubeadm   kubeadm and real kubelets use the image that dist has built (as root)
 # storage   the storage tests of Kubernetes
+# clients   real gRPC libraries and applications, through restarts, with etcd as the control
 # coverage  the tests must cover 90 % of all lines
 # browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
 #
@@ -39,7 +40,7 @@ export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets
 . "$(dirname "$0")/lib/script.sh"
 cd "$ROOT" || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras dist kube kubeadm storage coverage browser)
+ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri extras dist kube kubeadm storage clients coverage browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
 HOURS=1 SEED=$((RANDOM + 1)) DRY=no PARTS=()
@@ -145,6 +146,7 @@ part_kube() { # .ci/run reports a skip only in its summary
 }
 part_kubeadm() { execute bash scripts/compat/kubeadm.sh; }
 part_storage() { execute bash scripts/compat/kube-storage.sh; }
+part_clients() { execute env OUT=target/client-matrix bash scripts/compat/client-matrix.sh; }
 part_coverage() {
   if [ $DRY = no ]; then rustup component add llvm-tools || { echo "this part needs rustup, to install llvm-tools"; return 3; }; fi
   execute bash scripts/coverage.sh
@@ -195,7 +197,7 @@ count() { # PART LOG…
     socket) awk '/[0-9]+ rounds of random bytes$/ { n += $(NF - 4) } END { if (n) printf "%d connections", n }' "$@" ;;
     mutants) awk '/^[0-9]+ caught, [0-9]+ missed of [0-9]+ mutants$/ { c += $1; m += $3 } END { if (c + m) printf "%d of %d mutants caught, %.1f %%", c, c + m, 100 * c / (c + m) }' "$@" ;;
     faults) awk '/^test result: / { p += $4; f += $6 } /SKIPPED / { s++ } END { if (p + f) printf "%d tests passed, %d failed, %d skipped", p - s, f, s }' "$@" ;;
-    miri) awk '/^[0-9]+ passed, [0-9]+ failed$/ { p += $1; f += $3 } END { if (p + f) printf "%d passed, %d failed", p, f }' "$@" ;;
+    miri | clients) awk '/^[0-9]+ passed, [0-9]+ failed$/ { p += $1; f += $3 } END { if (p + f) printf "%d passed, %d failed", p, f }' "$@" ;;
     coverage) awk '/^\| [a-z].* % \|$/ { each = each ", " $2 " " $6 } /^\| \*\*all\*\* / { gsub(/[*|]/, ""); printf "%s %% of %s lines%s", $3, $2, each }' "$@" ;;
     planted | wire) awk '/^[0-9]+ found, [0-9]+ not found(,|$)/ { some += $1; none += $3 } END { if (some + none) printf "%d found, %d not found", some, none }' "$@" ;;
   esac

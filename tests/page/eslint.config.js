@@ -8,4 +8,5 @@ export default [
   js.configs.recommended,
   { files: ["src/page/web/*.js"], languageOptions: { globals: globals.browser }, rules: { "no-restricted-properties": ["error", ...markup] } },
   { files: ["tests/page/*.js"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
+  { files: ["scripts/compat/matrix/grpc-js/*.js"], languageOptions: { globals: globals.node } },
 ];
