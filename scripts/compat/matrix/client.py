@@ -51,8 +51,10 @@ class Client(ABC):
                 self.note_error(f"write {self.attempts}: {error}")
                 continue
 
+            # The first write also waits for the program to start, which is not a pause.
+            if self.acknowledged:
+                self.longest_pause_s = max(self.longest_pause_s, time.monotonic() - last_success)
             self.acknowledged.append(self.attempts)
-            self.longest_pause_s = max(self.longest_pause_s, time.monotonic() - last_success)
             last_success = time.monotonic()
 
     def finish(self) -> None:
