@@ -30,6 +30,11 @@ fn failed(error: rcgen::Error) -> String {
     format!("cannot create a certificate: {error}")
 }
 
+/// rcgen's default is P-384, with which a handshake costs several times as much.
+fn new_key() -> Result<KeyPair, String> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(failed)
+}
+
 fn params(
     common_name: &str,
     names: &[&str],
@@ -58,7 +63,7 @@ fn authority_params(now: Duration) -> Result<CertificateParams, String> {
 }
 
 fn sign_with_own_key(params: &CertificateParams) -> Result<Issued, String> {
-    let key = KeyPair::generate().map_err(failed)?;
+    let key = new_key()?;
     Ok(Issued { cert: params.self_signed(&key).map_err(failed)?.pem(), key: key.serialize_pem() })
 }
 
@@ -114,8 +119,30 @@ impl Authority {
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
 
-        let key = KeyPair::generate().map_err(failed)?;
+        let key = new_key()?;
         let cert = params.signed_by(&key, &self.0).map_err(failed)?;
         Ok(Issued { cert: cert.pem(), key: key.serialize_pem() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_keys_are_p256_even_under_a_p384_ca() {
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+        let cert = authority_params(DAY).unwrap().self_signed(&key).unwrap().pem();
+        let ca = Authority::open(&Issued { cert, key: key.serialize_pem() }).unwrap();
+
+        for issued in [
+            Authority::create(DAY),
+            self_signed(&["a"], DAY),
+            ca.issue_node(&["a"], DAY, 1),
+            ca.issue_client("a", DAY, 1),
+        ] {
+            let key = KeyPair::from_pem(&issued.unwrap().key).unwrap();
+            assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+        }
     }
 }
