@@ -1,6 +1,7 @@
 //! [`Summary`]: the totals and the largest parts of a stream of sorted keys, in bounded memory.
 
 use beachdb_base::usage::{KeyUsage, Usage};
+use std::cmp::Reverse;
 
 /// A prefix ends with one of these bytes.
 const DELIMITERS: &[u8] = b"/:";
@@ -35,13 +36,25 @@ pub(super) struct Summary {
     open: Vec<Row>,
 }
 
-/// Keeps the `limit` rows with the highest ranks, in descending order. Rank 0 is never listed.
+/// Adds a candidate for the `limit` highest ranks. Rank 0 is never listed.
 fn offer(top: &mut Vec<Row>, limit: usize, row: &Row, rank: fn(Usage) -> u64) {
-    let at = top.partition_point(|other| rank(other.usage) >= rank(row.usage));
-    if at < limit && rank(row.usage) > 0 {
-        top.insert(at, row.clone());
-        top.truncate(limit);
+    if rank(row.usage) > 0 {
+        top.push(row.clone());
     }
+    // Many rows share one sort. An insertion in order would move up to `limit` rows each time.
+    if top.len() > 2 * limit {
+        keep_highest(top, limit, rank);
+    }
+}
+
+/// Keeps the `limit` rows with the highest ranks, in descending order. The earlier row wins a tie.
+fn keep_highest(top: &mut Vec<Row>, limit: usize, rank: fn(Usage) -> u64) {
+    top.sort_by_key(|row| Reverse(rank(row.usage)));
+    top.truncate(limit);
+}
+
+const fn rewrites(usage: Usage) -> u64 {
+    usage.versions.saturating_sub(1)
 }
 
 impl Summary {
@@ -57,10 +70,14 @@ impl Summary {
         self.key.usage += usage;
     }
 
-    /// Call it after the last key.
+    /// Completes and sorts the lists. Call it after the last key.
     pub fn finish(&mut self) {
         self.end_key();
         self.close_prefixes(&[]);
+
+        keep_highest(&mut self.prefixes, self.limit, Usage::bytes);
+        keep_highest(&mut self.largest, self.limit, Usage::bytes);
+        keep_highest(&mut self.rewritten, self.limit, rewrites);
     }
 
     fn end_key(&mut self) {
@@ -68,7 +85,7 @@ impl Summary {
         key.live_keys = u64::from(key.usage.live_bytes > 0);
         self.total.add(&key);
         offer(&mut self.largest, self.limit, &key, Usage::bytes);
-        offer(&mut self.rewritten, self.limit, &key, |usage| usage.versions.saturating_sub(1));
+        offer(&mut self.rewritten, self.limit, &key, rewrites);
 
         // A delimiter at the start of a level, as in `/registry/`, does not end it.
         self.close_prefixes(&key.name);
@@ -95,6 +112,18 @@ impl Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lists_stay_bounded_and_ties_keep_the_key_order() {
+        let mut summary = Summary::new(b"", 3);
+        for key in 0..=255 {
+            let usage = Usage { live_bytes: u64::from(key % 100), ..Usage::default() };
+            summary.add(KeyUsage { key: vec![key], usage });
+            assert!(summary.largest.len() <= 6);
+        }
+        summary.finish();
+        assert_eq!(Vec::from_iter(summary.largest.iter().map(|row| row.name[0])), [99, 199, 98]);
+    }
 
     #[test]
     fn pages_join_and_prefixes_nest() {
