@@ -2,8 +2,9 @@
 
 use crate::SequenceNumber;
 use crate::units::parse_duration;
-use jiff::Timestamp;
+use jiff::{Span, SpanRelativeTo, Timestamp};
 use serde::{Deserialize, Serialize};
+use std::time::Duration;
 
 /// A typed time may be this far ahead, because the clocks of two machines differ.
 const FUTURE_MS: u64 = 60_000;
@@ -11,6 +12,8 @@ const FUTURE_MS: u64 = 60_000;
 const SKEW_MS: u64 = 2_000;
 const NOTATION: &str = "expected a sequence number, a time with its zone such as \
                         2026-03-01T02:00Z or 2026-03-01T03:00+01:00, or an age such as '10m ago'";
+const AGE_NOTATION: &str =
+    "expected an age such as '10 minutes ago' or '1h30m ago', in units up to weeks";
 
 /// The leader had applied `seq` at this time, in milliseconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize, Serialize)]
@@ -41,17 +44,17 @@ pub enum Moment {
 }
 
 impl Moment {
-    /// Reads `4711`, `2026-03-01T02:00Z`, or `10m ago`.
+    /// Reads `4711`, `2026-03-01T02:00Z`, `2026-03-01 02:00 UTC`, `1h30m ago`, or `2 hours ago`.
     pub fn parse(text: &str, now_ms: u64) -> Result<Self, String> {
         if let Ok(seq) = text.parse() {
             return Ok(Self::Revision(SequenceNumber(seq)));
         }
         if let Some(age) = text.strip_suffix("ago") {
-            let age = parse_duration(age.trim()).map_err(|error| error.to_string())?;
+            let age = parse_age(age.trim()).ok_or(AGE_NOTATION)?;
             return Ok(Self::Time(now_ms.saturating_sub(age.as_millis() as u64)));
         }
 
-        let time: Timestamp = text.parse().map_err(|_| NOTATION)?;
+        let time = parse_time(text).ok_or(NOTATION)?;
         let unix_ms = u64::try_from(time.as_millisecond()).unwrap_or(0);
         if unix_ms > now_ms + FUTURE_MS {
             return Err(format!("this time is in the future; it is now {}", show_time(now_ms)));
@@ -67,6 +70,30 @@ impl Moment {
             Self::Time(_) => SequenceNumber::ZERO,
         }
     }
+}
+
+/// Months and years are refused, because their length varies.
+fn parse_age(text: &str) -> Option<Duration> {
+    // Only the notation of settings has fractions of days.
+    if let Ok(age) = parse_duration(text) {
+        return Some(age);
+    }
+    let span: Span = text.parse().ok()?;
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
+}
+
+/// Also reads the forms of git and Go, which end with `+0100` and `+0100 CET`.
+fn parse_time(text: &str) -> Option<Timestamp> {
+    let is_offset = |word: &str| word.starts_with(['+', '-']);
+    let words: Vec<&str> = text.split_whitespace().collect();
+    let (time, offset) = match &words[..] {
+        [time @ .., offset] if is_offset(offset) => (time, *offset),
+        [time @ .., offset, _zone] if is_offset(offset) => (time, *offset),
+        // The names of other zones are ambiguous.
+        [time @ .., "UTC" | "utc" | "GMT"] => (time, "Z"),
+        time => (time, ""),
+    };
+    (time.join(" ") + offset).parse().ok()
 }
 
 /// A time in UTC, as [`Moment::parse`] reads it.
@@ -177,11 +204,35 @@ mod tests {
     fn notations_name_the_same_time() {
         let parse = |text| Moment::parse(text, TWO_AM + 600_000);
         let shown = show_time(TWO_AM);
-        for text in ["2026-03-01T02:00Z", "2026-03-01 03:00:00+01:00", "10m ago", &shown] {
+        for text in [
+            "2026-03-01T02:00Z",
+            "2026-03-01 03:00:00+01:00",
+            "2026-03-01 02:00:00 UTC",
+            "2026-03-01T02:00 UTC",
+            "2026-03-01 01:00:00 -0100",
+            "2026-03-01 02:00:00.000 +0000 UTC",
+            "2026-03-01 03:00:00 +0100 CET",
+            "10m ago",
+            "10 minutes ago",
+            "9m60s ago",
+            "0 weeks 0 days 10 mins ago",
+            &shown,
+        ] {
             assert_eq!(parse(text), Ok(Moment::Time(TWO_AM)), "{text}");
         }
         assert_eq!(parse("7"), Ok(Moment::Revision(SequenceNumber(7))));
-        for text in ["2026-03-01T02:00", "2026-03-01T03:00Z", "10 ago", "10m", "-1", ""] {
+        for text in [
+            "2026-03-01T02:00",
+            "2026-03-01T03:00Z",
+            "2026-03-01 02:00 CET",
+            "1 month ago",
+            "1M ago",
+            "-10m ago",
+            "10 ago",
+            "10m",
+            "-1",
+            "",
+        ] {
             assert!(parse(text).is_err(), "{text}");
         }
     }
