@@ -242,14 +242,21 @@ pub fn from_hex(text: &str) -> Option<Vec<u8>> {
     let pairs = digits.chunks_exact(2);
     pairs.remainder().is_empty().then(|| digits.chunks_exact(2).map(|p| p[0] * 16 + p[1]).collect())
 }
+
 /// A message in which control characters are escaped, so that it cannot change the screen of a
-/// terminal.
+/// terminal. That includes the characters that control the direction of text.
 #[must_use]
 pub fn without_controls(message: &str) -> Cow<'_, str> {
-    if !message.contains(char::is_control) {
+    // These have the Bidi_Control property of Unicode.
+    let sets_direction = |c: char| matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    if !message.contains(|c: char| c.is_control() || sets_direction(c)) {
         return message.into();
     }
-    let shown =
-        |c: char| if c.is_control() { format!("\\x{:02x}", u32::from(c)) } else { c.into() };
+
+    let shown = |c: char| match c {
+        _ if c.is_control() => format!("\\x{:02x}", u32::from(c)),
+        _ if sets_direction(c) => c.escape_unicode().to_string(),
+        _ => c.into(),
+    };
     message.chars().map(shown).collect()
 }

@@ -17,6 +17,7 @@ use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
 use beachdb_proto::documents::{self, Document, Role, Users};
 use beachdb_proto::text;
+use beachdb_proto::text::without_controls;
 use beachdb_terminal::text::or_dash;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -150,7 +151,7 @@ fn give(session: &mut Session, change: &AccessChange, token: &Token) -> Result<(
         Err(_) => return outcome.map(drop),
     };
     if !session.out.json {
-        eprintln!("beachctl: the token of {name}, {what}:");
+        eprintln!("beachctl: the token of {}, {what}:", without_controls(name));
     }
     let document = json!({"user": name, "index": index, "token": token.reveal()});
     if let Err(e) = session.out.line(token.reveal(), &document) {
@@ -176,6 +177,7 @@ fn grant(
 /// mistyped, and another one may cover it.
 fn left(session: &mut Session, name: &str) -> String {
     let Ok(document) = document(session) else { return String::new() };
+    let name = printable::escaped_text(name.into());
     let user = document.users.iter().find(|user| user.name == name);
     user.map_or_else(String::new, |user| match may(user) {
         may if may.is_empty() => ", and has no other grants".to_owned(),
@@ -189,7 +191,7 @@ fn done(
     LogIndex(index): LogIndex,
     what: &str,
 ) -> Result<(), Failure> {
-    let text = format!("OK {name} {what} (log index {index})");
+    let text = printable::escaped_text(format!("OK {name} {what} (log index {index})"));
     Ok(session.out.line(&text, &json!({"user": name, "index": index}))?)
 }
 

@@ -18,6 +18,7 @@ use crate::cluster::look::Look;
 use crate::cluster::session::Session;
 use crate::cluster::survey::{self, Survey};
 use crate::text::output::Failure;
+use crate::text::printable;
 use beachdb_base::region::RegionMap;
 use beachdb_terminal::text::folded;
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ pub fn run(session: &mut Session, args: &Doctor) -> Result<(), Failure> {
     let survey = match &args.from {
         Some(file) => {
             let text = std::fs::read(file).map_err(|e| Failure::cannot("read", file, e))?;
-            let document = serde_json::from_slice::<Value>(&text).ok();
+            let document = serde_json::from_slice::<Value>(&text).ok().map(printable::escaped);
             document.as_ref().and_then(Survey::from_json).ok_or_else(|| {
                 Failure::Failed(format!("{} was not written by doctor --save", file.display()))
             })?

@@ -4,6 +4,7 @@
 use crate::cli::args::{Frame, FrameEncode, FrameExplain, FrameInput};
 use crate::cluster::session::Session;
 use crate::text::bytes::read_all;
+use crate::text::document::Line;
 use crate::text::output::Failure;
 use beachdb_base::batch::BatchRef;
 use beachdb_base::text_reader::TextReader;
@@ -130,7 +131,7 @@ fn decode_frames(input: &FrameInput) -> Result<(), Failure> {
     }
     for frame in pieces(&bytes) {
         match frame_json(frame, CrcPolicy::OptionalOnLoopback) {
-            Ok(document) => writeln!(stdout, "{document}")?,
+            Ok(document) => writeln!(stdout, "{}", Line(&document))?,
             Err((code, message)) => {
                 stdout.flush()?;
                 return Err(Failure::Failed(format!("{code}: {message}")));

@@ -1,5 +1,6 @@
 //! Text and JSON on stdout, errors on stderr, and exit codes.
 
+use super::document::Line;
 use super::exit::Exit;
 use super::readable;
 use crate::compat::messages;
@@ -21,7 +22,7 @@ impl Output {
     /// Prints a line: `document` with `--json`, else `text`.
     pub fn line(self, text: &str, document: &Value) -> io::Result<()> {
         let mut out = io::stdout().lock();
-        if self.json { writeln!(out, "{document}") } else { writeln!(out, "{text}") }
+        if self.json { writeln!(out, "{}", Line(document)) } else { writeln!(out, "{text}") }
     }
 }
 
@@ -96,7 +97,7 @@ impl Failure {
         if out.json {
             let document = json!({"error": self.document()});
             // If stdout is closed, there is no other place for the document.
-            drop(writeln!(io::stdout(), "{document}"));
+            drop(writeln!(io::stdout(), "{}", Line(&document)));
         }
         exit.into()
     }

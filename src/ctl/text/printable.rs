@@ -3,6 +3,7 @@
 //! A document contains text that clients have chosen, such as their names. A control character in
 //! it could change the user's screen.
 
+use super::readable::is_terminal;
 use beachdb_client::{Client, ClientError, Effect};
 use beachdb_proto::documents::Document;
 use beachdb_proto::text::without_controls;
@@ -28,18 +29,25 @@ pub fn fetch<T: DeserializeOwned>(
     })
 }
 
-fn escaped(value: Value) -> Value {
+/// Escapes the names and strings of a document.
+pub(crate) fn escaped(value: Value) -> Value {
     match value {
-        Value::String(text) => without_controls(&text).into(),
+        Value::String(text) => escaped_text(text).into(),
         Value::Array(values) => values.into_iter().map(escaped).collect(),
         Value::Object(fields) => {
-            let field = |(name, value): (String, Value)| {
-                (without_controls(&name).into_owned(), escaped(value))
-            };
+            let field = |(name, value): (String, Value)| (escaped_text(name), escaped(value));
             Value::Object(fields.into_iter().map(field).collect())
         }
         other => other,
     }
+}
+
+/// A valid name may contain direction marks, and a script must get it unchanged.
+pub(crate) fn escaped_text(text: String) -> String {
+    if is_terminal() || text.contains(char::is_control) {
+        return without_controls(&text).into_owned();
+    }
+    text
 }
 
 #[cfg(test)]
@@ -51,7 +59,7 @@ mod tests {
     fn control_characters_become_escapes() {
         let parsed = parse::<Value>(r#"{"a\u0007": [1, "é\u001b[2J\u009b"]}"#).unwrap();
         assert_eq!(*parsed, serde_json::json!({"a\\x07": [1, "é\\x1b[2J\\x9b"]}));
-        let refusal = ErrorReply::new(ErrorCode::Busy, Effect::None, "\x1b[2J");
-        assert_eq!(refusal.to_string(), "BUSY: \\x1b[2J");
+        let refusal = ErrorReply::new(ErrorCode::Busy, Effect::None, "\x1b[2J\u{202e}");
+        assert_eq!(refusal.to_string(), "BUSY: \\x1b[2J\\u{202e}");
     }
 }

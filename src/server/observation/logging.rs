@@ -19,6 +19,7 @@ use beachdb_base::Nanos;
 use beachdb_base::RegionId;
 use beachdb_env::os::{self, OsJobs};
 use beachdb_env::{Clock, JobOutput, Jobs, Lane};
+use beachdb_proto::text::without_controls;
 use env_logger::{Target, WriteStyle};
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use std::borrow::Cow;
@@ -186,11 +187,17 @@ impl Log for Logging {
             write(Level::Warn, &public_module(module_path!()), line);
         }
 
+        if !is_written {
+            return;
+        }
+
+        // Clients choose names, which must not change the terminal that shows the log.
+        let text = record.args().to_string();
+        let text = without_controls(&text);
         match REGION.get() {
-            _ if !is_written => {}
-            None => logger.log(record),
+            None => write(record.level(), record.target(), format_args!("{text}")),
             Some(region) => {
-                let line = format_args!("{} in_region={region}", record.args());
+                let line = format_args!("{text} in_region={region}");
                 write(record.level(), record.target(), line);
             }
         }

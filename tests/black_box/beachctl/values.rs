@@ -1,6 +1,8 @@
 //! Values as `beachctl` shows and takes them: JSON, raw text, binary on a terminal.
 
 use super::{Beachd, Ran, json_lines, on_terminal};
+use beachdb::base::access::AccessChange;
+use beachdb::client::{Client, ClientOptions};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 
@@ -131,6 +133,16 @@ fn terminal_shows_letters_as_text() {
     let leases = json_lines(daemon.ctl(&["--json", "lease", "list"]));
     let lease = format!("lease show {}", leases[0]["lease"]);
     daemon.ctl(&["user", "add", "ada", "--read", "Zürich"]).ok();
+
+    // beachctl refuses to create such a name, but other clients can.
+    let mut eve = crate::users::user("eve", false, Default::default());
+    if let AccessChange::Add(user) = &mut eve {
+        user.name.push('\u{202e}');
+    }
+    let options = ClientOptions::new([daemon.listen.clone()]);
+    Client::with_options(options).unwrap().change_users(&eve).unwrap();
+    daemon.ctl(&["put", "a\u{202e}", "1"]).ok();
+    assert!(daemon.ctl(&["--json", "user", "list"]).ok().contains("eve\u{202e}"));
     let entry = format!("Zürich\t{value}");
     for (command, expected) in [
         ("scan", &*entry),
@@ -142,6 +154,8 @@ fn terminal_shows_letters_as_text() {
         ("keys", "Zürich\n"),
         (&lease, "Zürich\n"),
         ("user list", "read \"Zürich\""),
+        ("user list", r"eve\u{202e}"),
+        ("--json usage", r"a\u202e"),
         ("--json scan", r"東京\u202e\u001b"),
         ("keys Köln*", "no key begins with \"Köln*\""),
     ] {
@@ -149,6 +163,7 @@ fn terminal_shows_letters_as_text() {
         assert!(shown.contains(expected), "{command}: {shown:?}");
         assert!(!shown.contains(['\u{202e}', '\u{1b}']), "{command}: {shown:?}");
     }
+    daemon.ctl(&["del", "a\u{202e}"]).ok();
     let piped = "Z\\xc3\\xbcrich\t\\xe6\\x9d\\xb1\\xe4\\xba\\xac\\xe2\\x80\\xae\\x1b\n";
     assert_eq!(daemon.ctl(&["scan"]).ok(), piped);
 }
