@@ -2,7 +2,7 @@
 
 pub use crate::deflection::{Availability, DEFLECTED};
 pub use crate::memory::NodeMemory;
-pub use crate::snapshot::restored_wal::{RestoredMembers, is_empty_wal};
+pub use crate::snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
 pub use crate::version::Version;
 
 use crate::{CallObserver, Condition, LoginInputs, NodeView};

@@ -4,11 +4,13 @@
 //! them. etcd appends to it before it changes any key. So a log with exactly these records proves
 //! that the database beside it is complete.
 
+use beachdb_base::checksum;
 use prost::Message;
 
 // The types of records.
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
+const STATE: i64 = 3;
 const CHECKSUM: i64 = 4;
 const SNAPSHOT: i64 = 5;
 /// The type of an entry that changes the members.
@@ -18,6 +20,9 @@ const CONF_CHANGE: i32 = 1;
 struct Record {
     #[prost(int64, tag = "1")]
     kind: i64,
+    /// The CRC-32C of the data of all records up to this one.
+    #[prost(uint32, tag = "2")]
+    crc: u32,
     #[prost(bytes = "vec", tag = "3")]
     data: Vec<u8>,
 }
@@ -60,55 +65,90 @@ pub struct RestoredMembers {
     pub list: Vec<String>,
 }
 
+/// A record of the log is incomplete or invalid.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DamagedWal;
+
 impl RestoredMembers {
     /// Takes the beginning of the only file of a log. Returns `None` if etcd has written to it.
-    #[must_use]
-    pub fn of_wal(mut wal: &[u8]) -> Option<Self> {
+    pub fn of_wal(wal: &[u8]) -> Result<Option<Self>, DamagedWal> {
+        let mut records = Records { rest: wal, crc: 0 };
         let mut own_id = None;
-        let mut members: Vec<Member> = Vec::new();
+        let mut members = Vec::new();
         loop {
-            let Record { kind, data } = take_record(&mut wal)?;
+            let Some(Record { kind, data, .. }) = records.take()? else { return Ok(None) };
             let number = || FirstField::decode(&data[..]).ok().map(|field| field.number);
             match kind {
                 METADATA => own_id = number(),
-                ENTRY => {
-                    let entry =
-                        Entry::decode(&data[..]).ok().filter(|it| it.kind == CONF_CHANGE)?;
-                    members.push(serde_json::from_slice(&entry.change?.member).ok()?);
-                }
-                SNAPSHOT if !members.is_empty() && number()? == members.len() as u64 => break,
-                _ => {}
+                ENTRY => match added_member(&data) {
+                    Some(member) => members.push(member),
+                    None => return Ok(None),
+                },
+                SNAPSHOT if !members.is_empty() && number() == Some(members.len() as u64) => break,
+                STATE | CHECKSUM | SNAPSHOT => {}
+                // The checksum does not cover the type.
+                _ => return Err(DamagedWal),
             }
         }
-        if wal.iter().any(|byte| *byte != 0) {
-            return None;
+        // Even an incomplete record here shows that etcd has run.
+        if !records.is_rest_blank() {
+            return Ok(None);
         }
 
-        let name = members.iter().find(|member| Some(member.id) == own_id)?.name.clone();
+        let own = members.iter().find(|member| Some(member.id) == own_id).ok_or(DamagedWal)?;
         let item = |member: &Member| Some(format!("{}={}", member.name, member.peer_urls.first()?));
-        Some(Self { name, list: members.iter().map(item).collect::<Option<_>>()? })
+        let list = members.iter().map(item).collect::<Option<_>>().ok_or(DamagedWal)?;
+        Ok(Some(Self { name: own.name.clone(), list }))
     }
+}
+
+fn added_member(entry: &[u8]) -> Option<Member> {
+    let entry = Entry::decode(entry).ok().filter(|it| it.kind == CONF_CHANGE)?;
+    serde_json::from_slice(&entry.change?.member).ok()
 }
 
 /// Whether etcd has only created this log, and has stored no entry and no vote in it.
 #[must_use]
-pub fn is_empty_wal(mut wal: &[u8]) -> bool {
+pub fn is_empty_wal(wal: &[u8]) -> bool {
+    let mut records = Records { rest: wal, crc: 0 };
     let mut has_metadata = false;
-    while let Some(Record { kind, .. }) = take_record(&mut wal) {
+    while let Ok(Some(Record { kind, .. })) = records.take() {
         match kind {
             METADATA => has_metadata = true,
             CHECKSUM | SNAPSHOT => {}
             _ => return false,
         }
     }
-    has_metadata && wal.iter().all(|byte| *byte == 0)
+    has_metadata && records.is_rest_blank()
 }
 
-/// A record follows a word with its length in seven bytes, and is padded to whole words.
-fn take_record(wal: &mut &[u8]) -> Option<Record> {
-    let (word, rest) = wal.split_first_chunk()?;
-    let len = usize::try_from(u64::from_le_bytes(*word) << 8 >> 8).ok().filter(|len| *len > 0)?;
-    let (padded, rest) = rest.split_at_checked(len.checked_next_multiple_of(8)?)?;
-    *wal = rest;
-    Record::decode(&padded[..len]).ok()
+/// The unread records of a log's first file.
+struct Records<'a> {
+    rest: &'a [u8],
+    crc: u32,
+}
+
+impl Records<'_> {
+    fn is_rest_blank(&self) -> bool {
+        self.rest.iter().all(|byte| *byte == 0)
+    }
+
+    /// Returns `None` at the zeros with which etcd fills a new file. A file without them was cut.
+    fn take(&mut self) -> Result<Option<Record>, DamagedWal> {
+        let (word, rest) = self.rest.split_first_chunk().ok_or(DamagedWal)?;
+        if self.is_rest_blank() {
+            return Ok(None);
+        }
+
+        // A record follows a word with its length in seven bytes, and is padded to whole words.
+        let len = usize::try_from(u64::from_le_bytes(*word) << 8 >> 8).map_err(|_| DamagedWal)?;
+        let record = Record::decode(rest.get(..len).ok_or(DamagedWal)?).map_err(|_| DamagedWal)?;
+        if record.crc != checksum::extend(self.crc, &record.data) {
+            return Err(DamagedWal);
+        }
+
+        self.rest = rest.get(len.next_multiple_of(8)..).ok_or(DamagedWal)?;
+        self.crc = record.crc;
+        Ok(Some(record))
+    }
 }

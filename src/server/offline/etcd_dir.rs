@@ -12,7 +12,7 @@ use crate::settings::start_plan::{Directory, Refusal, StartPlan};
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::{Disk, IoResult, OpenMode};
-use beachdb_etcd::internal::is_empty_wal;
+use beachdb_etcd::internal::{RestoredMembers, is_empty_wal};
 use beachdb_node::internal::ETCD_BLOCKER;
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -29,11 +29,20 @@ const WAL_BYTES: usize = 1 << 20;
 pub struct BelongsToEtcd {
     dir: PathBuf,
     has_own_data: bool,
+    damaged_wal: Option<PathBuf>,
 }
 
 impl fmt::Display for BelongsToEtcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let dir = self.dir.display();
+        if let Some(wal) = &self.damaged_wal {
+            return write!(
+                f,
+                "{} is damaged: a record is incomplete, or has a wrong checksum. Nothing was \
+                 imported. Move etcd's files in {dir} aside, and run etcdutl snapshot restore again.",
+                wal.display()
+            );
+        }
         if self.has_own_data {
             let [from, to] = [MEMBER, "member.etcd"].map(|name| shell_path(&self.dir.join(name)));
             return write!(
@@ -107,12 +116,13 @@ pub(super) fn move_aside(disk: &dyn Disk, dir: &Path) -> IoResult<PathBuf> {
     Ok(aside)
 }
 
-/// The beginning of etcd's log, if that has only its first file. `wal_dir` is etcd's `--wal-dir`.
+/// The path and the beginning of etcd's log, if that has only its first file. `wal_dir` is etcd's
+/// `--wal-dir`.
 pub(super) fn read_only_wal(
     disk: &dyn Disk,
     dir: &Path,
     wal_dir: Option<&Path>,
-) -> Option<Vec<u8>> {
+) -> Option<(PathBuf, Vec<u8>)> {
     let inner = dir.join("member/wal");
     let mut logs = Vec::new();
     for wal_dir in wal_dir.into_iter().chain([inner.as_path()]) {
@@ -128,13 +138,13 @@ pub(super) fn read_only_wal(
     let mut bytes = vec![0; WAL_BYTES];
     let len = disk.open(&logs[0], OpenMode::Read).ok()?.read_at(0, &mut bytes).ok()?;
     bytes.truncate(len);
-    Some(bytes)
+    Some((logs.remove(0), bytes))
 }
 
 /// Whether etcd has created its files beside the guard, and has then exited without any write.
 fn has_files_of_failed_start(disk: &dyn Disk, dir: &Path) -> bool {
     disk.list(&dir.join(ETCD_BLOCKER)).is_ok()
-        && read_only_wal(disk, dir, None).is_some_and(|wal| is_empty_wal(&wal))
+        && read_only_wal(disk, dir, None).is_some_and(|(_, wal)| is_empty_wal(&wal))
 }
 
 fn has_files_of_etcd(disk: &dyn Disk, dir: &Path) -> bool {
@@ -173,9 +183,22 @@ pub fn check_start(disk: &dyn Disk, config: &Config) -> Result<(), BelongsToEtcd
 /// # Errors
 /// `dir` has `member/wal` or `member/snap`.
 pub fn check(disk: &dyn Disk, dir: &Path) -> Result<(), BelongsToEtcd> {
+    check_with(disk, dir, None)
+}
+
+/// The same with etcd's `--wal-dir`.
+pub(crate) fn check_with(
+    disk: &dyn Disk,
+    dir: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<(), BelongsToEtcd> {
     if !has_files_of_etcd(disk, dir) || has_files_of_failed_start(disk, dir) {
         return Ok(());
     }
     let has_own_data = disk.exists(&dir.join(NODE_FILE)).unwrap_or(false);
-    Err(BelongsToEtcd { dir: dir.to_path_buf(), has_own_data })
+    let damaged_wal = match read_only_wal(disk, dir, wal_dir) {
+        Some((path, wal)) if RestoredMembers::of_wal(&wal).is_err() => Some(path),
+        _ => None,
+    };
+    Err(BelongsToEtcd { dir: dir.to_path_buf(), has_own_data, damaged_wal })
 }

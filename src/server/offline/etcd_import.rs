@@ -63,7 +63,9 @@ pub(crate) fn restored_members(
     if !disk.exists(&dir.join("member/snap/db")).ok()? {
         return None;
     }
-    RestoredMembers::of_wal(&etcd_dir::read_only_wal(disk, dir, wal_dir)?)
+    // `etcd_dir::check_with` reports a damaged log.
+    let (_, wal) = etcd_dir::read_only_wal(disk, dir, wal_dir)?;
+    RestoredMembers::of_wal(&wal).ok()?
 }
 
 /// Imports the directory, and leaves its seed in this state. The caller holds the lock. Blocks.

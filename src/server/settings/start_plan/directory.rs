@@ -29,6 +29,7 @@ impl Directory {
     /// Reads the data directory of these settings, which may not exist. Blocks.
     pub fn read(disk: &dyn Disk, values: &Values) -> Self {
         let dir = &values.get(&settings::DATA_DIR);
+        let wal_dir = values.find(&settings::RAFT_DIR);
         let home = Home::read(disk, dir);
         let lacks_identity = matches!(home, Err(IdentityError::Missing { .. }));
 
@@ -36,8 +37,8 @@ impl Directory {
             identity: stored_identity(disk, dir),
             is_removed: matches!(home, Ok(Home::Removed)),
             has_other_files: lacks_identity && !etcd_dir::is_parent_of_data(disk, dir),
-            etcd_files: etcd_dir::check(disk, dir).err(),
-            of_etcdutl: restored_members(disk, dir, values.find(&settings::RAFT_DIR).as_deref()),
+            etcd_files: etcd_dir::check_with(disk, dir, wal_dir.as_deref()).err(),
+            of_etcdutl: restored_members(disk, dir, wal_dir.as_deref()),
             imported: Record::read(disk, dir).map(|record| record.map(|record| record.members)),
             has_chosen_seed: disk.exists(&Seed::of(disk, dir).chosen_dir()).unwrap_or(false),
             has_forced_mark: forced_start::has_mark(disk, dir),

@@ -89,8 +89,14 @@ fn wal_of_etcdutl(addresses: &[&str]) -> Vec<u8> {
     records.push((5, number(addresses.len() as u8)));
 
     let mut wal = Vec::new();
+    let mut crc = 0;
     for (kind, data) in records {
-        let record = [number(kind), bytes(3, &data)].concat();
+        crc = beachdb_base::checksum::extend(crc, &data);
+        let mut checksum = vec![2 << 3];
+        checksum.extend([0, 7, 14, 21].map(|shift| (crc >> shift) as u8 | 0x80));
+        checksum.push((crc >> 28) as u8);
+
+        let record = [number(kind), checksum, bytes(3, &data)].concat();
         wal.extend((record.len() as u64).to_le_bytes());
         wal.extend(record);
         wal.resize(wal.len().next_multiple_of(8), 0);
@@ -193,6 +199,22 @@ fn refusals_follow_from_flags_and_directory() {
     for (command, parts, expected) in table {
         let refusal = plan(command, parts).unwrap_err().to_string();
         assert!(refusal.contains(expected), "{command:?} on {parts:?}: {refusal}");
+    }
+}
+
+#[test]
+fn damaged_wal_of_etcdutl_is_named_and_not_imported() {
+    let path = "/data/member/wal/0000000000000000-0000000000000000.wal";
+    let good = wal_of_etcdutl(&[A, B]);
+    let mut other_address = good.clone();
+    other_address[good.windows(A.len()).position(|part| part == A.as_bytes()).unwrap()] = b'2';
+
+    let config = load(&[ETCD], &[]).unwrap();
+    for wal in (0..good.len()).map(|len| &good[..len]).chain([&other_address[..]]) {
+        let disk = disk_with(&[Etcdutl(&[A, B])]);
+        disk.write_file(path, wal);
+        let refusal = crate::etcd_dir::check_start(&disk, &config).unwrap_err().to_string();
+        assert!(refusal.starts_with(&format!("{path} is damaged")), "{refusal}");
     }
 }
 
