@@ -13,6 +13,7 @@ use beachdb_env::{Disk, Env, Random, os};
 use beachdb_node::internal::Seed;
 use beachdb_node::{EngineMachine, Node, OpenError};
 use beachdb_raft_log::RaftLog;
+use beachdb_tls::ServerTls;
 use beachdb_tls::internal::self_signed;
 use std::error::Error;
 
@@ -20,14 +21,18 @@ pub(super) fn refusal(config: &Config, problem: impl ToString) -> OpenError {
     OpenError::Bootstrap { dir: config.data_dir(), problem: problem.to_string() }
 }
 
-/// Creates the self-signed certificates that are missing or have expired.
+/// Creates the self-signed certificates that are missing, expired, or unusable. etcd leaves its own
+/// in the same place, with P-521 keys that the TLS library does not support.
 pub(super) fn create_certificates(disk: &dyn Disk, config: &Config) -> Result<(), Box<dyn Error>> {
     let Advertised { client, peer } = config.advertised(&config.addresses());
     let hosts = [&client, &peer].into_iter().flat_map(|at| Address::parse(at)).map(|at| at.host);
     let hosts: Vec<&str> = hosts.chain(["localhost", "127.0.0.1"]).collect();
 
     for files in &config.tls_options.self_signed {
-        if beachdb_tls::check_dates(disk, &files.cert, os::wall_clock()).is_err() {
+        let loaded = beachdb_tls::check_dates(disk, &files.cert, os::wall_clock())
+            .and_then(|()| ServerTls::load(disk, files, None));
+        if let Err(why) = loaded {
+            log::info!("tls: creating a self-signed certificate reason={:?}", why.to_string());
             let issued = self_signed(&hosts, os::wall_clock())?;
             disk.create_dir_all(files.cert.parent().expect("it is in the data directory"))?;
             write_file(&files.key, 0o600, &issued.key)?;
