@@ -1,10 +1,34 @@
 //! The files that [`Disk`](crate::Disk) does not model: links, sockets, keys, and text logs.
 //! Nothing that the simulator runs may use them.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
+use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// The permissions that the original umask allows, but that [`tighten_umask`] has removed.
+static WITHHELD: AtomicU32 = AtomicU32::new(0);
+
+/// Removes all permissions of other accounts from new files, except for sockets and text logs.
+/// All threads share the umask, so these two regain their permissions after they are created.
+pub fn tighten_umask() {
+    // SAFETY: the call takes no pointers and cannot fail.
+    let mask = unsafe { libc::umask(0o077) };
+    // SAFETY: the same.
+    unsafe { libc::umask(mask | 0o007) };
+    WITHHELD.fetch_or(u32::from(!mask as u8) & 0o007, Ordering::Relaxed);
+}
+
+/// The permissions of a file that was created with `mode`, if the original umask had applied.
+fn with_original_umask(file: &fs::Metadata, mode: u32) -> Permissions {
+    Permissions::from_mode(file.permissions().mode() | (mode & WITHHELD.load(Ordering::Relaxed)))
+}
+
+/// Gives a new socket the permissions that the original umask allows.
+pub fn share_socket(path: &Path) -> io::Result<()> {
+    fs::set_permissions(path, with_original_umask(&fs::metadata(path)?, 0o777))
+}
 
 /// Returns `None` if `path` is no symbolic link.
 #[must_use]
@@ -37,7 +61,18 @@ fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Res
 
 /// Opens the file for each call, so that another program can rotate it.
 pub fn append(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    File::options().append(true).create(true).open(path)?.write_all(bytes)
+    let mut file = match File::options().append(true).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => create_log(path)?,
+        existing => existing?,
+    };
+    file.write_all(bytes)
+}
+
+fn create_log(path: &Path) -> io::Result<File> {
+    let file = File::options().append(true).create(true).open(path)?;
+    // A file system without permissions must still get the log.
+    drop(file.set_permissions(with_original_umask(&file.metadata()?, 0o666)));
+    Ok(file)
 }
 
 /// Removes `path` only if it is a socket.

@@ -8,7 +8,7 @@ use beachdb_env::net::{
     WAKE_TOKEN, Waker,
 };
 use beachdb_env::os::deepen_backlog;
-use beachdb_env::os::special_files::remove_socket;
+use beachdb_env::os::special_files::{remove_socket, share_socket};
 use mio::event::Source;
 use mio::net::TcpStream;
 use mio::unix::SourceFd;
@@ -146,6 +146,13 @@ fn bind(place: &Place) -> io::Result<Socket> {
         socket.set_only_v6(true)?;
     }
     socket.bind(&address)?;
+
+    if let Place::Unix(path) = place
+        && let Err(error) = share_socket(path)
+    {
+        let error = error.to_string();
+        log::warn!("start: cannot set the permissions of a socket path={path:?} error={error:?}");
+    }
     Ok(socket)
 }
 

@@ -33,12 +33,10 @@ pub fn raise_descriptor_limit() -> u64 {
 }
 
 /// Makes new files unreadable for accounts outside the process's user and group, because they are
-/// not users of the database. The group keeps the rights that the umask gives it.
+/// not users of the database. The group keeps the rights that the umask gives it. Unix sockets and
+/// log files are meant for other programs, so only the original umask applies to them.
 pub fn keep_files_from_others() {
-    // SAFETY: the call takes no pointers and cannot fail.
-    let mask = unsafe { libc::umask(0o077) };
-    // SAFETY: the same.
-    unsafe { libc::umask(mask | 0o007) };
+    beachdb_env::os::special_files::tighten_umask();
 }
 
 /// Makes SIGTERM and SIGINT end this process, even if it is the first process of a container, where
