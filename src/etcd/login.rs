@@ -254,6 +254,11 @@ pub(crate) fn user_passes(call: &Call, test: impl FnOnce(&Account) -> bool) -> b
         || with_login(call, |login| login.account.as_ref().is_some_and(test)).unwrap_or(false)
 }
 
+/// The name of the call's user; `None` without a login.
+pub(crate) fn user_name(call: &Call) -> Option<String> {
+    with_login(call, |login| Some(login.account.as_ref()?.name.clone()))?
+}
+
 /// Computes the slow verifier of a password. The server does the work on a lane.
 pub(crate) async fn slow_verifier(
     call: &Call,

@@ -29,7 +29,7 @@ mod tests;
 use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};
 use crate::messages::{MemberListRequest, StoredLease};
-use crate::{Code, Status, lease, outage, watch};
+use crate::{Code, Status, lease, login, outage, watch};
 use access::StoredAccess;
 use beachdb_base::SequenceNumber;
 use download::Download;
@@ -99,6 +99,9 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     others.write(&mut counter, None).await;
     let file_bytes = counter.finish();
     drop(planning);
+
+    let by = login::user_name(call).unwrap_or_else(|| "no login".into());
+    log::info!("snapshot: download begins revision={revision} bytes={file_bytes} by={by:?}");
 
     let mut file = BoltWriter::new(bucket.page_size(), file_bytes);
     let mut download = Download::new(call, revision, file_bytes);

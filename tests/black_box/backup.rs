@@ -147,6 +147,7 @@ fn backup_user_downloads_and_changes_nothing() {
 
     let file = path_in(source.scratch(), "monday");
     ctl_as(&source.listen, &nightly, &["backup", &file]).ok();
+    testkit::wait_until("the backup's log line", || source.log().contains("by=\"nightly\""));
     for command in [
         "put app/a 2",
         "del app/a",

@@ -162,7 +162,8 @@ impl Backups {
             return cx.end(ticket, ticket.refusal(ErrorCode::BadRequest, message));
         };
 
-        log::info!("backup: begins last_seq={} bytes={}", head.last_seq, head.bytes);
+        let by = cx.logged_name(ticket.caller());
+        log::info!("backup: begins last_seq={} bytes={} by={by:?}", head.last_seq, head.bytes);
         self.by_connection.insert(ticket.origin.conn, Backup::Idle(source, cx.now));
         cx.end(ticket, value(head.encode().into(), head.last_seq));
     }

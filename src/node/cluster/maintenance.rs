@@ -165,7 +165,8 @@ impl Maintenance {
         let ticket = cx.admission.admit(cx.now, arrival)?;
         cx.replica.machine_mut().freeze();
         let through = cx.replica.machine().applied().0;
-        log::info!("checkpoint: begins dir={dir:?} through={through}");
+        let by = cx.logged_name(ticket.caller());
+        log::info!("checkpoint: begins dir={dir:?} through={through} by={by:?}");
         self.last_checkpoint = Some(CheckpointStatus {
             dir: dir.display().to_string(),
             state: "flushing",

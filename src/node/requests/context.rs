@@ -127,6 +127,11 @@ impl Context {
             .filter(|_| caller.user.0 != SERVER_USER)
     }
 
+    /// The name of the caller's user, for the log.
+    pub fn logged_name(&self, caller: Caller) -> &str {
+        self.user_of(caller).map_or("no login", |user| &user.name)
+    }
+
     /// The user of a new command. `named` is as in `Command::user`.
     pub fn identify(&mut self, conn: u64, named: Option<u64>) -> UserId {
         let Some(user) = named else {

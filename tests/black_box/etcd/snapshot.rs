@@ -365,6 +365,10 @@ fn etcd_users_move_in_and_out() {
     let file = back.join("keys.db").display().to_string();
     etcdctl(daemon.listen, &["--user", "root:shell", "snapshot", "save", &file])
         .expect("it is saved");
+    testkit::wait_until("the download's log line", || {
+        let log = daemon.log();
+        log.lines().any(|line| line.contains("download begins") && line.ends_with("by=\"root\""))
+    });
     let _back = restore(&back);
     check(&|args| at_etcd(&back, args));
 

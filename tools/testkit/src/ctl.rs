@@ -72,6 +72,11 @@ impl Beachd {
         Self::start_with(&[])
     }
 
+    /// The log of the running daemon.
+    pub fn log(&self) -> String {
+        self.daemon.as_ref().map_or_else(String::new, Daemon::log)
+    }
+
     /// As [`Beachd::start`], with more options.
     pub fn start_with(settings: &[&str]) -> Self {
         let mut daemon = Self {
