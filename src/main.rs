@@ -45,7 +45,11 @@ fn run() -> i32 {
         return code(beachdb_demo::run(DemoArgs::parse_from(&line.words[1..]).port));
     }
     // Wrong flags, --help, and --version end the process here: 2, 0, and 0.
-    let (cli, given) = Given::read(&line.words).unwrap_or_else(|e| e.exit());
+    let (cli, given) = match Given::read(&line.words) {
+        Ok(read) => read,
+        Err(e) if line.has_config_file && e.use_stderr() => return refuse(&[line.reword(&e)]),
+        Err(e) => e.exit(),
+    };
     warn(given.warnings());
     warn(&line.warnings);
     let restore = match &cli.command {
@@ -55,7 +59,7 @@ fn run() -> i32 {
     };
     let config = match given.load(&OsDisk::new()) {
         Ok(config) => config,
-        Err(e) => return refuse(&Vec::from_iter(e.0.iter().map(|problem| line.reword(problem)))),
+        Err(e) => return wrong(&e, &line),
     };
     warn(&Vec::from_iter(config.warnings().iter().map(|warning| line.reword(warning))));
     if let Err(e) = etcd_dir::check_start(&OsDisk::new(), &config) {
@@ -109,18 +113,18 @@ fn run_command(command: &Command, given: &Given, line: &CommandLine) -> i32 {
                 warn(config.warnings());
                 code(server::restore::run(args, &config, &os::env(), &mut random, &mut out))
             }
-            Err(e) => wrong(&e),
+            Err(e) => wrong(&e, line),
         },
         Command::Verify(args) => code(server::restore::verify(args, &os::env(), &mut out)),
         Command::CheckConfig(args) => {
-            shown(config::check_config(given, args.json, &disk, &mut out))
+            shown(config::check_config(given, args.json, &disk, &mut out), line)
         }
         Command::Health(args) => match server::PodNode::find_unless("--http", "BEACHD_HTTP") {
             Some(node) => code(node.ping()),
             None => code(server::health::run(args)),
         },
         Command::PrintConfig(args) => {
-            shown(config::print_config(given, args.json, &disk, &mut out))
+            shown(config::print_config(given, args.json, &disk, &mut out), line)
         }
     }
 }
@@ -130,9 +134,9 @@ fn disk_with_reserve(data_dir: &Path) -> ReservingDisk {
     ReservingDisk::new(Arc::new(OsDisk::new()), data_dir.to_owned())
 }
 
-fn shown(result: Result<Vec<String>, ShowError>) -> i32 {
+fn shown(result: Result<Vec<String>, ShowError>, line: &CommandLine) -> i32 {
     match result {
-        Err(ShowError::Problems(problems)) => wrong(&problems),
+        Err(ShowError::Problems(problems)) => wrong(&problems, line),
         other => code(other.map(|warnings| warn(&warnings))),
     }
 }
@@ -147,8 +151,8 @@ fn warn(warnings: &[String]) {
 }
 
 /// Reports all problems of the settings, and returns the exit code.
-fn wrong(problems: &config::Problems) -> i32 {
-    refuse(&problems.0)
+fn wrong(problems: &config::Problems, line: &CommandLine) -> i32 {
+    refuse(&Vec::from_iter(problems.0.iter().map(|problem| line.reword(problem))))
 }
 
 fn refuse(problems: &[impl std::fmt::Display]) -> i32 {

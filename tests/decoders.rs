@@ -172,6 +172,11 @@ fn mutated_calls_of_etcd_are_harmless() {
 }
 
 #[test]
+fn mutated_config_files_of_etcd_are_harmless() {
+    smoke("etcd_config", 5_000);
+}
+
+#[test]
 fn every_manifest_seed_is_valid() {
     let disk = beachdb_env::sim::SimDisk::new(1);
     let path = Path::new("/7.manifest");

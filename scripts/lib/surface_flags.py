@@ -33,7 +33,8 @@ def subcommands_in(text: str) -> dict[str, list[str]]:
 def etcd_flags_in(text: str) -> set[str]:
     """The flags that `beachd etcd` accepts. A translated flag has a second entry, so that it cannot become an ignored one."""
     translated = re.findall(r"^  (--[\w-]+)", text.split("\nTranslated:")[1].split("\n\n")[0], re.MULTILINE)
-    ignored = text.split("\nIgnored")[1].split(":\n", 1)[1].split("\n\n")[0].split()
+    # A line that ends with a colon is the heading, or a reason.
+    ignored = re.sub(r".*:\n", "", text.split("\nIgnored")[1].split("\n\n")[0]).split()
     different = re.findall(r"^  (--[\w-]+)", text.partition("\nAccepted,")[2].split("\n\n")[0], re.MULTILINE)
     return {*translated, *different, *(f"{flag}=translated" for flag in translated), *(f"--{name}" for name in ignored)}
 

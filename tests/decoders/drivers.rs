@@ -17,6 +17,7 @@
 
 pub mod backups;
 pub mod etcd;
+pub mod etcd_config;
 pub mod seeds;
 pub mod structured;
 
@@ -57,7 +58,7 @@ use std::sync::Arc;
 pub type Driver = fn(&[u8]);
 
 /// All drivers.
-pub const ALL: [(&str, Driver); 23] = [
+pub const ALL: [(&str, Driver); 24] = [
     ("batch", batch),
     ("built_batch", structured::built_batch),
     ("database", structured::database),
@@ -68,6 +69,7 @@ pub const ALL: [(&str, Driver); 23] = [
     ("inline", inline_text),
     ("http", http),
     ("etcd", etcd::calls),
+    ("etcd_config", etcd_config::read),
     ("wal", wal_segment),
     ("raft_log", raft_log_segment),
     ("edit", edit),

@@ -42,6 +42,7 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
         "inline" => lines(),
         "http" => http_requests(),
         "etcd" => etcd_calls(),
+        "etcd_config" => crate::etcd_config::seeds(),
         "wal" => segments(),
         "raft_log" => raft_logs(),
         "edit" => edits().iter().map(VersionEdit::encode).collect(),

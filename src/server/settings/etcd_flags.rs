@@ -9,23 +9,27 @@
 //! | Module | Content |
 //! |---|---|
 //! | `table` | Every flag of etcd, and whether it is translated, ignored, or refused |
+//! | `ignored` | The ignored flags, with their reasons |
 //! | `flags` | Reads flags and variables with the syntax of Go |
 //! | `words` | The settings that result from the flags |
 //! | `members` | The flags of the membership, which the start plan interprets |
 //! | `ports`, `urls` | The sockets, and their certificates |
-//! | `config_file` | Reads `--config-file` |
+//! | `config_file`, `yaml` | Read `--config-file` |
+//! | `excerpt` | Shortens and escapes the text that a message quotes |
 //! | `etcdutl` | The arguments of `etcdutl snapshot restore` |
 //! | `advice` | The reverse translation, for messages |
 //!
 //! Invariants:
 //! - No flag is dropped silently. It is translated, refused, or named in one line of the log.
 //! - The result passes through all checks of [`config`](crate::settings::config).
-//! - The result depends only on the flags, the variables, and etcd's config file.
+//! - The resulting words depend only on the flags, the variables, and etcd's config file.
 
 mod advice;
 mod config_file;
 mod etcdutl;
+mod excerpt;
 mod flags;
+mod ignored;
 mod members;
 mod ports;
 mod table;
@@ -33,6 +37,7 @@ mod table;
 mod tests;
 mod urls;
 mod words;
+mod yaml;
 
 pub(crate) use advice::with_etcd_flags;
 pub(crate) use members::{Entry, MemberFlags};
@@ -71,14 +76,22 @@ pub struct CommandLine {
     ignored: Vec<String>,
     /// The command takes only etcd's flags.
     pub(crate) is_etcd: bool,
+    /// The values come from etcd's config file, which may contain any text.
+    #[doc(hidden)]
+    pub has_config_file: bool,
 }
 
 impl CommandLine {
-    /// A message that names only the flags that this command takes.
+    /// A message that names only the flags that this command takes, and that quotes a config file
+    /// safely.
     #[doc(hidden)]
     #[must_use]
     pub fn reword(&self, message: &dyn ToString) -> String {
-        if self.is_etcd { with_etcd_flags(&message.to_string()) } else { message.to_string() }
+        let mut message = message.to_string();
+        if self.has_config_file {
+            message = excerpt::of_message(&message);
+        }
+        if self.is_etcd { with_etcd_flags(&message) } else { message }
     }
 
     /// Logs the flags and variables that have no effect, in one line.
@@ -116,6 +129,7 @@ pub fn translate(
             warnings,
             ignored: Vec::new(),
             is_etcd: false,
+            has_config_file: false,
         });
     };
     let mut flags = match Flags::read(of_etcd, variables.clone(), disk) {
@@ -133,6 +147,7 @@ pub fn translate(
     let mut settings = words::settings(&mut flags);
     let is_forced = flags.is_on("force-new-cluster") && own.is_empty();
     let mut warnings = std::mem::take(&mut flags.warnings);
+    let has_config_file = flags.has_config_file;
     let ignored = match flags.finish() {
         Ok(ignored) => ignored,
         Err(problems) => return Invocation::Refuse(problems),
@@ -153,7 +168,13 @@ pub fn translate(
     if is_forced {
         words.push(format!("--{FORCED}").into());
     }
-    Invocation::Run(CommandLine { words, warnings, ignored, is_etcd: own.is_empty() })
+    Invocation::Run(CommandLine {
+        words,
+        warnings,
+        ignored,
+        is_etcd: own.is_empty(),
+        has_config_file,
+    })
 }
 
 /// The warning about a `BEACHD_*` variable that a translated value replaces.
@@ -208,7 +229,7 @@ pub(crate) fn add_hint(mut error: clap::Error) -> clap::Error {
             error.remove(ContextKind::SuggestedArg);
             format!("this is a flag of etcd; use {ours}, or run `beachd etcd` with etcd's flags")
         }
-        Rule::Ignored | Rule::Differs { .. } => {
+        Rule::Ignored | Rule::Unknown | Rule::Differs { .. } => {
             "this is a flag of etcd, which `beachd etcd` accepts and ignores".into()
         }
         Rule::Refused { advice, .. } => format!("this flag of etcd is not supported; {advice}"),

@@ -357,13 +357,13 @@ pub(crate) fn read_text(path: &Path, disk: &dyn Disk) -> Result<String, ConfigEr
     let bad =
         |what: String| ConfigError::BadForm(format!("config file {}: {what}", path.display()));
     let file = disk.open(path, OpenMode::Read)?;
-    let len = file.len()?;
+    // Some file systems do not report the length of a file.
+    let mut bytes = vec![0; MAX_CONFIG_BYTES as usize + 1];
+    let read = file.read_at(0, &mut bytes)?;
+    let len = file.len()?.max(read as u64);
     if len > MAX_CONFIG_BYTES {
         return Err(bad(format!("the file has {len} bytes, which is too long for a config file")));
     }
-    // Some file systems do not report the length of a file.
-    let mut bytes = vec![0; MAX_CONFIG_BYTES as usize];
-    let read = file.read_at(0, &mut bytes)?;
     bytes.truncate(read);
     let mut text = Vec::new();
     TextReader::new(&bytes[..]).read_to_end(&mut text).map_err(|e| bad(e.to_string()))?;

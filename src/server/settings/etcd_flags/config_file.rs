@@ -1,78 +1,133 @@
 //! Reads etcd's config file, which is YAML or JSON. Most keys have the names of flags.
+//!
+//! etcd converts the YAML to JSON with sorted keys, and then matches these keys in any case. The
+//! rules for repeated keys follow from these two steps.
 
-use super::table::{self, Rule};
+mod former_dir;
+#[cfg(test)]
+mod tests;
+mod values;
+
+use super::excerpt::{VALUE_BYTES, excerpt};
+use super::table;
+use super::yaml::{self, Node};
 use crate::settings::config::read_text;
 use beachdb_env::Disk;
+use std::collections::BTreeSet;
 use std::path::Path;
-use yaml_rust2::{Yaml, YamlLoader};
 
+const SECTIONS: [&str; 4] = [
+    "client-transport-security",
+    "peer-transport-security",
+    "discovery-config",
+    "discovery-config.client",
+];
+
+/// A later entry overrides an earlier one with the same flag.
+#[derive(Default)]
 pub struct Entry {
-    /// As the file has it, with its section.
+    /// As the file has it, with its section. It is safe to print.
     pub key: String,
+    /// Empty if the key stands for no flag.
     pub flag: String,
     /// As the flag takes it.
     pub value: String,
 }
 
+type Pairs<'a> = Vec<(&'a str, &'a Node)>;
+
 pub fn read(disk: &dyn Disk, path: &Path) -> Result<Vec<Entry>, String> {
     let text = read_text(path, disk).map_err(|error| error.to_string())?;
-    let documents = YamlLoader::load_from_str(&text).map_err(|error| error.to_string())?;
+    let documents = yaml::documents(&text)?;
+    let Some((root, others)) = documents.split_first() else { return Ok(Vec::new()) };
 
     let mut entries = Vec::new();
-    for (key, value) in pairs(documents.first().unwrap_or(&Yaml::Null))? {
-        let Some(side @ ("client" | "peer")) = key.strip_suffix("-transport-security") else {
-            entries.push(entry(key.to_owned(), key.to_owned(), value)?);
-            continue;
-        };
-        for (inner, value) in pairs(value)? {
-            let flag = match (side, inner) {
-                (_, "allowed-cn" | "allowed-hostname") => format!("{side}-cert-{inner}"),
-                ("peer", _) => format!("peer-{inner}"),
-                _ => inner.to_owned(),
-            };
-            entries.push(entry(format!("{key}.{inner}"), flag, value)?);
-        }
+    read_section("", root, &mut entries)?;
+    former_dir::check(disk, root, &entries)?;
+
+    // etcd uses only the first document, so the others are reported like an unknown key.
+    if others.iter().any(|other| !matches!(other, Node::Null)) {
+        entries
+            .push(Entry { key: "(all YAML documents after the first)".into(), ..Entry::default() });
     }
     Ok(entries)
 }
 
-/// The entries of a mapping. Those that `<<` merges come first, so that the others override them.
-fn pairs(mapping: &Yaml) -> Result<Vec<(&str, &Yaml)>, String> {
+/// `prefix` is empty, or the name of the section with a dot.
+fn read_section(prefix: &str, section: &Node, entries: &mut Vec<Entry>) -> Result<(), String> {
+    for (name, value) in pairs(section)? {
+        let key = excerpt(&format!("{prefix}{name}"), VALUE_BYTES);
+        if SECTIONS.contains(&&key.to_lowercase()[..]) {
+            read_section(&format!("{key}."), value, entries)?;
+            continue;
+        }
+
+        let flag = flag_of(&prefix.to_lowercase(), &name.to_lowercase());
+        match (table::find(&flag), value) {
+            (None, _) => entries.push(Entry { key, ..Entry::default() }),
+            // In Go, null leaves a setting as it is.
+            (Some(_), Node::Null) => {}
+            (Some(rule), _) => match values::for_flag(&flag, rule, value) {
+                Some(value) => entries.push(Entry { key, flag, value }),
+                None => return Err(format!("{key}: expected a value or a list")),
+            },
+        }
+    }
+    Ok(())
+}
+
+fn flag_of(prefix: &str, name: &str) -> String {
+    match (prefix.strip_suffix("-transport-security."), name) {
+        (Some(side), "allowed-cn" | "allowed-hostname") => format!("{side}-cert-{name}"),
+        (Some("peer"), _) => format!("peer-{name}"),
+        _ if prefix.starts_with("discovery-config.") => format!("discovery-{name}"),
+        _ => name.to_owned(),
+    }
+}
+
+/// The entries of a mapping, in the order in which they take effect.
+fn pairs(mapping: &Node) -> Result<Pairs<'_>, String> {
+    let mut all = Vec::new();
+    merge(mapping, &mut all)?;
+
+    // A repeated key replaces the whole earlier value, even a section.
+    let mut keys = BTreeSet::new();
+    all.reverse();
+    all.retain(|(key, _)| keys.insert(*key));
+    all.reverse();
+
+    // Among the spellings of a key, the lowercase one sorts last, and so overrides the others.
+    let (mut capitalized, lowercase): (Pairs<'_>, Pairs<'_>) =
+        all.into_iter().partition(|(key, _)| key.contains(char::is_uppercase));
+    capitalized.sort_by_key(|(key, _)| *key);
+    Ok([capitalized, lowercase].concat())
+}
+
+/// Appends the entries of a mapping. As in Go, those of `<<` count as written in its place.
+fn merge<'a>(mapping: &'a Node, all: &mut Pairs<'a>) -> Result<(), String> {
+    for pair in written_pairs(mapping)? {
+        match pair {
+            // The first mapping of a list overrides the others.
+            ("<<", Node::List(list)) => list.iter().rev().try_for_each(|item| merge(item, all))?,
+            ("<<", other) => merge(other, all)?,
+            _ => all.push(pair),
+        }
+    }
+    Ok(())
+}
+
+fn written_pairs(mapping: &Node) -> Result<Pairs<'_>, String> {
     const EXPECTED: &str = "expected lines of the form `name: value`";
-    if mapping.is_null() || mapping.is_badvalue() {
-        return Ok(Vec::new());
-    }
-
-    let mut all = pairs(&mapping["<<"])?;
-    for (key, value) in mapping.as_hash().ok_or(EXPECTED)? {
-        all.push((key.as_str().ok_or(EXPECTED)?, value));
-    }
-    all.retain(|(key, _)| *key != "<<");
-    Ok(all)
-}
-
-fn entry(key: String, flag: String, value: &Yaml) -> Result<Entry, String> {
-    let key = key.escape_debug().to_string();
-    let value = match (table::find(&flag), text_of(value)) {
-        (None | Some(Rule::Ignored), _) => "unused".to_owned(),
-        (_, None) => return Err(format!("{key}: expected a value or a list")),
-        // etcd reads YAML 1.1, which has more booleans.
-        (Some(rule), Some(text)) => match &text.to_ascii_lowercase()[..] {
-            "y" | "yes" | "on" if rule.is_switch() => "true".to_owned(),
-            "n" | "no" | "off" if rule.is_switch() => "false".to_owned(),
-            _ => text,
-        },
+    let nodes = match mapping {
+        Node::Null => return Ok(Vec::new()),
+        Node::Mapping(nodes) => nodes,
+        _ => return Err(EXPECTED.into()),
     };
-    Ok(Entry { key, flag, value })
-}
 
-fn text_of(value: &Yaml) -> Option<String> {
-    Some(match value {
-        Yaml::Null => String::new(),
-        Yaml::String(text) | Yaml::Real(text) => text.clone(),
-        Yaml::Integer(number) => number.to_string(),
-        Yaml::Boolean(on) => on.to_string(),
-        Yaml::Array(items) => items.iter().map(text_of).collect::<Option<Vec<_>>>()?.join(","),
-        _ => return None,
-    })
+    let mut all = Vec::new();
+    for pair in nodes.chunks(2) {
+        let [Node::Plain(key) | Node::Text(key), value] = pair else { return Err(EXPECTED.into()) };
+        all.push((&**key, value));
+    }
+    Ok(all)
 }

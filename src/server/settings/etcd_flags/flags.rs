@@ -4,6 +4,7 @@
 //! follows `=`, or is the next word. A switch never takes the next word.
 
 use super::config_file;
+use super::excerpt::{REASON_BYTES, VALUE_BYTES, excerpt};
 use super::table::{self, Rule};
 use super::words::Settings;
 use beachdb_base::nearest;
@@ -35,6 +36,7 @@ pub struct Flags {
     dropped: Vec<String>,
     pub warnings: Vec<String>,
     problems: Vec<String>,
+    pub has_config_file: bool,
 }
 
 /// The flag that a variable stands for: `data-dir` for `ETCD_DATA_DIR`.
@@ -103,7 +105,7 @@ impl Flags {
                     words.next_if(|next| !is_flag(next)).or_else(|| Some("true".into()))
                 }
                 Some(rule) if rule.is_switch() => Some("true".into()),
-                Some(Rule::Ignored) | None => {
+                Some(Rule::Ignored | Rule::Unknown) | None => {
                     words.next_if(|next| !is_flag(next)).or_else(|| Some("true".into()))
                 }
                 Some(_) => words.next(),
@@ -129,6 +131,7 @@ impl Flags {
     fn read_file(&mut self, disk: &dyn Disk) {
         let read = |path: &str| config_file::read(disk, path.as_ref());
         let Some(entries) = self.parse("config-file", read) else { return };
+        self.has_config_file = true;
         let replaced = std::mem::take(&mut self.values).into_values();
         self.dropped.extend(replaced.filter(|value| !value.is_used).map(|value| value.origin));
 
@@ -160,10 +163,14 @@ impl Flags {
         for Value { text, origin, rule, is_used } in self.values.values_mut() {
             if rule.is_switch() {
                 let Some(on) = parse_switch(text) else {
+                    let text = excerpt(text, VALUE_BYTES);
                     self.problems.push(format!("{origin}={text}: expected true or false"));
                     continue;
                 };
                 *text = on.to_string();
+            }
+            if *rule == Rule::Unknown {
+                self.warnings.push(format!("{origin} is unknown, and has no effect; check that this member is safe without it"));
             }
             if let Rule::Differs { harmless, warning } = rule {
                 *is_used = true;
@@ -219,14 +226,14 @@ impl Flags {
     /// How a message names a flag and its value.
     pub fn label(&self, name: &str) -> String {
         match self.values.get(name) {
-            Some(Value { origin, text, .. }) => format!("{origin}={text}"),
+            Some(Value { origin, text, .. }) => format!("{origin}={}", excerpt(text, VALUE_BYTES)),
             None => format!("--{name}"),
         }
     }
 
     /// Records a problem with the value of a flag.
     pub fn refuse(&mut self, name: &str, why: &str) {
-        self.problems.push(format!("{}: {why}", self.label(name)));
+        self.problems.push(format!("{}: {}", self.label(name), excerpt(why, REASON_BYTES)));
     }
 
     /// Returns the flags and variables that were not used, or else all problems.

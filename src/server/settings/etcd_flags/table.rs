@@ -1,4 +1,6 @@
-//! The flags of etcd 3.4 to 3.6, and what `beachd etcd` does with each of them.
+//! The flags of etcd 3.4 to 3.7, and what `beachd etcd` does with each of them.
+
+use super::ignored;
 
 /// What happens to a flag.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -7,8 +9,10 @@ pub enum Rule {
     Translated { ours: &'static str, is_switch: bool },
     /// It is accepted with this warning, unless it has one of the `harmless` values.
     Differs { harmless: &'static [&'static str], warning: &'static str },
-    /// It tunes something that BeachDB lacks, or turns off a protection that BeachDB keeps.
+    /// It is safe to ignore, for its reason in [`ignored`].
     Ignored,
+    /// Only its prefix is known. It is ignored with its own warning, because that may be unsafe.
+    Unknown,
     /// Ignoring it would be unsafe, unless it is empty or has one of the `harmless` values.
     Refused { harmless: &'static [&'static str], advice: &'static str },
 }
@@ -18,7 +22,7 @@ impl Rule {
     pub fn is_switch(self) -> bool {
         match self {
             Self::Translated { is_switch, .. } => is_switch,
-            Self::Ignored => false,
+            Self::Ignored | Self::Unknown => false,
             Self::Refused { harmless, .. } | Self::Differs { harmless, .. } => harmless == OFF,
         }
     }
@@ -111,29 +115,30 @@ const RULES: &[(&str, Rule)] = &[
     ("proxy", refused(&["off"], "every node accepts all requests, so connect to a node")),
 ];
 
-/// The flags that are ignored, separated by white space. `*` stands for any text.
-const IGNORED: &str = "
-    backend-* bcrypt-cost bootstrap-defrag-threshold-megabytes client-cert-file client-key-file
-    compact-hash-check-time compaction-* corrupt-check-time cors debug discovery-*
-    distributed-tracing-* downgrade-check-time enable-distributed-tracing enable-pprof
-    experimental-* feature-gates grpc-keepalive-*
-    initial-election-tick-advance log-format log-output log-package-levels
-    log-rotation-config-json logger max-concurrent-streams max-learners max-snapshots max-wals
-    memory-mlock metrics peer-skip-client-san-verification pre-vote proxy-* quota-backend-bytes
-    raft-read-timeout raft-write-timeout self-signed-cert-validity snapshot-catchup-entries
-    snapshot-count socket-reuse-* strict-reconfig-check unsafe-no-fsync v2-deprecation warning-*
-    watch-progress-notify-interval
-    cluster-active-size cluster-remove-delay cluster-sync-interval max-result-buffer
-    max-retry-attempts peer-election-timeout peer-heartbeat-interval retry-interval snapshot v vv";
+/// Released versions accept every flag with one of these prefixes.
+const ACCEPTED_PREFIXES: [&str; 9] = [
+    "backend-",
+    "compaction-",
+    "discovery-",
+    "distributed-tracing-",
+    "experimental-",
+    "grpc-keepalive-",
+    "proxy-",
+    "socket-reuse-",
+    "warning-",
+];
 
 /// The rule of a flag, whose name has no leading dashes; `None` if etcd has no such flag.
 pub fn find(name: &str) -> Option<Rule> {
-    let matches = |pattern: &str| match pattern.strip_suffix('*') {
-        Some(prefix) => name.starts_with(prefix),
-        None => name == pattern,
-    };
-    let listed = RULES.iter().find(|(own, _)| *own == name).map(|(_, rule)| *rule);
-    listed.or_else(|| IGNORED.split_whitespace().any(matches).then_some(Rule::Ignored))
+    if let Some((_, rule)) = RULES.iter().find(|(own, _)| *own == name) {
+        Some(*rule)
+    } else if ignored::names().any(|own| own == name) {
+        Some(Rule::Ignored)
+    } else if ACCEPTED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        Some(Rule::Unknown)
+    } else {
+        None
+    }
 }
 
 /// The setting that takes the value of a translated flag.
@@ -152,8 +157,7 @@ pub fn flag_for(own: &str) -> Option<&'static str> {
 
 /// The names of all flags that the table spells out.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    let ignored = IGNORED.split_whitespace().filter(|name| !name.ends_with('*'));
-    RULES.iter().map(|(name, _)| *name).chain(ignored)
+    RULES.iter().map(|(name, _)| *name).chain(ignored::names())
 }
 
 /// The text of `--help`.
@@ -169,10 +173,16 @@ pub fn help() -> String {
                 refused += &format!("  --{name:<30}{}{advice}\n", unless.collect::<String>());
             }
             Rule::Differs { warning, .. } => different += &format!("  --{name:<30}{warning}\n"),
-            Rule::Ignored => {}
+            Rule::Ignored | Rule::Unknown => {}
         }
     }
-    let ignored = IGNORED.replace("\n    ", "\n  ");
+
+    let mut ignored = String::new();
+    for (reason, names) in ignored::BY_REASON {
+        ignored += &format!("\n  {reason}:");
+        ignored.extend(names.lines().map(|line| format!("\n    {}", line.trim())));
+    }
+    let unknown = ACCEPTED_PREFIXES.join("* ");
     format!(
         "Run BeachDB with the flags, the ETCD_* variables, and the default ports of etcd
 
@@ -189,6 +199,8 @@ Accepted, with a warning:
 Refused:
 {refused}
 Ignored, with one line in the log:{ignored}
+  Other flags with these prefixes are unknown, so each also gets a warning:
+    {unknown}*
 "
     )
 }

@@ -18,7 +18,7 @@ const KUBEADM: &str = "etcd --advertise-client-urls=https://192.0.2.2:2379 --cer
     --peer-trusted-ca-file=/ca.crt --snapshot-count=10000 --trusted-ca-file=/ca.crt";
 
 /// Takes a command of a shell, which may begin with variables.
-fn invoke(command: &str, disk: &dyn Disk) -> Invocation {
+pub(super) fn invoke(command: &str, disk: &dyn Disk) -> Invocation {
     let words = command.split_whitespace();
     let variables = words.clone().map_while(|word| word.split_once('='));
     let variables: Vec<(OsString, OsString)> =
@@ -42,7 +42,7 @@ fn load(line: &CommandLine) -> Config {
 }
 
 /// The value of a setting in a translated command.
-fn setting(line: &CommandLine, name: &str) -> Option<String> {
+pub(super) fn setting(line: &CommandLine, name: &str) -> Option<String> {
     let prefix = format!("--{name}=");
     line.words.iter().find_map(|word| Some(word.to_str()?.strip_prefix(&prefix)?.to_owned()))
 }
@@ -143,6 +143,14 @@ fn unused_settings_are_named() {
     let line = line("ETCD_X=1 ETCD_MAX_WALS=1 HOME=/ etcd --cert-file c --client-cert-auth");
     assert_eq!(line.ignored, ["--cert-file", "--client-cert-auth", "ETCD_MAX_WALS", "ETCD_X"]);
     assert_eq!(load(&line).tls.client, None);
+}
+
+#[test]
+fn unknown_flag_with_a_known_prefix_gets_its_own_warning() {
+    let line = line("ETCD_DISCOVERY_PORT=1 etcd --experimental-new --experimental-memory-mlock");
+    let names: Vec<_> = line.warnings.iter().filter_map(|text| text.split(' ').next()).collect();
+    assert_eq!(names, ["ETCD_DISCOVERY_PORT", "--experimental-new"]);
+    assert_eq!(line.ignored.len(), 3);
 }
 
 #[test]

@@ -12,10 +12,16 @@ use std::path::Path;
 /// Names of settings, with their values.
 pub type Settings = Vec<(&'static str, String)>;
 
+pub const DEFAULT_NAME: &str = "default";
+
+pub fn default_dir(name: &str) -> String {
+    format!("{name}.etcd")
+}
+
 /// Translates the flags. Problems are recorded in `flags`, and make the result meaningless.
 pub fn settings(flags: &mut Flags) -> Settings {
-    let name = flags.take("name").unwrap_or_else(|| "default".into());
-    let dir = flags.take("data-dir").unwrap_or_else(|| format!("{name}.etcd"));
+    let name = flags.take("name").unwrap_or_else(|| DEFAULT_NAME.into());
+    let dir = flags.take("data-dir").unwrap_or_else(|| default_dir(&name));
     // The start reports a directory that cannot be read.
     let path = expand_home(dir.as_str().into()).unwrap_or_default();
     // etcd opens any port without authentication.
@@ -123,6 +129,8 @@ fn duration_ms(mut text: &str) -> Option<u64> {
             "m" => 60_000.0,
             "s" => 1_000.0,
             "ms" => 1.0,
+            "us" | "µs" => 1e-3,
+            "ns" => 1e-6,
             _ => return None,
         };
         ms += number.parse::<f64>().ok()? * unit_ms;

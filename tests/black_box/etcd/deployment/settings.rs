@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::etcd::etcdctl;
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::CommandExt;
 
 fn serve(command: Command, dir: &Path, http: SocketAddr) -> Daemon {
     let mut daemon = Daemon::spawn(command, &dir.join("log"), http, http);
@@ -164,5 +166,71 @@ fn websocket_may_have_only_the_servers_address_as_its_origin() {
         );
         let reply = testkit::netcat(daemon.listen, request.as_bytes());
         assert_eq!(reply.starts_with(b"HTTP/1.1 101"), is_accepted, "{origin}");
+    }
+}
+
+#[test]
+fn umask_opens_sockets_and_logs_to_others_but_never_data() {
+    for (umask, socket, log) in [(0, 0o777, 0o666), (0o022, 0o755, 0o644), (0o077, 0o700, 0o600)] {
+        let dir = tempfile::tempdir().unwrap();
+        let [client, peer] = [(); 2].map(|()| reserve_address());
+        let line = format!(
+            "etcd --listen-client-urls=http://{client},unix:socket --listen-peer-urls=http://{peer}
+             --log-outputs=own.log,stderr"
+        );
+        let mut command = beachd(dir.path(), &line);
+        // SAFETY: `umask` takes no pointers, and may be called after a fork.
+        unsafe {
+            command.pre_exec(move || {
+                libc::umask(umask);
+                Ok(())
+            });
+        }
+        let daemon = serve(command, dir.path(), client);
+        wait_until("a log line", || daemon.log().contains("INFO"));
+
+        let mode = |name| fs::metadata(dir.path().join(name)).unwrap().permissions().mode() & 0o777;
+        assert_eq!((mode("socket"), mode("own.log")), (socket, log));
+        assert_eq!(mode("default.etcd/IDENTITY") & 0o007, 0);
+    }
+}
+
+#[test]
+fn auto_tls_replaces_the_certificates_of_etcd_once() {
+    if !has_program("openssl", "openssl") {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let ports = ["client", "peer"].map(|port| dir.path().join("default.etcd/fixtures").join(port));
+    for port in &ports {
+        fs::create_dir_all(port).unwrap();
+        let line = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-521 -nodes -subj /O=etcd
+                    -keyout key.pem -out cert.pem";
+        let (code, said) =
+            run(Command::new("openssl").args(line.split_whitespace()).current_dir(port));
+        assert_eq!(code, Some(0), "{said}");
+    }
+
+    let [client, peer, http] = [(); 3].map(|()| reserve_address());
+    let line = format!(
+        "etcd --auto-tls --peer-auto-tls --listen-client-urls=https://{client}
+         --listen-peer-urls=https://{peer} --listen-metrics-urls=http://{http}"
+    );
+    let [first, second] = [(); 2].map(|()| {
+        serve(beachd(dir.path(), &line), dir.path(), http).kill();
+        ports.each_ref().map(|port| fs::read(port.join("cert.pem")).unwrap())
+    });
+    assert_eq!(first, second);
+}
+
+#[test]
+fn refusal_of_a_translated_value_is_short_and_escaped() {
+    let dir = tempfile::tempdir().unwrap();
+    let value = r"\e[2J \u202e".repeat(1_000);
+    for key in ["tls-min-version", "initial-cluster"] {
+        fs::write(dir.path().join("config"), format!("{key}: \"{value}\"")).unwrap();
+        let (code, said) = run(&mut beachd(dir.path(), "check-config -- --config-file config"));
+        assert!(code == Some(2) && said.contains(key), "{said}");
+        assert!(said.len() < 2_000 && !said.contains(['\x1b', '\u{202e}']), "{said:?}");
     }
 }

@@ -1,0 +1,40 @@
+//! Keeps a member from leaving its data behind after an upgrade.
+//!
+//! Earlier versions ignored keys such as `Data-Dir` and `Name`, and never let `<<` override a key.
+//! With the same file, they may have used a different data directory.
+
+use super::super::words::{DEFAULT_NAME, default_dir};
+use super::super::yaml::Node;
+use super::values::text_of;
+use super::{Entry, pairs, written_pairs};
+use beachdb_engine::db::NODE_FILE;
+use beachdb_env::Disk;
+use beachdb_env::os::expand_home;
+use std::path::{PathBuf, absolute};
+
+pub fn check(disk: &dyn Disk, root: &Node, entries: &[Entry]) -> Result<(), String> {
+    let meant =
+        data_dir(|flag| Some(entries.iter().rfind(|entry| entry.flag == flag)?.value.clone()));
+    let exact = [pairs(root)?, written_pairs(root)?].concat();
+    let former = data_dir(|flag| text_of(exact.iter().rfind(|(key, _)| *key == flag)?.1));
+
+    let is_same = absolute(&meant).ok() == absolute(&former).ok();
+    if is_same || !disk.exists(&former.join(NODE_FILE)).unwrap_or(false) {
+        return Ok(());
+    }
+    Err(format!(
+        "the file selects the data directory {}, but an earlier version has read it differently, \
+         and has stored data in {}; end the file with `data-dir:` in lowercase, and the directory \
+         to use",
+        meant.display(),
+        former.display()
+    ))
+}
+
+fn data_dir(value_of: impl Fn(&str) -> Option<String>) -> PathBuf {
+    let given = |flag| value_of(flag).filter(|value| !value.is_empty());
+    let name = given("name").unwrap_or_else(|| DEFAULT_NAME.into());
+    let dir = given("data-dir").unwrap_or_else(|| default_dir(&name));
+    // The start reports a directory that cannot be read.
+    expand_home(dir.into()).unwrap_or_default()
+}
