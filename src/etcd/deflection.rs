@@ -16,7 +16,7 @@
 //! A node that sends its clients away also refuses unfinished calls with `REFUSED_STREAM`.
 //!
 //! Invariant: a call is refused only before it has changed anything, and only if its client is
-//! known to [retry](Retry).
+//! known to [retry](Retry). Only a connection that ends refuses the unstarted calls of any client.
 
 use crate::call::Call;
 use crate::route::Method;

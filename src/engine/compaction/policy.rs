@@ -103,7 +103,7 @@ pub struct CompactionOptions {
     /// The largest target size of the base level.
     pub base_bytes: u64,
     /// The number of sstables at which level 0 is compacted. If the other levels are larger than
-    /// they are, it is up to three times this number.
+    /// level 0, the compaction waits for up to three times this number.
     pub l0_tables: usize,
     /// The smallest number of sequence numbers after which an sstable counts as old.
     pub min_age: u64,

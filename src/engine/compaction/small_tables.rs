@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 /// The number of sstables in one merge.
 const MERGED_TABLES: usize = 8;
-/// Together they have at most the size of a full sstable divided by this.
+/// The inputs of a merge total at most the size of a full sstable divided by this number.
 const TABLE_SHARE: u64 = 4;
 
 /// The next merge of small sstables. Its output stays in their level.

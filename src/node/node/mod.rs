@@ -548,7 +548,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.admission.set_max_bytes(tuning.request_memory.queued_bytes);
     }
 
-    /// Compresses the sstables that no release without compression could read anyway.
+    /// Compresses new dense sstables. Every release that reads them also reads LZ4.
     #[doc(hidden)]
     pub fn compress_dense_tables(&mut self) {
         self.router.cx.replica.machine_mut().compress_dense_tables();

@@ -40,7 +40,7 @@ const PART_OPS: usize = 128;
 const PART_BYTES: usize = 32 << 10;
 /// The keys and values of transactions are copied into shared blocks, up to this size.
 const SHARED_BYTES: usize = 1 << 10;
-/// What an entry counts in addition to its bytes, with its place in [`LastChanges`].
+/// The memory overhead of an entry, including its slot in [`LastChanges`].
 const ENTRY_BYTES: usize = 160;
 /// This many bytes of the newest changes stay, even if they are old or no watch needs them.
 const MIN_BYTES: usize = 4 << 20;

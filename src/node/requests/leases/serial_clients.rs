@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 
 /// A renewal is prompt if it arrives within this time after an entry with renewals.
 const PROMPT_NS: u64 = 20_000_000;
-/// The same after a reply on its own connection. A slower client loses at most half of its speed.
+/// A renewal is also prompt within this time after a reply on its own connection. A slower client
+/// loses at most half of its speed.
 const OWN_PROMPT_NS: u64 = 100_000_000;
 /// A client is serial after this many cycles in a row. A single one is often a coincidence.
 const SERIAL_CYCLES: u64 = 2;

@@ -1,6 +1,6 @@
 //! Reads etcd's config file, which is YAML or JSON. Most keys have the names of flags.
 //!
-//! etcd converts the YAML to JSON with sorted keys, and then matches these keys in any case. The
+//! etcd converts the YAML to JSON with sorted keys, and then matches them ignoring case. The
 //! rules for repeated keys follow from these two steps.
 
 mod former_dir;
@@ -26,7 +26,7 @@ const SECTIONS: [&str; 4] = [
 /// A later entry overrides an earlier one with the same flag.
 #[derive(Default)]
 pub struct Entry {
-    /// As the file has it, with its section. It is safe to print.
+    /// The key as the file spells it, with its section. It is safe to print.
     pub key: String,
     /// Empty if the key stands for no flag.
     pub flag: String,

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - The limits count an alias as a copy of its value, so any walk of a tree is bounded.
-//! - A syntax error anywhere in the text refuses all of it.
+//! - The reader refuses the whole text if any part has a syntax error.
 
 mod events;
 
