@@ -36,10 +36,16 @@ impl fmt::Display for BelongsToEtcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let dir = self.dir.display();
         if let Some(wal) = &self.damaged_wal {
+            let own_data = match self.has_own_data {
+                true => {
+                    " The directory also has BeachDB's data. To keep using it, omit the restore."
+                }
+                false => "",
+            };
             return write!(
                 f,
                 "{} is damaged: a record is incomplete, or has a wrong checksum. Nothing was \
-                 imported. Move etcd's files in {dir} aside, and run etcdutl snapshot restore again.",
+                 imported. Move etcd's files in {dir} aside, and run etcdutl snapshot restore again.{own_data}",
                 wal.display()
             );
         }

@@ -65,9 +65,17 @@ fn read_section(prefix: &str, section: &Node, entries: &mut Vec<Entry>) -> Resul
         let flag = flag_of(&prefix.to_lowercase(), &name.to_lowercase());
         match (table::find(&flag), value) {
             (None, _) => entries.push(Entry { key, ..Entry::default() }),
+            // Earlier versions ignored other spellings, so a leftover one would split the cluster.
+            _ if flag == "force-new-cluster" && name != flag => {
+                entries.push(Entry { key, ..Entry::default() });
+            }
             // In Go, null leaves a setting as it is.
             (Some(_), Node::Null) => {}
             (Some(rule), _) => match values::for_flag(&flag, rule, value) {
+                // An empty key must not hide the discovery that a different section selects.
+                Some(value) if value.is_empty() && matches!(rule, table::Rule::Refused { .. }) => {
+                    entries.retain(|earlier| !earlier.key.eq_ignore_ascii_case(&key));
+                }
                 Some(value) => entries.push(Entry { key, flag, value }),
                 None => return Err(format!("{key}: expected a value or a list")),
             },

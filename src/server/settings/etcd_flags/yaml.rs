@@ -13,6 +13,8 @@ use std::rc::Rc;
 const MAX_DEPTH: usize = 100;
 const MAX_NODES: usize = 100_000;
 const MAX_TEXT_BYTES: usize = 2 << 20;
+/// libyaml copies the prefix of a `%TAG` for each use, which takes quadratic time.
+const MAX_BYTES_WITH_TAG: usize = 16 << 10;
 
 /// A key or a value. A clone shares the contents.
 #[derive(Clone)]
@@ -27,6 +29,12 @@ pub enum Node {
 }
 
 pub fn documents(text: &str) -> Result<Rc<[Node]>, String> {
+    if text.len() > MAX_BYTES_WITH_TAG && text.contains("%TAG") {
+        return Err(format!(
+            "a file with %TAG may have {MAX_BYTES_WITH_TAG} bytes; remove that line"
+        ));
+    }
+
     let mut loader =
         Loader { parser: Parser::new(text), anchors: BTreeMap::new(), nodes: 0, text_bytes: 0 };
     loader.read_nodes(0).map_err(|why| format!("line {}: {why}", loader.parser.line_number()))

@@ -18,7 +18,7 @@ pub fn check(disk: &dyn Disk, root: &Node, entries: &[Entry]) -> Result<(), Stri
     let exact = [pairs(root)?, written_pairs(root)?].concat();
     let former = data_dir(|flag| text_of(exact.iter().rfind(|(key, _)| *key == flag)?.1));
 
-    let is_same = absolute(&meant).ok() == absolute(&former).ok();
+    let is_same = absolute(disk.real_path(&meant)).ok() == absolute(disk.real_path(&former)).ok();
     if is_same || !disk.exists(&former.join(NODE_FILE)).unwrap_or(false) {
         return Ok(());
     }

@@ -83,6 +83,7 @@ fn later_documents_are_reported() {
 fn discovery_is_refused_unless_it_is_off() {
     assert_refused("discovery-config: {token: t}", "discovery-config.token is not supported");
     assert_refused("Discovery-Config: {Client: {endpoints: [e]}}", "endpoints is not supported");
+    assert_refused("discovery-config: {token: t}\ndiscovery-token: ''", "is not supported");
     assert_refused("Discovery-SRV: a.example", "is not supported");
     read("discovery-config: {token: '', client: {endpoints: [], dial-timeout: 2, auth: {}}}")
         .unwrap();
@@ -103,6 +104,14 @@ fn data_in_the_former_directory_stops_the_start() {
 }
 
 #[test]
+fn only_the_lowercase_key_forces_a_new_cluster() {
+    let is_forced = ["force-new-cluster: true", "Force-New-Cluster: true"].map(|text| {
+        read(text).unwrap().words.iter().any(|word| word.to_string_lossy().contains("force"))
+    });
+    assert_eq!(is_forced, [true, false]);
+}
+
+#[test]
 fn damaged_file_is_never_read_in_part() {
     for text in ["name: a\n\0\0\0\0data-dir: d", " name: a\ndata-dir: d", "{}\n}", "a: b\nc: 'd"] {
         assert_refused(text, "line 2: the file is damaged");
@@ -116,6 +125,7 @@ fn limits_count_aliases_as_copies() {
     let nested = |depth, inner| format!("{}{inner}{}", "[".repeat(depth), "]".repeat(depth));
     read(&format!("a: {}", nested(99, "x"))).unwrap();
     assert_refused(&format!("a: {}", nested(100, "x")), "100 levels");
+    assert_refused(&format!("%TAG ! {}\n---\nx: !a b", "p".repeat(20_000)), "%TAG");
     assert_refused(&"- ".repeat(20_000), "100 levels");
     assert_refused(&format!("a: &a {}\nb: {}", nested(60, "x"), nested(60, "*a")), "100 levels");
 
