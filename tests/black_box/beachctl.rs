@@ -157,7 +157,7 @@ fn next_request(stream: &mut TcpStream) -> Option<(u8, u64)> {
 #[test]
 #[ignore = "long"]
 fn a_compaction_that_is_asked_for_gives_space_back() {
-    let daemon = Beachd::start();
+    let daemon = Beachd::start_with(&["--compression", "none"]);
     let value = "v".repeat(10_000);
     for round in 0..3 {
         for key in 0..30 {

@@ -782,7 +782,7 @@ fn small_level_0_rewrites_no_large_level() {
     let compaction = CompactionOptions { base_bytes: 1 << 30, ..tiny() };
     let mut rig = Rig::with(1, EngineOptions { compaction, ..options() });
     let mut write = |keys: Vec<_>| {
-        rig.write_all(&puts(keys.into_iter(), &"v".repeat(50)));
+        rig.write_all(&puts(keys, &"v".repeat(50)));
         rig.flush();
         rig.compact_all();
         let bottom = rig.live().level(6).iter().map(|it| it.meta.number).collect::<Vec<_>>();

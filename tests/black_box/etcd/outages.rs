@@ -26,9 +26,9 @@ fn connect_grpc(to: SocketAddr) -> TcpStream {
     socket
 }
 
-/// The headers of etcd's Go client, after the server has renamed its authority.
-const GO_CLIENT: [(&str, &str); 3] =
-    [("user-agent", "localhost"), ("user-agent", "grpc-go/1.64.0"), ("client-api-version", "3.5")];
+/// The headers of etcd's Go client.
+const GO_CLIENT: [(&str, &str); 2] =
+    [("user-agent", "grpc-go/1.64.0"), ("client-api-version", "3.5")];
 
 /// A call of the service KV for the key `k`.
 fn call(method: &str, stream: u32, headers: &[(&str, &str)]) -> Vec<u8> {

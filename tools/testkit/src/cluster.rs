@@ -415,7 +415,9 @@ impl Cluster {
     /// if the memtables are small (`--memtable-size 1MiB`).
     pub fn outgrow(&self) {
         let mut wire = self.node(self.leader()).connect();
-        let large = vec![7; 256 << 10];
+        // These bytes do not compress, so the snapshot is large too.
+        let noise = |n: u32| beachdb_base::hash::key_hash(&n.to_be_bytes()).to_be_bytes();
+        let large = Vec::from_iter((0..32 << 10).flat_map(noise));
         for n in 0..1_400_u32 {
             let value = if n % 5 == 0 { &large[..] } else { b"small" };
             self.put_on(&mut wire, format!("key-{n}").as_bytes(), value);
