@@ -2,9 +2,8 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, unexpected};
-use crate::messages::{
-    Empty, HashKvRequest, HashKvResponse, HeaderResponse, MoveLeaderRequest, StatusResponse,
-};
+use crate::messages::current::{HashKvResponse, StatusResponse};
+use crate::messages::{Empty, HashKvRequest, HeaderResponse, MoveLeaderRequest};
 use crate::range::{Read, after, check_kept};
 use crate::{Code, Output, Status, watch};
 use beachdb_base::{NodeId, SequenceNumber, checksum};
