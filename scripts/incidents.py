@@ -165,11 +165,11 @@ def all_directories_wrong(cluster: Cluster) -> None:
 def flipped_bit(cluster: Cluster) -> None:
     node = cluster.follower()
     only = f"--endpoints={address(node)}"
-    cluster.must("put", "app/marker", "the bit is in this value")
+    cluster.must("put", "app/marker", "DAMAGE_THIS_VALUE")
     cluster.must(only, "get", "app/marker")
     cluster.must(only, "compact")
     for table in data_dir(node).rglob("*.sst"):
-        if (at := table.read_bytes().find(b"the bit is in this value")) >= 0:
+        if (at := table.read_bytes().find(b"_THIS_")) >= 0:  # Text without repetitions survives compression.
             with open(table, "r+b") as file:
                 os.pwrite(file.fileno(), b"T", at)
     check(cluster.ctl(only, "get", "app/marker").returncode != 0, "a damaged value was returned")

@@ -21,9 +21,9 @@ def back_up(cluster: Cluster) -> None:
 def damaged_data(cluster: Cluster) -> None:
     admin, node, section = cluster.admin, cluster.nodes[2], RECOVERY["Damaged data"]
     at_node = f"beachctl --endpoints {node.address}:7400"
-    admin.must(f"beachctl put marker 'the bit is in this value'; {at_node} get marker; {at_node} compact")
+    admin.must(f"beachctl put marker 'DAMAGE_THIS_VALUE'; {at_node} get marker; {at_node} compact")
     for table in (node.data / "engine").rglob("*.sst"):
-        if (at := table.read_bytes().find(b"the bit is in this value")) >= 0:
+        if (at := table.read_bytes().find(b"_THIS_")) >= 0:  # Text without repetitions survives compression.
             with open(table, "r+b") as file:
                 os.pwrite(file.fileno(), b"T", at)
     admin.must_fail(f"{at_node} get marker", "on a member of a cluster, run beachctl doctor, and use no backup")
