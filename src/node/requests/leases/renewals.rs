@@ -296,8 +296,9 @@ impl Rounds {
     fn send_round(&mut self, cx: &mut Context) {
         let round = self.in_flight.first().expect("it has begun");
         let timeouts = if round.may_be_late { LATE_TIMEOUTS } else { LEADERLESS_TIMEOUTS };
-        let patience_ns =
-            timeouts * cx.replica.config().raft.election_timeout_ns + RENEWAL_PAUSE_NS;
+        let timeout_ns = cx.replica.config().raft.election_timeout_ns;
+        // Even with a short timeout, the leader may delay a round for a whole pause.
+        let patience_ns = timeouts * timeout_ns.max(RENEWAL_PAUSE_NS);
         if !leadership::may_reach_leader(cx) || cx.now.since(round.passed_at) >= patience_ns {
             return self.refuse_renewals(cx);
         }
