@@ -141,11 +141,15 @@ fn descriptions_equal_the_documents() {
     };
     for subject in [Subject::Status, Subject::Stats, Subject::Members, Subject::Users] {
         let parsed = Reply::of_response(&ask(Operation::Document(subject)).into_response());
-        let (Reply::Described(typed), Reply::Described(parsed)) =
+        let (Reply::Described(mut typed), Reply::Described(parsed)) =
             (ask(Operation::Describe(subject)), parsed)
         else {
             panic!("{subject:?}")
         };
+        // STATS has no figure for the room on the disk.
+        if let Description::Stats { room_bytes, .. } = &mut *typed {
+            assert!(room_bytes.take().is_some_and(|bytes| bytes > 0));
+        }
         assert_eq!(typed, parsed);
         match *typed {
             Description::Members(list) => assert!(list.roster[0].will_vote),

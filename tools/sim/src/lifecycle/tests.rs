@@ -149,7 +149,7 @@ fn recovered_member_ignores_its_old_cluster() {
 #[test]
 fn seeds_keep_every_rule() {
     let mut marks = Marks::default();
-    for seed in 1..=4 {
+    for seed in 1..=6 {
         let options =
             RunOptions { seed, nodes: nodes_of(seed), minutes: 0.25, begin: Begin::Operator };
         let report = run(&options, None, false, None);
