@@ -23,6 +23,10 @@ const SECTIONS: [&str; 4] = [
     "discovery-config.client",
 ];
 
+/// Earlier versions ignored other spellings of these keys. After an upgrade, a leftover one would
+/// split the cluster, or stop a member whose log is in its data directory.
+const LOWERCASE_ONLY: [&str; 2] = ["force-new-cluster", "wal-dir"];
+
 /// A later entry overrides an earlier one with the same flag.
 #[derive(Default)]
 pub struct Entry {
@@ -65,8 +69,7 @@ fn read_section(prefix: &str, section: &Node, entries: &mut Vec<Entry>) -> Resul
         let flag = flag_of(&prefix.to_lowercase(), &name.to_lowercase());
         match (table::find(&flag), value) {
             (None, _) => entries.push(Entry { key, ..Entry::default() }),
-            // Earlier versions ignored other spellings, so a leftover one would split the cluster.
-            _ if flag == "force-new-cluster" && name != flag => {
+            _ if LOWERCASE_ONLY.contains(&&flag[..]) && name != flag => {
                 entries.push(Entry { key, ..Entry::default() });
             }
             // In Go, null leaves a setting as it is.

@@ -112,6 +112,12 @@ fn only_the_lowercase_key_forces_a_new_cluster() {
 }
 
 #[test]
+fn only_the_lowercase_key_moves_the_log() {
+    assert_eq!(setting(&read("wal-dir: w").unwrap(), "raft-dir").unwrap(), "w");
+    assert_eq!(setting(&read("Wal-Dir: w").unwrap(), "raft-dir"), None);
+}
+
+#[test]
 fn damaged_file_is_never_read_in_part() {
     for text in ["name: a\n\0\0\0\0data-dir: d", " name: a\ndata-dir: d", "{}\n}", "a: b\nc: 'd"] {
         assert_refused(text, "line 2: the file is damaged");
