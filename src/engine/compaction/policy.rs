@@ -344,7 +344,7 @@ fn bytes_below_level_0(levels: &[LevelShape]) -> u64 {
     levels[1..].iter().map(|level| level.bytes).sum()
 }
 
-fn total_bytes(sstables: &[Arc<LiveTable>]) -> u64 {
+pub(super) fn total_bytes(sstables: &[Arc<LiveTable>]) -> u64 {
     sstables.iter().map(|sstable| sstable.meta.bytes).sum()
 }
 

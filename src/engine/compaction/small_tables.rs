@@ -6,7 +6,7 @@
 //! Invariant: a merge at least doubles the sstable of each entry that it rewrites. An entry is
 //! therefore rewritten only a few times until its sstable is no longer small.
 
-use super::policy::{BOTTOM, MAX_GRANDPARENT_TABLES, Pick, Reason, View};
+use super::policy::{BOTTOM, MAX_GRANDPARENT_TABLES, Pick, Reason, View, total_bytes};
 use crate::version::LiveTable;
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub(super) fn pick(view: &View<'_>) -> Option<Pick> {
 }
 
 fn is_worth_merging(view: &View<'_>, level: u8, run: &[Arc<LiveTable>]) -> bool {
-    let bytes: u64 = run.iter().map(|sstable| sstable.meta.bytes).sum();
+    let bytes = total_bytes(run);
     if bytes > view.options.table_bytes / TABLE_SHARE
         || run.iter().any(|sstable| sstable.meta.bytes > bytes / 2 || view.is_avoided(sstable))
     {
@@ -46,6 +46,6 @@ fn is_worth_merging(view: &View<'_>, level: u8, run: &[Arc<LiveTable>]) -> bool 
     // The job would split an output that overlaps too much of the next level, and gain nothing.
     let (first, last) = (&run[0].meta, &run[run.len() - 1].meta);
     let below = view.version.overlapping(level + 1, &first.smallest_key, Some(&last.largest_key));
-    let overlap: u64 = view.version.level(level + 1)[below].iter().map(|t| t.meta.bytes).sum();
+    let overlap = total_bytes(&view.version.level(level + 1)[below]);
     overlap <= MAX_GRANDPARENT_TABLES * view.options.table_bytes
 }

@@ -2,27 +2,19 @@
 
 use super::json::Http;
 use super::misbehaving::{
-    DATA, END_HEADERS, END_STREAM, HEADERS, PREFACE, SETTINGS, frame, head_of, head_with, header,
-    next_frame,
+    DATA, END_HEADERS, END_STREAM, HEADERS, frame, head_of, head_with, header, next_frame,
 };
+use super::outages::{RST_STREAM, connect_grpc};
 use super::probes::get;
 use serde_json::json;
 use std::io::Write;
-use std::net::{SocketAddr, TcpStream};
+use std::net::TcpStream;
 use testkit::{Daemon, metric, reserve_address, try_http_get, wait_until};
 
-const RST_STREAM: u8 = 3;
 const CHECK: &str = "/grpc.health.v1.Health/Check";
 const WATCH: &str = "/grpc.health.v1.Health/Watch";
 const SERVING: Option<u8> = Some(1);
 const NOT_SERVING: Option<u8> = Some(2);
-
-fn connect(to: SocketAddr) -> TcpStream {
-    let mut socket = TcpStream::connect(to).expect("beachd listens");
-    socket.set_read_timeout(Some(testkit::PATIENCE)).expect("a timeout");
-    socket.write_all(&[PREFACE.into(), frame(SETTINGS, 0, 0, b"")].concat()).expect("it is open");
-    socket
-}
 
 fn ask(socket: &mut TcpStream, head: Vec<u8>, stream: u32, service: &str) -> Option<u8> {
     let len = service.len() as u8;
@@ -45,7 +37,7 @@ fn next_status(socket: &mut TcpStream) -> Option<u8> {
 #[test]
 fn etcd_accepts_any_authority_and_counts_protocol_errors() {
     let (_dir, daemon, _) = super::json::start();
-    let mut socket = connect(daemon.listen);
+    let mut socket = connect_grpc(daemon.listen);
 
     // As in gRPC's C library, the authority is second. Later calls refer to the dynamic table.
     let authorities: [&[u8]; 4] =
@@ -83,13 +75,13 @@ fn etcd_last_survivor_is_alive_but_not_ready() {
         try_http_get(survivor.listen, "/readyz").is_ok_and(|it| it.starts_with("HTTP/1.1 200"))
     });
 
-    let mut watch = connect(survivor.listen);
+    let mut watch = connect_grpc(survivor.listen);
     assert_eq!(ask(&mut watch, head_of(WATCH, 1, END_HEADERS), 1, "readiness"), SERVING);
     drop(other);
     assert_eq!(next_status(&mut watch), NOT_SERVING);
 
     let call = |path, service| {
-        ask(&mut connect(survivor.listen), head_of(path, 1, END_HEADERS), 1, service)
+        ask(&mut connect_grpc(survivor.listen), head_of(path, 1, END_HEADERS), 1, service)
     };
     assert_eq!([call(CHECK, ""), call(WATCH, "")], [SERVING; 2]);
     assert_eq!([call(CHECK, "readiness"), call(WATCH, "other")], [NOT_SERVING, Some(3)]);

@@ -13,13 +13,13 @@ use std::time::Duration;
 use testkit::cluster::Cluster;
 use testkit::{PATIENCE, beachctl, http_get, let_time_pass, netcat, or_skip, wait_until};
 
-const RST_STREAM: u8 = 3;
+pub(super) const RST_STREAM: u8 = 3;
 const REFUSED_STREAM: [u8; 4] = [0, 0, 0, 7];
 const GOAWAY: u8 = 7;
 const ACK: u8 = 1;
 const HAS_LEADER: &str = "Grpc-Metadata-hasleader: true\r\n";
 
-fn connect_grpc(to: SocketAddr) -> TcpStream {
+pub(super) fn connect_grpc(to: SocketAddr) -> TcpStream {
     let mut socket = TcpStream::connect(to).expect("beachd listens");
     socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
     socket.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, b"")].concat()).expect("it is open");
