@@ -127,7 +127,7 @@ impl Context {
             .filter(|_| caller.user.0 != SERVER_USER)
     }
 
-    /// The name of the caller's user, for the log.
+    /// The user name that log lines show.
     pub fn logged_name(&self, caller: Caller) -> &str {
         self.user_of(caller).map_or("no login", |user| &user.name)
     }

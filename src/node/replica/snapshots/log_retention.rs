@@ -2,8 +2,8 @@
 //!
 //! The log is released up to the last flush, except for these entries:
 //! 1. A tail, for followers that lag a little. It is limited in entries and in bytes.
-//! 2. The entries that a follower still lacks while the leader streams to it, or while it lags by
-//!    no more entries than a tail may have.
+//! 2. The entries that a follower still lacks while the leader streams to it, or while its lag
+//!    is within the tail's entry limit.
 //! 3. The entries after a snapshot that is being sent or has arrived, until its follower has caught
 //!    up.
 //!

@@ -9,7 +9,7 @@ pub enum Rule {
     Translated { ours: &'static str, is_switch: bool },
     /// It is accepted with this warning, unless it has one of the `harmless` values.
     Differs { harmless: &'static [&'static str], warning: &'static str },
-    /// It is safe to ignore, for its reason in [`ignored`].
+    /// It is safe to ignore. [`ignored`] gives the reason.
     Ignored,
     /// Only its prefix is known. It is ignored with its own warning, because that may be unsafe.
     Unknown,
