@@ -110,6 +110,13 @@ impl Change {
         Self { seq: modified, key, kind: ChangeKind::Put { value, version, created, lease } }
     }
 
+    /// Whether the change may concern several keys.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_range_delete(&self) -> bool {
+        matches!(self.kind, ChangeKind::DeleteRange { .. })
+    }
+
     /// The bytes that the change counts towards a limit: its key, its value, and a constant.
     #[must_use]
     pub const fn size(&self) -> usize {

@@ -307,10 +307,10 @@ impl Engine {
     #[doc(hidden)]
     pub fn frozen_reader(
         &self,
-    ) -> impl Fn(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
+    ) -> impl FnMut(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
     + Send
     + use<> {
-        let state = crate::frozen_state::FrozenState::new(&self.cx, &self.reads.lookups);
+        let mut state = crate::frozen_state::FrozenState::new(&self.cx);
         move |key, seq| state.get(key, seq)
     }
 

@@ -1,44 +1,51 @@
-//! [`FrozenState`]: lets a job look up any key in the frozen memtables and the sstables.
+//! [`FrozenState`]: lets a job look up many keys in the frozen memtables and the sstables.
+//!
+//! It keeps its position in the last sstables. Lookups in key order thus read and decompress each
+//! block once, and read ahead like a scan.
 
 use crate::context::Context;
 use crate::error::EngineError;
-use crate::lookups::Lookups;
 use crate::memtable::Memtable;
 use crate::range_delete::RangeDeletes;
-use crate::reads::{GetVersioned, VersionedValue, find_in_memtables, find_in_sstables};
-use crate::version::Version;
-use beachdb_base::SequenceNumber;
-use beachdb_sstable::Wanted;
+use crate::reads::{VersionedValue, candidates, find_in_memtables};
+use crate::version::{LiveTable, Version};
+use beachdb_base::internal_key::seek_trailer;
+use beachdb_base::{KeyVersion, SequenceNumber};
+use beachdb_sstable::{Fetch, Probe, TableIter};
 use bytes::Bytes;
+use std::collections::VecDeque;
 use std::sync::Arc;
+
+/// Each cursor keeps an sstable open, and holds a few of its blocks.
+const MAX_CURSORS: usize = 4;
 
 /// A view of one moment. Later flushes and compactions do not affect it.
 pub(crate) struct FrozenState {
+    cursors: Cursors,
     /// Newest first.
     memtables: Vec<Arc<Memtable>>,
     version: Arc<Version>,
     range_deletes: Arc<RangeDeletes>,
-    lookups: Arc<Lookups>,
     oldest_readable: SequenceNumber,
     last_seq: SequenceNumber,
 }
 
 impl FrozenState {
-    pub fn new(cx: &Context, lookups: &Arc<Lookups>) -> Self {
+    pub fn new(cx: &Context) -> Self {
         let newest_first = cx.memtables.frozen().iter().rev();
         Self {
+            cursors: Cursors::default(),
             memtables: newest_first.map(|frozen| Arc::clone(&frozen.memtable)).collect(),
             version: Arc::clone(cx.versions.current()),
             range_deletes: Arc::clone(cx.range_deletes.all()),
-            lookups: Arc::clone(lookups),
             oldest_readable: cx.versions.durable().oldest_readable,
             last_seq: cx.frozen_seq(),
         }
     }
 
-    /// The value of `key` at `seq`. Blocks on the disk.
+    /// The value of `key` at `seq`, as a copy that keeps no block in memory. Blocks on the disk.
     pub fn get(
-        &self,
+        &mut self,
         key: &[u8],
         seq: SequenceNumber,
     ) -> Result<Option<VersionedValue>, EngineError> {
@@ -57,9 +64,34 @@ impl FrozenState {
         {
             return Ok(found);
         }
-        match find_in_sstables(&self.version, &self.lookups, key, visible, Wanted::Value)? {
-            GetVersioned::Ready(found) => Ok(found),
-            GetVersioned::NeedsDisk(job) => job.run_superseded(),
+
+        let mut probe = Probe::of(key);
+        let newest_first = candidates(&self.version, key, visible.clone());
+        for live in newest_first.filter(|live| live.may_hold(&mut probe)) {
+            let cursor = self.cursors.of(live)?;
+            cursor.seek(key, seek_trailer(seq))?;
+            if cursor.valid() && cursor.key().0 == key {
+                cursor.load_value()?;
+                return Ok(KeyVersion::decode(cursor.key().1, cursor.value())
+                    .filter(|(version, _)| visible.contains(&version.modified))
+                    .map(|(version, value)| (version, Bytes::copy_from_slice(value))));
+            }
         }
+        Ok(None)
+    }
+}
+
+/// The iterators that were opened last, newest first.
+#[derive(Default)]
+struct Cursors(VecDeque<TableIter>);
+
+impl Cursors {
+    fn of(&mut self, live: &LiveTable) -> Result<&mut TableIter, EngineError> {
+        if let Some(at) = self.0.iter().position(|it| it.table().number() == live.meta.number) {
+            return Ok(&mut self.0[at]);
+        }
+        self.0.truncate(MAX_CURSORS - 1);
+        self.0.push_front(live.open()?.iter_with(Fetch::Scan).lazy().without_caching_values());
+        Ok(&mut self.0[0])
     }
 }

@@ -129,7 +129,7 @@ pub(crate) async fn events(
     let first = changes.first().map_or(through, |change| change.seq);
     let change_bytes = changes.iter().map(Change::size).sum();
     let mut held = call.hold(change_bytes);
-    let needs_reads = filter.prev_kv || changes.iter().any(is_range_delete);
+    let needs_reads = filter.prev_kv || changes.iter().any(Change::is_range_delete);
     if needs_reads {
         call.admit(change_bytes)?;
     }
@@ -174,10 +174,6 @@ pub(crate) async fn events(
     let mut batch = Batch { events, large, fragment: filter.fragment, held };
     batch.retain_through(through);
     Ok((batch, through))
-}
-
-const fn is_range_delete(change: &Change) -> bool {
-    matches!(change.kind, ChangeKind::DeleteRange { .. })
 }
 
 fn memory_bytes(events: &[Event]) -> usize {
@@ -388,7 +384,7 @@ impl Pages for EventPages {
             true => MAX_TXN_READS.min(call.view().max_txn_ops),
             false => MAX_SCAN_ENTRIES,
         };
-        let len = changes.iter().take(most).take_while(|change| !is_range_delete(change)).count();
+        let len = changes.iter().take(most).take_while(|change| !change.is_range_delete()).count();
         let changes = &changes[..len.max(1)];
         let mut previous = match self.filter.prev_kv {
             true => Box::pin(self.previous(call, changes)).await?.into_iter(),

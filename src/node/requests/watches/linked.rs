@@ -6,7 +6,6 @@
 
 use crate::replica::machine::{FrozenReader, ReadFault};
 use beachdb_base::change::{Change, ChangeKind, Changes};
-use bytes::Bytes;
 
 /// A search looks up at most this many keys. This bounds its disk reads.
 const MAX_LOOKUPS: usize = 8_192;
@@ -32,20 +31,20 @@ impl From<Changes> for LinkedChanges {
 impl LinkedChanges {
     /// Keeps all changes, and adds previous states while the combined size fits in `max_bytes`.
     /// Blocks on the disk.
-    pub fn read(changes: Changes, reader: &FrozenReader, max_bytes: usize) -> Self {
+    pub fn read(changes: Changes, mut reader: FrozenReader, max_bytes: usize) -> Self {
         let mut previous = Vec::new();
         let mut bytes: usize = changes.changes.iter().map(Change::size).sum();
         let mut lookups = 0;
 
         // After a range delete, a key's earlier change may no longer be its previous state.
-        let runs = changes.changes.split_inclusive(is_range_delete);
+        let runs = changes.changes.split_inclusive(Change::is_range_delete);
         'groups: for group in runs.flat_map(|run| run.chunks(GROUP_CHANGES)) {
             bytes += LINK_BYTES * group.len();
             if bytes > max_bytes {
                 break;
             }
             let mut by_key: Vec<_> = (previous.len()..).zip(group).collect();
-            by_key.retain(|(_, change)| !is_range_delete(change));
+            by_key.retain(|(_, change)| !change.is_range_delete());
             by_key.sort_by_key(|(_, change)| &change.key);
             previous.resize(previous.len() + group.len(), None);
 
@@ -57,7 +56,7 @@ impl LinkedChanges {
                     _ => {
                         lookups += 1;
                         // After a fault, the watch repeats the lookup and reports it.
-                        let Ok(before) = look_up(reader, change) else { break 'groups };
+                        let Ok(before) = look_up(&mut reader, change) else { break 'groups };
                         before
                     }
                 };
@@ -79,16 +78,11 @@ impl LinkedChanges {
     }
 }
 
-const fn is_range_delete(change: &Change) -> bool {
-    matches!(change.kind, ChangeKind::DeleteRange { .. })
-}
-
 /// The state of a key just before its change.
-fn look_up(reader: &FrozenReader, change: &Change) -> Result<Change, ReadFault> {
+fn look_up(reader: &mut FrozenReader, change: &Change) -> Result<Change, ReadFault> {
     let (key, seq) = (change.key.clone(), change.seq.prev());
     Ok(match reader(&key, seq)? {
-        // Copy the value, because a slice would keep the whole sstable block in memory.
-        Some((version, value)) => Change::put(key, version, Bytes::copy_from_slice(&value)),
+        Some((version, value)) => Change::put(key, version, value),
         None => Change { seq, key, kind: ChangeKind::Delete },
     })
 }
@@ -97,6 +91,7 @@ fn look_up(reader: &FrozenReader, change: &Change) -> Result<Change, ReadFault> 
 mod tests {
     use super::*;
     use beachdb_base::{KeyVersion, SequenceNumber};
+    use bytes::Bytes;
     use std::sync::mpsc;
 
     fn put(seq: u64, key: &'static str) -> Change {
@@ -115,7 +110,7 @@ mod tests {
             }
         });
         let changes = Changes { changes: changes.to_vec(), through: SequenceNumber(9) };
-        let linked = LinkedChanges::read(changes, &reader, max_bytes);
+        let linked = LinkedChanges::read(changes, reader, max_bytes);
         assert!(linked.bytes() <= max_bytes);
         (linked.previous, lookups.try_iter().collect())
     }
