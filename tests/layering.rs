@@ -159,6 +159,7 @@ struct Source<'a> {
     /// The module path of the file: `["engine", "db"]`.
     module: Vec<String>,
     is_test: bool,
+    is_terminal_crate: bool,
     tokens: Vec<(Token, usize)>,
     violations: Vec<Violation>,
     /// Files that `#[cfg(test)] mod name;` declares.
@@ -174,6 +175,7 @@ impl<'a> Source<'a> {
             file,
             module: module_of(file),
             is_test,
+            is_terminal_crate: TERMINAL_CRATES.iter().any(|name| Path::new(file).starts_with(name)),
             tokens,
             violations: Vec::new(),
             test_modules: Vec::new(),
@@ -233,7 +235,7 @@ impl<'a> Source<'a> {
                 module.push(name);
             }
             let in_test = at < test_until;
-            if !self.is_terminal_crate() {
+            if !self.is_terminal_crate {
                 self.check_silenced_lint(at, in_test);
                 self.check_path_method(at, in_test);
                 self.check_log_line(at, in_test);
@@ -371,15 +373,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    fn is_terminal_crate(&self) -> bool {
-        TERMINAL_CRATES.iter().any(|name| Path::new(self.file).starts_with(name))
-    }
-
     fn judge(&mut self, at: usize, path: &[String], in_test: bool) {
         if self.is_in("ctl") && !in_test {
             self.judge_ctl_folder(at, path);
         }
-        if self.is_terminal_crate() {
+        if self.is_terminal_crate {
             return;
         }
 
@@ -417,8 +415,8 @@ impl<'a> Source<'a> {
             // A local variable may be called `mio` or `rand`; a crate's name stands before `::` or
             // after `use`.
             let bare = path == prefix && !is_import && !prefix.contains("::");
-            let allowed = rooms.iter().any(|room| self.is_in(room)) || (in_test && !also_tests);
-            if named && !bare && !allowed {
+            let is_checked = named && !bare && (also_tests || !in_test);
+            if is_checked && !rooms.iter().any(|room| self.is_in(room)) {
                 let rooms = rooms.join(", ");
                 self.violation(at, format!("`{path}` outside {rooms}: {instead}"));
             }
@@ -439,8 +437,10 @@ impl<'a> Source<'a> {
                 self.token(at - 1),
                 Some(Token::Close(_) | Token::Open(Delimiter::Brace) | Token::Mark(';'))
             );
-        let is_checked = self.is_in("node") || self.is_in("engine");
-        if in_test || self.word(at) != Some("impl") || !begins_item || !is_checked {
+        if in_test || self.word(at) != Some("impl") || !begins_item {
+            return;
+        }
+        if !self.is_in("node") && !self.is_in("engine") {
             return;
         }
         // The type is the last name outside angle brackets, before the body or its `where`.

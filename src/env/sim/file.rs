@@ -115,7 +115,7 @@ impl SimFileState {
         let offset = usize::try_from(offset).expect("simulated files fit into memory");
         let end = offset + data.len();
         if end > self.view.len() {
-            self.view.resize(end, 0);
+            resize(&mut self.view, end);
         }
         self.view[offset..end].copy_from_slice(data);
         self.blocks.extend(offset as u64 / BLOCK..(end as u64).div_ceil(BLOCK));
@@ -124,7 +124,7 @@ impl SimFileState {
         let sectors = offset / SECTOR..end.div_ceil(SECTOR);
         let copy_end = (sectors.end * SECTOR).min(self.view.len());
         let mut bytes = self.view[sectors.start * SECTOR..copy_end].to_vec();
-        bytes.resize(sectors.len() * SECTOR, 0);
+        resize(&mut bytes, sectors.len() * SECTOR);
         let len_after = self.view.len();
         self.pending.push(PendingOp::Write { sector: sectors.start, bytes, len_after });
 
@@ -135,7 +135,7 @@ impl SimFileState {
     /// Truncates the file, or extends it with zeros. Like a write, this needs a sync.
     pub(super) fn set_len(&mut self, len: u64) {
         let len = usize::try_from(len).expect("simulated files fit into memory");
-        self.view.resize(len, 0);
+        resize(&mut self.view, len);
         drop(self.blocks.split_off(&(len as u64).div_ceil(BLOCK)));
         self.phantom.retain(|s| s * SECTOR < len);
         self.pending.push(PendingOp::SetLen { len_after: len });
@@ -234,9 +234,7 @@ fn apply(
 
     for (op_index, op) in pending.iter().enumerate() {
         match op {
-            PendingOp::SetLen { len_after } if op_index < length_ops => {
-                durable.resize(*len_after, 0)
-            }
+            PendingOp::SetLen { len_after } if op_index < length_ops => resize(durable, *len_after),
             PendingOp::SetLen { .. } => {}
             PendingOp::Write { sector, bytes, .. } => {
                 debug_assert!(bytes.len().is_multiple_of(SECTOR), "a write holds whole sectors");
@@ -246,7 +244,7 @@ fn apply(
                     }
                     let at = (sector + i) * SECTOR;
                     if durable.len() < at + SECTOR {
-                        durable.resize(at + SECTOR, 0);
+                        resize(durable, at + SECTOR);
                     }
                     durable[at..at + SECTOR].copy_from_slice(content);
                 }
@@ -259,7 +257,16 @@ fn apply(
         }
     }
 
-    durable.resize(final_len, 0);
+    resize(durable, final_len);
+}
+
+/// Truncates `bytes`, or appends zeros. In an unoptimized build, [`Vec::resize`] writes one byte at
+/// a time, which would take a third of the time of the node's tests.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    while bytes.len() < len {
+        bytes.extend_from_slice(&[0; SECTOR][..SECTOR.min(len - bytes.len())]);
+    }
 }
 
 /// The effect of a power loss on one file's pending ops. Extreme outcomes have their own variants,
