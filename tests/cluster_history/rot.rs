@@ -20,7 +20,8 @@ fn large(n: u32) -> (Vec<u8>, Vec<u8>) {
     (format!("large-{n}").into_bytes(), vec![n as u8; 100_000])
 }
 
-const SMALL: [&str; 4] = ["--memtable-size", "1MiB", "--cache", "1MiB"];
+/// Compression would shrink the large values so much that the damage could miss them.
+const SMALL: [&str; 6] = ["--memtable-size", "1MiB", "--cache", "1MiB", "--compression", "none"];
 
 /// A cluster with small memtables and caches, so that there are tables, and they are read: by the
 /// node that was meant.
