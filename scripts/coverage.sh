@@ -9,6 +9,7 @@
 # to install llvm-tools. All files, including builds, are in target/coverage.
 set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT"
 OUT=target/coverage
 tests=(--lib --bins --test black_box --test quick)
@@ -30,7 +31,7 @@ if [ $# = 0 ] || [ "$1" = --lib ]; then
   "${test[@]}" --no-run --message-format=json 2> $OUT/build.log > $OUT/build.json || { tail -n 40 $OUT/build.log; exit 1; }
   failed=no
   "${test[@]}" --no-fail-fast > $OUT/tests.log 2>&1 || failed=yes
-  [ $# != 0 ] || "${test[@]}" -- --ignored --skip={::measure_,perf_tests::,::panic_in_a_job,::panic_on_a_screen,::panics_for_the_tests_above,::write_corpora} >> $OUT/tests.log 2>&1 || failed=yes
+  [ $# != 0 ] || "${test[@]}" --no-fail-fast -- --ignored "${LONG_TIER_SKIPS[@]}" >> $OUT/tests.log 2>&1 || failed=yes
   [ $failed = no ] || { grep -aE 'FAILED|panicked|^error' $OUT/tests.log || true; echo "the output is in $OUT/tests.log"; exit 1; }
   mapfile -t programs < <(python3 -c '
 import json, sys
