@@ -39,7 +39,9 @@ command -v cargo-fuzz >/dev/null || cargo install --quiet --locked --debug cargo
 # RUSTC_BOOTSTRAP allows cargo-fuzz to use a stable compiler. Set it only here, because build scripts of dependencies check it. Otherwise target/
 # would be rebuilt for the corpora, and again for the next build without it. A backtrace of cargo-fuzz itself would hide the finding.
 fuzz() { RUSTC_BOOTSTRAP=1 RUST_LIB_BACKTRACE=0 cargo fuzz "$1" --fuzz-dir tests/fuzz "${how[@]}" "${@:2}"; }
-cargo test --quiet --test quick -- --ignored write_corpora >/dev/null || { echo "fuzz.sh: could not write the corpora"; exit 1; }
+# cargo test also succeeds if the test does not exist.
+written=$(cargo test --quiet --locked --workspace --test quick -- --ignored write_corpora) && [[ $written = *'ok. 1 passed'* ]] ||
+  { echo "fuzz.sh: could not write the corpora"; exit 1; }
 fuzz build || exit 1
 one() { # TARGET LOG: fuzzes it, and prints its result
   # The allocator must keep freed memory for the next input. Otherwise the system clears the same pages again for each input.

@@ -23,6 +23,7 @@ done
 share=(1)
 [ ${#groups[@]} -gt 0 ] || { groups=(raft wal engine); share=(2 1 1); }
 export CARGO_PROFILE_DEV_DEBUG=0 BEACH_SWEEP=full
+export CARGO_INCREMENTAL=1 # each mutant changes one function
 # The mutants depend on the version of cargo-mutants.
 command -v cargo-mutants > /dev/null || cargo install --quiet --locked --debug --version 27.1.0 cargo-mutants ||
   { echo "cargo-mutants is missing and could not be installed"; exit 3; }

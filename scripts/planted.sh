@@ -42,7 +42,7 @@ if [ "${1:-}" = --wire ]; then
     export BEACH_PLANTED_SIM=$PWD/target/planted/release/beach-sim
     log=target/planted/wire.log
     cargo build --locked --bin beachd --bin beachctl
-    cargo test --test cluster_history -- --ignored --exact planted::planted_bugs_are_seen_over_the_wire --nocapture | tee "$log"
+    cargo test --locked --workspace --test cluster_history -- --ignored --exact planted::planted_bugs_are_seen_over_the_wire --nocapture | tee "$log"
     # cargo test also succeeds if the test does not exist.
     grep -q '^[1-9][0-9]* found, 0 not found$' "$log" || { echo "planted.sh: no bug was tested, or some were not found" >&2; exit 1; }
     exit

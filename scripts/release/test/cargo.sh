@@ -3,6 +3,8 @@
 #
 #   bash scripts/release/test/cargo.sh git       from the URL of this repository, so from its last commit
 #   bash scripts/release/test/cargo.sh crates    from the files of `cargo package`, with a directory in place of crates.io
+#
+# The builds use the dev profile, because these tests look for missing files and dependencies. The other tests run optimized programs.
 set -euo pipefail
 . "$(dirname "$0")/../../lib/launch.sh"
 . "$(dirname "$0")/../names.sh"
@@ -14,7 +16,7 @@ need_namespaces
 make_work_dir "${TMPDIR:-/tmp}"
 cd "$WORK_DIR"
 
-install_git() { cargo install --locked --root installed --git "file://$ROOT" beachdb; }
+install_git() { cargo install --debug --locked --root installed --git "file://$ROOT" beachdb; }
 
 install_crates() {
   local manifest=(--manifest-path "$ROOT/Cargo.toml") published crate
@@ -25,7 +27,7 @@ install_crates() {
     tar -xf "$crate" -C registry
     printf '{"files": {}, "package": "%s"}' "$(sha256 "$crate")" > "registry/$(basename "$crate" .crate)/.cargo-checksum.json"
   done
-  cargo install --locked --root installed --version "$VERSION" beachdb \
+  cargo install --debug --locked --root installed --version "$VERSION" beachdb \
     --config 'source.crates-io.replace-with="packaged"' --config "source.packaged.directory=\"$PWD/registry\""
 }
 
