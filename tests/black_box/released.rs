@@ -1,8 +1,10 @@
 //! Data directories of released versions, as `tests/released/make.sh` made them: today's programs
 //! find every key and value in them, know their users, and write on.
 
+mod closed;
 mod imported;
 mod layout;
+mod notes;
 mod ranges;
 mod restored;
 mod states;

@@ -108,7 +108,7 @@ keep() { # PATH REQUEST
 }
 compact() {
   ctl compact
-  until "$BIN/beachctl" --json stats | grep -q '"compaction_asked_for":false'; do sleep 0.1; done
+  until "$BIN/beachctl" --endpoints "$at" --json stats | grep -q '"compaction_asked_for":false'; do sleep 0.1; done
 }
 etcd() { etcdctl --endpoints 127.0.0.1:7400 "$@" >> said; }
 features() { # NAME LEASE
@@ -201,12 +201,22 @@ unset ETCDCTL_USER BEACHCTL_USER BEACHCTL_TOKEN_FILE token
 # and was killed after a put.
 "$BIN/beachd" restore --from kept/history-checkpoint --data-dir kept/restored-unstarted --cluster-id new --no-start >> said
 cp -r --sparse=always kept/restored-unstarted kept/restored-killed
-calls=kept/restored.calls
-start kept/restored-killed 7400 --cluster-id new; ready 7400
-keep maintenance/alarm '{"action": "DEACTIVATE", "alarm": "NOSPACE", "memberID": 7}'
-keep kv/put '{"key": "YWZ0ZXI=", "value": "aXQ="}'
-keep kv/range '{"key": "AA==", "range_end": "AA=="}'
-crash 7400
+first_start() { # DIR NAME
+  calls=kept/$2.calls
+  start "$1" 7400 --cluster-id new; ready 7400
+  keep maintenance/alarm '{"action": "DEACTIVATE", "alarm": "NOSPACE", "memberID": 7}'
+  keep kv/put '{"key": "YWZ0ZXI=", "value": "aXQ="}'
+  keep kv/range '{"key": "AA==", "range_end": "AA=="}'
+  crash 7400
+}
+first_start kept/restored-killed restored
+
+# A first start reads the clock again, so only a fixed jump shows how far the restore's entry skips.
+cp -r --sparse=always kept/restored-unstarted kept/jumped
+"$BIN/beachd" recover --data-dir kept/jumped --force-new-cluster --yes --revision-jump 5000 >> said
+cp -r --sparse=always kept/jumped copy
+first_start copy jumped
+rm -r copy
 
 # One node with a timeline, and a user whose name is not ASCII. Its keys are also in an export, and
 # in a snapshot in etcd's format.
@@ -243,14 +253,65 @@ plans_members() { [ "$("$BIN/beachctl" --endpoints 127.0.0.1:7410 member list | 
 wait_for "the planned members" plans_members
 crash 7410
 
-# A member that knows of its removal.
+# Two members that have saved their checksums at different entries.
+start_pair() { # DIR DIR
+  start "$1" 7410 --initial-cluster "${members%,*}"
+  start "$2" 7420 --node-id 2 --initial-cluster "${members%,*}"
+  ready 7410 7420
+}
+start_pair kept/summed-{1,2}
+for node in 1 2; do
+  at=127.0.0.1:74${node}0
+  ctl put "flushed by $node" yes; ctl get "flushed by $node"
+  ctl checkpoint "$WORK/checkpoint-$node"
+  wait_for "the checksum" test -e "kept/summed-$node/CHECKSUM"
+done
+crash 7410 7420
+
+# The same members, restored separately. Neither could reach the other, so both serve.
+for node in 1 2; do
+  flags=(--node-id "$node" --cluster-id new --advertise-peer "n$node.invalid:74${node}1")
+  "$BIN/beachd" restore --from checkpoint-2 --data-dir "kept/rival-$node" "${flags[@]}" --no-start >> said
+  start "kept/rival-$node" "74${node}0" "${flags[@]}"; ready "74${node}0"
+  crash "74${node}0"
+done
+
+# A member that knows of its removal. The remaining voter adds a learner, and drops both changes from its log.
 at=127.0.0.1:7410
-start stays 7410 --initial-cluster "${members%,*}"
-start kept/removed 7420 --node-id 2 --initial-cluster "${members%,*}"
-ready 7410 7420
+start_pair kept/sole-voter kept/removed
 ctl member remove 2
 wait_for "the removal" grep -q '^left ' kept/removed/IDENTITY
-crash 7410 7420
+crash 7420
+start learner 7430 --node-id 3 --join --advertise-peer n3.invalid:7431
+wait_for "the learner" is_listening 127.0.0.1:7432
+ctl member add 3=n3.invalid:7431
+ready 7430
+ctl put after learner
+compact
+stop TERM "${pids[7410]}" "${pids[7430]}"
+
+# A member that has joined with a token that differs from the founder's.
+with_token() { # DIR NODE FLAG…
+  launch tokens.log "$BIN/beachd" etcd --data-dir "$1" --name "$2" --initial-cluster-token "token-$2" \
+    --listen-client-urls "http://127.0.0.1:74${2}0" --listen-peer-urls "http://127.0.0.1:74${2}1" \
+    --initial-advertise-peer-urls "http://n$2.invalid:74${2}1" "${@:3}"
+  wait_for "the member" answers_ok "127.0.0.1:74${2}0" /health
+}
+with_token founder 1 --initial-cluster "${list%%,*}"
+etcdctl --endpoints "$at" member add 2 --peer-urls http://n2.invalid:7421 >> said
+with_token kept/mixed 2 --initial-cluster "${list%,*}" --initial-cluster-state existing
+wait_for "the comparison" test -e kept/mixed/MIXED
+stop_all
+
+# A node that was stopped cleanly. Both users may read all keys, but only one may make backups.
+at=127.0.0.1:7400
+start kept/closed 7400; ready 7400
+"$BIN/beachctl" user add saver --backup > kept/saver.token
+"$BIN/beachctl" user add reader --read '' > kept/reader.token
+"$BIN/beachctl" user add root --admin > root.token
+ctl --user root --token-file root.token auth enable
+ctl --user root --token-file root.token put 'only in the log' yes
+stop_all
 
 # A node that etcd's flag has forced into a new cluster. It was killed while it still had the flag.
 at=127.0.0.1:7400

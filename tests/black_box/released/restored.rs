@@ -53,8 +53,23 @@ fn released_restore_replays_its_new_history() {
         recover.args(["recover", "--force-new-cluster", "--yes", "--revision-jump=5000"]);
         let output = recover.arg("--data-dir").arg(&data).output().expect("it runs");
         assert!(output.status.success(), "{output:?}");
-        let released = revision(&calls.last().expect("a range").2);
-        assert_eq!(first_revision(&data, &calls), released + 5_000);
+
+        // Since 0.4.0, a first start skips further. So the release has made the same recovery.
+        let expected = if release.path("jumped").exists() {
+            revision(&release.calls("jumped").last().expect("a range").2)
+        } else {
+            revision(&calls.last().expect("a range").2) + 5_000
+        };
+        assert_eq!(first_revision(&data, &calls), expected);
+    }
+}
+
+/// Guarantee: B10
+#[test]
+#[ignore = "long"]
+fn released_fixed_jump_ignores_the_clock() {
+    for release in Release::with("jumped") {
+        assert_continues(&release.path("jumped"), &release.calls("jumped"));
     }
 }
 
