@@ -1,12 +1,14 @@
 # shellcheck shell=bash
 # The commands for the experiments of docs/guide. Load them into bash with `source scripts/lab.sh`.
+# They run the programs in target/release, or with the argument `debug` those in target/debug.
 #
 # The experiments use only the directory target/lab and the ports 7300 to 7332, which no default
 # setting uses.
 
 CHECKOUT=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 LAB=$CHECKOUT/target/lab
-PATH=$CHECKOUT/target/release:$PATH
+LAB_BIN=$CHECKOUT/target/${1:-release}
+PATH=$LAB_BIN:$PATH
 unset "${!BEACHD_@}" "${!BEACHCTL_@}" # settings for another database
 export BEACHCTL_ENDPOINTS=127.0.0.1:7300
 
@@ -81,7 +83,7 @@ flush() { # a checkpoint begins with a flush; the copy itself is not needed
 
 cluster() { # a command of scripts/cluster.sh; a long election timeout leaves time to write to an isolated leader
   BEACHCTL_ENDPOINTS=127.0.0.1:7310,127.0.0.1:7320,127.0.0.1:7330
-  BIN='' NODES='' NETNS='' DIR=$LAB/cluster BASE_PORT=7300 BEACHD_FLAGS='--election-timeout 3s' bash "$CHECKOUT/scripts/cluster.sh" "$@"
+  BIN=$LAB_BIN NODES='' NETNS='' DIR=$LAB/cluster BASE_PORT=7300 BEACHD_FLAGS='--election-timeout 3s' bash "$CHECKOUT/scripts/cluster.sh" "$@"
 }
 
 find_leader() { # sets $leader to the number of the leader, and $a and $b to those of the followers
