@@ -86,8 +86,10 @@ part_kill() {
     execute env TMPDIR="$(realpath -m "$1/files")" target/release/beach-crash run --seed $((SEED * 1000000 + 999)) --cycles 10 --at "$point" || return
   done
   # Only a follower that receives a snapshot reaches the remaining points, which a test with clusters covers.
-  execute env BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 cargo test --locked --test black_box -- --include-ignored \
-    --exact a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up --nocapture
+  execute env BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 cargo test --locked --workspace --test black_box -- --include-ignored \
+    --exact a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up --nocapture || return
+  # cargo test also succeeds if the test does not exist.
+  [ $DRY = yes ] || grep -q '^test result: ok\. 1 passed' "$1/log"
 }
 part_power() {
   # A run without cycles checks whether this is possible on this machine.
@@ -107,7 +109,7 @@ part_fuzz() {
   execute bash scripts/fuzz.sh --seed $((SEED * 1000 + $3)) --seconds $(($2 / ${#targets[@]} + 1))
 }
 part_socket() {
-  execute env BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" cargo test --locked --test black_box -- --include-ignored random_bytes:: --nocapture --test-threads 3
+  execute env BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" cargo test --locked --workspace --test black_box -- --include-ignored random_bytes:: --nocapture --test-threads 3
 }
 part_mutants() { # small samples until the time is over
   local end=$((SECONDS + $2)) seed=$((SEED * 1000000 + $3 * 1000))
@@ -118,8 +120,8 @@ part_mutants() { # small samples until the time is over
   done
 }
 part_faults() {
-  execute cargo test --locked --test black_box -- --include-ignored syscalls:: full_disk:: bad_data:: --nocapture &&
-    execute cargo test --locked --test cluster_history -- disks:: rot:: --nocapture
+  execute cargo test --locked --workspace --test black_box -- --include-ignored syscalls:: full_disk:: bad_data:: --nocapture &&
+    execute cargo test --locked --workspace --test cluster_history -- disks:: rot:: --nocapture
 }
 # Always start with the simulator's first seed. So if a bug is no longer found, the cause is a change of the code and not chance.
 part_planted() { execute bash scripts/planted.sh && execute bash scripts/planted.sh --crash; }
@@ -136,11 +138,16 @@ part_endurance() { execute env OUT="$1" python3 -B scripts/endurance.py; }
 part_exercises() { execute python3 -B scripts/exercise.py verify; }
 part_arm64() { execute bash scripts/cross/arm64.sh; }
 part_extras() {
-  execute bash .ci/run long guide_planted peers bench upgrade && execute python3 -B scripts/incidents.py --seed "$SEED" &&
-    execute python3 -B scripts/procedures.py --slow || return
-  execute env SERVERS=beachd OUT="$1/crowd" bash scripts/bench/kube.sh crowd -crowd 300 -lists 30 || return
+  local verdict=0
+  check() { execute "$@" || verdict=$(($? == 3 && verdict != 1 ? 3 : 1)); } # a failure outweighs a skip
+  # Without BUILD=no, the benchmarks would replace the programs with CI's less optimized ones.
+  check env BUILD=no bash .ci/run long guide_planted peers bench upgrade
+  check python3 -B scripts/incidents.py --seed "$SEED"
+  check python3 -B scripts/procedures.py --slow
+  check env SERVERS=beachd OUT="$1/crowd" bash scripts/bench/kube.sh crowd -crowd 300 -lists 30
   # The part `upgrade` has built the programs of 0.3.0.
-  execute env OLD_BIN=target/upgrade/26fc368bdb1e7403d640232a5290592c6e88667c python3 -B scripts/procedures.py
+  check env OLD_BIN=target/upgrade/26fc368bdb1e7403d640232a5290592c6e88667c python3 -B scripts/procedures.py
+  return $verdict
 }
 part_dist() {
   [ $DRY = yes ] || unshare --net --mount --pid --fork true || { echo "this part needs root, and namespaces"; return 3; }
