@@ -5,11 +5,12 @@
 #   bash scripts/cross/arm64.sh build seeds     run only these
 #
 # Parts:
-# build       static programs in the dev profile, in target/arm64; the other parts run them
+# build       the release's programs and the simulator, in target/arm64; the other parts run them
 # quickstart  the commands of the tutorial, in a network namespace
 # seeds       the simulator has the same trace hashes as on this machine, for each of $SEEDS (1 2) and $KINDS (all values of --begin);
 #             each run has faults for $MINUTES (0.01)
 # released    the server opens the data that the releases wrote on x86-64
+# dist        the archive, the package, and the images, in target/dist-arm64; this needs buildah and a clean checkout
 #
 # It needs the packages gcc-aarch64-linux-gnu, libc6-dev-arm64-cross, and qemu-user. It also needs rustup's target
 # aarch64-unknown-linux-gnu, or else micromamba. $NATIVE_SIM and $BLACK_BOX may name this machine's beach-sim and
@@ -20,7 +21,7 @@
 set -euo pipefail
 . "$(dirname "$0")/../lib/launch.sh"
 help_if_asked "$@"
-ALL=(build quickstart seeds released)
+ALL=(build quickstart seeds released dist)
 [ $# -gt 0 ] || set -- "${ALL[@]}"
 for part; do [[ " ${ALL[*]} " = *" $part "* ]] || usage; done
 need cargo dpkg
@@ -33,23 +34,23 @@ cd "$ROOT"
 PROGRAMS=(beachd beachctl beach-loadgen beach-sim manifest_dump sst_dump wal_dump)
 BUILT=$ROOT/target/arm64/programs
 
-# Each program gets a wrapper, so that the kernel needs no binfmt handler. The tutorial searches them in target/release.
+# Each program gets a wrapper, so that the kernel needs no binfmt handler. The tutorial searches them in target/debug.
 make_work_dir target/arm64
-WRAPPERS=$WORK_DIR/target/release
+WRAPPERS=$WORK_DIR/target/debug
 mkdir -p "$WRAPPERS"
 for program in "${PROGRAMS[@]}"; do
   printf '#!/bin/bash\nexec %s %q "$@"\n' "${EMULATOR[*]}" "$BUILT/$program" > "$WRAPPERS/$program"
   chmod +x "$WRAPPERS/$program"
 done
 
-part_build() { bash scripts/release/programs.sh --dev "$BUILT" "${PROGRAMS[@]}"; }
+part_build() { bash scripts/release/programs.sh "$BUILT" "${PROGRAMS[@]}"; }
 
 part_quickstart() {
   need_namespaces
   # The copies treat the work directory as their checkout. It has no other programs, and the tutorial builds none.
   cp -r --parents scripts/{cluster.sh,quickstart.sh,lib} docs/tutorial.md "$WORK_DIR"
   sed -i '/^cargo build/d' "$WORK_DIR/docs/tutorial.md"
-  ln -sfT release "$WORK_DIR/target/debug"
+  ln -sfT debug "$WORK_DIR/target/release"
   isolated unshare --mount-proc bash "$WORK_DIR/scripts/quickstart.sh"
 }
 
@@ -79,6 +80,8 @@ part_released() {
   BEACHD_BIN=$WRAPPERS/beachd "${tests[@]}" --include-ignored released:: --skip released_embedded --skip released_modules | tee "$WORK_DIR/released.log"
   grep -q '^test result: ok\. [1-9]' "$WORK_DIR/released.log" || fail_with_logs "no test is named released"
 }
+
+part_dist() { bash scripts/release.sh; }
 
 for part; do
   echo "=== $part"

@@ -2,7 +2,6 @@
 # programs.sh: builds the programs of a release, static and stripped. scripts/release.sh and the Dockerfile call it.
 #
 #   bash scripts/release/programs.sh DIRECTORY [PROGRAM…]    copy these programs, or all, to DIRECTORY; the build is cached in target/static
-#   bash scripts/release/programs.sh --dev DIRECTORY …       the same in the dev profile, which also has beach-sim
 #
 # BEACH_ARCH=arm64 cross-compiles them.
 # The programs contain no path of this machine, so every checkout of a commit gives the same bytes with the same compiler and C library.
@@ -11,11 +10,6 @@ set -euo pipefail
 . "$(dirname "$0")/../cross/toolchain.sh"
 . "$(dirname "$0")/architecture.sh"
 help_if_asked "$@"
-build=(--release) built=release
-if [ "${1:-}" = --dev ]; then
-  build=(-p beach-sim) built=debug
-  shift
-fi
 [ $# -ge 1 ] || usage
 need cargo cc
 out=$(realpath -m "$1")
@@ -37,5 +31,5 @@ export CARGO_ENCODED_RUSTFLAGS
 
 # With --target, the flags do not apply to procedural macros, which cannot be static.
 target=$(rust_target)
-cargo build --locked "${build[@]}" --target "$target" --target-dir target/static -p beachdb -p beach-loadgen -p beach-dump "${PROGRAMS[@]/#/--bin=}"
-install -D -t "$out" "${PROGRAMS[@]/#/target/static/$target/$built/}"
+cargo build --locked --release --target "$target" --target-dir target/static -p beachdb -p beach-loadgen -p beach-dump -p beach-sim "${PROGRAMS[@]/#/--bin=}"
+install -D -t "$out" "${PROGRAMS[@]/#/target/static/$target/release/}"
