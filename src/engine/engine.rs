@@ -310,7 +310,7 @@ impl Engine {
     ) -> impl FnMut(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
     + Send
     + use<> {
-        let mut state = crate::frozen_state::FrozenState::new(&self.cx);
+        let mut state = crate::frozen_state::FrozenState::new(&self.cx, &self.reads.lookups);
         move |key, seq| state.get(key, seq)
     }
 
