@@ -87,7 +87,9 @@ case "${1:-}" in
   up)
     up_already && { say "$DIR already has a cluster: run \`down\` first, or \`start N\` for a single node"; exit 1; }
     need_curl
-    [ -x "$BIN/beachd" ] && [ -x "$BIN/beachctl" ] || cargo build --release --workspace --bins
+    if [ ! -x "$BIN/beachd" ] || [ ! -x "$BIN/beachctl" ]; then
+      if [[ $BIN = *target/debug ]]; then cargo build; else cargo build --release --workspace --bins; fi
+    fi
     mkdir -p "$DIR"; DIR=$(realpath "$DIR")
     count=${NODES:-3}
     echo "${BASE_PORT:-7400}" > "$DIR/base"; echo "${BEACHD_FLAGS:-}" > "$DIR/flags"; echo "$$" > "$DIR/tag"

@@ -21,7 +21,7 @@
 # miri      unit tests in Miri, to find undefined behavior (in the background, while other parts wait)
 # endurance the memory, files, and disk use of three nodes must stop growing (for two hours, with little CPU time)
 # exercises each exercise of the guide must fail with an empty body and a typical mistake, and pass with our code
-# arm64     the quick start, some seeds, and the released data on arm64, under QEMU
+# arm64     the quick start, some seeds, and the released data on arm64, under QEMU; then the files of its release (in a clean checkout)
 # extras    the long tier of tests, the guide's last chapter, the load generators for etcd and for other engines,
 #           a short run of the benchmarks, a small crowd, rolling upgrades from all releases,
 #           the incidents for doctor, and all procedures of the manual
@@ -66,6 +66,13 @@ for part in "${PARTS[@]}"; do shares=$((shares + ${SHARE[$part]:-0})); done
 # Runs a command, or prints it with --dry-run.
 execute() { if [ $DRY = yes ]; then printf '  %s\n' "$*"; else "$@"; fi; }
 
+# Runs the selected tests of a program. Unlike cargo, it fails if the filter selects none.
+run_tests() { # PROGRAM ARGUMENTS…
+  local test=(cargo test --locked --workspace --test "$1" -- "${@:2}")
+  [ $DRY = yes ] || [[ $("${test[@]}" --list) = *': test'* ]] || { echo "no test is selected: ${test[*]}"; return 1; }
+  execute "${test[@]}" --nocapture
+}
+
 # Each part gets its directory, its time in seconds, and the number of the hour. All seeds follow from SEED and the hour. If a part cannot run here,
 # it prints the reason as the last line and returns 3.
 crash() { # MODE DIRECTORY SECONDS SEED ARGUMENTS…
@@ -86,10 +93,8 @@ part_kill() {
     execute env TMPDIR="$(realpath -m "$1/files")" target/release/beach-crash run --seed $((SEED * 1000000 + 999)) --cycles 10 --at "$point" || return
   done
   # Only a follower that receives a snapshot reaches the remaining points, which a test with clusters covers.
-  execute env BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 cargo test --locked --workspace --test black_box -- --include-ignored \
-    --exact a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up --nocapture || return
-  # cargo test also succeeds if the test does not exist.
-  [ $DRY = yes ] || grep -q '^test result: ok\. 1 passed' "$1/log"
+  BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 run_tests black_box --include-ignored \
+    --exact a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up
 }
 part_power() {
   # A run without cycles checks whether this is possible on this machine.
@@ -109,7 +114,7 @@ part_fuzz() {
   execute bash scripts/fuzz.sh --seed $((SEED * 1000 + $3)) --seconds $(($2 / ${#targets[@]} + 1))
 }
 part_socket() {
-  execute env BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" cargo test --locked --workspace --test black_box -- --include-ignored random_bytes:: --nocapture --test-threads 3
+  BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" run_tests black_box --include-ignored random_bytes:: --test-threads 3
 }
 part_mutants() { # small samples until the time is over
   local end=$((SECONDS + $2)) seed=$((SEED * 1000000 + $3 * 1000))
@@ -120,8 +125,8 @@ part_mutants() { # small samples until the time is over
   done
 }
 part_faults() {
-  execute cargo test --locked --workspace --test black_box -- --include-ignored syscalls:: full_disk:: bad_data:: --nocapture &&
-    execute cargo test --locked --workspace --test cluster_history -- disks:: rot:: --nocapture
+  run_tests black_box --include-ignored syscalls:: full_disk:: bad_data:: &&
+    run_tests cluster_history disks:: rot::
 }
 # Always start with the simulator's first seed. So if a bug is no longer found, the cause is a change of the code and not chance.
 part_planted() { execute bash scripts/planted.sh && execute bash scripts/planted.sh --crash; }
@@ -235,7 +240,7 @@ running='' background=''
 trap 'kill $background 2>/dev/null' EXIT
 trap 'kill $running 2>/dev/null; echo "nightly.sh: interrupted; to continue: $again"; exit 130' INT TERM
 export SEED DRY CRASH_CYCLES
-export -f execute crash "${ALL[@]/#/part_}"
+export -f execute run_tests crash "${ALL[@]/#/part_}"
 
 step() { # HOUR PART [MORE_SECONDS]
   local dir seconds verdict start=$SECONDS

@@ -88,7 +88,6 @@ jobs:
           buildah gcc-aarch64-linux-gnu iproute2 jq libc6-dev-arm64-cross netcat-openbsd procps qemu-user unicode-data xxd
       - run: rustup target add aarch64-unknown-linux-gnu
       - run: bash scripts/cross/arm64.sh
-      - run: BEACH_ARCH=arm64 bash scripts/release.sh
       - uses: actions/upload-artifact@v4
         with:
           name: beachdb-arm64

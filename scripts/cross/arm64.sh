@@ -29,6 +29,7 @@ export BEACH_ARCH=arm64
 . "$(dirname "$0")/../release/architecture.sh"
 is_cross_build || cannot_run "this is an arm64 machine, so the ordinary tests apply"
 need "${EMULATOR[0]}"
+[[ " $* " != *" dist "* ]] || need buildah jq
 cd "$ROOT"
 
 PROGRAMS=(beachd beachctl beach-loadgen beach-sim manifest_dump sst_dump wal_dump)
