@@ -146,7 +146,7 @@ part_extras() {
   local verdict=0
   check() { execute "$@" || verdict=$(($? == 3 && verdict != 1 ? 3 : 1)); } # a failure outweighs a skip
   # Without BUILD=no, the benchmarks would replace the programs with CI's less optimized ones.
-  check env BUILD=no bash .ci/run long guide_planted peers bench upgrade
+  check env BUILD=no bash .ci/run tools long guide_planted peers bench upgrade
   check python3 -B scripts/incidents.py --seed "$SEED"
   check python3 -B scripts/procedures.py --slow
   check env SERVERS=beachd OUT="$1/crowd" bash scripts/bench/kube.sh crowd -crowd 300 -lists 30
