@@ -63,6 +63,7 @@ fn forced_mark_prevents_a_second_recovery() {
                 format!("--listen-metrics-urls=http://{http}"),
             ]);
             let daemon = Daemon::spawn(command, &data, client, http);
+            testkit::wait_until("the ready line", || daemon.log().contains("beachd ready"));
             assert_eq!(ctl(&daemon, &["scan"]), "after\tforced\nbefore\tforced\n");
             incarnation() != before
         };
