@@ -307,10 +307,10 @@ impl Engine {
     #[doc(hidden)]
     pub fn frozen_reader(
         &self,
-    ) -> impl FnMut(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
+    ) -> impl Fn(&[u8], SequenceNumber) -> Result<Option<crate::VersionedValue>, EngineError>
     + Send
     + use<> {
-        let mut state = crate::frozen_state::FrozenState::new(&self.cx, &self.reads.lookups);
+        let state = crate::frozen_state::FrozenState::new(&self.cx, &self.reads.lookups);
         move |key, seq| state.get(key, seq)
     }
 

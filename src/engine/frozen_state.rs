@@ -1,27 +1,19 @@
-//! [`FrozenState`]: lets a job look up many keys in the frozen memtables and the sstables.
-//!
-//! It keeps its position in the last sstables. Lookups in key order thus read and decompress each
-//! block once.
+//! [`FrozenState`]: lets a job look up any key in the frozen memtables and the sstables.
 
 use crate::context::Context;
 use crate::error::EngineError;
 use crate::lookups::Lookups;
 use crate::memtable::Memtable;
 use crate::range_delete::RangeDeletes;
-use crate::reads::{VersionedValue, candidates, find_in_memtables};
-use crate::version::{LiveTable, Version};
-use beachdb_base::internal_key::seek_trailer;
-use beachdb_base::{KeyVersion, SequenceNumber};
-use beachdb_sstable::{Fetch, Probe, TableIter};
+use crate::reads::{GetVersioned, VersionedValue, find_in_memtables, find_in_sstables};
+use crate::version::Version;
+use beachdb_base::SequenceNumber;
+use beachdb_sstable::Wanted;
 use bytes::Bytes;
 use std::sync::Arc;
 
-/// Each cursor keeps an sstable open, and holds a few of its blocks.
-const MAX_CURSORS: usize = 8;
-
 /// A view of one moment. Later flushes and compactions do not affect it.
 pub(crate) struct FrozenState {
-    cursors: Cursors,
     /// Newest first.
     memtables: Vec<Arc<Memtable>>,
     version: Arc<Version>,
@@ -35,7 +27,6 @@ impl FrozenState {
     pub fn new(cx: &Context, lookups: &Arc<Lookups>) -> Self {
         let newest_first = cx.memtables.frozen().iter().rev();
         Self {
-            cursors: Cursors::default(),
             memtables: newest_first.map(|frozen| Arc::clone(&frozen.memtable)).collect(),
             version: Arc::clone(cx.versions.current()),
             range_deletes: Arc::clone(cx.range_deletes.all()),
@@ -45,9 +36,9 @@ impl FrozenState {
         }
     }
 
-    /// The value of `key` at `seq`, as a copy that keeps no block in memory. Blocks on the disk.
+    /// The value of `key` at `seq`. Blocks on the disk.
     pub fn get(
-        &mut self,
+        &self,
         key: &[u8],
         seq: SequenceNumber,
     ) -> Result<Option<VersionedValue>, EngineError> {
@@ -66,47 +57,9 @@ impl FrozenState {
         {
             return Ok(found);
         }
-
-        let mut probe = Probe::of(key);
-        for live in candidates(&self.version, key, visible.clone()) {
-            if !live.may_hold(&mut probe) {
-                continue;
-            }
-            // The check above cannot use the filter of a closed sstable.
-            let cursor = self.cursors.of(live)?;
-            if !cursor.table().admits(&mut probe) {
-                continue;
-            }
-
-            cursor.seek(key, seek_trailer(seq))?;
-            if cursor.valid() && cursor.key().0 == key {
-                self.lookups.note(&probe, true);
-                cursor.load_value()?;
-                return Ok(KeyVersion::decode(cursor.key().1, cursor.value())
-                    .filter(|(version, _)| visible.contains(&version.modified))
-                    .map(|(version, value)| (version, Bytes::copy_from_slice(value))));
-            }
-            probe.in_vain += 1;
+        match find_in_sstables(&self.version, &self.lookups, key, visible, Wanted::Value)? {
+            GetVersioned::Ready(found) => Ok(found),
+            GetVersioned::NeedsDisk(job) => job.run_superseded(),
         }
-        self.lookups.note(&probe, false);
-        Ok(None)
-    }
-}
-
-/// The iterators that were used last, most recent first.
-#[derive(Default)]
-struct Cursors(Vec<TableIter>);
-
-impl Cursors {
-    fn of(&mut self, live: &LiveTable) -> Result<&mut TableIter, EngineError> {
-        match self.0.iter().position(|it| it.table().number() == live.meta.number) {
-            Some(at) => self.0[..=at].rotate_right(1),
-            None => {
-                self.0.truncate(MAX_CURSORS - 1);
-                let cursor = live.open()?.iter_with(Fetch::Scan);
-                self.0.insert(0, cursor.lazy().without_caching_values());
-            }
-        }
-        Ok(&mut self.0[0])
     }
 }

@@ -317,7 +317,7 @@ pub(super) fn find_in_sstables(
 }
 
 /// The sstables whose bounds include `key` and one of `seqs`, newest first.
-pub(super) fn candidates<'a>(
+fn candidates<'a>(
     version: &'a Version,
     key: &'a [u8],
     seqs: RangeInclusive<SequenceNumber>,

@@ -287,7 +287,7 @@ impl Run {
     }
 
     fn check_reads(&self) {
-        let mut frozen = self.rig.engine.frozen_reader();
+        let frozen = self.rig.engine.frozen_reader();
         // The values just before the floor are needed, too: they are what the first changes
         // replaced.
         for seq in self.highest_floor - 1..=self.rig.engine.last_seq().0 {
@@ -341,7 +341,7 @@ fn frozen_reader_outlasts_compactions() {
     rig.write(&[("a", Some("old"))]);
     let seq = rig.engine.last_seq();
     rig.flush();
-    let mut read = rig.engine.frozen_reader();
+    let read = rig.engine.frozen_reader();
 
     rig.write(&[("a", Some("new"))]);
     rig.engine.keep_history(None);

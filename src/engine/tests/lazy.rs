@@ -291,27 +291,3 @@ fn tables_of_both_compressions_are_read_side_by_side() {
     assert_eq!(rig.get("key0000").as_deref(), Some("value of 0"));
     assert_eq!(rig.scan(ScanOptions::default()).len(), 52);
 }
-
-#[test]
-fn frozen_reader_keeps_the_blocks_of_its_last_sstables() {
-    let mut rig = Rig::with(1, EngineOptions { cache_bytes: 0, ..options() });
-    rig.engine.write_dense_tables(true);
-    rig.engine.compress_dense_tables();
-    for sstable in 0..9 {
-        for key in [format!("a{sstable}"), format!("b{sstable}")] {
-            rig.write(&[(&key, Some(&key.repeat(200)))]);
-        }
-        rig.flush();
-    }
-    let mut reader = rig.engine.frozen_reader();
-    let mut is_read = |key: String| {
-        let found = reader(key.as_bytes(), rig.engine.last_seq());
-        found.map(|found| assert_eq!(found.unwrap().1, key.repeat(200))).is_ok()
-    };
-    assert!((0..9).all(|sstable| is_read(format!("a{sstable}"))));
-
-    fail_always(&rig.sim.disk, OpKind::Read, ".sst", FailKind::Eio);
-    assert!((1..9).all(|sstable| is_read(format!("b{sstable}"))));
-    assert!(!is_read("b0".into()), "only eight cursors are kept");
-    assert!(is_read("a8".into()));
-}

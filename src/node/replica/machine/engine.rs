@@ -214,7 +214,7 @@ impl Reader for EngineMachine {
     }
 
     fn frozen_reader(&self) -> Option<super::FrozenReader> {
-        let mut read = self.engine.frozen_reader();
+        let read = self.engine.frozen_reader();
         Some(Box::new(move |key, at| Ok(read(key, at)?)))
     }
 }

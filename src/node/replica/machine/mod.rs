@@ -43,7 +43,7 @@ pub use types::*;
 
 /// Gets a key at a sequence number. Blocks on the disk.
 pub(crate) type FrozenReader =
-    Box<dyn FnMut(&[u8], SequenceNumber) -> Result<Option<VersionedValue>, ReadFault> + Send>;
+    Box<dyn Fn(&[u8], SequenceNumber) -> Result<Option<VersionedValue>, ReadFault> + Send>;
 
 /// A whole state machine.
 pub(crate) trait Machine:

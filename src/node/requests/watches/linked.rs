@@ -6,6 +6,7 @@
 
 use crate::replica::machine::{FrozenReader, ReadFault};
 use beachdb_base::change::{Change, ChangeKind, Changes};
+use bytes::Bytes;
 
 /// A search looks up at most this many keys. This bounds its disk reads.
 const MAX_LOOKUPS: usize = 8_192;
@@ -31,7 +32,7 @@ impl From<Changes> for LinkedChanges {
 impl LinkedChanges {
     /// Keeps all changes, and adds previous states while the combined size fits in `max_bytes`.
     /// Blocks on the disk.
-    pub fn read(changes: Changes, mut reader: FrozenReader, max_bytes: usize) -> Self {
+    pub fn read(changes: Changes, reader: &FrozenReader, max_bytes: usize) -> Self {
         let mut previous = Vec::new();
         let mut bytes: usize = changes.changes.iter().map(Change::size).sum();
         let mut lookups = 0;
@@ -56,7 +57,7 @@ impl LinkedChanges {
                     _ => {
                         lookups += 1;
                         // After a fault, the watch repeats the lookup and reports it.
-                        let Ok(before) = look_up(&mut reader, change) else { break 'groups };
+                        let Ok(before) = look_up(reader, change) else { break 'groups };
                         before
                     }
                 };
@@ -79,10 +80,11 @@ impl LinkedChanges {
 }
 
 /// The state of a key just before its change.
-fn look_up(reader: &mut FrozenReader, change: &Change) -> Result<Change, ReadFault> {
+fn look_up(reader: &FrozenReader, change: &Change) -> Result<Change, ReadFault> {
     let (key, seq) = (change.key.clone(), change.seq.prev());
     Ok(match reader(&key, seq)? {
-        Some((version, value)) => Change::put(key, version, value),
+        // Copy the value, because a slice would keep the whole sstable block in memory.
+        Some((version, value)) => Change::put(key, version, Bytes::copy_from_slice(&value)),
         None => Change { seq, key, kind: ChangeKind::Delete },
     })
 }
@@ -91,7 +93,6 @@ fn look_up(reader: &mut FrozenReader, change: &Change) -> Result<Change, ReadFau
 mod tests {
     use super::*;
     use beachdb_base::{KeyVersion, SequenceNumber};
-    use bytes::Bytes;
     use std::sync::mpsc;
 
     fn put(seq: u64, key: &'static str) -> Change {
@@ -110,7 +111,7 @@ mod tests {
             }
         });
         let changes = Changes { changes: changes.to_vec(), through: SequenceNumber(9) };
-        let linked = LinkedChanges::read(changes, reader, max_bytes);
+        let linked = LinkedChanges::read(changes, &reader, max_bytes);
         assert!(linked.bytes() <= max_bytes);
         (linked.previous, lookups.try_iter().collect())
     }

@@ -66,7 +66,7 @@ pub(super) fn begin(
         Err(fault) => return Begun::Ended(Err(fault)),
     };
     let read = move || match reader {
-        Some(reader) => Ok(LinkedChanges::read(read()?, reader, max_bytes)),
+        Some(reader) => Ok(LinkedChanges::read(read()?, &reader, max_bytes)),
         None => Ok(read()?.into()),
     };
 
