@@ -75,13 +75,13 @@ class Crates:
         }
 
     def without_hidden(self) -> "Crates":
-        """The same crates, in which no module, type, or implementation lists an item that `cargo doc` hides."""
+        """The same crates, in which no module, trait, type, or implementation lists an item that `cargo doc` hides."""
         crates = copy.deepcopy(self.crates)
         for crate in crates.values():
             hidden = {item["id"] for item in crate["index"].values() if "doc(hidden)" in json.dumps(item["attrs"])}
             for item in crate["index"].values():
                 kind, inner = variant_of(item["inner"])
-                if field := {"module": "items", "impl": "items", "struct": "impls", "enum": "impls"}.get(kind):
+                if field := {"module": "items", "trait": "items", "impl": "items", "struct": "impls", "enum": "impls"}.get(kind):
                     inner[field] = [number for number in inner[field] if number not in hidden]
         return Crates(crates)
 

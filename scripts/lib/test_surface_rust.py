@@ -87,8 +87,9 @@ class RustApi(unittest.TestCase):
 
     def test_new_records_omit_only_hidden_items(self) -> None:
         hidden = "#[doc(hidden)] pub mod internal { pub struct I; } impl S { #[doc(hidden)] pub fn h() {} }"
+        hidden += " pub trait T { #[doc(hidden)] fn h(&self) {} }"
         recorded = surface_rust.list_documented_facts(document({"a": f"pub struct S; impl S {{ pub fn f() {{}} }} {hidden}"}))
-        breaks = list(surface_rust.find_breaks(document({"a": "pub struct S;"}), recorded))
+        breaks = list(surface_rust.find_breaks(document({"a": "pub struct S; pub trait T {}"}), recorded))
         self.assertEqual(breaks, ["GONE struct beachdb_base::a::S: fn f()"])
 
     def test_planted_bugs_may_only_grow(self) -> None:
