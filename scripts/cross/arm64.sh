@@ -35,7 +35,7 @@ cd "$ROOT"
 PROGRAMS=(beachd beachctl beach-loadgen beach-sim manifest_dump sst_dump wal_dump)
 BUILT=$ROOT/target/arm64/programs
 
-# Each program gets a wrapper, so that the kernel needs no binfmt handler. The tutorial searches them in target/debug.
+# Each program gets a wrapper, so that the kernel needs no binfmt handler. The tutorial looks for them in target/debug.
 make_work_dir target/arm64
 WRAPPERS=$WORK_DIR/target/debug
 mkdir -p "$WRAPPERS"
