@@ -88,6 +88,7 @@ func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
 
 	dial := func(attempt context.Context, address string) (net.Conn, error) {
 		stoppedTimes := m.stoppedTimes.Load()
+		dialed, wasRestarting := time.Now(), m.isRestarting()
 		socket, err := new(net.Dialer).DialContext(attempt, "tcp", address)
 		if err != nil {
 			return nil, err
@@ -96,6 +97,8 @@ func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
 			// A busy client may notice the end of a process only after the restart.
 			if ctx.Err() == nil && !m.isRestarting() && m.stoppedTimes.Load() == stoppedTimes {
 				c.closed.Add(1)
+				log.Printf("a connection to member %d ended after %v; it began during a restart: %t",
+					m.number, time.Since(dialed), wasRestarting)
 			}
 		}}, nil
 	}
