@@ -7,7 +7,8 @@
 
 CHECKOUT=$(realpath "$(dirname "${BASH_SOURCE[0]}")/..")
 LAB=$CHECKOUT/target/lab
-LAB_BIN=$CHECKOUT/target/${1:-release}
+LAB_BIN=$CHECKOUT/target/release
+[ "${1:-}" != debug ] || LAB_BIN=$CHECKOUT/target/debug # without an argument, $1 is that of the calling script
 PATH=$LAB_BIN:$PATH
 unset "${!BEACHD_@}" "${!BEACHCTL_@}" # settings for another database
 export BEACHCTL_ENDPOINTS=127.0.0.1:7300
