@@ -5,8 +5,8 @@
 #   bash scripts/guide.sh 1 6      only these
 #
 # First run `cargo build`, and for chapter 5 also `cargo build --release --workspace`.
-# scripts/lib/walk-through.sh explains how the output is compared. Like `new_lab`, this ends an
-# experiment that runs in another shell. The last line is `N passed, N failed`.
+# scripts/lib/walk-through.sh explains how the output is compared. Like `new_lab`, this script
+# stops an experiment that runs in another shell. The last line is `N passed, N failed`.
 set -u
 . "$(dirname "$0")/lib/script.sh"
 . "$(dirname "$0")/lib/walk-through.sh"

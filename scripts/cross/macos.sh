@@ -15,7 +15,7 @@ cd "$ROOT"
 
 TARGET=aarch64-apple-darwin
 use_conda_rust 1.96.0 rust-std-$TARGET
-export CARGO_INCREMENTAL=0 RUSTFLAGS=-Dwarnings
+export RUSTFLAGS=-Dwarnings
 
 # The build script of ring compiles C, which needs Apple's SDK. Cargo skips the script if the settings describe its library.
 library=$(cargo metadata --locked --format-version 1 --filter-platform $TARGET | jq -er '.packages[] | select(.name == "ring").links')
