@@ -305,6 +305,8 @@ impl World {
     pub(super) fn undo(&mut self, undo: Undo) -> Verdict {
         let core = &mut self.core;
         match undo {
+            // The network has healed, so a link that is blocked now belongs to a later fault.
+            Undo::Unblock(_) | Undo::Flap { .. } | Undo::Clog { .. } if core.calm => {}
             Undo::Unblock(links) => {
                 for (from, to) in links {
                     core.net.block(from, to, false);
@@ -312,17 +314,15 @@ impl World {
             }
             Undo::Flap { slot, left, ms, down } => {
                 // Whatever happens, the last step is up.
-                if down || (left > 0 && !core.calm) {
+                if down || left > 0 {
                     core.set_flap(slot, !down);
                     let undo = Undo::Flap { slot, left: left.saturating_sub(1), ms, down: !down };
                     core.after(Nanos::from_millis(ms).0, What::Undo(undo));
                 }
             }
             Undo::Clog { slot, until } => {
-                if !core.calm {
-                    for (from, to) in core.links_of(slot) {
-                        core.net.clog(from, to, until);
-                    }
+                for (from, to) in core.links_of(slot) {
+                    core.net.clog(from, to, until);
                 }
             }
             Undo::Resume { slot, life } => core.resume(slot, life),
