@@ -13,7 +13,7 @@ use super::shape::pick;
 use super::world::{OPERATOR_CONN, World};
 use beachdb_base::Nanos;
 use beachdb_env::Lane;
-use beachdb_proto::{Request, Response};
+use beachdb_proto::{ErrorCode, Request, Response};
 
 /// A node is sick in one of this many runs.
 const ONE_IN: u64 = 3;
@@ -148,17 +148,22 @@ impl World {
         Ok(())
     }
 
-    /// Whether a node acknowledges a write before the deadline.
+    /// Whether a node acknowledges a write before the deadline. Like a client, the operator repeats
+    /// a write that gets `BUSY`, because a healthy node may wait for a compaction.
     fn serves(&mut self, slot: usize, deadline: Nanos) -> Result<bool, Violation> {
         let number = self.core.now.0;
         self.core.ask(slot, OPERATOR_CONN, number, &Request::Register);
 
         while self.core.now < deadline {
             self.run_until(self.core.now.plus(self.core.shape.heartbeat_ns / 4))?;
-            if let Some((id, reply)) = &self.core.operator.last_reply
-                && *id == number
-            {
-                return Ok(matches!(reply, Response::Registered(_)));
+            match self.core.operator.last_reply.as_ref().filter(|(id, _)| *id == number) {
+                Some((_, Response::Error(error)))
+                    if error.code == ErrorCode::Busy && self.core.now < deadline =>
+                {
+                    return self.serves(slot, deadline);
+                }
+                Some((_, reply)) => return Ok(matches!(reply, Response::Registered(_))),
+                None => {}
             }
         }
         Ok(false)
