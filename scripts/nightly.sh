@@ -16,7 +16,7 @@
 # socket    random and nearly valid bytes for the client, node, and HTTP ports of real daemons
 # mutants   mutation tests: a unit test must fail for each change of the code
 # faults    failing system calls, full or slow disks, and corrupted data, with real nodes (some only as root)
-# planted   the simulator and real crashes must find planted bugs
+# planted   the simulator, unit tests, and real crashes must find planted bugs
 # wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior (in the background, while other parts wait)
 # endurance the memory, files, and disk use of three nodes must stop growing (for two hours, with little CPU time)
@@ -129,7 +129,7 @@ part_faults() {
     run_tests cluster_history disks:: rot::
 }
 # Always start with the simulator's first seed. So if a bug is no longer found, the cause is a change of the code and not chance.
-part_planted() { execute bash scripts/planted.sh && execute bash scripts/planted.sh --crash; }
+part_planted() { execute bash scripts/planted.sh && execute bash scripts/planted.sh --unit && execute bash scripts/planted.sh --crash; }
 part_wire() {
   # Faults that are not possible here would be skipped, and bugs that need them would count as not found.
   if [ $DRY = no ]; then
@@ -165,10 +165,7 @@ part_kube() { # .ci/run reports a skip only in its summary
 part_kubeadm() { execute bash scripts/compat/kubeadm.sh; }
 part_storage() { execute bash scripts/compat/kube-storage.sh; }
 part_clients() { execute env OUT=target/client-matrix bash scripts/compat/client-matrix.sh; }
-part_coverage() {
-  if [ $DRY = no ]; then rustup component add llvm-tools || { echo "this part needs rustup, to install llvm-tools"; return 3; }; fi
-  execute bash scripts/coverage.sh
-}
+part_coverage() { execute bash scripts/coverage.sh; }
 part_browser() {
   if [ $DRY = yes ]; then echo "  loadgen/tests/check_page.py with pages of six runs"; return; fi
   if ! command -v chromium >/dev/null; then

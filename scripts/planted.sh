@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # planted.sh: checks that the tests find planted bugs (src/base/planted.rs), and prints a table.
 #
-#   bash scripts/planted.sh                      with the simulator, at most 300 seconds each. Bugs that only
-#                                                real nodes show are left out (`prey` in tools/sim/src/planted/mod.rs)
+#   bash scripts/planted.sh                      with the simulator, at most 300 seconds each. Bugs that it
+#                                                cannot show are left out (`prey` in tools/sim/src/planted/mod.rs)
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
+#   bash scripts/planted.sh --unit               with unit tests
 #   bash scripts/planted.sh --crash [--only LogNotSynced]
 #                                                with beach-crash: bugs that appear after SIGKILL or a power loss (as root) on a real file system
 #   bash scripts/planted.sh --wire               with clients of real nodes, whose histories must be rejected (scripts/soak.sh)
@@ -16,6 +17,10 @@ set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"
 cd "$ROOT"
 help_if_asked "$@"
+if [ "${1:-}" = --unit ]; then
+    BEACH_SWEEP=full RUSTFLAGS='--cfg beach_planted' exec cargo test --locked --no-fail-fast --target-dir target/planted \
+        --package=beachdb-{base,engine,node,raft} --lib -- --include-ignored planted
+fi
 marker='this program carries planted bugs'
 RUSTFLAGS='--cfg beach_planted' cargo build --release --target-dir target/planted -p beach-sim -p beach-crash
 grep -aq "$marker" target/planted/release/beach-sim || { echo "planted.sh: the new build has no planted bugs" >&2; exit 1; }

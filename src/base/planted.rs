@@ -31,13 +31,10 @@
 //!    `tests/cluster_history/planted.rs`.
 //!
 //! Which seed finds a bug changes with everything that is added to the simulated worlds.
-//! `LeadsWithHungDisk` and `ChangeSurvivesTruncation` can need 300 s, because no fault aims at the
-//! moments at which they show. `tools/sim/src/planted/seeds.rs` selects the seeds for other rare
-//! bugs.
+//! `tools/sim/src/planted/seeds.rs` selects the seeds for rare bugs.
 //!
-//! Unit tests find some of the bugs without the simulator, and `CompactionIgnoresPins`, which the
-//! simulator cannot see: `RUSTFLAGS='--cfg beach_planted' cargo test --target-dir target/planted -p
-//! beachdb-base -p beachdb-engine -p beachdb-node -p beachdb-raft --lib -- planted`.
+//! Unit tests with `planted` in their names find some of the bugs without the simulator:
+//! `bash scripts/planted.sh --unit`.
 
 macro_rules! bugs {
     ($($name:ident: $what:literal,)*) => {

@@ -180,6 +180,16 @@ fn old_image_with_new_members_removes_nobody() {
     assert_ne!(cluster.node(2).state(), NodeState::Removed);
 }
 
+#[cfg(beach_planted)]
+#[test]
+fn planted_removal_by_one_notice_is_caught() {
+    use beachdb_base::planted::{Bug, select};
+    select(Some(Bug::OneNoticeRemoves));
+    let seen = std::panic::catch_unwind(old_image_with_new_members_removes_nobody);
+    select(None);
+    assert!(seen.is_err(), "OneNoticeRemoves is not caught");
+}
+
 #[test]
 fn old_image_sends_no_notice_to_older_versions() {
     let (mut cluster, _) = Cluster::with_leader(1, |_| {});

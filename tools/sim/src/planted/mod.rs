@@ -19,13 +19,14 @@ mod seeds;
 /// A run that takes longer than this, in wall time, hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// All but the two that no simulated cluster shows. The clients of real nodes find these
-/// (`scripts/planted.sh --wire`).
+/// All but the three that no simulated cluster shows. `scripts/planted.sh` finds the first two
+/// with `--wire`, and the third with `--unit`.
 /// - `CompactionIgnoresPins`: the judge accepts `snapshot too old` for any later page of a scan.
 /// - `OldestReadableNotRaised`: a new cluster has a history, whose floor refuses such reads first.
+/// - `OneNoticeRemoves`: the handshake refuses the operator's old images before they send notices.
 #[must_use]
 pub fn prey() -> Vec<Bug> {
-    let unseen = [Bug::CompactionIgnoresPins, Bug::OldestReadableNotRaised];
+    let unseen = [Bug::CompactionIgnoresPins, Bug::OldestReadableNotRaised, Bug::OneNoticeRemoves];
     Bug::ALL.iter().copied().filter(|bug| !unseen.contains(bug)).collect()
 }
 

@@ -26,9 +26,11 @@ pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
         Bug::LeaderIgnoresLinks | Bug::KeepsLogForNobody | Bug::NeedsRoomForGarbage => {
             (begin_of(seed, nodes), 20.0)
         }
-        Bug::CutLogOpens | Bug::DamageIsCut | Bug::LeaseAfterTransfer | Bug::LongerLogWins => {
-            (Begin::Given, 3.0)
-        }
+        Bug::ChangeSurvivesTruncation
+        | Bug::CutLogOpens
+        | Bug::DamageIsCut
+        | Bug::LeaseAfterTransfer
+        | Bug::LongerLogWins => (Begin::Given, 3.0),
         _ => (begin_of(seed, nodes), 1.0),
     };
 
@@ -48,6 +50,7 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
 
     let is_suited = match bug {
         Bug::BeginByRecovered => true,
+        Bug::ChangeSurvivesTruncation => leaves_under_cut_off_leader(&plan, election_ms),
         Bug::ConnectionsAreUnbounded | Bug::SilentClientsStay => return meets(Crowd::Silent),
         Bug::CutLogOpens => count(&|it| matches!(it, Fault::CutLog { .. })) >= 1,
         Bug::DamageIsCut => count(&|it| matches!(it, Fault::BitRot { kind: 0, .. })) >= 2,
@@ -67,4 +70,13 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
         _ => return true,
     };
     is_suited && run.nodes == 3
+}
+
+/// Whether a leader may append a removal that its successor never receives.
+fn leaves_under_cut_off_leader(plan: &[TimedFault], election_ms: u64) -> bool {
+    plan.windows(2).any(|pair| {
+        matches!(pair[0].fault, Fault::CutOff { ms, .. } if ms >= election_ms)
+            && matches!(pair[1].fault, Fault::Leave { .. })
+            && pair[1].at_ms - pair[0].at_ms < election_ms / 4
+    })
 }
