@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 )
 
@@ -25,6 +26,7 @@ type member struct {
 	address      string
 	pid          atomic.Value // A string, which is empty while the member restarts.
 	stoppedTimes atomic.Int64
+	sockets      sync.Map // The set of *net.TCPConn whose end would count.
 }
 
 func (m *member) isRestarting() bool { return m.pid.Load() == "" }
@@ -77,7 +79,31 @@ func (c *members) stop(m *member) {
 }
 
 // start returns when the member is ready.
-func (c *members) start(m *member) { m.pid.Store(c.request("start", m)) }
+func (c *members) start(m *member) {
+	process := c.request("start", m)
+
+	// A member refuses connections until it is ready. A busy client notices that late, but the
+	// kernel already knows.
+	m.sockets.Range(func(socket, _ any) bool {
+		if !isEstablished(socket.(*net.TCPConn)) {
+			m.sockets.Delete(socket)
+		}
+		return true
+	})
+	m.pid.Store(process)
+}
+
+func isEstablished(socket *net.TCPConn) bool {
+	raw, err := socket.SyscallConn()
+	must(err)
+	var state uint8
+	err = raw.Control(func(file uintptr) {
+		info, err := unix.GetsockoptTCPInfo(int(file), unix.IPPROTO_TCP, unix.TCP_INFO)
+		must(err)
+		state = info.State
+	})
+	return err == nil && state == unix.BPF_TCP_ESTABLISHED
+}
 
 // connect returns a client that knows only this member. Until ctx ends, the end of each of its
 // connections counts. It does not matter which side closes the socket first, because a server can
@@ -93,9 +119,14 @@ func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
 		if err != nil {
 			return nil, err
 		}
+		m.sockets.Store(socket, nil)
 		return &observedConn{Conn: socket, onClose: func() {
+			isRestarting := m.isRestarting()
+			if _, counts := m.sockets.LoadAndDelete(socket); !counts || isRestarting {
+				return
+			}
 			// A busy client may notice the end of a process only after the restart.
-			if ctx.Err() == nil && !m.isRestarting() && m.stoppedTimes.Load() == stoppedTimes {
+			if ctx.Err() == nil && m.stoppedTimes.Load() == stoppedTimes {
 				c.closed.Add(1)
 				log.Printf("a connection to member %d ended after %v; it began during a restart: %t",
 					m.number, time.Since(dialed), wasRestarting)
