@@ -28,9 +28,13 @@ export CARGO_INCREMENTAL=1 # each mutant changes one function
 command -v cargo-mutants > /dev/null || cargo install --quiet --locked --debug --version 27.1.0 cargo-mutants ||
   { echo "cargo-mutants is missing and could not be installed"; exit 3; }
 
+ulimit -d $((4 << 20)) # 4 GiB for each process, because a mutant may allocate in an endless loop
+
 declare -A FILES=([raft]="raft/*.rs" [wal]="wal/*.rs" [engine]="engine/{recovery,manifest,edit,version,visible,gc}.rs")
 # Only those of the engine's tests that take a second or two.
-declare -A TESTS=([raft]="" [wal]="" [engine]="$(echo tests::{compaction,core,counts,covered,figures,lazy,levels,manifests,open,ranges,snapshot,versions}) gc edit db::tests::api db::tests::unsynced")
+ENGINE_TESTS=(tests::{compaction,core,counts,covered,dense,estimate,figures,history,lazy,levels,manifests,open,ranges,reclaim,rows,snapshot,txns,usage,versions}
+  gc edit db::tests::{api,unsynced})
+declare -A TESTS=([raft]="" [wal]="" [engine]="${ENGINE_TESTS[*]}")
 all=0; for s in "${share[@]}"; do all=$((all + s)); done
 caught=0 missed=0
 for i in "${!groups[@]}"; do

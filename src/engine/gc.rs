@@ -146,6 +146,24 @@ mod tests {
     }
 
     #[test]
+    fn rows_have_their_own_horizon() {
+        let mut keep = Keep::new(SequenceNumber(10), SequenceNumber(50), &Arc::default());
+        let versions = [
+            (b"a", 90, Verdict::Keep),
+            (b"b", 90, Verdict::Keep),
+            (b"b", 90, Verdict::Hidden),
+            (b"b", 70, Verdict::Keep),
+            (b"b", 50, Verdict::Keep),
+            (b"b", 30, Verdict::Hidden),
+        ];
+        for (name, seq, expected) in versions {
+            let key = [RESERVED_KEY_PREFIX, name].concat();
+            let trailer = pack_trailer(SequenceNumber(seq), ValueKind::Put);
+            assert_eq!(keep.judge(&key, trailer, || false), expected, "{name:?} at {seq}");
+        }
+    }
+
+    #[test]
     fn a_tombstone_goes_only_when_nothing_older_is_elsewhere() {
         let put = ValueKind::Put;
         let delete = ValueKind::Delete;
