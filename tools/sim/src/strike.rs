@@ -305,15 +305,16 @@ impl World {
     pub(super) fn undo(&mut self, undo: Undo) -> Verdict {
         let core = &mut self.core;
         match undo {
-            // The network has healed, so a link that is blocked now belongs to a later fault.
-            Undo::Unblock(_) | Undo::Flap { .. } | Undo::Clog { .. } if core.calm => {}
+            // `calm` has ended these faults. Undoing one now could end a fault of the ending.
+            Undo::Unblock(_) | Undo::Flap { .. } | Undo::Clog { .. } | Undo::Room { .. }
+                if core.calm => {}
             Undo::Unblock(links) => {
                 for (from, to) in links {
                     core.net.block(from, to, false);
                 }
             }
             Undo::Flap { slot, left, ms, down } => {
-                // Whatever happens, the last step is up.
+                // The last step restores the links.
                 if down || left > 0 {
                     core.set_flap(slot, !down);
                     let undo = Undo::Flap { slot, left: left.saturating_sub(1), ms, down: !down };
