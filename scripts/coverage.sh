@@ -7,7 +7,7 @@
 #
 # Lines of test code do not count. A process that is killed with SIGKILL writes no coverage data, so the real coverage is higher. All files,
 # including builds, are in target/coverage. The script needs the tools of the LLVM version that `rustc -vV` names. It uses the system's package,
-# such as Debian's llvm-22, or else installs them with rustup. Exit code 3: neither has them.
+# such as Debian's llvm-22, or else installs them with rustup. Exit code 3: the package is missing, and rustup has failed.
 set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"
 . "$(dirname "$0")/lib/test-skips.sh"

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # planted.sh: checks that the tests find planted bugs (src/base/planted.rs), and prints a table.
 #
-#   bash scripts/planted.sh                      with the simulator, at most 300 seconds each. Bugs that it
-#                                                cannot show are left out (`prey` in tools/sim/src/planted/mod.rs)
+#   bash scripts/planted.sh                      with the simulator, at most 300 seconds each. The script skips
+#                                                bugs that the simulator cannot find (`prey` in tools/sim/src/planted/mod.rs)
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
-#   bash scripts/planted.sh --unit               with unit tests
+#   bash scripts/planted.sh --unit               with the unit tests that have `planted` in their names; the exit code is that of cargo
 #   bash scripts/planted.sh --crash [--only LogNotSynced]
 #                                                with beach-crash: bugs that appear after SIGKILL or a power loss (as root) on a real file system
 #   bash scripts/planted.sh --wire               with clients of real nodes, whose histories must be rejected (scripts/soak.sh)
@@ -18,6 +18,7 @@ set -euo pipefail
 cd "$ROOT"
 help_if_asked "$@"
 if [ "${1:-}" = --unit ]; then
+    [ $# = 1 ] || usage
     BEACH_SWEEP=full RUSTFLAGS='--cfg beach_planted' exec cargo test --locked --no-fail-fast --target-dir target/planted \
         --package=beachdb-{base,engine,node,raft} --lib -- --include-ignored planted
 fi

@@ -26,7 +26,7 @@ type member struct {
 	address      string
 	pid          atomic.Value // A string, which is empty while the member restarts.
 	stoppedTimes atomic.Int64
-	sockets      sync.Map // The set of *net.TCPConn whose end would count.
+	sockets      sync.Map // The set of open *net.TCPConn, without those that a restart has ended.
 }
 
 func (m *member) isRestarting() bool { return m.pid.Load() == "" }
@@ -82,8 +82,8 @@ func (c *members) stop(m *member) {
 func (c *members) start(m *member) {
 	process := c.request("start", m)
 
-	// A member refuses connections until it is ready. A busy client notices that late, but the
-	// kernel already knows.
+	// A starting member closes gRPC connections, and a busy client may notice that only after the
+	// restart. Drop these sockets now, so that c.closed does not count them.
 	m.sockets.Range(func(socket, _ any) bool {
 		if !isEstablished(socket.(*net.TCPConn)) {
 			m.sockets.Delete(socket)
@@ -105,9 +105,10 @@ func isEstablished(socket *net.TCPConn) bool {
 	return err == nil && state == unix.BPF_TCP_ESTABLISHED
 }
 
-// connect returns a client that knows only this member. Until ctx ends, the end of each of its
-// connections counts. It does not matter which side closes the socket first, because a server can
-// also end a connection with GOAWAY, with a TLS alert, or by never finishing the handshake.
+// connect returns a client that knows only this member. Until ctx ends, c.closed counts each of its
+// connections that ends, unless a restart has ended it. It does not matter which side closes the
+// socket first, because a server can also end a connection with GOAWAY, with a TLS alert, or by
+// never finishing the handshake.
 func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
 	config := clientConfig()
 	config.Endpoints = []string{m.address}

@@ -98,7 +98,7 @@ ctl region list
 FUNCTIONS = r"""
 ctl() { beachctl --json --timeout 60s --endpoints $CLIENT "$@"; }
 etcd() { curl -s --noproxy '*' $CLIENT/v3/$1 -d "$2"; }
-# Only 1 % of workload c are puts, so a slow run may have none. With this seed, the first operation is one.
+# Only 1 % of the operations in workload c are puts, so a slow run may have none. With this seed, the first operation is a put.
 beach-loadgen() { command beach-loadgen --seed 46 "$@"; }
 number() { grep -oP "\"$1\":\K[0-9]+"; }
 while_writing() { "$@" & while kill -0 $! 2> /dev/null; do ctl put busy 1 > /dev/null; done; }

@@ -62,7 +62,8 @@ fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     assert!(unpacked.is_ok_and(|status| status.success()) && archived.success(), "its sources");
     let target = at.join("build");
     let mut cargo = Command::new(env!("CARGO"));
-    // Cargo sets these for a test. They would rebuild ring, whose build script watches them.
+    // Cargo sets these variables for each test. The build script of ring watches them, so the
+    // nested cargo would rebuild ring.
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {

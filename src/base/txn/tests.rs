@@ -603,7 +603,6 @@ fn compares_see_the_state_before_the_outermost_transaction() {
     assert_eq!(plan.changes.len(), 2);
 }
 
-/// No simulated client sends transactions yet, so the simulator cannot see this one.
 #[cfg(beach_planted)]
 #[test]
 fn a_planted_compare_of_own_changes_is_caught() {

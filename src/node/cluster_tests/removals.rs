@@ -184,6 +184,7 @@ fn old_image_with_new_members_removes_nobody() {
 #[test]
 fn planted_removal_by_one_notice_is_caught() {
     use beachdb_base::planted::{Bug, select};
+    old_image_with_new_members_removes_nobody();
     select(Some(Bug::OneNoticeRemoves));
     let seen = std::panic::catch_unwind(old_image_with_new_members_removes_nobody);
     select(None);

@@ -531,7 +531,6 @@ fn watch_ends_when_its_user_may_no_longer_read_the_range() {
     assert_eq!(error(cluster.reply(leader, own)).code, ErrorCode::PermissionDenied);
 }
 
-/// The simulator has no watches yet, and does not read below the floor.
 #[cfg(beach_planted)]
 #[test]
 fn planted_floor_that_is_not_installed_is_caught() {

@@ -401,7 +401,6 @@ fn txns_of_one_group_are_judged_in_the_order_of_the_log() {
     assert_eq!(world.value("l").as_deref(), Some("2"));
 }
 
-/// No simulated client sends transactions yet, so the simulator cannot see this one.
 #[cfg(beach_planted)]
 #[test]
 fn a_planted_branch_at_propose_is_caught() {

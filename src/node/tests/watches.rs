@@ -378,7 +378,6 @@ fn without_a_watch_or_a_transaction_there_is_no_history() {
     assert!(world.driver.node.status(Nanos(0)).history_floor.is_some());
 }
 
-/// The simulator has no watches yet.
 #[cfg(beach_planted)]
 #[test]
 fn planted_bugs_of_watches_are_caught() {

@@ -220,7 +220,7 @@ fn main() -> ExitCode {
     #[cfg(beach_planted)]
     if let Some(name) = &cli.planted {
         let Some(bug) = beachdb_base::planted::Bug::by_name(name) else {
-            eprintln!("beach-sim: unknown bug {name} in --planted; beach-sim planted lists all");
+            eprintln!("beach-sim: unknown bug {name} in --planted; see src/base/planted.rs");
             return ExitCode::from(2);
         };
         beachdb_base::planted::select_everywhere(bug);

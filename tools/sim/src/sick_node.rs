@@ -148,7 +148,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a node acknowledges a write before the deadline. Like a client, the operator repeats
+    /// Whether a node acknowledges a write before the deadline. Like a client, the operator retries
     /// a write that gets `BUSY`, because a healthy node may wait for a compaction.
     fn serves(&mut self, slot: usize, deadline: Nanos) -> Result<bool, Violation> {
         let number = self.core.now.0;

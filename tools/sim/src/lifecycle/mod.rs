@@ -62,12 +62,11 @@ use site::Site;
 use world::World;
 
 /// The planted bugs that only the operator's world can show.
-pub const BUGS: [Bug; 23] = [
+pub const BUGS: [Bug; 22] = [
     Bug::JoinsAnyCluster,
     Bug::BelievesForeignClaims,
     Bug::OldImageFollows,
     Bug::IgnoresClaims,
-    Bug::OneNoticeRemoves,
     Bug::RestoredServesAlone,
     Bug::FixedRevisionJump,
     Bug::RecoveryKeepsNumbers,

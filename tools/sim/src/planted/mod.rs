@@ -19,11 +19,11 @@ mod seeds;
 /// A run that takes longer than this, in wall time, hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// All but the three that no simulated cluster shows. `scripts/planted.sh` finds the first two
+/// All bugs except three that the simulator misses. `scripts/planted.sh` finds the first two
 /// with `--wire`, and the third with `--unit`.
 /// - `CompactionIgnoresPins`: the judge accepts `snapshot too old` for any later page of a scan.
 /// - `OldestReadableNotRaised`: a new cluster has a history, whose floor refuses such reads first.
-/// - `OneNoticeRemoves`: the handshake refuses the operator's old images before they send notices.
+/// - `OneNoticeRemoves`: it needs an old disk image that gains a voter, which no task adds.
 #[must_use]
 pub fn prey() -> Vec<Bug> {
     let unseen = [Bug::CompactionIgnoresPins, Bug::OldestReadableNotRaised, Bug::OneNoticeRemoves];

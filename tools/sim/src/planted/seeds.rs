@@ -17,7 +17,7 @@ use beachdb_base::planted::Bug;
 pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
     let nodes = nodes_of(seed);
 
-    // Short runs find a bug sooner if it needs a split, a start, or a run's final phase.
+    // Short runs find a bug sooner if it needs a split, a start, selected faults, or the ending.
     let (begin, divisor) = match bug {
         _ if regions::BUGS.contains(&bug) => (Begin::Regions, 15.0),
         _ if lifecycle::BUGS.contains(&bug) => (Begin::Operator, 4.0),
