@@ -30,6 +30,7 @@ use std::path::Path;
 
 mod cut_log;
 mod moved_keys;
+mod two_passes;
 
 const SEGMENT_BYTES: u64 = 8 << 10;
 

@@ -72,7 +72,7 @@ fn commit_is_unknown_behind_entries_of_older_software() {
     host.pump(&mut log).unwrap();
     drop(log);
     let options = Options { segment_bytes: 2048, ..Options::new(LogKind::RaftLog, DIR) };
-    let (mut older, _) = wal::open(&host.env.disk, options, &mut |_| Ok(())).unwrap();
+    let (mut older, _) = beachdb_wal::open(&host.env.disk, options, &mut |_| Ok(())).unwrap();
     for index in 6..=90 {
         older.append(RecordKind::Data, index, 1, &entry(index, 1).payload);
         older.sync_blocking().unwrap();

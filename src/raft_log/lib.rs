@@ -64,11 +64,12 @@ use beachdb_raft::{
     DurableGroup, Entry, HardState, IoId, LogOutcome, LogStats, LogStore, LogView, Persist,
     ReadEntries, take_entries,
 };
+use beachdb_wal::internal::{open_from, retire_segments};
+use beachdb_wal::recovery::Visit;
 use beachdb_wal::segment::SegmentReader;
 use beachdb_wal::{
-    self as wal, AppendId, GroupDone, GroupJob, LogKind, MARK_EVERY_BYTES, MaintenanceDone,
-    MaintenanceJob, Options, RECORD_HEADER_BYTES, Record, RecordKind, RecoveryReport, WalError,
-    Writer,
+    AppendId, GroupDone, GroupJob, LogKind, MARK_EVERY_BYTES, MaintenanceDone, MaintenanceJob,
+    Options, RECORD_HEADER_BYTES, Record, RecordKind, RecoveryReport, WalError, Writer,
 };
 use bytes::Bytes;
 use committed::Committed;
@@ -182,9 +183,9 @@ impl RaftLog {
         segment_bytes: u64,
     ) -> Result<(Self, RaftLogRecovery), RaftLogError> {
         let options = Options { segment_bytes, ..Options::new(LogKind::RaftLog, dir) };
-        let mut replay = Replay { dir: dir.to_path_buf(), ..Replay::default() };
-        let opened = wal::open(&env.disk, options, &mut |record| replay.add(&record));
-        let (writer, report) = opened.map_err(|error| replay.explain(error))?;
+        let (replay, (writer, report)) = Replay::run(env, dir, None, |needed_from, visit| {
+            open_from(&env.disk, options.clone(), needed_from, visit)
+        })?;
         let (shape, memberships, recovery) = replay.finish(dir, &writer, report)?;
         let hard_state = recovery.hard_state;
         let last = recovery.last;
@@ -554,7 +555,7 @@ impl LogStore for RaftLog {
 
     fn retire_segments(&mut self) -> LogIndex {
         // A segment may hold truncated entries, whose indexes are above the last one.
-        let highest = LogIndex(wal::internal::retire_segments(&mut self.writer));
+        let highest = LogIndex(retire_segments(&mut self.writer));
 
         // This record begins the new segment, even if the log is idle or already released.
         let baseline = self.shape.baseline();
@@ -709,6 +710,31 @@ struct Replay {
 }
 
 impl Replay {
+    /// Replays the log in `dir` with `read`, which takes the first index that is needed.
+    fn run<T>(
+        env: &Env,
+        dir: &Path,
+        applied: Option<(LogIndex, Term)>,
+        read: impl Fn(u64, &mut Visit<'_>) -> Result<T, WalError>,
+    ) -> Result<(Self, T), RaftLogError> {
+        let replay_from = |needed_from| {
+            let mut replay = Self { dir: dir.to_path_buf(), applied, ..Self::default() };
+            match read(needed_from, &mut |record| replay.add(&record)) {
+                Ok(output) => Ok((replay, output)),
+                Err(error) => Err(replay.explain(error)),
+            }
+        };
+
+        // Faults before the baseline do not matter. Finding the baseline takes another pass over
+        // the newest segment, which a log without faults can skip.
+        match replay_from(0) {
+            Err(error) if error.is_corruption() => {
+                replay_from(LogImage::needed_from(&*env.disk, dir)?)
+            }
+            result => result,
+        }
+    }
+
     fn add(&mut self, record: &Record<'_>) -> Result<(), WalError> {
         self.check_room(record)?;
         let index = LogIndex(record.index);

@@ -291,7 +291,7 @@ fn the_hard_state_of_the_spec_is_what_is_written() {
 fn a_membership_slot_that_is_none_is_refused() {
     let host = Host::new(1);
     let options = Options::new(LogKind::RaftLog, DIR);
-    let (mut writer, _) = wal::open(&host.env.disk, options, &mut |_| Ok(())).unwrap();
+    let (mut writer, _) = beachdb_wal::open(&host.env.disk, options, &mut |_| Ok(())).unwrap();
     writer.append(RecordKind::State, SLOT_MEMBERSHIP, STATE_FORMAT, b"nobody");
     writer.sync_blocking().unwrap();
     drop(writer);

@@ -3,11 +3,13 @@
 //! ([`node::Recovery`](beachdb_node::Recovery)).
 
 use super::{RaftLog, RaftLogError, RaftLogRecovery, Replay, Slots, shape::Shape};
-use super::{SLOT_BASELINE, SLOT_COMMIT, STATE_FORMAT, decode_commit, encode_baseline};
+use super::{
+    SLOT_BASELINE, SLOT_COMMIT, STATE_FORMAT, decode_baseline, decode_commit, encode_baseline,
+};
 use beachdb_base::{LogIndex, Term};
-use beachdb_env::Env;
+use beachdb_env::{Disk, Env};
 use beachdb_raft::{Entry, LogView};
-use beachdb_wal::internal::{open_remains, read_remains};
+use beachdb_wal::internal::{newest_state, open_remains, read_from, read_remains};
 use beachdb_wal::{self as wal, LogKind, Options, RecordKind};
 use std::path::Path;
 
@@ -36,9 +38,9 @@ impl LogImage {
     /// Those of [`RaftLog::open`].
     pub fn read(env: &Env, dir: &Path) -> Result<Self, RaftLogError> {
         let options = Options::new(LogKind::RaftLog, dir);
-        let mut replay = Replay { dir: dir.to_path_buf(), ..Replay::default() };
-        let read = wal::read(&env.disk, &options, &mut |record| replay.add(&record));
-        let contents = read.map_err(|error| replay.explain(error))?;
+        let (replay, contents) = Replay::run(env, dir, None, |needed_from, visit| {
+            read_from(&env.disk, &options, needed_from, visit)
+        })?;
         Self::new(dir, replay, &contents)
     }
 
@@ -51,10 +53,19 @@ impl LogImage {
         applied: (LogIndex, Term),
     ) -> Result<(Self, bool), RaftLogError> {
         let options = Options::new(LogKind::RaftLog, dir);
-        let mut replay = Replay { dir: dir.into(), applied: Some(applied), ..Replay::default() };
-        let read = read_remains(&env.disk, &options, &mut |record| replay.add(&record));
-        let (contents, was_cut) = read.map_err(|error| replay.explain(error))?;
+        let (replay, (contents, was_cut)) =
+            Replay::run(env, dir, Some(applied), |needed_from, visit| {
+                read_remains(&env.disk, &options, needed_from, visit)
+            })?;
         Ok((Self::new(dir, replay, &contents)?, was_cut))
+    }
+
+    /// The index after the baseline of the log in `dir`, or 0 if it has released nothing. Blocks.
+    #[doc(hidden)]
+    pub fn needed_from(disk: &dyn Disk, dir: &Path) -> Result<u64, RaftLogError> {
+        let state = newest_state(disk, LogKind::RaftLog, dir, SLOT_BASELINE)?;
+        let baseline = state.and_then(|(format, payload)| decode_baseline(format, &payload));
+        Ok(baseline.map_or(0, |(index, _)| index.0.saturating_add(1)))
     }
 
     fn new(dir: &Path, replay: Replay, contents: &wal::Contents) -> Result<Self, RaftLogError> {
@@ -78,18 +89,24 @@ impl LogImage {
     #[doc(hidden)]
     pub fn read_after(env: &Env, dir: &Path, index: LogIndex) -> Result<Vec<Entry>, RaftLogError> {
         let mut entries = Vec::new();
-        read_remains(&env.disk, &Options::new(LogKind::RaftLog, dir), &mut |record| {
-            match record.kind {
-                RecordKind::Data if record.index > index.0 => entries.push(Entry {
-                    index: LogIndex(record.index),
-                    term: Term(record.aux),
-                    payload: record.payload.to_vec().into(),
-                }),
-                RecordKind::Truncate => entries.retain(|entry| entry.index.0 < record.index),
-                _ => {}
-            }
-            Ok(())
-        })?;
+        let needed_from = Self::needed_from(&*env.disk, dir)?;
+        read_remains(
+            &env.disk,
+            &Options::new(LogKind::RaftLog, dir),
+            needed_from,
+            &mut |record| {
+                match record.kind {
+                    RecordKind::Data if record.index > index.0 => entries.push(Entry {
+                        index: LogIndex(record.index),
+                        term: Term(record.aux),
+                        payload: record.payload.to_vec().into(),
+                    }),
+                    RecordKind::Truncate => entries.retain(|entry| entry.index.0 < record.index),
+                    _ => {}
+                }
+                Ok(())
+            },
+        )?;
         Ok(entries)
     }
 }
@@ -123,9 +140,10 @@ impl RaftLog {
         applied: (LogIndex, Term),
     ) -> Result<(), RaftLogError> {
         let options = Options::new(LogKind::RaftLog, dir);
-        let mut replay = Replay { dir: dir.into(), applied: Some(applied), ..Replay::default() };
-        let opened = open_remains(&env.disk, options, &mut |record| replay.add(&record));
-        let (mut writer, report) = opened.map_err(|error| replay.explain(error))?;
+        let (replay, (mut writer, report)) =
+            Replay::run(env, dir, Some(applied), |needed_from, visit| {
+                open_remains(&env.disk, options.clone(), needed_from, visit)
+            })?;
 
         // The cut may have removed the record of the baseline.
         let (shape, ..) = replay.finish(dir, &writer, report)?;

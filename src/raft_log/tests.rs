@@ -380,7 +380,7 @@ fn numbers_without_room_for_the_next_one_are_refused_by_name() {
     ] {
         let host = Host::new(1);
         let options = Options::new(LogKind::RaftLog, DIR);
-        let (mut writer, _) = wal::open(&host.env.disk, options, &mut |_| Ok(())).unwrap();
+        let (mut writer, _) = beachdb_wal::open(&host.env.disk, options, &mut |_| Ok(())).unwrap();
         writer.append(kind, index, aux, &payload);
         writer.sync_blocking().unwrap();
         drop(writer);

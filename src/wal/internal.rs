@@ -1,4 +1,5 @@
 //! What other crates of BeachDB need beyond the released API.
 
-pub use crate::recovery::{open_remains, read_remains};
+pub use crate::obsolete::newest_state;
+pub use crate::recovery::{open_from, open_remains, read_from, read_remains};
 pub use crate::writer::retire_segments;

@@ -45,6 +45,7 @@ pub mod internal;
 mod job;
 mod lost_end;
 mod maintenance;
+mod obsolete;
 pub mod recovery;
 pub mod segment;
 mod verify;
@@ -56,6 +57,8 @@ mod continued_tests;
 mod crash_tests;
 #[cfg(test)]
 mod lost_end_tests;
+#[cfg(test)]
+mod obsolete_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

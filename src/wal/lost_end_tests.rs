@@ -220,12 +220,13 @@ fn remains_of_a_cut_log_open_but_other_damage_does_not() {
     writer.close_blocking().unwrap();
 
     let short = cut(&disk, 1, last + 40);
-    let (contents, was_cut) = read_remains(&shared(&short), &options(), &mut |_| Ok(())).unwrap();
+    let (contents, was_cut) =
+        read_remains(&shared(&short), &options(), 0, &mut |_| Ok(())).unwrap();
     assert_eq!((contents.next_index, was_cut), (5, true));
-    open_remains(&shared(&short), options(), &mut |_| Ok(())).unwrap();
+    open_remains(&shared(&short), options(), 0, &mut |_| Ok(())).unwrap();
     assert_complete(&short, 4, "the loss was accepted");
 
     disk.flip(segment(1), 130, 1);
-    let error = open_remains(&shared(&disk), options(), &mut |_| Ok(())).unwrap_err();
+    let error = open_remains(&shared(&disk), options(), 0, &mut |_| Ok(())).unwrap_err();
     assert!(error.to_string().contains("synced data has changed"), "{error}");
 }

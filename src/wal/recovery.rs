@@ -9,7 +9,7 @@
 //! Recovery makes such a record durable before the owner sees it. [`open`] lists the steps.
 //!
 //! ```text
-//!   chain: newest segment ─continues▶ older ─continues▶ … ─▶ oldest that exists
+//!   chain: newest segment ─continues▶ older ─continues▶ … ─▶ oldest that is needed
 //!
 //!   newest segment:  header ▒▒▒▒▒▒▒▒▒▒▒▒▒▒▒▒▒│ records, valid │ fault …
 //!                           durable by mark  D                B
@@ -41,6 +41,7 @@ use super::job::{
 };
 use super::lost_end::{self, CleanEnds};
 use super::maintenance::SPARE_EXTENSION;
+use super::obsolete;
 use super::segment::{ScanEnd, SegmentReader, new_group, scan};
 use super::writer::{self, Parts, Segment, States, Writer};
 use beachdb_base::limits::{LOG_SHORT_SEGMENT_BYTES, MAX_SEGMENT_BYTES};
@@ -62,7 +63,7 @@ pub type Visit<'v> = dyn FnMut(Record<'_>) -> Result<(), WalError> + 'v;
 pub struct Chain {
     /// The segments that make up the log, oldest first.
     pub segments: Vec<ChainSegment>,
-    /// Segments that a newer one has replaced.
+    /// Segments that a newer one has replaced, and those before the needed part of the log.
     pub superseded: Vec<PathBuf>,
     /// Temporary files and spares of an earlier process.
     pub leftovers: Vec<PathBuf>,
@@ -93,13 +94,25 @@ impl ChainSegment {
 impl Chain {
     /// Reads the directory and every segment's header.
     pub fn read(disk: &dyn Disk, kind: LogKind, dir: &Path) -> Result<Self, WalError> {
-        Self::read_with(disk, kind, dir, &mut OnCut::Refuse)
+        Self::read_from(disk, kind, dir, 0)
+    }
+
+    /// Like [`Self::read`], for an owner that needs no data below the index `needed_from`.
+    #[doc(hidden)]
+    pub fn read_from(
+        disk: &dyn Disk,
+        kind: LogKind,
+        dir: &Path,
+        needed_from: u64,
+    ) -> Result<Self, WalError> {
+        Self::read_with(disk, kind, dir, needed_from, &mut OnCut::Refuse)
     }
 
     fn read_with(
         disk: &dyn Disk,
         kind: LogKind,
         dir: &Path,
+        needed_from: u64,
         on_cut: &mut OnCut,
     ) -> Result<Self, WalError> {
         let mut chain = Self {
@@ -124,8 +137,7 @@ impl Chain {
         for entry in entries {
             let path = dir.join(&entry.name);
             if let Some(id) = kind.parse_file_name(&entry.name) {
-                let segment = read_header(disk, kind, &path, id)?;
-                found.insert(id, segment);
+                found.insert(id, path);
             } else if entry.name.ends_with(".tmp")
                 || entry.name.ends_with(&format!(".{SPARE_EXTENSION}"))
             {
@@ -139,13 +151,21 @@ impl Chain {
         // that it continues.
         let mut next = found.keys().next_back().copied();
         let mut limit = None;
+        let mut obsolete_below = 0;
         while let Some(id) = next
-            && let Some(mut segment) = found.remove(&id)
+            && let Some(path) = found.remove(&id)
         {
-            let continues = segment.header.continues;
+            let mut segment = read_header(disk, kind, &path, id)?;
+            let header = segment.header;
+            let continues = header.continues;
             segment.limit = limit;
             chain.segments.push(segment);
             if continues == LogPos::ZERO {
+                break;
+            }
+
+            if obsolete::begins_log(disk, &header, &found, needed_from)? {
+                obsolete_below = id;
                 break;
             }
 
@@ -164,9 +184,13 @@ impl Chain {
             limit = Some(continues.offset());
         }
 
-        // Segments that the walk did not reach are no longer part of the log.
+        // Segments that the walk did not reach are no longer part of the log. Recovery removes
+        // them, so they must not be foreign files.
+        for (id, path) in found.range(obsolete_below..) {
+            read_header(disk, kind, path, *id)?;
+        }
         chain.segments.reverse();
-        chain.superseded = found.into_values().map(|segment| segment.path).collect();
+        chain.superseded = found.into_values().collect();
         Ok(chain)
     }
 }
@@ -296,22 +320,36 @@ pub fn open(
     options: Options,
     visit: &mut Visit<'_>,
 ) -> Result<(Writer, RecoveryReport), WalError> {
-    open_with(disk, options, visit, &mut OnCut::Refuse)
+    open_from(disk, options, 0, visit)
 }
 
-/// Like [`open`], but accepts the loss if the log was cut short. No trace of the cut remains.
+/// Like [`open`], for an owner that could [release](Writer::release_below) the log below the index
+/// `needed_from`. Segments before the needed part are removed, even if they have gaps or damage.
+#[doc(hidden)]
+pub fn open_from(
+    disk: &Arc<dyn Disk>,
+    options: Options,
+    needed_from: u64,
+    visit: &mut Visit<'_>,
+) -> Result<(Writer, RecoveryReport), WalError> {
+    open_with(disk, options, needed_from, visit, &mut OnCut::Refuse)
+}
+
+/// Like [`open_from`], but accepts the loss if the log was cut short. No trace of the cut remains.
 #[doc(hidden)]
 pub fn open_remains(
     disk: &Arc<dyn Disk>,
     options: Options,
+    needed_from: u64,
     visit: &mut Visit<'_>,
 ) -> Result<(Writer, RecoveryReport), WalError> {
-    open_with(disk, options, visit, &mut OnCut::Accept { was_cut: false })
+    open_with(disk, options, needed_from, visit, &mut OnCut::Accept { was_cut: false })
 }
 
 fn open_with(
     disk: &Arc<dyn Disk>,
     mut options: Options,
+    needed_from: u64,
     visit: &mut Visit<'_>,
     on_cut: &mut OnCut,
 ) -> Result<(Writer, RecoveryReport), WalError> {
@@ -330,7 +368,7 @@ fn open_with(
     // 1. Read everything that is known to be durable. This comes before any change, so that a
     //    damaged log remains as it was found.
     let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
-    let chain = Chain::read_with(&**disk, options.kind, &options.dir, on_cut)?;
+    let chain = Chain::read_with(&**disk, options.kind, &options.dir, needed_from, on_cut)?;
     let mut recovery = Recovery::new(disk, &options, visit, &chain);
     let mut tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
 
@@ -388,29 +426,42 @@ pub fn read(
     options: &Options,
     visit: &mut Visit<'_>,
 ) -> Result<Contents, WalError> {
-    read_with(disk, options, visit, &mut OnCut::Refuse)
+    read_from(disk, options, 0, visit)
 }
 
-/// Like [`read`], but also reads a log that was cut short. Returns whether it was.
+/// Replays the same records as [`open_from`], but changes nothing.
+#[doc(hidden)]
+pub fn read_from(
+    disk: &Arc<dyn Disk>,
+    options: &Options,
+    needed_from: u64,
+    visit: &mut Visit<'_>,
+) -> Result<Contents, WalError> {
+    read_with(disk, options, needed_from, visit, &mut OnCut::Refuse)
+}
+
+/// Like [`read_from`], but also reads a log that was cut short. Returns whether it was.
 #[doc(hidden)]
 pub fn read_remains(
     disk: &Arc<dyn Disk>,
     options: &Options,
+    needed_from: u64,
     visit: &mut Visit<'_>,
 ) -> Result<(Contents, bool), WalError> {
     let mut on_cut = OnCut::Accept { was_cut: false };
-    let contents = read_with(disk, options, visit, &mut on_cut)?;
+    let contents = read_with(disk, options, needed_from, visit, &mut on_cut)?;
     Ok((contents, matches!(on_cut, OnCut::Accept { was_cut: true })))
 }
 
 fn read_with(
     disk: &Arc<dyn Disk>,
     options: &Options,
+    needed_from: u64,
     visit: &mut Visit<'_>,
     on_cut: &mut OnCut,
 ) -> Result<Contents, WalError> {
     let clean_ends = CleanEnds::read(&**disk, &options.dir)?;
-    let chain = Chain::read_with(&**disk, options.kind, &options.dir, on_cut)?;
+    let chain = Chain::read_with(&**disk, options.kind, &options.dir, needed_from, on_cut)?;
     let mut recovery = Recovery::new(disk, options, visit, &chain);
     let tail = recovery.read_durable(&chain, &clean_ends, on_cut)?;
     recovery.replay_tail(&tail)?;

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-fn small_options() -> Options {
+pub(super) fn small_options() -> Options {
     Options { segment_bytes: 1024, ..Options::new(LogKind::Wal, "/log") }
 }
 

@@ -286,7 +286,8 @@ fn check_unwritten(env: &Env, dir: &Path, applied: LogIndex) -> Result<(), Resto
     if !env.disk.exists(&log)? {
         return Ok(());
     }
-    let found = wal::read(&env.disk, &wal::Options::new(LogKind::Wal, log), &mut |_| Ok(()))?;
+    let options = wal::Options::new(LogKind::Wal, log);
+    let found = wal::internal::read_from(&env.disk, &options, applied.next().0, &mut |_| Ok(()))?;
     if found.next_index > applied.next().0 {
         return Err(RestoreError::Written { dir: dir.to_path_buf() });
     }

@@ -3,10 +3,10 @@
 
 use crate::identity::{IdentityFile, LOCK_NAME, NAME};
 use beachdb_engine::checkpoint::{DESCRIPTION_NAME, ENGINE_DIR};
-use beachdb_engine::{Scrub, ScrubReport, checkpoint};
-use beachdb_env::{Env, IoError};
+use beachdb_engine::{Scrub, ScrubReport, checkpoint, manifest};
+use beachdb_env::{Disk, Env, IoError};
 use beachdb_raft_log::LogImage;
-use beachdb_wal::LogKind;
+use beachdb_wal::{LogCheck, LogKind};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -79,7 +79,7 @@ pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), Verif
         let log = dir.join("wal");
         (DirKind::Database, disk.exists(&log)?.then_some((LogKind::Wal, log)))
     };
-    let mut report = match Scrub::of_dir(Arc::clone(&env.disk), dir.join(ENGINE_DIR), log) {
+    let mut report = match Scrub::of_dir(Arc::clone(&env.disk), dir.join(ENGINE_DIR), None) {
         Ok(scrub) => scrub.run(),
         Err(e) => {
             faults.retain(|fault| *fault != e.to_string());
@@ -87,9 +87,25 @@ pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), Verif
             ScrubReport::default()
         }
     };
+    let mut is_intact = report.damaged == 0;
+    if let Some((kind, log)) = log {
+        // If the needed part is unknown, the whole log counts.
+        let needed_from = match kind {
+            LogKind::RaftLog => LogImage::needed_from(disk, &log).ok(),
+            _ => first_unflushed(disk, &dir.join(ENGINE_DIR)),
+        };
+        let check =
+            LogCheck::starting_at(Arc::clone(&env.disk), kind, log, needed_from.unwrap_or(0));
+        let found = match check {
+            Ok(check) => check_log(check, &mut report),
+            Err(e) => vec![e.to_string()],
+        };
+        is_intact &= found.is_empty();
+        faults.extend(found);
+    }
     // The records of an intact log must also be consistent with each other.
     if kind == DirKind::Node
-        && report.damaged == 0
+        && is_intact
         && let Err(e) = LogImage::read(env, &dir.join("raft"))
     {
         faults.push(e.to_string());
@@ -97,4 +113,27 @@ pub fn verify_dir(env: &Env, dir: &Path) -> Result<(DirKind, ScrubReport), Verif
     report.damaged += faults.len() as u64;
     report.faults.splice(0..0, faults);
     Ok((kind, report))
+}
+
+/// The first index that the sstables in `engine` lack, if its manifest can be read.
+fn first_unflushed(disk: &dyn Disk, engine: &Path) -> Option<u64> {
+    let number = manifest::read_current(disk, engine).ok()??;
+    let path = engine.join(LogKind::Manifest.file_name(number));
+    let replay = manifest::replay(disk, &path, Some(number), &mut |_, _| {}).ok()?;
+    Some(replay.state.applied.0.next().0)
+}
+
+/// Runs `check` to its end, adds its counts to `report`, and returns the faults.
+fn check_log(mut check: LogCheck, report: &mut ScrubReport) -> Vec<String> {
+    let mut faults = Vec::new();
+    loop {
+        match check.step(u64::MAX) {
+            Ok(true) => break,
+            Ok(false) => {}
+            Err(e) => faults.push(e.to_string()),
+        }
+    }
+    report.segments += check.segments;
+    report.bytes += check.bytes;
+    faults
 }

@@ -8,6 +8,8 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::timeline::show_time;
 use beachdb_base::txn::{CompareTarget, Txn, TxnOp};
 use beachdb_base::{Member, Membership, ReplicaId};
+use beachdb_engine::checkpoint::ENGINE_DIR;
+use beachdb_engine::manifest;
 use beachdb_env::os::OsDisk;
 use beachdb_env::{Disk, OpenMode};
 use beachdb_proto::explain::{
@@ -15,11 +17,12 @@ use beachdb_proto::explain::{
 };
 use beachdb_proto::text::txn::to_text;
 use beachdb_raft_log::{
-    CommitRecord, SLOT_BASELINE, SLOT_CLUSTER, SLOT_COMMIT, SLOT_HARD_STATE, SLOT_MEMBERSHIP,
-    decode_baseline, decode_cluster, decode_commit, decode_hard_state, decode_membership,
+    CommitRecord, LogImage, SLOT_BASELINE, SLOT_CLUSTER, SLOT_COMMIT, SLOT_HARD_STATE,
+    SLOT_MEMBERSHIP, decode_baseline, decode_cluster, decode_commit, decode_hard_state,
+    decode_membership,
 };
 use beachdb_terminal::eprintln;
-use beachdb_wal::internal::read_remains;
+use beachdb_wal::internal::{read_from, read_remains};
 use beachdb_wal::recovery::Chain;
 use beachdb_wal::segment::{ScanEnd, SegmentReader, scan};
 use beachdb_wal::{LogKind, LogPos, Options, Record, RecordKind, SegmentHeader, VERSION, WalError};
@@ -102,12 +105,30 @@ fn main() -> ExitCode {
     }
 }
 
+/// The first index that the owner of a log with faults needs. Recovery ignores earlier faults.
+/// Returns `None` to show the whole log, if it has no faults or if that index is unknown.
+fn shown_from(kind: LogKind, dir: &Path) -> Option<u64> {
+    let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
+    if beachdb_wal::read(&disk, &Options::new(kind, dir), &mut |_| Ok(())).is_ok() {
+        return None;
+    }
+    if kind == LogKind::RaftLog {
+        return LogImage::needed_from(&*disk, dir).ok();
+    }
+
+    let engine = std::path::absolute(dir).ok()?.with_file_name(ENGINE_DIR);
+    let number = manifest::read_current(&*disk, &engine).ok()??;
+    let path = engine.join(LogKind::Manifest.file_name(number));
+    let replay = manifest::replay(&*disk, &path, Some(number), &mut |_, _| {}).ok()?;
+    Some(replay.state.applied.0.next().0)
+}
+
 /// Recovery's error for the log in `dir`, if it was cut short. No single file proves that.
-fn cut_short(kind: LogKind, dir: &Path) -> Option<WalError> {
+fn cut_short(kind: LogKind, dir: &Path, needed_from: u64) -> Option<WalError> {
     let disk: Arc<dyn Disk> = Arc::new(OsDisk::new());
     let options = Options::new(kind, dir);
-    let refusal = beachdb_wal::read(&disk, &options, &mut |_| Ok(())).err()?;
-    let (_, was_cut) = read_remains(&disk, &options, &mut |_| Ok(())).ok()?;
+    let refusal = read_from(&disk, &options, needed_from, &mut |_| Ok(())).err()?;
+    let (_, was_cut) = read_remains(&disk, &options, needed_from, &mut |_| Ok(())).ok()?;
     was_cut.then_some(refusal)
 }
 
@@ -158,7 +179,8 @@ impl Dump<'_> {
 
     /// The segments of a directory, as recovery sees them; one by one when it would see none.
     fn chain(&mut self, kind: LogKind, dir: &Path, files: &[PathBuf]) -> io::Result<()> {
-        let chain = match Chain::read(&self.disk, kind, dir) {
+        let needed_from = shown_from(kind, dir).unwrap_or(0);
+        let chain = match Chain::read_from(&self.disk, kind, dir, needed_from) {
             Ok(chain) => chain,
             Err(error) => {
                 let before = self.faults;
@@ -167,7 +189,7 @@ impl Dump<'_> {
                 return if self.faults == before { self.fault(dir, &error) } else { Ok(()) };
             }
         };
-        let cut = cut_short(kind, dir);
+        let cut = cut_short(kind, dir, needed_from);
         self.is_cut = cut.is_some();
         for segment in &chain.segments {
             if self.is_released(&segment.path) {

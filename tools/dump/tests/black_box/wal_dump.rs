@@ -291,3 +291,23 @@ fn other_files_are_refused_by_name() {
     assert_eq!(dump(&dir, &["log/nothing.wal"]).status.code(), Some(1));
     assert_eq!(dump(&dir, &[]).status.code(), Some(2));
 }
+
+#[test]
+fn gap_is_a_fault_only_after_the_baseline() {
+    for (baseline, code, text) in [(1, 1, "is missing"), (30, 0, "recovery removes it")] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open_log(&dir, LogKind::RaftLog);
+        for index in 1..=30 {
+            put(&mut writer, index, 1);
+            writer.sync_blocking().unwrap();
+        }
+        let baseline = encode_baseline((LogIndex(baseline), Term(1)));
+        writer.append(RecordKind::State, SLOT_BASELINE, STATE_FORMAT, &baseline);
+        writer.sync_blocking().unwrap();
+        std::fs::remove_file(dir.path().join("log").join(LogKind::RaftLog.file_name(2))).unwrap();
+
+        let output = dump(&dir, &["log"]);
+        assert_eq!(output.status.code(), Some(code), "{}", transcript(&output));
+        assert!(transcript(&output).contains(text), "{}", transcript(&output));
+    }
+}
