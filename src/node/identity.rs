@@ -82,6 +82,19 @@ pub fn is_cluster_id(id: &str) -> bool {
 /// The name of some data in the data directory `dir`; `None` if it has no data. Files of other
 /// programs count as data, unless [`ETCD_GUARD`] shows that the directory is meant for a node.
 pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, IoError> {
+    first_data_besides(disk, dir, &[])
+}
+
+/// Whether `dir` has data, apart from the `expected` entries. Blocks.
+pub fn has_data_besides(disk: &dyn Disk, dir: &Path, expected: &[String]) -> Result<bool, IoError> {
+    Ok(first_data_besides(disk, dir, expected)?.is_some())
+}
+
+fn first_data_besides(
+    disk: &dyn Disk,
+    dir: &Path,
+    expected: &[String],
+) -> Result<Option<String>, IoError> {
     let entries = disk.list(dir)?;
     let is_guard = |is_dir: bool| !is_dir || disk.list(&dir.join(ETCD_BLOCKER)).is_ok();
     let has_guard = entries.iter().any(|entry| entry.name == ETCD_GUARD && is_guard(entry.is_dir));
@@ -95,6 +108,7 @@ pub(crate) fn first_data(disk: &dyn Disk, dir: &Path) -> Result<Option<String>, 
             name if name == NAME || name == REGIONS_DIR || name.starts_with(DAMAGED) => false,
             name => {
                 has_guard
+                    || expected.contains(&entry.name)
                     || NOTHING.contains(&name)
                     || note::is_name(name)
                     || moved_keys::is_name(name)

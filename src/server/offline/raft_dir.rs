@@ -7,13 +7,21 @@
 //! All other code follows the first link, and so needs no setting. The random name ties the log to
 //! one node, so a wrong disk looks like a missing one. The second link keeps a copy of the data
 //! directory from using the log of its original.
+//!
+//! A directory inside the data directory gets the log only if it is on another mount.
+//! Otherwise the links would gain nothing, and a plain copy of the data directory would not start.
 
+mod location;
+
+use super::etcd_dir;
 use super::etcd_import::Record;
 use crate::settings::config::{Config, settings};
 use beachdb_base::shell::shell_path;
 use beachdb_engine::db::NODE_FILE;
 use beachdb_env::os::special_files::{read_link, write_link};
 use beachdb_env::{DirEntry, Disk, Random};
+use beachdb_node::internal::has_data_besides;
+use location::Location;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -35,12 +43,29 @@ pub(crate) fn prepare(disk: &dyn Disk, random: &mut dyn Random, config: &Config)
         return check_link(disk, data);
     };
 
+    let Location { entries, is_redundant } = Location::of(disk, data, &parent)?;
+    if is_redundant {
+        check_link(disk, data)?;
+        check_unused(disk, data, &parent)?;
+    } else {
+        link(disk, random, data, &parent)?;
+    }
+
+    // A new data directory may contain the configured one. The guard makes the node accept it.
+    if !entries.is_empty() && matches!(has_data_besides(disk, data, &entries), Ok(false)) {
+        etcd_dir::guard(disk, data);
+    }
+    Ok(())
+}
+
+/// Creates or corrects the links between `data` and its log in `parent`.
+fn link(disk: &dyn Disk, random: &mut dyn Random, data: &Path, parent: &Path) -> io::Result<()> {
     let link = data.join(LINK);
     let log = match read_link(&link) {
-        None => create(disk, random, data, &parent)?,
+        None => create(disk, random, data, parent)?,
         Some(old) => {
             // The disk may be mounted elsewhere now. A copy beside the original may be outdated.
-            let log = disk.real_path(&parent).join(old.file_name().unwrap_or_default());
+            let log = disk.real_path(parent).join(old.file_name().unwrap_or_default());
             if disk.real_path(&link) != log && has_files(disk, &link) {
                 let (old, parent) = (old.display(), parent.display());
                 return refuse(format!(
@@ -109,6 +134,18 @@ fn create(
         ));
     }
 
+    check_unused(disk, data, parent)?;
+
+    disk.create_dir_all(data)
+        .and_then(|()| disk.create_dir_all(&parent.join(&name)))
+        .map_err(io::Error::other)?;
+    // The link replaces an empty directory.
+    drop(disk.remove_dir(&link));
+    Ok(disk.real_path(parent).join(name))
+}
+
+/// Refuses a new data directory if `parent` already has a log.
+fn check_unused(disk: &dyn Disk, data: &Path, parent: &Path) -> io::Result<()> {
     // After a rejoin or an import, the log of the replaced data is still there.
     let is_replaced = disk.exists(&data.join(NODE_FILE)).unwrap_or(false)
         || matches!(Record::read(disk, data), Ok(Some(_)));
@@ -127,11 +164,5 @@ fn create(
             parent.join(other.name).display()
         ));
     }
-
-    disk.create_dir_all(data)
-        .and_then(|()| disk.create_dir_all(&parent.join(&name)))
-        .map_err(io::Error::other)?;
-    // The link replaces an empty directory.
-    drop(disk.remove_dir(&link));
-    Ok(disk.real_path(parent).join(name))
+    Ok(())
 }

@@ -152,6 +152,50 @@ fn missing_or_foreign_log_directory_stops_the_start() {
 }
 
 #[test]
+fn log_directory_may_be_inside_the_data_directory() {
+    let rows = [
+        ("true", "etcd --wal-dir=d/wal", false),
+        ("mkdir -p d/a/b/lost+found", "--raft-dir=./d/../d/a/b", false),
+        ("mkdir -p d/wal; ln -s d/wal alias", "--raft-dir=alias", false),
+        ("true", "--raft-dir=d", false),
+        ("true", "--raft-dir=d/raft", false),
+        ("mkdir d fast; ln -s ../fast d/wal", "--raft-dir=d/wal", true),
+        // A first start of 0.4 has failed here.
+        ("mkdir -p d/w/beachdb-1; ln -s $PWD/d/w/beachdb-1 d/raft", "--raft-dir=d/w", true),
+    ];
+    for (script, flags, is_linked) in rows {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(run(Command::new("sh").args(["-ec", script]).current_dir(&dir)).0, Some(0));
+        let client = reserve_address();
+        let ports = match flags.starts_with("etcd") {
+            true => plain_ports(client),
+            false => format!("--listen={client} --peer-listen={} --http=off", reserve_address()),
+        };
+        let command = || beachd(dir.path(), &format!("{flags} {ports} --data-dir=d"));
+
+        let daemon = serve(command(), dir.path(), client);
+        daemon.connect().put(b"k", b"v").written();
+        daemon.kill();
+        assert_eq!(dir.path().join("d/raft").is_symlink(), is_linked, "{flags}");
+        let daemon = serve(command(), dir.path(), client);
+        assert_eq!(daemon.connect().get(b"k").as_deref(), Some(&b"v"[..]), "{flags}");
+    }
+}
+
+#[test]
+fn log_directory_inside_excuses_no_other_file() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in ["d/photos", "d/wal"] {
+        fs::create_dir_all(dir.path().join(name)).unwrap();
+    }
+    let [client, peer] = [(); 2].map(|()| reserve_address());
+    let line =
+        format!("--data-dir=d --raft-dir=d/wal --listen={client} --peer-listen={peer} --http=off");
+    let (code, said) = run(&mut beachd(dir.path(), &line));
+    assert!(code == Some(1) && said.contains("has data (photos)"), "{said}");
+}
+
+#[test]
 fn websocket_may_have_only_the_servers_address_as_its_origin() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(dir.path(), &["--insecure"]);
