@@ -326,3 +326,27 @@ fn etcdctl_replaces_and_moves_a_member() {
     assert!(code == Some(1) && said.contains("unhealthy cluster"), "{said}");
     assert_eq!(ca.etcdctl(&moved, "put k stays"), "OK\n");
 }
+
+/// Guarantee: E9
+#[test]
+fn new_member_joins_at_the_former_url_of_the_leader() {
+    let Some(ca) = Authority::new() else { return };
+    let old = ca.member("a", 1);
+    let mut daemon = ca.start(&old, &list_of(&[old]), "new");
+    wait_for_page(&mut daemon, "/readyz");
+    let id = ca.wait_for_name(&old, &old, false);
+    assert!(daemon.terminate().0.success());
+
+    let moved = ca.member("a", 2);
+    let mut daemon = ca.start(&moved, &list_of(&[moved]), "new");
+    wait_for_page(&mut daemon, "/readyz");
+    assert_eq!(ca.wait_for_name(&moved, &moved, false), id);
+
+    let new = Member { peer: old.peer, ..ca.member("b", 1) };
+    ca.etcdctl(&moved, &format!("member add b --peer-urls=https://{}", new.peer));
+    let planned = ca.listed(&moved, &new).expect("it is planned").remove(0);
+    let mut second = ca.start(&new, &list_of(&[moved, new]), "existing");
+    wait_for_page(&mut second, "/readyz");
+    assert_eq!(ca.wait_for_name(&moved, &new, false), planned);
+    assert_eq!(ca.etcdctl(&new, "put k v"), "OK\n");
+}

@@ -149,11 +149,14 @@ impl Probes {
             let also = if is_member { "; it is already a member" } else { "" };
             let message = format!("node {node} at {address} cannot be added: {reason}{also}");
             cx.end(&ticket, ticket.refusal(ErrorCode::BadRequest, message));
-        } else if let Some(failures) = self.failures.get_mut(&address)
-            && failures.logged != reason
-        {
-            log::info!("members: waiting for a planned member at={address} reason={reason:?}");
-            failures.logged = reason;
+        } else if let Some(failures) = self.failures.get_mut(&address) {
+            // A node at this leader's former address derives the leader's own number. It refuses
+            // every handshake until it has adopted another one.
+            failures.offers_number |= reason.contains(ErrorCode::DuplicateNode.name());
+            if failures.logged != reason {
+                log::info!("members: waiting for a planned member at={address} reason={reason:?}");
+                failures.logged = reason;
+            }
         }
         None
     }
