@@ -28,7 +28,7 @@ use beachdb_base::{LogIndex, Member, MemberRole, Nanos, NodeId, Term};
 use beachdb_env::{Disk, Env, IoResult, LockGuard, OpenMode};
 use beachdb_proto::internal::{Founding, Survey};
 use beachdb_raft::LogStore;
-use beachdb_raft_log::RaftLog;
+use beachdb_raft_log::{LogImage, RaftLog};
 use bytes::Bytes;
 use std::path::{Path, PathBuf};
 
@@ -165,6 +165,18 @@ fn copy(disk: &dyn Disk, from: &Path, to: &Path, len: u64) -> IoResult<()> {
 
 #[doc(hidden)]
 impl Node<RaftLog, EngineMachine> {
+    /// Reports that the directory has a seed whose data has this hash. Call it before the first
+    /// step. Blocks.
+    pub fn set_seed_hash(&mut self, hash: u64) {
+        let replica = &mut self.router.cx.replica;
+        let log = Seed::of(&*replica.env().disk, &replica.config().dir).dir().join("raft");
+
+        // The remains of an unused seed must not stop a member.
+        let image = LogImage::read(replica.env(), &log);
+        let cluster = image.map(|image| image.recovery.cluster).unwrap_or_default();
+        replica.lifecycle_mut().set_seed(hash, cluster);
+    }
+
     /// Chooses the seed, and stops the node. The driver then opens the directory again. Blocks.
     pub fn choose_seed(&mut self) -> IoResult<()> {
         assert!(self.is_blank(), "the seed replaces the log");

@@ -182,6 +182,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
             list: self.list_check(),
             listed,
             listed_clusters: self.router.cluster.listed.clusters(),
+            seed: replica.lifecycle().seed_cluster(),
             members: raft.membership().members().map(|member| member.replica).collect(),
             committed,
             removed: self.router.cluster.removals.former(),
@@ -226,13 +227,6 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     pub fn differing_members(&self) -> Vec<u64> {
         let status = self.router.cluster.comparison.status(&self.router.cx.replica);
         if status.outliers.is_empty() { status.differs_from } else { status.outliers }
-    }
-
-    /// Reports that the directory has a seed whose data has this hash. Call it before the first
-    /// step.
-    #[doc(hidden)]
-    pub fn set_seed_hash(&mut self, hash: u64) {
-        self.router.cx.replica.lifecycle_mut().set_seed_hash(hash);
     }
 
     /// Whether the driver must now choose that seed.

@@ -60,6 +60,11 @@ pub fn of_cluster(uid: ClusterUid, members: &[ReplicaId]) -> Kinship {
     kinship(members, |replica| mark(replica) == uid.0 & MARK_BITS)
 }
 
+/// Whether two clusters were made from data with the same lowest member.
+pub(crate) const fn have_same_source(one: ClusterUid, other: ClusterUid) -> bool {
+    one.0 & MARK_BITS == other.0 & MARK_BITS
+}
+
 /// Whether two lists of members come from the same cluster.
 #[must_use]
 pub fn of_members(one: &[ReplicaId], other: &[ReplicaId]) -> Kinship {

@@ -10,7 +10,7 @@
 //! | has this node's id | `DUPLICATE_NODE` |
 //! | is about to form a cluster with a different `--initial-cluster` | `WRONG_CLUSTER` |
 //! | is about to form a cluster, while this node waits to be added to one | `WRONG_CLUSTER` |
-//! | has another token, and one of the two is about to found a cluster | `WRONG_CLUSTER` |
+//! | has another token and unrelated data, and one of the two is a founder | `WRONG_CLUSTER` |
 //! | belongs to a cluster without any member that this blank node lists | `WRONG_CLUSTER` |
 //! | is the only voter in a membership that this node knows to be outdated | `CONDITION_FAILED` |
 //! | meant to dial a different node | `WRONG_NODE` |
@@ -82,6 +82,8 @@ pub struct Receiver {
     pub listed: Vec<NodeId>,
     /// The clusters that those nodes are known to belong to.
     pub listed_clusters: Vec<ClusterUid>,
+    /// The cluster that its imported data would become, if it has such a seed.
+    pub seed: Option<ClusterUid>,
     /// The members that it knows.
     pub members: Vec<ReplicaId>,
     /// The entry of its last membership that is known to be committed, and the voters in it.
@@ -263,10 +265,30 @@ pub fn judge(me: &Me, node: &Receiver, hello: &PeerHello) -> Verdict {
 fn is_foreign(me: &Me, node: &Receiver, hello: &PeerHello, remarks: Remarks) -> bool {
     let uid = hello.cluster_uid;
     let is_related = (!uid.is_none() && uid == me.cluster_uid)
-        || descent::of_cluster(uid, &node.members) == Kinship::ByReplica;
+        || descent::of_cluster(uid, &node.members) == Kinship::ByReplica
+        || shares_import(me, node, hello);
     me.expectations.is_foreign(remarks)
         && !is_related
         && !beachdb_base::planted!(BelievesForeignClaims)
+}
+
+/// Whether the caller and this blank node take part in the same restore by etcdutl. The members of
+/// the lost cluster may have had any tokens, and start with their usual flags.
+fn shares_import(me: &Me, node: &Receiver, hello: &PeerHello) -> bool {
+    let Some(seed) = node.seed.filter(|_| node.is_blank) else { return false };
+
+    // The checksum covers both the list and the data.
+    if hello.cluster_uid.is_none() {
+        return node.list != 0 && hello.list == node.list;
+    }
+
+    // The caller has already turned its import into a cluster.
+    descent::have_same_source(seed, hello.cluster_uid) && is_listed(me, node, hello)
+}
+
+/// Whether the caller's cluster has a node in this node's list.
+fn is_listed(me: &Me, node: &Receiver, hello: &PeerHello) -> bool {
+    me.expectations.lists(&hello.peer_address) || node.listed_clusters.contains(&hello.cluster_uid)
 }
 
 /// A node without a cluster accepts only the one that its settings name.
@@ -298,8 +320,7 @@ fn check_expectations(
     // the members that were added later must be able to keep this node from a second founding.
     let is_claim = matches!(call, Call::Claim | Call::UnprovenClaim) && !is_foreign;
     let is_listed = expected.others().is_empty()
-        || expected.lists(&hello.peer_address)
-        || node.listed_clusters.contains(&hello.cluster_uid)
+        || is_listed(me, node, hello)
         || beachdb_base::planted!(JoinsAnyCluster);
     if is_free && !hello.blank && !is_claim && !is_listed {
         let message = format!(

@@ -34,7 +34,7 @@ use crate::Bootstrap;
 use crate::identity::{Claim, Identity, IdentityFile, Origin};
 use crate::replica::rows::Replicated;
 use beachdb_base::limits::NEW_CLUSTER_MS;
-use beachdb_base::{LogIndex, Membership, Nanos, NodeId, ReplicaId};
+use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use std::fmt;
 
 /// An initial voter counts as a rival for this long after its last such answer.
@@ -189,8 +189,8 @@ pub(crate) struct Lifecycle {
     was_member: bool,
     /// When this process has founded or formed the cluster.
     founded_at: Option<Nanos>,
-    /// The hash of the imported data, if the directory has a seed.
-    seed_hash: Option<u64>,
+    /// The hash of the imported data and the uid of its cluster, if the directory has a seed.
+    seed: Option<(u64, ClusterUid)>,
     /// The verdict of `health`. It also sends clients away from a node that is still replaying.
     unhealthy: Option<Unhealthy>,
     /// The data directory does not record the state yet.
@@ -214,7 +214,7 @@ impl Lifecycle {
             must_join: false,
             was_member: false,
             founded_at: None,
-            seed_hash: None,
+            seed: None,
             unhealthy: None,
             has_changed: false,
         }
@@ -492,8 +492,8 @@ impl Lifecycle {
         }
     }
 
-    pub const fn set_seed_hash(&mut self, hash: u64) {
-        self.seed_hash = Some(hash);
+    pub const fn set_seed(&mut self, hash: u64, cluster: ClusterUid) {
+        self.seed = Some((hash, cluster));
     }
 }
 
@@ -578,8 +578,12 @@ impl Lifecycle {
         self.founded_at.is_some_and(|at| now.since(at) / 1_000_000 < NEW_CLUSTER_MS)
     }
 
-    pub const fn seed_hash(&self) -> Option<u64> {
-        self.seed_hash
+    pub fn seed_hash(&self) -> Option<u64> {
+        self.seed.map(|(hash, _)| hash)
+    }
+
+    pub fn seed_cluster(&self) -> Option<ClusterUid> {
+        self.seed.map(|(_, cluster)| cluster)
     }
 }
 

@@ -169,6 +169,7 @@ impl Standing for Scripted {
             list: 0,
             listed: Vec::new(),
             listed_clusters: Vec::new(),
+            seed: None,
             members: Vec::new(),
             committed: Default::default(),
             removed: Vec::new(),

@@ -44,6 +44,7 @@ fn receiver(kind: Kind, has_derived_number: bool) -> (Me, Receiver) {
         list: if matches!(kind, Founding | Forming) { 12 } else { 0 },
         listed: vec![NodeId(1), NodeId(2)],
         listed_clusters: Vec::new(),
+        seed: None,
         members: Vec::from_iter(has_members.then_some(me(1, OURS).replica)),
         committed: Default::default(),
         removed: Vec::new(),
@@ -385,4 +386,32 @@ fn names_decide_if_the_tokens_were_mixed() {
     });
     let claimed = Report::Claimed { member: NodeId(1), is_named: true };
     assert_eq!(reports, [claimed, Report::Tokens { node: NodeId(2), differs: true }].map(Some));
+}
+
+/// Guarantee: N17
+#[test]
+fn import_outweighs_a_token_only_with_the_same_source_and_list() {
+    let restored = |random, node| descent::descendant(random, [me(node, OURS).replica]);
+    let blank = call(ClusterUid::NONE, 1, Call::Plain);
+    let member = call(restored(THEIRS, 1), 1, Call::Claim);
+    let rows = [
+        (PeerHello { list: 12, ..blank.clone() }, true),
+        (PeerHello { list: 13, ..blank }, false),
+        (call(restored(THEIRS, 1), 0, Call::InvitationWithClaim), true),
+        (call(restored(THEIRS, 7), 0, Call::InvitationWithClaim), false),
+        (member.clone(), true),
+        (PeerHello { peer_address: "n9:1".into(), ..member }, false),
+        (call(THEIRS, 1, Call::Claim), false),
+    ];
+
+    let (mut me, mut node) = receiver(Forming, true);
+    node.seed = Some(restored(OURS, 1));
+    me.expectations =
+        Expectations::listing(vec!["n2:1".into()]).of_etcd("first", Some("ours"), true);
+    let remarks = Remarks { token: Some(hash_of("theirs")), ..Remarks::default() };
+    for (hello, is_accepted) in rows {
+        let verdict = judge(&me, &node, &with_remarks(hello.clone(), remarks));
+        assert_eq!(verdict.answer.is_ok(), is_accepted, "{hello:?}");
+        assert!(is_accepted || verdict.report.is_none(), "{hello:?}");
+    }
 }

@@ -219,3 +219,29 @@ fn unicode_names_survive_a_restore() {
         assert!(ctl("--user=Jörg M:j|role|list").contains("read all"));
     }
 }
+
+/// Guarantee: B16
+#[test]
+fn restored_members_may_have_different_tokens() {
+    let Some(site) = Site::new() else { return };
+    site.save_snapshots().kill();
+    let list = list_of(&site.members);
+    let start = |at: usize| {
+        let Member { name, peer, .. } = site.members[at];
+        let flags = format!(
+            "--initial-cluster={list} --initial-advertise-peer-urls=https://{peer} \
+             --wal-dir={name}.etcd/wal"
+        );
+        site.etcdctl(0, &format!("snapshot restore new --name={name} {flags}"));
+        site.start(at, &format!("{flags} --initial-cluster-token={name}"))
+    };
+
+    // The last member finds a cluster that already serves.
+    let mut daemons = vec![start(0), start(1)];
+    wait_for_page(&mut daemons[0], "/readyz");
+    daemons.push(start(2));
+    for daemon in &mut daemons {
+        wait_for_page(daemon, "/readyz");
+        assert_eq!(etcdctl(daemon.listen, &["get", "k"]).unwrap(), "k\nnew\n");
+    }
+}
