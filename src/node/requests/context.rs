@@ -167,7 +167,7 @@ impl Context {
             None => "no leader is elected yet".to_owned(),
             Some(ReplicaId { node, .. }) => {
                 let at = if address.is_empty() { "" } else { " at " };
-                format!("the leader is node {node}{at}{address}")
+                format!("{} {node}{at}{address}", proto::internal::KNOWN_LEADER)
             }
         };
         retry_elsewhere(proto::Effect::refused(opcode), address, message)

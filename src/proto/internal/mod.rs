@@ -10,6 +10,7 @@
 
 mod command;
 mod description;
+mod identity;
 mod reply;
 
 pub use crate::peer::notice::{FEATURE_NOTICES, Notice};
@@ -21,4 +22,16 @@ pub use command::{Command, History, Operation, TxnCommand, WatchCommand};
 pub use description::{
     Description, ListedUser, MemberList, RosterLine, Subject, Summary, UserList,
 };
+pub use identity::{ClusterIdentity, DescentMark};
 pub use reply::{Cause, Refusal, Reply, found_bytes};
+
+/// The message of `NOT_LEADER` begins with these words if the node knows a leader. They distinguish
+/// a leader that advertises no address from an election.
+pub const KNOWN_LEADER: &str = "the leader is node";
+
+/// The address in a `NOT_LEADER` reply, which may be empty, or `None` if the node knows no leader.
+#[must_use]
+pub fn named_leader(reply: &crate::ErrorReply) -> Option<&str> {
+    let knows_leader = !reply.leader.is_empty() || reply.message.starts_with(KNOWN_LEADER);
+    knows_leader.then_some(&reply.leader)
+}

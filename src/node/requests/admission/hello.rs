@@ -4,7 +4,7 @@ use crate::replica::Replica;
 use crate::{Bootstrap, Identity};
 use beachdb_base::{ClusterUid, Nanos, RegionId};
 use beachdb_proto as proto;
-use beachdb_proto::internal::Refusal;
+use beachdb_proto::internal::{ClusterIdentity, Refusal};
 use beachdb_proto::{ErrorCode, HelloReply, HelloRequest, Response};
 
 pub(crate) fn reply(
@@ -24,7 +24,13 @@ pub(crate) fn reply(
     check_cluster(replica, now, hello.cluster)?;
 
     let Identity { node_id, cluster_id, .. } = &replica.identity();
-    let reply = HelloReply::with_limits(*node_id, cluster_id, replica.config().idle_timeout_ms);
+    let mut reply = HelloReply::with_limits(*node_id, cluster_id, replica.config().idle_timeout_ms);
+    // A cluster that was formed without a uid must not look like a node that waits to join.
+    if !replica.cluster_uid().is_none() || replica.is_blank() {
+        let members = replica.raft().membership().members().map(|member| member.replica);
+        ClusterIdentity::new(replica.cluster_uid(), members).add_to(&mut reply);
+    }
+
     let own = replica.rows().regions().own();
     let joins_region = replica.config().root.is_some()
         || replica.config().bootstrap == Bootstrap::Join && RegionId::in_name(cluster_id).is_some();
