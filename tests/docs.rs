@@ -200,6 +200,40 @@ fn guarantees_have_tests_and_marks_have_guarantees() {
     assert!(unknown.is_empty(), "docs/guarantees.md has no row for {unknown:?}");
 }
 
+/// The guarantees in a library's row, in which `W1 to W3` stands for three.
+fn guarantees_of_library(page: &str, library: &str) -> BTreeSet<String> {
+    let row = page.lines().find_map(|line| line.strip_prefix(&format!("| {library} | "))).unwrap();
+    let mut ids = BTreeSet::new();
+    for range in row.trim_end_matches(" |").split(", ") {
+        let (first, last) = range.split_once(" to ").unwrap_or((range, range));
+        let [from, to] = [first, last].map(|id| id[1..].parse::<u32>().unwrap());
+        ids.extend((from..=to).map(|number| format!("{}{number}", &first[..1])));
+    }
+    ids
+}
+
+#[test]
+fn guarantees_of_libraries_have_tests_that_are_not_ignored() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    for library in ["client"] {
+        let mut marked = BTreeSet::new();
+        let mut collect = |_: &Path, text: &str| {
+            for rest in text.split(&format!("// Guarantee ({library}): ")).skip(1) {
+                let (ids, test) = rest.split_once('\n').unwrap();
+                if !test.split_once("fn ").unwrap().0.contains("#[ignore") {
+                    marked.extend(ids.split(", ").map(str::to_owned));
+                }
+            }
+        };
+        for dir in SOURCES {
+            files_below(&root.join(dir), "rs", &mut collect);
+        }
+        assert_eq!(guarantees_of_library(&page, library), marked, "{library}");
+        assert!(marked.is_subset(&guarantees(&page).into_iter().collect()), "{library}");
+    }
+}
+
 /// The alert that a table row names, unless the row lacks a remedy.
 fn alert_with_remedy(row: &str) -> Option<&str> {
     let cells: Vec<&str> = row.split('|').map(str::trim).collect();

@@ -3,23 +3,24 @@
 //! Invariant: after any error the connection is dropped by its owner; a stream in an unknown state
 //! is never reused.
 
-use super::names::resolve;
+use super::ClientOptions;
 use super::socket::Socket;
-use super::{ClientOptions, Login};
-use beachdb_base::Nanos;
 use beachdb_base::access::Secret;
 use beachdb_base::change::ChangeKind;
 use beachdb_base::txn::{OpResult, TxnResult};
+use beachdb_base::{ClusterUid, Nanos, NodeId, RegionId, ReplicaId};
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
+use beachdb_proto::documents::Members;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, FrameHeader};
+use beachdb_proto::internal::ClusterIdentity;
 use beachdb_proto::{
     AuthRequest, CONNECTION_OPCODE, ErrorCode, ErrorReply, HelloReply, HelloRequest,
     PROTOCOL_VERSION, REPLY_BIT, Request, Response,
 };
 use bytes::{Buf, Bytes, BytesMut};
 use std::io::ErrorKind;
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 /// How long the client waits past the deadline, because the server's own timeout reply reports the
@@ -32,7 +33,13 @@ const CHECK_AFTER: Duration = Duration::from_millis(50);
 /// Why there is no reply.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Broken {
-    /// An I/O error or a timeout.
+    /// No machine has accepted or refused the connection in time.
+    #[error("{0}")]
+    Unreachable(String),
+    /// A program has accepted the connection, but does not reply in time.
+    #[error("{0}")]
+    Silent(String),
+    /// Any other I/O error.
     #[error("{0}")]
     Io(String),
     /// The server closed the connection with this error. The number is the id of the request that
@@ -44,7 +51,7 @@ pub(super) enum Broken {
     Protocol(String),
 }
 
-/// A connection that has completed HELLO, and the login if there is one.
+/// A connection that has completed HELLO.
 #[derive(Debug)]
 pub(super) struct Connection {
     socket: Socket,
@@ -55,44 +62,37 @@ pub(super) struct Connection {
     last_used: Nanos,
     /// Whether requests that allow the EXPLAIN flag are sent with it.
     pub explains: bool,
+    /// The node is expected to accept a write, because it leads or forwards.
+    pub takes_writes: bool,
     pub hello: HelloReply,
+    /// `None` if the server does not reveal it.
+    identity: Option<ClusterIdentity>,
+    region: RegionId,
+    is_logged_in: bool,
 }
 
 impl Connection {
-    /// Connects to the first address of `endpoint` that answers, and says HELLO.
+    /// Connects to one address of `endpoint`, and sends HELLO.
     pub fn open(
         endpoint: &str,
+        address: SocketAddr,
         options: &ClientOptions,
+        redirect: bool,
         clock: &OsClock,
         deadline: Nanos,
     ) -> Result<Self, Broken> {
-        // A resolver whose first server is dead takes 5 s, which is all that a call has by default.
-        let addresses = resolve(endpoint, left(clock, deadline) + GRACE)
-            .map_err(|e| Broken::Io(format!("cannot resolve the address: {e}")))?;
-        let mut cause = "the name has no address".to_owned();
-        for address in addresses {
-            let left = left(clock, deadline).min(options.connect_timeout);
-            match TcpStream::connect_timeout(&address, left.max(Duration::from_millis(1))) {
-                Ok(stream) => return Self::greet(endpoint, stream, options, clock, deadline),
-                Err(e) => cause = format!("connect: {e}"),
-            }
-        }
-        Err(Broken::Io(cause))
-    }
-
-    fn greet(
-        endpoint: &str,
-        stream: TcpStream,
-        options: &ClientOptions,
-        clock: &OsClock,
-        deadline: Nanos,
-    ) -> Result<Self, Broken> {
+        let time = || left(clock, deadline).min(options.connect_timeout);
+        let connected = TcpStream::connect_timeout(&address, time().max(Duration::from_millis(1)));
+        let stream = connected.map_err(|e| match e.kind() {
+            ErrorKind::TimedOut => Broken::Unreachable(format!("connect: {e}")),
+            _ => Broken::Io(format!("connect: {e}")),
+        })?;
         stream.set_nodelay(true).map_err(|e| Broken::Io(format!("TCP_NODELAY: {e}")))?;
-        let timeout = left(clock, deadline).min(options.connect_timeout) + GRACE;
-        let limit = clock.now().plus(timeout.as_nanos() as u64);
+        let limit = with_grace(clock.now().plus(time().as_nanos() as u64).min(deadline));
+        let timeout = left(clock, limit);
         let socket = Socket::open(stream, endpoint, options.tls.as_ref(), clock, limit)
-            .map_err(|e| Broken::Io(describe(&e, timeout)))?;
-        let placeholder = HelloReply::with_limits(beachdb_base::NodeId::ZERO, "", 0);
+            .map_err(|e| describe("", &e, timeout))?;
+
         let mut connection = Self {
             socket,
             clock: *clock,
@@ -100,14 +100,18 @@ impl Connection {
             next_id: 1,
             last_used: clock.now(),
             explains: false,
-            hello: placeholder,
+            takes_writes: !redirect,
+            hello: HelloReply::with_limits(NodeId::ZERO, "", 0),
+            identity: None,
+            region: RegionId::FIRST,
+            is_logged_in: false,
         };
         let hello = HelloRequest {
             min_version: PROTOCOL_VERSION,
             max_version: PROTOCOL_VERSION,
             name: &options.name,
             cluster: &options.cluster,
-            redirect: options.follow_leader,
+            redirect,
         };
         connection.hello = match connection.ask_hello(hello, deadline) {
             // A server that does not know the flag always redirects.
@@ -118,10 +122,37 @@ impl Connection {
             }
             greeted => greeted?,
         };
-        if let Some(login) = &options.login {
-            connection.log_in(login, deadline)?;
+
+        connection.region = connection.hello.region().unwrap_or(RegionId::FIRST);
+        connection.identity = ClusterIdentity::take_from(&mut connection.hello);
+        if connection.identity.is_none() && predates_identity(&connection.hello) {
+            connection.log_in(options, deadline)?;
+            connection.identity = connection.members(deadline)?.as_ref().and_then(identity_in);
         }
         Ok(connection)
+    }
+
+    /// The region and the cluster of the node, if it has revealed them.
+    pub fn cluster(&self) -> Option<(RegionId, &ClusterIdentity)> {
+        if self.is_blank() {
+            return None;
+        }
+        Some((self.region, self.identity.as_ref()?))
+    }
+
+    /// Whether the node was still waiting to join a cluster when it answered HELLO.
+    pub fn is_blank(&self) -> bool {
+        !self.region.is_valid() || self.identity.as_ref().is_some_and(|found| found.uid.is_none())
+    }
+
+    /// Asks for the members. Returns `None` if the node refuses.
+    pub fn members(&mut self, deadline: Nanos) -> Result<Option<Members>, Broken> {
+        let id = self.ask(&Request::Members, deadline)?;
+        match self.receive(deadline)? {
+            (about, Response::Members(json)) if about == id => Ok(serde_json::from_str(&json).ok()),
+            (about, Response::Error(_)) if about == id => Ok(None),
+            (_, other) => Err(Broken::Protocol(format!("unexpected reply to MEMBERS: {other:?}"))),
+        }
     }
 
     fn ask_hello(
@@ -137,7 +168,12 @@ impl Connection {
         }
     }
 
-    fn log_in(&mut self, login: &Login, deadline: Nanos) -> Result<(), Broken> {
+    /// Sends the login of `options`, if there is one and it was not sent before.
+    pub fn log_in(&mut self, options: &ClientOptions, deadline: Nanos) -> Result<(), Broken> {
+        let Some(login) = &options.login else { return Ok(()) };
+        if std::mem::replace(&mut self.is_logged_in, true) {
+            return Ok(());
+        }
         let token = Secret(login.token.reveal().as_bytes());
         let id = self.ask(&Request::Auth(AuthRequest { user: &login.user, token }), deadline)?;
         match self.receive(deadline)? {
@@ -176,15 +212,24 @@ impl Connection {
     /// completely, so the server cannot have taken it.
     pub fn send(&mut self, bytes: &[u8], deadline: Nanos) -> Result<(), Broken> {
         self.last_used = self.clock.now();
-        let timeout = left(&self.clock, deadline) + GRACE;
-        let limit = self.last_used.plus(timeout.as_nanos() as u64);
-        self.socket
-            .send(bytes, &self.clock, limit)
-            .map_err(|e| Broken::Io(format!("send: {}", describe(&e, timeout))))
+        let limit = with_grace(deadline);
+        let timeout = Duration::from_nanos(limit.since(self.last_used));
+        self.socket.send(bytes, &self.clock, limit).map_err(|e| describe("send: ", &e, timeout))
     }
 
     /// The next reply, and the id of the request that it answers.
     pub fn receive(&mut self, deadline: Nanos) -> Result<(u64, Response), Broken> {
+        self.receive_by(deadline, deadline)
+    }
+
+    /// The same for a reply that must begin by `until`, and end by `deadline`. Each arrival of
+    /// bytes restarts the first wait, so only a silent node is abandoned early.
+    pub fn receive_by(
+        &mut self,
+        mut until: Nanos,
+        deadline: Nanos,
+    ) -> Result<(u64, Response), Broken> {
+        let patience_ns = until.since(self.last_used);
         loop {
             let need = match frame::decode(&self.input, CrcPolicy::Required) {
                 Err(e) => return Err(Broken::Protocol(e.to_string())),
@@ -194,7 +239,10 @@ impl Connection {
                 }
                 Ok(Decoded::Incomplete { need }) => need,
             };
-            self.fill(need, deadline)?;
+            self.fill(need, until)?;
+            if until < deadline {
+                until = self.clock.now().plus(patience_ns).min(deadline);
+            }
         }
     }
 
@@ -220,7 +268,7 @@ impl Connection {
     }
 
     fn fill(&mut self, need: usize, deadline: Nanos) -> Result<(), Broken> {
-        let limit = deadline.plus(GRACE.as_nanos() as u64);
+        let limit = with_grace(deadline);
         // The timeout is zero if the caller is late. A reply that has already arrived is still
         // read.
         let timeout = left(&self.clock, limit);
@@ -237,9 +285,9 @@ impl Connection {
             Ok(_) => Ok(()),
             Err(e) if e.kind() == ErrorKind::Interrupted => Ok(()),
             Err(e) if e.kind() == ErrorKind::WouldBlock && timeout.is_zero() => {
-                Err(Broken::Io("the deadline passed before the reply arrived".into()))
+                Err(Broken::Silent("the deadline passed before the reply arrived".into()))
             }
-            Err(e) => Err(Broken::Io(format!("receive: {}", describe(&e, timeout)))),
+            Err(e) => Err(describe("receive: ", &e, timeout)),
         }
     }
 
@@ -323,21 +371,45 @@ pub(super) fn left(clock: &OsClock, deadline: Nanos) -> Duration {
     Duration::from_nanos(deadline.since(clock.now()))
 }
 
-fn describe(e: &std::io::Error, timeout: Duration) -> String {
+/// The moment at which the client stops waiting for a request with this deadline.
+pub(super) const fn with_grace(deadline: Nanos) -> Nanos {
+    deadline.plus(GRACE.as_nanos() as u64)
+}
+
+fn describe(step: &str, e: &std::io::Error, timeout: Duration) -> Broken {
     match e.kind() {
+        ErrorKind::TimedOut if e.get_ref().is_some() => Broken::Silent(format!("{step}{e}")),
         // What a blocking socket with a timeout reports.
         ErrorKind::WouldBlock | ErrorKind::TimedOut => {
-            format!("timed out after {} ms", timeout.as_millis())
+            Broken::Silent(format!("{step}timed out after {} ms", timeout.as_millis()))
         }
-        _ => e.to_string(),
+        _ => Broken::Io(format!("{step}{e}")),
     }
+}
+
+/// Whether the server is older than 0.5, and so reveals its identity only in MEMBERS.
+fn predates_identity(hello: &HelloReply) -> bool {
+    let minor = hello.server.strip_prefix("beachd 0.").and_then(|rest| rest.split('.').next());
+    matches!(minor, Some("1" | "2" | "3" | "4"))
+}
+
+fn identity_in(document: &Members) -> Option<ClusterIdentity> {
+    let number = |hex: &str| u64::from_str_radix(hex, 16).ok();
+    let uid = match &document.cluster_uid {
+        Some(uid) => ClusterUid(number(uid)?),
+        None if document.members.is_empty() => ClusterUid::NONE,
+        None => return None,
+    };
+    let members = document.members.iter().filter_map(|member| {
+        Some(ReplicaId { node: NodeId(member.node), incarnation: number(&member.incarnation)? })
+    });
+    Some(ClusterIdentity::new(uid, members))
 }
 
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "the server is a thread")]
 mod tests {
     use super::*;
-    use beachdb_base::NodeId;
     use beachdb_proto::Effect;
     use std::io::{Read, Write};
     use std::net::TcpListener;

@@ -48,6 +48,8 @@ pub struct Observer<'c> {
     /// The leaders that the iterator has not returned yet.
     found: VecDeque<Option<Entry>>,
     is_over: bool,
+    /// Why the first read of the queue has failed, until the caller has received it.
+    start_failure: Option<ClientError>,
 }
 
 impl Election {
@@ -76,7 +78,7 @@ impl Election {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Leader>, ClientError> {
-        Ok(client.contend(&self.name, value, ttl)?.try_acquire(client, wait)?.map(Leader))
+        Ok(client.try_lock_with(&self.name, value, ttl, wait)?.map(Leader))
     }
 
     /// The key and the value of the present leader, if there is one. [`Entry::created`] is its
@@ -86,11 +88,22 @@ impl Election {
     }
 
     /// The present leader, and all later ones. The iterator waits for the next change, so give it a
-    /// client of its own.
+    /// client of its own. This call reads the present leader. If that fails, the first read returns
+    /// the error.
     pub fn observe<'c>(&self, client: &'c mut Client) -> Observer<'c> {
         let prefix = queue::prefix(&self.name);
-        let watch = client.watch(WatchOptions::prefix(&prefix));
-        Observer { watch, prefix, queue: None, last: None, found: VecDeque::new(), is_over: false }
+        let watch = Watch::new(client, WatchOptions::prefix(&prefix));
+        let mut observer = Observer {
+            watch,
+            prefix,
+            queue: None,
+            last: None,
+            found: VecDeque::new(),
+            is_over: false,
+            start_failure: None,
+        };
+        observer.start_failure = observer.read().err();
+        observer
     }
 }
 
@@ -103,7 +116,9 @@ impl Leader {
     /// Publishes another value. The error is [`ClientError::Lost`] if this candidate no longer
     /// leads.
     pub fn proclaim(&self, client: &mut Client, value: &[u8]) -> Result<(), ClientError> {
-        let result = client.txn().compare(self.0.guard()).update(self.0.key(), value).commit()?;
+        let result = self.0.lease().within(client, |client| {
+            client.txn().compare(self.0.guard()).update(self.0.key(), value).commit()
+        })?;
         if result.succeeded { Ok(()) } else { Err(self.0.lost()) }
     }
 
@@ -124,6 +139,9 @@ impl Observer<'_> {
     }
 
     fn advance(&mut self) -> Result<(), ClientError> {
+        if let Some(error) = self.start_failure.take() {
+            return Err(error);
+        }
         let Some(mut queue) = self.queue.take() else { return self.read() };
         let changes = match self.watch.wait() {
             Err(error) if error.safe_to_retry() => {
@@ -143,7 +161,7 @@ impl Observer<'_> {
     }
 
     fn read(&mut self) -> Result<(), ClientError> {
-        let queue = Queue::read(self.watch.client(), &self.prefix, false)?;
+        let queue = self.watch.read(|client| Queue::read(client, &self.prefix, false))?;
         self.watch.continue_from(queue.seq.next());
         self.note(queue.first());
         self.queue = Some(queue);

@@ -51,13 +51,16 @@ impl Client {
     /// Renews many leases with few requests, and returns an outcome for each, in order; see
     /// [`Client::renew_lease`].
     pub fn renew_leases(&mut self, ids: &[LeaseId]) -> Result<Vec<Option<LeaseInfo>>, ClientError> {
-        let mut renewed = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(MAX_REQUEST_LEASES) {
-            let ids: Vec<_> = ids.iter().map(|id| id.0.to_be_bytes()).collect();
-            let reply = self.call_lease(LeaseRequest::Renew(LeaseIds::new(&ids)))?;
-            renewed.extend(reply.leases.into_iter().map(|info| (info.ttl_ms > 0).then_some(info)));
-        }
-        Ok(renewed)
+        self.as_one_call(Duration::ZERO, |client| {
+            let mut renewed = Vec::with_capacity(ids.len());
+            for ids in ids.chunks(MAX_REQUEST_LEASES) {
+                let ids: Vec<_> = ids.iter().map(|id| id.0.to_be_bytes()).collect();
+                let reply = client.call_lease(LeaseRequest::Renew(LeaseIds::new(&ids)))?;
+                renewed
+                    .extend(reply.leases.into_iter().map(|info| (info.ttl_ms > 0).then_some(info)));
+            }
+            Ok(renewed)
+        })
     }
 
     /// Ends a lease, and deletes its keys under one sequence number. The error is `LEASE_NOT_FOUND`
@@ -97,15 +100,17 @@ impl Client {
     /// which are not from one moment.
     pub fn list_leases(&mut self) -> Result<Vec<LeaseInfo>, ClientError> {
         let mut leases: Vec<LeaseInfo> = Vec::new();
-        loop {
-            let after = leases.last().map_or(LeaseId::ZERO, |last| last.id);
-            let page = self.call_lease(LeaseRequest::List { after })?;
-            let is_last = !page.more || page.leases.is_empty();
-            leases.extend(page.leases);
-            if is_last {
-                return Ok(leases);
+        self.as_one_call(Duration::ZERO, |client| {
+            loop {
+                let after = leases.last().map_or(LeaseId::ZERO, |last| last.id);
+                let page = client.call_lease(LeaseRequest::List { after })?;
+                let is_last = !page.more || page.leases.is_empty();
+                leases.extend(page.leases);
+                if is_last {
+                    return Ok(leases);
+                }
             }
-        }
+        })
     }
 
     /// Sets a key that is deleted when `lease` ends, and returns the sequence number. A later put

@@ -60,7 +60,9 @@
 //!   recognizes the second copy.
 //! - Every call ends by its deadline ([`ClientOptions::timeout`]), including retries and back-off.
 //!   The client waits another 250 ms for the server's own `DEADLINE_EXCEEDED`, which reports the
-//!   effect of the write.
+//!   effect of the write. A call that waits for a lock or a change adds the time of that wait. In
+//!   a bulk write, a scan, or a call that spans regions, each batch, page, or region has its own
+//!   deadline.
 //! - A connection that failed in any way is dropped, never reused.
 //!
 //! # Several nodes
@@ -70,8 +72,25 @@
 //! - Any node serves linearizable reads, so a client that only reads stays with its node.
 //! - A follower redirects a write to the leader. The client moves there at once and stays, even if
 //!   the leader is not among its endpoints. [`ClientOptions::follow_leader`] controls this.
-//! - The client moves to the next node if its node does not reply, or cannot read its disk. With
-//!   several endpoints, a read waits for one node for at most a third of the timeout.
+//! - If the client cannot reach the leader, as behind a tunnel or a load balancer, it lets its node
+//!   forward the writes. It tries again when a different member leads.
+//! - The client moves to the next node if its node does not reply, or cannot read its disk. Each
+//!   address of a host name counts as a node.
+//! - With several nodes, a read leaves a node that sends nothing for a third of the timeout.
+//!
+//! # Which cluster
+//!
+//! A client remembers the uid of the first cluster that answers, and skips the nodes of other
+//! clusters. It never leaves its cluster while that cluster answers at a known address. It also
+//! stays while such an address accepts connections without replying. Otherwise it moves in two
+//! cases, and logs a warning:
+//!
+//! | New cluster | Condition | Sessions, watches, scans, leases, and locks |
+//! |---|---|---|
+//! | Restored or recovered from the old one | One node answers | Continue, unless the new cluster has lost them |
+//! | Unrelated, such as a rebuilt node | It answers at every configured endpoint | End with `WRONG_CLUSTER` |
+//!
+//! To forbid both moves, put the cluster's uid into [`ClientOptions::cluster`].
 //!
 //! # Several threads
 //!
@@ -79,13 +98,18 @@
 //! [`Client::sibling`]. To spread reads over the nodes, give each client the endpoints in a
 //! different order.
 
+mod connect;
 mod connection;
+mod deadline;
 pub mod election;
 mod endpoints;
 mod error;
+mod home;
 #[doc(hidden)]
 pub mod internal;
+mod leader;
 pub mod lease;
+mod lineage;
 pub mod lock;
 mod login;
 mod names;
@@ -134,16 +158,21 @@ use beachdb_base::conditions::Expect;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::query::Query;
 use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_env::Random;
 use beachdb_env::os::{OsClock, OsDisk, OsRandom, pause};
-use beachdb_env::{Clock, Random};
+use beachdb_proto::internal::named_leader;
 use beachdb_proto::{
     KeyList, MonitorRequest, MultiGetReply, Opcode, Request, Response, ScanRequest, TraceRequest,
 };
 use bytes::Bytes;
+use connect::Subject;
 use connection::{Broken, Connection, left};
+use deadline::Progress;
+use home::Home;
+use lineage::Lineage;
 use route::Route;
 use session::Outcome;
-use std::sync::Weak;
+use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 const LAST_BACKOFF: Duration = Duration::from_millis(200);
@@ -164,8 +193,9 @@ pub struct ClientOptions {
     pub connect_timeout: Duration,
     /// The client's name in the server's log, at most 255 bytes.
     pub name: String,
-    /// The expected cluster: `NAME`, `UID`, or `NAME/UID`. If it is empty, any cluster is accepted.
-    /// Only the uid distinguishes a cluster from a new one with the same name.
+    /// The expected cluster: `NAME`, `UID`, or `NAME/UID`. If it is empty, the client uses the
+    /// [first cluster that answers](crate#which-cluster). Only the uid distinguishes a cluster from
+    /// a new one with the same name.
     pub cluster: String,
     /// The certificates for TLS. With `None`, the connection is unencrypted, unless an endpoint
     /// begins with `https://`.
@@ -236,6 +266,16 @@ pub struct Client {
     keeper: Weak<lease::Keeper>,
     /// Set if a router owns this client.
     binding: Option<regions::Binding>,
+    home: Home,
+    /// When the client began the failed attempts to connect since its last connection.
+    unreachable_since: Option<Nanos>,
+    /// The cluster of the last request.
+    last_used: Lineage,
+    /// The cluster of the handle that makes the current request. It is empty for a plain request.
+    required: Lineage,
+    /// The deadline of the current call if it makes several requests, and otherwise never.
+    call_deadline: Nanos,
+    next_leader_check: Nanos,
 }
 
 /// How one attempt ended without an answer.
@@ -261,15 +301,16 @@ impl Client {
 
     /// Connects to the first endpoint that answers; each is tried once.
     pub fn with_options(options: ClientOptions) -> Result<Self, ClientError> {
-        Self::connected(options, None)
+        Self::connected(options, None, Home::default())
     }
 
     fn connected(
         options: ClientOptions,
         binding: Option<regions::Binding>,
+        home: Home,
     ) -> Result<Self, ClientError> {
-        let mut client = Self { binding, ..Self::configured(options)? };
-        match client.ensure_connected(client.deadline()) {
+        let mut client = Self { binding, home, ..Self::configured(options)? };
+        match client.ensure_connected(Subject::Node, client.deadline()) {
             Ok(()) => Ok(client),
             Err(attempt) => Err(client.failure(attempt, Effect::NotApplied)),
         }
@@ -297,24 +338,28 @@ impl Client {
             explained: None,
             keeper: Weak::new(),
             binding: None,
+            home: Home::default(),
+            unreachable_since: None,
+            last_used: Lineage::default(),
+            required: Lineage::default(),
+            call_deadline: Nanos::MAX,
+            next_leader_check: Nanos::ZERO,
         }
     }
 
-    /// Another client with the same options, for another thread. It connects at its first call, to
-    /// this client's node if possible.
+    /// Another client with the same options and the same cluster, for another thread. It connects
+    /// at its first call, to this client's node if possible.
     #[must_use]
     pub fn sibling(&self) -> Self {
-        let mut addresses = Endpoints::read(&self.options.endpoints).unwrap_or_default().addresses;
-        match addresses.iter().position(|address| address == self.endpoint()) {
-            Some(at) => addresses.rotate_left(at),
-            None => addresses.insert(0, self.endpoint().to_owned()),
-        }
         let binding =
             self.binding.as_ref().and_then(regions::Binding::region).map(regions::Binding::to);
         Self {
             keeper: self.keeper.clone(),
             binding,
-            ..Self::unconnected(self.options.clone(), addresses)
+            route: self.route.fork(self.endpoint()),
+            home: self.home.clone(),
+            last_used: self.last_used.clone(),
+            ..Self::unconnected(self.options.clone(), Vec::new())
         }
     }
 
@@ -499,7 +544,8 @@ impl Client {
         }
     }
 
-    /// The keys of a range or prefix, all at one moment, fetched page by page.
+    /// The keys of a range or prefix, all at one moment, fetched page by page. This call fetches
+    /// the first page, and so fixes the moment. If that fails, the iterator returns the error.
     pub fn scan(&mut self, options: ScanOptions) -> Scan<'_> {
         Scan::new(scan::Source::Client(self), options)
     }
@@ -511,7 +557,8 @@ impl Client {
 
     /// Writes many batches with up to `window` in flight, and returns an outcome for each, in
     /// order. Accepted batches are applied in this order. No batch is sent twice, and a refused
-    /// batch does not stop those after it.
+    /// batch does not stop those after it. Each batch has its own deadline. If the cluster accepts
+    /// no batch for twice the timeout, the remaining ones fail with [`ClientError::NotSent`].
     pub fn write_many<'b>(
         &mut self,
         batches: impl IntoIterator<Item = &'b WriteBatch>,
@@ -519,17 +566,22 @@ impl Client {
     ) -> Vec<Result<Written, ClientError>> {
         let mut outcomes = std::collections::BTreeMap::new();
         let mut next = 0u64;
+        let mut batches = batches.into_iter();
+        let mut progress = Progress::new(self);
         let mut pipeline = self.pipeline(window);
-        for batch in batches {
+        while let Some(batch) = progress.next_of(pipeline.client(), &mut batches) {
             while pipeline.is_full()
                 && let Some((ticket, outcome)) = pipeline.wait()
             {
+                progress.record(pipeline.client(), &outcome);
                 outcomes.insert(ticket, outcome);
             }
-            match pipeline.submit(batch) {
+            match progress.check(pipeline.client()).and_then(|()| pipeline.submit(batch)) {
                 Ok(ticket) => next = ticket.0 + 1,
                 Err(e) => {
-                    outcomes.insert(Ticket(next), Err(e));
+                    let outcome = Err(e);
+                    progress.record(pipeline.client(), &outcome);
+                    outcomes.insert(Ticket(next), outcome);
                     pipeline.skip_ticket();
                     next += 1;
                 }
@@ -681,7 +733,7 @@ impl Client {
         let stays = self.route.len() < 2 || may_change(request) || is_probe(request);
         loop {
             let until = if stays { deadline } else { self.try_deadline(deadline) };
-            let error = match self.try_once(request, until) {
+            let error = match self.try_once(request, until, deadline) {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
@@ -714,18 +766,25 @@ impl Client {
         }
     }
 
-    /// One try. An error reply becomes an `Err`.
+    /// One try, whose reply must begin by `until` and end by `deadline`. An error reply becomes an
+    /// `Err`.
     fn try_once(
         &mut self,
         request: &Request<'_>,
+        until: Nanos,
         deadline: Nanos,
     ) -> Result<Response, ClientError> {
-        self.connection.take_if(|connection| connection.is_stale());
-        if let Err(attempt) = self.ensure_connected(deadline) {
-            let effect = if may_change(request) { Effect::NotApplied } else { Effect::None };
-            return Err(self.failure(attempt, effect));
+        let subject = Subject::of(request);
+        self.drop_stale_connection(subject);
+        if request.opcode().is_write() {
+            self.review_forwarding(until);
         }
-        match self.attempt(request, deadline) {
+        if let Err(attempt) = self.ensure_connected(subject, until) {
+            return Err(self.failure(attempt, effect_if_unsent(request)));
+        }
+        self.check_lineage(request)?;
+
+        match self.attempt(request, until, deadline) {
             Ok(Response::Error(reply)) => {
                 self.after_refusal(&reply);
                 Err(self.refused(reply))
@@ -763,7 +822,7 @@ impl Client {
 
     fn pause(&mut self, pause_for: Duration) {
         if !pause_for.is_zero() {
-            pause(pause_for);
+            pause(pause_for.min(left(&self.clock, self.call_deadline)));
             self.route.paused();
         }
     }
@@ -771,12 +830,6 @@ impl Client {
     /// Waits before a call is made again that has failed with `error`.
     fn pause_after(&mut self, error: &ClientError) {
         self.pause(error.retry_after().max(LAST_BACKOFF));
-    }
-
-    /// The deadline of an attempt that begins now. It leaves time for further attempts.
-    fn try_deadline(&self, deadline: Nanos) -> Nanos {
-        let share = (self.options.timeout / TRIES_MIN).as_nanos();
-        self.clock.now().plus(u64::try_from(share).unwrap_or(u64::MAX)).min(deadline)
     }
 
     /// Moves to the next node, if that node might not return the same error.
@@ -807,11 +860,16 @@ impl Client {
     }
 
     /// Sends the request on the current connection, and waits for the reply.
-    fn attempt(&mut self, request: &Request<'_>, deadline: Nanos) -> Result<Response, Attempt> {
+    fn attempt(
+        &mut self,
+        request: &Request<'_>,
+        until: Nanos,
+        deadline: Nanos,
+    ) -> Result<Response, Attempt> {
         let mut connection = self.connection.take().expect("connected before");
         connection.explains = self.explains;
-        let id = connection.ask(request, deadline).map_err(|e| Attempt::NotSent(e.to_string()))?;
-        match connection.receive(deadline) {
+        let id = connection.ask(request, until).map_err(|e| Attempt::NotSent(e.to_string()))?;
+        match connection.receive_by(until, deadline) {
             Ok((about, response)) if about == id => {
                 self.connection = Some(connection);
                 if request.may_be_explained() {
@@ -832,66 +890,17 @@ impl Client {
         }
     }
 
-    fn ensure_connected(&mut self, deadline: Nanos) -> Result<(), Attempt> {
-        if self.connection.is_some() {
-            return Ok(());
-        }
-
-        let mut causes = Vec::new();
-        let mut is_busy = false;
-        for untried in (1..=self.route.len()).rev() {
-            let endpoint = self.route.next().to_owned();
-            self.route.asking();
-            // Each endpoint gets a share of the time, so a silent one cannot use it all.
-            let share = left(&self.clock, deadline) / u32::try_from(untried).unwrap_or(u32::MAX);
-            let until = self.clock.now().plus(share.as_nanos() as u64);
-            let opened = Connection::open(&endpoint, &self.options, &self.clock, until);
-            let opened = opened.and_then(|connection| match &mut self.binding {
-                Some(binding) => binding.accept(connection, until),
-                None => Ok(connection),
-            });
-
-            match opened {
-                Ok(connection) => {
-                    self.connection = Some(connection);
-                    return Ok(());
-                }
-                // Every further attempt would fail in the same way.
-                Err(Broken::Closed(reply, _)) if !reply.code.retryable() => {
-                    return Err(Attempt::Refused(reply));
-                }
-                // With several endpoints, one where another protocol is spoken is skipped like one
-                // that is down.
-                Err(Broken::Protocol(cause)) if self.route.len() == 1 => {
-                    return Err(Attempt::Protocol(cause));
-                }
-                Err(e) => {
-                    is_busy |=
-                        matches!(&e, Broken::Closed(reply, _) if reply.code == ErrorCode::Busy);
-                    causes.push(format!("{endpoint}: {e}"));
-                }
-            }
-            self.route.rotate();
-        }
-
-        if causes.is_empty() {
-            causes.push("no endpoint was given".to_owned());
-        }
-        let causes = causes.join("; ");
-        Err(if is_busy { Attempt::Busy(causes) } else { Attempt::NotSent(causes) })
-    }
-
     /// Chooses the next node after a refusal, unless the same node should be asked again.
     fn after_refusal(&mut self, reply: &ErrorReply) {
         if reply.code == ErrorCode::NotLeader {
             self.connection = None;
-            self.route.redirected(&reply.leader);
+            self.route.redirected(named_leader(reply));
         } else if reply.code == ErrorCode::ShuttingDown {
             self.connection = None;
             self.route.goes_away();
         } else if reply.code.closes_connection() {
             self.connection = None;
-            self.route.redirected("");
+            self.route.redirected(None);
         }
     }
 
@@ -934,17 +943,15 @@ impl Client {
             effect: Effect::lost(opcode),
         }
     }
-
-    fn deadline(&self) -> Nanos {
-        self.clock.now().plus(u64::try_from(self.options.timeout.as_nanos()).unwrap_or(u64::MAX))
-    }
 }
 
 impl Broken {
     /// Converts this failure to the outcome of request `id`, which was sent completely.
     fn into_attempt(self, id: u64) -> Attempt {
         match self {
-            Self::Io(cause) => Attempt::Lost(cause),
+            Self::Unreachable(cause) | Self::Silent(cause) | Self::Io(cause) => {
+                Attempt::Lost(cause)
+            }
             Self::Protocol(cause) => Attempt::Protocol(cause),
             // The server did not accept the request: it closed the connection because of this
             // frame, or while waiting for a frame. A server that shuts down first answers every
@@ -973,6 +980,15 @@ fn may_change(request: &Request<'_>) -> bool {
         Request::Txn(batch) => batch.txn().is_none_or(|txn| txn.has_changes()),
         _ => request.opcode().is_write(),
     }
+}
+
+fn effect_if_unsent(request: &Request<'_>) -> Effect {
+    if may_change(request) { Effect::NotApplied } else { Effect::None }
+}
+
+/// Locks a mutex. It cannot be poisoned, because no code panics while holding it.
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Whether a request lets the leader dial an address. That may take the whole deadline, and no

@@ -34,7 +34,6 @@ use super::{Client, ClientError, Lease, LeaseState, WatchOptions, check_key};
 use beachdb_base::batch::BatchError;
 use beachdb_base::txn::{Compare, CompareIs, CompareTarget, OpResult};
 use beachdb_base::{LeaseId, Nanos, SequenceNumber};
-use beachdb_env::Clock;
 use beachdb_proto::{ErrorCode, Opcode, Response, text};
 use queue::Queue;
 use std::time::Duration;
@@ -70,7 +69,17 @@ impl Client {
         ttl: Duration,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        self.contend(name, b"", ttl)?.try_acquire(self, wait)
+        self.try_lock_with(name, b"", ttl, wait)
+    }
+
+    pub(super) fn try_lock_with(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+        ttl: Duration,
+        wait: Duration,
+    ) -> Result<Option<Lock>, ClientError> {
+        self.as_one_call(wait, |client| client.contend(name, value, ttl)?.try_acquire(client, wait))
     }
 
     /// Joins the queue for the lock `name` without waiting. The key of the contender gets `value`.
@@ -85,14 +94,28 @@ impl Client {
         }
         let prefix = queue::prefix(name);
         check_key(&queue::key(&prefix, LeaseId(u64::MAX)))?;
+        self.as_one_call(Duration::ZERO, |client| client.enqueue(prefix, value, ttl))
+    }
 
+    fn enqueue(
+        &mut self,
+        prefix: Vec<u8>,
+        value: &[u8],
+        ttl: Duration,
+    ) -> Result<Contender, ClientError> {
         loop {
             // Create a key that disappears with this process. The condition makes a retry safe.
             let lease = self.lease(ttl)?;
             let key = queue::key(&prefix, lease.id());
             let txn = self.txn().if_absent(&key).put_with_lease(&key, value, lease.id());
             let txn = txn.or_else().get(&key).build();
-            let result = self.commit_repeatedly(&txn)?;
+            let result = match lease.within(self, |client| client.commit_repeatedly(&txn)) {
+                Ok(result) => result,
+                Err(error) => {
+                    lease.abandon(self);
+                    return Err(error);
+                }
+            };
 
             // The number that created the key is the place in the queue, and the fencing number.
             let created = match &result.ops[..] {
@@ -123,21 +146,26 @@ impl Contender {
         Ok(Lock(self))
     }
 
-    /// Like [`Contender::acquire`], but leaves the queue and returns `None` after `wait`. A request
-    /// that has begun can take its usual time.
+    /// Like [`Contender::acquire`], but leaves the queue and returns `None` after `wait`. The
+    /// requests can take the client's timeout in addition.
     pub fn try_acquire(
         self,
         client: &mut Client,
         wait: Duration,
     ) -> Result<Option<Lock>, ClientError> {
-        let deadline = client.clock.now().plus(wait.as_nanos().try_into().unwrap_or(u64::MAX));
-        Ok(self.wait_until(client, deadline)?.then_some(Lock(self)))
+        client.as_one_call(wait, |client| match self.wait_until(client, client.after(wait)) {
+            Ok(true) => Ok(Some(Lock(self))),
+            outcome => {
+                self.lease.abandon(client);
+                outcome.map(|_| None)
+            }
+        })
     }
 
     /// Whether it is first by the deadline.
     fn wait_until(&self, client: &mut Client, deadline: Nanos) -> Result<bool, ClientError> {
         loop {
-            let step = self.step(client, deadline);
+            let step = self.lease.within(client, |client| self.step(client, deadline));
             let is_late = left(&client.clock, deadline).is_zero();
             match step {
                 Ok(is_first) if is_first || is_late => return Ok(is_first),
@@ -158,7 +186,7 @@ impl Contender {
         // The oldest key holds the lock.
         let Some(predecessor) = queue.predecessor(own) else {
             // After an outage the lease may be about to expire. A renewal is on its way.
-            return match self.lease.wait_known(left(&clock, deadline).max(client.options.timeout)) {
+            return match self.lease.wait_known(left(&clock, deadline.max(client.deadline()))) {
                 LeaseState::Held => Ok(true),
                 LeaseState::InDoubt => self.lease.renewal_error().map_or(Ok(false), Err),
                 LeaseState::Ended => Err(self.lost()),
@@ -215,7 +243,8 @@ impl Lock {
     /// Asks the cluster whether this holder still has the lock. Unlike the lease, this also finds
     /// that another client has deleted the key.
     pub fn verify(&self, client: &mut Client) -> Result<bool, ClientError> {
-        Ok(client.txn().compare(self.guard()).commit()?.succeeded)
+        let verify = |client: &mut Client| client.txn().compare(self.guard()).commit();
+        Ok(self.lease().within(client, verify)?.succeeded)
     }
 
     /// Releases the lock. After an error the cluster releases it when the lease expires.

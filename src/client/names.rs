@@ -7,12 +7,13 @@
 //! Addresses are not cached, except that late results are kept for a minute. Each connection
 //! resolves its name again, so that a node that has moved is found.
 
+use crate::locked;
 use beachdb_base::address::Address;
 use beachdb_env::Clock;
 use beachdb_env::os::{OsClock, pause, within};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 /// How long a late result is kept.
@@ -38,7 +39,14 @@ pub(super) fn resolve(endpoint: &str, time: Duration) -> Answer {
             Address::parse(endpoint).map_err(|e| e.to_string())?;
             look_up(endpoint, time, |name| {
                 let Address { host, port, .. } = Address::parse(name).map_err(|e| e.to_string())?;
-                (host, port).to_socket_addrs().map(Iterator::collect).map_err(|e| e.to_string())
+                let mut addresses = Vec::new();
+                for address in (host, port).to_socket_addrs().map_err(|e| e.to_string())? {
+                    // A hosts file may list an address twice.
+                    if !addresses.contains(&address) {
+                        addresses.push(address);
+                    }
+                }
+                Ok(addresses)
             })
         }
     }
@@ -50,7 +58,7 @@ fn look_up(
     ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static,
 ) -> Answer {
     let lookup = begin(name, time, ask);
-    let answer = lock(&lookup.answer);
+    let answer = locked(&lookup.answer);
     let waited = lookup.came.wait_timeout_while(answer, time, |answer| answer.is_none());
     let (answer, _) = waited.unwrap_or_else(PoisonError::into_inner);
     let late = || Err(format!("the resolver did not answer within {} ms", time.as_millis()));
@@ -63,7 +71,7 @@ fn begin(
     time: Duration,
     ask: impl FnOnce(&str) -> Answer + Clone + Send + 'static,
 ) -> Arc<Lookup> {
-    let mut lookups = lock(&LOOKUPS);
+    let mut lookups = locked(&LOOKUPS);
     lookups.retain(|_, lookup| lookup.strong_count() > 0);
     if let Some(lookup) = lookups.get(name).and_then(Weak::upgrade) {
         return lookup;
@@ -81,18 +89,13 @@ fn begin(
         // With several nodes, each lookup gets only a part of a call's time. A result that has used
         // most of it may leave too little for the connection, so it is kept for the next call.
         let is_late = answer.is_ok() && clock.now() >= late_at;
-        *lock(&there.answer) = Some(answer);
+        *locked(&there.answer) = Some(answer);
         there.came.notify_all();
         if is_late {
             pause(KEPT);
         }
     });
     lookup
-}
-
-/// Locks a mutex. It cannot be poisoned, because no code panics while holding it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -105,10 +108,10 @@ mod tests {
     fn a_resolver_that_hangs_is_left_in_time_and_not_asked_again_meanwhile() {
         let found = || -> Answer { Ok(vec![SocketAddr::from(([10, 0, 0, 1], 7400))]) };
         let gate = Arc::new(Mutex::new(()));
-        let hangs = lock(&gate);
+        let hangs = locked(&gate);
         let there = Arc::clone(&gate);
         let first = look_up("beach:7400", Duration::from_millis(5), move |_| {
-            drop(lock(&there));
+            drop(locked(&there));
             found()
         });
         let second = look_up("beach:7400", Duration::from_millis(50), move |_| found());

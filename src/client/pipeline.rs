@@ -30,7 +30,7 @@
 //!   a server that stops reading until its replies are taken cannot lock up with a client that only
 //!   sends.
 
-use super::{Attempt, Broken, Client, ClientError, Written};
+use super::{Attempt, Broken, Client, ClientError, Subject, Written, named_leader};
 use beachdb_base::Nanos;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
@@ -130,19 +130,20 @@ impl<'c> Pipeline<'c> {
         let batch = BatchRef::parse(batch.as_bytes())?;
         batch.check_user()?;
         if self.in_flight.is_empty() {
-            self.client.connection.take_if(|connection| connection.is_stale());
-        }
-        self.leave();
-        if self.client.connection.is_none() {
-            // Request ids begin again with the connection.
+            self.leave();
+            self.client.drop_stale_connection(Subject::Cluster);
+            // Request ids begin again with a new connection.
             self.sent_id = 0;
+            if let Err(attempt) = self.client.find_writable_node(deadline) {
+                return Err(self.client.failure(attempt, Effect::NotApplied));
+            }
         }
-        if let Err(attempt) = self.client.ensure_connected(deadline) {
-            return Err(self.client.failure(attempt, Effect::NotApplied));
-        }
-        let connection = self.client.connection.as_mut().expect("connected above");
-        let old = self.buffer.len();
         let request = Request::Write { opcode: Opcode::Write, batch };
+        self.client.check_lineage(&request)?;
+
+        let connection =
+            self.client.connection.as_mut().expect("writes in flight have a connection");
+        let old = self.buffer.len();
         let id = connection
             .encode(&mut self.buffer, &request, deadline)
             .map_err(|e| ClientError::NotSent { cause: e.to_string() })?;
@@ -262,7 +263,9 @@ impl<'c> Pipeline<'c> {
                 Attempt::NotSent(broken.to_string())
             } else {
                 match broken {
-                    Broken::Io(cause) => Attempt::Lost(cause.clone()),
+                    Broken::Unreachable(cause) | Broken::Silent(cause) | Broken::Io(cause) => {
+                        Attempt::Lost(cause.clone())
+                    }
                     Broken::Protocol(cause) => Attempt::Protocol(cause.clone()),
                     // Only the frame that the server names is known to be refused, unless the code
                     // implies that all accepted requests were answered.
@@ -280,7 +283,7 @@ impl<'c> Pipeline<'c> {
     /// Decides after a refusal whether the next write is sent to another node.
     fn leave_after(&mut self, reply: &ErrorReply) {
         match reply.code {
-            ErrorCode::NotLeader => self.client.route.redirected(&reply.leader),
+            ErrorCode::NotLeader => self.client.route.redirected(named_leader(reply)),
             ErrorCode::ShuttingDown => self.client.route.goes_away(),
             _ => return,
         }

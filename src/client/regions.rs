@@ -33,8 +33,8 @@ pub(crate) use binding::Binding;
 use crate::connection::left;
 use crate::scan::Source;
 use crate::{
-    Client, ClientError, ClientOptions, Found, Scan, ScanOptions, Session, SessionState, TRIES_MIN,
-    Written,
+    Client, ClientError, ClientOptions, Found, Home, Scan, ScanOptions, Session, SessionState,
+    Subject, TRIES_MIN, Written,
 };
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
@@ -64,6 +64,8 @@ pub struct Regions {
     home: RegionId,
     /// The region of the last request.
     current: RegionId,
+    /// The cluster of all clients, unless the regions are separate clusters.
+    cluster: Home,
     clients: BTreeMap<RegionId, Client>,
     sessions: BTreeMap<RegionId, SessionState>,
     is_exactly_once: bool,
@@ -79,12 +81,17 @@ impl Regions {
     /// Connects to the first endpoint that answers, and learns the regions there. The others are
     /// connected when they are needed.
     pub fn with_options(options: ClientOptions) -> Result<Self, ClientError> {
-        let client = Client::connected(options, Some(Binding::default()))?;
+        Self::in_cluster(options, &Home::default())
+    }
+
+    pub(crate) fn in_cluster(options: ClientOptions, cluster: &Home) -> Result<Self, ClientError> {
+        let client = Client::connected(options, Some(Binding::default()), cluster.clone())?;
         let home = client.binding.as_ref().and_then(Binding::region).unwrap_or(RegionId::FIRST);
         // Without a login, no map arrives. Requests then go to the endpoints' region, which reports
         // the error.
         let map = [Region { id: home, ..Region::whole() }].iter().collect();
         let mut regions = Self::new(client.options.clone(), map, home);
+        regions.cluster = cluster.clone();
         regions.clients.insert(home, client);
         regions.take_news(home);
         Ok(regions)
@@ -107,6 +114,7 @@ impl Regions {
             is_fixed: false,
             home,
             current: home,
+            cluster: Home::default(),
             clients,
             sessions,
             is_exactly_once: true,
@@ -161,7 +169,10 @@ impl Regions {
             }
             let options = ClientOptions { endpoints: endpoints.clone(), ..self.options.clone() };
             let mut client = Client::unconnected(options, endpoints);
-            client.binding = (!self.is_fixed).then(|| Binding::to(region));
+            if !self.is_fixed {
+                client.binding = Some(Binding::to(region));
+                client.home = self.cluster.clone();
+            }
             client.explain(self.explains);
             self.clients.insert(region, client);
         }
@@ -248,25 +259,43 @@ impl Regions {
         self.follow(|map| map.owner(key), |regions, region| call(regions.client(region)?))
     }
 
+    /// Makes a call in the router's own session of a region, which begins if it is needed.
     fn in_session<T>(
         &mut self,
         region: RegionId,
-        call: impl FnOnce(&mut Session<'_>) -> Result<T, ClientError>,
+        mut call: impl FnMut(&mut Session<'_>) -> Result<T, ClientError>,
     ) -> Result<T, ClientError> {
         let state = self.sessions.remove(&region);
         let client = self.client(region)?;
-        let mut session = match state {
-            Some(state) => client.resume_session(state),
-            None => client.session().map_err(|error| match error.effect() {
-                // It is unknown whether a session has begun, but the write itself has not left.
-                Effect::Unknown => {
-                    ClientError::NotSent { cause: format!("no session could begin: {error}") }
-                }
-                _ => error,
-            })?,
-        };
-        let outcome = call(&mut session);
-        let state = session.suspend();
+        let deadline = client.deadline();
+
+        if let Some(state) = state {
+            let mut session = client.resume_session(state);
+            let outcome = call(&mut session);
+            let state = session.suspend();
+            // For the caller this is a plain write, which follows the client to a new cluster.
+            let is_unsent = |error: &ClientError| {
+                error.code() == Some(ErrorCode::WrongCluster) && error.effect() != Effect::Unknown
+            };
+            if !outcome.as_ref().is_err_and(is_unsent) {
+                self.sessions.insert(region, state);
+                return outcome;
+            }
+        }
+
+        let begin = |client: &mut Client| client.session().map(Session::suspend);
+        let begun = client.with_timeout(left(&client.clock, deadline), begin);
+        let state = begun.map_err(|error| match error.effect() {
+            // It is unknown whether a session has begun, but the write itself has not left.
+            Effect::Unknown => {
+                ClientError::NotSent { cause: format!("no session could begin: {error}") }
+            }
+            _ => error,
+        })?;
+        let (outcome, state) = client.with_timeout(left(&client.clock, deadline), |client| {
+            let mut session = client.resume_session(state);
+            (call(&mut session), session.suspend())
+        });
         self.sessions.insert(region, state);
         outcome
     }
@@ -349,7 +378,7 @@ impl Regions {
         }
         client.connection = None;
         let until = client.clock.now().plus((left / TRIES_MIN).as_nanos() as u64);
-        let is_connected = client.ensure_connected(until).is_ok();
+        let is_connected = client.ensure_connected(Subject::Cluster, until).is_ok();
         self.take_news(region);
         is_connected
     }

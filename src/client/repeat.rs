@@ -18,7 +18,7 @@ impl Client {
         let mut lost = None;
         loop {
             let until = if self.route.len() > 1 { self.try_deadline(deadline) } else { deadline };
-            let error = match self.try_once(request, until) {
+            let error = match self.try_once(request, until, deadline) {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };

@@ -1,6 +1,6 @@
 //! All keys of a range or prefix at one moment, fetched page by page.
 
-use super::{Client, ClientError, Regions, Staleness};
+use super::{Client, ClientError, Lineage, Regions, Staleness};
 use beachdb_base::{RegionId, SequenceNumber};
 use beachdb_proto::{ScanEntry, ScanRange, ScanReply, ScanRequest};
 use bytes::Bytes;
@@ -60,6 +60,9 @@ pub struct Scan<'c> {
     staleness: Option<Staleness>,
     /// The key that was shown last.
     last: Option<Bytes>,
+    lineage: Lineage,
+    /// Why the last page could not be fetched, until the iterator has returned it.
+    failure: Option<ClientError>,
 }
 
 #[derive(Debug)]
@@ -75,11 +78,12 @@ pub(super) fn read_page(
     client: &mut Client,
     request: &ScanRequest<'_>,
     is_stale: bool,
+    lineage: &mut Lineage,
 ) -> Result<Page, ClientError> {
-    match is_stale {
+    client.within(lineage, |client| match is_stale {
         true => client.scan_page_stale(request).map(|(reply, staleness)| (reply, Some(staleness))),
         false => client.scan_page(request).map(|reply| (reply, None)),
-    }
+    })
 }
 
 impl<'c> Scan<'c> {
@@ -88,7 +92,7 @@ impl<'c> Scan<'c> {
         let page = VecDeque::new();
         let resume = Vec::new();
         let more = left > 0;
-        Self {
+        let mut scan = Self {
             source,
             options,
             snapshots: Vec::new(),
@@ -98,11 +102,17 @@ impl<'c> Scan<'c> {
             more,
             staleness: None,
             last: None,
+            lineage: Lineage::default(),
+            failure: None,
+        };
+        if more {
+            scan.failure = scan.fetch().err();
         }
+        scan
     }
 
-    /// The sequence number the scan reads at; 0 before the first page of a scan that began with
-    /// "now". With several regions, it is that of the last one so far.
+    /// The sequence number the scan reads at; 0 if a scan that began with "now" has no first
+    /// page. With several regions, it is that of the last one so far.
     #[must_use]
     pub const fn snapshot(&self) -> SequenceNumber {
         match self.snapshots.as_slice() {
@@ -134,7 +144,7 @@ impl<'c> Scan<'c> {
         later.is_empty() && next.is_none_or(|next| next.id == *region)
     }
 
-    /// The age of the oldest state that the scan has read in any region. It is `None` before the
+    /// The age of the oldest state that the scan has read in any region. It is `None` without a
     /// first page, and if the scan is not stale.
     #[must_use]
     pub const fn staleness(&self) -> Option<Staleness> {
@@ -174,11 +184,14 @@ impl<'c> Scan<'c> {
         };
         let regions_before = self.snapshots.len();
         let (reply, staleness) = match &mut self.source {
-            Source::Regions(regions) => {
-                regions.scan_page(&request, self.options.stale, &mut self.snapshots)?
-            }
+            Source::Regions(regions) => regions.scan_page(
+                &request,
+                self.options.stale,
+                &mut self.snapshots,
+                &mut self.lineage,
+            )?,
             Source::Client(client) => {
-                let page = read_page(client, &request, self.options.stale)?;
+                let page = read_page(client, &request, self.options.stale, &mut self.lineage)?;
                 self.options.snapshot = page.0.snapshot;
                 page
             }
@@ -203,13 +216,14 @@ impl Iterator for Scan<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         while self.page.is_empty() {
+            if let Some(error) = self.failure.take() {
+                self.more = false;
+                return Some(Err(error));
+            }
             if !self.more || self.left == 0 {
                 return None;
             }
-            if let Err(e) = self.fetch() {
-                self.more = false;
-                return Some(Err(e));
-            }
+            self.failure = self.fetch().err();
         }
         if self.left == 0 {
             return None;

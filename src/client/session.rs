@@ -25,6 +25,8 @@
 //!   was applied, and no reply was lost.
 //! - A new session replaces one that the cluster has evicted. A write is retried in the new session
 //!   only if none of its replies was lost. Otherwise its outcome is [`ClientError::Unknown`].
+//! - A session belongs to its cluster. In an [unrelated one](crate#which-cluster), its writes fail
+//!   with `WRONG_CLUSTER`.
 //! - A write ends by its deadline ([`ClientOptions::timeout`](super::ClientOptions::timeout)), like
 //!   any other call. A try is given a third of it, so that a node that hangs does not use it up.
 //!
@@ -32,7 +34,7 @@
 //! the session's numbers on its own disk before each write.
 
 use super::connection::left;
-use super::{BACKOFF, Client, ClientError, Ticket, Written};
+use super::{BACKOFF, Client, ClientError, Lineage, Progress, Ticket, Written};
 use beachdb_base::Nanos;
 use beachdb_base::backoff::Backoff;
 use beachdb_base::batch::{BatchRef, WriteBatch};
@@ -56,13 +58,14 @@ pub struct SessionState {
     window: u64,
     next: u64,
     open: BTreeSet<u64>,
+    lineage: Lineage,
 }
 
 impl SessionState {
-    fn new(registered: Registered) -> Self {
+    fn new(registered: Registered, lineage: Lineage) -> Self {
         // A newer server may offer a larger window than this version's batches allow.
         let window = registered.window.min(MAX_SESSION_WINDOW.into()).into();
-        Self { client_id: registered.client_id, window, next: 1, open: BTreeSet::new() }
+        Self { client_id: registered.client_id, window, next: 1, open: BTreeSet::new(), lineage }
     }
 
     /// The id that the cluster gave out.
@@ -116,7 +119,7 @@ impl Client {
     /// thousand of them and drops the one unused the longest: use one for many writes.
     pub fn session(&mut self) -> Result<Session<'_>, ClientError> {
         let deadline = self.deadline();
-        let state = self.register(deadline)?;
+        let state = self.register(Lineage::default(), deadline)?;
         Ok(self.resume_session(state))
     }
 
@@ -126,12 +129,19 @@ impl Client {
     }
 
     /// Registers until it succeeds. A lost reply leaves an unused session behind.
-    fn register(&mut self, deadline: Nanos) -> Result<SessionState, ClientError> {
+    fn register(
+        &mut self,
+        mut lineage: Lineage,
+        deadline: Nanos,
+    ) -> Result<SessionState, ClientError> {
         let mut backoff = BACKOFF;
         loop {
             let until = self.try_deadline(deadline);
-            let error = match self.try_once(&Request::Register, until) {
-                Ok(Response::Registered(registered)) => return Ok(SessionState::new(registered)),
+            let register = |client: &mut Self| client.try_once(&Request::Register, until, deadline);
+            let error = match self.within(&mut lineage, register) {
+                Ok(Response::Registered(registered)) => {
+                    return Ok(SessionState::new(registered, lineage));
+                }
                 Ok(other) => return Err(self.unexpected(Opcode::Register, &other)),
                 Err(error) => error,
             };
@@ -229,7 +239,7 @@ impl Session<'_> {
                         break Err(write.honest(error));
                     }
                 }
-                Verdict::NewSession(endpoint) => match self.client.register(deadline) {
+                Verdict::NewSession(endpoint) => match self.register_again(deadline) {
                     Ok(state) => {
                         self.state = state;
                         write.sequence = self.state.begin();
@@ -242,36 +252,45 @@ impl Session<'_> {
         outcome
     }
 
+    /// Registers the successor of an evicted session, in the same cluster.
+    fn register_again(&mut self, deadline: Nanos) -> Result<SessionState, ClientError> {
+        self.client.register(self.state.lineage.clone(), deadline)
+    }
+
     fn try_write<T: Outcome>(
         &mut self,
         opcode: Opcode,
         batch: &WriteBatch,
         deadline: Nanos,
     ) -> Result<T, ClientError> {
+        let until = self.client.write_deadline(batch.as_bytes().len(), deadline);
         let batch = BatchRef::parse(batch.as_bytes())?;
         let request = match opcode {
             Opcode::Txn => Request::Txn(batch),
             opcode => Request::Write { opcode, batch },
         };
-        let until = self.client.try_deadline(deadline);
-        let response = self.client.try_once(&request, until)?;
+        let write = |client: &mut Client| client.try_once(&request, until, deadline);
+        let response = self.client.within(&mut self.state.lineage, write)?;
         T::of(&response).ok_or_else(|| self.client.unexpected(opcode, &response))
     }
 
     /// Writes many batches, each once, with up to `window` in flight, and returns an outcome for
     /// each, in order. A batch that had to be sent again may be applied after later batches, so
-    /// operations that must stay in order belong in one batch.
+    /// operations that must stay in order belong in one batch. An outage ends the call as it ends
+    /// [`Client::write_many`].
     pub fn write_many<'b>(
         &mut self,
         batches: impl IntoIterator<Item = &'b WriteBatch>,
         window: usize,
     ) -> Vec<Result<Written, ClientError>> {
-        let mut many = Many::default();
+        let mut many = Many { progress: Progress::new(self.client), ..Many::default() };
         let mut source = batches.into_iter().enumerate().fuse();
         let mut backoff = BACKOFF;
         loop {
             let before = many.outcomes.len();
+            let outer = std::mem::replace(&mut self.client.required, self.state.lineage.clone());
             many.round(self, &mut source, window);
+            self.state.lineage = std::mem::replace(&mut self.client.required, outer);
             many.renew(self);
             if many.again.is_empty() && many.healthy {
                 return many.outcomes.into_values().collect();
@@ -424,6 +443,7 @@ struct Many<'b> {
     homeless: Vec<(Item<'b>, String)>,
     /// Nothing has gone wrong in this round.
     healthy: bool,
+    progress: Progress,
 }
 
 impl<'b> Many<'b> {
@@ -445,31 +465,34 @@ impl<'b> Many<'b> {
                 let item = match queue.pop_front() {
                     Some((item, _)) => item,
                     None if state.is_full() => break,
-                    None => match source.next() {
-                        Some((at, batch)) => match check(batch) {
-                            Ok(()) => {
-                                let open = Open::new(state, pipeline.client());
-                                Item { at, batch, open }
+                    None => match self.progress.next_of(pipeline.client(), source) {
+                        Some((at, batch)) => {
+                            match check(batch).and(self.progress.check(pipeline.client())) {
+                                Ok(()) => {
+                                    let open = Open::new(state, pipeline.client());
+                                    Item { at, batch, open }
+                                }
+                                Err(e) => {
+                                    self.outcomes.insert(at, Err(e));
+                                    continue;
+                                }
                             }
-                            Err(e) => {
-                                self.outcomes.insert(at, Err(e));
-                                continue;
-                            }
-                        },
+                        }
                         None => break,
                     },
                 };
                 scratch.clone_from(item.batch);
                 state.number(item.open.sequence, &mut scratch);
-                let until = pipeline.client().try_deadline(item.open.deadline);
+                let until =
+                    pipeline.client().write_deadline(scratch.as_bytes().len(), item.open.deadline);
                 match pipeline.submit_until(&scratch, until) {
                     Ok(ticket) => drop(in_flight.insert(ticket, item)),
-                    Err(e) => self.settle(state, item, Err(e)),
+                    Err(e) => self.settle(pipeline.client(), state, item, Err(e)),
                 }
             }
             let Some((ticket, outcome)) = pipeline.wait() else { break };
             let item = in_flight.remove(&ticket).expect("each ticket is answered once");
-            self.settle(state, item, outcome);
+            self.settle(pipeline.client(), state, item, outcome);
         }
         // Retries that were not sent in this round keep their order, ahead of new batches.
         self.again.extend(queue);
@@ -478,10 +501,12 @@ impl<'b> Many<'b> {
 
     fn settle(
         &mut self,
+        client: &Client,
         state: &mut SessionState,
         mut item: Item<'b>,
         outcome: Result<Written, ClientError>,
     ) {
+        self.progress.record(client, &outcome);
         match item.open.judge(outcome) {
             Verdict::Done(outcome) => {
                 state.end(item.open.sequence);
@@ -502,7 +527,7 @@ impl<'b> Many<'b> {
     fn renew(&mut self, session: &mut Session<'_>) {
         let latest = self.homeless.iter().map(|(item, _)| item.open.deadline).max();
         let Some(deadline) = latest else { return };
-        match session.client.register(deadline) {
+        match session.register_again(deadline) {
             Ok(state) => {
                 session.state = state;
                 let homeless = self.homeless.drain(..).map(|(item, endpoint)| {

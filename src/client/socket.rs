@@ -58,7 +58,7 @@ impl Socket {
         loop {
             let timeout = left(clock, limit);
             if timeout.is_zero() {
-                return Err(io::Error::other("the TLS handshake timed out"));
+                return Err(io::Error::new(ErrorKind::TimedOut, "the TLS handshake timed out"));
             }
             check_timeout(stream.set_read_timeout(Some(timeout)))?;
             check_timeout(stream.set_write_timeout(Some(timeout)))?;

@@ -1,5 +1,8 @@
 //! The client against a scripted server: what it retries, what it never retries, and what it says.
 
+mod clusters;
+mod deadlines;
+
 use super::*;
 use beachdb_base::NodeId;
 use beachdb_proto::frame::{self, CrcPolicy, Decoded, HEADER_BYTES};
@@ -198,6 +201,7 @@ fn retry_after_is_respected_and_never_outlasts_the_deadline() {
 }
 
 /// Guarantee: W7
+/// Guarantee (client): W7
 #[test]
 fn a_write_whose_connection_breaks_is_unknown_and_not_sent_again() {
     let (endpoint, accepted) = serve(|_, mut peer| {
@@ -210,6 +214,7 @@ fn a_write_whose_connection_breaks_is_unknown_and_not_sent_again() {
     assert_eq!((client.retries(), accepted.load(Ordering::SeqCst)), (0, 1));
 }
 
+/// Guarantee (client): W6
 #[test]
 fn a_write_with_unknown_effect_in_its_answer_is_unknown() {
     let (endpoint, _) = serve(|_, mut peer| {
@@ -399,6 +404,7 @@ fn a_read_stays_with_the_follower_that_serves_it() {
 
 /// A client sends a read that fails on one node's damaged sstable to the next node, and asks each
 /// node once.
+/// Guarantee (client): R10
 #[test]
 fn what_one_node_cannot_read_is_asked_of_the_next() {
     let (damaged, asked) = always(error(ErrorCode::ReadError, Effect::None));
@@ -411,6 +417,7 @@ fn what_one_node_cannot_read_is_asked_of_the_next() {
     assert_eq!(asked.load(Ordering::SeqCst), 3, "each of them once");
 }
 
+/// Guarantee (client): R4
 #[test]
 fn a_stale_read_comes_with_its_age() {
     let staleness = Staleness { applied_index: LogIndex(7), age_ms: None };
@@ -516,11 +523,11 @@ fn elsewhere() -> String {
 /// A write whose connection is refused was not applied, because the client has not sent it.
 #[test]
 fn what_is_refused_with_its_connection_was_not_applied() {
-    let (follower, _) = always(led_by(&elsewhere()));
+    let unconnected = || Client::configured(ClientOptions::new([elsewhere()])).unwrap();
     for (e, effect) in [
         (Client::connect(&elsewhere()).unwrap_err(), Effect::NotApplied),
-        (client(&follower).put(b"k", b"v").unwrap_err(), Effect::NotApplied),
-        (client(&follower).get(b"k").unwrap_err(), Effect::None),
+        (unconnected().put(b"k", b"v").unwrap_err(), Effect::NotApplied),
+        (unconnected().get(b"k").unwrap_err(), Effect::None),
     ] {
         assert_eq!((e.code(), e.effect()), (Some(ErrorCode::WrongCluster), effect), "{e:?}");
     }

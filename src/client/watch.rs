@@ -17,6 +17,8 @@
 //! Invariants:
 //! - A watch returns each change once, in the order of the sequence numbers, whatever happens to
 //!   nodes and connections.
+//! - A watch from now on has its starting point before [`Client::watch`] returns.
+//! - A watch ends with `WRONG_CLUSTER` in an [unrelated cluster](crate#which-cluster).
 //! - The node keeps nothing between two requests. Each request names the first number that the
 //!   client has not seen, so any node can reply.
 //! - A request waits only if the one before it was answered. A node that hangs is therefore left
@@ -27,7 +29,7 @@
 //!   are none. So a watch reads a key after some quiet replies. Only a node that is up to date can
 //!   answer a read, and the client leaves any other.
 
-use super::{BACKOFF, Client, ClientError, LAST_BACKOFF, check_key};
+use super::{BACKOFF, Client, ClientError, LAST_BACKOFF, Lineage, check_key};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchError, prefix_end};
 use beachdb_base::change::{Change, Changes};
@@ -138,23 +140,29 @@ pub struct Watch<'c> {
     /// Before the next request, after a failure.
     pause: Duration,
     is_over: bool,
+    lineage: Lineage,
+    /// Why the watch has no starting point, until the first read has returned it.
+    start_failure: Option<ClientError>,
 }
 
 /// # Watches
 impl Client {
     /// The changes of a key, a prefix, or a range, from a sequence number or from now on. The
     /// iterator waits for the next change, so give it a client of its own.
+    ///
+    /// A watch from now on asks the node for its position before this call returns. If that fails,
+    /// the first read returns the error. A later [`Watch::wait`] then begins at its own time.
     pub fn watch(&mut self, options: WatchOptions) -> Watch<'_> {
-        Watch {
-            client: self,
-            options,
-            received: VecDeque::new(),
-            has_begun: false,
-            is_calm: false,
-            quiet_replies: 0,
-            pause: Duration::ZERO,
-            is_over: false,
+        let mut watch = Watch::new(self, options);
+        if watch.options.from == SequenceNumber::ZERO {
+            watch.start_failure = watch.wait_at_most(Duration::ZERO).err();
+            // Programs rely on a first read that does not wait.
+            watch.is_calm = false;
+        } else {
+            // The position comes from the cluster that this client has used so far.
+            watch.lineage = watch.client.last_used.clone();
         }
+        watch
     }
 
     /// Returns the changes up to now that fit in one reply. The next call begins after
@@ -173,16 +181,38 @@ impl Client {
     }
 }
 
+impl<'c> Watch<'c> {
+    /// A watch that has sent no request yet.
+    pub(super) fn new(client: &'c mut Client, options: WatchOptions) -> Self {
+        Self {
+            client,
+            options,
+            received: VecDeque::new(),
+            has_begun: false,
+            is_calm: false,
+            quiet_replies: 0,
+            pause: Duration::ZERO,
+            is_over: false,
+            lineage: Lineage::default(),
+            start_failure: None,
+        }
+    }
+}
+
 impl Watch<'_> {
     /// Waits a few seconds for changes, and returns those that there are, perhaps none. It never
     /// separates the changes of a transaction. After an error that is [safe to
-    /// retry](ClientError::safe_to_retry), call it again: nothing is lost.
+    /// retry](ClientError::safe_to_retry), call it again. A watch that [has
+    /// begun](Watch::has_begun) loses nothing.
     pub fn wait(&mut self) -> Result<Vec<Change>, ClientError> {
         self.wait_at_most(Duration::MAX)
     }
 
     /// Like [`Watch::wait`], but the node waits no longer than `time` for a change.
     pub fn wait_at_most(&mut self, time: Duration) -> Result<Vec<Change>, ClientError> {
+        if let Some(error) = self.start_failure.take() {
+            return Err(error);
+        }
         if !self.received.is_empty() {
             return Ok(std::mem::take(&mut self.received).into());
         }
@@ -211,7 +241,14 @@ impl Watch<'_> {
         self.has_begun
     }
 
-    /// Returns the client, so that the caller can read between two waits.
+    /// Reads from the cluster of this watch, between two waits.
+    pub(super) fn read<T>(
+        &mut self,
+        calls: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        self.client.within(&mut self.lineage, calls)
+    }
+
     pub(super) const fn client(&mut self) -> &mut Client {
         self.client
     }
@@ -223,35 +260,58 @@ impl Watch<'_> {
     }
 
     fn ask(&mut self, wait_ms: u32) -> Result<ChangesReply, ClientError> {
-        let client = &mut *self.client;
-        client.pause(std::mem::take(&mut self.pause));
-        if std::mem::take(&mut self.is_calm) {
-            if self.quiet_replies > QUIET_REPLIES {
-                self.quiet_replies = 0;
-                self.options.first_key().map(|key| client.get(key)).transpose()?;
-            }
-            let until = client.deadline().plus(u64::from(wait_ms) * 1_000_000);
-            let request = self.options.request(wait_ms);
-            let error = match client.try_once(&request, until) {
-                Ok(response) => return client.as_changes(response),
-                Err(error) => error,
-            };
-            if !error.safe_to_retry() && error.code() != Some(ErrorCode::ReadError) {
-                return Err(explain(error));
-            }
-            let mut wait = error.retry_after();
-            if client.leaves_full_node(&request, &error) {
-                wait = Duration::ZERO;
-            } else {
-                client.move_on(&error);
-            }
-            let deadline = client.deadline();
-            if !client.back_off(&mut { BACKOFF }, wait, deadline) {
-                return Err(error);
-            }
+        let pause = std::mem::take(&mut self.pause);
+        let is_calm = std::mem::take(&mut self.is_calm);
+        let checks_node = is_calm && self.quiet_replies > QUIET_REPLIES;
+        if checks_node {
+            self.quiet_replies = 0;
         }
-        client.changes(&self.options)
+
+        let options = &self.options;
+        let wait = Duration::from_millis(wait_ms.into());
+        let requests = |client: &mut Client| {
+            client.pause(pause.min(wait.saturating_add(client.options.timeout / 2)));
+            if checks_node && let Some(key) = options.first_key() {
+                client.get(key)?;
+            }
+            if is_calm {
+                wait_for_changes(client, options, wait_ms)
+            } else {
+                client.changes(options)
+            }
+        };
+        self.client.as_one_call(wait, |client| client.within(&mut self.lineage, requests))
     }
+}
+
+/// Lets the node wait for a change. If that fails, it asks again without waiting.
+fn wait_for_changes(
+    client: &mut Client,
+    options: &WatchOptions,
+    wait_ms: u32,
+) -> Result<ChangesReply, ClientError> {
+    // A connection that has died silently must leave time for a new one.
+    let deadline = client.call_deadline;
+    let until = client.try_deadline(deadline).plus(u64::from(wait_ms) * 1_000_000).min(deadline);
+    let request = options.request(wait_ms);
+    let error = match client.try_once(&request, until, deadline) {
+        Ok(response) => return client.as_changes(response),
+        Err(error) => error,
+    };
+    if !error.safe_to_retry() && error.code() != Some(ErrorCode::ReadError) {
+        return Err(explain(error));
+    }
+
+    let mut wait = error.retry_after();
+    if client.leaves_full_node(&request, &error) {
+        wait = Duration::ZERO;
+    } else {
+        client.move_on(&error);
+    }
+    if !client.back_off(&mut { BACKOFF }, wait, client.deadline()) {
+        return Err(error);
+    }
+    client.changes(options)
 }
 
 impl Iterator for Watch<'_> {

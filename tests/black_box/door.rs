@@ -45,6 +45,7 @@ fn start(dir: &Path, server: &Identity, clients: &Authority) -> Daemon {
 }
 
 /// Guarantee: T2
+/// Guarantee (client): T2
 #[test]
 fn a_client_needs_the_right_certificate_and_everybody_else_is_told_why_not() {
     let dir = temp();

@@ -17,6 +17,7 @@ mod beachctl;
 mod catch_up;
 mod certs;
 mod checkpoint;
+mod client;
 mod clusters_apart;
 mod connections;
 mod counter;

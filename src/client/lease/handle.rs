@@ -1,10 +1,12 @@
 //! [`Lease`]: a lease that is renewed while its handle exists.
 
 use super::is_not_found;
-use super::keeper::{Keeper, Slot};
+use super::keeper::{Keeper, Slot, now};
 use super::tenure::{LeaseState, Tenure};
+use crate::connection::left;
 use crate::{Client, ClientError};
 use beachdb_base::{LeaseId, Nanos};
+use beachdb_env::os;
 use beachdb_proto::LeaseInfo;
 use std::fmt;
 use std::sync::Arc;
@@ -22,6 +24,8 @@ pub struct Lease {
     slot: Slot,
     id: LeaseId,
     ttl: Duration,
+    /// The timeout of its own client. Clients with different timeouts share a keeper.
+    timeout: Duration,
 }
 
 /// # Leases that renew themselves
@@ -29,30 +33,59 @@ impl Client {
     /// Begins a [`Lease`] that renews itself. The cluster raises a TTL that would not outlast an
     /// election.
     pub fn lease(&mut self, ttl: Duration) -> Result<Lease, ClientError> {
-        let keeper = self.keeper();
-        let sent = keeper.now();
+        let sent = now();
         let info = self.grant_lease(ttl)?;
-        Lease::new(self, keeper, sent, info)
+        Lease::new(self, sent, info)
     }
 
     /// Renews a lease that exists, and returns a handle that continues to renew it. `None`: the
     /// lease has ended.
     pub fn keep_lease(&mut self, id: LeaseId) -> Result<Option<Lease>, ClientError> {
-        let keeper = self.keeper();
-        let sent = keeper.now();
-        self.renew_lease(id)?.map(|info| Lease::new(self, keeper, sent, info)).transpose()
+        let sent = now();
+        self.renew_lease(id)?.map(|info| Lease::new(self, sent, info)).transpose()
     }
 }
 
 impl Lease {
     fn new(
-        client: &Client,
-        keeper: Arc<Keeper>,
+        client: &mut Client,
         sent: Nanos,
         LeaseInfo { id, ttl_ms, .. }: LeaseInfo,
     ) -> Result<Self, ClientError> {
+        let keeper = client.keeper();
+        let timeout = client.options.timeout;
         let slot = keeper.add(client, id, Tenure::new(sent, ttl_ms))?;
-        Ok(Self { keeper, slot, id, ttl: Duration::from_millis(ttl_ms) })
+        Ok(Self { keeper, slot, id, ttl: Duration::from_millis(ttl_ms), timeout })
+    }
+
+    /// Makes calls in the cluster of this lease.
+    pub(crate) fn within<T>(
+        &self,
+        client: &mut Client,
+        calls: impl FnOnce(&mut Client) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        client.within(&mut self.keeper.lineage(), calls)
+    }
+
+    /// Like a drop, but it waits only until the deadline of the client's current call. The
+    /// revocation continues after that, so that the next contender need not wait for the TTL.
+    pub(crate) fn abandon(self, client: &Client) {
+        if let Some(revoke) = self.release() {
+            os::within(left(&client.clock, client.deadline()), revoke);
+        }
+    }
+
+    /// Stops the renewals. Returns the revocation, if the lease is still held.
+    fn release(&self) -> Option<impl FnOnce() + Clone + Send + use<>> {
+        // With this limit, an outage delays the drops of any number of leases by one TTL at most.
+        let time = self.keeper.remove(self.slot)?.left(now()).min(self.timeout);
+        if time.is_zero() {
+            return None;
+        }
+        let keeper = Arc::clone(&self.keeper);
+        let id = self.id;
+        // After an error the lease expires.
+        Some(move || drop(keeper.revoke(id, time)))
     }
 
     /// The id, for [`Client::put_with_lease`].
@@ -70,7 +103,7 @@ impl Lease {
     /// What is known about the lease now. It sends no request.
     #[must_use]
     pub fn state(&self) -> LeaseState {
-        self.keeper.tenure(self.slot).state(self.keeper.now())
+        self.keeper.tenure(self.slot).state(now())
     }
 
     /// Whether the lease cannot have expired.
@@ -83,10 +116,11 @@ impl Lease {
     /// the lease is held.
     #[must_use]
     pub fn time_left(&self) -> Duration {
-        self.keeper.tenure(self.slot).left(self.keeper.now())
+        self.keeper.tenure(self.slot).left(now())
     }
 
-    /// Why the last renewal failed; `None` if it succeeded.
+    /// Why the last renewal failed; `None` if it succeeded. After `WRONG_CLUSTER`, the lease has
+    /// ended, because an unrelated cluster has replaced its own.
     #[must_use]
     pub fn renewal_error(&self) -> Option<ClientError> {
         self.keeper.failure()
@@ -107,7 +141,7 @@ impl Lease {
     /// no longer renewed, so it expires.
     pub fn revoke(self) -> Result<(), ClientError> {
         self.keeper.remove(self.slot);
-        match self.keeper.revoke(self.id, Duration::MAX) {
+        match self.keeper.revoke(self.id, self.timeout) {
             Err(error) if is_not_found(&error) => Ok(()),
             revoked => revoked,
         }
@@ -123,12 +157,8 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let Some(tenure) = self.keeper.remove(self.slot) else { return };
-        // With this limit, an outage delays the drops of any number of leases by one TTL at most.
-        let left = tenure.left(self.keeper.now());
-        if !left.is_zero() {
-            // After an error the lease expires.
-            drop(self.keeper.revoke(self.id, left));
+        if let Some(revoke) = self.release() {
+            revoke();
         }
     }
 }

@@ -12,18 +12,19 @@
 //! Invariants:
 //! - The lock is never held during a request. So a handle reports its state in time, even if the
 //!   thread hangs in the network.
-//! - Revocations use another connection, so they never delay a renewal.
+//! - Each revocation has its own connection, so it delays no renewal and no other revocation.
+//! - All leases of a keeper come from one cluster. They end if an unrelated cluster replaces it.
 //! - The thread runs while there are handles.
 
 use super::tenure::{LeaseState, Tenure};
-use crate::{BACKOFF, Client, ClientError, LAST_BACKOFF, Login};
+use crate::{BACKOFF, Client, ClientError, LAST_BACKOFF, Lineage, Login, locked};
 use beachdb_base::limits::MAX_REQUEST_LEASES;
-use beachdb_base::{LeaseId, Nanos};
+use beachdb_base::{ClusterUid, LeaseId, Nanos};
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
-use beachdb_proto::{LeaseIds, LeaseReply, LeaseRequest, Request};
+use beachdb_proto::{ErrorCode, LeaseIds, LeaseReply, LeaseRequest, Request};
 use std::collections::BTreeMap;
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Condvar, LazyLock, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 /// The time for a first try. It doubles after each timeout, because the cluster may only be slow.
@@ -46,12 +47,14 @@ pub(super) struct Slot(u64);
 /// The state that the renewing thread shares with the handles of its leases.
 #[derive(Debug)]
 pub(crate) struct Keeper {
-    clock: OsClock,
+    /// The cluster that has granted the leases.
+    uid: ClusterUid,
     kept: Mutex<Kept>,
     /// Wakes the thread: a lease is due earlier than it expects, or none is left.
     has_work: Condvar,
     /// Wakes the handles: tenures have changed.
     has_news: Condvar,
+    /// The client of the last revocation, which keeps its connection for the next one.
     revoker: Mutex<Client>,
 }
 
@@ -64,6 +67,7 @@ struct Kept {
     next_due: Nanos,
     /// Why the last try failed; `None` after a reply.
     failure: Option<ClientError>,
+    lineage: Lineage,
 }
 
 /// The leases of one request.
@@ -76,9 +80,11 @@ struct Round {
 }
 
 impl Client {
-    /// The keeper of this client's leases.
+    /// The keeper for a lease that the connected cluster has just granted or renewed.
     pub(super) fn keeper(&mut self) -> Arc<Keeper> {
-        if let Some(keeper) = self.keeper.upgrade() {
+        if let Some(keeper) = self.keeper.upgrade()
+            && keeper.serves(self)
+        {
             return keeper;
         }
         let keeper = if self.options.tls.is_some() { Keeper::new(self) } else { Keeper::of(self) };
@@ -90,12 +96,16 @@ impl Client {
 impl Keeper {
     fn new(client: &Client) -> Arc<Self> {
         Arc::new(Self {
-            clock: OsClock::new(),
-            kept: Mutex::default(),
+            uid: connected_uid(client),
+            kept: Mutex::new(Kept { lineage: client.last_used.clone(), ..Kept::default() }),
             has_work: Condvar::new(),
             has_news: Condvar::new(),
             revoker: Mutex::new(client.sibling()),
         })
+    }
+
+    fn serves(&self, client: &Client) -> bool {
+        self.uid == connected_uid(client) && !self.failure().as_ref().is_some_and(ends_leases)
     }
 
     /// The keeper that `client` shares with others.
@@ -104,10 +114,12 @@ impl Keeper {
         let mut wanted =
             (options.endpoints.clone(), options.cluster.clone(), options.login.clone());
         wanted.0.sort_unstable();
-        let mut keepers = lock(&KEEPERS);
+        let mut keepers = locked(&KEEPERS);
         keepers.retain(|(_, keeper)| keeper.strong_count() > 0);
         let same = keepers.iter().filter(|(destination, _)| *destination == wanted);
-        if let Some(keeper) = same.filter_map(|(_, keeper)| keeper.upgrade()).next() {
+        if let Some(keeper) =
+            same.filter_map(|(_, keeper)| keeper.upgrade()).find(|it| it.serves(client))
+        {
             return keeper;
         }
         let keeper = Self::new(client);
@@ -115,9 +127,9 @@ impl Keeper {
         keeper
     }
 
-    /// The time that tenures refer to.
-    pub(super) fn now(&self) -> Nanos {
-        self.clock.now()
+    /// The cluster of all its leases.
+    pub(super) fn lineage(&self) -> Lineage {
+        locked(&self.kept).lineage.clone()
     }
 
     /// Renews a lease from now on. A new thread connects like `client`.
@@ -127,7 +139,7 @@ impl Keeper {
         id: LeaseId,
         tenure: Tenure,
     ) -> Result<Slot, ClientError> {
-        let mut kept = lock(&self.kept);
+        let mut kept = locked(&self.kept);
         if !kept.is_running {
             let keeper = Arc::clone(self);
             let client = client.sibling();
@@ -148,7 +160,7 @@ impl Keeper {
 
     /// Stops renewing a lease. Returns its tenure, unless it was removed before.
     pub(super) fn remove(&self, slot: Slot) -> Option<Tenure> {
-        let mut kept = lock(&self.kept);
+        let mut kept = locked(&self.kept);
         let (_, tenure) = kept.leases.remove(&slot)?;
         if kept.leases.is_empty() {
             self.has_work.notify_one();
@@ -157,20 +169,20 @@ impl Keeper {
     }
 
     pub(super) fn tenure(&self, slot: Slot) -> Tenure {
-        lock(&self.kept).leases[&slot].1
+        locked(&self.kept).leases[&slot].1
     }
 
     pub(super) fn failure(&self) -> Option<ClientError> {
-        lock(&self.kept).failure.clone()
+        locked(&self.kept).failure.clone()
     }
 
     /// Waits at most `time` while a lease has the state `before`, and returns its state.
     pub(super) fn wait_while(&self, slot: Slot, before: LeaseState, time: Duration) -> LeaseState {
-        let begun = self.now();
-        let mut kept = lock(&self.kept);
+        let begun = now();
+        let mut kept = locked(&self.kept);
         loop {
             let tenure = kept.leases[&slot].1;
-            let now = self.now();
+            let now = now();
             let mut left = time.saturating_sub(Duration::from_nanos(now.since(begun)));
             let state = tenure.state(now);
             if state != before || left.is_zero() {
@@ -183,11 +195,17 @@ impl Keeper {
         }
     }
 
-    /// Revokes a lease in at most `time`, or in the time of a call if this is shorter.
+    /// Revokes a lease in at most `time`.
     pub(super) fn revoke(&self, id: LeaseId, time: Duration) -> Result<(), ClientError> {
-        let mut client = lock(&self.revoker);
-        let timeout = time.min(client.options.timeout);
-        client.with_timeout(timeout, |client| client.revoke_lease(id))
+        let mut client = {
+            let mut idle = locked(&self.revoker);
+            let unconnected = idle.sibling();
+            std::mem::replace(&mut *idle, unconnected)
+        };
+        client.set_timeout(time);
+        let revoked = client.within(&mut self.lineage(), |client| client.revoke_lease(id));
+        *locked(&self.revoker) = client;
+        revoked
     }
 
     fn run(&self, mut client: Client) {
@@ -196,25 +214,32 @@ impl Keeper {
         while let Some(round) = self.next_round() {
             let time = patience.min(round.most_time).max(SHORTEST_TRY);
             let request = LeaseRequest::Renew(LeaseIds::new(&round.ids));
-            let sent = self.now();
-            let until = client.clock.now().plus(time.as_nanos() as u64);
-            let response = client.try_once(&Request::Lease(request), until);
+            let sent = now();
+            let until = client.after(time);
+            let deadline = client.deadline().max(until);
+            let mut lineage = self.lineage();
+            let renew =
+                |client: &mut Client| client.try_once(&Request::Lease(request), until, deadline);
+            let response = client.within(&mut lineage, renew);
+            locked(&self.kept).lineage = lineage;
+
             match client.as_leases(&request, response) {
                 Ok(reply) => {
                     backoff.reset();
                     patience = FIRST_TRY;
                     self.renewed(&round, sent, &reply);
                 }
+                Err(error) if ends_leases(&error) => self.end_all(error),
                 Err(error) => {
-                    if Duration::from_nanos(self.now().since(sent)) >= time / 2 {
+                    if Duration::from_nanos(now().since(sent)) >= time / 2 {
                         patience = (2 * patience).min(client.options.timeout.max(FIRST_TRY));
                     }
                     client.move_on(&error);
-                    // No error ends the renewals: another node, or an operator, may remove its
-                    // cause.
+                    // No other error ends the renewals: another node, or an operator, may remove
+                    // its cause.
                     let asked = if error.safe_to_retry() { error.retry_after() } else { FIRST_TRY };
                     let asked = asked.min(round.most_time.max(LAST_BACKOFF));
-                    lock(&self.kept).failure = Some(error);
+                    locked(&self.kept).failure = Some(error);
                     let pause = client.next_pause(&mut backoff, asked);
                     client.pause(pause);
                 }
@@ -224,14 +249,14 @@ impl Keeper {
 
     /// Waits until a lease is due. `None`: there are no leases, and the thread must end.
     fn next_round(&self) -> Option<Round> {
-        let mut kept = lock(&self.kept);
+        let mut kept = locked(&self.kept);
         loop {
             let Some(due) = kept.leases.values().map(|(_, tenure)| tenure.due()).min() else {
                 kept.is_running = false;
                 kept.failure = None;
                 return None;
             };
-            let now = self.now();
+            let now = now();
             kept.next_due = due;
             if due <= now {
                 return Some(kept.round(now));
@@ -240,8 +265,17 @@ impl Keeper {
         }
     }
 
+    fn end_all(&self, error: ClientError) {
+        let mut kept = locked(&self.kept);
+        kept.failure = Some(error);
+        for (_, tenure) in kept.leases.values_mut() {
+            *tenure = Tenure::new(now(), 0);
+        }
+        self.has_news.notify_all();
+    }
+
     fn renewed(&self, round: &Round, sent: Nanos, reply: &LeaseReply) {
-        let mut kept = lock(&self.kept);
+        let mut kept = locked(&self.kept);
         kept.failure = None;
         for (slot, info) in round.slots.iter().zip(&reply.leases) {
             // The handle may have been dropped.
@@ -270,9 +304,19 @@ impl Kept {
     }
 }
 
-/// Locks a mutex. It cannot be poisoned, because no code panics while holding it.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn connected_uid(client: &Client) -> ClusterUid {
+    let cluster = client.connection.as_ref().and_then(|connection| connection.cluster());
+    cluster.map_or(ClusterUid::NONE, |(_, found)| found.uid)
+}
+
+fn ends_leases(error: &ClientError) -> bool {
+    error.code() == Some(ErrorCode::WrongCluster)
+}
+
+/// The time that tenures refer to.
+pub(super) fn now() -> Nanos {
+    static CLOCK: LazyLock<OsClock> = LazyLock::new(OsClock::new);
+    CLOCK.now()
 }
 
 fn wait<'a>(signal: &Condvar, kept: MutexGuard<'a, Kept>, time: Duration) -> MutexGuard<'a, Kept> {

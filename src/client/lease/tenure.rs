@@ -24,7 +24,8 @@ pub enum LeaseState {
     /// No renewal was acknowledged in time, so the lease may have expired. Stop all work that
     /// depends on it. The renewals continue, and lead to one of the other two states.
     InDoubt,
-    /// The cluster has ended the lease and deleted its keys. This state is final.
+    /// The cluster has ended the lease and deleted its keys, or an unrelated cluster has replaced
+    /// that cluster. This state is final.
     Ended,
 }
 

@@ -12,7 +12,7 @@
 //!
 //! A waiting contender watches only its predecessor, so a release wakes only one of them.
 
-use crate::{Client, ClientError};
+use crate::{Client, ClientError, Lineage};
 use beachdb_base::batch::prefix_end;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::txn::{Entry, OpResult, TxnOp};
@@ -20,6 +20,7 @@ use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_proto::{Opcode, Response};
 use bytes::Bytes;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// A client's copy of the keys that contend for one lock or election.
 #[derive(Debug)]
@@ -44,6 +45,15 @@ pub(crate) fn key(prefix: &[u8], lease: LeaseId) -> Vec<u8> {
 impl Queue {
     /// Reads all contenders at one moment. The read is linearizable.
     pub fn read(client: &mut Client, prefix: &[u8], keys_only: bool) -> Result<Self, ClientError> {
+        client.as_one_call(Duration::ZERO, |client| Self::read_pages(client, prefix, keys_only))
+    }
+
+    fn read_pages(
+        client: &mut Client,
+        prefix: &[u8],
+        keys_only: bool,
+    ) -> Result<Self, ClientError> {
+        let mut lineage = Lineage::default();
         let mut queue =
             Self { prefix: prefix.to_vec(), seq: SequenceNumber::ZERO, by_key: BTreeMap::new() };
         let mut start = prefix.to_vec();
@@ -54,7 +64,7 @@ impl Queue {
             let end = Some(prefix_end(prefix).unwrap_or_default());
             let snapshot = queue.seq;
             let read = TxnOp::Read { start, end, limit: 0, keys_only, count: false, snapshot };
-            let result = client.txn().op(read).commit()?;
+            let result = client.within(&mut lineage, |client| client.txn().op(read).commit())?;
             let [OpResult::Read { entries, more, .. }] = &result.ops[..] else {
                 return Err(client.unexpected(Opcode::Txn, &Response::Txn(result)));
             };

@@ -3,7 +3,7 @@
 use crate::connection::{Broken, Connection};
 use beachdb_base::region::RegionMap;
 use beachdb_base::{Nanos, RegionId};
-use beachdb_proto::{ErrorCode, RegionsReply, Request, Response};
+use beachdb_proto::{ErrorCode, HelloReply, RegionsReply, Request, Response};
 
 /// The region to which a client's connections must lead. The default takes the region of its first
 /// connection.
@@ -27,15 +27,9 @@ impl Binding {
         self.news.take()
     }
 
-    /// Refuses a new connection to another region. After a split, it sends REGIONS, so that the
-    /// connection gets `MOVED`.
-    pub fn accept(
-        &mut self,
-        mut connection: Connection,
-        deadline: Nanos,
-    ) -> Result<Connection, Broken> {
-        let named = connection.hello.region();
-        let found = named.unwrap_or(RegionId::FIRST);
+    /// Refuses a new connection to another region.
+    pub fn check(&mut self, hello: &HelloReply) -> Result<(), Broken> {
+        let found = hello.region().unwrap_or(RegionId::FIRST);
         if !found.is_valid() {
             return Err(Broken::Io("this replica is new, and does not know its region yet".into()));
         }
@@ -45,8 +39,17 @@ impl Binding {
                 "this port belongs to region {found}, not to region {wanted}"
             )));
         }
-        if named.is_none() {
-            return Ok(connection);
+        Ok(())
+    }
+
+    /// After a split, sends REGIONS, so that the connection gets `MOVED`.
+    pub fn fetch_map(
+        &mut self,
+        connection: &mut Connection,
+        deadline: Nanos,
+    ) -> Result<(), Broken> {
+        if connection.hello.region().is_none() {
+            return Ok(());
         }
         connection.ask(&Request::Regions, deadline)?;
         let (_, response) = connection.receive(deadline)?;
@@ -61,6 +64,6 @@ impl Binding {
                 return Err(Broken::Protocol(format!("unexpected reply to REGIONS: {other:?}")));
             }
         }
-        Ok(connection)
+        Ok(())
     }
 }

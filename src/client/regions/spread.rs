@@ -3,7 +3,7 @@
 
 use super::{Regions, cross_region, no_region};
 use crate::scan::{Page, read_page};
-use crate::{ClientError, Written};
+use crate::{ClientError, Lineage, Written};
 use beachdb_base::batch::{BatchError, BatchRef, Op, WriteBatch};
 use beachdb_base::region::{KeyRange, Region, RegionMap};
 use beachdb_base::{RegionId, SequenceNumber};
@@ -18,6 +18,7 @@ impl Regions {
         request: &ScanRequest<'_>,
         is_stale: bool,
         snapshots: &mut Vec<(RegionId, SequenceNumber)>,
+        lineage: &mut Lineage,
     ) -> Result<Page, ClientError> {
         let left = KeyRange {
             start: request.first_key().to_vec(),
@@ -38,12 +39,19 @@ impl Regions {
                         ));
                     }
                 };
+                let is_next_region = snapshots.last().is_none_or(|(last, _)| *last != region);
+                if is_next_region && regions.is_fixed {
+                    *lineage = Lineage::default();
+                }
+
                 let request = ScanRequest { snapshot, ..*request };
                 let page = match regions.map.get(region).filter(|_| regions.is_fixed).cloned() {
-                    Some(cluster) => regions.page_of_cluster(&cluster, &left, request, is_stale)?,
-                    None => read_page(regions.client(region)?, &request, is_stale)?,
+                    Some(cluster) => {
+                        regions.page_of_cluster(&cluster, &left, request, is_stale, lineage)?
+                    }
+                    None => read_page(regions.client(region)?, &request, is_stale, lineage)?,
                 };
-                if snapshots.last().is_none_or(|(last, _)| *last != region) {
+                if is_next_region {
                     snapshots.push((region, page.0.snapshot));
                 }
                 Ok(page)
@@ -58,6 +66,7 @@ impl Regions {
         left: &KeyRange,
         request: ScanRequest<'_>,
         is_stale: bool,
+        lineage: &mut Lineage,
     ) -> Result<Page, ClientError> {
         let begins_here = if request.reverse {
             cluster.range.reaches(&left.end)
@@ -73,6 +82,7 @@ impl Regions {
             self.client(cluster.id)?,
             &ScanRequest { range, resume: b"", ..request },
             is_stale,
+            lineage,
         )?;
         if page.0.resume.is_none() && part != *left {
             page.0.resume = Some(if request.reverse { part.start } else { part.end });

@@ -98,7 +98,7 @@ impl World {
 #[test]
 fn a_window_that_is_larger_than_a_batch_can_say_is_cut() {
     let registered = Registered { client_id: 7, applied: SequenceNumber(1), window: 1_000 };
-    let mut state = SessionState::new(registered);
+    let mut state = SessionState::new(registered, Lineage::default());
     let mut last = 0;
     while !state.is_full() {
         last = state.begin();
@@ -179,6 +179,7 @@ fn a_registration_whose_answer_is_lost_is_made_again() {
 }
 
 /// Guarantee: S8
+/// Guarantee (client): S8
 #[test]
 fn a_write_that_is_given_up_is_unknown_whatever_its_last_try_was_told() {
     let world = World::new(|cluster, n, opcode, body| match n {

@@ -39,6 +39,7 @@ fn pair() -> (Socket, TcpStream, Session) {
 }
 
 /// Guarantee: T4
+/// Guarantee (client): T4
 #[test]
 fn what_is_left_of_a_request_that_was_not_sent_never_leaves() {
     let (mut socket, mut peer, mut session) = pair();

@@ -81,6 +81,7 @@ fn faulty_node(last: u64) -> String {
 }
 
 /// Guarantee: H1, H2, H3
+/// Guarantee (client): H1, H2, H3
 #[test]
 fn each_change_is_returned_once_over_faults_and_nodes() {
     // The second node lags.
@@ -113,7 +114,7 @@ fn watch_from_now_first_learns_the_number_and_then_waits() {
     let mut client = client_of([endpoint]);
     let found = client.watch(WatchOptions::prefix(b"job/")).next();
     assert_eq!(found, Some(Ok(change(8))));
-    assert_eq!(*seen.lock().unwrap(), [(0, 0), (8, WAIT_MS), (8, WAIT_MS)]);
+    assert_eq!(*seen.lock().unwrap(), [(0, 0), (8, 0), (8, WAIT_MS)]);
 }
 
 /// A node without a leader has nothing to report, and refuses reads.

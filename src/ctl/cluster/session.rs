@@ -3,6 +3,7 @@
 use crate::cli::args::Global;
 use crate::text::output::{Failure, Output};
 use beachdb_base::{Nanos, RegionId};
+use beachdb_client::internal::{Home, router_in};
 use beachdb_client::{Client, ClientError, ClientOptions, ClientTls, Endpoints, Login, Regions};
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
@@ -17,6 +18,8 @@ pub struct Session {
     /// Where results go.
     pub out: Output,
     regions: Option<Regions>,
+    /// The cluster of all commands. It outlasts the router.
+    home: Home,
     /// When the router has last received a map for certain.
     mapped_at: Nanos,
     clock: OsClock,
@@ -37,7 +40,17 @@ impl Session {
         let login = global.login.load().map_err(|e| Failure::Usage(e.to_string()))?;
         let mapped_at = Nanos::ZERO;
         let clock = OsClock::new();
-        Ok(Self { global, out, regions: None, mapped_at, clock, is_in_region: false, tls, login })
+        Ok(Self {
+            global,
+            out,
+            regions: None,
+            home: Home::default(),
+            mapped_at,
+            clock,
+            is_in_region: false,
+            tls,
+            login,
+        })
     }
 
     /// The client's options for these endpoints.
@@ -65,7 +78,7 @@ impl Session {
     /// out of the cluster's memory.
     pub fn regions(&mut self) -> Result<&mut Regions, ClientError> {
         if self.regions.is_none() {
-            self.regions = Some(Regions::with_options(self.options(&self.global.endpoints))?);
+            self.regions = Some(router_in(self.options(&self.global.endpoints), &self.home)?);
             self.mapped_at = self.clock.now();
         }
         let regions = self.regions.as_mut().expect("made above");
@@ -113,6 +126,7 @@ impl Session {
             global: self.global.clone(),
             out: self.out,
             regions: None,
+            home: self.home.clone(),
             mapped_at: Nanos::ZERO,
             clock: OsClock::new(),
             is_in_region: self.is_in_region,

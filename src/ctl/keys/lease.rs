@@ -68,7 +68,10 @@ fn keep(session: &mut Session, id: LeaseId) -> Result<(), Failure> {
             eprintln!("beachctl: lease {id} has not ended, and is renewed again");
         }
     }
-    Err(not_found(session, id))
+    match lease.renewal_error() {
+        Some(error) if error.code() == Some(ErrorCode::WrongCluster) => Err(error.into()),
+        _ => Err(not_found(session, id)),
+    }
 }
 
 fn list(session: &mut Session) -> Result<(), Failure> {

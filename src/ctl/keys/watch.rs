@@ -33,10 +33,11 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
     };
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut watch = client.watch(options.from(from));
+    let from = watch.next_seq();
+    let mut had_begun = false;
     let mut is_away = false;
     let mut next = None;
     while left > 0 {
-        let had_begun = watch.has_begun();
         let changes = match watch.wait() {
             Ok(changes) => changes,
             // Nothing is lost as long as the history reaches back to the last change.
@@ -51,7 +52,7 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
         };
         is_away = false;
         if !had_begun {
-            let from = if from == SequenceNumber::ZERO { watch.next_seq() } else { from };
+            had_begun = true;
             eprintln!("beachctl: watching from sequence number {from}");
         }
         let mut out = io::stdout().lock();

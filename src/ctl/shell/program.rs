@@ -16,6 +16,7 @@ use std::process::ExitCode;
 /// Runs the program. With `--write-pages` it also writes the pages of `others`.
 #[must_use]
 pub fn main(others: &[clap::Command]) -> ExitCode {
+    print_client_warnings();
     pages::write_if_asked::<Args>(others);
     let (global, command) = read_command_line().unwrap_or_else(|e| habits::advise(e).exit());
     for warning in ignored_variables("BEACHCTL_", &Args::command(), std::env::vars_os()) {
@@ -44,6 +45,15 @@ pub fn main(others: &[clap::Command]) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(session.out),
     }
+}
+
+/// The client library logs a warning when it moves to a different cluster.
+fn print_client_warnings() {
+    let mut logger = env_logger::Builder::new();
+    logger.filter_module("beachdb_client", log::LevelFilter::Warn);
+    logger.format(|out, record| writeln!(out, "beachctl: {}", record.args()));
+    // A program that calls `main` may already have a logger, which then gets the warnings.
+    drop(logger.try_init());
 }
 
 fn read_command_line() -> Result<(Global, Option<AnyCommand>), clap::Error> {

@@ -13,6 +13,7 @@ use testkit::cluster::Cluster;
 use testkit::{Beachd, let_time_pass};
 
 /// Guarantee: L5
+/// Guarantee (client): L5
 #[test]
 fn lock_is_exclusive_with_rising_fences_while_the_leader_is_killed() {
     const CONTENDERS: usize = 4;

@@ -1,0 +1,201 @@
+//! Finds a node of the client's own cluster.
+//!
+//! A *round* tries each address of each endpoint once, and ends at the first node of the client's
+//! [`Home`](crate::home::Home). A client moves to a different cluster only after a complete round,
+//! by the rules of [`Round::successor`].
+
+mod round;
+
+use crate::connection::{Broken, Connection, left, with_grace};
+use crate::lineage::Relation;
+use crate::names::resolve;
+use crate::{Attempt, Client};
+use beachdb_base::Nanos;
+use beachdb_env::Clock;
+use beachdb_proto::Request;
+use round::Round;
+use std::net::SocketAddr;
+
+/// What the next request is about.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Subject {
+    /// Its node must belong to the client's cluster.
+    Cluster,
+    /// A node that waits to join a cluster may also answer it.
+    Node,
+}
+
+impl Subject {
+    pub const fn of(request: &Request<'_>) -> Self {
+        match request {
+            Request::Hello(_)
+            | Request::Ping
+            | Request::Status
+            | Request::Stats
+            | Request::Members
+            | Request::Regions
+            | Request::Trace(_)
+            | Request::Monitor(_) => Self::Node,
+            _ => Self::Cluster,
+        }
+    }
+}
+
+impl Client {
+    /// Drops an idle connection that the server has closed. It also drops a connection to a blank
+    /// node, which may have joined any cluster since.
+    pub(crate) fn drop_stale_connection(&mut self, subject: Subject) {
+        self.connection.take_if(|it| it.is_stale() || it.is_blank() && subject == Subject::Cluster);
+    }
+
+    /// Runs one round, unless the client has a connection.
+    pub(crate) fn ensure_connected(
+        &mut self,
+        subject: Subject,
+        deadline: Nanos,
+    ) -> Result<(), Attempt> {
+        if self.connection.is_some() {
+            return Ok(());
+        }
+
+        let begun = self.clock.now();
+        let mut round = Round::new(self.route.round());
+        while let Some((endpoint, untried)) = round.next_endpoint() {
+            // Each endpoint gets a share of the time, so a silent one cannot use it all.
+            let until = self.share(deadline, untried);
+            self.route.asking(&endpoint);
+            if let Some(connection) = self.try_endpoint(&mut round, &endpoint, subject, until)? {
+                self.unreachable_since = None;
+                self.connection = Some(connection);
+                return Ok(());
+            }
+            self.route.unreachable();
+            if self.is_overdue(deadline) {
+                break;
+            }
+        }
+
+        if let Some((endpoint, reply)) =
+            round.final_refusal(self.route.given(), self.home.is_known())
+        {
+            self.route.asking(endpoint);
+            return Err(Attempt::Refused(reply.clone()));
+        }
+
+        // A short call may give a distant node too little time. So an address without any reaction
+        // counts as gone only after the client has tried for the whole connect timeout.
+        let since = *self.unreachable_since.get_or_insert(begun);
+        let waited_ns = u128::from(self.clock.now().since(since));
+        let has_waited = waited_ns >= self.options.connect_timeout.as_nanos();
+        let Some((endpoint, mut connection)) = round.successor(self.route.given(), has_waited)
+        else {
+            return Err(round.failure());
+        };
+
+        let (region, found) = connection.cluster().expect("a successor has an identity");
+        self.home.move_to(&endpoint, region, found);
+        self.unreachable_since = None;
+        self.route.asking(&endpoint);
+        match self.complete(&mut connection, deadline) {
+            Ok(()) => self.connection = Some(connection),
+            Err(Broken::Closed(reply, _)) => return Err(Attempt::Refused(reply)),
+            Err(broken) => return Err(Attempt::NotSent(format!("{endpoint}: {broken}"))),
+        }
+        Ok(())
+    }
+
+    /// Tries each address of an endpoint. An error means that every node would refuse the client.
+    fn try_endpoint(
+        &mut self,
+        round: &mut Round,
+        endpoint: &str,
+        subject: Subject,
+        deadline: Nanos,
+    ) -> Result<Option<Connection>, Attempt> {
+        // A resolver whose first server is dead takes 5 s, which is all that a call has by default.
+        let mut addresses = match resolve(endpoint, left(&self.clock, with_grace(deadline))) {
+            Ok(addresses) => addresses,
+            Err(cause) => {
+                round.failed(Broken::Unreachable(format!("cannot resolve the address: {cause}")));
+                return Ok(None);
+            }
+        };
+        self.route.resolved(&mut addresses);
+        round.resolved(&addresses);
+
+        for (tried, address) in addresses.iter().enumerate() {
+            if tried > 0 && self.is_overdue(deadline) {
+                round.failed(Broken::Silent(format!("no time was left for {address}")));
+                break;
+            }
+            let until = self.share(deadline, addresses.len() - tried);
+            self.route.dialing(*address);
+            let Some(mut connection) = self.try_address(round, endpoint, *address, subject, until)
+            else {
+                continue;
+            };
+            match self.complete(&mut connection, until) {
+                Ok(()) => return Ok(Some(connection)),
+                Err(Broken::Closed(reply, _)) if !reply.code.retryable() => {
+                    return Err(Attempt::Refused(reply));
+                }
+                Err(broken) => round.failed_at_home(broken),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Returns a connection if the client may use the node at this address.
+    fn try_address(
+        &mut self,
+        round: &mut Round,
+        endpoint: &str,
+        address: SocketAddr,
+        subject: Subject,
+        deadline: Nanos,
+    ) -> Option<Connection> {
+        let redirect = self.options.follow_leader && self.route.unreachable_leader().is_none();
+        let connection =
+            Connection::open(endpoint, address, &self.options, redirect, &self.clock, deadline)
+                .and_then(|connection| self.check_node(connection, subject))
+                .map_err(|broken| round.failed(broken))
+                .ok()?;
+        let Some((region, found)) = connection.cluster() else { return Some(connection) };
+
+        match self.home.recognize(endpoint, region, found) {
+            // This region would only redirect the client to the recovered one.
+            Relation::Same if round.has_descendant_outside(region) => None,
+            Relation::Same => Some(connection),
+            relation => {
+                // A sibling may know a further address of the client's cluster.
+                round.extend(self.home.endpoints(region));
+                round.found_other(address, relation, self.home.uid(region), connection);
+                None
+            }
+        }
+    }
+
+    /// Refuses a node of the wrong region, and a node that may yet join any cluster.
+    fn check_node(
+        &mut self,
+        connection: Connection,
+        subject: Subject,
+    ) -> Result<Connection, Broken> {
+        if let Some(binding) = &mut self.binding {
+            binding.check(&connection.hello)?;
+        }
+        if connection.is_blank() && subject == Subject::Cluster && self.home.is_known() {
+            return Err(Broken::Io("this node does not belong to a cluster yet".into()));
+        }
+        Ok(connection)
+    }
+
+    /// Logs in, and fetches the map for a router.
+    fn complete(&mut self, connection: &mut Connection, deadline: Nanos) -> Result<(), Broken> {
+        connection.log_in(&self.options, deadline)?;
+        match &mut self.binding {
+            Some(binding) => binding.fetch_map(connection, deadline),
+            None => Ok(()),
+        }
+    }
+}

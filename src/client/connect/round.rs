@@ -1,0 +1,200 @@
+//! [`Round`]: the results of one attempt at each endpoint, and what a client concludes from them.
+
+use crate::Attempt;
+use crate::connection::{Broken, Connection};
+use crate::lineage::Relation;
+use beachdb_base::{ClusterUid, RegionId};
+use beachdb_proto::{ErrorCode, ErrorReply};
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+/// The state of a search that has not found the client's cluster so far.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    untried: VecDeque<String>,
+    /// The last one is in progress.
+    tried: Vec<Tried>,
+    others: Vec<OtherCluster>,
+    /// A node of the client's cluster has answered HELLO, and failed afterwards.
+    has_seen_home: bool,
+}
+
+#[derive(Debug)]
+struct Tried {
+    endpoint: String,
+    addresses: Vec<SocketAddr>,
+    failures: Vec<Broken>,
+}
+
+/// A node of a different cluster.
+#[derive(Debug)]
+struct OtherCluster {
+    endpoint: String,
+    address: SocketAddr,
+    region: RegionId,
+    uid: ClusterUid,
+    relation: Relation,
+    connection: Connection,
+}
+
+impl Round {
+    pub fn new(endpoints: Vec<String>) -> Self {
+        let mut round = Self::default();
+        round.extend(endpoints);
+        round
+    }
+
+    /// Appends the endpoints that are new to this round.
+    pub fn extend(&mut self, endpoints: Vec<String>) {
+        for endpoint in endpoints {
+            if self.find(&endpoint).is_none() && !self.untried.contains(&endpoint) {
+                self.untried.push_back(endpoint);
+            }
+        }
+    }
+
+    /// Begins the next endpoint. The number counts it, and those after it.
+    pub fn next_endpoint(&mut self) -> Option<(String, usize)> {
+        let endpoint = self.untried.pop_front()?;
+        let tried =
+            Tried { endpoint: endpoint.clone(), addresses: Vec::new(), failures: Vec::new() };
+        self.tried.push(tried);
+        Some((endpoint, self.untried.len() + 1))
+    }
+
+    pub fn resolved(&mut self, addresses: &[SocketAddr]) {
+        self.current().addresses = addresses.to_vec();
+        if addresses.is_empty() {
+            self.failed(Broken::Io("the name has no address".into()));
+        }
+    }
+
+    pub fn failed(&mut self, broken: Broken) {
+        self.current().failures.push(broken);
+    }
+
+    pub fn failed_at_home(&mut self, broken: Broken) {
+        self.has_seen_home = true;
+        self.failed(broken);
+    }
+
+    pub fn found_other(
+        &mut self,
+        address: SocketAddr,
+        relation: Relation,
+        home: ClusterUid,
+        connection: Connection,
+    ) {
+        let (region, found) = connection.cluster().expect("the caller has compared its identity");
+        let uid = found.uid;
+        self.failed(Broken::Io(format!(
+            "this is cluster {uid}, but the client uses cluster {home} (to change the cluster, \
+             restart the client)"
+        )));
+        let endpoint = self.current().endpoint.clone();
+        self.others.push(OtherCluster { endpoint, address, region, uid, relation, connection });
+    }
+
+    pub fn has_descendant_outside(&self, region: RegionId) -> bool {
+        self.others.iter().any(|it| it.relation == Relation::Descendant && it.region != region)
+    }
+
+    /// The node of a different cluster to which the client moves, with its endpoint.
+    pub fn successor(
+        &mut self,
+        given: &[String],
+        has_waited: bool,
+    ) -> Option<(String, Connection)> {
+        // A client never leaves a cluster that may still run.
+        if self.may_have_missed_home(has_waited) {
+            return None;
+        }
+
+        // One node of a descendant is enough, because a restore begins with one node. An unrelated
+        // cluster must have replaced every endpoint, as a rebuilt development cluster has.
+        let is_descendant = |other: &OtherCluster| other.relation == Relation::Descendant;
+        let is_everywhere =
+            |other: &OtherCluster| given.iter().all(|at| self.answers_as(at, other.uid));
+        let descendant = self.others.iter().position(is_descendant);
+        let chosen = descendant.or_else(|| self.others.iter().position(is_everywhere))?;
+        let other = self.others.swap_remove(chosen);
+        Some((other.endpoint, other.connection))
+    }
+
+    fn may_have_missed_home(&self, has_waited: bool) -> bool {
+        let may_be_home = |failure: &Broken| match failure {
+            Broken::Silent(_) => true,
+            Broken::Unreachable(_) => !has_waited,
+            Broken::Closed(reply, _) => reply.code.retryable(),
+            Broken::Io(_) | Broken::Protocol(_) => false,
+        };
+        self.has_seen_home || !self.untried.is_empty() || self.failures().any(may_be_home)
+    }
+
+    /// Whether the cluster `uid` has all IPv4 addresses of an endpoint, or all its IPv6 addresses.
+    /// A name such as `localhost` has both kinds, but a node may listen on only one.
+    fn answers_as(&self, endpoint: &str, uid: ClusterUid) -> bool {
+        let Some(tried) = self.find(endpoint) else { return false };
+        let has = |at: &SocketAddr| self.others.iter().any(|it| it.address == *at && it.uid == uid);
+        let (v4, v6): (Vec<SocketAddr>, _) = tried.addresses.iter().partition(|at| at.is_ipv4());
+        [v4, v6].iter().any(|family| !family.is_empty() && family.iter().all(has))
+    }
+
+    /// A refusal that ends the call, with its endpoint. Once the client `knows_home`, a foreign node
+    /// must not end a call while the client's own nodes restart.
+    pub fn final_refusal(&self, given: &[String], knows_home: bool) -> Option<(&str, &ErrorReply)> {
+        let refuses = |endpoint: &String| self.find(endpoint).and_then(Tried::refusal).is_some();
+        if knows_home && (self.may_have_missed_home(true) || !given.iter().all(refuses)) {
+            return None;
+        }
+        self.tried.iter().find_map(|tried| Some((tried.endpoint.as_str(), tried.refusal()?)))
+    }
+
+    /// Describes the failure at each endpoint.
+    pub fn failure(&self) -> Attempt {
+        let mut causes = Vec::new();
+        let mut is_busy = false;
+        for Tried { endpoint, failures, .. } in &self.tried {
+            for failure in failures {
+                match failure {
+                    // With several endpoints, one with another protocol is like one that is down.
+                    Broken::Protocol(cause) if self.tried.len() == 1 => {
+                        return Attempt::Protocol(cause.clone());
+                    }
+                    Broken::Closed(reply, _) => is_busy |= reply.code == ErrorCode::Busy,
+                    _ => {}
+                }
+                causes.push(format!("{endpoint}: {failure}"));
+            }
+        }
+
+        causes.dedup();
+        if causes.is_empty() {
+            causes.push("no endpoint was given".to_owned());
+        }
+        let causes = causes.join("; ");
+        if is_busy { Attempt::Busy(causes) } else { Attempt::NotSent(causes) }
+    }
+
+    fn current(&mut self) -> &mut Tried {
+        self.tried.last_mut().expect("an endpoint has begun")
+    }
+
+    fn find(&self, endpoint: &str) -> Option<&Tried> {
+        self.tried.iter().find(|tried| tried.endpoint == endpoint)
+    }
+
+    fn failures(&self) -> impl Iterator<Item = &Broken> {
+        self.tried.iter().flat_map(|tried| &tried.failures)
+    }
+}
+
+impl Tried {
+    /// The reply with which this endpoint would also refuse any further attempt.
+    fn refusal(&self) -> Option<&ErrorReply> {
+        self.failures.iter().find_map(|failure| match failure {
+            Broken::Closed(reply, _) if !reply.code.retryable() => Some(reply),
+            _ => None,
+        })
+    }
+}

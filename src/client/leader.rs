@@ -1,0 +1,67 @@
+//! Asks a node who leads, in the two cases in which a redirect does not help.
+//!
+//! - A node that forwards the client's writes sends no redirects. The client still wants to move to
+//!   a new leader, which it may be able to reach.
+//! - A pipeline never sends a write twice, so a redirect would fail a whole window of writes.
+
+use crate::connect::Subject;
+use crate::{Attempt, Client};
+use beachdb_base::Nanos;
+use beachdb_env::Clock;
+use std::time::Duration;
+
+/// The time between two questions to a node that forwards.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Client {
+    /// Leaves a node that forwards, if the unreachable leader was replaced. The connection must be
+    /// idle.
+    pub(crate) fn review_forwarding(&mut self, deadline: Nanos) {
+        let is_forced = self.options.follow_leader && self.route.unreachable_leader().is_some();
+        if is_forced && self.connection.is_some() && self.clock.now() >= self.next_leader_check {
+            self.next_leader_check = self.after(CHECK_INTERVAL);
+            self.follow_named_leader(deadline);
+        }
+    }
+
+    /// Connects to a node that leads or forwards. The connection must be idle.
+    pub(crate) fn find_writable_node(&mut self, deadline: Nanos) -> Result<(), Attempt> {
+        self.review_forwarding(deadline);
+        self.ensure_connected(Subject::Cluster, deadline)?;
+
+        // After one circle, each reachable node forwards.
+        for _ in 0..=self.route.len() {
+            if self.connection.as_ref().is_some_and(|connection| connection.takes_writes) {
+                break;
+            }
+            self.follow_named_leader(deadline);
+            match &mut self.connection {
+                Some(connection) => connection.takes_writes = true,
+                None => self.ensure_connected(Subject::Cluster, deadline)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Closes the connection, if its node names a leader that the client has not tried from there.
+    fn follow_named_leader(&mut self, deadline: Nanos) {
+        let until = self.try_deadline(deadline);
+        let Some(connection) = self.connection.as_mut().filter(|it| it.cluster().is_some()) else {
+            return;
+        };
+        let members = match connection.members(until) {
+            Ok(Some(members)) => members,
+            Ok(None) => return,
+            Err(_) => return self.leave_node(),
+        };
+
+        let other = members.leader.filter(|leader| *leader != members.node);
+        if let Some(leader) = members.members.iter().find(|member| Some(member.node) == other)
+            && self.route.unreachable_leader() != Some(&leader.client_address)
+        {
+            self.connection = None;
+            self.route.answered();
+            self.route.redirected(Some(&leader.client_address));
+        }
+    }
+}
