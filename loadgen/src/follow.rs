@@ -4,10 +4,12 @@
 //! Invariants:
 //! - Two redirects in a row are followed without a pause. After the third refusal the connection
 //!   waits, so that nodes that name each other do not cause a busy loop.
+//! - If a node names a leader that the connection has never been able to use, that node forwards
+//!   the writes when its turn comes again. A leader that dies during the run does not cause this.
 //! - Each host name is resolved only once, in the driver's thread. A cluster has few members, and
 //!   they usually have numeric addresses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
@@ -54,6 +56,17 @@ impl Names {
     }
 }
 
+/// Why a connection is opened to a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Approach {
+    /// The user has named it.
+    Given,
+    /// Another node has named it as the leader.
+    Redirected,
+    /// The user has named it, and its leader is unreachable.
+    Forwarding,
+}
+
 /// The route of a connection.
 #[derive(Debug)]
 pub struct Course {
@@ -63,45 +76,102 @@ pub struct Course {
     /// given endpoint.
     at: usize,
     hops: u32,
+    is_redirected: bool,
+    /// The current node has served a request.
+    has_served: bool,
+    /// The earlier nodes that have served a request.
+    reached: BTreeSet<SocketAddr>,
+    /// The given endpoints whose redirect has failed.
+    forwarders: BTreeSet<SocketAddr>,
 }
 
 impl Course {
     /// Begins with endpoint number `at`, modulo their number.
     #[must_use]
     pub fn new(endpoints: &[SocketAddr], at: usize) -> Self {
-        Self { endpoint: endpoints[at % endpoints.len()], at, hops: 0 }
+        Self {
+            endpoint: endpoints[at % endpoints.len()],
+            at,
+            hops: 0,
+            is_redirected: false,
+            has_served: false,
+            reached: BTreeSet::new(),
+            forwarders: BTreeSet::new(),
+        }
+    }
+
+    /// Why the connection uses its current address.
+    #[must_use]
+    pub fn approach(&self) -> Approach {
+        if self.is_redirected {
+            Approach::Redirected
+        } else if self.forwarders.contains(&self.endpoint) {
+            Approach::Forwarding
+        } else {
+            Approach::Given
+        }
+    }
+
+    /// How long to wait for the connection. A firewall before the leader must not use up the run.
+    #[must_use]
+    pub fn patience(&self, timeout: Duration) -> Duration {
+        if self.is_redirected { timeout.min(PATIENCE) } else { timeout }
     }
 
     /// The node served a request.
     pub const fn served(&mut self) {
         self.hops = 0;
+        self.has_served = true;
     }
 
     /// The connection broke, or could not be made.
     pub fn broken(&mut self, endpoints: &[SocketAddr]) {
-        self.at += 1;
-        self.endpoint = endpoints[self.at % endpoints.len()];
+        if self.is_redirected && !self.has_served && !self.reached.contains(&self.endpoint) {
+            self.redirect_failed(endpoints);
+        }
+        self.rotate(endpoints);
     }
 
-    /// The node is not the leader. It named `leader`, which may be empty. Returns how many ms to
+    fn redirect_failed(&mut self, endpoints: &[SocketAddr]) {
+        self.forwarders.insert(endpoints[self.at % endpoints.len()]);
+    }
+
+    fn rotate(&mut self, endpoints: &[SocketAddr]) {
+        self.at += 1;
+        self.move_to(endpoints[self.at % endpoints.len()], false);
+    }
+
+    fn move_to(&mut self, endpoint: SocketAddr, is_redirected: bool) {
+        if std::mem::take(&mut self.has_served) {
+            self.reached.insert(self.endpoint);
+        }
+        self.endpoint = endpoint;
+        self.is_redirected = is_redirected;
+    }
+
+    /// The node is not the leader. `leader` is `None` if it knows none. Returns how many ms to
     /// wait before connecting to the new endpoint.
     pub fn refused(
         &mut self,
         endpoints: &[SocketAddr],
         names: &mut Names,
-        leader: &str,
+        leader: Option<&str>,
         retry_after_ms: u32,
     ) -> u32 {
-        let leader = names.address(leader).filter(|leader| *leader != self.endpoint);
-        match leader {
+        let address = leader.and_then(|name| names.address(name)).filter(|at| *at != self.endpoint);
+        if leader.is_some() && address.is_none() {
+            self.redirect_failed(endpoints);
+        }
+
+        match address {
             Some(leader) if self.hops < MAX_HOPS => {
                 self.hops += 1;
-                self.endpoint = leader;
+                self.move_to(leader, true);
                 0
             }
             _ => {
                 self.hops = 0;
-                self.broken(endpoints);
+                self.rotate(endpoints);
                 if retry_after_ms == 0 { PAUSE_MS } else { retry_after_ms }
             }
         }
@@ -133,13 +203,36 @@ mod tests {
         let all = endpoints(&[1, 2, 3]);
         let mut course = Course::new(&all, 0);
         let mut names = Names::default();
-        assert_eq!(course.refused(&all, &mut names, "127.0.0.1:9", 100), 0);
+        assert_eq!(course.refused(&all, &mut names, Some("127.0.0.1:9"), 100), 0);
         assert_eq!(course.endpoint.port(), 9);
         course.served();
-        assert_eq!(course.refused(&all, &mut names, "", 100), 100);
+        assert_eq!(course.refused(&all, &mut names, None, 100), 100);
         assert_eq!(course.endpoint.port(), 2);
-        assert_eq!(course.refused(&all, &mut names, "not an address", 0), PAUSE_MS);
+        assert_eq!(course.refused(&all, &mut names, Some("not an address"), 0), PAUSE_MS);
         assert_eq!(course.endpoint.port(), 3);
+    }
+
+    #[test]
+    fn follower_forwards_only_for_a_leader_that_was_never_reached() {
+        let all = endpoints(&[1]);
+        let mut names = Names::default();
+        for (has_served, expected) in [(false, Approach::Forwarding), (true, Approach::Given)] {
+            let mut course = Course::new(&all, 0);
+            course.refused(&all, &mut names, Some("127.0.0.1:9"), 0);
+            if has_served {
+                course.served();
+            }
+            course.broken(&all);
+            course.refused(&all, &mut names, Some("127.0.0.1:9"), 0);
+            course.broken(&all);
+            assert_eq!(course.approach(), expected);
+        }
+
+        for (leader, forwards) in [(None, false), (Some(""), true), (Some("127.0.0.1:1"), true)] {
+            let mut course = Course::new(&all, 0);
+            course.refused(&all, &mut names, leader, 0);
+            assert_eq!(course.approach() == Approach::Forwarding, forwards, "{leader:?}");
+        }
     }
 
     #[test]
@@ -150,7 +243,7 @@ mod tests {
         let mut seen = Vec::new();
         for _ in 0..4 {
             let other = if course.endpoint.port() == 1 { "127.0.0.1:2" } else { "127.0.0.1:1" };
-            let pause = course.refused(&all, &mut names, other, 50);
+            let pause = course.refused(&all, &mut names, Some(other), 50);
             seen.push((course.endpoint.port(), pause));
         }
         assert_eq!(seen, [(2, 0), (1, 0), (2, 50), (1, 0)]);

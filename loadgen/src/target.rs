@@ -1,6 +1,7 @@
 //! The protocols of the servers: BeachDB's frames and Redis' RESP. Both implement one small trait,
 //! so that the same loop drives both sides of a comparison.
 
+use crate::follow::Approach;
 use crate::sessions::Sessions;
 use crate::stats::ErrorKind;
 use crate::workload::{Op, OpKind, Workload};
@@ -10,6 +11,7 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::conditions::Expect;
 use beachdb_client::Login;
 use beachdb_proto::frame::{self, CrcPolicy, FrameHeader};
+use beachdb_proto::internal::{ClusterIdentity, named_leader};
 use beachdb_proto::{
     AuthRequest, CONNECTION_OPCODE, Effect, ErrorCode, ErrorReply, HelloRequest, Opcode,
     PROTOCOL_VERSION, REPLY_BIT, Request, Response,
@@ -32,8 +34,9 @@ pub enum Outcome {
         kind: ErrorKind,
         /// When to retry; 0 if the server did not say.
         retry_after_ms: u32,
-        /// The address of the leader, if the node is not the leader and knows it; otherwise empty.
-        leader: String,
+        /// The address of the leader, if the node follows one. It is empty if that leader
+        /// advertises no address.
+        leader: Option<String>,
         /// The error message of the server.
         message: String,
     },
@@ -72,7 +75,7 @@ pub trait Protocol {
     /// Whether the server supports this kind of operation.
     fn supports(kind: OpKind) -> bool;
     /// Appends the first requests of every connection, if there are any.
-    fn greet(&self, _out: &mut Vec<u8>) {}
+    fn greet(&self, _approach: Approach, _out: &mut Vec<u8>) {}
     /// Appends the request for `op` to `out`; for a read-modify-write, its read.
     fn encode(&mut self, op: &Op, id: u64, workload: &mut Workload, out: &mut Vec<u8>);
     /// Appends the write of a read-modify-write.
@@ -109,13 +112,21 @@ pub struct Beachd {
     batch: WriteBatch,
     sessions: Option<Sessions>,
     login: Option<Login>,
+    /// The uid in the last reply to HELLO, or empty.
+    cluster: String,
 }
 
 impl Beachd {
     /// The protocol with this deadline for each request.
     #[must_use]
     pub fn new(deadline_ms: u32) -> Self {
-        Self { deadline_ms, batch: WriteBatch::new(), sessions: None, login: None }
+        Self {
+            deadline_ms,
+            batch: WriteBatch::new(),
+            sessions: None,
+            login: None,
+            cluster: String::new(),
+        }
     }
 
     /// Logs in on every connection.
@@ -128,6 +139,18 @@ impl Beachd {
     #[must_use]
     pub fn with_sessions(self, sessions: Sessions) -> Self {
         Self { sessions: Some(sessions), ..self }
+    }
+
+    fn note_cluster(&mut self, header: &FrameHeader, body: &[u8]) {
+        let reply = Response::decode(header, &Bytes::copy_from_slice(body));
+        let Ok(Response::Hello(mut hello)) = reply else { return };
+        self.cluster = match ClusterIdentity::take_from(&mut hello) {
+            // After a split, a redirect can lead to another region, which has its own uid.
+            Some(found) if !found.uid.is_none() && hello.region().is_none() => {
+                found.uid.to_string()
+            }
+            _ => String::new(),
+        };
     }
 
     /// Appends a PUT of `batch`.
@@ -145,15 +168,16 @@ impl Protocol for Beachd {
         true
     }
 
-    fn greet(&self, out: &mut Vec<u8>) {
+    fn greet(&self, approach: Approach, out: &mut Vec<u8>) {
         let min_version = PROTOCOL_VERSION;
         let max_version = PROTOCOL_VERSION;
         Request::Hello(HelloRequest {
             min_version,
             max_version,
             name: "beach-loadgen",
-            cluster: "",
-            redirect: true,
+            // Behind a tunnel, the leader's address may belong to a different database.
+            cluster: if approach == Approach::Redirected { &self.cluster } else { "" },
+            redirect: approach != Approach::Forwarding,
         })
         .encode(out, HELLO_ID, self.deadline_ms)
         .expect("a name fits in a frame");
@@ -246,9 +270,10 @@ impl Protocol for Beachd {
                         }
                     };
                 }
-                // The reply to HELLO does not matter. A server that refuses the flag always
+                // Any reply to HELLO is accepted. A server that refuses the flag always
                 // redirects, and the ideal server answers every frame as a PUT.
                 if id == HELLO_ID {
+                    self.note_cluster(&header, body);
                     return Ok(Decoded::Greeted { consumed });
                 }
                 // After a retryable error only this attempt has ended.
@@ -290,7 +315,8 @@ fn beachd_error(error: ErrorReply) -> Outcome {
         _ => ErrorKind::Refused,
     };
     let message = format!("{}: {}", error.code.name(), error.message);
-    Outcome::Error { kind, retry_after_ms: error.retry_after_ms, leader: error.leader, message }
+    let leader = named_leader(&error).map(str::to_owned);
+    Outcome::Error { kind, retry_after_ms: error.retry_after_ms, leader, message }
 }
 
 /// Redis' RESP: `SET`, `GET`, and `MSET`.
@@ -368,7 +394,7 @@ impl Protocol for Redis {
                 outcome: Outcome::Error {
                     kind: ErrorKind::Refused,
                     retry_after_ms: 0,
-                    leader: String::new(),
+                    leader: None,
                     message: text(),
                 },
             }),

@@ -42,6 +42,7 @@
 pub mod history;
 pub mod judge;
 
+use crate::follow::Approach;
 use crate::target::{Beachd, Decoded, Protocol};
 use crate::workload::{Op, OpKind, Workload};
 pub use history::History;
@@ -75,8 +76,8 @@ impl Protocol for Checked {
         Beachd::supports(kind)
     }
 
-    fn greet(&self, out: &mut Vec<u8>) {
-        self.inner.greet(out);
+    fn greet(&self, approach: Approach, out: &mut Vec<u8>) {
+        self.inner.greet(approach, out);
     }
 
     fn encode(&mut self, op: &Op, id: u64, workload: &mut Workload, out: &mut Vec<u8>) {

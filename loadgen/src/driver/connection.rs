@@ -69,7 +69,7 @@ pub(super) struct Connection {
     pub(super) paused_until: u64,
     /// The node is not the leader: the address of the leader that it named, and the pause that it
     /// advised, in ms.
-    pub(super) leaving: Option<(String, u32)>,
+    pub(super) leaving: Option<(Option<String>, u32)>,
 }
 
 impl Connection {
@@ -145,7 +145,13 @@ impl Connection {
     }
 
     /// Handles a refused request: the connection may have to pause, or to move to another node.
-    pub(super) fn refused(&mut self, kind: ErrorKind, retry_ms: u32, leader: String, now: u64) {
+    pub(super) fn refused(
+        &mut self,
+        kind: ErrorKind,
+        retry_ms: u32,
+        leader: Option<String>,
+        now: u64,
+    ) {
         match kind {
             ErrorKind::Busy => {
                 let pause = u64::from(retry_ms) * 1_000_000;

@@ -3,9 +3,9 @@
 use super::connection::{Connection, Slot};
 use super::run::Run;
 use super::socket::Socket;
-use super::{Driver, DriverOptions, Pace, RECONNECT_NS, REPLY_GRACE_NS};
+use super::{Driver, DriverOptions, Pace, RECONNECT_NS, REPLY_GRACE_NS, say};
 use crate::clock;
-use crate::follow::Course;
+use crate::follow::{Approach, Course};
 use crate::stats::ErrorKind;
 use crate::target::Protocol;
 use mio::net::TcpStream;
@@ -23,7 +23,12 @@ impl<P: Protocol> Driver<P> {
         }
         let Some((leader, retry_after_ms)) = connection.leaving.take() else { return };
         let endpoints = &self.options.endpoints;
-        let pause = connection.course.refused(endpoints, &mut self.names, &leader, retry_after_ms);
+        let pause = connection.course.refused(
+            endpoints,
+            &mut self.names,
+            leader.as_deref(),
+            retry_after_ms,
+        );
         connection.stream = None;
         connection.connected = false;
         connection.tail.clear();
@@ -105,10 +110,18 @@ impl<P: Protocol> Driver<P> {
         let connection = &mut self.connections[i];
         connection.opened = clock::now();
         let endpoint = connection.course.endpoint;
+        let approach = connection.course.approach();
+        if approach == Approach::Forwarding && !self.has_noted_forwarding {
+            self.has_noted_forwarding = true;
+            say(format_args!(
+                "note: the leader is unreachable from here, so {endpoint} forwards the writes"
+            ));
+        }
+
         let opened = TcpStream::connect(endpoint).and_then(|stream| {
             let tls = self.options.tls.as_ref();
             connection.stream = Some(Socket::new(stream, endpoint, tls)?);
-            self.protocol.greet(&mut connection.out);
+            self.protocol.greet(approach, &mut connection.out);
             connection.register(&self.poll, i)
         });
         if let Err(e) = opened {
@@ -125,9 +138,10 @@ impl<P: Protocol> Driver<P> {
             let slots = connection.slots.iter();
             let oldest = slots.filter(|s| s.id != 0).map(|s| s.sent).min();
             let is_opening = connection.stream.is_some() && !connection.connected;
+            let patience = connection.course.patience(self.options.timeout).as_nanos() as u64;
             if oldest.is_some_and(|sent| now.saturating_sub(sent) > timeout + REPLY_GRACE_NS) {
                 self.broken_as(run, i, Slot::unanswered, "no reply within the timeout");
-            } else if is_opening && now.saturating_sub(connection.opened) > timeout {
+            } else if is_opening && now.saturating_sub(connection.opened) > patience {
                 self.broken(run, i, "no connection within the timeout");
             }
         }

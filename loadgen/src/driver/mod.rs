@@ -106,6 +106,8 @@ pub struct Driver<P: Protocol> {
     next_pause_end: u64,
     reconnects: u64,
     names: Names,
+    /// The user knows that a follower forwards writes.
+    has_noted_forwarding: bool,
     /// The last time at which there was a connection.
     last_standing: u64,
 }
@@ -135,7 +137,7 @@ impl<P: Protocol> Driver<P> {
             let socket = Socket::new(tcp, endpoint, options.tls.as_ref());
             let mut connection = Connection::new(course, options.pipeline, i);
             connection.stream = Some(socket.map_err(|e| fail("TLS", e))?);
-            protocol.greet(&mut connection.out);
+            protocol.greet(connection.course.approach(), &mut connection.out);
             connection.connected = true;
             connection.register(&poll, i).map_err(|e| fail("epoll", e))?;
             connections.push(connection);
@@ -153,6 +155,7 @@ impl<P: Protocol> Driver<P> {
             next_pause_end: u64::MAX,
             reconnects: 0,
             names: Names::default(),
+            has_noted_forwarding: false,
             last_standing: clock::now(),
         })
     }
