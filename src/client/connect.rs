@@ -7,12 +7,14 @@
 mod round;
 
 use crate::connection::{Broken, Connection, left, with_grace};
-use crate::lineage::Relation;
+use crate::lineage::{Relation, replaced};
 use crate::names::resolve;
-use crate::{Attempt, Client};
-use beachdb_base::Nanos;
+use crate::regions::Binding;
+use crate::{Attempt, Client, Effect};
+use beachdb_base::{Nanos, RegionId};
 use beachdb_env::Clock;
 use beachdb_proto::Request;
+use beachdb_proto::internal::ClusterIdentity;
 use round::Round;
 use std::net::SocketAddr;
 
@@ -42,6 +44,11 @@ impl Subject {
 }
 
 impl Client {
+    /// The region and the cluster of the current connection, if its node has revealed them.
+    pub(crate) fn cluster(&self) -> Option<(RegionId, &ClusterIdentity)> {
+        self.connection.as_ref()?.cluster()
+    }
+
     /// Drops an idle connection that the server has closed. It also drops a connection to a blank
     /// node, which may have joined any cluster since.
     pub(crate) fn drop_stale_connection(&mut self, subject: Subject) {
@@ -70,11 +77,21 @@ impl Client {
                 return Ok(());
             }
             self.route.unreachable();
+            if round.has_met_others() {
+                // A sibling may know a further address of the client's cluster.
+                let region = self.binding.as_ref().and_then(Binding::region);
+                round.extend(self.home.endpoints(region.unwrap_or(RegionId::FIRST)));
+            }
             if self.is_overdue(deadline) {
                 break;
             }
         }
 
+        self.conclude(round, begun, deadline)
+    }
+
+    /// After a round without the client's own cluster, moves to its successor if there is one.
+    fn conclude(&mut self, mut round: Round, begun: Nanos, deadline: Nanos) -> Result<(), Attempt> {
         if let Some((endpoint, reply)) =
             round.final_refusal(self.route.given(), self.home.is_known())
         {
@@ -87,15 +104,21 @@ impl Client {
         let since = *self.unreachable_since.get_or_insert(begun);
         let waited_ns = u128::from(self.clock.now().since(since));
         let has_waited = waited_ns >= self.options.connect_timeout.as_nanos();
-        let Some((endpoint, mut connection)) = round.successor(self.route.given(), has_waited)
+        let Some((endpoint, relation, mut connection)) =
+            round.successor(self.route.given(), &self.home, has_waited)
         else {
             return Err(round.failure());
         };
 
         let (region, found) = connection.cluster().expect("a successor has an identity");
+        self.route.asking(&endpoint);
+        if relation == Relation::Unrelated && (self.has_mapped_endpoints || self.home.is_pinned()) {
+            let refusal = replaced(self.home.uid(region), found.uid, Effect::NotApplied);
+            return Err(Attempt::Refused(refusal));
+        }
+
         self.home.move_to(&endpoint, region, found);
         self.unreachable_since = None;
-        self.route.asking(&endpoint);
         match self.complete(&mut connection, deadline) {
             Ok(()) => self.connection = Some(connection),
             Err(Broken::Closed(reply, _)) => return Err(Attempt::Refused(reply)),
@@ -167,8 +190,6 @@ impl Client {
             Relation::Same if round.has_descendant_outside(region) => None,
             Relation::Same => Some(connection),
             relation => {
-                // A sibling may know a further address of the client's cluster.
-                round.extend(self.home.endpoints(region));
                 round.found_other(address, relation, self.home.uid(region), connection);
                 None
             }

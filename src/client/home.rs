@@ -1,12 +1,13 @@
 //! [`Home`]: the cluster to which a client connects, shared with its siblings and its keeper.
 
-use crate::lineage::{Lineage, Relation};
-use crate::locked;
+use crate::lease::Keeper;
+use crate::lineage::{Lineage, Relation, replaced};
+use crate::{Client, ClientError, Effect, ErrorCode, ErrorReply, locked};
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{ClusterUid, RegionId};
 use beachdb_proto::internal::ClusterIdentity;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 /// A cluster, and the endpoints at which it has answered. Clones share the state.
 #[derive(Clone, Debug, Default)]
@@ -17,9 +18,42 @@ struct State {
     lineage: Lineage,
     /// The most recent endpoint is last.
     endpoints: BTreeMap<RegionId, Vec<String>>,
+    keepers: Vec<Weak<Keeper>>,
+    is_pinned: bool,
 }
 
 impl Home {
+    /// Sets whether even plain requests fail with `WRONG_CLUSTER` in an unrelated cluster.
+    pub fn pin(&self, is_pinned: bool) {
+        locked(&self.0).is_pinned = is_pinned;
+    }
+
+    /// Refuses an independent client that is connected to a different cluster.
+    pub fn check(&self, client: &Client) -> Result<(), ClientError> {
+        let Some((region, found)) = client.cluster() else { return Ok(()) };
+        let own = self.uid(region);
+        if own.is_none() || own == found.uid {
+            return Ok(());
+        }
+        let message = format!("this is cluster {}, but the client uses cluster {own}", found.uid);
+        Err(client.refused(ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message)))
+    }
+
+    pub(crate) fn is_pinned(&self) -> bool {
+        locked(&self.0).is_pinned
+    }
+
+    pub(crate) fn lineage(&self) -> Lineage {
+        locked(&self.0).lineage.clone()
+    }
+
+    /// Lets the leases of this keeper end as soon as a client moves to an unrelated cluster.
+    pub(crate) fn add_keeper(&self, keeper: Weak<Keeper>) {
+        let keepers = &mut locked(&self.0).keepers;
+        keepers.retain(|known| known.strong_count() > 0 && !known.ptr_eq(&keeper));
+        keepers.push(keeper);
+    }
+
     pub(crate) fn is_known(&self) -> bool {
         !locked(&self.0).lineage.is_empty()
     }
@@ -54,6 +88,7 @@ impl Home {
         let old = state.lineage.uid(region);
         let relation = state.lineage.relation(region, found.uid);
         state.adopt(endpoint, region, found);
+        let keepers: Vec<_> = state.keepers.iter().filter_map(Weak::upgrade).collect();
         drop(state);
 
         let new = found.uid;
@@ -61,13 +96,21 @@ impl Home {
             // A sibling was faster.
             Relation::Same => {}
             Relation::Descendant => log::warn!(
-                "cluster {old} no longer answers; continuing with cluster {new} at {endpoint}, \
-                 which was restored or recovered from it"
+                "cluster: continuing in a restored or recovered cluster, because the old one no \
+                 longer answers old={old} new={new} endpoint={endpoint}"
             ),
             Relation::Unrelated => log::warn!(
-                "cluster {old} no longer answers; continuing with the unrelated cluster {new}, \
-                 which answers at every endpoint"
+                "cluster: continuing in an unrelated cluster, because it answers at every \
+                 endpoint old={old} new={new}"
             ),
+        }
+
+        // A lock must not appear to be held while its client writes to a different cluster.
+        for keeper in keepers {
+            if keeper.lineage().relation(region, new) == Relation::Unrelated {
+                let reply = replaced(old, new, Effect::None);
+                keeper.end_all(ClientError::Refused { endpoint: endpoint.to_owned(), reply });
+            }
         }
     }
 }

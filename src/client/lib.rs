@@ -85,10 +85,10 @@
 //! stays while such an address accepts connections without replying. Otherwise it moves in two
 //! cases, and logs a warning:
 //!
-//! | New cluster | Condition | Sessions, watches, scans, leases, and locks |
-//! |---|---|---|
-//! | Restored or recovered from the old one | One node answers | Continue, unless the new cluster has lost them |
-//! | Unrelated, such as a rebuilt node | It answers at every configured endpoint | End with `WRONG_CLUSTER` |
+//! - A cluster that was restored or recovered from its own answers at a known address. Sessions,
+//!   leases, and locks continue, unless the new cluster has lost them.
+//! - An unrelated cluster answers at every configured endpoint, for example a rebuilt node.
+//!   Sessions, watches, scans, leases, and locks end with `WRONG_CLUSTER`.
 //!
 //! To forbid both moves, put the cluster's uid into [`ClientOptions::cluster`].
 //!
@@ -267,6 +267,8 @@ pub struct Client {
     /// Set if a router owns this client.
     binding: Option<regions::Binding>,
     home: Home,
+    /// A router took the endpoints from its map, so they justify no move to an unrelated cluster.
+    has_mapped_endpoints: bool,
     /// When the client began the failed attempts to connect since its last connection.
     unreachable_since: Option<Nanos>,
     /// The cluster of the last request.
@@ -311,7 +313,7 @@ impl Client {
     ) -> Result<Self, ClientError> {
         let mut client = Self { binding, home, ..Self::configured(options)? };
         match client.ensure_connected(Subject::Node, client.deadline()) {
-            Ok(()) => Ok(client),
+            Ok(()) => Ok(Self { last_used: client.home.lineage(), ..client }),
             Err(attempt) => Err(client.failure(attempt, Effect::NotApplied)),
         }
     }
@@ -339,6 +341,7 @@ impl Client {
             keeper: Weak::new(),
             binding: None,
             home: Home::default(),
+            has_mapped_endpoints: false,
             unreachable_since: None,
             last_used: Lineage::default(),
             required: Lineage::default(),
@@ -358,6 +361,7 @@ impl Client {
             binding,
             route: self.route.fork(self.endpoint()),
             home: self.home.clone(),
+            has_mapped_endpoints: self.has_mapped_endpoints,
             last_used: self.last_used.clone(),
             ..Self::unconnected(self.options.clone(), Vec::new())
         }

@@ -7,10 +7,10 @@
 //!
 //! Each region has a uid of its own. The first node of a region that answers defines it.
 
-use crate::{Client, ClientError, effect_if_unsent};
+use crate::{Client, ClientError, Subject, effect_if_unsent};
 use beachdb_base::{ClusterUid, RegionId, SequenceNumber};
 use beachdb_proto::internal::{ClusterIdentity, DescentMark};
-use beachdb_proto::{ErrorCode, ErrorReply, Request};
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Request};
 use std::collections::BTreeMap;
 use std::mem;
 
@@ -104,23 +104,28 @@ impl Client {
         let origin = if is_guess { &self.last_used } else { &self.required };
         let relation = origin.relation(region, found.uid);
         let expected = origin.uid(region);
-        self.last_used.adopt(region, found);
+        if Subject::of(request) == Subject::Cluster {
+            self.last_used.adopt(region, found);
+        }
 
         if relation == Relation::Unrelated {
-            let message = format!(
-                "the unrelated cluster {} has replaced cluster {expected}, so the request was not \
-                 sent. The sessions, watches, scans, leases, locks, and sequence numbers of the \
-                 old cluster are not valid here; create new ones",
-                found.uid
-            );
-            let effect = effect_if_unsent(request);
-            return Err(self.refused(ErrorReply::new(ErrorCode::WrongCluster, effect, message)));
+            return Err(self.refused(replaced(expected, found.uid, effect_if_unsent(request))));
         }
         if !self.required.is_empty() {
             self.required.adopt(region, found);
         }
         Ok(())
     }
+}
+
+/// The client's own refusal to continue in an unrelated cluster.
+pub(crate) fn replaced(old: ClusterUid, new: ClusterUid, effect: Effect) -> ErrorReply {
+    let message = format!(
+        "the unrelated cluster {new} answers in place of cluster {old}, so the request was not \
+         sent. The sessions, watches, scans, leases, and locks of the old cluster are not valid \
+         here. Check the endpoints, and start again"
+    );
+    ErrorReply::new(ErrorCode::WrongCluster, effect, message)
 }
 
 /// Whether a request continues at a point of a cluster's history.

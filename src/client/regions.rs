@@ -123,7 +123,8 @@ impl Regions {
     }
 
     /// Whether writes use a [`Session`], which is the default. Each region's session begins with
-    /// the first write there.
+    /// the first write there. The router replaces it when plain requests move to an [unrelated
+    /// cluster](crate#which-cluster), but never resends a write that may have been applied.
     pub const fn set_exactly_once(&mut self, on: bool) {
         self.is_exactly_once = on;
     }
@@ -172,6 +173,7 @@ impl Regions {
             if !self.is_fixed {
                 client.binding = Some(Binding::to(region));
                 client.home = self.cluster.clone();
+                client.has_mapped_endpoints = true;
             }
             client.explain(self.explains);
             self.clients.insert(region, client);

@@ -10,7 +10,7 @@
 //!
 //! A redirect can fail: the leader has no address, the client cannot reach it, or the address leads
 //! to the same node. The client then tries the other endpoints, because one of them may be the
-//! leader. When it returns to the node that has redirected it, it lets this node forward the writes.
+//! leader. When it returns to the node that has redirected it, that node forwards the writes.
 //!
 //! Invariant: after [`MAX_HOPS`] of these without an answer or a pause between them, the next one
 //! counts as a refusal that names no leader. So two nodes that name each other are asked at the

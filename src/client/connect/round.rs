@@ -1,8 +1,8 @@
 //! [`Round`]: the results of one attempt at each endpoint, and what a client concludes from them.
 
-use crate::Attempt;
 use crate::connection::{Broken, Connection};
 use crate::lineage::Relation;
+use crate::{Attempt, Home};
 use beachdb_base::{ClusterUid, RegionId};
 use beachdb_proto::{ErrorCode, ErrorReply};
 use std::collections::VecDeque;
@@ -95,30 +95,41 @@ impl Round {
         self.others.push(OtherCluster { endpoint, address, region, uid, relation, connection });
     }
 
+    /// Whether a node has answered as a different cluster, or has refused the client.
+    pub fn has_met_others(&self) -> bool {
+        !self.others.is_empty() || self.tried.iter().any(|tried| tried.refusal().is_some())
+    }
+
     pub fn has_descendant_outside(&self, region: RegionId) -> bool {
         self.others.iter().any(|it| it.relation == Relation::Descendant && it.region != region)
     }
 
-    /// The node of a different cluster to which the client moves, with its endpoint.
+    /// The node of a different cluster to which the client may move, with its endpoint.
     pub fn successor(
         &mut self,
         given: &[String],
+        home: &Home,
         has_waited: bool,
-    ) -> Option<(String, Connection)> {
+    ) -> Option<(String, Relation, Connection)> {
         // A client never leaves a cluster that may still run.
         if self.may_have_missed_home(has_waited) {
             return None;
         }
 
-        // One node of a descendant is enough, because a restore begins with one node. An unrelated
-        // cluster must have replaced every endpoint, as a rebuilt development cluster has.
-        let is_descendant = |other: &OtherCluster| other.relation == Relation::Descendant;
+        // One node of a descendant is enough, because a restore begins with one node. But behind a
+        // tunnel, the address in a redirect may lead to someone's copy of the cluster.
+        let is_descendant = |other: &OtherCluster| {
+            let is_known = given.contains(&other.endpoint)
+                || home.endpoints(other.region).contains(&other.endpoint);
+            other.relation == Relation::Descendant && (is_known || other.region != RegionId::FIRST)
+        };
+        // An unrelated cluster must have replaced every endpoint, as a rebuilt one has.
         let is_everywhere =
             |other: &OtherCluster| given.iter().all(|at| self.answers_as(at, other.uid));
         let descendant = self.others.iter().position(is_descendant);
         let chosen = descendant.or_else(|| self.others.iter().position(is_everywhere))?;
         let other = self.others.swap_remove(chosen);
-        Some((other.endpoint, other.connection))
+        Some((other.endpoint, other.relation, other.connection))
     }
 
     fn may_have_missed_home(&self, has_waited: bool) -> bool {
@@ -140,8 +151,8 @@ impl Round {
         [v4, v6].iter().any(|family| !family.is_empty() && family.iter().all(has))
     }
 
-    /// A refusal that ends the call, with its endpoint. Once the client `knows_home`, a foreign node
-    /// must not end a call while the client's own nodes restart.
+    /// A refusal that ends the call, with its endpoint. Once the client `knows_home`, a foreign
+    /// node must not end a call while the client's own nodes restart.
     pub fn final_refusal(&self, given: &[String], knows_home: bool) -> Option<(&str, &ErrorReply)> {
         let refuses = |endpoint: &String| self.find(endpoint).and_then(Tried::refusal).is_some();
         if knows_home && (self.may_have_missed_home(true) || !given.iter().all(refuses)) {

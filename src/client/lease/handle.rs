@@ -119,8 +119,8 @@ impl Lease {
         self.keeper.tenure(self.slot).left(now())
     }
 
-    /// Why the last renewal failed; `None` if it succeeded. After `WRONG_CLUSTER`, the lease has
-    /// ended, because an unrelated cluster has replaced its own.
+    /// Why the last renewal failed; `None` if it succeeded. It is `WRONG_CLUSTER` if an
+    /// unrelated cluster has replaced that of the lease.
     #[must_use]
     pub fn renewal_error(&self) -> Option<ClientError> {
         self.keeper.failure()

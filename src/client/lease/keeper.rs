@@ -68,6 +68,8 @@ struct Kept {
     /// Why the last try failed; `None` after a reply.
     failure: Option<ClientError>,
     lineage: Lineage,
+    /// Why all leases have ended. Nothing is renewed after this.
+    replacement: Option<ClientError>,
 }
 
 /// The leases of one request.
@@ -89,6 +91,7 @@ impl Client {
         }
         let keeper = if self.options.tls.is_some() { Keeper::new(self) } else { Keeper::of(self) };
         self.keeper = Arc::downgrade(&keeper);
+        self.home.add_keeper(self.keeper.clone());
         keeper
     }
 }
@@ -105,7 +108,7 @@ impl Keeper {
     }
 
     fn serves(&self, client: &Client) -> bool {
-        self.uid == connected_uid(client) && !self.failure().as_ref().is_some_and(ends_leases)
+        self.uid == connected_uid(client) && locked(&self.kept).replacement.is_none()
     }
 
     /// The keeper that `client` shares with others.
@@ -128,7 +131,7 @@ impl Keeper {
     }
 
     /// The cluster of all its leases.
-    pub(super) fn lineage(&self) -> Lineage {
+    pub(crate) fn lineage(&self) -> Lineage {
         locked(&self.kept).lineage.clone()
     }
 
@@ -140,6 +143,9 @@ impl Keeper {
         tenure: Tenure,
     ) -> Result<Slot, ClientError> {
         let mut kept = locked(&self.kept);
+        if let Some(error) = &kept.replacement {
+            return Err(error.clone());
+        }
         if !kept.is_running {
             let keeper = Arc::clone(self);
             let client = client.sibling();
@@ -173,7 +179,8 @@ impl Keeper {
     }
 
     pub(super) fn failure(&self) -> Option<ClientError> {
-        locked(&self.kept).failure.clone()
+        let kept = locked(&self.kept);
+        kept.replacement.as_ref().or(kept.failure.as_ref()).cloned()
     }
 
     /// Waits at most `time` while a lease has the state `before`, and returns its state.
@@ -229,7 +236,13 @@ impl Keeper {
                     patience = FIRST_TRY;
                     self.renewed(&round, sent, &reply);
                 }
-                Err(error) if ends_leases(&error) => self.end_all(error),
+                // The client has moved. A refused HELLO has the same code, but no connection.
+                Err(error)
+                    if error.code() == Some(ErrorCode::WrongCluster)
+                        && client.connection.is_some() =>
+                {
+                    self.end_all(error)
+                }
                 Err(error) => {
                     if Duration::from_nanos(now().since(sent)) >= time / 2 {
                         patience = (2 * patience).min(client.options.timeout.max(FIRST_TRY));
@@ -265,9 +278,10 @@ impl Keeper {
         }
     }
 
-    fn end_all(&self, error: ClientError) {
+    /// Ends the leases, because an unrelated cluster has replaced theirs.
+    pub(crate) fn end_all(&self, error: ClientError) {
         let mut kept = locked(&self.kept);
-        kept.failure = Some(error);
+        kept.replacement = Some(error);
         for (_, tenure) in kept.leases.values_mut() {
             *tenure = Tenure::new(now(), 0);
         }
@@ -276,6 +290,9 @@ impl Keeper {
 
     fn renewed(&self, round: &Round, sent: Nanos, reply: &LeaseReply) {
         let mut kept = locked(&self.kept);
+        if kept.replacement.is_some() {
+            return;
+        }
         kept.failure = None;
         for (slot, info) in round.slots.iter().zip(&reply.leases) {
             // The handle may have been dropped.
@@ -305,12 +322,7 @@ impl Kept {
 }
 
 fn connected_uid(client: &Client) -> ClusterUid {
-    let cluster = client.connection.as_ref().and_then(|connection| connection.cluster());
-    cluster.map_or(ClusterUid::NONE, |(_, found)| found.uid)
-}
-
-fn ends_leases(error: &ClientError) -> bool {
-    error.code() == Some(ErrorCode::WrongCluster)
+    client.cluster().map_or(ClusterUid::NONE, |(_, found)| found.uid)
 }
 
 /// The time that tenures refer to.

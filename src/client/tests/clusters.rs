@@ -156,6 +156,18 @@ fn address_that_a_sibling_has_learned_keeps_the_cluster() {
 }
 
 #[test]
+fn copy_at_the_leaders_address_is_not_followed_while_a_tunnel_is_down() {
+    let [tunnel, copy] = [Node(OURS), Node(restored(1))].map(Host::new);
+    let mut client = client(&tunnel.endpoint);
+    client.route.add(&copy.endpoint);
+    tunnel.run(Nothing);
+    assert_stays(&mut client);
+
+    tunnel.run(Node(OURS));
+    assert_eq!(cluster_of(&mut client), Ok(OURS));
+}
+
+#[test]
 fn blank_node_answers_only_about_itself_until_it_has_joined() {
     let host = Host::new(Node(OURS));
     let mut client = client(&host.endpoint);
@@ -174,6 +186,7 @@ fn bare_sequence_number_is_refused_once_in_an_unrelated_cluster() {
     let seq = client.get(b"k").unwrap().unwrap().seq;
     host.run(Node(FOREIGN));
 
+    client.ping().unwrap();
     assert_eq!(client.get_at(b"k", seq).unwrap_err().code(), Some(ErrorCode::WrongCluster));
     assert!(client.get_at(b"k", seq).is_ok());
 }

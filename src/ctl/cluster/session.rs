@@ -66,9 +66,19 @@ impl Session {
         options
     }
 
-    /// Opens a separate connection to one node.
+    /// Opens a separate connection to one node of this session's cluster.
     pub(crate) fn connect(&self, endpoint: &str) -> Result<Client, ClientError> {
-        Client::with_options(self.options(&[endpoint.to_owned()]))
+        let client = Client::with_options(self.options(&[endpoint.to_owned()]))?;
+        // The only endpoint defines the cluster, even if its node was rebuilt.
+        if self.global.endpoints != [endpoint] {
+            self.home.check(&client)?;
+        }
+        Ok(client)
+    }
+
+    /// Sets whether the next requests fail in an unrelated cluster, instead of following it.
+    pub(crate) fn pin_cluster(&self, is_pinned: bool) {
+        self.home.pin(is_pinned);
     }
 
     /// The router, connected on first use and kept.

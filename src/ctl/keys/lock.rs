@@ -157,7 +157,9 @@ impl<'a> WatchedLock<'a> {
     fn lost(&self, consequence: &str) -> Failure {
         let key = quote(self.lock.key());
         let why = match self.lock.lease().renewal_error() {
-            Some(e) if e.code() == Some(ErrorCode::WrongCluster) => format!("is lost ({e})"),
+            Some(e) if self.is_gone() && e.code() == Some(ErrorCode::WrongCluster) => {
+                format!("is lost ({e})")
+            }
             _ if self.is_gone() => {
                 "is lost, because its lease has ended or its key was deleted".into()
             }

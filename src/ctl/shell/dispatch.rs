@@ -21,6 +21,10 @@ pub fn run(session: &mut Session, command: &Command) -> Result<(), Failure> {
 }
 
 fn run_with(session: &mut Session, command: &Command, flags: Flags) -> Result<(), Failure> {
+    // The parts of one input must not be divided between two clusters.
+    let is_bulk = matches!(command, Command::Load(_) | Command::Import(_) | Command::Table(_));
+    session.pin_cluster(is_bulk || session.global.exactly_once);
+
     regions::enter(session)?;
     let result = run_only(session, command, flags);
     let answered = match &result {

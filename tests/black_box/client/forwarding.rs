@@ -29,6 +29,8 @@ fn assert_every_write_works(cluster: &Cluster) {
     }
 
     beachctl(&["--endpoints", &follower, "--timeout", "20s", "put", "shell", "v"], b"").ok();
+    let members = beachctl(&["--endpoints", &follower, "member", "list"], b"").ok();
+    assert!(members.contains(&cluster.node(3).peer.to_string()), "{members}");
     assert!(client(&follower).get_stale(b"shell").unwrap().0.is_some());
 }
 

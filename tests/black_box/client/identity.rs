@@ -5,9 +5,42 @@ use beachdb_client::ErrorCode::{SnapshotTooOld, WrongCluster};
 use beachdb_client::{
     Client, ClientOptions, Election, LeaseState, Regions, ScanOptions, WatchOptions,
 };
+use std::io::{Read, Write};
+use std::process::Stdio;
 use std::time::Duration;
 use testkit::cluster::Cluster;
 use testkit::{Beachd, Daemon, PATIENCE, client};
+
+fn rebuild(node: &mut Beachd) {
+    node.kill();
+    std::fs::remove_dir_all(node.data()).unwrap();
+    node.restart();
+}
+
+#[test]
+fn beachctl_follows_a_rebuilt_node_unless_it_writes_exactly_once() {
+    for (flags, message) in
+        [(&[][..], "continuing in an unrelated"), (&["--exactly-once"], "WRONG_CLUSTER")]
+    {
+        let mut node = Beachd::start();
+        let mut command = testkit::program(testkit::beachctl_program());
+        command.args(["--endpoints", &node.listen]).args(flags);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut shell = command.spawn().unwrap();
+        let mut input = shell.stdin.take().unwrap();
+        writeln!(input, "put first v").unwrap();
+        shell.stdout.as_mut().unwrap().read_exact(&mut [0; 2]).unwrap();
+
+        rebuild(&mut node);
+        // The client checks a connection only if it has been idle.
+        testkit::let_time_pass(Duration::from_millis(100));
+        writeln!(input, "put second v").unwrap();
+        drop(input);
+        let stderr = String::from_utf8(shell.wait_with_output().unwrap().stderr).unwrap();
+        assert!(stderr.contains(message), "{stderr}");
+        assert_eq!(value(&mut client(&node.listen), "second").is_some(), flags.is_empty());
+    }
+}
 
 #[test]
 fn reused_address_is_skipped() {
@@ -44,7 +77,9 @@ fn rebuilt_node_ends_handles_and_serves_plain_requests() {
     let mut router = Regions::with_options(options([&node.listen])).unwrap();
     router.write(&puts(&["a", "b"])).unwrap();
 
-    let lease = plain.lease(Duration::from_secs(6)).unwrap();
+    // With other endpoints, this lease has its own keeper, which must notice the change itself.
+    let mut idle = Client::with_options(options([&node.listen; 2])).unwrap();
+    let lease = idle.lease(Duration::from_secs(6)).unwrap();
     let lock = plain.lock(b"job", HOUR).unwrap();
     let contender = plain.contend(b"job", b"", HOUR).unwrap();
     let mut session = writer.session().unwrap();
@@ -53,14 +88,13 @@ fn rebuilt_node_ends_handles_and_serves_plain_requests() {
     let mut observer = Election::new(b"job").observe(&mut listener);
 
     // The new cluster has all sequence numbers that the handles know.
-    node.kill();
-    std::fs::remove_dir_all(node.data()).unwrap();
-    node.restart();
+    rebuild(&mut node);
     let mut fresh = client(&node.listen);
     fresh.write(&puts(&["b"; 20])).unwrap();
     let new_lease = fresh.lease(HOUR).unwrap();
 
     assert_eq!(value(&mut plain, "a"), None);
+    assert_eq!(lock.lease().state(), LeaseState::Ended);
     assert_eq!(router.get(b"a"), Ok(None));
     router.put(b"routed", b"").unwrap();
     assert!(value(&mut fresh, "routed").is_some());
