@@ -46,20 +46,3 @@ fn lease_outlasts_a_long_outage() {
     cluster.pass(2_000);
     assert_eq!(cluster.renew(leader, id), 5_000);
 }
-
-#[test]
-fn serial_renewals_wait_for_no_timer() {
-    let (mut cluster, leader) = Cluster::with_leader(3, tiny);
-    let id = cluster.grant(leader, 60_000);
-    for node in [leader, cluster.another(leader)] {
-        let began = cluster.now();
-        (0..20).for_each(|_| cluster.put(node, "k", "v"));
-        let puts_ns = cluster.now().since(began);
-
-        // The first two show that the client waits for each reply.
-        (0..2).for_each(|_| assert_eq!(cluster.renew(node, id), 60_000));
-        let began = cluster.now();
-        (0..20).for_each(|_| assert_eq!(cluster.renew(node, id), 60_000));
-        assert!(cluster.now().since(began) <= 2 * puts_ns + 50 * MS, "node {node}");
-    }
-}

@@ -16,7 +16,6 @@ impl Cluster {
 }
 
 #[test]
-#[ignore = "long"]
 fn independent_renewals_cause_at_most_ten_syncs_a_second() {
     for (nodes, connections) in [(1, 300), (3, 300), (1, 1), (3, 1)] {
         let (mut cluster, leader) = Cluster::with_leader(nodes, |_| {});
@@ -38,55 +37,113 @@ fn independent_renewals_cause_at_most_ten_syncs_a_second() {
     }
 }
 
-#[test]
-#[ignore = "long"]
-fn serial_client_waits_only_for_its_first_renewals() {
-    // It uses each member alone, and then all in turn.
-    for members in [&[1][..], &[2], &[3], &[1, 2, 3]] {
-        for (connections, at_once) in [(1, 1), (100, 1), (1, 4)] {
-            let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
-            let id = cluster.grant(leader, 60_000);
-            let began = cluster.now();
-            for (n, &node) in (0..100).zip(members.iter().cycle()) {
-                let send = |_| cluster.send_renewal_on(node, 10 + n % connections, id);
-                for origin in Vec::from_iter((0..at_once).map(send)) {
-                    assert!(matches!(cluster.answer(node, origin), Response::Leases(_)));
+/// A client that waits for its replies before it renews further leases.
+#[derive(Clone, Copy, Debug)]
+struct Agent {
+    /// Its leases have these TTLs in turn.
+    ttls_ms: &'static [u64],
+    leases: usize,
+    workers: usize,
+    /// It uses this many nodes in turn.
+    nodes: u64,
+    /// The time between a reply and the next renewal.
+    work_ms: u64,
+    /// The time between two passes.
+    sleep_ms: u64,
+    /// Each pass has the opposite order of the previous one, which is the worst case.
+    reverses: bool,
+    /// The leader changes during the second pass.
+    moves_leader: bool,
+}
+
+const SERIAL: Agent = Agent {
+    ttls_ms: &[5_000],
+    leases: 50,
+    workers: 1,
+    nodes: 1,
+    work_ms: 30,
+    sleep_ms: 0,
+    reverses: true,
+    moves_leader: false,
+};
+
+impl Agent {
+    fn assert_keeps_its_leases(self) {
+        let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+        let ttls = self.ttls_ms.iter().cycle().take(self.leases);
+        let mut ids: Vec<LeaseId> = ttls.map(|ttl_ms| cluster.grant(leader, *ttl_ms)).collect();
+        let mut conn = 10;
+        for pass in 0..3 {
+            for (step, group) in ids.chunks(self.workers).enumerate() {
+                if self.moves_leader && (pass, step) == (1, 5) {
+                    cluster.restart(leader);
+                    cluster.elect();
                 }
+                let mut sent = Vec::new();
+                for id in group {
+                    conn += 1;
+                    let node = 1 + conn % self.nodes;
+                    sent.push((node, cluster.send_renewal_on(node, conn, *id)));
+                }
+                for (node, origin) in sent {
+                    let response = cluster.answer(node, origin);
+                    let Response::Leases(reply) = response else { panic!("{response:?}") };
+                    assert_ne!(reply.leases[0].ttl_ms, 0, "lost in pass {pass} of {self:?}");
+                }
+                cluster.pass(self.work_ms);
             }
-            let ms = cluster.now().since(began) / 1_000_000;
-            assert!(ms < 1_000, "{ms} ms: {members:?}, {connections}, {at_once}");
+
+            cluster.pass(self.sleep_ms);
+            if self.reverses {
+                ids.reverse();
+            }
         }
     }
 }
 
 #[test]
-fn distant_serial_client_keeps_its_speed() {
-    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
-    let id = cluster.grant(leader, 60_000);
-    let began = cluster.now();
-    for _ in 0..100 {
-        cluster.renew(leader, id);
-        cluster.pass(40);
-    }
-    let ms = cluster.now().since(began) / 1_000_000;
-    assert!(ms < 5_000, "{ms} ms");
+fn serial_agent_keeps_its_leases() {
+    SERIAL.assert_keeps_its_leases();
+    Agent { nodes: 3, moves_leader: true, ..SERIAL }.assert_keeps_its_leases();
+}
+
+#[test]
+fn pool_of_workers_keeps_its_leases() {
+    Agent { leases: 200, workers: 4, nodes: 3, ..SERIAL }.assert_keeps_its_leases();
+}
+
+#[test]
+fn renewals_of_long_leases_do_not_cost_short_ones() {
+    Agent { ttls_ms: &[4_000, 600_000, 600_000], ..SERIAL }.assert_keeps_its_leases();
+}
+
+#[test]
+fn agent_that_sleeps_between_passes_keeps_its_leases() {
+    Agent { work_ms: 0, sleep_ms: 3_500, ..SERIAL }.assert_keeps_its_leases();
+}
+
+#[test]
+fn agent_without_spare_time_keeps_its_leases() {
+    Agent { leases: 160, reverses: false, ..SERIAL }.assert_keeps_its_leases();
 }
 
 /// Guarantee: L1
 #[test]
-#[ignore = "long"]
-fn renewal_near_the_end_of_its_lease_does_not_wait() {
+fn renewals_wait_only_while_all_leases_are_fresh() {
     for node in 1..=3 {
         let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
         let [short, long] = [5_000, 60_000].map(|ttl_ms| cluster.grant(leader, ttl_ms));
-        cluster.pass(4_500);
-        cluster.renew(leader, long);
-        let delayed = cluster.send_renewal_on(node, 10, long);
-        assert_eq!(cluster.reply(node, delayed), None);
+        let waits = |cluster: &mut Cluster| {
+            cluster.renew(leader, long);
+            let origin = cluster.send_renewal_on(node, 10, long);
+            cluster.reply(node, origin).is_none()
+        };
+        cluster.pass(1_500);
+        assert!(!waits(&mut cluster));
+        cluster.renew(node, short);
+        assert!(waits(&mut cluster));
 
-        let urgent = cluster.send_renewal_on(node, 11, short);
-        for origin in [delayed, urgent] {
-            assert!(matches!(cluster.reply(node, origin), Some(Response::Leases(_))));
-        }
+        cluster.run_until(6_000, |it| !it.has_lease(leader, short));
+        assert!(waits(&mut cluster), "a lease that has ended does not count");
     }
 }

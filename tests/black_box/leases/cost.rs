@@ -32,9 +32,7 @@ fn measure_ten_thousand_leases() {
         // A tick is a hundredth of a second.
         let (percent, syncs) = ((after.0 - before.0) / seconds, (after.1 - before.1) / seconds);
         println!("{what}: {percent:.2} % of a core, {syncs:.2} syncs per second");
-        // One more sync can be at the edge of the window.
-        assert!(syncs <= 10.0 + 1.0 / seconds);
-        percent
+        (percent, syncs)
     };
     let measure_singly = |what: &str, requests: &[Request<'_>]| {
         let begun = Instant::now();
@@ -54,7 +52,8 @@ fn measure_ten_thousand_leases() {
         let threads: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(grant)).collect();
         threads.into_iter().flat_map(|thread| thread.join().unwrap()).collect()
     });
-    assert!(measure("one process") < 5.0);
+    let (percent, syncs) = measure("one process");
+    assert!(percent < 5.0 && syncs <= 10.0);
     assert!(leases.iter().all(Lease::is_held));
 
     let ids: Vec<_> = leases.into_iter().map(|lease| [lease.detach().0.to_be_bytes()]).collect();

@@ -34,8 +34,8 @@ use std::collections::{BTreeSet, VecDeque};
 const MS: u64 = 1_000_000;
 /// The shortest time before an entry for which no client waits, and before a second attempt.
 const PAUSE_NS: u64 = 100 * MS;
-/// Renewals that may wait are proposed this long after the last entry. They thus cause fewer than
-/// ten syncs a second.
+/// Renewals that may wait are proposed at most this long after the last entry. With the full pause,
+/// they cause fewer than ten syncs a second.
 pub(crate) const RENEWAL_PAUSE_NS: u64 = 110 * MS;
 /// The longest time between two entries while there are leases. A restart of all nodes prolongs
 /// leases by at most this time.
@@ -54,23 +54,24 @@ const MAX_RECEIPTS: usize = 64;
 /// How soon the leader must propose a round of renewals.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) enum Urgency {
-    /// The round may wait for [`RENEWAL_PAUSE_NS`], to share a sync with others.
+    /// The round may wait for up to [`RENEWAL_PAUSE_NS`], to share a sync with others.
     #[default]
     MayWait,
     Urgent,
 }
 
 impl Urgency {
-    /// A follower sends the urgency in place of the time of the entry that it requests.
+    /// A follower sends the urgency in place of the time of the entry that it requests. It never
+    /// sends 1, because a leader of version 0.4.0 would then pause even if that costs a lease.
     pub const fn to_time(self) -> u64 {
         match self {
             Self::Urgent => 0,
-            Self::MayWait => 1,
+            Self::MayWait => 2,
         }
     }
 
     pub const fn from_time(time: u64) -> Self {
-        if time == Self::MayWait.to_time() { Self::MayWait } else { Self::Urgent }
+        if matches!(time, 1 | 2) { Self::MayWait } else { Self::Urgent }
     }
 }
 
@@ -229,10 +230,12 @@ impl LeaseClock {
                 due = due.min(self.next_checkpoint);
             }
             due.max(self.next_timer)
-        } else if self.urgency == Urgency::Urgent || core.replicated.leases().has_overdue() {
+        } else if self.urgency == Urgency::Urgent {
             Nanos::ZERO
         } else {
-            self.proposed_at.plus(RENEWAL_PAUSE_NS)
+            let leases = core.replicated.leases();
+            let spare_ns = leases.spare_ms(self.now_ms(self.proposed_at)).saturating_mul(MS);
+            self.proposed_at.plus(spare_ns.min(RENEWAL_PAUSE_NS))
         };
         self.next_entry(core).map(|next| next.max(due))
     }

@@ -49,6 +49,8 @@ const ROW_FIXED_BYTES: usize = 25;
 const NOT_STARTED: u64 = 0;
 /// Most leases that one entry ends.
 const MAX_ENDINGS: usize = 1_024;
+/// A lease is *fresh* for its TTL divided by this number after each renewal.
+const FRESH_DIVISOR: u64 = 5;
 
 /// One lease.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -112,6 +114,8 @@ pub(crate) struct Leases {
     by_id: BTreeMap<LeaseId, Lease>,
     /// The same leases in order of expiry. Those that have not started come first.
     by_deadline: BTreeSet<(u64, LeaseId)>,
+    /// The same leases by [`Lease::fresh_until_ms`].
+    by_freshness: BTreeSet<(u64, LeaseId)>,
     /// The number of leases of each user who owns any.
     by_owner: BTreeMap<Box<str>, usize>,
 }
@@ -146,6 +150,11 @@ impl Lease {
             NOT_STARTED => self.ttl_ms,
             deadline_ms => deadline_ms.saturating_sub(now_ms).min(self.ttl_ms),
         }
+    }
+
+    /// The time at which it stops being [fresh](FRESH_DIVISOR); 0 if it has not started.
+    const fn fresh_until_ms(&self) -> u64 {
+        self.deadline_ms.saturating_sub(self.ttl_ms - self.ttl_ms / FRESH_DIVISOR)
     }
 
     /// Whether `user` may use it. `None` is an admin, or any client of a cluster without logins.
@@ -228,6 +237,25 @@ impl Leases {
             return Some(0);
         }
         Some(deadline_ms.saturating_add(1))
+    }
+
+    /// How long after `now_ms` renewals can wait without a risk to any lease.
+    ///
+    /// A client may wait for one reply before it renews its next lease, on any connection or node.
+    /// The server cannot know this, so it assumes that one such client holds all leases.
+    pub fn spare_ms(&self, now_ms: u64) -> u64 {
+        let (Some((deadline_ms, _)), Some((fresh_until_ms, _))) =
+            (self.by_deadline.first(), self.by_freshness.first())
+        else {
+            return u64::MAX;
+        };
+
+        // The client may reach the lease that ends first only after a delay for every other one.
+        let share_ms = deadline_ms.saturating_sub(now_ms) / 3 * 2 / self.by_id.len() as u64;
+
+        // The client may also sleep between its passes, or change their order. All delays together
+        // therefore take only the time in which a lease is fresh.
+        share_ms.min(fresh_until_ms.saturating_sub(now_ms))
     }
 
     /// Whether expired leases remain, because the last entry could not end them all.
@@ -343,9 +371,11 @@ impl Leases {
         let Some(lease) = self.by_id.get_mut(&id) else { return };
         let was_indexed = self.by_deadline.remove(&(lease.deadline_ms, id));
         debug_assert!(was_indexed, "every lease is indexed by its deadline");
+        self.by_freshness.remove(&(lease.fresh_until_ms(), id));
 
         lease.deadline_ms = self.clock_ms.saturating_add(lease.ttl_ms);
         self.by_deadline.insert((lease.deadline_ms, id));
+        self.by_freshness.insert((lease.fresh_until_ms(), id));
         rows.push(lease.row(id));
     }
 
@@ -356,6 +386,7 @@ impl Leases {
         let lease = self.by_id.remove(id).expect("only a lease that exists ends");
         let was_indexed = self.by_deadline.remove(&(lease.deadline_ms, *id));
         debug_assert!(was_indexed, "every lease is indexed by its deadline");
+        self.by_freshness.remove(&(lease.fresh_until_ms(), *id));
 
         if let Some(owner) = lease.owner {
             match self.owned_by(&owner) {
@@ -374,6 +405,7 @@ impl Leases {
         let ids = std::mem::take(&mut self.by_id).into_keys();
         rows.extend(ids.map(|id| InternalOp::delete(&row_name(id))));
         self.by_deadline.clear();
+        self.by_freshness.clear();
         self.by_owner.clear();
     }
 
@@ -423,6 +455,7 @@ impl Leases {
 
     fn insert(&mut self, id: LeaseId, lease: Lease) {
         self.by_deadline.insert((lease.deadline_ms, id));
+        self.by_freshness.insert((lease.fresh_until_ms(), id));
         if let Some(owner) = &lease.owner {
             *self.by_owner.entry(owner.clone()).or_default() += 1;
         }

@@ -25,7 +25,6 @@ use beachdb_proto::{Effect, ErrorCode, LeaseInfo};
 
 pub mod listings;
 pub mod renewals;
-mod serial_clients;
 
 /// A read of leases.
 #[derive(Clone, Copy, Debug)]

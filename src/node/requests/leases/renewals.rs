@@ -11,8 +11,8 @@
 //! rounds. A round may be in several entries, because a renewal only prolongs a lease. So a client
 //! does not notice a change of leaders.
 //!
-//! Each entry costs a sync on every member, so the leader delays a round unless it is
-//! [urgent](Rounds::urgency_of). Further rounds follow a delayed one, and share its entry.
+//! Each entry costs a sync on every member, so the leader may delay a round unless it is
+//! [urgent](Urgency). Further rounds follow a delayed one, and share its entry.
 //!
 //! Invariants:
 //! - A round also renews the leases of all earlier rounds in flight.
@@ -21,7 +21,6 @@
 //! - The reply describes the state at its sequence number: a lease that it reports as alive exists
 //!   there.
 
-use super::serial_clients::SerialClients;
 use super::{check_owners, lease_info};
 use crate::FEATURE_LEASES;
 use crate::replica::apply::Applied;
@@ -54,8 +53,6 @@ const TRIES_PER_HEARTBEAT: u64 = 4;
 
 /// A node sends this many rounds while the leader delays its entry.
 const ROUNDS_PER_PAUSE: u64 = 5;
-/// A lease is near its end if less than this time, or less than a third of its TTL, remains.
-const NEAR_END_MS: u64 = 1_500;
 
 /// One request.
 #[derive(Debug)]
@@ -87,7 +84,6 @@ pub(crate) struct Rounds {
     next: VecDeque<Renewal>,
     /// When these requests may follow a round that the leader delays.
     follow_at: Option<Nanos>,
-    serial_clients: SerialClients,
     /// The oldest is first, and only the newest is sent.
     in_flight: Vec<Round>,
     /// Rounds since the node started.
@@ -186,7 +182,8 @@ impl Rounds {
             refused
         })?;
         let ticket = cx.admission.admit(cx.now, arrival)?;
-        let urgency = self.urgency_of(cx, &ticket, &ids);
+        let has_short_deadline = ticket.deadline.since(cx.now) < 3 * RENEWAL_PAUSE_NS;
+        let urgency = if has_short_deadline { Urgency::Urgent } else { Urgency::MayWait };
         self.next.push_back(Renewal { ticket, ids, urgency, denied: BTreeSet::new() });
 
         // Do not wait for the reply to a delayed round. Many rounds in flight indicate a slow disk
@@ -202,23 +199,6 @@ impl Rounds {
             }
         }
         Ok(())
-    }
-
-    /// A renewal is urgent if a delay would slow down its client, or risk its lease or deadline.
-    fn urgency_of(&mut self, cx: &Context, ticket: &Ticket, ids: &[LeaseId]) -> Urgency {
-        let is_serial = self.serial_clients.renews(cx, ticket.origin.conn, ids.len());
-        let has_short_deadline = ticket.deadline.since(cx.now) < 3 * RENEWAL_PAUSE_NS;
-
-        let clock_ms = cx.replica.apply.lease_clock.now_ms(cx.now);
-        let mut leases = ids.iter().filter_map(|id| cx.replica.rows().leases().get(*id));
-        let is_near_end =
-            leases.any(|lease| lease.remaining_ms(clock_ms) < NEAR_END_MS.max(lease.ttl_ms / 3));
-
-        if is_serial || has_short_deadline || is_near_end {
-            Urgency::Urgent
-        } else {
-            Urgency::MayWait
-        }
     }
 
     /// The urgency of the rounds in flight. They are urgent if they have no room for a request.
@@ -331,7 +311,6 @@ impl Rounds {
     fn answer(&mut self, cx: &mut Context, count: usize) {
         let rounds = self.in_flight.drain(..count);
         for Renewal { ticket, ids, denied, .. } in rounds.flat_map(|round| round.requests) {
-            self.serial_clients.answered(ticket.origin.conn, ids.len());
             let user = cx.lease_user(ticket.caller());
             let renewed = |id| match cx.replica.rows().leases().owned(id, user) {
                 Ok(lease) if !denied.contains(&id) => lease_info(cx, id, lease),
@@ -355,15 +334,10 @@ impl Feature for Rounds {
             return;
         }
 
-        self.serial_clients.entry_applied(cx.now);
         self.in_flight.iter_mut().for_each(|round| round.may_be_late = true);
         if let Some(at) = self.in_flight.iter().rposition(|it| entry.rounds.contains(&it.number)) {
             self.answer(cx, at + 1);
         }
-    }
-
-    fn connection_closed(&mut self, _cx: &mut Context, conn: u64) {
-        self.serial_clients.connection_closed(conn);
     }
 
     /// Answers the renewals whose deadline passed, and returns the earliest deadline of the others.
