@@ -455,6 +455,7 @@ impl Raft {
     }
 
     fn propose(&mut self, payloads: Vec<Bytes>, ctx: &mut Context<'_>) {
+        self.store_history(ctx);
         let admitted = self.may_propose().and_then(|()| {
             let bytes = payloads.iter().map(Bytes::len).sum();
             self.lead.uncommitted.admit(bytes, self.settings.max_uncommitted_bytes)

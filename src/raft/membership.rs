@@ -14,6 +14,7 @@ use super::context::Context;
 use super::progress::Progress;
 use super::trace::Trace;
 use super::{Action, Change, Entry, ProposeError, Raft, Role, quorum};
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::{
     LogIndex, Member, MemberRole, Membership, MembershipHistory, NodeId, ReplicaId,
 };
@@ -201,6 +202,24 @@ impl Raft {
             let index = self.append(vec![next.to_entry()], ctx);
             self.membership_appended(index, next, ctx);
         }
+    }
+
+    /// Asks a leader to repeat its membership with these numbers, directly before the entries of
+    /// its next step. That step must be a proposal.
+    #[doc(hidden)]
+    pub fn request_history(&mut self, history: NewHistory) -> Result<(), ProposeError> {
+        self.may_change()?;
+        self.lead.new_history = Some(history);
+        Ok(())
+    }
+
+    /// Appends the present membership with the requested numbers.
+    pub(super) fn store_history(&mut self, ctx: &mut Context<'_>) {
+        let Some(history) = self.lead.new_history.take() else { return };
+        debug_assert!(self.may_change().is_ok(), "no step has followed the request");
+        let members = self.memberships.current().clone();
+        let index = self.append(vec![history.to_entry(&members)], ctx);
+        self.membership_appended(index, members, ctx);
     }
 
     fn may_change(&self) -> Result<(), ProposeError> {

@@ -34,6 +34,7 @@ use super::reads::LeaderReads;
 use super::trace::Trace;
 use super::{Action, Entry, ProposeError, Raft, Role, quorum};
 use beachdb_base::batch::WriteBatch;
+use beachdb_base::new_history::NewHistory;
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
@@ -53,6 +54,8 @@ const PROBE_AFTER_HEARTBEATS: u64 = 2;
 pub(super) struct Leading {
     /// See [`Raft::request_address`].
     pub new_address: Option<(ReplicaId, String)>,
+    /// See [`Raft::request_history`].
+    pub new_history: Option<NewHistory>,
     /// The first entry of this term. Once it commits, the leader's commit index is up to date.
     pub no_op: LogIndex,
     pub followers: BTreeMap<ReplicaId, Progress>,

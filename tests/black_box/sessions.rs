@@ -2,11 +2,14 @@
 //! what reads show.
 
 use crate::users::user;
+use beachdb::base::LeaseId;
 use beachdb::base::access::{Rights, Secret};
 use beachdb::base::batch::{RESERVED_KEY_PREFIX, WriteBatch};
 use beachdb::client::{Client, ClientOptions};
 use beachdb::limits::MAX_SESSIONS;
-use beachdb::proto::{AuthRequest, Effect, ErrorCode, Opcode, Request, Response, ScanRange};
+use beachdb::proto::{
+    AuthRequest, Effect, ErrorCode, LeaseRequest, Opcode, Request, Response, ScanRange,
+};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
@@ -205,4 +208,27 @@ fn pitfall_36_the_client_library_writes_once_through_connections_that_are_cut() 
     entries.sort_unstable();
     entries.dedup();
     assert_eq!(entries.len(), batches.len(), "each was one entry");
+}
+
+/// Guarantee: S1
+#[test]
+fn rebuilt_node_repeats_no_session_or_lease_id() {
+    let begin = || {
+        let dir = tempfile::tempdir().unwrap();
+        let daemon = Daemon::start(&dir.path().join("data"), &[]);
+        let mut wire = daemon.connect();
+        let session = wire.register();
+        wire.write(&session_put(session, 1, 1, "k", "v")).written();
+        wire.send(&Request::Lease(LeaseRequest::Grant { id: LeaseId::ZERO, ttl_ms: 60_000 }))
+            .unwrap();
+        let Response::Leases(granted) = wire.reply().response else { panic!("no lease") };
+        (dir, daemon, session, granted.leases[0].id)
+    };
+    let (_old_dir, _old, old_session, old_lease) = begin();
+    let (_new_dir, new, _, new_lease) = begin();
+    assert_ne!(old_lease, new_lease);
+
+    let response = new.connect().write(&session_put(old_session, 1, 1, "old", "v")).response;
+    let Response::Error(error) = response else { panic!("{response:?}") };
+    assert_eq!(error.code, ErrorCode::UnknownSession);
 }

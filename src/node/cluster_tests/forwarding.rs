@@ -480,7 +480,9 @@ fn lagging_follower_does_not_write_in_the_session_of_another_user() {
     let Response::Registered(of_root) = cluster.answer(leader, origin) else {
         panic!("no session")
     };
-    assert!(cluster.node(follower).applied().0 < of_root.client_id);
+    assert!(
+        cluster.node(follower).applied().0 < of_root.client_id - cluster.session_offset(leader)
+    );
     let before = cluster.seq(leader);
     let mut batch = put_batch("b/1", "1");
     batch.set_client(of_root.client_id, 1, 1);

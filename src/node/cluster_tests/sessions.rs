@@ -2,8 +2,19 @@
 
 use super::users::{BOB, ROOT, ask, code, guarded};
 use super::*;
+use crate::types::{FEATURE_NEW_HISTORY, FEATURE_TIMELINE};
 use crate::{FEATURE_SESSION_SHARES, FEATURES};
 use beachdb_base::batch::WriteBatch;
+use beachdb_base::new_history::NewHistory;
+use beachdb_env::Lane;
+use beachdb_raft::LogView;
+
+impl Cluster {
+    /// The offset that this cluster has, or will get.
+    pub(super) fn session_offset(&self, node: u64) -> u64 {
+        NewHistory::new(self.node(node).router.cx.replica.cluster_uid(), None, 0).session_offset()
+    }
+}
 
 fn session_put(id: u64, sequence: u64, value: &str) -> WriteBatch {
     let mut batch = put_batch("k", value);
@@ -164,4 +175,66 @@ fn session_shares_wait_for_their_feature() {
     assert!(!has_shares(&cluster, leader));
     cluster.link(leader, old, FEATURES);
     cluster.run_until(2_000, |c| has_shares(c, old));
+}
+
+#[test]
+fn first_session_has_an_offset_and_takes_no_revision() {
+    for node in 1..=3 {
+        let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+        let seq = cluster.node(leader).last_seq();
+        let last = cluster.node(leader).log().last().0;
+        let id = cluster.register(node);
+        assert_eq!(id, cluster.session_offset(leader) + last.0 + 2);
+        assert_eq!(cluster.register(node), id + 1, "there is one entry with an offset");
+        assert_eq!(cluster.node(leader).last_seq(), seq);
+
+        // A replay leads to the same id.
+        (1..=3).for_each(|node| cluster.restart(node));
+        let leader = cluster.elect();
+        assert_eq!(code(&cluster.ask(leader, write_request(&session_put(id, 1, "v")))), None);
+        assert_eq!(get(&mut cluster, leader).0, seq.0 + 1);
+        cluster.same_state();
+    }
+}
+
+#[test]
+fn next_leader_repeats_a_lost_offset() {
+    let (mut cluster, old) = Cluster::with_leader(3, |_| {});
+    cluster.cut_off(old);
+    cluster.send(old, Request::Register);
+    let new = cluster.elect_without(old);
+    assert!(cluster.register(new) > cluster.session_offset(new));
+    cluster.heal();
+    cluster.pass(2_000);
+    cluster.same_state();
+}
+
+#[test]
+fn first_session_waits_for_a_change_of_members() {
+    for node in 1..=3 {
+        let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+        let followers = cluster.others(leader);
+        followers.iter().for_each(|it| cluster.hold(*it, Lane::Log, true));
+        let moved = cluster.replica(followers[0]);
+        cluster.driver(leader).node.router.cx.replica.request_address(moved, "moved:1".into());
+        cluster.run_until(500, |it| it.node(leader).router.cx.replica.blocks_sessions());
+
+        let origin = cluster.send(node, Request::Register);
+        followers.iter().for_each(|it| cluster.hold(*it, Lane::Log, false));
+        let response = cluster.answer(node, origin);
+        let Response::Registered(session) = response else { panic!("{response:?}") };
+        assert!(session.client_id > cluster.session_offset(leader));
+    }
+}
+
+/// Guarantee: N8
+#[test]
+fn sessions_have_no_offset_if_a_member_lacks_it_at_the_first_one() {
+    let lacked = FEATURE_NEW_HISTORY | FEATURE_TIMELINE;
+    let (mut cluster, leader) = Cluster::created_without(lacked, 3, |_| {});
+    let old = cluster.another(leader);
+    for features in [FEATURES & !lacked, FEATURES] {
+        cluster.link(leader, old, features);
+        assert_eq!(cluster.register(leader), cluster.node(leader).applied().0);
+    }
 }

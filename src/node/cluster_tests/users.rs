@@ -152,9 +152,8 @@ fn a_session_that_nobody_has_yet_is_refused_for_good_and_one_that_is_being_given
         (refused.code, refused.effect),
         (ErrorCode::UnknownSession, proto::Effect::NotApplied)
     );
-    // Root's session will be the next entry, which bob has guessed. Both are in one turn.
-    let node = cluster.node(leader);
-    let next = node.log().last().0.next().0;
+    // Root's session will follow the offset's entry, which bob has guessed. Both are in one turn.
+    let next = cluster.node(leader).log().last().0.0 + 2 + cluster.session_offset(leader);
     let guess = write(next);
     let [roots, bobs] = [ROOT, BOB].map(|conn| Origin { conn, request_id: cluster.next_request() });
     cluster.driver(leader).request(roots, Request::Register, 10_000);

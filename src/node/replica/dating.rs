@@ -83,9 +83,9 @@ impl Dating {
             return false;
         }
 
-        // A restored or recovered cluster cannot be downgraded anyway.
-        let is_restored = core.replicated.features() & FEATURE_NEW_HISTORY != 0;
+        // A cluster with an offset of session ids cannot be downgraded anyway.
+        let has_offset = core.replicated.features() & FEATURE_NEW_HISTORY != 0;
         let since = *self.supported_since.get_or_insert(now);
-        is_restored || now.since(since) >= GRACE_NS
+        has_offset || now.since(since) >= GRACE_NS
     }
 }

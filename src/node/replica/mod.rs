@@ -38,8 +38,10 @@ use beachdb_base::{
 use beachdb_env::{Completion, Env};
 use beachdb_raft::message::Body;
 use beachdb_raft::{
-    Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, Raft, Role, Start,
+    Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, ProposeError, Raft, Role,
+    Start,
 };
+use bytes::Bytes;
 use dating::Dating;
 use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
@@ -50,6 +52,7 @@ use machine::{Machine, MachineOutcome};
 use neighbors::{Neighbors, RegionView};
 use rows::Replicated;
 use rows::session_shares::SharesProposal;
+use session_offset::SessionOffset;
 use snapshots::log_retention::LogRetention;
 use snapshots::receive::Receiver;
 use snapshots::send::Sender;
@@ -71,6 +74,7 @@ pub mod neighbors;
 pub mod pace;
 pub mod raft;
 pub mod rows;
+pub mod session_offset;
 pub mod snapshots;
 mod sole_voter;
 pub mod step;
@@ -115,6 +119,7 @@ pub(crate) struct Replica {
     fetches: Fetches,
     pub apply: Applier,
     shares: SharesProposal,
+    session_offset: SessionOffset,
     dating: Dating,
     sole_voter: SoleVoter,
     pub sender: Sender,
@@ -173,6 +178,7 @@ impl Replica {
             fetches: Fetches::default(),
             apply: Applier::new(&mut core, committed, parts.users_changed),
             shares: SharesProposal::default(),
+            session_offset: SessionOffset::default(),
             dating: Dating::default(),
             sole_voter: SoleVoter::default(),
             sender: Sender::new(core.config.snapshot_rate),
@@ -198,6 +204,11 @@ impl Replica {
     /// See [`Raft::request_address`].
     pub fn request_address(&mut self, member: ReplicaId, address: String) {
         self.core.raft.request_address(member, address);
+    }
+
+    /// See [`SessionOffset::prepare`].
+    pub fn prepare_sessions(&mut self, batches: &[Bytes]) -> Result<(), ProposeError> {
+        self.session_offset.prepare(&mut self.core, &self.peers, batches)
     }
 
     /// Passes an event to Raft, and carries out its actions. The caller starts the log's job.
@@ -323,6 +334,7 @@ impl Replica {
             peers: _,
             fetches: _,
             shares: _,
+            session_offset: _,
             dating: _,
             neighbors: _,
             sole_voter: _,
@@ -926,6 +938,16 @@ impl Replica {
     /// Why the log cannot have entries that need this feature yet.
     pub fn lacks(&self, feature: u64) -> Option<Lack> {
         self.peers.lacks(&self.core, feature)
+    }
+
+    /// See [`SessionOffset::is_blocked`].
+    pub fn blocks_sessions(&self) -> bool {
+        self.session_offset.is_blocked(&self.core)
+    }
+
+    /// See [`session_offset::begins_at`].
+    pub fn session_begins_at(&self, id: u64) -> LogIndex {
+        session_offset::begins_at(&self.core, id)
     }
 
     pub fn is_alone(&self) -> bool {

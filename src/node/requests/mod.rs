@@ -177,6 +177,7 @@ impl Requests {
     }
 
     fn propose_batches(&mut self, cx: &mut Context, batches: Vec<Bytes>) -> RaftAnswer {
+        cx.replica.prepare_sessions(&batches)?;
         cx.replica.use_log_reserve();
         self.step_raft(cx, Event::Propose(batches))
     }

@@ -81,6 +81,10 @@ impl Peers {
         self.formed_at = Some(now);
     }
 
+    pub const fn has_formed(&self) -> bool {
+        self.formed_at.is_some()
+    }
+
     /// Whether a replica knows the pressure in the reply to APPEND.
     pub fn knows_pressure(&self, replica: ReplicaId) -> bool {
         self.features.get(&replica).is_some_and(|bits| bits & FEATURE_PRESSURE != 0)

@@ -391,6 +391,11 @@ impl Replicated {
         self.sessions.begins_at(id)
     }
 
+    /// Whether the cluster has an offset of session ids, or has issued ids without one.
+    pub(crate) fn has_session_numbering(&self) -> bool {
+        self.features & FEATURE_NEW_HISTORY != 0 || self.sessions.stats().open > 0
+    }
+
     /// The user whose session this is.
     pub(crate) fn session_owner(&self, id: u64) -> Option<&str> {
         self.sessions.owner(id)
@@ -697,7 +702,7 @@ impl Replicated {
         next.after(self.history_from, self.history_clock)
     }
 
-    /// New sessions get ids that the lost entries have not used.
+    /// New sessions get ids that no lost entry or earlier cluster has used.
     fn renumber_sessions(&mut self, offset: u64) {
         self.uses(FEATURE_NEW_HISTORY);
         self.sessions.set_offset(offset);

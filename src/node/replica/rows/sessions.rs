@@ -4,8 +4,8 @@
 //! A client that gets no reply cannot know whether its write was applied. It must retry, so the log
 //! may contain the same write twice. Sessions make the second entry harmless.
 //!
-//! A client registers once, with a log entry whose index is its id. It then numbers its writes. For
-//! each session, every replica keeps the outcomes that the client may still ask for. This module
+//! A client registers once, with a log entry whose index gives its id. It then numbers its writes.
+//! For each session, every replica keeps the outcomes that the client may still need. This module
 //! decides at apply whether an entry is applied, answered from an outcome, or refused. The decision
 //! depends only on the log, so all replicas agree.
 //!
@@ -28,8 +28,8 @@
 //!   duplicate changes nothing, and *acked below* is the highest value in the session's outcomes.
 //!   The outcome with that value is dropped only for a later one with a higher value.
 //! - An evicted id never becomes valid again, because ids are log indexes.
-//! - A restored or recovered cluster adds a random offset to the index, because clients may still
-//!   have the ids of lost entries.
+//! - A [new](crate::replica::session_offset), restored, or recovered cluster adds a random offset
+//!   to the index, because clients may still have the ids of an earlier cluster.
 //! - Region n adds (n − 1) · 2^48 to the index. A split copies the sessions, so no two regions may
 //!   issue the same id.
 //! - There are at most `max_sessions` sessions, each with at most [`MAX_SESSION_WINDOW`] outcomes.
@@ -314,7 +314,7 @@ impl Sessions {
 
         // Without the session, a retry looks like a new write, so applying it would be unsafe.
         let Some(session) = self.by_id.get(&client_id) else {
-            // After a restore, any id may have been issued by the lost cluster.
+            // With an offset, this cluster may have replaced one that has issued the id.
             let never_issued = self.offset == 0 && self.begins_at(client_id) >= index;
             return Verdict::Refused(if never_issued {
                 SessionRefusal::NeverIssued

@@ -14,6 +14,7 @@
 use crate::replica::Phase;
 use crate::replica::apply::Applied;
 use crate::replica::rows::Outcome;
+use crate::replica::session_offset::begins_session;
 use crate::replica::step::{Placement, RaftAnswer, RoleChange};
 use crate::requests::admission::{Arrival, BusyReason, Ticket};
 use crate::requests::admission::{QueueStatus, access};
@@ -203,7 +204,8 @@ impl Writes {
     }
 
     /// Whether writes wait until the node knows the leader, its own state, the users' rights, or
-    /// the outcomes of earlier writes. They also wait shortly before a split.
+    /// the outcomes of earlier writes. They also wait shortly before a split, and until the first
+    /// session can get its offset.
     pub fn are_held(&self, cx: &Context) -> bool {
         let replica = &cx.replica;
         let is_sure = || {
@@ -211,6 +213,7 @@ impl Writes {
                 && replica.knows_users()
                 && replica.is_member()
                 && !self.awaits_user_change(cx)
+                && !(replica.blocks_sessions() && self.turn.batches().any(begins_session))
         };
         // A write of an earlier term may have to be proposed again, before the later ones of its
         // connection.

@@ -72,6 +72,11 @@ impl Turn {
         self.bytes.len()
     }
 
+    /// The batches, in order.
+    pub fn batches(&self) -> impl Iterator<Item = &[u8]> {
+        self.writes.iter().map(|(_, at)| &self.bytes[at.start - self.start..at.end - self.start])
+    }
+
     /// The bytes of each, in order.
     pub fn sizes(&self) -> impl Iterator<Item = usize> {
         self.writes.iter().map(|(_, range)| range.len())

@@ -222,11 +222,12 @@ impl History {
         self.marks.add(marks::TXN_REFUSED, 1);
     }
 
-    /// A session that was asked for above `floor` began with this entry.
-    pub fn registered(&mut self, index: LogIndex, floor: Floor) {
+    /// A session that was asked for above `floor` began with this id.
+    pub fn registered(&mut self, id: u64, floor: Floor) {
+        let index = self.model.session_index(id);
         if index <= floor.index || index > self.model.applied() {
             let what = format!(
-                "session {index} began after {floor:?} was acknowledged; the last applied entry is {}",
+                "session {id} began at {index}, after {floor:?} was acknowledged; the last applied entry is {}",
                 self.model.applied()
             );
             self.judge(Err(Violation::new("order-keeps-real-time", what)));

@@ -142,6 +142,12 @@ impl Model {
         self.applied
     }
 
+    /// The entry that begins the session with this id.
+    #[must_use]
+    pub const fn session_index(&self, id: u64) -> LogIndex {
+        self.rules.index_of(id)
+    }
+
     /// The highest index that any replica held for committed.
     #[must_use]
     pub fn committed(&self) -> LogIndex {

@@ -2,8 +2,8 @@
 //! the number of sessions that have room. Nothing of a node is believed: not that a write is
 //! refused, not which session makes room.
 //!
-//! - REGISTER: registered under its index; the session goes whose last use (its registration, or
-//!   the last write applied in its name) is the oldest, if all places are taken
+//! - REGISTER: registered under its index plus the offset; the session goes whose last use (its
+//!   registration, or the last write applied in its name) is the oldest, if all places are taken
 //! - a write of a session that is not there: refused: unknown
 //! - … below what its client has acknowledged: refused: stale
 //! - … with a sequence that was applied: a duplicate of that entry
@@ -29,6 +29,9 @@ struct Session {
 #[derive(Clone, Debug)]
 pub struct Sessions {
     most: usize,
+    offset: u64,
+    /// The creation shows that every member supports an offset.
+    needs_offset: bool,
     by_id: BTreeMap<u64, Session>,
 }
 
@@ -49,7 +52,13 @@ impl Sessions {
     /// At most `most` at once.
     #[must_use]
     pub const fn new(most: usize) -> Self {
-        Self { most, by_id: BTreeMap::new() }
+        Self { most, offset: 0, needs_offset: false, by_id: BTreeMap::new() }
+    }
+
+    /// The entry that begins the session with this id.
+    #[must_use]
+    pub const fn index_of(&self, id: u64) -> LogIndex {
+        LogIndex(id.saturating_sub(self.offset))
     }
 
     /// The next entry of the log came to `outcome`.
@@ -59,6 +68,18 @@ impl Sessions {
         batch: BatchRef<'_>,
         outcome: EntryOutcome,
     ) -> Verdict {
+        self.needs_offset |= batch.is_creation() && batch.uses_timeline();
+        if let Some(history) = batch.new_history() {
+            self.offset = history.session_offset();
+        }
+        if self.needs_offset
+            && self.offset == 0
+            && matches!(outcome, EntryOutcome::Registered { .. })
+        {
+            let what = format!("entry {index} begins a session before the cluster has an offset");
+            return Err(Violation::new("session-rules", what));
+        }
+
         let expected = self.apply(index, batch);
         let fits = match expected {
             // The model judges what depends on the state: conditions, transactions, and leases.
@@ -91,7 +112,7 @@ impl Sessions {
         match batch.client_id() {
             0 if matches!(batch.ops().next(), Some(Op::Register)) => {
                 let evicted = self.register(index);
-                Expected::Is(EntryOutcome::Registered { client_id: index.0, evicted })
+                Expected::Is(EntryOutcome::Registered { client_id: index.0 + self.offset, evicted })
             }
             0 => Expected::Written,
             id => self.write(index, id, batch.client_sequence(), batch.acked_below()),
@@ -105,7 +126,7 @@ impl Sessions {
             self.by_id.remove(&id);
         }
         let session = Session { last_used: index, acked_below: 0, applied: BTreeMap::new() };
-        self.by_id.insert(index.0, session);
+        self.by_id.insert(index.0 + self.offset, session);
         evicted
     }
 
@@ -194,5 +215,15 @@ mod tests {
         let stale = EntryOutcome::Refused(ErrorCode::SessionStale);
         assert_eq!(check(&mut sessions, 6, &write(1, 1, 1), stale), Ok(()));
         assert!(check(&mut sessions, 7, &write(1, 1, 1), duplicate).is_err());
+    }
+
+    #[test]
+    fn session_of_a_new_cluster_needs_an_offset() {
+        let mut sessions = Sessions::default();
+        let mut check = |index, batch: WriteBatch, outcome| {
+            sessions.check(LogIndex(index), BatchRef::of_valid(batch.as_bytes()), outcome)
+        };
+        check(1, WriteBatch::creation_with_timeline(), WRITTEN).unwrap();
+        check(2, WriteBatch::register(), registered(2, None)).unwrap_err();
     }
 }

@@ -613,7 +613,7 @@ impl Client {
         let Some((call, floor)) = operation.began else { return Next::Done };
         match (&mut operation.what, response) {
             (What::Register, Response::Registered(Registered { client_id, window, .. })) => {
-                history.registered(LogIndex(*client_id), floor);
+                history.registered(*client_id, floor);
                 self.session = Some(Session {
                     id: *client_id,
                     window: u64::from(*window),

@@ -11,7 +11,7 @@ use beachdb_base::change::{ChangeKind, Changes};
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::LeaseChange;
 use beachdb_base::txn::TxnOp;
-use beachdb_base::{ClusterUid, LeaseId, LogIndex, Nanos, SequenceNumber};
+use beachdb_base::{ClusterUid, LeaseId, LogIndex, Membership, Nanos, SequenceNumber};
 use beachdb_node::EntryOutcome;
 use beachdb_proto::Response;
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,7 +146,11 @@ impl Timeline {
         // The entries of a recovery that never started exist only in this log.
         let is_uncommitted = !self.committed_earlier.contains(&(index, entry.0));
         let batch = BatchRef::of_valid(payload);
-        self.is_from_only_voter |= is_uncommitted && batch.new_history().is_some();
+        if is_uncommitted && batch.new_history().is_some() {
+            // The offset of a new cluster has the same form, with any number of voters.
+            let members = Membership::from_entry(payload).and_then(Result::ok);
+            self.is_from_only_voter |= members.is_some_and(|it| it.voter_count() == 1);
+        }
         self.lacks_creation |= index == LogIndex(1) && batch.new_history().is_some();
 
         if let EntryOutcome::Registered { client_id, .. } = outcome {

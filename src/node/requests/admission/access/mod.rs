@@ -583,7 +583,7 @@ pub(crate) fn check_session(
         return Ok(());
     }
     let not_applied = proto::Effect::NotApplied;
-    let begins_at = cx.replica.rows().session_begins_at(id);
+    let begins_at = cx.replica.session_begins_at(id);
     if begins_at > cx.replica.machine().applied().0 {
         if begins_at >= place {
             // No earlier entry can have begun the session, so apply refuses the write, as in a

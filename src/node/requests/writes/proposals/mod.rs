@@ -276,7 +276,7 @@ impl Proposals {
             return None;
         }
         // Apply refuses a session that no earlier entry has begun.
-        let session = cx.replica.rows().session_begins_at(batch.client_id());
+        let session = cx.replica.session_begins_at(batch.client_id());
         if applied < session && session < place {
             return Some(session.min(cx.replica.log().last().0));
         }
