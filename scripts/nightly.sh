@@ -150,8 +150,8 @@ part_extras() {
   check python3 -B scripts/incidents.py --seed "$SEED"
   check python3 -B scripts/procedures.py --slow
   check env SERVERS=beachd OUT="$1/crowd" bash scripts/bench/kube.sh crowd -crowd 300 -lists 30
-  # The part `upgrade` has built the programs of 0.3.0.
-  check env OLD_BIN=target/upgrade/26fc368bdb1e7403d640232a5290592c6e88667c python3 -B scripts/procedures.py
+  # The part `upgrade` has built the programs of 0.4.0.
+  check env OLD_BIN=target/upgrade/75d14072d97bee81714568159f21ef458639cee1 python3 -B scripts/procedures.py
   return $verdict
 }
 part_dist() {

@@ -2,6 +2,7 @@
 //! find every key and value in them, know their users, and write on.
 
 mod closed;
+mod frames;
 mod imported;
 mod layout;
 mod notes;

@@ -28,6 +28,8 @@ const SECOND: &str = "70f3bfb7b7ec167ea91647622a915e0d2be1fd28";
 const THIRD: &str = "3e393a033fe88c973292d58e0d1ffcfcd2effc90";
 /// Version 0.3.0.
 const FOURTH: &str = "26fc368bdb1e7403d640232a5290592c6e88667c";
+/// Version 0.4.0.
+const FIFTH: &str = "75d14072d97bee81714568159f21ef458639cee1";
 
 fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in `tests`")
@@ -81,7 +83,7 @@ fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     cargo.arg("--config").arg(format!("build.build-dir={:?}", repository().join("target")));
     cargo.args(["--config", "profile.dev.opt-level=0", "--config", "profile.dev.debug=false"]);
     cargo.args(["--config", "profile.dev.package.crc32c.opt-level=1"]);
-    if [THIRD, FOURTH].contains(&commit) {
+    if [THIRD, FOURTH, FIFTH].contains(&commit) {
         // Their manifests optimize these crates, which triples the time to compile them.
         for name in ["base", "engine", "env", "node", "proto", "raft", "raft-log", "sstable", "wal"]
         {
@@ -127,6 +129,35 @@ fn upgrade_from_3e393a0() {
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
 fn upgrade_from_26fc368b() {
     upgrade_under_load(FOURTH, Habits::default(), |_, _| ());
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+fn upgrade_from_75d14072() {
+    upgrade_under_load(FIFTH, Habits::default(), |_, _| ());
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+fn session_offset_is_applied_by_75d14072() {
+    let Some(old) = or_skip(build(FIFTH)) else { return };
+    let mut cluster = Cluster::prepared(3);
+    cluster.be_patient();
+    cluster.nodes[2].program = Some(old.clone());
+    cluster.form();
+    crate::faults::move_leader(&mut cluster, 1);
+    let mut writer = client(&cluster.endpoints());
+    let mut session = writer.session().unwrap();
+    let id = session.state().client_id();
+    assert!(id >= 1 << 46, "session {id} has no offset");
+
+    // The session continues under the old member, and after a downgrade of the first leader.
+    crate::faults::move_leader(&mut cluster, 3);
+    session.put(b"k", b"mixed").unwrap();
+    restart(&mut cluster, 1, Some(old));
+    crate::faults::move_leader(&mut cluster, 1);
+    session.put(b"k", b"downgraded").unwrap();
+    assert_eq!(session.state().client_id(), id);
 }
 
 /// Upgrades three nodes one by one, downgrades one, and upgrades it again. `check_mixed` gets the

@@ -1,6 +1,6 @@
 //! A rolling upgrade under etcd's Go client, from each release with etcd's API.
 
-use super::{FOURTH, SECOND, THIRD, build, restart};
+use super::{FIFTH, FOURTH, SECOND, THIRD, build, restart};
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -93,6 +93,12 @@ fn etcd_clients_survive_from_3e393a0() {
 #[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
 fn etcd_clients_survive_from_26fc368b() {
     upgrade_under_etcdctl(FOURTH);
+}
+
+#[test]
+#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+fn etcd_clients_survive_from_75d14072() {
+    upgrade_under_etcdctl(FIFTH);
 }
 
 fn upgrade_under_etcdctl(commit: &str) {
