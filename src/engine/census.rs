@@ -9,7 +9,7 @@
 
 use crate::context::Context;
 use crate::jobs::Output;
-use crate::sampler::{Sample, Sampler};
+use crate::sampler::{Sample, Sampler, first_end};
 use crate::version::LiveTable;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::usage::Space;
@@ -26,8 +26,10 @@ const JOB_NS: u64 = 50_000_000;
 const PAUSE_NS: u64 = 1_000_000_000;
 /// The least time between two jobs that repeat earlier samples.
 const REPEAT_NS: u64 = 10_000_000_000;
-/// A memtable is flushed early if it hides this many times its own bytes.
-const FLUSH_GAIN: u64 = 4;
+/// A memtable is flushed early if it hides this many times its own bytes, and at least the size of
+/// a full sstable divided by this share. Without writers, no other flush will free that space.
+const BUSY_GAIN_AND_SHARE: (u64, u64) = (4, 4);
+const IDLE_GAIN_AND_SHARE: (u64, u64) = (1, 8);
 
 /// The samples of one sstable. There are none if it could not be read.
 #[derive(Debug)]
@@ -51,27 +53,41 @@ pub(crate) struct Census {
 impl Census {
     /// Starts a job if one is due.
     #[inline]
-    pub fn tick(&mut self, cx: &mut Context, now: Nanos) {
+    pub fn tick(&mut self, cx: &mut Context, now: Nanos, is_quiet: bool) {
         if self.next_job <= now {
-            self.start(cx, now);
-            self.compare_with_memtable(cx);
+            self.start(cx, now, 0);
+            self.compare_with_memtable(cx, TABLES_PER_JOB, is_quiet);
         }
+    }
+
+    /// Starts a job at once, for a process that may end before it has sampled all sstables.
+    pub fn sample_now(&mut self, cx: &Context) {
+        // Each open takes a file number, so successive processes begin at different sstables.
+        let first = cx.versions.durable().next_file as usize;
+        self.next_repeat = Nanos::ZERO;
+        self.start(cx, cx.clock.now(), first.wrapping_mul(TABLES_PER_JOB));
+    }
+
+    /// Compares all samples with the memtable, which expects no further writes.
+    pub fn compare_all(&mut self, cx: &mut Context) {
+        self.next_compared = 0;
+        self.compare_with_memtable(cx, usize::MAX, true);
     }
 
     /// A few small writes can hide large values. They may stay in the memtable indefinitely, where
     /// no job sees them.
-    fn compare_with_memtable(&mut self, cx: &mut Context) {
+    fn compare_with_memtable(&mut self, cx: &mut Context, max_tables: usize, is_quiet: bool) {
         let active = cx.memtables.active();
         let unflushed = cx.frozen_seq().next()..=cx.horizon();
         let mut tables = self.tables.range_mut(self.next_compared..);
 
         let mut hidden_bytes = 0;
-        for (sample, bytes) in
-            tables.by_ref().take(TABLES_PER_JOB).flat_map(|(_, it)| &mut it.samples)
+        for (sample, bytes) in tables.by_ref().take(max_tables).flat_map(|(_, it)| &mut it.samples)
         {
             if sample.end.is_none() && !sample.key.starts_with(RESERVED_KEY_PREFIX) {
                 let newer = active.newest(&sample.key, SequenceNumber::MAX);
-                sample.end = newer.map(|entry| SequenceNumber(entry.trailer >> 8));
+                let next = newer.map(|entry| entry.trailer >> 8);
+                sample.end = first_end(cx.range_deletes.all(), &sample.key, sample.seq, next);
             }
             if sample.end.is_some_and(|end| unflushed.contains(&end)) {
                 hidden_bytes += *bytes;
@@ -79,8 +95,9 @@ impl Census {
         }
         self.next_compared = tables.next().map_or(0, |(number, _)| *number);
 
+        let (gain, share) = if is_quiet { IDLE_GAIN_AND_SHARE } else { BUSY_GAIN_AND_SHARE };
         let least =
-            (FLUSH_GAIN * active.payload_bytes() as u64).max(cx.options.compaction.table_bytes / 4);
+            (gain * active.payload_bytes() as u64).max(cx.options.compaction.table_bytes / share);
         if hidden_bytes > least
             && cx.memtables.frozen().is_empty()
             && cx.options.compaction.automatic
@@ -89,7 +106,8 @@ impl Census {
         }
     }
 
-    fn start(&mut self, cx: &Context, now: Nanos) {
+    /// Among the sstables that are equally due, the job begins at position `first`.
+    fn start(&mut self, cx: &Context, now: Nanos, first: usize) {
         let durable = cx.versions.durable();
         self.tables.retain(|number, _| durable.tables.contains_key(number));
         self.next_job = now.plus(PAUSE_NS);
@@ -101,11 +119,13 @@ impl Census {
         let is_due =
             |it: &&Arc<LiveTable>| sampled_at(it).is_none_or(|at| may_repeat && at < as_of);
         let mut due: Vec<_> = version.tables().filter(is_due).cloned().collect();
-        due.sort_by_cached_key(|sstable| sampled_at(sstable));
-        due.truncate(TABLES_PER_JOB);
         if due.is_empty() {
             return;
         }
+        let first = first % due.len();
+        due.rotate_left(first);
+        due.sort_by_cached_key(|sstable| sampled_at(sstable));
+        due.truncate(TABLES_PER_JOB);
         if may_repeat {
             self.next_repeat = now.plus(REPEAT_NS);
         }

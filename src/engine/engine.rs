@@ -335,7 +335,7 @@ impl Engine {
     /// Creates a walk over the keys in `start..end` at `seq`, which must be pinned. Aim the walk
     /// before using it.
     pub fn walk(&self, start: &[u8], end: Option<&[u8]>, seq: SequenceNumber) -> Walk {
-        Walk::new(&self.cx, start, end, seq)
+        Walk::new(&self.cx, start, end, seq, self.reads.garbage.sink(&self.cx))
     }
 
     /// The changes of a range. Never blocks. Returns a job if sstables or frozen memtables may hold
@@ -762,6 +762,31 @@ impl Engine {
         }
     }
 
+    /// Gives every background policy one turn, and starts the work that is due. Each owner calls it
+    /// regularly, even while idle. With `log_is_large`, the owner requests a flush so that it can
+    /// release its log. Returns whether a flush has started.
+    #[doc(hidden)]
+    pub fn maintain(&mut self, now: Nanos, log_is_large: bool) -> bool {
+        // These come first, because they may freeze the memtable or request a compaction.
+        self.tick(now);
+        self.observe(now);
+
+        let for_the_log = log_is_large && !self.is_flushing() && !self.is_flushed();
+        let has_started = (self.needs_flush() || for_the_log) && self.start_flush();
+        self.start_compaction();
+        has_started
+    }
+
+    /// Starts a job of the census without the usual pause. No job may be running.
+    pub(crate) fn sample_now(&mut self) {
+        self.compaction.picker.census.sample_now(&self.cx);
+    }
+
+    /// Freezes the memtable if it hides much of the sampled data.
+    pub(crate) fn freeze_if_hiding(&mut self) {
+        self.compaction.picker.census.compare_all(&mut self.cx);
+    }
+
     /// Retries what a full disk stopped, one second later, and removes unused files. Call it
     /// regularly.
     pub fn tick(&mut self, now: Nanos) {
@@ -789,13 +814,13 @@ impl Engine {
     }
 
     /// Continues the census, and measures the requests to which a compaction yields.
-    /// An owner with an event loop calls it in each turn.
     #[doc(hidden)]
     pub fn observe(&mut self, now: Nanos) {
         if self.is_installing() {
             return;
         }
-        self.compaction.picker.census.tick(&mut self.cx, now);
+        let is_quiet = self.is_quiet();
+        self.compaction.picker.census.tick(&mut self.cx, now, is_quiet);
 
         if self.is_compacting()
             && self.compaction.traffic.is_due(now)

@@ -14,6 +14,7 @@ const MIN_SAMPLE_BYTES: u64 = 1_024;
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub key: Vec<u8>,
+    pub seq: u64,
     /// The change that superseded the version; `None` if it is live. A tombstone ends itself.
     pub end: Option<SequenceNumber>,
     pub is_tombstone: bool,
@@ -67,7 +68,7 @@ impl<'a> Sampler<'a> {
             let next = self.all.key().filter(|(found, _)| *found == key).map(|(_, next)| next >> 8);
             first_end(self.deletes, &key, seq, next)
         };
-        Ok(Sample { key, end, is_tombstone })
+        Ok(Sample { key, seq, end, is_tombstone })
     }
 }
 

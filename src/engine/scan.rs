@@ -363,7 +363,7 @@ impl ScanJob {
                 Some(resume) if *reverse => (resume, end.as_deref()),
                 resume => (&start[..], resume.or(end.as_deref())),
             };
-            garbage.report(start, end, visible.garbage());
+            garbage.report(start, end, visible.take_garbage());
         }
         found
     }

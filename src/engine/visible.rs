@@ -109,16 +109,15 @@ impl<'a> Visible<'a> {
     }
 
     /// The same for a scan. With `keys_only`, it reads no value block, and has no values.
-    /// [`Visible::garbage`] counts the tombstones up to `horizon`.
+    /// [`Visible::take_garbage`] counts the deletes up to `horizon`.
     #[must_use]
     pub fn for_scan(self, keys_only: bool, horizon: SequenceNumber) -> Self {
         Self { keys_only, horizon: horizon.0, ..self }
     }
 
-    /// The tombstones that it has passed over, and that no reader needs.
-    #[must_use]
-    pub const fn garbage(&self) -> usize {
-        self.garbage
+    /// The deleted keys that it has passed over since the last call, and that no reader needs.
+    pub const fn take_garbage(&mut self) -> usize {
+        std::mem::replace(&mut self.garbage, 0)
     }
 
     /// Starts a forward search at the first key at or after `key`.
@@ -253,7 +252,8 @@ impl<'a> Visible<'a> {
                 }
                 return Ok(SearchEnd::Entry);
             }
-            self.garbage += usize::from(!is_put && trailer >> 8 <= self.horizon);
+            let deleted_at = if is_put { covering.0 } else { trailer >> 8 };
+            self.garbage += usize::from(deleted_at <= self.horizon);
             self.pass();
             few = FEW_VERSIONS;
         }
@@ -282,7 +282,8 @@ impl<'a> Visible<'a> {
                 self.trailer = trailer;
                 return Ok(SearchEnd::Entry);
             }
-            self.garbage += usize::from(!is_put && trailer >> 8 <= self.horizon);
+            let deleted_at = if is_put { covering.0 } else { trailer >> 8 };
+            self.garbage += usize::from(deleted_at <= self.horizon);
         }
     }
 

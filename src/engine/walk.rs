@@ -7,8 +7,11 @@
 //!
 //! A walk does not borrow the engine between calls, so writes, flushes, and compactions continue.
 //! Its files stay until it is dropped or replaces its sources.
+//!
+//! Like a scan, a walk reports the deleted keys that it has passed: at each seek, and at its end.
 
 use super::Engine;
+use super::compaction::GarbageSink;
 use super::context::Context;
 use super::edit::MAX_LEVELS;
 use super::error::EngineError;
@@ -62,6 +65,9 @@ pub struct Walk {
     pub most_steps: usize,
     /// The steps that remain for the current move.
     steps: usize,
+    garbage: Option<GarbageSink>,
+    /// The key of the last seek. It is empty if the seek was to the last key of all.
+    origin: Vec<u8>,
 }
 
 /// What [`Walk::go`] does first.
@@ -103,10 +109,23 @@ fn visible_for(
         }
     }
     Visible::new(Merge::new(sources), Arc::clone(cx.range_deletes.all()), seq)
+        .for_scan(false, cx.horizon())
+}
+
+impl Drop for Walk {
+    fn drop(&mut self) {
+        self.report_garbage();
+    }
 }
 
 impl Walk {
-    pub(super) fn new(cx: &Context, start: &[u8], end: Option<&[u8]>, seq: SequenceNumber) -> Self {
+    pub(super) fn new(
+        cx: &Context,
+        start: &[u8],
+        end: Option<&[u8]>,
+        seq: SequenceNumber,
+        garbage: Option<GarbageSink>,
+    ) -> Self {
         // A seek needs a non-empty key. No key is empty, so the range stays the same.
         let start = if start.is_empty() { &[0] } else { start };
         Self {
@@ -121,6 +140,8 @@ impl Walk {
             next: Next::Step,
             most_steps: usize::MAX,
             steps: usize::MAX,
+            garbage,
+            origin: Vec::new(),
         }
     }
 
@@ -143,12 +164,30 @@ impl Walk {
     }
 
     fn aim_at(&mut self, engine: &Engine, back: bool, at: Option<Vec<u8>>) {
+        self.report_garbage();
+        self.origin.clear();
+        self.origin.extend_from_slice(at.as_deref().unwrap_or_default());
+
         self.run_entries = FIRST_RUN;
         self.back = back;
         self.take_sources(engine);
         let run = self.next_run(engine, at.as_deref());
         self.next = Next::Seek(run, at);
         self.steps = self.most_steps;
+    }
+
+    /// Reports the deleted keys between the last seek and the present position.
+    fn report_garbage(&mut self) {
+        let (Some(sink), deleted @ 1..) = (&self.garbage, self.visible.take_garbage()) else {
+            return;
+        };
+
+        // The position may be outside the bounds. An empty key stands for an open end.
+        let position = self.visible.resume();
+        let (start, end) =
+            if self.back { (&position, &self.origin) } else { (&self.origin, &position) };
+        let end = [Some(end), self.end.as_ref()].into_iter().flatten().filter(|it| !it.is_empty());
+        sink.report(start.max(&self.start), end.min().map(Vec::as_slice), deleted);
     }
 
     /// Reads from new sources if the active memtable was replaced.

@@ -158,6 +158,9 @@ pub trait Disk: Send + Sync {
     /// durable when this returns. This includes the name of a directory that exists already,
     /// because the process that created it may have crashed before its sync.
     fn create_dir_all(&self, dir: &Path) -> IoResult<()>;
+    /// Closes a directory to all but its owner and its group, if the file system has permissions.
+    #[doc(hidden)]
+    fn make_private(&self, _dir: &Path) {}
     /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> IoResult<()>;
     /// Takes an exclusive advisory lock on `path`, which is created if missing. The lock is held
@@ -441,7 +444,21 @@ pub trait Jobs: Send + Sync {
     fn has_completions(&self) -> bool;
     /// The number of jobs that were submitted and whose completions were not polled yet.
     fn outstanding(&self) -> usize;
+    /// Calls `work` in the background after `pause`, and again after each pause that it returns.
+    /// This is for owners without an event loop. A simulated environment has no timers.
+    #[doc(hidden)]
+    fn start_timer(&self, _pause: Duration, _work: TimerWork) -> Option<Timer> {
+        None
+    }
 }
+
+/// The work of a [`Timer`]. It returns the pause before its next call.
+#[doc(hidden)]
+pub type TimerWork = Box<dyn FnMut() -> Duration + Send>;
+
+/// A running timer. After it is dropped, its work no longer runs.
+#[doc(hidden)]
+pub type Timer = Box<dyn Send + Sync>;
 
 /// The clock, the file system, and the background jobs. A clone shares them.
 #[derive(Clone)]

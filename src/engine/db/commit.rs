@@ -20,8 +20,11 @@
 //! Its writers have received `Unknown`. Its batches are applied when they are durable, before any
 //! later ones.
 
-use super::{DbError, Effect, Inner};
-use crate::{Applied, EngineError, JobOutcome, MAX_WRITE_STALL_NS, Pressure};
+mod close;
+mod room;
+
+use super::{DbError, Effect, Inner, is_worth_a_flush};
+use crate::{Applied, EngineError, JobOutcome, Pressure};
 use beachdb_base::batch::BatchRef;
 use beachdb_base::conditions::{KnownKeys, first_failed};
 use beachdb_base::limits::MAX_GROUP_BYTES;
@@ -30,8 +33,9 @@ use beachdb_env::{Completion, JobOutput, Lane};
 use beachdb_wal::{self as wal, AppendId, MaintenanceDone, RecordKind, WalError};
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Condvar, Mutex, MutexGuard};
 use std::time::Duration;
 
 /// How long a stalled caller waits for a completion before it looks again.
@@ -176,6 +180,12 @@ impl Log {
         self.writer.segments() as u64
     }
 
+    /// The id and the file of the segment that is written to.
+    fn newest_segment(&self) -> (u64, &Path) {
+        let (id, path, _) = self.writer.segment_files().last().expect("a log has a segment");
+        (id, path)
+    }
+
     fn append(&mut self, waiting: Waiting) {
         let index = self.next_index;
         self.next_index = index.next();
@@ -251,9 +261,7 @@ impl Inner {
         }
         state.leading = true;
         drop(state);
-        if let Err(e) = (Lead { inner: self }).pump() {
-            log::error!("db: background work failed error={:?}", e.to_string());
-        }
+        Lead { inner: self }.pump_or_log();
     }
 
     /// Writes one validated batch.
@@ -381,52 +389,6 @@ impl Inner {
             self.env.jobs.wait(WAIT);
         }
     }
-
-    /// In a forked process: releases this process's part of the lock, which belongs to the parent.
-    /// Returns whether this is a forked process.
-    fn leave_lock_to_parent(&self) -> bool {
-        let mut lock = self.lock.lock().expect("nobody panics while taking the lock guard");
-        lock.take_if(|lock| lock.is_inherited()).is_some()
-    }
-
-    /// See [`Db::close`](super::Db::close). A second call does nothing. So does a call in a forked
-    /// process, because log and lock belong to the parent, which continues to use them.
-    pub(super) fn close(self: &Arc<Self>) -> Result<(), DbError> {
-        if self.closed.load(Ordering::Acquire) {
-            return Ok(());
-        }
-        if self.leave_lock_to_parent() {
-            self.closed.store(true, Ordering::Release);
-            // The parent's threads do not exist here, and their locks remain locked. Dropping an
-            // sstable or the jobs could therefore wait permanently.
-            std::mem::forget(Arc::clone(self));
-            return Ok(());
-        }
-        let lead = self.lead();
-        self.closed.store(true, Ordering::Release);
-        self.engine_mut().cancel_compaction();
-        let mut result = lead.take_completions();
-        for _ in 0..CLOSE_WAITS {
-            if self.env.jobs.outstanding() == 0 {
-                break;
-            }
-            self.env.jobs.wait(WAIT);
-            result = result.and(lead.take_completions());
-        }
-        let mut log = lead.log();
-        let closed = log.writer.close_blocking().map_err(DbError::from);
-        drop(log);
-        let guard = self.lock.lock().expect("nobody panics while taking the lock guard").take();
-        if self.env.jobs.outstanding() > 0 {
-            // A job on a hung disk may still write, so the directory must stay locked while this
-            // process runs.
-            log::error!("db: a job is still running after a minute, the directory stays locked");
-            std::mem::forget(guard);
-            // The last handle on the jobs waits for them when it is dropped.
-            std::mem::forget(Arc::clone(&self.env.jobs));
-        }
-        result.and(closed)
-    }
 }
 
 /// The front of the queue, as much as fits one log group.
@@ -551,102 +513,6 @@ impl Lead<'_> {
         Ok(())
     }
 
-    /// Measures the free space if that is due, and retries the work that waited for space. Returns
-    /// the reason if only deletes are accepted.
-    fn look_at_space(&self, bytes: u64) -> Option<String> {
-        let inner = self.inner;
-        let (looked, low) = {
-            let mut space = inner.space();
-            (space.look(&inner.env, bytes), space.low())
-        };
-        if !looked {
-            return low;
-        }
-        // Retry the leftover batches here, because a caller that waits for space does not write.
-        // Their flush may free space. Write them first, because a running flush could use the last
-        // free space.
-        drop(self.write_what_was_left(&mut self.log()));
-        inner.engine_mut().set_short_of_space(low.is_some());
-        if low.is_some() {
-            let mut engine = inner.engine_mut();
-            if !engine.is_flushing() && !engine.is_flushed() {
-                engine.start_flush();
-            }
-        } else {
-            self.log().writer.retry_maintenance();
-        }
-        low
-    }
-
-    /// There is no space: only deletes stay in the group, and may use the log's reserve.
-    fn keep_deletes(
-        &self,
-        reason: &str,
-        group: &mut Vec<Waiting>,
-        outcomes: &mut Vec<(u64, Outcome)>,
-    ) {
-        let refused = Failure::NoSpace(reason.to_owned(), Effect::NotApplied);
-        let others = group.extract_if(.., |waiting| !needs_no_space(&waiting.batch));
-        outcomes.extend(others.map(|waiting| (waiting.ticket, refused.outcome())));
-        if !group.is_empty() {
-            self.log().writer.use_reserve();
-        }
-    }
-
-    /// Waits while the memtables are full; refuses what needs space while there is none. Returns
-    /// the pressure on writers.
-    fn make_room(
-        &self,
-        group: &mut Vec<Waiting>,
-        outcomes: &mut Vec<(u64, Outcome)>,
-    ) -> Result<Pressure, Failure> {
-        let bytes = group.iter().map(|waiting| waiting.batch.len() as u64).sum();
-        let mut low = self.look_at_space(bytes);
-        let inner = self.inner;
-        let stopped = |first: String| Failure::Stopped(first, Effect::NotApplied);
-        let mut begun = None;
-        let pressure = loop {
-            let (is_blocked, pressure) = inner.pressure();
-            if !is_blocked {
-                break pressure;
-            }
-            self.pump().map_err(|e| stopped(e.to_string()))?;
-            low = inner.space().low();
-            let (working, compacting) = {
-                let engine = inner.engine();
-                (engine.is_working(), engine.is_compacting())
-            };
-            if working || (compacting && inner.is_stalled()) {
-                let before = inner.env.clock.now();
-                if before.since(*begun.get_or_insert(before)) > MAX_WRITE_STALL_NS {
-                    return Err(Failure::Busy);
-                }
-                let reason = inner.stall_reason();
-                inner.env.jobs.wait(WAIT);
-                inner.engine().note_stall(reason, inner.env.clock.now().since(before));
-                continue;
-            }
-            let reason = inner.engine().read_only_reason().map(str::to_owned);
-            match reason {
-                Some(reason) if !inner.is_stalled() => {
-                    self.keep_deletes(&reason, group, outcomes);
-                    return Ok(pressure);
-                }
-                Some(reason) => return Err(Failure::NoSpace(reason, Effect::NotApplied)),
-                None if inner.is_stalled() => {
-                    return Err(stopped("memtables are full and flushes have stopped".into()));
-                }
-                None => {}
-            }
-        };
-        if let Some(reason) = low {
-            // Work that frees space continues even if nothing is written.
-            self.pump().map_err(|e| stopped(e.to_string()))?;
-            self.keep_deletes(&reason, group, outcomes);
-        }
-        Ok(pressure)
-    }
-
     /// Looks up the keys of the batch's conditions. They are read as of the last applied batch,
     /// which is the last one logged before this group.
     fn look_up(&self, known: &mut KnownKeys, batch: &BatchRef<'_>) -> Result<(), EngineError> {
@@ -707,27 +573,48 @@ impl Lead<'_> {
 
     /// Processes completed jobs, and retries or starts the work that is due.
     pub(super) fn pump(&self) -> Result<(), DbError> {
-        self.take_completions()?;
+        let inner = self.inner;
+        if inner.directory().lost().is_none() {
+            self.take_completions()?;
+        }
         self.look_at_space(0);
-        self.inner.engine_mut().tick(self.inner.env.clock.now());
-        self.start_flush();
-        self.start_compaction();
-        if self.inner.engine().is_quiet() {
+        if let Some(reason) = inner.directory().lost() {
+            return Err(DbError::NoSpace { reason, effect: Effect::NotApplied });
+        }
+
+        // Without writers the memtable never fills, and the log would keep its deleted values.
+        let mut engine = inner.engine_mut();
+        let is_idle = engine.is_quiet() && engine.cx.options.compaction.automatic;
+        let log_is_large = is_idle && is_worth_a_flush(&engine);
+        engine.maintain(inner.env.clock.now(), log_is_large);
+        drop(engine);
+
+        if inner.engine().is_quiet() {
             let job = self.log().writer.shed_spares();
             self.submit_maintenance(job);
         }
         Ok(())
     }
 
-    fn start_compaction(&self) {
-        if !self.inner.closed.load(Ordering::Acquire) {
-            self.inner.engine_mut().start_compaction();
+    /// Like [`Lead::pump`], for callers that cannot return its error. The next writer receives it.
+    pub(super) fn pump_or_log(&self) {
+        match self.pump() {
+            // A lost directory was logged when it was noticed.
+            Ok(()) | Err(DbError::NoSpace { .. }) => {}
+            Err(e) => log::error!("db: background work failed error={:?}", e.to_string()),
         }
     }
 
-    fn start_flush(&self) {
-        if self.inner.engine().needs_flush() {
-            self.inner.engine_mut().start_flush();
+    /// Releases the log segments whose batches are all in sstables.
+    pub(super) fn release_log(&self) {
+        let through = self.inner.engine().releasable();
+        let job = self.log().writer.release_below(through.next().0);
+        self.submit_maintenance(job);
+    }
+
+    fn start_compaction(&self) {
+        if !self.inner.closed.load(Ordering::Acquire) {
+            self.inner.engine_mut().start_compaction();
         }
     }
 
@@ -744,6 +631,7 @@ impl Lead<'_> {
         }
         let mut completions = Vec::new();
         self.inner.env.jobs.poll(&mut completions);
+        let may_have_removed_files = completions.iter().any(|it| it.lane == Lane::Maintenance);
         let mut first_error = Ok(());
         for completion in completions {
             let result = self.take_completion(completion);
@@ -753,6 +641,7 @@ impl Lead<'_> {
             }
             first_error = first_error.and(result);
         }
+        self.use_freed_space(may_have_removed_files);
         self.start_compaction();
         first_error
     }

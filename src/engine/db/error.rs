@@ -76,8 +76,8 @@ pub enum DbError {
     /// The checkpoint failed. The database did not change.
     #[error("checkpoint: {0}")]
     Checkpoint(#[from] CheckpointError),
-    /// The disk is full, or no sstable can be written. Reads continue, and writes are accepted
-    /// again when the cause is gone.
+    /// The disk is full, the directory is gone, or no sstable can be written. Reads continue, and
+    /// writes are accepted again when the cause is gone.
     #[error(
         "{reason}; {effect}; reads continue, deletes may still work, and other writes are accepted again when the cause is gone"
     )]

@@ -44,9 +44,11 @@
 //!   retried, and the database then accepts no writes until it is reopened.
 //!
 //! # How it runs
-//! `Db` has no thread of its own. The writers take turns as leader of the write queue, and flushes
-//! run in the lanes of [`Env::jobs`]. The next caller processes their completions. With a simulated
-//! [`Env`], `Db` is therefore deterministic. Two databases must not share one [`Env::jobs`].
+//! The writers take turns as leader of the write queue, and flushes run in the lanes of
+//! [`Env::jobs`]. A timer thread processes their completions and collects garbage, with the same
+//! policies as a node. A simulated [`Env`] has no timer, so there `Db` is deterministic, and needs
+//! [`Db::tick`]. Two databases must not share one [`Env::jobs`].
+//!
 //! Compaction starts automatically and runs in its own lane. If writers are faster than flush and
 //! compaction, each group of writes is delayed by a few milliseconds, more as the
 //! [pressure](super::Pressure) rises. At full pressure a write waits for at most
@@ -76,12 +78,16 @@
 //! `Db` has no transactions and no column families.
 
 mod commit;
+mod directory;
 mod error;
 mod iter;
 mod read_only;
+mod replay;
+mod sizes;
 mod space;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 
 pub use error::{DbError, Effect};
 pub use iter::{DbCursor, DbIter, Snapshot};
@@ -90,21 +96,22 @@ pub use read_only::{ReadOnlyDb, ReadOnlyIter};
 use super::ScrubReport;
 use super::checkpoint::Checkpoint;
 use super::{
-    Applied, CompactionOptions, Engine, EngineError, EngineOptions, EngineStats, Pressure,
-    StallReason, WriteRoom,
+    Applied, CompactionOptions, Engine, EngineOptions, EngineStats, Pressure, StallReason,
+    WriteRoom,
 };
-use beachdb_base::batch::{BatchRef, WriteBatch, prefix_end};
-use beachdb_base::conditions::first_failed;
+use beachdb_base::SequenceNumber;
+use beachdb_base::batch::{BatchRef, RESERVED_KEY_PREFIX, WriteBatch, prefix_end};
 use beachdb_base::limits::{
-    DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN_TABLES, MAX_SEGMENT_BYTES,
-    SEGMENTS_AT_OPEN,
+    DEFAULT_CACHE_BYTES, DEFAULT_MEMTABLE_BYTES, MAX_OPEN_TABLES, SEGMENTS_AT_OPEN,
 };
-use beachdb_base::{SequenceNumber, Term};
-use beachdb_env::{Env, LockGuard, os};
+use beachdb_env::{Env, LockGuard, Timer, os};
 use beachdb_sstable::Compression;
-use beachdb_wal::{self as wal, LogKind, LogPos, RecordKind, RecoveryReport};
+use beachdb_wal::{self as wal, LogKind, RecoveryReport};
 use bytes::Bytes;
 use commit::{Commit, Log};
+use directory::Directory;
+use replay::replay;
+use sizes::Sizes;
 use space::Space;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -115,16 +122,17 @@ use std::time::Duration;
 /// most of the size of a small database.
 const DEFAULT_DB_SEGMENT_BYTES: u64 = 4 << 20;
 
-/// An open flushes the replayed data before it returns if the data fills at least this part of a
-/// memtable. The next open then has less to replay, and the memory is free.
-const FLUSHED_AT_OPEN: usize = 4;
-/// The largest reserve for a memtable or an sstable, whatever their configured size. With a larger
-/// one, a disk that never has that much free space would refuse all puts.
-const RESERVE_BYTES_MAX: u64 = 4 << 30;
+/// A memtable [is worth a flush](is_worth_a_flush) at its full size divided by this.
+const EARLY_FLUSH_SHARE: usize = 4;
+const ENGINE_DIR: &str = "engine";
+const LOG_DIR: &str = "wal";
 /// The file that marks a node's data directory (`node::identity`).
 pub const NODE_FILE: &str = "IDENTITY";
 
 /// How to open a [`Db`].
+///
+/// Sizes that have their default value shrink on a small disk. A memtable and an sstable then take
+/// 1/32 of the disk each, a log segment 1/128, and the reserve 1/8.
 #[derive(Clone)]
 pub struct DbOptions {
     /// The clock, disk, and background jobs; `None` = those of the operating system, with threads
@@ -154,7 +162,8 @@ pub struct DbOptions {
     pub compaction: CompactionOptions,
     /// If less disk space than this is free, only deletes are accepted, so that a full database can
     /// still be opened and compacted; 0 = no reserve. `None` = the size of a log segment, a
-    /// memtable, and an sstable, of at most 4 GiB each: 132 MiB with the defaults.
+    /// memtable, and an sstable, of at most 4 GiB each: 132 MiB with the defaults. `None` never
+    /// reserves more than half of the disk.
     pub reserve_bytes: Option<u64>,
 }
 
@@ -213,10 +222,11 @@ pub struct DbStats {
 pub struct Db {
     inner: Arc<Inner>,
     recovery: RecoveryReport,
+    timer: Option<Timer>,
 }
 
 /// Lock order: leadership of `commit`, then `log`, then `engine`; nothing is locked while `space`
-/// is.
+/// or `directory` is.
 struct Inner {
     env: Env,
     commit: Commit,
@@ -227,6 +237,7 @@ struct Inner {
     /// rows.
     may_have_internal_rows: bool,
     space: Mutex<Space>,
+    directory: Mutex<Directory>,
     closed: AtomicBool,
     /// The number of open snapshots.
     snapshots: AtomicUsize,
@@ -244,6 +255,12 @@ impl Db {
     /// sstable fails during the replay, the database still opens: reads work, and writes return
     /// [`DbError::Stopped`].
     ///
+    /// If the last process did not close the database, `open` spends up to three seconds on the
+    /// compactions that [`Db::close`] would have run.
+    ///
+    /// If `open` creates the directory, only its owner and its group have access. An existing
+    /// directory keeps its mode.
+    ///
     /// The path is resolved once. The database keeps its directory even if the process changes its
     /// working directory or a symbolic link in the path changes.
     ///
@@ -257,9 +274,13 @@ impl Db {
         // The lock is declared before `env`, so it is released only after `env` has waited for its
         // jobs. A failed replay may have started a flush.
         let lock;
-        let env = options.env.unwrap_or_else(os::env);
+        let env = options.env.clone().unwrap_or_else(os::env);
         refuse_node(&env, path)?;
+        let is_new = !env.disk.exists(path)?;
         env.disk.create_dir_all(path)?;
+        if is_new {
+            env.disk.make_private(path);
+        }
         let path = &env.disk.real_path(path);
         let lock_path = path.join("LOCK");
         lock = env.disk.lock(&lock_path).map_err(|e| {
@@ -269,58 +290,63 @@ impl Db {
                 e.into()
             }
         })?;
+
+        let sizes = Sizes::fit(&options, &*env.disk, path);
         let mut engine = Engine::open(
             &env,
             EngineOptions {
-                memtable_bytes: options.memtable_bytes,
+                memtable_bytes: sizes.memtable as usize,
                 block_bytes: options.block_bytes,
                 bits_per_key: options.bits_per_key,
                 compression: options.compression,
                 cache_bytes: options.cache_bytes,
                 max_open_tables: options.max_open_tables,
-                compaction: options.compaction,
-                ..EngineOptions::new(path.join("engine"))
+                compaction: CompactionOptions { table_bytes: sizes.table, ..options.compaction },
+                ..EngineOptions::new(path.join(ENGINE_DIR))
             },
         )?;
-        let segment_bytes = options.segment_bytes.min(MAX_SEGMENT_BYTES);
+        let directory = Directory::hold(&*env.disk, path.join(ENGINE_DIR))?;
+
         let log_options = wal::Options {
-            segment_bytes,
+            segment_bytes: sizes.segment,
             preallocate: options.preallocate,
-            ..wal::Options::new(LogKind::Wal, path.join("wal"))
+            ..wal::Options::new(LogKind::Wal, path.join(LOG_DIR))
         };
         let (writer, recovery, failure) = replay(&env, log_options, &mut engine)?;
         log::debug!("db: opened dir={path:?} log={:?}", recovery.to_string());
-        let is_large =
-            engine.cx.memtables.active().memory_bytes() >= options.memtable_bytes / FLUSHED_AT_OPEN;
-        if is_large || writer.segments() > SEGMENTS_AT_OPEN {
+        if is_worth_a_flush(&engine) || writer.segments() > SEGMENTS_AT_OPEN {
             engine.freeze();
         }
         let next_index = engine.applied().0.next();
-        let reserve_bytes = options.reserve_bytes.unwrap_or_else(|| {
-            let sizes = [options.memtable_bytes as u64, options.compaction.table_bytes];
-            let [memtable_bytes, table_bytes] = sizes.map(|bytes| bytes.min(RESERVE_BYTES_MAX));
-            segment_bytes + memtable_bytes + table_bytes
-        });
         let may_have_internal_rows = engine.may_have_internal_rows();
-        let db = Self {
+        let mut db = Self {
             inner: Arc::new(Inner {
                 env,
                 commit: Commit::new(failure.as_ref().map(ToString::to_string)),
                 log: Mutex::new(Log::new(writer, next_index)),
                 engine: RwLock::new(engine),
                 may_have_internal_rows,
-                space: Mutex::new(Space::new(path.to_path_buf(), reserve_bytes)),
+                space: Mutex::new(Space::new(path.to_path_buf(), sizes.reserve)),
+                directory: Mutex::new(directory),
                 closed: AtomicBool::new(false),
                 snapshots: AtomicUsize::new(0),
                 checkpointing: Mutex::new(()),
                 lock: Mutex::new(Some(lock)),
             }),
             recovery,
+            timer: None,
         };
-        let flushed = db.inner.wait_for_flushes();
+
+        db.inner.lead().release_log();
+        let mut flushed = db.inner.wait_for_flushes();
+        // A close leaves no record above the log's last watermark.
+        if db.recovery.copied_records > 0 {
+            flushed = flushed.and_then(|()| upkeep::catch_up(&db.inner, &db.inner.lead()));
+        }
         if let Err(e) = failure.map_or(flushed, |e| Err(e.into())) {
             log::error!("db: the database is read-only dir={path:?} error={:?}", e.to_string());
         }
+        db.timer = upkeep::start_timer(&db.inner);
         Ok(db)
     }
 
@@ -362,7 +388,7 @@ impl Db {
     /// Returns the sequence number of the write.
     ///
     /// # Errors
-    /// [`EngineError::TooManyRangeDeletes`] when
+    /// [`EngineError::TooManyRangeDeletes`](super::EngineError::TooManyRangeDeletes) when
     /// [`MAX_RANGE_DELETES`](beachdb_base::limits::MAX_RANGE_DELETES) wait for compaction; nothing
     /// was deleted, and it may be tried again.
     pub fn delete_range(&self, start: &[u8], end: &[u8]) -> Result<SequenceNumber, DbError> {
@@ -500,7 +526,7 @@ impl Db {
     pub fn verify(&self, rate: Option<u64>) -> ScrubReport {
         let mut scrub = {
             let engine = self.inner.engine();
-            engine.scrub(Some((LogKind::Wal, engine.cx.options.dir.with_file_name("wal"))))
+            engine.scrub(Some((LogKind::Wal, engine.cx.options.dir.with_file_name(LOG_DIR))))
         };
         while let Some(rest_ns) = scrub.step_at(rate) {
             os::pause(Duration::from_nanos(rest_ns));
@@ -523,14 +549,15 @@ impl Db {
     /// Why writes are refused, if they are. If the disk is full or nearly full
     /// ([`DbOptions::reserve_bytes`]), deletes may still work, and other writes are accepted again
     /// when there is space. If a write or sync has failed, no write is accepted until the database
-    /// is reopened ([`DbError::Stopped`]).
+    /// is reopened ([`DbError::Stopped`]). No write is accepted either while the directory is
+    /// removed, renamed, or replaced, which the database notices within a second.
     #[must_use]
     pub fn read_only_reason(&self) -> Option<String> {
         self.inner.read_only_reason()
     }
 
-    /// Processes completed background work, and retries what a full disk stopped. Every write does
-    /// this too. An idle program should call it now and then.
+    /// Processes completed background work, collects garbage, and retries what a full disk stopped.
+    /// A timer does this automatically, unless [`Env::jobs`] is simulated or the program's own.
     pub fn tick(&self) -> Result<(), DbError> {
         self.inner.lead().pump()
     }
@@ -548,16 +575,20 @@ impl Db {
     }
 
     /// Closes the database: syncs the log, so that all writes are durable, and releases the lock.
-    /// Open snapshots and iterators then return [`DbError::Closed`]. It does not flush, so the next
-    /// open replays the log. Dropping the database does the same, but only logs an error.
-    pub fn close(self) -> Result<(), DbError> {
-        self.inner.close()
+    /// Open snapshots and iterators then return [`DbError::Closed`]. Dropping the database does the
+    /// same, but only logs an error.
+    ///
+    /// The close runs the compactions that are due, so that a program that runs briefly does not
+    /// accumulate garbage. It starts none after three seconds, and waits at most a minute for the
+    /// last one. It flushes only if that frees much space, so the next open replays the log.
+    pub fn close(mut self) -> Result<(), DbError> {
+        self.inner.close(self.timer.take())
     }
 }
 
 impl Drop for Db {
     fn drop(&mut self) {
-        if let Err(e) = self.inner.close() {
+        if let Err(e) = self.inner.close(self.timer.take()) {
             log::warn!("db: closing on drop failed error={:?}", e.to_string());
         }
     }
@@ -578,81 +609,11 @@ fn refuse_node(env: &Env, path: &Path) -> Result<(), DbError> {
     }
 }
 
-/// Opens the log and applies the records that are not in sstables yet. If a flush fails during a
-/// long replay, the error is returned too, and the rest of the data is in memory.
-fn replay(
-    env: &Env,
-    options: wal::Options,
-    engine: &mut Engine,
-) -> Result<(wal::Writer, RecoveryReport, Option<EngineError>), DbError> {
-    let mut fault = None;
-    let mut failure = None;
-    let mut waits = commit::CLOSE_WAITS;
-    let (writer, report) = wal::open(&env.disk, options, &mut |record| {
-        if fault.is_none() {
-            fault = replay_one(engine, &record).err();
-            if let Err(e) = make_room(env, engine, &mut waits) {
-                failure = Some(e);
-            }
-        }
-        Ok(())
-    })?;
-    if let Some(fault) = fault {
-        return Err(fault);
-    }
-    let due = engine.applied().0.next().0;
-    let next = writer.next_index();
-    if next > due {
-        let pos = LogPos::new(writer.segment_files().map(|(id, ..)| id).min().unwrap_or(0), 0);
-        let what =
-            format!("the log begins at batch {next}, expected batch {due}; segments are missing");
-        return Err(DbError::BadLogRecord { pos, what });
-    }
-    Ok((writer, report, failure))
-}
-
-fn replay_one(engine: &mut Engine, record: &wal::Record<'_>) -> Result<(), DbError> {
-    let bad = |what| DbError::BadLogRecord { pos: record.pos, what };
-    if record.kind != RecordKind::Data {
-        let kind = record.kind;
-        return Err(bad(format!(
-            "unexpected record kind {kind:?} in the log of an embedded database"
-        )));
-    }
-    let index = beachdb_base::LogIndex(record.index);
-    if index <= engine.flushed_applied().0 {
-        return Ok(());
-    }
-    let expected = engine.applied().0.next();
-    if index != expected {
-        return Err(bad(format!("found batch {index}, expected batch {expected}")));
-    }
-    let batch = BatchRef::parse(record.payload).map_err(|e| bad(format!("batch {index}: {e}")))?;
-    // The result is the same as at the write, because the state is the one at the same position of
-    // the log.
-    let failed =
-        first_failed(&batch, |key| engine.get_seq(key)?.run().map(|found| Some(found?.0)))?;
-    engine.apply(index, Term::ZERO, Some(batch).filter(|_| failed.is_none()), &[]);
-    Ok(())
-}
-
-/// Waits for flushes while the memtables are full, so that replaying a long log needs no more
-/// memory than writing it did. On a full disk, after an error, and after `waits` waits without
-/// progress, the replay continues in memory.
-fn make_room(env: &Env, engine: &mut Engine, waits: &mut usize) -> Result<(), EngineError> {
-    while *waits > 0 && engine.memtables_are_full() {
-        engine.start_flush();
-        if !engine.is_working() {
-            return Ok(());
-        }
-        *waits = if env.jobs.wait(commit::WAIT) { commit::CLOSE_WAITS } else { *waits - 1 };
-        let mut completions = Vec::new();
-        env.jobs.poll(&mut completions);
-        for completion in completions {
-            engine.job_done(completion)?;
-        }
-    }
-    Ok(())
+/// Whether the memtable is flushed although it is not full, by an open or by an idle database. This
+/// frees the memory and the log, and the next open has less to replay.
+fn is_worth_a_flush(engine: &Engine) -> bool {
+    let memtables = &engine.cx.memtables;
+    memtables.active().memory_bytes() >= memtables.max_bytes / EARLY_FLUSH_SHARE
 }
 
 impl Inner {
@@ -675,14 +636,28 @@ impl Inner {
     ) -> Result<Option<(SequenceNumber, Bytes)>, DbError> {
         self.check_open()?;
         self.pump_if_due();
+        // A checkpoint of a node contains internal rows.
+        if key.starts_with(RESERVED_KEY_PREFIX) {
+            return Ok(None);
+        }
         // The disk is read without the engine's lock.
         let found = self.engine().get(key, seq)?;
         Ok(found.run()?)
     }
 
     fn read_only_reason(&self) -> Option<String> {
+        let lost = self.directory().refusal();
+        self.commit.refusal().or(lost).or_else(|| self.space_shortage())
+    }
+
+    /// Why only deletes are accepted, if a flush or the reserve lacks space.
+    fn space_shortage(&self) -> Option<String> {
         let engine = self.engine().read_only_reason().map(str::to_owned);
-        self.commit.refusal().or(engine).or_else(|| self.space().low())
+        engine.or_else(|| self.space().low())
+    }
+
+    fn directory(&self) -> MutexGuard<'_, Directory> {
+        self.directory.lock().expect("nobody panics while checking the directory")
     }
 
     fn space(&self) -> MutexGuard<'_, Space> {

@@ -21,7 +21,8 @@
 //! their sequence number, and return `SnapshotTooOld` if the writer has dropped versions that they
 //! need.
 
-use super::{DbError, DbOptions, refuse_node, replay_one};
+use super::replay::replay_one;
+use super::{DbError, DbOptions, ENGINE_DIR, LOG_DIR, refuse_node};
 use crate::{Engine, EngineError, EngineOptions, ScanEntry, ScanOptions};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{RESERVED_KEY_PREFIX, prefix_end};
@@ -110,6 +111,9 @@ impl ReadOnlyDb {
         key: &[u8],
         seq: Option<SequenceNumber>,
     ) -> Result<Option<(SequenceNumber, Bytes)>, DbError> {
+        if key.starts_with(RESERVED_KEY_PREFIX) {
+            return Ok(None);
+        }
         self.patiently(&mut self.engine(), |engine| engine.get(key, seq)?.run())
     }
 
@@ -270,8 +274,8 @@ fn open_patiently(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine,
 
 /// The names and lengths of all files; `None` when they cannot be listed.
 fn names(env: &Env, path: &Path) -> Option<Vec<beachdb_env::DirEntry>> {
-    let mut all = env.disk.list(&path.join("engine")).ok()?;
-    all.extend(env.disk.list(&path.join("wal")).unwrap_or_default());
+    let mut all = env.disk.list(&path.join(ENGINE_DIR)).ok()?;
+    all.extend(env.disk.list(&path.join(LOG_DIR)).unwrap_or_default());
     Some(all)
 }
 
@@ -280,10 +284,10 @@ fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine, DbEr
         memtable_bytes: options.memtable_bytes,
         cache_bytes: options.cache_bytes,
         max_open_tables: options.max_open_tables,
-        ..EngineOptions::new(path.join("engine"))
+        ..EngineOptions::new(path.join(ENGINE_DIR))
     };
     let mut engine = Engine::open_to_look(env, engine_options)?;
-    let dir = path.join("wal");
+    let dir = path.join(LOG_DIR);
     if !env.disk.exists(&dir)? {
         // A checkpoint, or a database that was never written to.
         return Ok(engine);

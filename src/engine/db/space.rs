@@ -37,6 +37,12 @@ impl Space {
         }
         self.next_look = now.plus(LOOK_EVERY_NS);
         self.logged = bytes;
+        self.measure(env);
+        true
+    }
+
+    /// Measures the free space now.
+    pub fn measure(&mut self, env: &Env) {
         let was_low = self.reserve.is_low();
         match env.disk.free_bytes(&self.dir) {
             Ok(free) => {
@@ -55,7 +61,11 @@ impl Space {
             None if was_low => log::info!("space: all writes are accepted again"),
             _ => {}
         }
-        true
+    }
+
+    /// The result of the last measurement.
+    pub const fn free_bytes(&self) -> Option<u64> {
+        self.reserve.free_bytes()
     }
 
     /// Why only deletes are accepted, if that is the case.

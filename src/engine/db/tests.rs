@@ -7,6 +7,8 @@ mod conditions;
 mod crashes;
 mod faults;
 mod flips;
+mod garbage;
+mod guarantees;
 mod model;
 mod read_only;
 mod reserve;
@@ -14,7 +16,9 @@ mod scripted;
 mod unsynced;
 
 use super::*;
+use crate::EngineError;
 use crate::tests::{fail_always, fail_once};
+use beachdb_base::Term;
 use beachdb_env::sim::{self, CrashKind, SimHandles};
 use std::collections::BTreeMap;
 
@@ -76,6 +80,15 @@ impl Rig {
         let entries = self.env.disk.list(Path::new(dir)).unwrap();
         let names = entries.into_iter().map(|e| e.name).filter(|name| name.ends_with(suffix));
         names.map(|name| format!("{dir}/{name}")).collect()
+    }
+}
+
+/// Lets time pass, and takes the turns that the timer takes in a real environment.
+fn idle(sim: &SimHandles, db: &Db, seconds: u64) {
+    for _ in 0..10 * seconds {
+        sim.clock.advance(100_000_000);
+        sim.jobs.run_all();
+        db.tick().unwrap();
     }
 }
 

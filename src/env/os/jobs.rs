@@ -13,7 +13,8 @@
 //! The queues are unbounded, because each submitter has its own limit. One log group and one flush
 //! run at a time, and parked reads are limited by their number and the size of their results.
 
-use crate::{Clock, Completion, Job, JobId, Jobs, Lane};
+use super::timer::OsTimer;
+use crate::{Clock, Completion, Job, JobId, Jobs, Lane, Timer, TimerWork};
 use beachdb_base::Nanos;
 use std::collections::VecDeque;
 use std::io::Write;
@@ -237,6 +238,16 @@ impl Jobs for OsJobs {
                 .unwrap_or_else(PoisonError::into_inner);
             self.shared.waiting.fetch_sub(1, Ordering::Relaxed);
             finished = guard;
+        }
+    }
+
+    fn start_timer(&self, pause: Duration, work: TimerWork) -> Option<Timer> {
+        match OsTimer::start(pause, work) {
+            Ok(timer) => Some(Box::new(timer)),
+            Err(e) => {
+                log::error!("jobs: cannot start a timer thread error={:?}", e.to_string());
+                None
+            }
         }
     }
 

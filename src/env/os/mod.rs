@@ -25,6 +25,7 @@ mod name_lookup;
 pub mod platform;
 #[doc(hidden)]
 pub mod special_files;
+mod timer;
 #[cfg(target_os = "linux")]
 mod turns;
 mod usage;

@@ -8,6 +8,7 @@ use std::sync::Barrier;
 
 const UNSYNCED: WriteOptions = WriteOptions { sync: false };
 
+/// Guarantee (Db): W3, S9
 #[test]
 fn put_get_delete_batch_and_sequence_numbers() {
     let rig = Rig::new(1);
@@ -28,6 +29,7 @@ fn put_get_delete_batch_and_sequence_numbers() {
     assert_eq!(db.last_seq(), SequenceNumber(5));
 }
 
+/// Guarantee (Db): W5, W10
 #[test]
 fn what_cannot_be_written_is_refused_and_not_applied() {
     let rig = Rig::new(1);
@@ -103,6 +105,7 @@ fn a_fork_that_drops_its_copy_leaves_the_database_as_it_is() {
     assert!(inner.lock.lock().unwrap().is_none(), "the child does not hold the lock");
 }
 
+/// Guarantee (Db): M12
 #[test]
 fn a_log_of_many_memtables_is_replayed_with_the_memory_of_a_few() {
     let (env, _sim) = sim::env(7);
@@ -165,6 +168,7 @@ fn opens_for_one_small_write_each_do_not_pile_up_log_segments() {
 }
 
 /// Guarantee: C10
+/// Guarantee (Db): C10
 #[test]
 fn a_second_open_of_the_same_directory_is_refused_until_the_first_is_closed() {
     let mut rig = Rig::new(1);
@@ -203,6 +207,7 @@ fn a_database_stays_where_its_path_led_when_it_was_opened() {
 }
 
 /// Guarantee: R7
+/// Guarantee (Db): R7
 #[test]
 fn an_iterator_shows_its_moment_while_writes_and_flushes_go_on() {
     let rig = Rig::new(3);
@@ -337,6 +342,7 @@ fn a_cursor_with_a_limit_gives_up_among_deleted_and_newer_keys_and_goes_on_eithe
 }
 
 /// Guarantee: R6
+/// Guarantee (Db): R6
 #[test]
 fn old_sequence_numbers_get_snapshot_too_old_after_a_flush_and_pinned_ones_do_not() {
     let rig = Rig::new(1);
@@ -392,6 +398,7 @@ fn writers_wait_for_a_slow_flush_instead_of_filling_memory() {
 
 /// A writer waits no longer than the rate of the write pressure requires.
 /// Guarantee: W11
+/// Guarantee (Db): W11
 #[test]
 fn a_writer_is_slowed_down_to_the_rate_of_the_pressure_and_no_further() {
     let rig = Rig::new(4);
@@ -531,6 +538,7 @@ fn memtables_that_a_cursor_holds_after_their_flush_are_counted() {
 /// Real threads, real disk: concurrent writers share syncs, and every batch is whole for every
 /// reader.
 /// Guarantee: W2
+/// Guarantee (Db): W2
 #[test]
 fn concurrent_writers_and_readers_see_whole_batches() {
     const WRITERS: u8 = 4;
@@ -636,6 +644,7 @@ fn writers_that_come_at_once_are_held_to_the_limit_of_range_deletes_too() {
     assert_eq!(held.iter().count(), 2);
 }
 
+/// Guarantee (Db): X2
 #[test]
 fn range_deletes_are_taken_again_when_what_held_the_old_ones_is_gone() {
     let rig = Rig::new(12);

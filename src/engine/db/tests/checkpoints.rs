@@ -53,6 +53,7 @@ fn exists(env: &Env, path: &str) -> bool {
 }
 
 /// Guarantee: B1
+/// Guarantee (Db): B1
 #[test]
 fn a_checkpoint_holds_what_was_written_before_it_and_nothing_after() {
     let rig = Rig::new(1);
@@ -77,6 +78,7 @@ fn a_checkpoint_holds_what_was_written_before_it_and_nothing_after() {
 }
 
 /// Iterators over a node's checkpoint skip the node's internal rows.
+/// Guarantee (Db): W10
 #[test]
 fn a_checkpoint_of_a_node_shows_what_its_users_wrote() {
     let rig = Rig::new(1);
@@ -93,7 +95,12 @@ fn a_checkpoint_of_a_node_shows_what_its_users_wrote() {
     assert_eq!(keys(copy.iter().backward()), [&b"a"[..], b"\0"]);
     assert_eq!(keys(copy.scan(b"\0b", Some(b"\0c"))), [b""; 0]);
     assert_eq!(copy.inner.engine().internal_rows().unwrap().len(), 2, "they are there");
-    assert_eq!(Db::open_read_only("one", options(&rig.env)).unwrap().iter().count(), 2);
+    let reader = Db::open_read_only("one", options(&rig.env)).unwrap();
+    assert_eq!(reader.iter().count(), 2);
+    assert_eq!(
+        (copy.get(rows[0].key()).unwrap(), reader.get(rows[0].key()).unwrap()),
+        (None, None)
+    );
 }
 
 #[test]
@@ -103,6 +110,7 @@ fn an_empty_database_has_a_checkpoint_too() {
     assert_eq!(checkpoint_contents(&rig.env, "one"), Map::new());
 }
 
+/// Guarantee (Db): B1
 #[test]
 fn nothing_is_overwritten() {
     let rig = Rig::new(1);
@@ -196,6 +204,7 @@ fn tables_are_copied_where_they_cannot_be_linked() {
 }
 
 /// A checkpoint that must copy its sstables starts only if there is space for all of them.
+/// Guarantee (Db): B9
 #[test]
 fn copies_need_room_for_all_tables() {
     let rig = Rig::new(1);
@@ -206,7 +215,7 @@ fn copies_need_room_for_all_tables() {
     let (_, bytes) = work.progress();
     let written = rig.sim.disk.tried(OpKind::Write);
     rig.sim.disk.set_capacity(Some(rig.sim.disk.used_bytes() + bytes - 1));
-    let error = work.run().unwrap_err();
+    let Err(DbError::Checkpoint(error)) = rig.db().checkpoint("one") else { panic!("it fits") };
     let why = format!("{bytes} bytes are needed, and ");
     assert!(error.is_disk_full() && error.to_string().contains(&why), "{error}");
     assert_eq!(rig.sim.disk.tried(OpKind::Write), written, "nothing was copied");

@@ -27,6 +27,7 @@ fn failure(result: Result<Applied, DbError>) -> (u32, Option<u64>) {
 }
 
 /// Guarantee: W4
+/// Guarantee (Db): W4
 #[test]
 fn a_batch_is_applied_only_if_all_its_conditions_hold() {
     let rig = Rig::new(1);
@@ -95,6 +96,7 @@ fn a_log_of_batches_that_were_not_applied_is_released() {
     assert_eq!(rig.db().get(b"lock").unwrap().as_deref(), Some(&b"held"[..]));
 }
 
+/// Guarantee (Db): R1
 #[test]
 fn concurrent_increments_add_up_and_share_syncs() {
     const THREADS: u64 = 4;

@@ -69,6 +69,7 @@ fn check(env: &Env, outcomes: &Outcomes, context: &str) {
 }
 
 /// Guarantee: C1, W2
+/// Guarantee (Db): C1, W1, W2
 #[test]
 fn a_crash_at_every_change_of_the_disk_loses_nothing_acknowledged() {
     let mut crashes = 0;

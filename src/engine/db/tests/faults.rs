@@ -124,6 +124,7 @@ fn a_failed_read_at_every_place_once_or_for_ever_never_gives_a_wrong_answer() {
 }
 
 /// Guarantee: R10
+/// Guarantee (Db): R10
 #[test]
 fn a_failed_read_is_an_error_of_that_read_only() {
     let rig = Rig::new(1);
@@ -148,6 +149,7 @@ fn a_failed_read_is_an_error_of_that_read_only() {
 }
 
 /// Guarantee: C2
+/// Guarantee (Db): C2
 #[test]
 fn a_failed_sync_stops_all_writes_and_says_so() {
     for path in [".wal", ".sst", ".manifest"] {
@@ -290,6 +292,7 @@ fn a_failed_sync_of_a_compaction_stops_flushes_too_and_loses_nothing() {
 }
 
 /// Guarantee: F1
+/// Guarantee (Db): F1
 #[test]
 fn a_full_disk_makes_it_read_only_and_space_brings_it_back() {
     let rig = Rig::new(1);
@@ -338,6 +341,7 @@ fn a_compaction_that_waits_for_a_flush_without_space_says_so() {
 }
 
 /// Guarantee: F1
+/// Guarantee (Db): F1, W5
 #[test]
 fn a_full_log_refuses_writes_until_there_is_space_and_loses_nothing() {
     let mut rig = Rig::new(2);
@@ -471,6 +475,7 @@ fn closed() -> Rig {
 }
 
 /// Guarantee: C4
+/// Guarantee (Db): C4
 #[test]
 fn a_flipped_byte_in_any_file_is_never_a_wrong_answer() {
     let rig = closed();
@@ -519,6 +524,7 @@ fn open_changed(rig: &Rig, change: &dyn Fn(&sim::SimDisk)) -> DbError {
     Db::open("db", options(&env)).unwrap_err()
 }
 
+/// Guarantee (Db): C6
 #[test]
 fn a_missing_a_replaced_and_a_shortened_table_are_fatal_and_named() {
     let rig = closed();
@@ -537,6 +543,7 @@ fn a_missing_a_replaced_and_a_shortened_table_are_fatal_and_named() {
     assert!(matches!(short, DbError::Engine(EngineError::WrongTable { what: "its length", .. })));
 }
 
+/// Guarantee (Db): C10
 #[test]
 fn a_lost_current_and_newer_formats_are_named() {
     let rig = closed();

@@ -117,6 +117,7 @@ fn it_never_goes_back_when_several_threads_refresh_it() {
 }
 
 /// Guarantee: B8
+/// Guarantee (Db): B8
 #[test]
 fn it_takes_no_lock_and_changes_nothing() {
     let rig = Rig::new(1);
@@ -245,6 +246,7 @@ fn what_is_wrong_is_believed_when_it_is_the_same_again() {
 }
 
 /// Guarantee: B8
+/// Guarantee (Db): B8
 #[test]
 fn real_files_are_read_while_a_real_writer_writes_flushes_and_compacts() {
     let dir = tempfile::tempdir().unwrap();

@@ -95,6 +95,7 @@ fn a_database_that_filled_its_disk_opens_and_deletes_its_way_out() {
 }
 
 /// Guarantee: F3
+/// Guarantee (Db): F3, F6
 #[test]
 fn released_snapshot_frees_a_full_disk() {
     let (env, sim) = sim::env(1);
@@ -112,6 +113,7 @@ fn released_snapshot_frees_a_full_disk() {
 }
 
 /// Guarantee: F2
+/// Guarantee (Db): F2
 #[test]
 fn a_disk_that_others_filled_to_the_last_block_is_opened_and_read_and_takes_deletes() {
     let (env, sim) = sim::env(2);

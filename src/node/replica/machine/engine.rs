@@ -405,14 +405,10 @@ impl Background for EngineMachine {
     }
 
     fn maintain(&mut self, now: Nanos, log_is_large: bool) {
-        self.engine.tick(now);
-        self.engine.observe(now);
         self.note_freeze();
-        let for_the_log = log_is_large && !self.engine.is_flushing() && !self.engine.is_flushed();
-        if (self.engine.needs_flush() || for_the_log) && self.engine.start_flush() {
+        if self.engine.maintain(now, log_is_large) {
             self.flush_started_at = now;
         }
-        self.engine.start_compaction();
         self.note_freeze();
     }
 

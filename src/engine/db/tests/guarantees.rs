@@ -1,0 +1,82 @@
+//! Guarantees that `Db` shares with a node, and that no other topic here covers.
+
+use super::*;
+use beachdb_base::limits::{MAX_BATCH_OPS, MAX_KEY_BYTES, MAX_VALUE_BYTES};
+use std::os::unix::fs::PermissionsExt;
+
+/// Guarantee (Db): W9
+#[test]
+fn oversized_writes_are_refused() {
+    let rig = Rig::new(1);
+    for (key, value) in [(MAX_KEY_BYTES + 1, 1), (1, MAX_VALUE_BYTES + 1)] {
+        let refused = rig.db().put(&vec![1; key], &vec![1; value]);
+        assert!(matches!(refused, Err(DbError::Batch(_))), "{refused:?}");
+    }
+    let mut full = batch(&vec![(&b"k"[..], None); MAX_BATCH_OPS]);
+    assert!(full.delete(b"k").is_err());
+    assert_eq!(rig.db().put(&[1; MAX_KEY_BYTES], b"v").unwrap(), SequenceNumber(1));
+}
+
+/// Guarantee (Db): B5, C6, X1, X3
+#[test]
+fn damaged_table_is_reported_and_a_range_delete_removes_it() {
+    let mut rig = Rig::new(2);
+    for key in 1..=20 {
+        rig.db().put(&[key], &[key; 1_000]).unwrap();
+    }
+    rig.db().flush().unwrap();
+    assert!(rig.db().verify(None).faults.is_empty());
+    let sstable = rig.files("db/engine", ".sst").pop().unwrap();
+    rig.sim.disk.flip(&sstable, 100, 1);
+    rig.open().unwrap();
+
+    let damage = format!("{:?}", rig.db().verify(None).faults);
+    assert!(damage.contains(&sstable) && damage.contains("offset"), "{damage}");
+    assert!(rig.db().get(&[1]).is_err() && rig.db().get(&[20]).unwrap().is_some());
+
+    assert_eq!(rig.db().delete_range(&[1], &[21]).unwrap(), SequenceNumber(21));
+    rig.db().flush().unwrap();
+    idle(&rig.sim, rig.db(), 2);
+    assert_eq!(rig.files("db/engine", ".sst"), [""; 0]);
+    assert_eq!(contents(rig.db()).unwrap(), Map::new());
+}
+
+/// Guarantee (Db): C11
+#[test]
+fn writes_are_refused_while_the_files_are_gone() {
+    for moved in ["db", "db/engine", "db/wal"] {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        let (env, sim) = sim::env(3);
+        let env = Env { disk: os::env().disk, ..env };
+        let db = Db::open(at("db"), options(&env)).unwrap();
+        db.put(b"a", b"1").unwrap();
+
+        env.disk.rename(&at(moved), &at("away")).unwrap();
+        env.disk.create_dir_all(&at(moved)).unwrap();
+        sim.clock.advance(1_000_000_000);
+        for refused in [db.put(b"b", b"2"), db.delete(b"a")] {
+            assert_eq!(refused.unwrap_err().effect(), Effect::NotApplied, "{moved}");
+        }
+        assert!(db.read_only_reason().is_some() && db.get(b"a").unwrap().is_some());
+
+        env.disk.rename(&at("away"), &at(moved)).unwrap();
+        sim.clock.advance(1_000_000_000);
+        assert_eq!(db.put(b"b", b"2").unwrap(), SequenceNumber(2));
+    }
+}
+
+/// Guarantee (Db): U4
+#[test]
+fn new_directories_are_closed_to_other_accounts() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name| dir.path().join(name);
+    let mode = |name| at(name).metadata().unwrap().permissions().mode();
+    Db::open(at("new"), DbOptions::default()).unwrap().checkpoint(at("copy")).unwrap();
+    assert_eq!([mode("new") & 0o707, mode("copy") & 0o707], [0o700; 2]);
+
+    os::env().disk.create_dir_all(&at("old")).unwrap();
+    let before = mode("old");
+    Db::open(at("old"), DbOptions::default()).unwrap();
+    assert_eq!(mode("old"), before);
+}
