@@ -16,11 +16,12 @@ use super::error::EngineError;
 use super::manifest::{self, table_file_name};
 use super::recovery;
 use super::version::{Difference, Hold, check_properties};
+use crate::db::LogMarker;
 use beachdb_env::{Disk, OpenMode};
 use beachdb_sstable::Table;
 use beachdb_sstable::format::FILE_HEADER_BYTES;
 use beachdb_sstable::verify::Verification;
-use beachdb_wal::{LogCheck, LogKind};
+use beachdb_wal::{LogCheck, LogKind, WalError};
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -179,6 +180,7 @@ impl Scrub {
                 }
                 Err(error) => self.fault(&error),
             }
+            self.check_log_marker();
             return false;
         }
         if let Some(wanted) = self.sstables.pop_front() {
@@ -201,6 +203,17 @@ impl Scrub {
         self.report.damaged += 1;
         if self.report.faults.len() < MAX_SCRUB_FAULTS {
             self.report.faults.push(error.to_string());
+        }
+    }
+
+    /// Reports an embedded database whose log is gone. Its owner may not know that it had one.
+    fn check_log_marker(&mut self) {
+        if matches!(self.log, Log::At(LogKind::RaftLog, _)) {
+            return;
+        }
+        let marker = LogMarker::read(&*self.disk, &self.dir).map_err(WalError::from);
+        if let Err(error) = marker.and_then(|marker| marker.check(&*self.disk)) {
+            self.fault(&error);
         }
     }
 

@@ -25,7 +25,7 @@
 //! - **Watermarks decide.** Each group says up to where the log was durable when it was written
 //!   ([`Record::aux`] of a [`RecordKind::Group`]). A bad record below a later watermark is damage
 //!   and an error; at or above the highest one it is a torn write, and the log is cut there.
-//! - **A Raft log that was cut short does not open.** Each header records its file's length, and a
+//! - **A log that was cut short does not open.** Each header records its file's length, and a
 //!   clean close records the log's end outside the segments.
 //! - **Recovery does not trust the page cache.** Records above the highest watermark are copied
 //!   into a new segment (on a full disk written again where they are) and synced before the owner

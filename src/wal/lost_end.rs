@@ -1,4 +1,4 @@
-//! Detects a Raft log that has lost its end, as after an interrupted copy.
+//! Detects a log that has lost its end, as after an interrupted copy.
 //!
 //! Watermarks cannot show this loss, because the later ones are lost with the records. Two other
 //! facts show it:
@@ -15,21 +15,31 @@
 use super::error::{RecordFault, WalError};
 use super::format::{LogKind, LogPos, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES};
 use super::job::Failure;
+use super::recovery::RecoveryReport;
 use super::segment::{ScanEnd, SegmentReader};
 use beachdb_env::{DirEntry, Disk, IoResult, OpenMode};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-const ADVICE: &str = "the log was cut short, and acknowledged writes may be missing; if this \
+const RAFT_ADVICE: &str = "the log was cut short, and acknowledged writes may be missing; if this \
     directory is a copy, copy it again; on a member of a cluster, run beachd rejoin; on a single \
     node, beachd recover --force-new-cluster accepts the loss and keeps the remaining data";
+const WAL_ADVICE: &str = "the log was cut short, and acknowledged writes may be missing; if this \
+    directory is a copy, copy it again; otherwise Db::open_accepting_loss keeps the remaining data";
 
 /// This sorts before every segment, so a copy in the order of names takes the clean end first.
 const NAME_PREFIX: &str = "0000000000000000-";
 
 /// Whether logs of `kind` record their filled lengths and their clean end.
 pub(super) fn is_recorded(kind: LogKind) -> bool {
-    kind == LogKind::RaftLog
+    kind != LogKind::Manifest
+}
+
+/// Whether an open has found a log without a clean end.
+#[must_use]
+pub fn was_left_open(report: &RecoveryReport) -> bool {
+    let is_clean_end = |path: &PathBuf| path.extension().is_some_and(|it| it == "end");
+    report.segments > 0 && !report.removed.iter().any(is_clean_end)
 }
 
 /// The file that a clean close is about to create.
@@ -50,6 +60,9 @@ impl CleanEnd {
 
         // The log is complete without the file, so a stop must not depend on it.
         if let Err(error) = self.disk.open(&path, OpenMode::CreateNew) {
+            if error.is_simulated_crash() {
+                return Err(Failure::of_write(error));
+            }
             log::warn!("log: cannot record the clean end error={:?}", error.to_string());
             return Ok(());
         }
@@ -104,6 +117,7 @@ impl CleanEnds {
             return Ok(());
         }
 
+        let kind = newest.header().kind;
         let last = LogPos::new(newest.header().id, end.end);
         if last < self.newest {
             let expected = format!("records up to {}, where the log was closed", self.newest);
@@ -112,14 +126,20 @@ impl CleanEnds {
             } else {
                 end.fault.found()
             };
-            return Err(cut_short(newest.path(), end.end, expected, found));
+            return Err(cut_short(kind, newest.path(), end.end, expected, found));
         }
 
         // Only the closing group follows the clean end, and it has no records.
         let is_complete = last.0 - self.newest.0 <= RECORD_HEADER_BYTES as u64;
         if is_cut && !is_complete {
             let expected = format!("a file of {filled} bytes");
-            return Err(cut_short(newest.path(), end.end, expected, format!("{length} bytes")));
+            return Err(cut_short(
+                kind,
+                newest.path(),
+                end.end,
+                expected,
+                format!("{length} bytes"),
+            ));
         }
         Ok(())
     }
@@ -133,12 +153,13 @@ pub(super) fn headless(kind: LogKind, entries: &[DirEntry]) -> Option<&DirEntry>
 }
 
 /// The error for the [`headless`] segment `file` in `dir`.
-pub(super) fn lost_header(dir: &Path, file: &DirEntry) -> WalError {
+pub(super) fn lost_header(kind: LogKind, dir: &Path, file: &DirEntry) -> WalError {
     let expected = format!("a segment header of {SEGMENT_HEADER_BYTES} bytes");
     let found = format!("the end of the file after {} bytes", file.len);
-    cut_short(&dir.join(&file.name), 0, expected, found)
+    cut_short(kind, &dir.join(&file.name), 0, expected, found)
 }
 
-fn cut_short(path: &Path, offset: u64, expected: String, found: String) -> WalError {
-    WalError::Corrupt { path: path.to_path_buf(), offset, expected, found, advice: ADVICE }
+fn cut_short(kind: LogKind, path: &Path, offset: u64, expected: String, found: String) -> WalError {
+    let advice = if kind == LogKind::Wal { WAL_ADVICE } else { RAFT_ADVICE };
+    WalError::Corrupt { path: path.to_path_buf(), offset, expected, found, advice }
 }

@@ -19,7 +19,7 @@
 //! It is at least [`SegmentHeader::born_durable_to`]. B is the end of the valid records.
 //!
 //! - If B < D, durable records are damaged. Recovery refuses to open the log, and changes nothing.
-//! - If a Raft log was cut short, D is lost too. Recovery refuses such a log in the same way, and
+//! - If the log was cut short, D is lost too. Recovery refuses such a log in the same way, and
 //!   `lost_end.rs` has the evidence.
 //! - Otherwise the log is clean or its last write is torn. Recovery copies D..B into a new segment
 //!   that continues at D, and then truncates the old segment at D.
@@ -126,7 +126,7 @@ impl Chain {
         let mut entries: Vec<DirEntry> = disk.list(dir)?;
         entries.retain(|entry| !entry.is_dir);
         while let Some(file) = lost_end::headless(kind, &entries) {
-            on_cut.decide(lost_end::lost_header(dir, file))?;
+            on_cut.decide(lost_end::lost_header(kind, dir, file))?;
             let name = file.name.clone();
             entries.retain(|entry| entry.name != name);
             chain.leftovers.push(dir.join(name));

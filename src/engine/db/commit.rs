@@ -23,13 +23,13 @@
 mod close;
 mod room;
 
-use super::{DbError, Effect, Inner, is_worth_a_flush};
+use super::{DbError, Effect, Inner, LogMarker, is_worth_a_flush};
 use crate::{Applied, EngineError, JobOutcome, Pressure};
 use beachdb_base::batch::BatchRef;
 use beachdb_base::conditions::{KnownKeys, first_failed};
 use beachdb_base::limits::MAX_GROUP_BYTES;
 use beachdb_base::{LogIndex, Term};
-use beachdb_env::{Completion, JobOutput, Lane};
+use beachdb_env::{Completion, Disk, JobOutput, Lane};
 use beachdb_wal::{self as wal, AppendId, MaintenanceDone, RecordKind, WalError};
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -147,6 +147,7 @@ impl Commit {
 /// The log, and the batches that are being written to it.
 pub(super) struct Log {
     writer: wal::Writer,
+    marker: LogMarker,
     next_index: LogIndex,
     /// Appended and not known to be written, oldest first.
     in_log: VecDeque<InLog>,
@@ -165,11 +166,11 @@ struct InLog {
 }
 
 impl Log {
-    pub(super) fn new(writer: wal::Writer, next_index: LogIndex) -> Self {
+    pub(super) fn new(writer: wal::Writer, marker: LogMarker, next_index: LogIndex) -> Self {
         let unflushed_bytes = writer.live_bytes();
         let in_log = VecDeque::new();
         let known = KnownKeys::default();
-        Self { writer, next_index, in_log, known, unflushed_bytes }
+        Self { writer, marker, next_index, in_log, known, unflushed_bytes }
     }
 
     pub(super) fn live_bytes(&self) -> u64 {
@@ -180,10 +181,9 @@ impl Log {
         self.writer.segments() as u64
     }
 
-    /// The id and the file of the segment that is written to.
-    fn newest_segment(&self) -> (u64, &Path) {
-        let (id, path, _) = self.writer.segment_files().last().expect("a log has a segment");
-        (id, path)
+    /// The file that is written to.
+    fn newest_segment(&self) -> &Path {
+        self.writer.segment_files().last().expect("a log has a segment").1
     }
 
     fn append(&mut self, waiting: Waiting) {
@@ -201,14 +201,17 @@ impl Log {
 
     /// Writes everything that was appended. Returns the last written append, and the error that
     /// stopped it, if any.
-    fn write_out(&mut self, sync: bool) -> (AppendId, Option<WalError>) {
+    fn write_out(&mut self, disk: &dyn Disk, sync: bool) -> (AppendId, Option<WalError>) {
         let mut written = AppendId(0);
         loop {
             let job =
                 if sync { self.writer.next_group() } else { self.writer.next_group_unsynced() };
             let Some(job) = job else { return (written, self.writer.check().err()) };
             match self.writer.group_done(job.run()) {
-                Ok(id) => written = id,
+                Ok(id) => {
+                    written = id;
+                    self.marker.advance(disk, self.writer.written_to().segment());
+                }
                 Err(e) => return (written, Some(e)),
             }
         }
@@ -448,7 +451,7 @@ impl Lead<'_> {
                 Err(e) => outcomes.push((waiting.ticket, Err(e.into()))),
             }
         }
-        let (written, error) = log.write_out(sync);
+        let (written, error) = log.write_out(&*self.inner.env.disk, sync);
         self.apply(&mut log, written, &mut outcomes);
         if let Some(error) = error {
             let failure = self.failed(&error, Effect::Unknown);
@@ -473,7 +476,7 @@ impl Lead<'_> {
         if log.in_log.is_empty() {
             return Ok(());
         }
-        let (written, error) = log.write_out(true);
+        let (written, error) = log.write_out(&*self.inner.env.disk, true);
         // No writer waits for these.
         self.apply(log, written, &mut Vec::new());
         if let Some(error) = error {

@@ -65,7 +65,8 @@ pub enum DbError {
     Log(#[from] WalError),
     /// A record of the log is intact but not valid at its place. Nothing was changed.
     #[error(
-        "log at {pos}: {what}; inspect the log with wal_dump, and restore the directory from a backup or a checkpoint"
+        "log at {pos}: {what}; inspect the log with wal_dump, and restore the directory from a backup or a checkpoint; \
+         if segments are missing, Db::open_accepting_loss keeps the remaining data"
     )]
     BadLogRecord {
         /// Where it is.

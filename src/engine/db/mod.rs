@@ -72,7 +72,7 @@
 //! ```text
 //! PATH/LOCK
 //! PATH/wal/<segment>.wal (+ spares, reserve)
-//! PATH/engine/{CURRENT,<n>.manifest,<n>.sst}
+//! PATH/engine/{CURRENT,<n>.manifest,<n>.sst,WAL-v1-<segment>}
 //! ```
 //!
 //! `Db` has no transactions and no column families.
@@ -81,8 +81,10 @@ mod commit;
 mod directory;
 mod error;
 mod iter;
+mod log_marker;
 mod read_only;
 mod replay;
+mod salvage;
 mod sizes;
 mod space;
 #[cfg(test)]
@@ -91,6 +93,7 @@ mod upkeep;
 
 pub use error::{DbError, Effect};
 pub use iter::{DbCursor, DbIter, Snapshot};
+pub(crate) use log_marker::LogMarker;
 pub use read_only::{ReadOnlyDb, ReadOnlyIter};
 
 use super::ScrubReport;
@@ -248,6 +251,13 @@ struct Inner {
     lock: Mutex<Option<Box<dyn LockGuard>>>,
 }
 
+/// How an open treats a log that lacks acknowledged writes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnLoss {
+    Refuse,
+    Accept,
+}
+
 impl Db {
     /// Opens the database at `path` and replays its log; creates the database if it does not exist.
     /// After a long log, or a log with many segments, `open` waits until most of the data is in
@@ -268,9 +278,30 @@ impl Db {
     /// [`DbError::Locked`] if the database is already open; [`DbError::NodeDirectory`] if the
     /// directory belongs to a node; otherwise the engine's and the log's errors for corruption,
     /// missing files, and newer formats. After an error nothing has changed, except for steps that
-    /// the next open repeats.
+    /// the next open repeats. A log that was removed or cut short is an error too, and
+    /// [`Db::open_accepting_loss`] opens such a database.
     pub fn open(path: impl AsRef<Path>, options: DbOptions) -> Result<Self, DbError> {
-        let path = path.as_ref();
+        Self::open_with(path.as_ref(), options, OnLoss::Refuse)
+    }
+
+    /// Like [`Db::open`], but it also opens a database whose log is missing, cut short, or damaged.
+    /// **This loses acknowledged writes**, so prefer a complete copy or a checkpoint.
+    ///
+    /// The database keeps all batches before the first lost one. New writes reuse the sequence
+    /// numbers after [`Db::last_seq`]. The old log moves to `PATH/damaged-wal-N`, which you may
+    /// remove. From then on, [`Db::open`] works again. An intact database loses nothing.
+    ///
+    /// # Errors
+    /// The other errors of [`Db::open`], and [`DbError::NoSpace`] if the remaining batches cannot be
+    /// flushed. The call can be repeated after any error or crash.
+    pub fn open_accepting_loss(
+        path: impl AsRef<Path>,
+        options: DbOptions,
+    ) -> Result<Self, DbError> {
+        Self::open_with(path.as_ref(), options, OnLoss::Accept)
+    }
+
+    fn open_with(path: &Path, options: DbOptions, on_loss: OnLoss) -> Result<Self, DbError> {
         // The lock is declared before `env`, so it is released only after `env` has waited for its
         // jobs. A failed replay may have started a flush.
         let lock;
@@ -307,12 +338,25 @@ impl Db {
         )?;
         let directory = Directory::hold(&*env.disk, path.join(ENGINE_DIR))?;
 
+        if on_loss == OnLoss::Accept {
+            salvage::run(&env, path, &options, &mut engine)?;
+        }
+
+        // The check comes first, because the replay begins a segment that would satisfy it.
+        let mut marker = LogMarker::read(&*env.disk, &path.join(ENGINE_DIR))?;
+        marker.check(&*env.disk)?;
         let log_options = wal::Options {
             segment_bytes: sizes.segment,
             preallocate: options.preallocate,
             ..wal::Options::new(LogKind::Wal, path.join(LOG_DIR))
         };
         let (writer, recovery, failure) = replay(&env, log_options, &mut engine)?;
+        marker.advance(&*env.disk, recovery.new_segment);
+        // A database whose flush has failed accepts no writes, but must still open for reads.
+        if failure.is_none() {
+            env.disk.sync_dir(&path.join(ENGINE_DIR))?;
+        }
+
         log::debug!("db: opened dir={path:?} log={:?}", recovery.to_string());
         if is_worth_a_flush(&engine) || writer.segments() > SEGMENTS_AT_OPEN {
             engine.freeze();
@@ -323,7 +367,7 @@ impl Db {
             inner: Arc::new(Inner {
                 env,
                 commit: Commit::new(failure.as_ref().map(ToString::to_string)),
-                log: Mutex::new(Log::new(writer, next_index)),
+                log: Mutex::new(Log::new(writer, marker, next_index)),
                 engine: RwLock::new(engine),
                 may_have_internal_rows,
                 space: Mutex::new(Space::new(path.to_path_buf(), sizes.reserve)),
@@ -339,8 +383,7 @@ impl Db {
 
         db.inner.lead().release_log();
         let mut flushed = db.inner.wait_for_flushes();
-        // A close leaves no record above the log's last watermark.
-        if db.recovery.copied_records > 0 {
+        if wal::internal::was_left_open(&db.recovery) {
             flushed = flushed.and_then(|()| upkeep::catch_up(&db.inner, &db.inner.lead()));
         }
         if let Err(e) = failure.map_or(flushed, |e| Err(e.into())) {

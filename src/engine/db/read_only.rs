@@ -21,6 +21,7 @@
 //! their sequence number, and return `SnapshotTooOld` if the writer has dropped versions that they
 //! need.
 
+use super::log_marker::LogMarker;
 use super::replay::replay_one;
 use super::{DbError, DbOptions, ENGINE_DIR, LOG_DIR, refuse_node};
 use crate::{Engine, EngineError, EngineOptions, ScanEntry, ScanOptions};
@@ -279,7 +280,7 @@ fn names(env: &Env, path: &Path) -> Option<Vec<beachdb_env::DirEntry>> {
     Some(all)
 }
 
-fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine, DbError> {
+pub(super) fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine, DbError> {
     let engine_options = EngineOptions {
         memtable_bytes: options.memtable_bytes,
         cache_bytes: options.cache_bytes,
@@ -287,13 +288,16 @@ fn open_once(env: &Env, path: &Path, options: &DbOptions) -> Result<Engine, DbEr
         ..EngineOptions::new(path.join(ENGINE_DIR))
     };
     let mut engine = Engine::open_to_look(env, engine_options)?;
+    LogMarker::read(&*env.disk, &path.join(ENGINE_DIR))?.check(&*env.disk)?;
     let dir = path.join(LOG_DIR);
     if !env.disk.exists(&dir)? {
         // A checkpoint, or a database that was never written to.
         return Ok(engine);
     }
     let mut fault = None;
-    let contents = wal::read(&env.disk, &wal::Options::new(LogKind::Wal, &dir), &mut |record| {
+    let log = wal::Options::new(LogKind::Wal, &dir);
+    let needed_from = engine.flushed_applied().0.next().0;
+    let contents = wal::internal::read_from(&env.disk, &log, needed_from, &mut |record| {
         if fault.is_none() {
             fault = replay_one(&mut engine, &record).err();
         }

@@ -18,15 +18,17 @@ pub(super) fn replay(
     let mut fault = None;
     let mut failure = None;
     let mut waits = commit::CLOSE_WAITS;
-    let (writer, report) = wal::open(&env.disk, options, &mut |record| {
-        if fault.is_none() {
-            fault = replay_one(engine, &record).err();
-            if let Err(e) = make_room(env, engine, &mut waits) {
-                failure = Some(e);
+    let needed_from = engine.releasable().next().0;
+    let (writer, report) =
+        wal::internal::open_from(&env.disk, options, needed_from, &mut |record| {
+            if fault.is_none() {
+                fault = replay_one(engine, &record).err();
+                if let Err(e) = make_room(env, engine, &mut waits) {
+                    failure = Some(e);
+                }
             }
-        }
-        Ok(())
-    })?;
+            Ok(())
+        })?;
     if let Some(fault) = fault {
         return Err(fault);
     }
@@ -74,17 +76,25 @@ pub(super) fn make_room(
     engine: &mut Engine,
     waits: &mut usize,
 ) -> Result<(), EngineError> {
-    while *waits > 0 && engine.memtables_are_full() {
-        engine.start_flush();
-        if !engine.is_working() {
-            return Ok(());
-        }
-        *waits = if env.jobs.wait(commit::WAIT) { commit::CLOSE_WAITS } else { *waits - 1 };
-        let mut completions = Vec::new();
-        env.jobs.poll(&mut completions);
-        for completion in completions {
-            engine.job_done(completion)?;
-        }
-    }
+    while engine.memtables_are_full() && wait_for_flush(env, engine, waits)? {}
     Ok(())
+}
+
+/// Starts a flush unless one is running, and waits once. Returns `false` if waiting cannot help.
+pub(super) fn wait_for_flush(
+    env: &Env,
+    engine: &mut Engine,
+    waits: &mut usize,
+) -> Result<bool, EngineError> {
+    engine.start_flush();
+    if *waits == 0 || !engine.is_working() {
+        return Ok(false);
+    }
+    *waits = if env.jobs.wait(commit::WAIT) { commit::CLOSE_WAITS } else { *waits - 1 };
+    let mut completions = Vec::new();
+    env.jobs.poll(&mut completions);
+    for completion in completions {
+        engine.job_done(completion)?;
+    }
+    Ok(true)
 }

@@ -9,6 +9,7 @@ mod faults;
 mod flips;
 mod garbage;
 mod guarantees;
+mod lost_log;
 mod model;
 mod read_only;
 mod reserve;

@@ -59,6 +59,10 @@ impl Inner {
         // 4. Close the log, unless its path may now belong to another database.
         let mut log = lead.log();
         let closed = if is_in_place { log.writer.close_blocking() } else { log.writer.check() };
+        // The next open would not use the spare segments, so their space is freed now.
+        if is_in_place && let Some(job) = log.writer.shed_spares() {
+            drop(job.run());
+        }
         drop(log);
         let guard = self.lock.lock().expect("nobody panics while taking the lock guard").take();
         if self.env.jobs.outstanding() > 0 {

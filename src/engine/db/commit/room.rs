@@ -37,7 +37,7 @@ impl Lead<'_> {
 
     pub(super) fn check_directory(&self) {
         let log = self.log();
-        self.inner.directory().check(&*self.inner.env.disk, log.newest_segment().1);
+        self.inner.directory().check(&*self.inner.env.disk, log.newest_segment());
     }
 
     /// Gives the running jobs some time to end a shortage of space. A compaction takes space before

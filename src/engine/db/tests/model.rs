@@ -229,6 +229,26 @@ impl Checker {
         self.history = vec![Written { state: found, synced: true }];
     }
 
+    /// Deletes all keys. Whatever has happened before, the disk use then returns to a bound.
+    fn check_space(&mut self) {
+        self.snapshots.clear();
+        self.rig.db().flush().unwrap();
+        for key in self.now().keys() {
+            self.rig.db().delete(key).unwrap();
+        }
+        idle(&self.rig.sim, self.rig.db(), 30);
+
+        let DbStats { log_segments, .. } = self.rig.db().stats();
+        let sstables = self.rig.files("db/engine", ".sst");
+        let bytes: usize =
+            sstables.iter().map(|it| self.rig.sim.disk.read_file(it).unwrap().len()).sum();
+        assert!(
+            bytes <= 2 << 10 && log_segments <= 2,
+            "{}: {bytes} bytes, {log_segments} segments",
+            self.context()
+        );
+    }
+
     fn step(&mut self) {
         self.step += 1;
         match self.random.below(100) {
@@ -264,6 +284,7 @@ fn behaves_like_a_map_through_flushes_reopens_and_crashes() {
             checker.step();
         }
         checker.check_snapshots();
+        checker.check_space();
     }
 }
 
