@@ -55,6 +55,10 @@ pub trait Target {
     fn write_until_killed(&mut self, oracle: &mut Oracle, plan: Plan) -> Result<End, Violation>;
     /// Starts it, reads everything, and leaves it as `ending` says.
     fn recover(&mut self, ending: Ending) -> Result<Content, Violation>;
+    /// Runs further checks on copies of the crashed `files`, whose recovery has shown `content`.
+    fn audit(&self, _files: &Path, _content: &Content, _cycle: u64) -> Result<(), Violation> {
+        Ok(())
+    }
 }
 
 /// The target of `kind` on `ground`; `scratch` takes what it says on standard error.
@@ -209,6 +213,18 @@ pub fn verify(
     Ok(second)
 }
 
+/// All checks of a cycle. `files` is a copy of what its crash left.
+fn verify_cycle(
+    target: &mut dyn Target,
+    oracle: &mut Oracle,
+    files: &Path,
+    cycle: u64,
+) -> Result<Content, Vec<Violation>> {
+    let content = verify(target, oracle, Ending::of_cycle(cycle))?;
+    target.audit(files, &content, cycle).map_err(|v| vec![v])?;
+    Ok(content)
+}
+
 /// What became of a run.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Summary {
@@ -291,7 +307,7 @@ fn run_target(
                 oracle.power_stayed();
             }
             expected = oracle.clone();
-            verify(&mut *target, &mut oracle, Ending::of_cycle(cycle))
+            verify_cycle(&mut *target, &mut oracle, &before, cycle)
         });
         match outcome {
             Ok(content) => {
@@ -342,7 +358,8 @@ pub fn replay(path: &Path, dir: &Path) -> Result<Summary, Violation> {
 
 /// Judges the files of the artifact at `path`, which `target` has, as its cycle did.
 fn judge(target: &mut dyn Target, artifact: &Artifact, path: &Path) -> Result<Summary, Violation> {
-    match verify(target, &mut artifact.oracle.clone(), Ending::of_cycle(artifact.cycle)) {
+    let files = path.with_file_name(&artifact.files);
+    match verify_cycle(target, &mut artifact.oracle.clone(), &files, artifact.cycle) {
         Err(violations) => {
             violations.iter().for_each(|v| eprintln!("{v}"));
             Ok(Summary { failed: 1, artifacts: vec![path.into()], ..Summary::default() })

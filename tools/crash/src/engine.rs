@@ -2,7 +2,6 @@
 //! reports on its standard output, mostly without a sync, which must survive a kill too; another
 //! one scans. Both are this program under hidden names (`worker`, `dump`).
 
-use super::Plant;
 use super::cycle::{End, Ending, PATIENCE, Target, feed_and_kill};
 use super::ground::Ground;
 use super::oracle::{Oracle, Violation};
@@ -12,6 +11,7 @@ use super::process::{Process, failed, own_program};
 use super::strike::Strike;
 use super::workload::{Content, Workload, agree, digest};
 use super::writer::{Outcome, Writer};
+use super::{Plant, audit};
 use beachdb_base::batch::WriteBatch;
 use beachdb_engine::db::{Db, DbOptions, Effect, WriteOptions};
 use beachdb_env::{Disk, Env, os};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 /// The size of a log segment.
-const SEGMENT_BYTES: u64 = 1 << 20;
+pub(super) const SEGMENT_BYTES: u64 = 1 << 20;
 
 /// The embedded engine.
 #[derive(Clone, Debug)]
@@ -72,6 +72,12 @@ impl Target for EngineTarget {
         outcome
     }
 
+    fn audit(&self, files: &Path, content: &Content, cycle: u64) -> Result<(), Violation> {
+        let copy = self.stderr.with_file_name("engine-copy");
+        audit::run(files, &copy, content, self.workload.seed, cycle)
+            .map_err(|e| failed(e.to_string()))
+    }
+
     fn recover(&mut self, ending: Ending) -> Result<Content, Violation> {
         let mut command = self.child("dump")?;
         command.arg("--writers").arg(self.workload.writers.to_string());
@@ -108,14 +114,17 @@ impl Target for EngineTarget {
 }
 
 /// Small, so that a few hundred writes flush and fill segments.
-fn open(data: &Path, disk: Arc<dyn Disk>) -> Result<Db, String> {
-    let options = DbOptions {
+pub(super) fn options(disk: Arc<dyn Disk>) -> DbOptions {
+    DbOptions {
         env: Some(Env { disk, ..os::env() }),
         memtable_bytes: 512 << 10,
         segment_bytes: SEGMENT_BYTES,
         ..DbOptions::default()
-    };
-    Db::open(data, options).map_err(|e| format!("cannot open {}: {e}", data.display()))
+    }
+}
+
+fn open(data: &Path, disk: Arc<dyn Disk>) -> Result<Db, String> {
+    Db::open(data, options(disk)).map_err(|e| format!("cannot open {}: {e}", data.display()))
 }
 
 /// The worker process: a thread for each number in `next`, until it is killed or strikes itself.

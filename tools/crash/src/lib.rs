@@ -18,6 +18,8 @@
 //! the kill left them, the oracle, and the verdict are kept as an artifact, and `replay` judges
 //! them again.
 //!
+//! Copies of an embedded database also lose parts of their log, or all their keys (`audit`).
+//!
 //! `kill -9` leaves the kernel's page cache alive and cannot show a missing fsync. With
 //! `--mode power` ([`power`]) the files are on a file system of their own that loses what was not
 //! synced, at three crashes in four and after every recovery.
@@ -35,6 +37,7 @@
 extern crate beachdb_terminal;
 
 pub mod artifact;
+mod audit;
 pub mod cycle;
 pub mod daemon;
 pub mod engine;

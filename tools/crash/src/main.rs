@@ -173,7 +173,9 @@ fn main() -> ExitCode {
     let cli = beachdb_terminal::pages::parse::<Cli>();
     // The server starts its own log.
     if !matches!(cli.command, Command::Daemon { .. }) {
-        let level = env_logger::Env::default().default_filter_or("warn");
+        // Every cycle accepts the loss of a log on purpose.
+        let level =
+            env_logger::Env::default().default_filter_or("warn,beachdb_engine::db::salvage=error");
         env_logger::Builder::from_env(level).init();
     }
     #[cfg(beach_planted)]
