@@ -532,6 +532,9 @@ impl Lead<'_> {
     /// Applies what the log has up to `written`, and adds the outcomes.
     fn apply(&self, log: &mut Log, written: AppendId, outcomes: &mut Vec<(u64, Outcome)>) {
         let mut engine = self.inner.engine_mut();
+        if self.inner.defers_compaction {
+            engine.cx.options.compaction.automatic = true;
+        }
         while let Some(next) = log.in_log.front()
             && next.id <= written
         {

@@ -97,7 +97,7 @@ pub(crate) use log_marker::LogMarker;
 pub use read_only::{ReadOnlyDb, ReadOnlyIter};
 
 use super::ScrubReport;
-use super::checkpoint::Checkpoint;
+use super::checkpoint::{self, Checkpoint};
 use super::{
     Applied, CompactionOptions, Engine, EngineOptions, EngineStats, Pressure, StallReason,
     WriteRoom,
@@ -239,6 +239,8 @@ struct Inner {
     /// Whether the database may have started as a checkpoint of a node, which contains internal
     /// rows.
     may_have_internal_rows: bool,
+    /// Whether automatic compaction begins only with the first write.
+    defers_compaction: bool,
     space: Mutex<Space>,
     directory: Mutex<Directory>,
     closed: AtomicBool,
@@ -292,8 +294,8 @@ impl Db {
     /// remove. From then on, [`Db::open`] works again. An intact database loses nothing.
     ///
     /// # Errors
-    /// The other errors of [`Db::open`], and [`DbError::NoSpace`] if the remaining batches cannot be
-    /// flushed. The call can be repeated after any error or crash.
+    /// The other errors of [`Db::open`], and [`DbError::NoSpace`] if the remaining batches cannot
+    /// be flushed. The call can be repeated after any error or crash.
     pub fn open_accepting_loss(
         path: impl AsRef<Path>,
         options: DbOptions,
@@ -361,6 +363,15 @@ impl Db {
         if is_worth_a_flush(&engine) || writer.segments() > SEGMENTS_AT_OPEN {
             engine.freeze();
         }
+
+        // A checkpoint can be restored only with its own sstables, so mere reads must keep them.
+        let defers_compaction = options.compaction.automatic
+            && engine.is_flushed()
+            && checkpoint::read(&*env.disk, path).is_ok();
+        if defers_compaction {
+            engine.cx.options.compaction.automatic = false;
+        }
+
         let next_index = engine.applied().0.next();
         let may_have_internal_rows = engine.may_have_internal_rows();
         let mut db = Self {
@@ -370,6 +381,7 @@ impl Db {
                 log: Mutex::new(Log::new(writer, marker, next_index)),
                 engine: RwLock::new(engine),
                 may_have_internal_rows,
+                defers_compaction,
                 space: Mutex::new(Space::new(path.to_path_buf(), sizes.reserve)),
                 directory: Mutex::new(directory),
                 closed: AtomicBool::new(false),

@@ -118,6 +118,25 @@ fn brief_run_frees_what_it_deletes() {
 }
 
 #[test]
+fn checkpoint_keeps_its_tables_until_the_first_write() {
+    let (env, sim) = sim::env(8);
+    let db = Db::open("db", scaled(&env)).unwrap();
+    set(&db, 0..50, Some(&VALUE));
+    let snapshot = db.snapshot();
+    set(&db, 0..50, None);
+    db.checkpoint("copy").unwrap();
+    drop((snapshot, db));
+
+    idle(&sim, &Db::open("copy", scaled(&env)).unwrap(), 15);
+    assert!(checkpoint::read(&*env.disk, Path::new("copy")).unwrap().0.bytes > 500_000);
+
+    let copy = Db::open("copy", scaled(&env)).unwrap();
+    set(&copy, 0..1, None);
+    idle(&sim, &copy, 15);
+    assert!(!copy.inner.engine().has_tables());
+}
+
+#[test]
 fn reads_of_a_queue_get_its_deleted_keys_compacted() {
     for remove in [REMOVALS[0], REMOVALS[2]] {
         for read in [DbCursor::first, DbCursor::last] {

@@ -80,3 +80,28 @@ fn new_directories_are_closed_to_other_accounts() {
     Db::open(at("old"), DbOptions::default()).unwrap();
     assert_eq!(mode("old"), before);
 }
+
+/// Guarantee (Db): B10
+#[test]
+fn released_databases_and_checkpoints_open() {
+    let released = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/released");
+    let files = os::env().disk.list(&released).unwrap();
+    let names: Vec<_> = files.iter().filter_map(|file| file.name.strip_suffix(".tar.gz")).collect();
+    assert!(names.len() > 5, "{names:?}");
+
+    for name in names {
+        let dir = tempfile::tempdir().unwrap();
+        let parts = ["embedded", "checkpoint"].map(|part| format!("{name}/{part}"));
+        let mut tar = std::process::Command::new("tar");
+        tar.current_dir(&dir).arg("-xzf").arg(released.join(format!("{name}.tar.gz"))).args(&parts);
+        assert!(tar.status().unwrap().success());
+
+        for path in parts.map(|part| dir.path().join(part)) {
+            let keys = Db::open_read_only(&path, DbOptions::default()).unwrap().iter().count();
+            assert!(keys >= 3, "{path:?}");
+            Db::open(&path, DbOptions::default()).unwrap().put(b"a new key", b"v").unwrap();
+            let db = Db::open(&path, DbOptions::default()).unwrap();
+            assert_eq!(contents(&db).unwrap().len(), keys + 1, "{path:?}");
+        }
+    }
+}
