@@ -232,7 +232,14 @@ impl Checker {
     /// Deletes all keys. Whatever has happened before, the disk use then returns to a bound.
     fn check_space(&mut self) {
         self.snapshots.clear();
+
+        // With this memtable, only the size of the deleted values can cause the next flush.
+        self.rig.db = None;
+        let large = DbOptions { memtable_bytes: 8 << 20, ..options(&self.rig.env) };
+        self.rig.db = Some(Db::open("db", large).unwrap());
+        self.rig.db().put(b"large", &[1; 20_000]).unwrap();
         self.rig.db().flush().unwrap();
+        self.rig.db().delete(b"large").unwrap();
         for key in self.now().keys() {
             self.rig.db().delete(key).unwrap();
         }
