@@ -298,6 +298,10 @@ fn real_files_are_read_while_a_real_writer_writes_flushes_and_compacts() {
         let reader = Db::open_read_only(&path, small()).unwrap();
         assert_eq!(reader.iter().count(), 20);
     });
+    assert_eq!(db.verify(None).faults, [""; 0]);
+
+    // The counts are comparable only after the background work has ended.
+    db.compact(None, None).unwrap();
     let report = db.verify(None);
     assert_eq!((report.damaged, report.tables), (0, db.stats().engine.tables), "{report:?}");
     assert!(report.segments > 0 && report.bytes >= report.total_bytes, "{report:?}");
