@@ -8,23 +8,17 @@
 //! of etcd has only numbers, which follow from addresses. Such a match is
 //! [weak](Kinship::ByNumber).
 
-use beachdb_base::hash::key_hash;
 use beachdb_base::{ClusterUid, ReplicaId};
+use beachdb_proto::internal::DescentMark;
 
-const MARK_BITS: u64 = !0 << 40;
 /// A snapshot of etcd has no incarnations, so all of its members get this one.
 const UNKNOWN_INCARNATION: u64 = 1;
-
-fn mark(replica: ReplicaId) -> u64 {
-    let numbers = [replica.node.0, replica.incarnation].map(u64::to_be_bytes);
-    key_hash(numbers.as_flattened()) & MARK_BITS
-}
 
 /// Turns a random uid into that of a cluster whose data had the members in `source`.
 #[must_use]
 pub fn descendant(random: ClusterUid, source: impl IntoIterator<Item = ReplicaId>) -> ClusterUid {
     match source.into_iter().min() {
-        Some(lowest) => ClusterUid::drawn(mark(lowest) | random.0 & !MARK_BITS),
+        Some(lowest) => DescentMark::of_member(lowest).stamp(random),
         None => random,
     }
 }
@@ -57,12 +51,12 @@ fn kinship(members: &[ReplicaId], has: impl Fn(ReplicaId) -> bool) -> Kinship {
 /// Whether the cluster `uid` was made from data that had one of these members.
 #[must_use]
 pub fn of_cluster(uid: ClusterUid, members: &[ReplicaId]) -> Kinship {
-    kinship(members, |replica| mark(replica) == uid.0 & MARK_BITS)
+    kinship(members, |replica| DescentMark::of_member(replica) == DescentMark::of_cluster(uid))
 }
 
 /// Whether two clusters were made from data with the same lowest member.
-pub(crate) const fn have_same_source(one: ClusterUid, other: ClusterUid) -> bool {
-    one.0 & MARK_BITS == other.0 & MARK_BITS
+pub(crate) fn have_same_source(one: ClusterUid, other: ClusterUid) -> bool {
+    DescentMark::of_cluster(one) == DescentMark::of_cluster(other)
 }
 
 /// Whether two lists of members come from the same cluster.
