@@ -216,7 +216,7 @@ fn guarantees_of_library(page: &str, library: &str) -> BTreeSet<String> {
 fn guarantees_of_libraries_have_tests_that_are_not_ignored() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
-    for library in ["client"] {
+    for library in ["client", "Db"] {
         let mut marked = BTreeSet::new();
         let mut collect = |_: &Path, text: &str| {
             for rest in text.split(&format!("// Guarantee ({library}): ")).skip(1) {
