@@ -41,6 +41,7 @@ mod commit_tests;
 mod committed;
 #[cfg(test)]
 mod membership_tests;
+mod mixed;
 mod offline;
 mod shape;
 mod state;

@@ -2,6 +2,7 @@
 //! commands that work on the data directory of a stopped node
 //! ([`node::Recovery`](beachdb_node::Recovery)).
 
+use super::mixed::has_two_logs;
 use super::{RaftLog, RaftLogError, RaftLogRecovery, Replay, Slots, shape::Shape};
 use super::{
     SLOT_BASELINE, SLOT_COMMIT, STATE_FORMAT, decode_baseline, decode_commit, encode_baseline,
@@ -60,9 +61,13 @@ impl LogImage {
         Ok((Self::new(dir, replay, &contents)?, was_cut))
     }
 
-    /// The index after the baseline of the log in `dir`, or 0 if it has released nothing. Blocks.
+    /// The index after the baseline of the log in `dir`, or 0 if it has released nothing. It is
+    /// also 0 if the directory mixes two logs, so that no segment counts as obsolete. Blocks.
     #[doc(hidden)]
     pub fn needed_from(disk: &dyn Disk, dir: &Path) -> Result<u64, RaftLogError> {
+        if has_two_logs(disk, dir)? {
+            return Ok(0);
+        }
         let state = newest_state(disk, LogKind::RaftLog, dir, SLOT_BASELINE)?;
         let baseline = state.and_then(|(format, payload)| decode_baseline(format, &payload));
         Ok(baseline.map_or(0, |(index, _)| index.0.saturating_add(1)))
