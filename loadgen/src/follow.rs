@@ -4,8 +4,9 @@
 //! Invariants:
 //! - Two redirects in a row are followed without a pause. After the third refusal the connection
 //!   waits, so that nodes that name each other do not cause a busy loop.
-//! - If a node names a leader that the connection has never been able to use, that node forwards
-//!   the writes when its turn comes again. A leader that dies during the run does not cause this.
+//! - A node may name a leader that the connection has never been able to use. When the connection
+//!   returns to that node, the node forwards the writes. A leader that dies during the run does not
+//!   cause this.
 //! - Each host name is resolved only once, in the driver's thread. A cluster has few members, and
 //!   they usually have numeric addresses.
 
@@ -112,7 +113,7 @@ impl Course {
         }
     }
 
-    /// How long to wait for the connection. A firewall before the leader must not use up the run.
+    /// How long to wait for the connection. A leader behind a firewall must not stall the run.
     #[must_use]
     pub fn patience(&self, timeout: Duration) -> Duration {
         if self.is_redirected { timeout.min(PATIENCE) } else { timeout }

@@ -21,7 +21,7 @@ use std::net::SocketAddr;
 /// What the next request is about.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Subject {
-    /// Its node must belong to the client's cluster.
+    /// Only a node of the client's cluster may answer the request.
     Cluster,
     /// A node that waits to join a cluster may also answer it.
     Node,
@@ -49,8 +49,8 @@ impl Client {
         self.connection.as_ref()?.cluster()
     }
 
-    /// Drops an idle connection that the server has closed. It also drops a connection to a blank
-    /// node, which may have joined any cluster since.
+    /// Drops an idle connection that the server has closed. Before a request about the cluster, it
+    /// also drops a connection to a blank node, which may have joined any cluster since.
     pub(crate) fn drop_stale_connection(&mut self, subject: Subject) {
         self.connection.take_if(|it| it.is_stale() || it.is_blank() && subject == Subject::Cluster);
     }
@@ -90,7 +90,7 @@ impl Client {
         self.conclude(round, begun, deadline)
     }
 
-    /// After a round without the client's own cluster, moves to its successor if there is one.
+    /// Ends a round that did not find the client's cluster. Moves to a successor if there is one.
     fn conclude(&mut self, mut round: Round, begun: Nanos, deadline: Nanos) -> Result<(), Attempt> {
         if let Some((endpoint, reply)) =
             round.final_refusal(self.route.given(), self.home.is_known())
@@ -99,8 +99,8 @@ impl Client {
             return Err(Attempt::Refused(reply.clone()));
         }
 
-        // A short call may give a distant node too little time. So an address without any reaction
-        // counts as gone only after the client has tried for the whole connect timeout.
+        // A short call may give a distant node too little time. So an unreachable address counts as
+        // gone only after the client has tried for the whole connect timeout.
         let since = *self.unreachable_since.get_or_insert(begun);
         let waited_ns = u128::from(self.clock.now().since(since));
         let has_waited = waited_ns >= self.options.connect_timeout.as_nanos();

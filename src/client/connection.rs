@@ -222,8 +222,8 @@ impl Connection {
         self.receive_by(deadline, deadline)
     }
 
-    /// The same for a reply that must begin by `until`, and end by `deadline`. Each arrival of
-    /// bytes restarts the first wait, so only a silent node is abandoned early.
+    /// Receives a reply that must begin by `until`, and end by `deadline`. Each arrival of bytes
+    /// extends `until`, so only a silent node is abandoned early.
     pub fn receive_by(
         &mut self,
         mut until: Nanos,

@@ -9,7 +9,7 @@ use beachdb_base::Nanos;
 use beachdb_env::Clock;
 use std::time::Duration;
 
-/// A thin link may need a noticeable time for a write of this size.
+/// A write of this size may take a noticeable time on a slow link.
 const LARGE_WRITE_BYTES: usize = 16 << 10;
 
 impl Client {
@@ -42,8 +42,8 @@ impl Client {
         self.after(self.options.timeout / TRIES_MIN).min(deadline)
     }
 
-    /// The same for a write. The client cannot see whether a large write is still on its way, so
-    /// its retry gets all the remaining time.
+    /// Like [`Self::try_deadline`], but for a write. The client cannot see whether a large write is
+    /// still on its way, so its retry gets all the remaining time.
     pub(crate) fn write_deadline(&self, bytes: usize, deadline: Nanos) -> Nanos {
         let timeout = self.options.timeout;
         let has_used_an_attempt = left(&self.clock, deadline) <= timeout - timeout / TRIES_MIN;
@@ -53,7 +53,7 @@ impl Client {
         self.try_deadline(deadline)
     }
 
-    /// The end of the first of `parts` equal parts of the remaining time.
+    /// Divides the remaining time into equal `parts`, and returns the end of the first one.
     pub(crate) fn share(&self, deadline: Nanos, parts: usize) -> Nanos {
         let parts = u32::try_from(parts).unwrap_or(u32::MAX);
         self.after(left(&self.clock, deadline) / parts).min(deadline)

@@ -48,7 +48,7 @@ pub struct Observer<'c> {
     /// The leaders that the iterator has not returned yet.
     found: VecDeque<Option<Entry>>,
     is_over: bool,
-    /// Why the first read of the queue has failed, until the caller has received it.
+    /// The error from the first read of the queue. It is kept until the caller receives it.
     start_failure: Option<ClientError>,
 }
 
@@ -88,8 +88,8 @@ impl Election {
     }
 
     /// The present leader, and all later ones. The iterator waits for the next change, so give it a
-    /// client of its own. This call reads the present leader. If that fails, the first read returns
-    /// the error.
+    /// client of its own. This call fetches the current leader. If that fails, the observer's first
+    /// read returns the error.
     pub fn observe<'c>(&self, client: &'c mut Client) -> Observer<'c> {
         let prefix = queue::prefix(&self.name);
         let watch = Watch::new(client, WatchOptions::prefix(&prefix));

@@ -1,4 +1,4 @@
-//! [`Home`]: the cluster to which a client connects, shared with its siblings and its keeper.
+//! [`Home`]: the cluster that a client, its siblings, and their lease keepers all use.
 
 use crate::lease::Keeper;
 use crate::lineage::{Lineage, Relation, replaced};
@@ -93,7 +93,7 @@ impl Home {
 
         let new = found.uid;
         match relation {
-            // A sibling was faster.
+            // A sibling has already moved.
             Relation::Same => {}
             Relation::Descendant => log::warn!(
                 "cluster: continuing in a restored or recovered cluster, because the old one no \

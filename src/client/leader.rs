@@ -1,4 +1,4 @@
-//! Asks a node who leads, in the two cases in which a redirect does not help.
+//! Asks a node for the current leader, in the two cases in which a redirect does not help.
 //!
 //! - A node that forwards the client's writes sends no redirects. The client still wants to move to
 //!   a new leader, which it may be able to reach.
@@ -10,12 +10,11 @@ use beachdb_base::Nanos;
 use beachdb_env::Clock;
 use std::time::Duration;
 
-/// The time between two questions to a node that forwards.
+/// How often the client asks a forwarding node for the current leader.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Leaves a node that forwards, if the unreachable leader was replaced. The connection must be
-    /// idle.
+    /// Leaves a forwarding node if the leader has changed. The connection must be idle.
     pub(crate) fn review_forwarding(&mut self, deadline: Nanos) {
         let is_forced = self.options.follow_leader && self.route.unreachable_leader().is_some();
         if is_forced && self.connection.is_some() && self.clock.now() >= self.next_leader_check {
@@ -29,7 +28,7 @@ impl Client {
         self.review_forwarding(deadline);
         self.ensure_connected(Subject::Cluster, deadline)?;
 
-        // After one circle, each reachable node forwards.
+        // After one pass over all nodes, each reachable follower forwards.
         for _ in 0..=self.route.len() {
             if self.connection.as_ref().is_some_and(|connection| connection.takes_writes) {
                 break;
@@ -43,7 +42,7 @@ impl Client {
         Ok(())
     }
 
-    /// Closes the connection, if its node names a leader that the client has not tried from there.
+    /// Closes the connection if another node leads, unless the same redirect has already failed.
     fn follow_named_leader(&mut self, deadline: Nanos) {
         let until = self.try_deadline(deadline);
         let Some(connection) = self.connection.as_mut().filter(|it| it.cluster().is_some()) else {

@@ -73,7 +73,7 @@
 //! - A follower redirects a write to the leader. The client moves there at once and stays, even if
 //!   the leader is not among its endpoints. [`ClientOptions::follow_leader`] controls this.
 //! - If the client cannot reach the leader, as behind a tunnel or a load balancer, it lets its node
-//!   forward the writes. It tries again when a different member leads.
+//!   forward the writes. It tries to reach the leader again after a leader change.
 //! - The client moves to the next node if its node does not reply, or cannot read its disk. Each
 //!   address of a host name counts as a node.
 //! - With several nodes, a read leaves a node that sends nothing for a third of the timeout.
@@ -85,8 +85,8 @@
 //! stays while such an address accepts connections without replying. Otherwise it moves in two
 //! cases, and logs a warning:
 //!
-//! - A cluster that was restored or recovered from its own answers at a known address. Sessions,
-//!   leases, and locks continue, unless the new cluster has lost them.
+//! - A restored or recovered copy of its cluster answers at a known address. Sessions, leases, and
+//!   locks continue, unless the new cluster has lost them.
 //! - An unrelated cluster answers at every configured endpoint, for example a rebuilt node.
 //!   Sessions, watches, scans, leases, and locks end with `WRONG_CLUSTER`.
 //!
@@ -267,15 +267,15 @@ pub struct Client {
     /// Set if a router owns this client.
     binding: Option<regions::Binding>,
     home: Home,
-    /// A router took the endpoints from its map, so they justify no move to an unrelated cluster.
+    /// The endpoints come from a region map, so the client must not move to an unrelated cluster.
     has_mapped_endpoints: bool,
-    /// When the client began the failed attempts to connect since its last connection.
+    /// When the current series of failed connection attempts began.
     unreachable_since: Option<Nanos>,
     /// The cluster of the last request.
     last_used: Lineage,
     /// The cluster of the handle that makes the current request. It is empty for a plain request.
     required: Lineage,
-    /// The deadline of the current call if it makes several requests, and otherwise never.
+    /// The deadline of the current call if it makes several requests. Otherwise it sets no limit.
     call_deadline: Nanos,
     next_leader_check: Nanos,
 }

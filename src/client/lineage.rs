@@ -5,7 +5,7 @@
 //! the same numbers. So each session, watch, scan, lease, and lock has a lineage, and makes its
 //! requests through [`Client::within`].
 //!
-//! Each region has a uid of its own. The first node of a region that answers defines it.
+//! Each region has a uid of its own. The client learns it from the first node that answers there.
 
 use crate::{Client, ClientError, Subject, effect_if_unsent};
 use beachdb_base::{ClusterUid, RegionId, SequenceNumber};
@@ -71,8 +71,8 @@ impl Lineage {
 }
 
 impl Client {
-    /// Makes calls that fail with `WRONG_CLUSTER` outside `lineage`. An empty lineage becomes that
-    /// of the cluster in which the calls have succeeded.
+    /// Makes calls that fail with `WRONG_CLUSTER` outside `lineage`. If `lineage` is empty, it is
+    /// set to the cluster in which the calls succeed.
     pub(crate) fn within<T>(
         &mut self,
         lineage: &mut Lineage,
@@ -98,8 +98,8 @@ impl Client {
         let connection = self.connection.as_ref().expect("the caller has connected");
         let Some((region, found)) = connection.cluster() else { return Ok(()) };
 
-        // A sequence number without a handle probably comes from the last reply. Only the first
-        // request in a new cluster is refused for this reason, because it is a guess.
+        // A sequence number without a handle probably comes from the last reply. This is a guess,
+        // so the client refuses only the first request in a new cluster.
         let is_guess = self.required.is_empty() && has_position(request);
         let origin = if is_guess { &self.last_used } else { &self.required };
         let relation = origin.relation(region, found.uid);

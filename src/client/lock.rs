@@ -146,8 +146,8 @@ impl Contender {
         Ok(Lock(self))
     }
 
-    /// Like [`Contender::acquire`], but leaves the queue and returns `None` after `wait`. The
-    /// requests can take the client's timeout in addition.
+    /// Like [`Contender::acquire`], but leaves the queue and returns `None` after `wait`. The whole
+    /// call can take `wait` plus the client's timeout.
     pub fn try_acquire(
         self,
         client: &mut Client,

@@ -261,7 +261,7 @@ impl Regions {
         self.follow(|map| map.owner(key), |regions, region| call(regions.client(region)?))
     }
 
-    /// Makes a call in the router's own session of a region, which begins if it is needed.
+    /// Makes a call in the router's session for a region. Registers the session if necessary.
     fn in_session<T>(
         &mut self,
         region: RegionId,
@@ -288,7 +288,7 @@ impl Regions {
         let begin = |client: &mut Client| client.session().map(Session::suspend);
         let begun = client.with_timeout(left(&client.clock, deadline), begin);
         let state = begun.map_err(|error| match error.effect() {
-            // It is unknown whether a session has begun, but the write itself has not left.
+            // A session may have begun, but the write itself was not sent.
             Effect::Unknown => {
                 ClientError::NotSent { cause: format!("no session could begin: {error}") }
             }

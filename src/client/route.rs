@@ -12,9 +12,9 @@
 //! to the same node. The client then tries the other endpoints, because one of them may be the
 //! leader. When it returns to the node that has redirected it, that node forwards the writes.
 //!
-//! Invariant: after [`MAX_HOPS`] of these without an answer or a pause between them, the next one
-//! counts as a refusal that names no leader. So two nodes that name each other are asked at the
-//! rate of the pauses.
+//! Invariant: after [`MAX_HOPS`] immediate moves without an answer or a pause between them, the
+//! next one counts as a refusal that names no leader. So two nodes that name each other are asked
+//! at the rate of the pauses.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -129,7 +129,8 @@ impl Route {
         self.keeps_address = true;
     }
 
-    /// The address that the asked endpoint has named in vain. That endpoint must forward writes.
+    /// The leader's address, if a redirect from the asked endpoint has failed. That endpoint must
+    /// then forward writes.
     pub fn unreachable_leader(&self) -> Option<&str> {
         self.failed_redirects.get(&self.asked).map(String::as_str)
     }
@@ -147,7 +148,8 @@ impl Route {
         self.hops = 0;
         self.at_once = false;
         if self.named_by.take().is_some() {
-            // The cause has ended for the other nodes. The asked one may be a load balancer.
+            // A redirect has worked, so the other endpoints need not forward. The asked endpoint
+            // keeps its entry, because it may be a load balancer.
             self.failed_redirects.retain(|at, _| *at == self.asked);
         }
     }

@@ -61,7 +61,7 @@ pub struct Scan<'c> {
     /// The key that was shown last.
     last: Option<Bytes>,
     lineage: Lineage,
-    /// Why the last page could not be fetched, until the iterator has returned it.
+    /// The error from the last fetch. It is kept until the iterator returns it.
     failure: Option<ClientError>,
 }
 

@@ -17,7 +17,7 @@
 //! Invariants:
 //! - A watch returns each change once, in the order of the sequence numbers, whatever happens to
 //!   nodes and connections.
-//! - A watch from now on has its starting point before [`Client::watch`] returns.
+//! - A watch without a given position gets one before [`Client::watch`] returns.
 //! - A watch ends with `WRONG_CLUSTER` in an [unrelated cluster](crate#which-cluster).
 //! - The node keeps nothing between two requests. Each request names the first number that the
 //!   client has not seen, so any node can reply.
@@ -141,7 +141,7 @@ pub struct Watch<'c> {
     pause: Duration,
     is_over: bool,
     lineage: Lineage,
-    /// Why the watch has no starting point, until the first read has returned it.
+    /// The error from fetching the starting position. It is kept until the first read returns it.
     start_failure: Option<ClientError>,
 }
 
@@ -150,8 +150,9 @@ impl Client {
     /// The changes of a key, a prefix, or a range, from a sequence number or from now on. The
     /// iterator waits for the next change, so give it a client of its own.
     ///
-    /// A watch from now on asks the node for its position before this call returns. If that fails,
-    /// the first read returns the error. A later [`Watch::wait`] then begins at its own time.
+    /// If `options` has no starting position, this call fetches the current one from the node. If
+    /// that fails, the first read returns the error. A later [`Watch::wait`] then starts the watch,
+    /// without the changes made in the meantime.
     pub fn watch(&mut self, options: WatchOptions) -> Watch<'_> {
         let mut watch = Watch::new(self, options);
         if watch.options.from == SequenceNumber::ZERO {

@@ -106,7 +106,7 @@ pub struct Driver<P: Protocol> {
     next_pause_end: u64,
     reconnects: u64,
     names: Names,
-    /// The user knows that a follower forwards writes.
+    /// The driver has already reported that a follower forwards writes.
     has_noted_forwarding: bool,
     /// The last time at which there was a connection.
     last_standing: u64,

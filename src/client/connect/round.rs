@@ -53,7 +53,7 @@ impl Round {
         }
     }
 
-    /// Begins the next endpoint. The number counts it, and those after it.
+    /// Returns the next endpoint to try, and the number of remaining endpoints including it.
     pub fn next_endpoint(&mut self) -> Option<(String, usize)> {
         let endpoint = self.untried.pop_front()?;
         let tried =
@@ -151,8 +151,8 @@ impl Round {
         [v4, v6].iter().any(|family| !family.is_empty() && family.iter().all(has))
     }
 
-    /// A refusal that ends the call, with its endpoint. Once the client `knows_home`, a foreign
-    /// node must not end a call while the client's own nodes restart.
+    /// A refusal that ends the call, with its endpoint. If the client knows its cluster, all given
+    /// endpoints must refuse. Otherwise a foreign node could end a call during a restart.
     pub fn final_refusal(&self, given: &[String], knows_home: bool) -> Option<(&str, &ErrorReply)> {
         let refuses = |endpoint: &String| self.find(endpoint).and_then(Tried::refusal).is_some();
         if knows_home && (self.may_have_missed_home(true) || !given.iter().all(refuses)) {
@@ -168,7 +168,7 @@ impl Round {
         for Tried { endpoint, failures, .. } in &self.tried {
             for failure in failures {
                 match failure {
-                    // With several endpoints, one with another protocol is like one that is down.
+                    // With several endpoints, a protocol error only counts as a node that is down.
                     Broken::Protocol(cause) if self.tried.len() == 1 => {
                         return Attempt::Protocol(cause.clone());
                     }

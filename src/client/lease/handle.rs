@@ -24,7 +24,7 @@ pub struct Lease {
     slot: Slot,
     id: LeaseId,
     ttl: Duration,
-    /// The timeout of its own client. Clients with different timeouts share a keeper.
+    /// The timeout of this lease's client. Clients with different timeouts share a keeper.
     timeout: Duration,
 }
 
@@ -120,7 +120,7 @@ impl Lease {
     }
 
     /// Why the last renewal failed; `None` if it succeeded. It is `WRONG_CLUSTER` if an
-    /// unrelated cluster has replaced that of the lease.
+    /// unrelated cluster has replaced the one that granted the lease.
     #[must_use]
     pub fn renewal_error(&self) -> Option<ClientError> {
         self.keeper.failure()

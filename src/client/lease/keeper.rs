@@ -236,7 +236,8 @@ impl Keeper {
                     patience = FIRST_TRY;
                     self.renewed(&round, sent, &reply);
                 }
-                // The client has moved. A refused HELLO has the same code, but no connection.
+                // The client has moved to an unrelated cluster. A refused HELLO has the same code,
+                // but leaves no connection.
                 Err(error)
                     if error.code() == Some(ErrorCode::WrongCluster)
                         && client.connection.is_some() =>
@@ -325,7 +326,7 @@ fn connected_uid(client: &Client) -> ClusterUid {
     client.cluster().map_or(ClusterUid::NONE, |(_, found)| found.uid)
 }
 
-/// The time that tenures refer to.
+/// The current time on the clock that all leases share.
 pub(super) fn now() -> Nanos {
     static CLOCK: LazyLock<OsClock> = LazyLock::new(OsClock::new);
     CLOCK.now()

@@ -69,7 +69,7 @@ impl Session {
     /// Opens a separate connection to one node of this session's cluster.
     pub(crate) fn connect(&self, endpoint: &str) -> Result<Client, ClientError> {
         let client = Client::with_options(self.options(&[endpoint.to_owned()]))?;
-        // The only endpoint defines the cluster, even if its node was rebuilt.
+        // If the user gave only this endpoint, it defines the cluster, even after a rebuild.
         if self.global.endpoints != [endpoint] {
             self.home.check(&client)?;
         }
