@@ -158,7 +158,7 @@ fn cutting_proxy(to: SocketAddr) -> (SocketAddr, Arc<AtomicUsize>) {
                 (client.try_clone().unwrap(), server.try_clone().unwrap());
             std::thread::spawn(move || drop(std::io::copy(&mut up_from, &mut up_to)));
             // The HELLO, and then some answers; the last one is cut anywhere.
-            let mut left = 120 + 31 * n;
+            let mut left = 160 + 31 * n;
             let mut chunk = [0; 512];
             while left > 0 {
                 let most = left.min(chunk.len());
