@@ -158,9 +158,6 @@ pub trait Disk: Send + Sync {
     /// durable when this returns. This includes the name of a directory that exists already,
     /// because the process that created it may have crashed before its sync.
     fn create_dir_all(&self, dir: &Path) -> IoResult<()>;
-    /// Closes a directory to all but its owner and its group, if the file system has permissions.
-    #[doc(hidden)]
-    fn make_private(&self, _dir: &Path) {}
     /// Makes the directory's entries durable.
     fn sync_dir(&self, dir: &Path) -> IoResult<()>;
     /// Takes an exclusive advisory lock on `path`, which is created if missing. The lock is held

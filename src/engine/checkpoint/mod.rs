@@ -294,7 +294,6 @@ impl CheckpointWork {
                 return Err(CheckpointError::Exists { dir: self.dir.clone() });
             }
             clear(&*disk, &tmp(&self.dir), false)?;
-            disk.make_private(&tmp(&self.dir));
             disk.create_dir_all(&self.files.to)?;
         }
         if !self.files.step()? {

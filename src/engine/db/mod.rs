@@ -270,9 +270,6 @@ impl Db {
     /// If the last process did not close the database, `open` spends up to three seconds on the
     /// compactions that [`Db::close`] would have run.
     ///
-    /// If `open` creates the directory, only its owner and its group have access. An existing
-    /// directory keeps its mode.
-    ///
     /// The path is resolved once. The database keeps its directory even if the process changes its
     /// working directory or a symbolic link in the path changes.
     ///
@@ -309,11 +306,7 @@ impl Db {
         let lock;
         let env = options.env.clone().unwrap_or_else(os::env);
         refuse_node(&env, path)?;
-        let is_new = !env.disk.exists(path)?;
         env.disk.create_dir_all(path)?;
-        if is_new {
-            env.disk.make_private(path);
-        }
         let path = &env.disk.real_path(path);
         let lock_path = path.join("LOCK");
         lock = env.disk.lock(&lock_path).map_err(|e| {

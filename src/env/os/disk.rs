@@ -260,19 +260,6 @@ impl Disk for OsDisk {
         Ok((stat.f_bavail as u64).saturating_mul(stat.f_frsize as u64))
     }
 
-    fn make_private(&self, dir: &Path) {
-        use std::os::unix::fs::PermissionsExt;
-        let restrict = |found: fs::Metadata| {
-            fs::set_permissions(
-                dir,
-                fs::Permissions::from_mode(found.permissions().mode() & !0o007),
-            )
-        };
-        if let Err(e) = fs::metadata(dir).and_then(restrict) {
-            log::warn!("disk: cannot restrict access dir={dir:?} error={:?}", e.to_string());
-        }
-    }
-
     fn total_bytes(&self, dir: &Path) -> IoResult<Option<u64>> {
         let stat = statvfs(dir)?;
         #[allow(clippy::unnecessary_cast, reason = "the fields' widths differ between platforms")]

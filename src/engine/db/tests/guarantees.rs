@@ -66,19 +66,15 @@ fn writes_are_refused_while_the_files_are_gone() {
     }
 }
 
-/// Guarantee (Db): U4
+/// A reader or a backup job may run under another account.
 #[test]
-fn new_directories_are_closed_to_other_accounts() {
+fn new_directories_follow_the_umask() {
     let dir = tempfile::tempdir().unwrap();
     let at = |name| dir.path().join(name);
     let mode = |name| at(name).metadata().unwrap().permissions().mode();
+    os::env().disk.create_dir_all(&at("plain")).unwrap();
     Db::open(at("new"), DbOptions::default()).unwrap().checkpoint(at("copy")).unwrap();
-    assert_eq!([mode("new") & 0o707, mode("copy") & 0o707], [0o700; 2]);
-
-    os::env().disk.create_dir_all(&at("old")).unwrap();
-    let before = mode("old");
-    Db::open(at("old"), DbOptions::default()).unwrap();
-    assert_eq!(mode("old"), before);
+    assert_eq!([mode("new"), mode("copy")], [mode("plain"); 2]);
 }
 
 /// Guarantee (Db): B10
