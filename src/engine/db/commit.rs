@@ -97,6 +97,14 @@ enum Failure {
 }
 
 impl Failure {
+    /// The failure of a group that was not logged because [`Lead::pump`] failed.
+    fn of_pump(error: DbError) -> Self {
+        match error {
+            DbError::NoSpace { reason, .. } => Self::NoSpace(reason, Effect::NotApplied),
+            other => Self::Stopped(other.to_string(), Effect::NotApplied),
+        }
+    }
+
     /// The outcome for one batch of the failed group.
     fn outcome(&self) -> Outcome {
         Err(match self.clone() {
@@ -507,7 +515,7 @@ impl Lead<'_> {
         let mut now = begun;
         while now < until && inner.env.jobs.outstanding() > 0 {
             if inner.env.jobs.wait(Duration::from_nanos(until.since(now))) {
-                self.pump().map_err(|e| Failure::Stopped(e.to_string(), Effect::NotApplied))?;
+                self.pump().map_err(Failure::of_pump)?;
             }
             now = inner.env.clock.now();
         }
@@ -580,13 +588,13 @@ impl Lead<'_> {
     /// Processes completed jobs, and retries or starts the work that is due.
     pub(super) fn pump(&self) -> Result<(), DbError> {
         let inner = self.inner;
-        if inner.directory().lost().is_none() {
-            self.take_completions()?;
-        }
-        self.look_at_space(0);
+        // Jobs find their files by path, so even a brief delay could damage a new database there.
+        self.check_directory();
         if let Some(reason) = inner.directory().lost() {
             return Err(DbError::NoSpace { reason, effect: Effect::NotApplied });
         }
+        self.take_completions()?;
+        self.look_at_space(0);
 
         // Without writers the memtable never fills, and the log would keep its deleted values.
         let mut engine = inner.engine_mut();

@@ -53,7 +53,12 @@ impl Inner {
                 self.engine_mut().cancel_compaction();
             }
             self.env.jobs.wait(WAIT);
-            result = result.and(lead.take_completions());
+            if self.directory().lost().is_none() {
+                result = result.and(lead.take_completions());
+            } else {
+                // Their next steps would remove files at a path that is no longer ours.
+                self.env.jobs.poll(&mut Vec::new());
+            }
         }
 
         // 4. Close the log, unless its path may now belong to another database.

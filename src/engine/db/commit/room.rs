@@ -84,7 +84,6 @@ impl Lead<'_> {
         if let Some(reason) = inner.directory().refusal() {
             return Err(Failure::NoSpace(reason, Effect::NotApplied));
         }
-        let stopped = |first: String| Failure::Stopped(first, Effect::NotApplied);
         let mut begun = None;
         let mut has_waited = false;
         let pressure = loop {
@@ -92,7 +91,7 @@ impl Lead<'_> {
             if !is_blocked {
                 break pressure;
             }
-            self.pump().map_err(|e| stopped(e.to_string()))?;
+            self.pump().map_err(Failure::of_pump)?;
             let (working, compacting) = {
                 let engine = inner.engine();
                 (engine.is_working(), engine.is_compacting())
@@ -111,11 +110,12 @@ impl Lead<'_> {
             match reason {
                 Some(_) if !inner.is_stalled() => break pressure,
                 Some(_) if !std::mem::replace(&mut has_waited, true) => {
-                    self.wait_for_space().map_err(|e| stopped(e.to_string()))?;
+                    self.wait_for_space().map_err(Failure::of_pump)?;
                 }
                 Some(reason) => return Err(Failure::NoSpace(reason, Effect::NotApplied)),
                 None if inner.is_stalled() => {
-                    return Err(stopped("memtables are full and flushes have stopped".into()));
+                    let first = "memtables are full and flushes have stopped".into();
+                    return Err(Failure::Stopped(first, Effect::NotApplied));
                 }
                 None => {}
             }
@@ -125,9 +125,9 @@ impl Lead<'_> {
         }
 
         // Work that frees space continues even if nothing is written. Deletes need not wait for it.
-        self.pump().map_err(|e| stopped(e.to_string()))?;
+        self.pump().map_err(Failure::of_pump)?;
         if !has_waited && !group.iter().any(|waiting| needs_no_space(&waiting.batch)) {
-            self.wait_for_space().map_err(|e| stopped(e.to_string()))?;
+            self.wait_for_space().map_err(Failure::of_pump)?;
         }
         if let Some(reason) = inner.space_shortage() {
             self.keep_deletes(&reason, group, outcomes);

@@ -66,6 +66,38 @@ fn writes_are_refused_while_the_files_are_gone() {
     }
 }
 
+#[test]
+fn replaced_database_leaves_its_successor_alone() {
+    for turns in [0, 5] {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name| dir.path().join(name);
+        let open = |name| {
+            let (env, sim) = sim::env(3);
+            let env = Env { disk: os::env().disk, ..env };
+            let options = DbOptions { segment_bytes: 4 << 10, ..options(&env) };
+            (Db::open(at(name), options).unwrap(), sim)
+        };
+
+        // The end of this flush would release the first segment.
+        let (old, sim) = open("db");
+        for key in 1..=20 {
+            old.put(&[key], &[key; 1_000]).unwrap();
+        }
+        assert!(old.inner.engine_mut().start_flush());
+        sim.jobs.run_all();
+
+        open("new").0.put(b"k", b"v").unwrap();
+        os::env().disk.rename(&at("db"), &at("away")).unwrap();
+        os::env().disk.rename(&at("new"), &at("db")).unwrap();
+        for _ in 0..turns {
+            drop(old.tick());
+            sim.jobs.run_all();
+        }
+        drop(old);
+        assert!(open("db").0.get(b"k").unwrap().is_some(), "{turns} turns");
+    }
+}
+
 /// A reader or a backup job may run under another account.
 #[test]
 fn new_directories_follow_the_umask() {
