@@ -627,8 +627,9 @@ impl Db {
     /// same, but only logs an error.
     ///
     /// The close runs the compactions that are due, so that a program that runs briefly does not
-    /// accumulate garbage. It starts none after three seconds, and waits at most a minute for the
-    /// last one. It flushes only if that frees much space, so the next open replays the log.
+    /// accumulate garbage. It cancels them after three seconds. Only the first compaction since the
+    /// open gets up to a minute. The log is synced before, so the process may be killed meanwhile.
+    /// The close flushes only if that frees much space, so the next open replays the log.
     pub fn close(mut self) -> Result<(), DbError> {
         self.inner.close(self.timer.take())
     }

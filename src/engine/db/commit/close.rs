@@ -6,7 +6,7 @@ use beachdb_env::Timer;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// After this many of its [`CLOSE_WAITS`], a close cancels the running compaction.
+/// After this many of its [`CLOSE_WAITS`], a close cancels even the first compaction.
 const COMPACTION_WAITS: usize = 500;
 
 impl Inner {
@@ -43,13 +43,16 @@ impl Inner {
         let may_work = is_synced && is_in_place && self.commit.refusal().is_none();
         let mut result = if may_work { upkeep::catch_up(self, &lead) } else { Ok(()) };
 
-        // 3. Start nothing new, and let the running jobs end.
+        // 3. Start nothing new, and let the running jobs end. Only the first compaction since the
+        //    open may finish, because brief processes would otherwise never complete a long one.
+        let (compactions, _) = self.engine().cx.counters.last_compaction();
+        let cancel_at = if may_work && compactions == 0 { COMPACTION_WAITS } else { 0 };
         self.closed.store(true, Ordering::Release);
         for waits in 0..CLOSE_WAITS {
             if self.env.jobs.outstanding() == 0 {
                 break;
             }
-            if !may_work || waits == COMPACTION_WAITS {
+            if waits >= cancel_at {
                 self.engine_mut().cancel_compaction();
             }
             self.env.jobs.wait(WAIT);

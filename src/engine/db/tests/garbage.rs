@@ -1,6 +1,7 @@
 //! Garbage disappears without a call of [`Db::compact`], and the defaults fit a small disk.
 
 use super::*;
+use beachdb_env::Lane;
 use std::ops::Range;
 
 const VALUE: [u8; 10_000] = [7; 10_000];
@@ -114,6 +115,42 @@ fn brief_run_frees_what_it_deletes() {
         set(&Db::open("db", scaled(&env)).unwrap(), 0..400, Some(&VALUE));
         remove(&Db::open("db", scaled(&env)).unwrap(), 400);
         assert!(sim.disk.used_bytes() < MIB / 2, "way {way}: {}", sim.disk.used_bytes());
+    }
+}
+
+#[test]
+fn close_finishes_a_slow_compaction_only_if_it_is_the_first() {
+    for is_first in [true, false] {
+        let (env, sim) = sim::env(9);
+        let db = Db::open("db", scaled(&env)).unwrap();
+        let write_tables = || {
+            for _ in 0..2 {
+                set(&db, 0..50, Some(&VALUE));
+                db.flush().unwrap();
+            }
+        };
+        if !is_first {
+            write_tables();
+            db.compact(None, None).unwrap();
+        }
+
+        // The compaction waits in its lane behind a job of four seconds.
+        sim.jobs.run_all();
+        sim.jobs.hold(Lane::Compact, true);
+        let clock = sim.clock.clone();
+        let slow = move || {
+            clock.advance(4_000_000_000);
+            Box::new(()) as beachdb_env::JobOutput
+        };
+        env.jobs.submit(Lane::Compact, Box::new(slow));
+        write_tables();
+        write_tables();
+        assert!(db.inner.engine().is_compacting());
+        sim.jobs.hold(Lane::Compact, false);
+
+        let (inner, before) = (Arc::clone(&db.inner), db.stats().engine.compactions);
+        db.close().unwrap();
+        assert_eq!(inner.engine().stats().compactions - before, u64::from(is_first));
     }
 }
 
