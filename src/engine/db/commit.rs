@@ -59,6 +59,8 @@ pub(super) struct Commit {
     changed: Condvar,
     /// The delay that the groups so far have earned and not waited for. Only the leader uses it.
     owed_ns: AtomicU64,
+    /// How long leaders have waited during the present shortage of space.
+    space_wait_ns: AtomicU64,
 }
 
 #[derive(Default)]
@@ -124,7 +126,12 @@ impl Commit {
     /// `stopped`: the first fatal failure, if there was one already.
     pub(super) fn new(stopped: Option<String>) -> Self {
         let state = State { stopped, ..State::default() };
-        Self { state: Mutex::new(state), changed: Condvar::new(), owed_ns: AtomicU64::new(0) }
+        Self {
+            state: Mutex::new(state),
+            changed: Condvar::new(),
+            owed_ns: AtomicU64::new(0),
+            space_wait_ns: AtomicU64::new(0),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

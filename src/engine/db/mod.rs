@@ -60,7 +60,8 @@
 //!
 //! Some disk space is reserved for deletes, flushes, and compactions
 //! ([`DbOptions::reserve_bytes`]). A database that filled the disk can therefore still be opened,
-//! and it accepts puts again after enough data was deleted.
+//! and it accepts puts again after enough data was deleted. When space runs short, puts first wait
+//! for the running jobs, for at most five seconds in total.
 //!
 //! Memory is used by the active and the frozen memtables, a copy of the largest log group, and the
 //! block cache ([`DbOptions::cache_bytes`]), which includes the indexes and filters of open

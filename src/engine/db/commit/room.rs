@@ -3,6 +3,10 @@
 use super::{Failure, Lead, Outcome, WAIT, Waiting, needs_no_space};
 use crate::db::{DbError, Effect, Inner};
 use crate::{MAX_WRITE_STALL_NS, Pressure, StallReason};
+use std::sync::atomic::Ordering;
+
+/// How long all puts together wait during one shortage of space. Deletes queue behind them.
+const SPACE_WAIT_NS: u64 = 5_000_000_000;
 
 impl Lead<'_> {
     /// Measures the free space if that is due, and retries the work that waited for space.
@@ -43,16 +47,18 @@ impl Lead<'_> {
     /// Gives the running jobs some time to end a shortage of space. A compaction takes space before
     /// it frees more, and a put should not fail because of that.
     fn wait_for_space(&self) -> Result<(), DbError> {
-        let Inner { env, .. } = self.inner;
-        let begun = env.clock.now();
-        while env.jobs.outstanding() > 0 && env.clock.now().since(begun) < MAX_WRITE_STALL_NS {
+        let Inner { env, commit, .. } = self.inner;
+        while self.inner.space_shortage().is_some()
+            && env.jobs.outstanding() > 0
+            && commit.space_wait_ns.load(Ordering::Relaxed) < SPACE_WAIT_NS
+        {
+            let begun = env.clock.now();
             env.jobs.wait(WAIT);
             self.pump()?;
-            if self.inner.space_shortage().is_none() {
-                break;
-            }
+            let waited_ns = env.clock.now().since(begun);
+            commit.space_wait_ns.fetch_add(waited_ns, Ordering::Relaxed);
+            self.inner.engine().note_stall(StallReason::Space, waited_ns);
         }
-        self.inner.engine().note_stall(StallReason::Space, env.clock.now().since(begun));
         Ok(())
     }
 
@@ -121,6 +127,7 @@ impl Lead<'_> {
             }
         };
         if inner.space_shortage().is_none() {
+            inner.commit.space_wait_ns.store(0, Ordering::Relaxed);
             return Ok(pressure);
         }
 
@@ -129,8 +136,9 @@ impl Lead<'_> {
         if !has_waited && !group.iter().any(|waiting| needs_no_space(&waiting.batch)) {
             self.wait_for_space().map_err(Failure::of_pump)?;
         }
-        if let Some(reason) = inner.space_shortage() {
-            self.keep_deletes(&reason, group, outcomes);
+        match inner.space_shortage() {
+            Some(reason) => self.keep_deletes(&reason, group, outcomes),
+            None => inner.commit.space_wait_ns.store(0, Ordering::Relaxed),
         }
         Ok(pressure)
     }

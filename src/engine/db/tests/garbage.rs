@@ -219,6 +219,30 @@ fn small_disk_is_filled_and_emptied_with_the_defaults() {
 }
 
 #[test]
+fn puts_wait_only_once_in_each_shortage() {
+    let (env, sim) = sim::env(10);
+    let db = Db::open("db", scaled(&env)).unwrap();
+    sim.jobs.hold(Lane::Compact, true);
+    env.jobs.submit(Lane::Compact, Box::new(|| Box::new(())));
+    let seconds_until_refused = |_| {
+        let begun = env.clock.now();
+        assert!(matches!(db.put(b"k", b"v"), Err(DbError::NoSpace { .. })));
+        env.clock.now().since(begun) / 1_000_000_000
+    };
+
+    for _ in 0..2 {
+        sim.disk.set_capacity(Some(sim.disk.used_bytes() + MIB));
+        idle(&sim, &db, 2);
+        assert_eq!([0; 3].map(seconds_until_refused), [5, 0, 0]);
+
+        sim.disk.set_capacity(None);
+        idle(&sim, &db, 2);
+        db.put(b"k", b"v").unwrap();
+    }
+    sim.jobs.hold(Lane::Compact, false);
+}
+
+#[test]
 fn sizes_follow_the_disk_unless_they_are_given() {
     let (env, sim) = sim::env(7);
     env.disk.create_dir_all(Path::new("db")).unwrap();
