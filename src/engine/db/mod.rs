@@ -347,7 +347,12 @@ impl Db {
             ..wal::Options::new(LogKind::Wal, path.join(LOG_DIR))
         };
         let (writer, recovery, failure) = replay(&env, log_options, &mut engine)?;
-        marker.advance(&*env.disk, recovery.new_segment);
+
+        // A checkpoint is complete without a log, so it gets its marker with the first write.
+        let is_checkpoint = engine.is_flushed() && checkpoint::read(&*env.disk, path).is_ok();
+        if !is_checkpoint {
+            marker.advance(&*env.disk, recovery.new_segment);
+        }
         // A database whose flush has failed accepts no writes, but must still open for reads.
         if failure.is_none() {
             env.disk.sync_dir(&path.join(ENGINE_DIR))?;
@@ -359,9 +364,7 @@ impl Db {
         }
 
         // A checkpoint can be restored only with its own sstables, so mere reads must keep them.
-        let defers_compaction = options.compaction.automatic
-            && engine.is_flushed()
-            && checkpoint::read(&*env.disk, path).is_ok();
+        let defers_compaction = options.compaction.automatic && is_checkpoint;
         if defers_compaction {
             engine.cx.options.compaction.automatic = false;
         }

@@ -158,3 +158,20 @@ fn copy_in_two_passes_opens() {
     assert!(contents(&Db::open("copy/db", options()).unwrap()).unwrap() == first_keys(200));
     assert_eq!(rig.files("copy/db/engine", "").iter().filter(|it| it.contains("WAL-")).count(), 1);
 }
+
+#[test]
+fn checkpoint_needs_a_log_only_after_a_write() {
+    let rig = Rig::new(1);
+    rig.db().put(b"k", b"v").unwrap();
+    rig.db().checkpoint("copy").unwrap();
+    let Rig { env, db, .. } = rig;
+    drop(db);
+    let open = || Db::open("copy", options(&env));
+    let move_log = |to| env.disk.rename(Path::new("copy/wal"), Path::new(to)).unwrap();
+
+    assert!(open().unwrap().get(b"k").unwrap().is_some());
+    move_log("after-read");
+    open().unwrap().put(b"k", b"w").unwrap();
+    move_log("after-write");
+    assert!(matches!(open(), Err(DbError::Log(_))));
+}
