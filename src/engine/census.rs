@@ -26,8 +26,8 @@ const JOB_NS: u64 = 50_000_000;
 const PAUSE_NS: u64 = 1_000_000_000;
 /// The least time between two jobs that repeat earlier samples.
 const REPEAT_NS: u64 = 10_000_000_000;
-/// A memtable is flushed early if it hides this many times its own bytes, and at least the size of
-/// a full sstable divided by this share. Without writers, no other flush will free that space.
+/// A memtable is flushed early if the data that it hides reaches two limits: `gain` times its own
+/// size, and `1 / share` of a full sstable. Without writers, no other flush will free that space.
 const BUSY_GAIN_AND_SHARE: (u64, u64) = (4, 4);
 const IDLE_GAIN_AND_SHARE: (u64, u64) = (1, 8);
 

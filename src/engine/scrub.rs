@@ -206,7 +206,7 @@ impl Scrub {
         }
     }
 
-    /// Reports an embedded database whose log is gone. Its owner may not know that it had one.
+    /// Reports an embedded database whose log is gone, even if the caller has named no log.
     fn check_log_marker(&mut self) {
         if matches!(self.log, Log::At(LogKind::RaftLog, _)) {
             return;

@@ -173,7 +173,7 @@ pub enum WalError {
     /// A segment is missing between others.
     #[error(
         "{}: segment {missing:016x} is missing, but segment {needed_by:016x} continues it and older segments exist; \
-         if this directory is a copy, copy it again; otherwise put the file back, or restore the directory from a backup; on a member of a cluster, run beachd rejoin instead", dir.display()
+         if this directory is a copy, copy it again into an empty directory; otherwise put the file back, or restore the directory from a backup; on a member of a cluster, run beachd rejoin instead", dir.display()
     )]
     MissingSegment {
         /// The log's directory.

@@ -35,7 +35,7 @@ impl Directory {
         }
     }
 
-    /// Why no job may start. Without only its log, the database can still save its data by a flush.
+    /// Why no job may start. If only the log is lost, a flush can still save the data.
     pub fn lost(&self) -> Option<String> {
         if self.fate == DirFate::InPlace {
             return None;
