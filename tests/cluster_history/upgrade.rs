@@ -145,17 +145,17 @@ fn session_offset_is_applied_by_75d14072() {
     cluster.be_patient();
     cluster.nodes[2].program = Some(old.clone());
     cluster.form();
-    crate::faults::move_leader(&mut cluster, 1);
+    crate::faults::move_leader(&cluster, 1);
     let mut writer = client(&cluster.endpoints());
     let mut session = writer.session().unwrap();
     let id = session.state().client_id();
     assert!(id >= 1 << 46, "session {id} has no offset");
 
     // The session continues under the old member, and after a downgrade of the first leader.
-    crate::faults::move_leader(&mut cluster, 3);
+    crate::faults::move_leader(&cluster, 3);
     session.put(b"k", b"mixed").unwrap();
     restart(&mut cluster, 1, Some(old));
-    crate::faults::move_leader(&mut cluster, 1);
+    crate::faults::move_leader(&cluster, 1);
     session.put(b"k", b"downgraded").unwrap();
     assert_eq!(session.state().client_id(), id);
 }

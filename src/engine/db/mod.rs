@@ -558,7 +558,7 @@ impl Db {
     /// directory `dir`. It flushes first. Sstables are hard links if possible, and then use no
     /// extra space until they are replaced. The checkpoint is durable when this returns, and can be
     /// opened like any database. Other threads can read and write in the meantime. See
-    /// [`checkpoint`](super::checkpoint).
+    /// [`checkpoint`].
     ///
     /// # Errors
     /// [`DbError::Checkpoint`] if `dir` exists or the file system returns an error; otherwise the
