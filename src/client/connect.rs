@@ -162,7 +162,12 @@ impl Client {
                 Err(Broken::Closed(reply, _)) if !reply.code.retryable() => {
                     return Err(Attempt::Refused(reply));
                 }
-                Err(broken) => round.failed_at_home(broken),
+                Err(broken) => {
+                    if let Broken::Closed(reply, _) = &broken {
+                        self.judge_first_cluster(Some(reply));
+                    }
+                    round.failed_at_home(broken);
+                }
             }
         }
         Ok(None)

@@ -5,7 +5,7 @@ use crate::lineage::{Lineage, Relation, replaced};
 use crate::{Client, ClientError, Effect, ErrorCode, ErrorReply, locked};
 use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{ClusterUid, RegionId};
-use beachdb_proto::internal::ClusterIdentity;
+use beachdb_proto::internal::{ClusterIdentity, named_leader};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 
@@ -20,6 +20,8 @@ struct State {
     endpoints: BTreeMap<RegionId, Vec<String>>,
     keepers: Vec<Weak<Keeper>>,
     is_pinned: bool,
+    /// The cluster has served a request, named its leader, or answered at two endpoints.
+    is_confirmed: bool,
 }
 
 impl Home {
@@ -37,6 +39,12 @@ impl Home {
         }
         let message = format!("this is cluster {}, but the client uses cluster {own}", found.uid);
         Err(client.refused(ErrorReply::new(ErrorCode::WrongCluster, Effect::NotApplied, message)))
+    }
+
+    /// Whether the choice of the cluster is final.
+    #[must_use]
+    pub fn is_confirmed(&self) -> bool {
+        locked(&self.0).is_confirmed
     }
 
     pub(crate) fn is_pinned(&self) -> bool {
@@ -115,12 +123,44 @@ impl Home {
     }
 }
 
+impl Client {
+    /// Lets the first replies decide whether the client keeps the first cluster that has answered.
+    /// That node may be the remnant of an abandoned cluster, which will never serve again.
+    pub(crate) fn judge_first_cluster(&mut self, refusal: Option<&ErrorReply>) {
+        if self.has_confirmed_home {
+            return;
+        }
+
+        let cannot_serve = refusal.is_some_and(|reply| {
+            matches!(
+                reply.code,
+                ErrorCode::NotLeader | ErrorCode::DeadlineExceeded | ErrorCode::Busy
+            ) && reply.effect != Effect::Unknown
+                && named_leader(reply).is_none()
+        });
+        let mut state = locked(&self.home.0);
+        if cannot_serve && !state.is_confirmed {
+            state.lineage = Lineage::default();
+            state.endpoints.clear();
+            self.last_used = Lineage::default();
+        } else if let Some((region, found)) = self.cluster() {
+            // The node may serve after an earlier refusal on the same connection.
+            if !state.is_confirmed {
+                state.adopt(self.route.asked(), region, found);
+                state.is_confirmed = true;
+            }
+            self.has_confirmed_home = true;
+        }
+    }
+}
+
 impl State {
     fn adopt(&mut self, endpoint: &str, region: RegionId, found: &ClusterIdentity) {
         self.lineage.adopt(region, found);
         let endpoints = self.endpoints.entry(region).or_default();
         endpoints.retain(|known| known != endpoint);
         endpoints.push(endpoint.to_owned());
+        self.is_confirmed |= endpoints.len() > 1;
         endpoints.drain(..endpoints.len().saturating_sub(MAX_MEMBERS));
     }
 }

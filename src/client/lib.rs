@@ -269,6 +269,8 @@ pub struct Client {
     home: Home,
     /// The endpoints come from a region map, so the client must not move to an unrelated cluster.
     has_mapped_endpoints: bool,
+    /// A copy of [`Home::is_confirmed`], which saves each request a lock.
+    has_confirmed_home: bool,
     /// When the current series of failed connection attempts began.
     unreachable_since: Option<Nanos>,
     /// The cluster of the last request.
@@ -342,6 +344,7 @@ impl Client {
             binding: None,
             home: Home::default(),
             has_mapped_endpoints: false,
+            has_confirmed_home: false,
             unreachable_since: None,
             last_used: Lineage::default(),
             required: Lineage::default(),
@@ -790,10 +793,14 @@ impl Client {
 
         match self.attempt(request, until, deadline) {
             Ok(Response::Error(reply)) => {
+                self.judge_first_cluster(Some(&reply));
                 self.after_refusal(&reply);
                 Err(self.refused(reply))
             }
             Ok(response) => {
+                if subject == Subject::Cluster {
+                    self.judge_first_cluster(None);
+                }
                 self.route.answered();
                 Ok(response)
             }

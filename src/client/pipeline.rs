@@ -230,10 +230,12 @@ impl<'c> Pipeline<'c> {
         self.bytes -= entry.bytes;
         let outcome = match response {
             Response::Written { index, first_seq, last_seq } => {
+                self.client.judge_first_cluster(None);
                 self.client.route.answered();
                 Ok(Written { index, first_seq, last_seq })
             }
             Response::Error(reply) => {
+                self.client.judge_first_cluster(Some(&reply));
                 if !self.leaving {
                     self.leave_after(&reply);
                 }

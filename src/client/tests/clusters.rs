@@ -13,10 +13,12 @@ enum Program {
     Node(u64),
     /// A node of 0.4.0, which reveals its cluster only in MEMBERS.
     OldNode(u64),
+    /// A node whose cluster serves no requests.
+    Leaderless(u64),
     Nothing,
     Frozen,
 }
-use Program::{Frozen, Node, Nothing, OldNode};
+use Program::{Frozen, Leaderless, Node, Nothing, OldNode};
 
 struct Host {
     endpoint: String,
@@ -55,7 +57,7 @@ impl Host {
                 _ if program != *locked(current) => return,
                 Nothing => return,
                 Frozen => continue,
-                Node(uid) | OldNode(uid) => uid,
+                Node(uid) | OldNode(uid) | Leaderless(uid) => uid,
             };
             let mut hello = HelloReply::with_limits(NodeId(1), "test", 0);
             ClusterIdentity::new(ClusterUid(uid), [member_of(uid)]).add_to(&mut hello);
@@ -71,6 +73,7 @@ impl Host {
                     "committed": true, "members": [{{"node": 1, "incarnation": "{uid:016x}",
                     "role": "voter", "peer_address": "", "client_address": ""}}]}}"#
                 )),
+                _ if program == Leaderless(uid) => error(ErrorCode::NotLeader, Effect::None),
                 _ => Response::Value { seq, applied: seq, value: uid.to_string().into() },
             };
             peer.reply(opcode, id, &response);
@@ -112,6 +115,17 @@ fn own_cluster_is_preferred_to_any_other() {
             assert_eq!(cluster_of(&mut client), Ok(OURS), "{own:?} {other:?}");
         }
     }
+}
+
+#[test]
+fn cluster_without_a_leader_keeps_only_the_clients_that_it_has_served() {
+    let hosts = [Leaderless(FOREIGN), Node(OURS)].map(Host::new);
+    let mut client = client_of(hosts.iter().map(|host| &host.endpoint));
+    assert_eq!(cluster_of(&mut client), Ok(OURS));
+
+    hosts[0].run(Node(FOREIGN));
+    hosts[1].run(Leaderless(OURS));
+    assert_stays(&mut client);
 }
 
 #[test]

@@ -70,7 +70,11 @@ impl Session {
     pub(crate) fn connect(&self, endpoint: &str) -> Result<Client, ClientError> {
         let client = Client::with_options(self.options(&[endpoint.to_owned()]))?;
         // If the user gave only this endpoint, it defines the cluster, even after a rebuild.
-        if self.global.endpoints != [endpoint] {
+        let is_only = self.global.endpoints == [endpoint];
+        // The first node that has answered may belong to an abandoned cluster.
+        let is_candidate =
+            !self.home.is_confirmed() && self.global.endpoints.iter().any(|at| at == endpoint);
+        if !is_only && !is_candidate {
             self.home.check(&client)?;
         }
         Ok(client)
