@@ -2,7 +2,7 @@
 //!
 //! A copy in two passes keeps the files that were removed between the passes. Such a segment may
 //! be followed by a gap. It may also lack its later records, or even its header, because it was
-//! copied while the log wrote to it. None of this is damage, because nobody needs its data.
+//! copied while the log wrote to it. None of this is damage, because its data is obsolete.
 //!
 //! Only the log's owner knows the first index that it needs. The log begins with the newest segment
 //! before which all data is below that index. The writer releases segments by the same rule.

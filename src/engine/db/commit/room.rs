@@ -5,7 +5,7 @@ use crate::db::{DbError, Effect, Inner};
 use crate::{MAX_WRITE_STALL_NS, Pressure, StallReason};
 use std::sync::atomic::Ordering;
 
-/// How long all puts together wait during one shortage of space. Deletes queue behind them.
+/// How long all puts together wait during one shortage of space. This also delays deletes.
 const SPACE_WAIT_NS: u64 = 5_000_000_000;
 
 impl Lead<'_> {
