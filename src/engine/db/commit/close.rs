@@ -56,6 +56,7 @@ impl Inner {
                 self.engine_mut().cancel_compaction();
             }
             self.env.jobs.wait(WAIT);
+            lead.check_directory();
             if self.directory().lost().is_none() {
                 result = result.and(lead.take_completions());
             } else {
@@ -65,6 +66,8 @@ impl Inner {
         }
 
         // 4. Close the log, unless its path may now belong to another database.
+        lead.check_directory();
+        let is_in_place = self.directory().refusal().is_none();
         let mut log = lead.log();
         let closed = if is_in_place { log.writer.close_blocking() } else { log.writer.check() };
         // The next open would not use the spare segments, so their space is freed now.
