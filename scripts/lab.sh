@@ -34,13 +34,6 @@ await() { # COMMAND…: repeats the command until it succeeds, for at most a min
 
 exercise() { python3 "$CHECKOUT/scripts/exercise.py" "$@"; }
 
-if [[ $OSTYPE = darwin* ]]; then
-  nc() { # this netcat closes its output without -N, which has a different meaning here
-    [ "$1" != -N ] || shift
-    /usr/bin/nc "$@"
-  }
-fi
-
 # A single node. Its data is in ./data, and its messages are in ./beachd.log.
 
 start() { # FLAGS…
