@@ -2,6 +2,7 @@
 # page.sh: checks the types and the style of the page's JavaScript, and tests it in Chromium.
 #
 #   bash scripts/page.sh
+#   bash scripts/page.sh book                does the same for the result of scripts/book.sh
 #   bash scripts/page.sh screenshots DIR     only writes pictures of the page
 #
 # It needs a release build of the workspace, Node.js 18 or newer with npm, and Chromium. It installs
@@ -11,9 +12,18 @@ set -euo pipefail
 cd "$ROOT"
 help_if_asked "$@"
 export BIN=${BIN:-target/release}
-need node npm "${CHROMIUM:-chromium}" "$BIN/beachd" "$BIN/beachctl" "$BIN/beach-sim"
+need node npm "${CHROMIUM:-chromium}"
 tools=tests/page/node_modules
 [ "$tools/.package-lock.json" -nt tests/page/package-lock.json ] || npm ci --prefix tests/page --no-audit --no-fund --ignore-scripts
+
+if [ "${1:-}" = book ]; then
+  [ -d target/book ] || cannot_run "target/book is missing, so run scripts/book.sh first"
+  "$tools/.bin/tsc" --project tests/page/tsconfig.book.json
+  "$tools/.bin/eslint" --config tests/page/eslint.config.js scripts/book tests/page/book.test.js
+  exec node --test tests/page/book.test.js
+fi
+
+need "$BIN/beachd" "$BIN/beachctl" "$BIN/beach-sim"
 [ "${1:-}" != screenshots ] || exec node tests/page/screenshots.js "${2:?name a directory for the pictures}"
 "$tools/.bin/tsc" --project tests/page
 "$tools/.bin/eslint" --config tests/page/eslint.config.js src/page/web tests/page

@@ -6,7 +6,7 @@ const markup = ["innerHTML", "outerHTML", "insertAdjacentHTML"].map((property) =
 
 export default [
   js.configs.recommended,
-  { files: ["src/page/web/*.js"], languageOptions: { globals: globals.browser }, rules: { "no-restricted-properties": ["error", ...markup] } },
+  { files: ["src/page/web/*.js", "scripts/book/**/*.js"], languageOptions: { globals: globals.browser }, rules: { "no-restricted-properties": ["error", ...markup] } },
   { files: ["tests/page/*.js"], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
   { files: ["scripts/compat/matrix/grpc-js/*.js"], languageOptions: { globals: globals.node } },
 ];

@@ -9,6 +9,7 @@ import { resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { chromium } from "playwright-core";
 
+/** @param {string} name */
 export const program = (name) => resolve(process.env.BIN ?? "target/release", name);
 
 export function launch() {
@@ -19,9 +20,13 @@ export function launch() {
 
 /**
  * Opens a page. `problems` collects its script errors and its violations of the security policy.
+ * @param {import("playwright-core").Browser} browser
+ * @param {string} address
+ * @param {import("playwright-core").BrowserContextOptions} options
  */
 export async function open(browser, address, options = {}) {
   const page = await browser.newPage({ viewport: { width: 1280, height: 900 }, ...options });
+  /** @type {string[]} */
   const problems = [];
   page.setDefaultTimeout(60_000);
   page.on("pageerror", (error) => problems.push(error.message));
@@ -30,6 +35,7 @@ export async function open(browser, address, options = {}) {
   return { page, problems };
 }
 
+/** @param {number} port */
 async function isFree(port) {
   const server = createServer().listen(port, "127.0.0.1");
   const free = await once(server, "listening").then(() => true, () => false);
@@ -50,10 +56,14 @@ export async function freePorts() {
 /**
  * Starts beachd, and waits for a line of its output. Returns the match, and a function that stops
  * it.
+ * @param {string[]} args
+ * @param {RegExp} pattern
+ * @param {NodeJS.ProcessEnv} env
  */
 export async function start(args, pattern, env = {}) {
   const child = spawn(program("beachd"), args, { env, stdio: ["ignore", "pipe", "ignore"] });
   const exited = once(child, "exit");
+  /** @param {NodeJS.Signals} signal */
   const stop = async (signal = "SIGINT") => {
     child.kill(signal);
     return (await exited)[0];
@@ -65,10 +75,12 @@ export async function start(args, pattern, env = {}) {
   assert.fail(`beachd ${args.join(" ")} has ended before it printed ${pattern}`);
 }
 
+/** @param {NodeJS.ProcessEnv} [env] */
 export async function startDemo(env) {
   const port = await freePorts();
   const { match, stop } = await start(["demo", `--port=${port}`], /http:\S+/, env);
   return { port, address: match[0], stop };
 }
 
-export const leaderOf = async (page) => (await page.locator("#leader", { hasText: "leads" }).textContent()).match(/\d+/)[0];
+/** @param {import("playwright-core").Page} page */
+export const leaderOf = async (page) => (await page.locator("#leader", { hasText: "leads" }).textContent())?.match(/\d+/)?.[0] ?? assert.fail("no leader");
