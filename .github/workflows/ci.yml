@@ -30,6 +30,28 @@ jobs:
         run: git config --global --add safe.directory '*' # the checkout belongs to the runner's user
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run
+      - if: vars.PUBLISH_BOOK == 'true' && github.ref == 'refs/heads/main'
+        uses: actions/upload-pages-artifact@v3
+        with:
+          path: target/book
+
+  # This job is skipped by default, because it would fail where Pages is off. To publish the book, choose
+  # "GitHub Actions" as the source of Pages, and set the repository variable PUBLISH_BOOK to true.
+  pages:
+    if: vars.PUBLISH_BOOK == 'true' && github.ref == 'refs/heads/main'
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    concurrency: pages
+    permissions:
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
+      - id: deploy
+        uses: actions/deploy-pages@v4
 
   # Many tests inspect processes through Linux's /proc, so this job runs only the storage tests and the programs.
   macos:
@@ -65,7 +87,7 @@ jobs:
     steps:
       - *checkout
       - *trust
-      - run: apt-get update && apt-get install -y --no-install-recommends buildah debootstrap iproute2 jq procps systemd-container
+      - run: apt-get update && apt-get install -y --no-install-recommends buildah debootstrap iproute2 jq procps python3 systemd-container
       - run: bash scripts/release.sh
       - run: bash scripts/release/test.sh
       - uses: actions/upload-artifact@v4
@@ -85,7 +107,7 @@ jobs:
       - *trust
       - run: >-
           apt-get update && apt-get install -y --no-install-recommends
-          buildah gcc-aarch64-linux-gnu iproute2 jq libc6-dev-arm64-cross netcat-openbsd procps qemu-user unicode-data xxd
+          buildah gcc-aarch64-linux-gnu iproute2 jq libc6-dev-arm64-cross netcat-openbsd procps python3 qemu-user unicode-data xxd
       - run: rustup target add aarch64-unknown-linux-gnu
       - run: bash scripts/cross/arm64.sh
       - uses: actions/upload-artifact@v4
