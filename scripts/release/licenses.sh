@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# licenses.sh: collects the licenses of all code that is linked into the programs of a release. It fails if a crate has no license file.
+# licenses.sh: collects the licenses of all code that is linked into the programs of a release, and of the book's assets.
+# It fails if a crate has no license file.
 #
 #   bash scripts/release/licenses.sh DIRECTORY    one subdirectory for each component, and the list INDEX
 set -euo pipefail
@@ -26,6 +27,7 @@ common=/usr/share/common-licenses
 add rust-std "$(rustc --version | cut -d ' ' -f 2)" 'MIT OR Apache-2.0' "$rust/COPYRIGHT-library.html" "$rust"/licenses/{Apache-2.0,MIT,Unicode-3.0}.txt
 add glibc "$(debian_version libc6-dev)" LGPL-2.1-or-later "/usr/share/doc/libc6$suffix/copyright" $common/LGPL-2.1
 add libgcc "$(debian_version libgcc-s1)" 'GPL-3.0-or-later WITH GCC-exception-3.1' "/usr/share/doc/libgcc-s1$suffix/copyright" $common/GPL-3
+add mdbook "$(sed -n 's/^MDBOOK_VERSION=\([^ ]*\).*/\1/p' scripts/book.sh)" 'MPL-2.0 AND MIT AND BSD-3-Clause AND CC-BY-4.0' scripts/book/licenses.md $common/MPL-2.0
 
 linked=$(cargo tree --locked --target "$(rust_target)" -p beachdb -p beach-loadgen -p beach-dump --edges normal --prefix none | cut -d ' ' -f 1,2)
 crates=$(cargo metadata --locked --format-version 1 --filter-platform "$(rust_target)" | jq -r --arg linked "$linked" '

@@ -25,6 +25,11 @@ for program in beachd beachctl beach-loadgen manifest_dump sst_dump wal_dump; do
 done
 must 'cd /usr/local/share/doc/beachdb && ls README.md CHANGELOG.md SECURITY.md LICENSE docs/install.md proto-spec/client.md licenses/{glibc,ring,rust-std}-*/*'
 
+say "the book is complete, and its links work without a checkout"
+must 'cd /usr/local/share/doc/beachdb && ls book/{index.html,searchindex-*.js,scripts/book/licenses.html} licenses/mdbook-*/{licenses.md,MPL-2.0}'
+expect 7 'ls /usr/local/share/doc/beachdb/book/lessons | wc -l'
+PYTHONPATH=$ROOT/scripts python3 -B -m book.links "$MACHINE/usr/local/share/doc/beachdb/book"
+
 say "the service runs as docs/install.md describes"
 boot
 must 'useradd --system --user-group beachdb && cp /usr/local/share/beachdb/beachd.toml /etc/'
