@@ -61,7 +61,10 @@ pub(crate) fn waits_to_belong(cx: &Context) -> Option<String> {
     let list = match &cx.replica.config().bootstrap {
         Bootstrap::Initial(list) if cx.replica.state() == NodeState::Forming => list,
         bootstrap if *bootstrap == Bootstrap::Join || cx.replica.identity().joining => {
-            return Some(format!("waiting to be added to cluster {cluster}: run {add}"));
+            return Some(format!(
+                "waiting to be added to cluster {cluster}: to create a new cluster, use beachctl \
+                 init; to join an existing one, run {add}"
+            ));
         }
         _ => {
             return Some(format!(
