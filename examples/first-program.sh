@@ -37,7 +37,7 @@ prints_block() { # NUMBER COMMAND…: runs the command against the node, and com
 }
 same_as_page python 1 examples/first_program.py
 same_as_page go 1 examples/go/main.go
-same_as_page rust 2 examples/secure.rs
+same_as_page rust 3 examples/secure.rs
 
 make_work_dir target
 export GOPATH=/usr/share/gocode GO111MODULE=off no_proxy=127.0.0.1
@@ -54,7 +54,8 @@ stop_all
 beachctl cert certs localhost,127.0.0.1 > /dev/null
 start_beachd beachd.log secure-data "$beachd" --http off --tls-cert certs/localhost.pem --tls-key certs/localhost.key
 endpoint=$(address_in beachd.log listen)
-BEACHCTL_ENDPOINTS=$endpoint bash -ec "$(block sh 3)" > /dev/null # creates the users, and requires logins
+create_users=$(sed -n '/^## Users$/,$p' "$ROOT/docs/security.md" | PAGE=- block sh 1)
+BEACHCTL_ENDPOINTS=$endpoint BEACHCTL_TLS_CA=certs/ca.pem bash -ec "$create_users" > /dev/null
 prints_block 2 /usr/bin/python3 "$ROOT/examples/secure.py"
 prints_block 2 ./secure
 prints_block 2 "$rust_example"

@@ -41,7 +41,6 @@ NOT_RUN = [
     (INSTALL["Containers"], "", "a single node"),
     (OPERATIONS["Free space on a full disk"], "", "it needs a full disk"),
     (RECOVERY["Restore several regions"], "", "several regions"),
-    (SECURITY["Users and roles in etcd's API"], "", "it begins without logins"),
     (TROUBLESHOOTING["A log that was cut short"], "", "a single node"),
     (SECURITY["Certificates"], "", "a single node"),
     (UPGRADING["Upgrade a cluster"], "apt install", "scripts/release/test.sh upgrades the package"),

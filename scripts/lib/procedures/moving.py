@@ -155,7 +155,7 @@ def lose_all_data(etcd: EtcdCluster, exports: str = "") -> tuple[int, int]:
 
 def lose_majority(etcd: EtcdCluster) -> None:
     admin, (survivor, second, third) = etcd.admin, etcd.nodes
-    forced = etcd.command(survivor) + " " + MOVING["Recover"].inline("--force-new-cluster")
+    forced = etcd.command(survivor) + " " + MOVING["Force a new cluster"].inline("--force-new-cluster")
     revision = etcd.write()
     etcd.stop(survivor)
     etcd.wait_until_serving(second, third)

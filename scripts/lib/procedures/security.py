@@ -120,6 +120,15 @@ def refused_clients(cluster: Cluster) -> None:
     wait_for("a login with the new token", lambda: admin.attempt(f"{as_team} ping").returncode == 0, limit_s=10)
 
 
+def grant_role(cluster: Cluster) -> None:
+    """The users root and reporter exist. Only the last command of the block must fail."""
+    block = replace(SECURITY["Users and roles in etcd's API"].block(), {"grant-role app": "grant-role reporter", '"app:': '"reporter:'})
+    *allowed, denied = block.splitlines()
+    cluster.admin.must("\n".join(allowed))
+    cluster.admin.must_fail(denied, "permission denied")
+    cluster.admin.must("beachctl del jobs/1")
+
+
 def regain_access(cluster: Cluster) -> None:
     admin, section = cluster.admin, SECURITY["Regain access"]
     admin.must("rm certs/admin.key")
@@ -128,6 +137,7 @@ def regain_access(cluster: Cluster) -> None:
     # These commands add an admin with a token, which is then lost. The user app already exists, and has a certificate.
     admin.must(replace(SECURITY["Users"].block("user add root"), {"user add app": "user add reporter"}))
     admin.must("export BEACHCTL_USER=root BEACHCTL_TOKEN_FILE=root.token\n" + SECURITY["Users"].block("root.token.new"))
+    grant_role(cluster)
     admin.must("rm root.token")
 
     settings = {node: node.config.read_text() for node in cluster.nodes}

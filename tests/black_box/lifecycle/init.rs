@@ -32,7 +32,10 @@ fn start(dir: &Path, name: &str, command: &str) -> Daemon {
 /// Guarantee: U5
 #[test]
 fn page_creates_a_secure_cluster() {
-    let mut page = include_str!("../../../docs/cluster.md").replace("10.0.0.", "127.0.0.");
+    // Each node gets a copy of the page, with its own values in place of the variables.
+    let manual = include_str!("../../../docs/cluster.md");
+    let copy_for = |n| manual.replace("$IP", "10.0.0.$N").replace("$N", n);
+    let mut page = ["1", "2", "3"].map(copy_for).concat().replace("10.0.0.", "127.0.0.");
     for ip in (1..=3).map(|host| Ipv4Addr::new(127, 0, 0, host)) {
         for port in [7400, 7401] {
             page = page.replace(&format!("{ip}:{port}"), &reserve_address_on(ip).to_string());
@@ -48,6 +51,7 @@ fn page_creates_a_secure_cluster() {
     run(dir, cert).unwrap();
     let [first, _second, _third] =
         [("1", one), ("2", two), ("3", three)].map(|(name, command)| start(dir, name, command));
+    wait_until("the advice of a waiting node", || first.log().contains("beachctl init"));
     let as_client = run(dir, &init.replace("certs/127.0.0.1", "certs/admin"));
     assert!(as_client.unwrap_err().contains("the certificate of a node"));
     assert!(run(dir, init).unwrap().contains("is founded"));
