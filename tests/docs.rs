@@ -1,5 +1,6 @@
 //! Checks the documents against the tree: named files and tests exist, guarantees and bug classes
-//! have tests, alerts have remedies, and links and references lead somewhere.
+//! have tests, guarantees are short and under their headings, alerts have remedies, and links and
+//! references lead somewhere.
 #![expect(clippy::disallowed_methods, reason = "a test reads the source tree")]
 
 use std::collections::BTreeSet;
@@ -176,10 +177,65 @@ fn marked_guarantees(text: &str, out: &mut BTreeSet<String>) {
     }
 }
 
+/// The id and the promise, if this line is the row of a guarantee.
+fn guarantee_in(line: &str) -> Option<(&str, &str)> {
+    let (id, rest) = line.strip_prefix("| ")?.split_once(" |")?;
+    id.ends_with(|c: char| c.is_ascii_digit()).then_some((id, rest.trim_end_matches('|')))
+}
+
 /// The ids in the first column of the page's tables.
 fn guarantees(page: &str) -> Vec<String> {
-    let first = page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next());
-    first.filter(|id| id.ends_with(|c: char| c.is_ascii_digit())).map(str::to_owned).collect()
+    page.lines().filter_map(guarantee_in).map(|(id, _)| id.to_owned()).collect()
+}
+
+/// The guarantees with more than 50 words.
+fn long_guarantees(page: &str) -> Vec<&str> {
+    let rows = page.lines().filter_map(guarantee_in);
+    rows.filter(|(_, promise)| promise.split_whitespace().count() > 50).map(|(id, _)| id).collect()
+}
+
+/// The guarantees that are not under their letter's heading. A heading gets the letter of its first
+/// guarantee, unless an earlier heading has this letter.
+fn misplaced_guarantees(page: &str) -> Vec<&str> {
+    let (mut taken, mut misplaced) = (BTreeSet::new(), Vec::new());
+    for section in page.split("\n#") {
+        let mut own_letter = None;
+        for (id, _) in section.lines().filter_map(guarantee_in) {
+            let letter = &id[..1];
+            if own_letter.is_none() && taken.insert(letter) {
+                own_letter = Some(letter);
+            }
+            if own_letter != Some(letter) {
+                misplaced.push(id);
+            }
+        }
+    }
+    misplaced
+}
+
+#[test]
+fn guarantees_have_at_most_50_words() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    let long = long_guarantees(&page);
+    assert!(long.is_empty(), "{long:?} exceed 50 words: move their exceptions to docs/limits.md");
+}
+
+#[test]
+fn guarantees_are_under_the_heading_of_their_letter() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
+    let misplaced = misplaced_guarantees(&page);
+    assert!(misplaced.is_empty(), "move {misplaced:?} to the other guarantees of their letter");
+}
+
+#[test]
+fn guarantees_that_are_long_or_misplaced_are_noticed() {
+    let page = format!("| W1 | {}|\n| W2 | {}|", "word ".repeat(50), "word ".repeat(51));
+    assert_eq!(long_guarantees(&page), ["W2"]);
+
+    let page = "# W\n| W1 | a |\n| S2 | b |\n# S\n| S1 | c |\n# More\n| W2 | d |";
+    assert_eq!(misplaced_guarantees(page), ["S2", "W2"]);
 }
 
 #[test]
