@@ -3,10 +3,16 @@
 #   docker compose -f scripts/deploy/compose.yaml up --build
 #   docker compose -f scripts/deploy/compose.yaml exec beach1 beachctl --endpoints beach1:7400,beach2:7400,beach3:7400 status
 #
-# NOT_LEADER names the addresses below (beach1:7400 …), which only resolve inside of the compose network: run clients there.
+# The names beach1 to beach3 resolve only inside the compose network. From outside, every port serves reads and writes,
+# but a change of members must go to the leader's port. The live pages are on 7412, 7422, and 7432.
 #
-# With --initial-cluster, nodes that start on empty volumes form a new cluster. If the data matters, replace this
-# flag with --join after the first start. Also give each node its own address, such as --advertise-peer=beach1:7401.
+# If the data matters, form the cluster with `init`, as in docs/cluster.md. Replace each --initial-cluster below with
+# --join and the node's own address, such as --advertise-peer=beach1:7401. After the first start, run:
+#
+#   docker compose -f scripts/deploy/compose.yaml exec beach1 beachctl init 1=beach1:7401 2=beach2:7401 3=beach3:7401
+#
+# The list saves this step for a trial. However, it forms a new cluster whenever the volumes are empty, and `doctor`
+# then warns. A cluster that has already formed can switch to --join without `init`.
 x-beachd: &beachd
   image: beachdb
   pull_policy: never # beach1 builds it, for all of them
