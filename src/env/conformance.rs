@@ -286,10 +286,9 @@ fn held_directory_is_followed() {
         assert_eq!(fate(), DirFate::InPlace);
         disk.rename(&path, &other).expect("rename");
         let renamed = DirFate::Renamed(disk.real_path(&other));
-        // Only Linux has the new path.
-        assert!(fate() == renamed || !cfg!(target_os = "linux"), "{:?}", fate());
+        assert_eq!(fate(), renamed);
         disk.create_dir_all(&path).expect("another one of that name");
-        assert!(fate() == renamed || !cfg!(target_os = "linux"), "{:?}", fate());
+        assert_eq!(fate(), renamed);
         disk.remove_dir(&path).expect("rmdir");
         disk.rename(&dir.join("a"), &dir.join("c")).expect("rename");
         disk.rename(&other, &dir.join("c/data")).expect("rename");

@@ -5,10 +5,11 @@
 //! systems renumber inodes over time.
 
 use super::disk::{error, is_read_only};
+use super::platform;
 use crate::{DirFate, HeldDir, IoResult};
 use std::fs::{self, File, Metadata};
 use std::io;
-use std::os::fd::AsRawFd;
+use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -24,12 +25,28 @@ impl OsHeldDir {
         let dir = File::open(path).map_err(|e| error("open", path, None, e))?;
         Ok(Self { path: path.to_path_buf(), dir })
     }
+}
 
-    /// The directory's new path, if it was renamed. This works only on Linux.
-    fn new_path(&self, held: &Metadata) -> Option<PathBuf> {
-        let path = fs::read_link(format!("/proc/self/fd/{}", self.dir.as_raw_fd())).ok()?;
-        fs::metadata(&path).is_ok_and(|found| is_same(held, &found)).then_some(path)
+/// What happened to a directory that is no longer at its path. `last_path` is the path that the
+/// kernel reports for it, and `links` is its link count, if that shows a removal.
+fn fate_of_missing(held: &Metadata, last_path: Option<PathBuf>, links: Option<u64>) -> DirFate {
+    if let Some(path) = &last_path
+        && fs::metadata(path).is_ok_and(|found| is_same(held, &found))
+    {
+        return DirFate::Renamed(path.clone());
     }
+
+    let exists = match links {
+        Some(links) => links > 0,
+        None => last_path.is_some_and(|path| leads_to_other_device(&path, held)),
+    };
+    if exists { DirFate::Unmounted } else { DirFate::Removed }
+}
+
+/// Whether the existing part of `path` ends in a different file system than that of `held`.
+fn leads_to_other_device(path: &Path, held: &Metadata) -> bool {
+    let nearest = path.ancestors().find_map(|path| fs::metadata(path).ok());
+    nearest.is_some_and(|found| found.dev() != held.dev())
 }
 
 fn is_same(a: &Metadata, b: &Metadata) -> bool {
@@ -60,9 +77,30 @@ impl HeldDir for OsHeldDir {
             Err(e) if !is_absent(&e) => return Err(fail(e)),
             _ => {}
         }
-        if held.nlink() == 0 {
-            return Ok(DirFate::Removed);
-        }
-        Ok(self.new_path(&held).map_or(DirFate::Unmounted, DirFate::Renamed))
+        let links = platform::REMOVED_DIR_HAS_NO_LINKS.then(|| held.nlink());
+        Ok(fate_of_missing(&held, platform::last_path(self.dir.as_fd()), links))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fate_is_found_without_a_link_count() {
+        let parent = tempfile::tempdir().unwrap();
+        let path = parent.path().join("data");
+        fs::create_dir(&path).unwrap();
+        let dir = File::open(&path).unwrap();
+        let held = dir.metadata().unwrap();
+        let fate = |last_path: &Path| fate_of_missing(&held, Some(last_path.into()), None);
+        assert_eq!(fate(&path), DirFate::Renamed(path.clone()));
+        assert_eq!(fate(Path::new("/dev/covered/data")), DirFate::Unmounted);
+
+        fs::remove_dir(&path).unwrap();
+        assert_eq!(fate(&path), DirFate::Removed);
+        assert_eq!(fate_of_missing(&held, None, None), DirFate::Removed);
+        fs::create_dir(&path).unwrap();
+        assert_eq!(fate(&path), DirFate::Removed, "another directory has its name");
     }
 }

@@ -3,6 +3,9 @@
 use crate::net::TcpCounters;
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
+use std::path::PathBuf;
+
+pub(crate) const REMOVED_DIR_HAS_NO_LINKS: bool = true;
 
 /// The 32-bit words of Linux's `struct tcp_info`, whose layout only grows.
 const RTT_US: usize = 17;
@@ -64,6 +67,11 @@ pub fn check_timeout(result: io::Result<()>) -> io::Result<()> {
 /// The highest usable soft limit. Linux keeps the hard limit within its own.
 pub fn highest_open_file_limit(hard_limit: u64) -> u64 {
     hard_limit
+}
+
+/// The path of an open file. It follows renames, but may no longer lead to the file.
+pub(crate) fn last_path(file: BorrowedFd<'_>) -> Option<PathBuf> {
+    std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).ok()
 }
 
 pub(crate) fn boot_id() -> Option<String> {

@@ -1,9 +1,14 @@
 //! The calls of macOS.
 
 use crate::net::TcpCounters;
-use std::ffi::CStr;
+use std::ffi::{CStr, OsStr};
 use std::io;
-use std::os::fd::BorrowedFd;
+use std::os::fd::{AsRawFd, BorrowedFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+/// APFS derives the link count of a directory from its entries, even after its removal.
+pub(crate) const REMOVED_DIR_HAS_NO_LINKS: bool = false;
 
 /// `OPEN_MAX` of `<sys/syslimits.h>`, for a process that cannot read the kernel's settings.
 const OPEN_MAX: u64 = 10_240;
@@ -34,6 +39,16 @@ pub fn highest_open_file_limit(hard_limit: u64) -> u64 {
         None => OPEN_MAX,
     };
     hard_limit.min(kernel_limit)
+}
+
+/// The path of an open file. It follows renames, but may no longer lead to the file.
+pub(crate) fn last_path(file: BorrowedFd<'_>) -> Option<PathBuf> {
+    let mut path = [0_u8; libc::PATH_MAX as usize];
+    // SAFETY: the descriptor is open, and the kernel writes at most `PATH_MAX` bytes to `path`.
+    if unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETPATH, path.as_mut_ptr()) } != 0 {
+        return None;
+    }
+    Some(OsStr::from_bytes(CStr::from_bytes_until_nul(&path).ok()?.to_bytes()).into())
 }
 
 pub(crate) fn boot_id() -> Option<String> {
