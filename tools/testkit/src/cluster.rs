@@ -38,11 +38,9 @@ impl Place {
         Self::wrapped(Vec::new())
     }
 
-    /// On a loopback address of its own, so that the ports of further regions are free, too.
+    /// On loopback, where the ports of further regions are free, too.
     pub fn for_regions() -> Self {
-        let host = crate::ports::reserve_host();
-        // The system assigns no ports this low, so a listener on 0.0.0.0:0 cannot take them.
-        let [listen, peer, http] = [23_471, 23_472, 23_473].map(|port| (host, port).into());
+        let [listen, peer, http] = crate::ports::reserve_for_regions();
         Self { listen, peer, http, wrap: Vec::new() }
     }
 

@@ -210,12 +210,17 @@ impl Daemon {
 
     /// Whether `SIGSTOP` holds it. Under strace the state is in lower case.
     pub fn is_stopped(&self) -> bool {
-        self.stat()[0].eq_ignore_ascii_case("T")
+        self.state().starts_with(['T', 't'])
     }
 
     /// Whether a process that nobody has waited for has ended.
     pub(crate) fn has_ended(&self) -> bool {
-        self.stat()[0] == "Z"
+        self.state().starts_with('Z')
+    }
+
+    fn state(&self) -> String {
+        // Tests poll the state, and reading a file costs much less than starting `ps`.
+        if cfg!(target_os = "linux") { self.stat().remove(0) } else { state_from_ps(self.pid()) }
     }
 
     /// `/proc/PID/stat` from the third field on, the state.
@@ -324,6 +329,12 @@ impl Drop for Daemon {
     }
 }
 
+/// The state of a process, as its first letter. Further letters are flags.
+fn state_from_ps(pid: u32) -> String {
+    let ps = Command::new("ps").args(["-o", "state=", "-p", &pid.to_string()]).output();
+    String::from_utf8_lossy(&ps.expect("ps is there").stdout).trim().to_owned()
+}
+
 /// A new file beside `data` for what a daemon says.
 fn log_file(data: &Path) -> (PathBuf, fs::File) {
     let log = data.with_extension(format!("{}.log", unique()));
@@ -339,4 +350,15 @@ pub fn assert_log_shape(stderr: &str) {
         let said = line.split_once("] ").map_or("", |(_, said)| said);
         assert_eq!(log_line::check(said), Ok(()), "{line}");
     }
+}
+
+#[test]
+fn ps_shows_stopped_and_ended_processes() {
+    let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
+    for (signal, state) in [(libc::SIGSTOP, 'T'), (libc::SIGKILL, 'Z')] {
+        assert!(!state_from_ps(child.id()).starts_with(state));
+        crate::signal(&child, signal);
+        wait_until("the new state", || state_from_ps(child.id()).starts_with(state));
+    }
+    child.wait().unwrap();
 }

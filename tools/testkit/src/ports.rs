@@ -5,11 +5,15 @@
 //! port to no other listener or connection. A server that names the port and sets the same option
 //! can listen there. Without such a server, the port refuses connections.
 
+use beachdb_base::region::PORT_STEP;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 /// The hard limit of macOS is usually infinite, but it may refuse a soft limit above this one.
 const MACOS_OPEN_FILES: u64 = 10_240;
+
+/// The system assigns no ports this low, so a listener on port 0 cannot take those of a region.
+const FIRST_REGION_PORT: u16 = 23_471;
 
 /// Reserves a port of 127.0.0.1 until this process ends.
 pub fn reserve_address() -> SocketAddr {
@@ -55,11 +59,28 @@ pub fn reserve_address_on(host: Ipv4Addr) -> SocketAddr {
     listener.local_addr().expect("it is bound")
 }
 
-/// A loopback host that no other test has, even in another process. It contains the number of a
-/// reserved port.
-pub(crate) fn reserve_host() -> Ipv4Addr {
+/// Reserves three ports until this process ends, and the corresponding ports of further regions.
+pub(crate) fn reserve_for_regions() -> [SocketAddr; 3] {
+    // No other test has this host, because it contains the number of a reserved port.
     let [high, low] = reserve_address().port().to_be_bytes();
-    Ipv4Addr::new(127, high, low, 1)
+    let own_host = Ipv4Addr::new(127, high, low, 1);
+
+    // macOS has only 127.0.0.1, which has room for 33 nodes.
+    let ports = claim_region_ports(own_host).or_else(|| claim_region_ports(Ipv4Addr::LOCALHOST));
+    ports.expect("other tests have all ports for regions")
+}
+
+/// Claims three consecutive TCP ports below those of region 2. The claim is a UDP socket with the
+/// first number, which excludes the tests of all processes, but not the node.
+fn claim_region_ports(host: Ipv4Addr) -> Option<[SocketAddr; 3]> {
+    for slot in 0..PORT_STEP as u16 / 3 {
+        let first = FIRST_REGION_PORT + 3 * slot;
+        if let Ok(claim) = UdpSocket::bind((host, first)) {
+            std::mem::forget(claim);
+            return Some([0, 1, 2].map(|offset| (host, first + offset).into()));
+        }
+    }
+    None
 }
 
 /// Raises this process's open-file limit to the hard limit, and returns it.
@@ -81,6 +102,13 @@ pub fn raise_open_file_limit() -> u64 {
 fn check(result: i32) -> i32 {
     assert!(result >= 0, "{}", io::Error::last_os_error());
     result
+}
+
+#[test]
+fn regions_of_nodes_on_one_host_share_no_port() {
+    let nodes = [(); 3].map(|()| claim_region_ports(Ipv4Addr::LOCALHOST).unwrap());
+    let offsets = nodes.as_flattened().iter().map(|at| i64::from(at.port()) % PORT_STEP);
+    assert_eq!(offsets.collect::<std::collections::BTreeSet<_>>().len(), 9);
 }
 
 #[cfg(target_os = "linux")]
