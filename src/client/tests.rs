@@ -93,6 +93,8 @@ fn serve_on(
     listener: TcpListener,
     script: impl Fn(usize, Peer) + Send + 'static,
 ) -> Arc<AtomicUsize> {
+    // The listeners of all tests stay open, and the default limit of macOS is only 256.
+    testkit::raise_open_file_limit();
     let accepted = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&accepted);
     std::thread::spawn(move || {

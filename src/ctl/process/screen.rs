@@ -126,7 +126,7 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    #[ignore = "needs a terminal; the test below has one"]
+    #[ignore = "the test below starts it"]
     #[should_panic(expected = "scripted")]
     fn panic_on_a_screen() {
         let _screen = Screen::enter().unwrap();
@@ -137,11 +137,9 @@ mod tests {
     fn message_of_a_panic_is_on_the_first_screen() {
         let test = std::env::current_exe().unwrap();
         let name = "process::screen::tests::panic_on_a_screen";
-        let command = format!("{} --ignored --nocapture --exact {name}", test.display());
-        let ran = Command::new("script").args(["-q", "-c", &command, "/dev/null"]).output();
-        let Ok(ran) = ran else {
-            return testkit::skip(testkit::Ability::Package("bsdutils"), "script does not start");
-        };
+        // As on a terminal, both outputs arrive in one stream.
+        let command = format!("\"$0\" --ignored --nocapture --exact {name} 2>&1");
+        let ran = Command::new("sh").args(["-c", &command]).arg(test).output().unwrap();
         let shown = String::from_utf8_lossy(&ran.stdout);
         let at = |text: &str| shown.find(text).unwrap_or_else(|| panic!("{text:?}: {shown:?}"));
         assert!(at("\x1b[?1049h") < at("\x1b[?1049l"), "{shown:?}");

@@ -32,7 +32,7 @@ use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream as Client};
 use std::rc::Rc;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 
@@ -276,14 +276,18 @@ fn assemble(
     Assembled { it, small, listen, peer }
 }
 
-/// A client port and a peer port that the system picks. Each loop has its own loopback address, so
-/// that no other test reopens a port that it has closed.
+/// A client port and a peer port. They are reserved, so that no other test reopens a port that the
+/// loop has closed.
 fn bind_any(network: &dyn net::Network) -> Ports {
-    static HOST: AtomicU8 = AtomicU8::new(1);
-    let any = vec![SocketAddr::from(([127, 0, 200, HOST.fetch_add(1, Ordering::Relaxed)], 0))];
-    let at =
-        crate::settings::config::Addresses { listen: any.clone(), peer: any, ..Default::default() };
+    let [listen, peer] = [(); 2].map(|()| vec![testkit::reserve_address()]);
+    let at = crate::settings::config::Addresses { listen, peer, ..Default::default() };
     Ports::bind(network, &at).unwrap().0
+}
+
+/// Waits until the packets that were sent so far have arrived. macOS delivers loopback packets in
+/// order, but in a thread of the kernel, so they may arrive after the write has returned.
+fn await_delivery() {
+    drop(crate::net::os_network::connected_pairs(1));
 }
 
 /// The events of the next millisecond.
@@ -427,6 +431,11 @@ fn ask_many(client: &mut Client, request: Request<'_>, times: u64, status: u32) 
 fn a_reset_in_mid_pipeline_leaves_no_bytes_on_the_books() {
     let running = Running::start(10_000, PATIENT);
     for n in 0..2_000 {
+        // The loop must keep up, because macOS queues at most 128 connections for a listener.
+        if n % 100 == 0 {
+            ask(&mut running.connect(), Request::Ping, 1);
+        }
+
         let mut client = running.connect();
         reset_on_close(&client);
         // PING takes a turn and BADCMD is answered in the next one, so some resets come between the
@@ -610,6 +619,7 @@ fn the_time_in_which_the_loop_serves_others_is_a_part_of_the_wait() {
     // All requests arrive before the first turn, and each takes longer than a turn.
     let mut clients = [(); 4].map(|()| Client::connect(listen).unwrap());
     clients.iter_mut().for_each(|client| send(client, Request::Register, 1));
+    await_delivery();
     turn_until(4);
     for client in &mut clients {
         assert_eq!(hear(client), Some((1, 0)));

@@ -155,12 +155,17 @@ fn a_silent_client_stays_and_one_that_does_not_take_what_tls_holds_for_it_goes()
     let known: Vec<ClientKey> = turning.it.clients.keys();
     let _deaf = turning.greeted();
     let key = turning.it.clients.keys().into_iter().find(|key| !known.contains(key)).unwrap();
-    let socket = &mut turning.it.clients[key].socket;
-    while !socket.is_unsent() {
-        // As replies are written: TLS has taken them, and the connection's output is empty.
-        assert!(socket.write(&[7; 16 << 10]).unwrap() > 0);
+    let begin = Instant::now();
+    while turning.it.clients.get(key).is_some() {
+        assert!(begin.elapsed() < Duration::from_secs(10), "the deaf one stays");
+        // The socket gains room until the kernel has also filled the client's buffer.
+        let socket = &mut turning.it.clients[key].socket;
+        while !socket.is_unsent() {
+            // As replies are written: TLS has taken them, and the connection's output is empty.
+            assert!(socket.write(&[7; 16 << 10]).unwrap() > 0);
+        }
+        turning.turn();
     }
-    turning.until("the deaf one goes", &mut silent, |it, _| it.it.clients.get(key).is_none());
     assert_eq!(turning.it.cx.counters.closed[CloseReason::SlowReader as usize], 1);
     silent.ping(7);
     turning.until("an answer", &mut silent, |_, silent| !silent.got.is_empty());
@@ -254,11 +259,18 @@ fn waiting_crowd_of_one_address_keeps_no_other_one_out() {
     let others = turning.take_places(MAX_TLS_HANDSHAKES);
     let limit = turning.it.cx.limits.max_connections;
     let mut crowd: Vec<Guest> = (0..limit).map(|_| turning.guest()).collect();
+
+    // macOS has no 127.0.0.2, so the crowd gets its address after the accept.
+    let now = turning.it.cx.clock.now();
+    while turning.it.clients.len() < limit {
+        accept(&mut turning.it, now);
+    }
+    for key in turning.it.clients.keys() {
+        turning.it.clients[key].caller.address.set_ip([192, 0, 2, 1].into());
+    }
     turning.until("a queue", &mut crowd[0], |it, _| it.waiting() == limit);
 
-    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
-    socket.bind(&SocketAddr::from(([127, 0, 0, 2], 0)).into()).unwrap();
-    socket.connect(&turning.listen.into()).unwrap();
+    let _other = Client::connect(turning.listen).unwrap();
     turning.until("room", &mut crowd[0], |it, _| it.waiting() == limit - 1);
     assert_eq!((turning.it.clients.len(), turning.it.clients.refused()), (limit, 0));
     drop(others);
@@ -271,7 +283,9 @@ fn handshakes_of_nodes_use_up_the_budget_of_a_turn() {
     let tls = turning.between_nodes();
     let mut nodes: Vec<Guest> =
         (0..40).map(|_| Guest::new(turning.peer, tls.connect().unwrap())).collect();
+    await_delivery();
     turning.turn();
+    await_delivery();
     let answered = nodes.iter().filter(|node| node.stream.peek(&mut [0]).is_ok()).count();
     assert_eq!(answered, PEER_TURN_BYTES / TLS_HANDSHAKE_COST_BYTES);
     for node in &mut nodes {
@@ -292,6 +306,7 @@ fn what_a_node_sends_is_read_in_one_turn() {
     let bytes = vec![0; 3 * TLS_READ_BYTES / 2];
     let sent = node.tls.write(&mut node.stream, &[IoSlice::new(&bytes)]).unwrap();
     assert_eq!(sent, bytes.len());
+    await_delivery();
     // It is no frame.
     turning.until("a refusal", &mut node, |_, node| !node.got.is_empty());
     assert_ne!(turning.it.cx.peers.next_wakeup(), Some(Nanos::ZERO), "there is more to read");

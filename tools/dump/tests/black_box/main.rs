@@ -20,5 +20,7 @@ fn man_pages_and_completions() {
         testkit::pages::check(program, &[name]);
     }
     let sources = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin")).unwrap();
+    // The Finder of macOS adds this file to the folders that it shows.
+    let sources = sources.flatten().filter(|entry| entry.file_name() != ".DS_Store");
     assert_eq!(sources.count(), programs.len(), "a program is missing in this test");
 }
