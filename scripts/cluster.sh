@@ -39,7 +39,7 @@ namespace() { echo "beach-$(cat "$DIR/tag")-$1"; }
 need_node() { case "${1:-}" in ''|*[!0-9]*) usage ;; esac; [ -d "$DIR/n$1" ] || { say "there is no node $1"; exit 2; }; }
 pid_of() { cat "$DIR/n$1/pid" 2>/dev/null || true; }
 # Whether the process runs and is a node of this cluster: the pid may belong to another process by now.
-alive() { local pid; pid=$(pid_of "$1"); [ -n "$pid" ] && command_of "$pid" 2>/dev/null | grep -aq "$DIR/n$1/data"; }
+alive() { local pid; pid=$(pid_of "$1"); [ -n "$pid" ] && command_of "$pid" 2>/dev/null | grep -aqF "$DIR/n$1/data"; }
 command_of() { if [ -d /proc/self ]; then cat "/proc/$1/cmdline"; else ps -ww -p "$1" -o command=; fi; }
 client_address() { if netns; then echo "$NETWORK.$1:7400"; else echo "127.0.0.1:$(($(cat "$DIR/base") + 10 * $1))"; fi; }
 peer_address() { if netns; then echo "$NETWORK.$1:7401"; else echo "127.0.0.1:$(($(cat "$DIR/base") + 10 * $1 + 1))"; fi; }
@@ -54,8 +54,9 @@ become_node() { # N: replaces this shell, so that the node has its pid
   read -r -a flags <<< "$(cat "$DIR/flags")"
   if netns; then inside=(ip netns exec "$(namespace "$n")") flags+=(--insecure); fi # the network is private
   member_flags beachd "$n" "$(client_address "$n")" $(list peer_address | tr , ' ')
-  exec "${inside[@]}" "$BIN/beachd" --data-dir "$DIR/n$n/data" --cluster-id cluster-sh "${MEMBER_FLAGS[@]}" --http "$(http_address "$n")" \
-    "${flags[@]}" >> "$DIR/n$n/out"
+  # Before bash 4.4, an empty array counts as unset.
+  exec ${inside[@]+"${inside[@]}"} "$BIN/beachd" --data-dir "$DIR/n$n/data" --cluster-id cluster-sh "${MEMBER_FLAGS[@]}" --http "$(http_address "$n")" \
+    ${flags[@]+"${flags[@]}"} >> "$DIR/n$n/out"
 }
 start_node() {
   alive "$1" && { say "node $1 is running (pid $(pid_of "$1"))"; return 0; }

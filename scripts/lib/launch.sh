@@ -36,8 +36,12 @@ stop() { # SIGNAL PID…
 }
 stop_all() { stop TERM "${!LOG_OF[@]}"; }
 fail_with_logs() { # MESSAGE
+  local pid
   say "$*"
-  [ ${#LOG_OF[@]} = 0 ] || tail -v -n 15 "${LOG_OF[@]}" >&2
+  for pid in "${!LOG_OF[@]}"; do
+    echo "==> ${LOG_OF[pid]} <=="
+    tail -n 15 "${LOG_OF[pid]}" || true
+  done >&2
   exit 1
 }
 wait_for() { # WHAT PROBE…: repeats the probe until it succeeds. The script fails after a minute, or as soon as a launched process has ended
@@ -56,11 +60,16 @@ wait_for() { # WHAT PROBE…: repeats the probe until it succeeds. The script fa
 
 # The ports are below the range for outgoing connections, which could otherwise take them before the servers do.
 free_ports() { # COUNT: prints different ports, one on each line
-  local used port hex count=0
-  used=$(cat /proc/net/tcp*)
-  for port in $(shuf -i 20000-31999); do
-    printf -v hex ':%04X ' "$port"
-    [[ $used != *$hex* ]] || continue
+  local used format port text count=0
+  if [ -e /proc/net/tcp ]; then
+    used=$(cat /proc/net/tcp*) format=':%04X '
+  else
+    used=$(netstat -an -p tcp) format='.%d '
+  fi
+  for port in $(seq 20000 31999 | LC_ALL=C sort -R); do
+    # shellcheck disable=SC2059 # both formats are above
+    printf -v text "$format" "$port"
+    [[ $used != *$text* ]] || continue
     echo "$port"
     [ $((++count)) -lt "$1" ] || break
   done
@@ -96,7 +105,7 @@ member_flags() { # beachd|etcd NUMBER CLIENT_ADDRESS PEER_ADDRESS…: sets MEMBE
 }
 start_cluster() { # beachd|etcd SIZE LOG_DIR DATA_DIR COMMAND…: sets ENDPOINTS to the client addresses, with commas between them
   local kind=$1 size=$2 logs=$3 data=$4 addresses path=/health probe_flag=--listen-metrics-urls=http:// i
-  mapfile -t addresses < <(free_ports $((3 * size)) | sed 's/^/127.0.0.1:/')
+  read -r -a addresses <<< "$(free_ports $((3 * size)) | sed 's/^/127.0.0.1:/' | tr '\n' ' ')"
   local clients=("${addresses[@]:0:size}") peers=("${addresses[@]:size:size}") probes=("${addresses[@]:2*size}")
   [ "$kind" = etcd ] || path=/readyz probe_flag=--http=
   MEMBER_PIDS=()
@@ -127,7 +136,7 @@ start_listener() { # LOG COMMAND…: any other server, such as Valkey. A free po
   wait_for "${2##*/}" is_listening "$ENDPOINTS"
 }
 
-# Namespaces, for programs that need fixed ports
+# Namespaces of Linux, for programs that need fixed ports
 
 need_namespaces() {
   need ip unshare

@@ -18,7 +18,7 @@ split_blocks() { # PAGE DIRECTORY: writes block n to n.sh, and its output to n.e
     /^```/      { if (file != "") close(file); file = ""; next }
     file != ""  { print > file }
   ' "$1"
-  compgen -G "$2/*.expected" > /dev/null || { say "$1 has no walk-through with output"; return 1; }
+  ls "$2"/*.expected > /dev/null 2>&1 || { say "$1 has no walk-through with output"; return 1; }
 }
 
 # One shell runs all blocks, so that variables and background jobs are kept. It first reads
@@ -31,7 +31,9 @@ run_blocks() { # DIRECTORY
 set -euo pipefail; exec 3>&1; now=
 before_block() { :; }
 at_end() { :; }
-trap '[ $? = 0 ] || cat "$now".{sh,out,err} >&3; exec > /dev/null 2>&1; set +e; at_end; kill -9 $(jobs -p)' EXIT
+# After an unset variable, bash 3.2 reports success to the trap. So `now` shows whether all blocks ran.
+trap 'set +e; [ "$now" = end ] || cat "$now".{sh,out,err} >&3; exec > /dev/null 2>&1
+  at_end; kill -9 $(jobs -p); [ "$now" = end ]; exit $?' EXIT
 # A busy machine needs more time than a reader's.
 shopt -s expand_aliases
 alias beachctl='beachctl --timeout 30s'
@@ -42,10 +44,11 @@ END
       echo "before_block; now='$block'; exec > '$block.out' 2> '$block.err'"
       cat "$block.sh"
     done
+    echo now=end
   } > "$1/all"
   # The timeout is for a daemon that never becomes ready. It is long because a build from scratch
-  # takes minutes.
-  timeout --foreground 1500 bash "$1/all" < /dev/null || { say "the block above failed"; return 1; }
+  # takes minutes. macOS has Perl, but no `timeout`.
+  perl -e 'alarm 1500; exec @ARGV or die $!' "$BASH" "$1/all" < /dev/null || { say "the block above failed"; return 1; }
 }
 
 check_blocks() { # PAGE DIRECTORY
