@@ -32,9 +32,9 @@ if (exec 3<>/dev/tcp/127.0.0.1/7400) 2>/dev/null; then echo "quickstart.sh: anot
 owns_data=yes
 
 # On a busy machine commands follow faster than a reader would type them. So nc waits longer, and each block waits until a running
-# daemon has finished its flushes and compactions. The last block stops the daemon and examines its sstables.
+# daemon has finished its flushes and compactions. One block stops the daemon and examines its sstables.
 cat > "$work/prelude" <<'EOF'
-nc() { command nc "${@/#-q1/-q5}"; }
+nc() { command nc "${@/#-w1/-w5}"; }
 before_block() {
   local stats
   while curl -sf 127.0.0.1:7402/readyz > /dev/null; do
@@ -49,4 +49,5 @@ EOF
 
 run_blocks "$work"
 check_blocks docs/tutorial.md "$work"
-echo "quickstart.sh: $(ls "$work"/*.sh | wc -l) blocks succeeded, and the output of $(ls "$work"/*.expected | wc -l) matched the tutorial"
+blocks=("$work"/*.sh) outputs=("$work"/*.expected)
+echo "quickstart.sh: ${#blocks[@]} blocks succeeded, and the output of ${#outputs[@]} matched the tutorial"
