@@ -146,6 +146,18 @@ mod tests {
     }
 
     #[test]
+    fn versions_shadow_only_their_own_key() {
+        let mut keep = Keep::new(SequenceNumber(9), SequenceNumber::ZERO, &Arc::default());
+        for key in ["a", "ab", "b", "c"] {
+            let verdicts = [7, 5].map(|seq| {
+                let trailer = pack_trailer(SequenceNumber(seq), ValueKind::Put);
+                keep.judge(key.as_bytes(), trailer, || false)
+            });
+            assert_eq!(verdicts, [Verdict::Keep, Verdict::Hidden], "key {key}");
+        }
+    }
+
+    #[test]
     fn rows_have_their_own_horizon() {
         let mut keep = Keep::new(SequenceNumber(10), SequenceNumber(50), &Arc::default());
         let versions = [

@@ -124,6 +124,49 @@ fn a_frame_without_checksum_needs_permission_and_a_zero_field() {
     assert!(decode(&out, CrcPolicy::OptionalOnLoopback).is_err());
 }
 
+fn frame_with(flags: u16, body: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    let open = frame::begin(&mut out, Opcode::Get.byte(), flags, 7, 0);
+    out.extend_from_slice(body);
+    open.finish(&mut out).unwrap();
+    out
+}
+
+#[test]
+fn frame_lengths_include_both_limits() {
+    let mut head = frame_with(0, b"");
+    assert_eq!(expect_frame(&head).0.length as usize, HEADER_BYTES);
+    head[..4].copy_from_slice(&(MAX_FRAME_BYTES as u32).to_be_bytes());
+    assert_eq!(
+        decode(&head, CrcPolicy::Required),
+        Ok(Decoded::Incomplete { need: MAX_FRAME_BYTES })
+    );
+}
+
+#[test]
+fn frame_header_is_checked_before_the_body_arrives() {
+    let bytes = frame_with(0x8000, b"body");
+    let error = FrameError::UnknownFlags { found: 0x8000, request_id: 7 };
+    assert_eq!(decode(&bytes[..HEADER_BYTES], CrcPolicy::Required), Err(error));
+}
+
+#[test]
+fn frame_checksum_is_skipped_only_for_its_flag() {
+    for flags in [0, frame::FLAG_STALE, frame::FLAG_EXPLAIN] {
+        let unchecked = frame_with(flags | FLAG_NO_CRC, b"body");
+        let decoded = decode(&unchecked, CrcPolicy::OptionalOnLoopback);
+        assert!(matches!(decoded, Ok(Decoded::Frame { .. })), "NO_CRC | {flags}: {decoded:?}");
+
+        let mut zeroed = frame_with(flags, b"body");
+        let computed = expect_frame(&zeroed).0.crc;
+        zeroed[HEADER_BYTES - 4..HEADER_BYTES].fill(0);
+        for policy in [CrcPolicy::Required, CrcPolicy::OptionalOnLoopback] {
+            let error = FrameError::BadCrc { found: 0, computed, request_id: 7 };
+            assert_eq!(decode(&zeroed, policy), Err(error), "flags {flags}, {policy:?}");
+        }
+    }
+}
+
 #[test]
 fn put_and_delete_hold_exactly_one_operation_of_their_kind() {
     let put = one_put(b"k", b"v");

@@ -680,3 +680,36 @@ impl Cursor {
         &self.block
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entry_has_three_varints_a_suffix_a_trailer_and_a_value() {
+        let (previous, key, value) = ([b'k'; 130], [b'k'; 261], [b'v'; 132]);
+        let (mut writer, mut out) = (BlockWriter::new(16), Vec::new());
+        writer.add(&mut out, b"", &previous, 1, b"");
+        let start = out.len();
+        writer.add(&mut out, &previous, &key, 7, &value);
+
+        let (lengths, rest) = out[start..].split_at(6);
+        assert_eq!(lengths, [0x82, 1, 0x83, 1, 0x84, 1], "the varints 130, 131, and 132");
+        assert_eq!(rest, [&key[130..], &7_u64.to_be_bytes(), &value].concat());
+    }
+
+    #[test]
+    fn restart_points_count_from_the_start_of_each_block() {
+        let (mut writer, mut out) = (BlockWriter::new(3), Vec::new());
+        for block in 0..3 {
+            let payload = out.len() + BLOCK_HEADER_BYTES;
+            let mut offsets = vec![0];
+            for trailer in (0..7).rev() {
+                writer.add(&mut out, b"key", b"key", trailer, b"value");
+                offsets.push((out.len() - payload) as u32);
+            }
+            assert_eq!(writer.restarts, [0, offsets[3], offsets[6]], "block {block}");
+            writer.finish(&mut out, Compression::None, &mut Vec::new());
+        }
+    }
+}

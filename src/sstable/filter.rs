@@ -353,6 +353,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_later_probes_are_reduced_by_the_prime() {
+        // Random keys almost never have such large hashes. Probe 2 has the sum 2^64 - 5.
+        let key = Probe { sips: [u64::MAX, u64::MAX - 1], ..Probe::new(0) };
+        let bitmap: u64 = (1 << 63) | (1 << 62) | (1 << 54);
+        let payload = [&[0; BLOOM_HEADER_BYTES][..], &bitmap.to_le_bytes()].concat().into();
+        let reader = BloomReader { payload, probes: 3, bits: 64, inverse: u64::MAX / 64 };
+        assert!(reader.may_contain(&key), "the probes must test the bits 63, 62, and 54");
+    }
+
+    #[test]
     fn the_crate_and_the_reader_agree() {
         for (keys, bits_per_key) in [(1u64, 1), (3, 10), (1000, 10), (1000, 3), (777, 40)] {
             let hashes: Vec<u64> = (0..keys).map(|i| key_hash(&i.to_be_bytes())).collect();

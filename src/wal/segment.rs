@@ -515,6 +515,72 @@ mod tests {
     }
 
     #[test]
+    fn scan_finds_watermarks_after_every_kind_of_fault() {
+        // Only the last group proves that the record at 96 was durable.
+        let whole = segment_with(&[64, 64, 208]);
+        let mut zeroed = whole.clone();
+        zeroed[96..136].fill(0);
+        assert_eq!(end_of(&zeroed).fault, RecordFault::Zeros);
+
+        let flipped = (96..136).map(|at| {
+            let mut bytes = whole.clone();
+            bytes[at] ^= 1;
+            bytes
+        });
+        for bytes in flipped.chain([zeroed]) {
+            let ScanEnd { end, fault, watermark } = end_of(&bytes);
+            assert_eq!(end, 96, "the end at {fault:?}");
+            assert_eq!(watermark.durable_to.offset(), 208, "the watermark after {fault:?}");
+        }
+    }
+
+    #[test]
+    fn scan_counts_the_watermark_of_the_header() {
+        let disk = SimDisk::new(1);
+        let records = [(RecordKind::Data, 1, 0, &[7_u8; 8][..])];
+        SegmentWriter::create(&disk, "/a".as_ref(), LogKind::Manifest, 1, &records).unwrap();
+        let bytes = disk.read_file("/a").unwrap();
+        for len in SEGMENT_HEADER_BYTES..bytes.len() {
+            assert!(end_of(&bytes[..len]).is_damage(), "a cut at {len} loses a durable record");
+        }
+    }
+
+    #[test]
+    fn scan_returns_a_read_error() {
+        let whole = segment_with(&[64].repeat(WINDOW_BYTES / 72 + 10));
+        let mut damaged = whole.clone();
+        damaged[130] ^= 1;
+
+        // In the damaged file, the search for watermarks reads the second window.
+        for (bytes, nth) in [(&whole, 0), (&whole, 1), (&damaged, 1)] {
+            let disk = SimDisk::new(1);
+            let mut reader = read(&disk, bytes);
+            let on = FailOn::Matching { op: Some(OpKind::Read), path: String::new(), nth };
+            disk.fail(FailPoint { on, error: FailKind::Eio, forever: false });
+            let result = scan(&mut reader, &mut |_| Ok(()));
+            assert!(
+                matches!(result, Err(WalError::Io(_))),
+                "read {nth} failed, but got {result:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn scan_visits_each_record_until_the_visitor_fails() {
+        let mut reader = read(&SimDisk::new(1), &segment_with(&[64; 3]));
+        let mut visited = Vec::new();
+        let result = scan(&mut reader, &mut |record| {
+            visited.push(record.pos.offset());
+            if record.pos.offset() == 168 {
+                return Err(WalError::Poisoned { first: "the visitor failed".into() });
+            }
+            Ok(())
+        });
+        assert_eq!(visited, [64, 96, 136, 168]);
+        assert!(matches!(result, Err(WalError::Poisoned { .. })), "{result:?}");
+    }
+
+    #[test]
     fn what_lies_many_windows_behind_is_found() {
         let mut bytes = segment_with(&[]);
         let far = 3 * WINDOW_BYTES;

@@ -329,6 +329,24 @@ fn section_5_3_what_less_than_a_majority_has_is_not_committed() {
 }
 
 #[test]
+fn section_5_3_a_majority_is_more_than_half_of_any_number_of_voters() {
+    for voters in 1..=5 {
+        for running in 1..=voters {
+            let mut cluster = Cluster::new(voters);
+            cluster.elect(ONE);
+            for node in running + 1..=voters {
+                cluster.crash(NodeId(node), 0);
+            }
+            let before = commit(&cluster, ONE);
+            cluster.propose(ONE, "x");
+            cluster.settle();
+            let is_committed = commit(&cluster, ONE) > before;
+            assert_eq!(is_committed, 2 * running > voters, "{running} of {voters} have the entry");
+        }
+    }
+}
+
+#[test]
 fn section_5_3_an_append_that_does_not_fit_on_the_log_is_rejected() {
     let mut cluster = with_log(3, ONE, &[1, 1, 2]);
     let missing = only(answer(&mut cluster, append((2, 1, 3), (5, 3), &[3], 0)));
@@ -489,6 +507,19 @@ fn section_6_a_new_replica_gets_the_log_before_it_counts() {
     cluster.propose(ONE, "x");
     cluster.settle();
     assert_eq!(commit(&cluster, ONE), before, "a learner is nobody's majority");
+}
+
+#[test]
+fn section_6_a_new_replica_gets_the_log_if_a_later_entry_commits_its_membership() {
+    let mut cluster = three_with_a_leader();
+    cluster.add_learner(ONE, FOUR);
+    cluster.propose(ONE, "x");
+
+    // The first replies are lost, so one later reply commits both entries.
+    cluster.settle_but(|m| matches!(m.body, Body::AppendReply(_)));
+    assert_eq!(commit(&cluster, ONE), 1);
+    cluster.run_rounds(ONE, 3);
+    assert_eq!(terms(&cluster, FOUR), [1, 1, 1]);
 }
 
 #[test]

@@ -210,6 +210,32 @@ fn tiny(random: &mut SimRandom) -> Vec<Operation> {
     history
 }
 
+/// Calls [`Search::allowed`] for reads with these call and return times.
+fn allowed_among(times: &[(u64, u64)], from: usize, ahead: &[usize]) -> (Vec<usize>, u64) {
+    let history: Vec<_> = times.iter().map(|&(call, ret)| op(call, ret, Read(None))).collect();
+    let here = Configuration { from, ahead: ahead.to_vec(), value: None, deletes: 0 };
+    Search::new(&history).unwrap().allowed(&here)
+}
+
+#[test]
+fn allowed_operations_end_at_the_earliest_return() {
+    let times = [(1, 20), (2, 5), (3, 30), (6, 40)];
+    assert_eq!(allowed_among(&times, 0, &[]), (vec![0, 1, 2], 5), "{times:?}");
+}
+
+#[test]
+fn allowed_operations_include_a_call_at_the_time_of_a_return() {
+    let times = [(1, 2), (2, 4), (3, 5)];
+    assert_eq!(allowed_among(&times, 0, &[]), (vec![0, 1], 2), "{times:?}");
+}
+
+#[test]
+fn allowed_operations_ignore_those_in_the_order() {
+    let times = [(1, 2), (3, 10), (4, 5), (6, 20)];
+    assert_eq!(allowed_among(&times, 1, &[2]), (vec![1, 3], 10), "{times:?} without 0 and 2");
+    assert_eq!(allowed_among(&times, 4, &[]), (vec![], u64::MAX), "no operation remains");
+}
+
 #[test]
 fn it_agrees_with_brute_force_on_tiny_histories() {
     let (mut accepted, mut refused) = (0, 0);

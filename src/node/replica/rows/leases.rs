@@ -486,3 +486,84 @@ fn row_name(id: LeaseId) -> [u8; 9] {
     name[1..].copy_from_slice(&id.0.to_be_bytes());
     name
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use beachdb_base::lease::Renewals;
+
+    /// Leases 1, 2, … of the user `ann`. The lease clock is 0.
+    fn with_deadlines(deadlines_ms: &[u64]) -> Leases {
+        let (mut leases, mut rows) = (Leases::default(), Vec::new());
+        for (id, &ttl_ms) in (1..).zip(deadlines_ms) {
+            leases
+                .grant((LeaseId(id), ttl_ms, Some("ann")), std::iter::empty(), &mut rows)
+                .unwrap();
+        }
+        leases.advance(0, &[], &mut rows);
+        leases
+    }
+
+    fn clock(now_ms: u64, renewed: &[u64]) -> LeaseChange {
+        let ids = renewed.iter().copied().map(LeaseId).collect();
+        LeaseChange::Clock { now_ms, renewals: Renewals { rounds: Vec::new(), ids } }
+    }
+
+    #[test]
+    fn expiry_uses_the_later_of_entry_time_and_lease_clock() {
+        for (lease_clock_ms, now_ms) in [(5, 20), (20, 5)] {
+            let mut leases = with_deadlines(&[19, 20]);
+            leases.advance(lease_clock_ms, &[], &mut Vec::new());
+            for own_ms in [0, 99] {
+                let ended = leases.ended_by(&clock(now_ms, &[]), own_ms);
+                assert_eq!(
+                    ended,
+                    [LeaseId(1)],
+                    "lease clock {lease_clock_ms}, entry {now_ms}, own clock {own_ms}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn expiry_is_in_deadline_order() {
+        let leases = with_deadlines(&[30, 10, 20]);
+        assert_eq!(leases.ended_by(&clock(40, &[]), 40), [2, 3, 1].map(LeaseId));
+    }
+
+    #[test]
+    fn expiry_skips_only_renewed_leases() {
+        let leases = with_deadlines(&[10, 20, 30]);
+        assert_eq!(leases.ended_by(&clock(40, &[2]), 40), [1, 3].map(LeaseId));
+    }
+
+    #[test]
+    fn expiry_limit_counts_only_ended_leases() {
+        let leases = with_deadlines(&[10; MAX_ENDINGS + 2]);
+        let ended = leases.ended_by(&clock(40, &[1]), 40);
+        assert_eq!((ended.len(), ended.first()), (MAX_ENDINGS, Some(&LeaseId(2))));
+    }
+
+    #[test]
+    fn revoke_needs_the_lease_and_the_right_to_end_it() {
+        let leases = with_deadlines(&[10]);
+        let revoke = |id, user: Option<&str>| {
+            leases
+                .ended_by(&LeaseChange::Revoke { id: LeaseId(id), user: user.map(String::from) }, 0)
+        };
+        assert_eq!(revoke(1, Some("ann")), [LeaseId(1)], "the owner");
+        assert_eq!(revoke(1, None), [LeaseId(1)], "an admin");
+        assert!(revoke(1, Some("bob")).is_empty(), "a different user ended the lease");
+        assert!(revoke(2, None).is_empty(), "a missing lease ended");
+    }
+
+    #[test]
+    fn overdue_leases_wait_for_a_clock_entry() {
+        let mut leases = with_deadlines(&[10, 30]);
+        leases.advance(20, &[], &mut Vec::new());
+        let grant = LeaseChange::Grant { id: LeaseId(3), ttl_ms: 10, owner: None };
+        assert!(leases.ended_by(&grant, 20).is_empty(), "a grant ended a lease");
+        let revoke = LeaseChange::Revoke { id: LeaseId(2), user: None };
+        assert_eq!(leases.ended_by(&revoke, 20), [LeaseId(2)]);
+    }
+}

@@ -710,6 +710,23 @@ mod tests {
     /// The check of a session's owner relies on this entry.
     /// Guarantee: B14
     #[test]
+    fn missing_session_is_never_issued_only_without_an_offset() {
+        let cases = [
+            (0, 9, SessionRefusal::Unknown),
+            (0, 10, SessionRefusal::NeverIssued),
+            (0, 900, SessionRefusal::NeverIssued),
+            (700, 900, SessionRefusal::Unknown),
+        ];
+        for (offset, client_id, reason) in cases {
+            let mut sessions = Sessions::new(4);
+            sessions.set_offset(offset);
+            let write = SessionWrite { client_id, sequence: 1, acked_below: 1 };
+            let verdict = sessions.judge(LogIndex(10), write);
+            assert_eq!(verdict, Verdict::Refused(reason), "id {client_id}, offset {offset}");
+        }
+    }
+
+    #[test]
     fn session_keeps_its_entry_across_restores() {
         let (mut sessions, mut rows) = (Sessions::new(4), Vec::new());
         for (offset, index, owner) in [(0, 5, None), (900, 6, Some("ann")), (700, 7, None)] {
