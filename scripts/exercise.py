@@ -3,7 +3,7 @@
 
   python3 scripts/exercise.py start 3      copy chapter 3's source file to exercises/3, without the function's body
   python3 scripts/exercise.py check 3      build BeachDB with your file, and judge it
-  python3 scripts/exercise.py verify [3…]  test the exercises: the empty body and a typical mistake fail, and our code passes
+  python3 scripts/exercise.py verify [3…]  test the exercises: the empty body and typical mistakes fail, and our code passes
 
 No command overwrites your file or changes the sources. The builds use a scratch copy in target/exercises.
 Exit codes: 0 passed, 1 a rule is broken, 2 the code was not judged, for example after a compile error.
@@ -65,6 +65,15 @@ class Failure:
     page: Path | None = None
 
 
+@dataclass
+class Mistake:
+    """A wrong replacement for a text in the function's body."""
+
+    correct: str
+    wrong: str
+    breaks: list[str]  # tests or rules of the simulator, one of which must reject it
+
+
 class Exercise:
     """A file in scripts/exercises, whose README describes the fields."""
 
@@ -73,6 +82,8 @@ class Exercise:
         pairs = [line.split(": ", 1) for line in header.splitlines()]
         self.fields = dict(pairs)
         self.rules = dict(value.split(": ", 1) for key, value in pairs if key == "test")
+        columns = [[value for key, value in pairs if key == field] for field in ("correct", "mistake", "breaks")]
+        self.mistakes = [Mistake(correct, wrong, breaks.split()) for correct, wrong, breaks in zip(*columns)]
         self.chapter = chapter
         self.file = Path(self.fields["file"])
         self.work = WORK / chapter / self.file.name
@@ -95,12 +106,11 @@ class Exercise:
         indent = " " * (after.index("}") + 4)
         return before + "".join(f"{indent}{line}\n" for line in lines) + after
 
-    def with_mistake(self) -> str:
+    def with_mistake(self, mistake: Mistake) -> str:
         before, body, after = self.split()
-        correct = self.fields["correct"]
-        if body.count(correct) != 1:
-            raise NotJudged(f"the function in {self.file} must contain `{correct}` once")
-        return before + body.replace(correct, self.fields["mistake"]) + after
+        if body.count(mistake.correct) != 1:
+            raise NotJudged(f"the function in {self.file} must contain `{mistake.correct}` once")
+        return before + body.replace(mistake.correct, mistake.wrong) + after
 
 
 def read(path: Path) -> str:
@@ -249,11 +259,11 @@ def run_tests(exercise: Exercise, program: Path) -> Failure | None:
     return None
 
 
-def judge(exercise: Exercise, text: str, artifacts: Path) -> Failure | None:
+def judge(exercise: Exercise, text: str, artifacts: Path, simulated: bool) -> Failure | None:
     """Judges `text` in place of the exercise's source file, and returns the first broken rule."""
     try:
         # The simulator is first, because its failures have a replay page.
-        if "seeds" not in exercise.fields:
+        if not simulated:
             update_scratch({})
         elif failure := simulate(exercise, build_simulator(exercise, text), artifacts):
             return failure
@@ -303,7 +313,7 @@ def check(exercise: Exercise) -> int:
 
     lock_scratch()
     try:
-        failure = judge(exercise, read(exercise.work), exercise.work.parent)
+        failure = judge(exercise, read(exercise.work), exercise.work.parent, simulated="seeds" in exercise.fields)
     except NotJudged as error:
         raise NotJudged(with_work_path(str(error))) from None
 
@@ -318,8 +328,11 @@ def find_defect(exercise: Exercise, text: str, expected: list[str]) -> str | Non
     """Describes a wrong verdict. The failure's report must contain one of `expected`. If there is none, the text must pass."""
     artifacts = SCRATCH / "artifacts"
     shutil.rmtree(artifacts, ignore_errors=True)
+
+    # A unit test must reject its mistake alone, even if a seed also happens to find it.
+    simulated = "seeds" in exercise.fields and exercise.rules.keys().isdisjoint(expected)
     try:
-        failure = judge(exercise, text, artifacts)
+        failure = judge(exercise, text, artifacts, simulated)
     except NotJudged as error:
         return f"not judged: {error}"
 
@@ -330,7 +343,7 @@ def find_defect(exercise: Exercise, text: str, expected: list[str]) -> str | Non
         return "the judge refused it"
     if not any(reason in failure.report for reason in expected):
         return f"it broke {failure.name}, instead of {' or '.join(expected)}"
-    if "seeds" in exercise.fields and failure.page is None:
+    if simulated and failure.page is None:
         return "the simulator wrote no replay page"
     return None
 
@@ -341,7 +354,7 @@ def verify(exercises: list[Exercise]) -> int:
     for exercise in exercises:
         cases: list[tuple[str, str, list[str]]] = [
             ("the empty body fails", exercise.with_empty_body(), [f"not yet implemented: exercise {exercise.chapter}"]),
-            ("the mistake fails", exercise.with_mistake(), exercise.fields["breaks"].split()),
+            *((f"mistake {number} fails", exercise.with_mistake(mistake), mistake.breaks) for number, mistake in enumerate(exercise.mistakes, 1)),
             ("our code passes", exercise.source, []),
         ]
         for claim, text, expected in cases:

@@ -150,10 +150,15 @@ fn chapters_have_questions_and_name_their_exercise() {
 #[test]
 fn mistakes_match_their_function() {
     for chapter in Chapter::all() {
-        let (number, correct) = (chapter.number, chapter.value("correct"));
-        let count = chapter.solution().matches(correct).count();
-        assert_eq!(count, 1, "exercise {number}: the function must contain `{correct}` once");
-        assert_ne!(correct, chapter.value("mistake"), "exercise {number}");
+        let number = chapter.number;
+        let counts = ["correct", "mistake", "breaks"].map(|field| chapter.values(field).count());
+        assert_eq!(counts, [counts[0].max(1); 3], "exercise {number}: a mistake has three fields");
+
+        for (correct, mistake) in chapter.values("correct").zip(chapter.values("mistake")) {
+            let count = chapter.solution().matches(correct).count();
+            assert_eq!(count, 1, "exercise {number}: the function must contain `{correct}` once");
+            assert_ne!(correct, mistake, "exercise {number}");
+        }
     }
 }
 
@@ -167,11 +172,10 @@ fn exercises_name_tests_and_rules_that_exist() {
             assert!(code.contains(&format!("fn {test}(")), "exercise {number}: {test} is missing");
         }
 
-        for rule in chapter.value("breaks").split(' ') {
-            let is_judged = match chapter.values("seeds").next() {
-                Some(_) => simulator.contains(&format!("\"{rule}\"")),
-                None => tests.contains(&rule),
-            };
+        let is_simulated = chapter.values("seeds").next().is_some();
+        for rule in chapter.values("breaks").flat_map(str::split_whitespace) {
+            let is_judged = tests.contains(&rule)
+                || (is_simulated && simulator.contains(&format!("\"{rule}\"")));
             assert!(is_judged, "exercise {number}: its judge lacks {rule}");
         }
     }
