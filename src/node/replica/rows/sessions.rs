@@ -707,8 +707,6 @@ mod tests {
         }
     }
 
-    /// The check of a session's owner relies on this entry.
-    /// Guarantee: B14
     #[test]
     fn missing_session_is_never_issued_only_without_an_offset() {
         let cases = [
@@ -726,6 +724,8 @@ mod tests {
         }
     }
 
+    /// The check of a session's owner relies on this entry.
+    /// Guarantee: B14
     #[test]
     fn session_keeps_its_entry_across_restores() {
         let (mut sessions, mut rows) = (Sessions::new(4), Vec::new());
