@@ -145,6 +145,7 @@ fn half_a_frame_then_silence_is_told_and_closed_and_half_a_frame_then_the_end_is
     let mut truncated = patient.connect();
     truncated.send_raw(&frame_of(&Request::Ping, 1)[..20]);
     truncated.socket.shutdown(std::net::Shutdown::Write).expect("our end");
+    assert_eq!(truncated.reply().error(), ErrorCode::BadFrame);
     truncated.assert_closed();
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(&dir.path().join("data"), &["--frame-timeout", "300ms"]);

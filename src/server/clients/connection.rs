@@ -46,7 +46,7 @@ use beachdb_node::NodeState;
 use beachdb_proto::frame::{self, CrcPolicy};
 use beachdb_proto::internal::{Command, Reply};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, Wire, classify};
-use binary::Binary;
+use binary::{Binary, PartialFrame};
 use input::Input;
 use std::rc::Rc;
 use text::Text;
@@ -429,6 +429,7 @@ impl Connection {
         let used = self.parse(now, &pending, sink);
         self.input.put_back(pending, used);
         self.input.update_timer(now);
+        self.refuse_cut_frame(now);
     }
 
     /// The client has closed its sending side. Its requests are still answered.
@@ -532,7 +533,32 @@ impl Connection {
             self.leaving |= error.code == ErrorCode::ShuttingDown;
         }
         self.send_due_goodbye(now);
+        self.refuse_cut_frame(now);
         explain
+    }
+
+    /// Ends the connection with an error if its input has ended inside a frame. The error follows
+    /// all replies, because a client stops reading at an error about the connection.
+    #[inline]
+    fn refuse_cut_frame(&mut self, now: Nanos) {
+        if !self.common.input_ended || self.owes_replies() {
+            return;
+        }
+        let Some(frame) = self.partial_frame() else { return };
+
+        let message = format!("the input ended inside a frame: {frame}; check the length field");
+        let error = ErrorReply::new(ErrorCode::BadFrame, Effect::NotApplied, message);
+        binary::refuse(now, frame.request_id(), &error, &mut self.common);
+        self.close_gently();
+    }
+
+    /// The frame whose remaining bytes the connection waits for.
+    fn partial_frame(&self) -> Option<PartialFrame<'_>> {
+        let is_waiting = matches!(self.protocol, Protocol::Binary(_)) && self.input.is_starved();
+        if !is_waiting || self.input.pending().is_empty() {
+            return None;
+        }
+        Some(PartialFrame(self.input.pending()))
     }
 
     /// Sends the client the reason why the connection ends, and takes no further input.
@@ -816,6 +842,10 @@ impl Connection {
         if self.common.closing {
             return Patience::Deaf;
         }
+        let message = match self.partial_frame() {
+            Some(frame) => format!("{message}: {frame}"),
+            None => message.to_owned(),
+        };
         self.refuse(now, &ErrorReply::new(code, Effect::NotApplied, message));
         Patience::Told
     }

@@ -10,9 +10,10 @@ use super::{Common, LoginStep, MAX_LOGIN_FRAME_BYTES, Sink, Step};
 use crate::clients::in_flight::{InFlight, Unanswered};
 use beachdb_base::Nanos;
 use beachdb_base::limits::{CONNECTION_OUTPUT_SOFT_BYTES, MAX_CONNECTION_IN_FLIGHT};
-use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader};
+use beachdb_proto::frame::{self, CrcPolicy, Decoded, FLAG_EXPLAIN, FrameHeader, HEADER_BYTES};
 use beachdb_proto::response::encode_connection_error;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, RequestError, Response};
+use std::fmt;
 
 /// The window of a new connection. This many replies fit in the output, however large they are.
 pub(super) const FIRST_WINDOW: usize = 4;
@@ -201,6 +202,26 @@ impl Binary {
     /// Frees memory that an idle connection does not need.
     pub fn trim(&mut self) {
         self.in_flight.trim();
+    }
+}
+
+/// The received bytes of an incomplete frame. Its text names the expected and the actual length.
+pub(super) struct PartialFrame<'a>(pub &'a [u8]);
+
+impl PartialFrame<'_> {
+    /// The id in the header, or 0 if the header is incomplete.
+    pub fn request_id(&self) -> u64 {
+        self.0.first_chunk().map_or(0, |head| frame::parse_header(head).request_id)
+    }
+}
+
+impl fmt::Display for PartialFrame<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.first_chunk() {
+            Some(length) => write!(f, "its length is {} bytes", u32::from_be_bytes(*length))?,
+            None => write!(f, "its header needs {HEADER_BYTES} bytes")?,
+        }
+        write!(f, ", but only {} arrived", self.0.len())
     }
 }
 

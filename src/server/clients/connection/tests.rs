@@ -455,15 +455,28 @@ fn a_write_that_may_be_cut_off_is_refused() {
 }
 
 #[test]
-fn half_a_frame_and_the_end_of_input_is_the_end() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
-    c.receive(NOW, &[get(1, b"k"), get(2, b"k")[..30].to_vec()].concat(), &mut asked);
-    c.end_input(NOW, &mut asked);
-    assert!(!c.finished());
-    pong(&mut c, 1);
-    assert_eq!(frames(&mut c), [(1, 0)]);
-    assert!(c.finished());
+fn cut_frame_is_refused_after_all_replies() {
+    // Some of the complete frames wait in the input, because they exceed the window.
+    let complete = 2 * FIRST_WINDOW as u64;
+    let last = get(99, b"k");
+    for len in 1..last.len() {
+        let mut c = Connection::new(NOW, false);
+        let mut asked = Asked::default();
+        let mut stream: Vec<u8> = (1..=complete).flat_map(|id| get(id, b"k")).collect();
+        stream.extend(&last[..len]);
+        c.receive(NOW, &stream, &mut asked);
+        c.end_input(NOW, &mut asked);
+        for id in 1..=complete {
+            assert!(!c.finished());
+            c.resume(NOW, &mut asked);
+            pong(&mut c, id);
+        }
+
+        let mut expected: Vec<_> = (1..=complete).map(|id| (id, 0)).collect();
+        expected.push((if len < frame::HEADER_BYTES { 0 } else { 99 }, ErrorCode::BadFrame as u32));
+        assert_eq!(frames(&mut c), expected, "{len} bytes");
+        assert!(c.finished());
+    }
 }
 
 #[test]
