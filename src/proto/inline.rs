@@ -40,6 +40,7 @@
 //! same one-operation batch that a binary PUT carries. Normative: `proto-spec/text-protocol.md`.
 
 mod help;
+pub(crate) mod hint;
 mod lease;
 mod options;
 mod txn;

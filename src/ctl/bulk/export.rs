@@ -10,6 +10,7 @@ use crate::keys::outcome::print_staleness;
 use crate::text::bytes::typed;
 use crate::text::document::Line;
 use crate::text::output::Failure;
+use crate::text::wildcard;
 use beachdb_base::LeaseId;
 use beachdb_base::batch::prefix_end;
 use beachdb_client::ScanOptions;
@@ -78,5 +79,8 @@ pub(crate) fn run_with(
         print_staleness(session, staleness)?;
     }
     eprintln!("beachctl: exported {count} keys {source}");
+    if count == 0 {
+        wildcard::hint_for_prefix(&prefix);
+    }
     Ok(())
 }

@@ -9,6 +9,7 @@ use crate::cluster::session::Session;
 use crate::cluster::survey::time;
 use crate::text::document::{Line, add_exact_key};
 use crate::text::output::Failure;
+use crate::text::wildcard;
 use crate::text::{bytes, printable, readable};
 use beachdb_env::os::pause;
 use beachdb_proto::documents::{self, Document, MonitoredRequest};
@@ -23,6 +24,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// `monitor`.
 pub fn run(session: &mut Session, args: &Monitor) -> Result<(), Failure> {
     let prefix = bytes::parse("--prefix", &args.prefix, false)?;
+    if wildcard::is_suspected(&args.prefix, false) {
+        wildcard::hint_for_prefix(&prefix);
+    }
     let filter = MonitorRequest {
         opcodes: args.requests.iter().fold(0, |all, opcode| all | 1 << opcode.byte()),
         one_in: args.sample,

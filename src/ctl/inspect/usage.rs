@@ -11,6 +11,7 @@ use crate::text::document::add_key;
 use crate::text::output::{Failure, table};
 use crate::text::printable::fetch;
 use crate::text::readable::show;
+use crate::text::wildcard;
 use beachdb_base::batch::prefix_end;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::query::Query;
@@ -34,7 +35,11 @@ struct Report {
 
 /// `usage`.
 pub(crate) fn run(session: &mut Session, args: &UsageArgs) -> Result<(), Failure> {
-    let prefix = typed("PREFIX", args.prefix.as_deref().unwrap_or(""), false, args.raw)?;
+    let argument = args.prefix.as_deref().unwrap_or("");
+    let prefix = typed("PREFIX", argument, false, args.raw)?;
+    if wildcard::is_suspected(argument, args.raw) {
+        wildcard::hint_for_prefix(&prefix);
+    }
     if prefix.len() > MAX_KEY_BYTES {
         return Err(Failure::Usage(format!("PREFIX has more than {MAX_KEY_BYTES} bytes")));
     }

@@ -12,6 +12,7 @@ use crate::text::bytes::{is_printable, read_all, typed};
 use crate::text::document::{Line, add_key, add_value};
 use crate::text::output::Failure;
 use crate::text::readable::{quote, show};
+use crate::text::wildcard;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{WriteBatch, prefix_end};
 use beachdb_base::limits::MAX_VALUE_BYTES;
@@ -57,7 +58,13 @@ pub fn put(session: &mut Session, put: &Put) -> Result<(), Failure> {
 pub fn del(session: &mut Session, del: &Del) -> Result<(), Failure> {
     let target = del.keys.target().ok_or_else(key_or_prefix)?;
     let key = match target {
-        Target::Key(key) => typed("KEY", key, del.hex, del.raw)?,
+        Target::Key(argument) => {
+            let key = typed("KEY", argument, del.hex, del.raw)?;
+            if wildcard::is_suspected(argument, del.raw) {
+                wildcard::hint_for_key(&key, "--prefix");
+            }
+            key
+        }
         Target::Prefix(prefix) => {
             if expected(&del.conditions).is_some() {
                 return Err(Failure::Usage(
@@ -109,6 +116,9 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
         }
         counted.ok()
     };
+    if deleted == Some(0) {
+        wildcard::hint_for_prefix(prefix);
+    }
     document["deleted"] = deleted.into();
     let printed = match deleted {
         Some(keys) if !session.out.json => writeln!(io::stdout(), "deleted keys: {keys}"),
@@ -122,6 +132,9 @@ fn delete_prefix(session: &mut Session, prefix: &[u8]) -> Result<(), Failure> {
 pub fn delete_range(session: &mut Session, args: &DeleteRange) -> Result<(), Failure> {
     let start = typed("START", &args.start, args.hex, args.raw)?;
     let end = typed("END", &args.end, args.hex, args.raw)?;
+    if wildcard::is_suspected(&args.start, args.raw) {
+        wildcard::hint_for_start(&start, "del --prefix");
+    }
     let mut batch = WriteBatch::new();
     batch.delete_range(&start, &end).map_err(|e| Failure::Usage(e.to_string()))?;
     let written = session.regions()?.write(&batch)?;
@@ -151,6 +164,7 @@ pub fn get(session: &mut Session, get: &Get) -> Result<(), Failure> {
             drop(writeln!(io::stdout(), "{}", Line(&document)));
         }
         eprintln!("beachctl: key {} not found", quote(&key));
+        wildcard::hint_for_key(&key, "--prefix");
         return Err(Failure::Silent);
     };
     if let Some(file) = get.file.as_ref().filter(|f| f.as_os_str() != "-") {
@@ -212,7 +226,10 @@ pub fn mget(session: &mut Session, mget: &Mget) -> Result<(), Failure> {
             continue;
         }
         match found {
-            None => eprintln!("beachctl: key {} not found", quote(key)),
+            None => {
+                eprintln!("beachctl: key {} not found", quote(key));
+                wildcard::hint_for_key(key, "get --prefix");
+            }
             Some((_, value)) => {
                 writeln!(out, "{}\t{}", show(key, mget.hex), show(value, mget.hex))?;
             }

@@ -8,6 +8,7 @@ use crate::cluster::{queries, regions};
 use crate::text::bytes::typed;
 use crate::text::document::Line;
 use crate::text::output::Failure;
+use crate::text::wildcard;
 use beachdb_base::SequenceNumber;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::timeline::{Moment, TimelineView, show_time};
@@ -67,7 +68,11 @@ fn versions(session: &mut Session, args: &History, key: &[u8], times: bool) -> R
         }
     }
     out.flush()?;
-    if versions.is_empty() { Err(Failure::Silent) } else { Ok(()) }
+    if versions.is_empty() {
+        wildcard::hint_for_key(key, "watch --all --prefix");
+        return Err(Failure::Silent);
+    }
+    Ok(())
 }
 
 /// The last versions, at most `most`, oldest first.

@@ -8,6 +8,7 @@ use crate::text::bytes::{show, show_into, typed};
 use crate::text::document::{Line, add_key, add_value};
 use crate::text::output::Failure;
 use crate::text::readable::{self, quote};
+use crate::text::wildcard;
 use beachdb_base::SequenceNumber;
 use beachdb_client::{ClientError, ScanOptions};
 use beachdb_proto::text;
@@ -39,7 +40,19 @@ pub fn scan(session: &mut Session, args: &Scan) -> Result<(), Failure> {
     }
     let prefix = args.prefix.is_some().then(|| bytes("PREFIX", &args.prefix)).transpose()?;
     let options = ScanOptions { start, end, prefix, ..options(listing, args.keys_only) };
-    print(session, options, listing).map(drop)
+    let count = print(session, options.clone(), listing)?;
+
+    // The hint comes last, so that a long listing does not hide it.
+    let first = args.start.as_deref().unwrap_or_default();
+    if options.end.is_empty() && wildcard::is_suspected(first, listing.raw) {
+        wildcard::hint_for_start(&options.start, "--prefix");
+    }
+    if count == 0
+        && let Some(prefix) = &options.prefix
+    {
+        wildcard::hint_for_prefix(prefix);
+    }
+    Ok(())
 }
 
 /// `keys`.
@@ -64,6 +77,7 @@ pub fn get_prefix(session: &mut Session, get: &Get, prefix: &[u8]) -> Result<(),
     let options = ScanOptions { prefix: Some(prefix.to_vec()), ..options(&listing, false) };
     if print(session, options, &listing)? == 0 {
         eprintln!("beachctl: no key begins with {}", quote(prefix));
+        wildcard::hint_for_prefix(prefix);
         return Err(Failure::Silent);
     }
     Ok(())

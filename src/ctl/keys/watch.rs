@@ -9,7 +9,8 @@ use crate::process::system;
 use crate::text::bytes::typed;
 use crate::text::document::{Line, add_end, add_key, add_value};
 use crate::text::output::Failure;
-use crate::text::readable::{quote, show};
+use crate::text::readable::show;
+use crate::text::wildcard;
 use beachdb_base::change::{Change, ChangeKind};
 use beachdb_base::timeline::Moment;
 use beachdb_base::{LeaseId, SequenceNumber};
@@ -79,19 +80,17 @@ pub fn run(session: &mut Session, args: &Args) -> Result<(), Failure> {
 
 fn options(args: &Args) -> Result<WatchOptions, Failure> {
     let bytes = |what, text: &str| typed(what, text, args.hex, args.raw);
-    if let Some(prefix) = &args.prefix {
-        return Ok(WatchOptions::prefix(&bytes("PREFIX", prefix)?));
+    if let Some(argument) = &args.prefix {
+        let prefix = bytes("PREFIX", argument)?;
+        if wildcard::is_suspected(argument, args.raw) {
+            wildcard::hint_for_prefix(&prefix);
+        }
+        return Ok(WatchOptions::prefix(&prefix));
     }
     let key = args.key.as_deref().unwrap_or_default();
     let Some(end) = &args.end else {
         let key = bytes("KEY", key)?;
-        if let Some(prefix) = key.strip_suffix(b"*") {
-            let key = quote(&key);
-            let prefix = quote(prefix);
-            eprintln!(
-                "beachctl: {key} is one key; for all keys with a prefix, use --prefix {prefix}"
-            );
-        }
+        wildcard::hint_for_key(&key, "--prefix");
         return Ok(WatchOptions::key(&key));
     };
     let start = bytes("START", key)?;

@@ -8,4 +8,5 @@ pub mod output;
 pub mod printable;
 pub mod readable;
 pub mod text_lines;
+pub(crate) mod wildcard;
 pub mod words;

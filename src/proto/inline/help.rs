@@ -54,7 +54,7 @@ pub const TOPICS: [Topic; 18] = [
         usage: "SCAN [start [end]] [LIMIT n] [REVERSE]",
         brief: "list keys from start up to, but not including, end",
         more: "Returns 100 entries, or as many as LIMIT says. If there are more, END has more=key: the next start, or with REVERSE the \
-            next end.",
+            next end. There are no wildcards: SCAN user/ user0 lists the prefix user/.",
         example: ("SCAN a c LIMIT 1", "ENTRY a 1 seq=4\nEND count=1 snapshot=6 more=b"),
     },
     Topic {

@@ -49,13 +49,8 @@ impl InlineRequest {
 /// Adds a [hint](InlineRequest::hint) to the end of a reply that was rendered into `out`, if it
 /// found nothing.
 pub fn add_hint(out: &mut Vec<u8>, response: &Response, hint: &str) {
-    if !matches!(response, Response::Scan(ScanReply { entries, .. }) if entries.is_empty()) {
-        return;
-    }
-    if out.pop_if(|last| *last == b'\n').is_some() {
-        out.extend_from_slice(b" hint=");
-        text::quote_into(out, hint.as_bytes());
-        out.push(b'\n');
+    if matches!(response, Response::Scan(ScanReply { entries, .. }) if entries.is_empty()) {
+        super::hint::append(out, hint);
     }
 }
 

@@ -13,6 +13,7 @@ mod description;
 mod identity;
 mod reply;
 
+pub use crate::inline::hint::ScanHint;
 pub use crate::peer::notice::{FEATURE_NOTICES, Notice};
 pub use crate::peer::pulse::{
     Digest, FEATURE_DIGESTS, FEATURE_PULSES, FEATURE_STRAIN, Mark, Pulse, Strain,

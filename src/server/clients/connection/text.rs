@@ -4,6 +4,7 @@ use super::{Common, MAX_LOGIN_FRAME_BYTES, Sink, Step};
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_INLINE_BYTES;
 use beachdb_proto::inline::{self, InlineCommand, InlineRequest};
+use beachdb_proto::internal::ScanHint;
 use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
 
 /// The request id of every command.
@@ -24,8 +25,8 @@ pub(super) struct Text {
 struct Command {
     /// The length of its line.
     bytes: usize,
-    /// Advice that follows the reply if the command finds nothing.
-    hint: Option<String>,
+    /// Advice that may follow the reply.
+    hint: Option<ScanHint>,
 }
 
 impl Text {
@@ -94,7 +95,8 @@ impl Text {
                     common
                         .write(now, |out| inline::show_frame(out, request.opcode().name(), &frame));
                 }
-                self.in_flight = Some(Command { bytes: line.len(), hint: command.hint() });
+                let hint = ScanHint::of(&command, line);
+                self.in_flight = Some(Command { bytes: line.len(), hint });
                 sink.request(common.incoming(INLINE_ID, request, 0, line.len()));
             }
             Err(e) => write_error(now, e.reply(), common),
@@ -119,7 +121,7 @@ impl Text {
             }
             inline::render_into(out, response);
             if let Some(hint) = &hint {
-                inline::add_hint(out, response, hint);
+                hint.add_to(out, response);
             }
         });
         Some(())
