@@ -1055,10 +1055,10 @@ pub struct FrameEncode {
 /// `frame decode` and `frame explain`.
 #[derive(ClapArgs, Debug)]
 pub struct FrameInput {
-    /// The frames in hexadecimal; spaces are ignored; - reads from stdin
-    #[arg(required_unless_present = "file", value_name = "HEX")]
+    /// The frames as hex digits or a hex dump [default: -, which is stdin and may also be raw]
+    #[arg(value_name = "HEX")]
     pub hex: Vec<String>,
-    /// Read raw bytes from a file; - is stdin
+    /// Read raw bytes, hex digits, or a hex dump from a file; - is stdin
     #[arg(long, conflicts_with = "hex")]
     pub file: Option<PathBuf>,
     /// Read a batch instead of frames

@@ -599,7 +599,7 @@ const PAGES: &[Page] = &[
         command: "frame encode",
         examples: &[
             "beachctl frame encode get beach",
-            "beachctl frame encode get beach | xxd -r -p | nc -q1 HOST 7400",
+            "beachctl frame encode --raw get beach | nc -w 1 HOST 7400 | xxd",
         ],
         notes: &["Needs no server."],
         json: &["{\"hex\",\"length\"}"],
@@ -621,6 +621,7 @@ const PAGES: &[Page] = &[
         command: "frame explain",
         examples: &[
             "beachctl frame explain 0000001801020000000000000000000200000000 91471fb5",
+            "beachctl frame encode get beach | beachctl frame explain",
         ],
         notes: &["Needs no server."],
         json: &["See beachctl frame decode."],

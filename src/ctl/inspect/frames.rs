@@ -1,6 +1,7 @@
 //! frame encode, decode, explain. They share the codec with the daemon and need no server.
 #![allow(clippy::disallowed_methods, reason = "a tool reads the user's files")]
 
+use super::hex_dump;
 use crate::cli::args::{Frame, FrameEncode, FrameExplain, FrameInput};
 use crate::cluster::session::Session;
 use crate::text::bytes::read_all;
@@ -13,7 +14,7 @@ use beachdb_proto::frame::{CrcPolicy, FLAG_NO_CRC};
 use beachdb_proto::inline::{self, InlineCommand};
 use beachdb_proto::{HelloRequest, PROTOCOL_VERSION, Request, text};
 use serde_json::json;
-use std::io::{self, Read, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::Path;
 
 /// Most bytes taken as input: a few of the largest frames, in hex.
@@ -88,19 +89,32 @@ fn line_of(words: &[String]) -> Result<Vec<u8>, Failure> {
 
 fn input_bytes(input: &FrameInput) -> Result<Vec<u8>, Failure> {
     if let Some(file) = &input.file {
-        return read_all(file, MAX_INPUT_BYTES);
+        // A file that is not a dump counts as raw bytes, even if they are all printable.
+        let bytes = read_all(file, MAX_INPUT_BYTES)?;
+        return Ok(as_text(&bytes).and_then(|text| hex_dump::parse(&text).ok()).unwrap_or(bytes));
     }
-    let digits = match input.hex.as_slice() {
-        [dash] if dash == "-" => {
-            let bytes = read_all(Path::new("-"), MAX_INPUT_BYTES)?;
-            let mut text = String::new();
-            let read = TextReader::new(&bytes[..]).read_to_string(&mut text);
-            read.map_err(|e| Failure::Usage(format!("stdin: not hex digits: {e}")))?;
-            text
-        }
-        words => words.concat(),
-    };
-    text::from_hex(&digits).ok_or_else(|| Failure::Usage("expected pairs of hex digits".into()))
+    if !input.hex.is_empty() && input.hex != ["-"] {
+        return hex_dump::parse(&input.hex.concat()).map_err(Failure::Usage);
+    }
+
+    if input.hex.is_empty() && io::stdin().is_terminal() {
+        return Err(Failure::Usage("expected HEX, --file FILE, or a pipe".into()));
+    }
+    let bytes = read_all(Path::new("-"), MAX_INPUT_BYTES)?;
+    if input.hex.is_empty() && bytes.is_empty() {
+        return Err(Failure::Usage("stdin is empty, and neither HEX nor --file is given".into()));
+    }
+    match as_text(&bytes) {
+        Some(text) => hex_dump::parse(&text).map_err(Failure::Usage),
+        None => Ok(bytes),
+    }
+}
+
+/// Returns `None` for raw frames and batches, whose headers always contain a zero byte.
+fn as_text(bytes: &[u8]) -> Option<String> {
+    let mut text = String::new();
+    TextReader::new(bytes).read_to_string(&mut text).ok()?;
+    if text.contains('\0') { None } else { Some(text) }
 }
 
 /// Cuts the input into frames by their lengths; what cannot be cut is the last piece.

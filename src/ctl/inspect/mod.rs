@@ -5,6 +5,7 @@ mod diagnosis;
 pub mod doctor;
 pub mod explained;
 pub mod frames;
+mod hex_dump;
 pub mod monitor;
 pub mod nodes;
 pub mod perfetto;

@@ -105,7 +105,7 @@ fn reads_stdin(command: &Command) -> bool {
         Command::Table(Table::Load(load)) => load.file.as_os_str() == "-",
         Command::Frame(Frame::Decode(input) | Frame::Explain(FrameExplain { input, .. })) => {
             let FrameInput { hex, file, .. } = input;
-            is_stdin(file) || hex.iter().any(|word| word == "-")
+            is_stdin(file) || file.is_none() && hex.is_empty() || hex.iter().any(|word| word == "-")
         }
         _ => false,
     }

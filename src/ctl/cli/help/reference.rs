@@ -12,6 +12,12 @@ This page lists every command with its arguments and options. `beachctl COMMAND 
 each option, and shows examples and the JSON output. Without a command, `beachctl` opens a prompt,
 or runs the commands from stdin if that is not a terminal.";
 
+const PROMPT: &str = "\
+`beachctl` without a command opens a prompt. Ctrl-C interrupts the running command, but an
+interrupted write may have been applied. The prompt saves 1,000 commands in
+`~/.local/state/beachctl/history`, except those that begin with a space or look like secrets. To
+save none, make this file a symbolic link to `/dev/null`.";
+
 fn page() -> String {
     let mut root = Args::command().disable_help_subcommand(true);
     root.build();
@@ -22,6 +28,7 @@ fn page() -> String {
             page += &entries("", root.find_subcommand(name).unwrap());
         }
     }
+    page += &format!("\n## The prompt\n\n{PROMPT}\n");
     page += "\n## Global options\n\n";
     page.extend(root.get_arguments().filter(|option| option.is_global_set()).map(global_option));
     page + &format!("\n{NOTATION}\n\n## Exit codes\n\n```text\n{}\n```\n", exit_codes())
