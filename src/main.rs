@@ -8,7 +8,9 @@ use beachdb::env::{Env, ReservingDisk};
 use beachdb_server::config::{self, Command, DemoArgs, Given, ShowError};
 use beachdb_server::etcd_flags::{self, CommandLine, Invocation};
 use beachdb_server::{self as server, Logging, etcd_dir};
-use clap::Parser;
+use clap::CommandFactory;
+use clap::parser::ValueSource;
+use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
 use std::sync::Arc;
@@ -42,7 +44,7 @@ fn run() -> i32 {
     };
     // The demo takes none of the daemon's settings.
     if line.words.get(1).is_some_and(|word| word == "demo") {
-        return code(beachdb_demo::run(DemoArgs::parse_from(&line.words[1..]).port));
+        return run_demo(&line.words[1..]);
     }
     // Wrong flags, --help, and --version end the process here: 2, 0, and 0.
     let (cli, given) = match Given::read(&line.words) {
@@ -72,6 +74,16 @@ fn run() -> i32 {
     line.log_ignored();
     let reloader = server::Reloader::new(given, config, logging, Arc::new(OsDisk::new()));
     code(server::run(reloader, restore).map_err(|e| line.reword(&e)))
+}
+
+/// The demo may choose other ports only if the user has named none.
+fn run_demo(words: &[OsString]) -> i32 {
+    let matches = DemoArgs::command().get_matches_from(words);
+    let port = *matches.get_one("port").expect("it has a default");
+    code(match matches.value_source("port") {
+        Some(ValueSource::DefaultValue) => beachdb_demo::run_on_free_ports(port),
+        _ => beachdb_demo::run(port),
+    })
 }
 
 /// The commands that run no daemon.

@@ -15,6 +15,7 @@
 
 mod load;
 mod nodes;
+mod ports;
 mod proxy;
 mod relay;
 mod state;
@@ -25,10 +26,10 @@ use beachdb_base::access::Token;
 use beachdb_env::Random;
 use beachdb_env::os::OsRandom;
 use nodes::Nodes;
+use ports::Ports;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use state::{NODES, Port, State};
-use std::io::{self, ErrorKind, Write};
-use std::net::TcpListener;
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -37,12 +38,24 @@ use std::time::{Duration, Instant};
 const POLL: Duration = Duration::from_millis(100);
 /// Without an acknowledged write, the address is printed after this time. The page then shows why.
 const START: Duration = Duration::from_secs(15);
+/// The demo tries this many sets of ports. They stay below those of outgoing connections.
+const PORT_ATTEMPTS: usize = 20;
 
 /// Runs the demo until a signal ends it. Clients connect to `port`, and the other ports follow it.
 ///
 /// # Errors
 /// A port is in use, or the nodes cannot start. The text says what to do.
 pub fn run(port: u16) -> Result<(), String> {
+    serve(port, 1)
+}
+
+/// Like [`run`], but tries higher ports if one is in use.
+#[doc(hidden)]
+pub fn run_on_free_ports(port: u16) -> Result<(), String> {
+    serve(port, PORT_ATTEMPTS)
+}
+
+fn serve(port: u16, attempts: usize) -> Result<(), String> {
     let is_stopped = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP, SIGQUIT] {
         signal_hook::flag::register(signal, Arc::clone(&is_stopped))
@@ -50,16 +63,8 @@ pub fn run(port: u16) -> Result<(), String> {
     }
 
     // 1. Open all ports first, so that nothing has started if one is in use.
-    let state = Arc::new(State::new(port));
-    let clients = listen(&state, 0, Port::Client)?;
-    let browsers = listen(&state, 0, Port::Http)?;
-    let mut proxies = Vec::new();
-    for node in NODES {
-        for own in [Port::Client, Port::Peer, Port::Http] {
-            drop(listen(&state, node, own)?);
-        }
-        proxies.push((node, listen(&state, node, Port::Proxy)?));
-    }
+    let Ports { state, clients, browsers, proxies } = Ports::open(port, attempts)?;
+    let state = Arc::new(state);
 
     // 2. Start the nodes and the threads. The end of the process ends the threads.
     let mut nodes = Nodes::start(Arc::clone(&state))?;
@@ -94,14 +99,21 @@ pub fn run(port: u16) -> Result<(), String> {
         if !is_announced && (state.counts().acknowledged > 0 || started.elapsed() > START) {
             is_announced = true;
             // A closed stdout is no reason to stop the nodes.
-            drop(announce(&state, &nodes, &address));
+            drop(announce(&state, &nodes, &address, port));
         }
     }
     Ok(())
 }
 
-fn announce(state: &State, nodes: &Nodes, page: &str) -> io::Result<()> {
+fn announce(state: &State, nodes: &Nodes, page: &str, usual_port: u16) -> io::Result<()> {
     let clients = state.address(0, Port::Client);
+    if clients.port() != usual_port {
+        writeln!(
+            io::stdout(),
+            "The usual ports from {usual_port} on are not all free, so the demo uses others.\n\
+             beachctl reaches it only with the --endpoints below.\n"
+        )?;
+    }
     writeln!(
         io::stdout(),
         "Three nodes are running. Open their page:\n\n  {page}\n\n\
@@ -110,18 +122,6 @@ fn announce(state: &State, nodes: &Nodes, page: &str) -> io::Result<()> {
          Ctrl-C stops the nodes, and removes their data and logs in {}.",
         nodes.dir().display()
     )
-}
-
-fn listen(state: &State, node: u64, port: Port) -> Result<TcpListener, String> {
-    let address = state.address(node, port);
-    TcpListener::bind(address).map_err(|error| match error.kind() {
-        ErrorKind::AddrInUse => format!(
-            "port {} is in use, perhaps by another beachd. Stop that program, or choose other \
-             ports, for example with beachd demo --port 8400",
-            address.port()
-        ),
-        _ => format!("cannot listen on {address}: {error}. Choose other ports with --port"),
-    })
 }
 
 fn spawn(state: &Arc<State>, work: impl FnOnce(&Arc<State>) + Send + 'static) {

@@ -9,6 +9,9 @@ use crate::state::{Counts, Port, State};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::WriteBatch;
 use beachdb_client::{Client, ClientError, ClientOptions, ScanOptions};
+use beachdb_env::Random;
+use beachdb_env::sim::SimRandom;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -21,7 +24,6 @@ const KEYS: u64 = 5_000;
 const KEY_STRIDE: u64 = 3_089;
 /// The number of writes that a node gets when it is isolated.
 const ISOLATED_WRITES: usize = 5;
-const VALUE_BYTES: usize = 1 << 10;
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// The most writes between two checks. It is below [`KEYS`].
 const MAX_UNCHECKED: u64 = 3_000;
@@ -34,8 +36,8 @@ struct Load {
     next: u64,
     /// The value of `next` at the last check.
     checked_to: u64,
-    /// By key: the number and the sequence number of its last acknowledged write.
-    acknowledged: BTreeMap<Vec<u8>, (u64, SequenceNumber)>,
+    /// By key: the value and the sequence number of its last acknowledged write.
+    acknowledged: BTreeMap<Vec<u8>, (Vec<u8>, SequenceNumber)>,
     counts: Counts,
 }
 
@@ -43,8 +45,21 @@ fn key(write: u64) -> Vec<u8> {
     format!("{PREFIX}{:04}", write * KEY_STRIDE % KEYS).into()
 }
 
+/// A web shop's session, as about 1 KiB of JSON. It depends only on `write`. Filler would compress
+/// to almost nothing, and leave no sstables worth showing.
 fn value(write: u64) -> Vec<u8> {
-    format!("{write:.<VALUE_BYTES$}").into()
+    let mut random = SimRandom::new(write);
+    let [id, access_token, refresh_token] = [2, 36, 16].map(|words| {
+        Vec::from_iter((0..words).map(|_| format!("{:016x}", random.next_u64()))).concat()
+    });
+    let session = json!({
+        "id": id,
+        "visit": write,
+        "user": format!("user-{}", random.below(100_000)),
+        "cart": {"items": 1 + random.below(9), "total_cents": 100 + random.below(50_000)},
+        "login": {"access_token": access_token, "refresh_token": refresh_token},
+    });
+    session.to_string().into()
 }
 
 impl Load {
@@ -60,7 +75,7 @@ impl Load {
         let outcomes = client.write_many(&batches.collect::<Vec<_>>(), 16);
         for (write, outcome) in writes.clone().zip(outcomes) {
             if let Ok(written) = outcome {
-                self.acknowledged.insert(key(write), (write, written.last_seq));
+                self.acknowledged.insert(key(write), (value(write), written.last_seq));
                 self.counts.acknowledged += 1;
             }
         }
@@ -73,9 +88,9 @@ impl Load {
         let entries = entries.map(|entry| entry.map(|entry| (entry.key.to_vec(), entry)));
         let stored = entries.collect::<Result<BTreeMap<_, _>, _>>()?;
         let before = self.acknowledged.len();
-        self.acknowledged.retain(|key, (write, seq)| {
+        self.acknowledged.retain(|key, (value, seq)| {
             let found = stored.get(key);
-            found.is_some_and(|it| it.seq > *seq || it.seq == *seq && it.value == value(*write))
+            found.is_some_and(|it| it.seq > *seq || it.seq == *seq && it.value == *value)
         });
         self.counts.lost += (before - self.acknowledged.len()) as u64;
         self.counts.checked = self.counts.acknowledged;
