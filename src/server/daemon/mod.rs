@@ -103,6 +103,9 @@ pub(crate) fn start(
 
     // 3. Start the regions.
     let has_first = opening.is_some();
+    if has_first && let Some(url) = bound.page_url() {
+        log::info!("start: open the live page in a browser url={url}");
+    }
     process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
     let regions = Regions::new(process, bound, advertised.clone(), has_first);
     let first = opening.map(|opening| (first, opening));

@@ -100,7 +100,9 @@ impl Logging {
     #[doc(hidden)]
     pub fn start_for(config: &Config, clock: Arc<dyn Clock>) -> Result<Self, log::SetLoggerError> {
         let filter = &config.log();
-        Self::new(filter, clock, Outputs::of(config)).install(filter)
+        let logging = Self::new(filter, clock, Outputs::of(config)).install(filter)?;
+        log::info!("start: beachd version={:?}", beachdb_version::TEXT);
+        Ok(logging)
     }
 
     /// A log that receives no lines. A server uses it if it does not own its process.

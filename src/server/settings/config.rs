@@ -20,6 +20,7 @@ mod addresses;
 pub(crate) mod exposure;
 pub(crate) mod form;
 mod given;
+mod help;
 pub(crate) mod settings;
 mod show;
 mod tls;
@@ -66,47 +67,13 @@ pub(crate) const MEMBER: &str = "member-flags-of-etcd";
 /// The hidden flag for etcd's `--force-new-cluster`. Plain `beachd` has `recover` instead.
 pub(crate) const FORCED: &str = "forced-by-etcd-flag";
 
-const EXAMPLES: &str = "\
-Examples:
-  beachd                                        a durable single-node database in ./beachd-data
-  beachd demo                                   three nodes to watch and to disturb in a browser
-  beachd --data-dir /var/lib/beachd --listen 0.0.0.0:7400 \\
-         --tls-cert server.pem --tls-key server.key --tls-client-ca ca.pem
-  beachd --listen 127.0.0.1:0 --http off        a port chosen by the system, printed in the `ready` line
-  BEACHD_MAX_CONNECTIONS=500 beachd --config /etc/beachd.toml
-
-A cluster of three nodes on three machines. All nodes need the same --initial-cluster. Use --insecure only in a private
-network; in other networks, use certificates:
-  beachd --node-id 1 --listen 10.0.0.1:7400 --peer-listen 10.0.0.1:7401 --insecure \\
-         --initial-cluster 1=10.0.0.1:7401,2=10.0.0.2:7401,3=10.0.0.3:7401
-A fourth node for a running cluster. If the cluster was created with --cluster-id, the new node needs the same name:
-  beachd --node-id 4 --listen 10.0.0.4:7400 --peer-listen 10.0.0.4:7401 --insecure --join
-  beachctl --endpoints 10.0.0.1:7400 member add 4=10.0.0.4:7401     the node receives the data
-  beachctl --endpoints 10.0.0.1:7400 member promote 4               the node becomes a voter
-
-In the config file, the settings have the same names without the leading dashes. Write one `name = value` per line:
-  data-dir = \"/var/lib/beachd\"
-  memtable-size = \"128MiB\"
-  idle-timeout = \"5m\"
-A flag overrides an environment variable (BEACHD_DATA_DIR, ...), and a variable overrides the config file.
-  beachd check-config --config /etc/beachd.toml     every problem in the file, with its line
-  beachd print-config --config /etc/beachd.toml     every setting, and where its value comes from
-
-SIGHUP reloads the config file. These settings change without a restart: log, max-connections, idle-timeout,
-frame-timeout, keepalive-interval, keepalive-timeout, drain-timeout, snapshot-rate, cache, history, slow-log,
-p99-bound. The log lists the settings that
-have changed and those that need a restart.
-SIGUSR1 writes the node's last events to a file in the data directory, for beachctl trace show.
-
-Exit codes: 0 stopped by SIGTERM or SIGINT, 1 failed, 2 usage error.";
-
 /// The command line.
 #[derive(clap::Parser, Debug, Default)]
 #[command(
     name = "beachd",
     version = beachdb_version::TEXT,
     about = "The BeachDB daemon: a durable key-value database over TCP",
-    after_help = format!("{EXAMPLES}\n\n{}", beachdb_base::units::NOTATION),
+    after_help = format!("{}\n\n{}", help::EXAMPLES, beachdb_base::units::NOTATION),
     arg = clap::Arg::new(TRANSLATED).long(TRANSLATED).action(clap::ArgAction::SetTrue).global(true).hide(true),
     arg = clap::Arg::new(MEMBER).long(MEMBER).value_parser(given::parse_member).global(true).hide(true),
     arg = clap::Arg::new(FORCED).long(FORCED).action(clap::ArgAction::SetTrue).hide(true),
@@ -133,7 +100,8 @@ pub struct Cli {
 #[derive(clap::Parser, Debug)]
 #[command(name = "demo", bin_name = "beachd demo", display_order = 0)]
 pub struct DemoArgs {
-    /// Port for clients. The page is at PORT+2, and node N has the four ports from PORT+100*N on
+    /// Port for clients. The page is at PORT+2, and node N has the four ports from PORT+100*N on.
+    /// Without this flag, the demo adds 1000 until all its ports are free
     #[arg(long, default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     pub port: u16,
 }

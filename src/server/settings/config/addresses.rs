@@ -40,6 +40,20 @@ impl Addresses {
         let further = self.listen_urls.iter().filter_map(Endpoint::tcp);
         self.listen.iter().copied().chain(further).next().unwrap_or(LOCAL)
     }
+
+    /// Where a browser on this machine finds the live page.
+    pub(crate) fn page_url(&self) -> Option<String> {
+        let plain = self.http.iter().map(|at| (*at, Security::Plain));
+        let further = self.http_urls.iter().filter_map(|url| Some((url.tcp()?, url.security)));
+        let (mut at, security) = plain.chain(further).find(|(at, _)| at.port() != 0)?;
+
+        // Some browsers refuse the address that means all interfaces.
+        if at.ip().is_unspecified() {
+            at.set_ip(if at.is_ipv4() { LOCAL.ip() } else { Ipv6Addr::LOCALHOST.into() });
+        }
+        let scheme = if security == Security::Tls { "https" } else { "http" };
+        Some(format!("{scheme}://{at}/"))
+    }
 }
 
 fn bad(setting: &'static str, value: &str, why: &dyn ToString) -> ConfigError {

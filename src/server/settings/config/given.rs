@@ -106,9 +106,15 @@ impl Given {
 
     /// The same with this form of the command line.
     pub(super) fn read_by(
-        command: clap::Command,
+        mut command: clap::Command,
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<(Cli, Self), clap::Error> {
+        // clap's own short help would repeat the long descriptions of the commands and the flags.
+        let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+        if words.iter().any(|word| word == "-h") {
+            command = command.override_help(super::help::SUMMARY);
+        }
+
         let matches = command.try_get_matches_from(words).map_err(etcd_flags::add_hint)?;
         let mut cli = Cli::from_arg_matches(&matches)?;
         let own_matches = matches.subcommand().map_or(&matches, |(_, own)| own);

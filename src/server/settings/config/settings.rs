@@ -147,8 +147,8 @@ settings! {
                the list only provides additional addresses for members that cannot be reached",
         manual: "Members of a new cluster with their peer addresses, the same on all nodes: `1=HOST:PORT,2=…`", ..GENERAL }
     JOIN: bool = { name: "join", form: Switch, metavar: "JOIN", default: Fixed("false"),
-        help: "Wait until the leader of a running cluster adds this node (beachctl member add)",
-        manual: "Wait until the leader of a running cluster adds this node (`beachctl member add`)", ..GENERAL }
+        help: "Wait until beachctl init forms a new cluster with this node, or beachctl member add adds it to a running one",
+        manual: "Wait until `beachctl init` forms a new cluster with this node, or `beachctl member add` adds it to a running one", ..GENERAL }
     REVISION_JUMP: u64 = { name: "revision-jump", form: Number, metavar: "COUNT",
         range: (NewHistory::FIXED_JUMPS.0, NewHistory::FIXED_JUMPS.1, "4096 to 1099511627776"),
         help: "Number of revisions that a restore or a forced start skips, instead of a jump to a revision that follows the time of day; \
@@ -228,10 +228,10 @@ settings! {
         help: "Receive from many clients, and send to them, with one system call, if the kernel allows it. Connections with TLS do not use this",
         ..TUNING }
     MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (MIN_MEMTABLE_BYTES, 2 << 30, "1MiB to 2GiB"), default: Fixed("64MiB"),
-        help: "Size at which recent writes are flushed from memory to a table", ..SIZE }
+        help: "Size at which recent writes are flushed from memory to an sstable", ..SIZE }
     CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,
         default: Computed("1/16 of the memory of the machine or cgroup, from 64MiB to 1GiB"),
-        help: "Memory for table blocks, and for the indexes and filters of open tables; 0 to 1TiB", ..SIZE }
+        help: "Memory for sstable blocks, and for the indexes and filters of open sstables; 0 to 1TiB", ..SIZE }
     HISTORY: Duration = { name: "history", form: Retention, metavar: "TIME|auto", default: Fixed("auto"),
         range: (0, 365 * 86_400_000, "0s to a year, or auto"), is_live: true,
         help: "How long the cluster keeps overwritten and deleted values for watches and historical reads; 0s for as short as possible. \
@@ -245,8 +245,7 @@ settings! {
         ..SIZE }
     COMPRESSION: Compression = { name: "compression", form: Choice(|name| name.parse::<Compression>().map(drop)), metavar: "KIND",
         default: Fixed("lz4"),
-        help: "Compression of new tables: none or lz4. A node reads both kinds. A cluster from 0.1.0 uses the default only after \
-               it has switched to dense tables", ..TUNING }
+        help: "Compression of new sstables: none or lz4. A node reads both kinds", ..TUNING }
     SEGMENT_SIZE: u64 = { name: "segment-size", default: Fixed("64MiB"),
         range: (MIN_SEGMENT_BYTES, limits::MAX_SEGMENT_BYTES, "2MiB to 1GiB"),
         help: "Size of a log file, 2MiB to 1GiB; each file is filled with zeros before it is used", ..SIZE }

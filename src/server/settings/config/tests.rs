@@ -281,7 +281,7 @@ fn table_names_variables_and_defaults_agree() {
 
 #[test]
 fn help_lists_the_settings_that_a_reload_changes() {
-    let (_, list) = EXAMPLES.split_once("change without a restart: ").unwrap();
+    let (_, list) = help::EXAMPLES.split_once("change without a restart: ").unwrap();
     let (list, _) = list.split_once(". ").unwrap();
     let mut listed: Vec<_> = list.split([',', ' ', '\n']).filter(|name| !name.is_empty()).collect();
     let live = ALL.iter().filter(|setting| setting.is_live);
