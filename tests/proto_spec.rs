@@ -429,6 +429,7 @@ fn every_worked_frame_in_the_page_is_what_the_codec_says() {
         "status.md",
         "admin-and-users.md",
         "text-protocol.md",
+        "../docs/netcat.md",
     ];
     check_frames_of_pages(&pages, &examples());
 }
