@@ -1,11 +1,8 @@
 //! The command-line options that all targets share. They determine the workload, the files, and the
 //! probe before a run, and the report after it.
-//!
-//! `beach-loadgen` and `beach-loadgen-etcd` (a separate build, `loadgen/peers`) both use them, so
-//! that their results can be compared.
 
 use crate::clock::unix_seconds_at;
-use crate::driver::{Pace, RunSummary, Until};
+use crate::driver::{MAX_SLOTS, Pace, RunSummary, Until};
 use crate::follow::look_up;
 use crate::hlog::hgrm;
 use crate::html;
@@ -205,6 +202,20 @@ pub struct EtcdArgs {
 }
 
 impl EtcdArgs {
+    /// Checks the options. An error is one line for the user.
+    pub fn check(&self, run: &RunArgs) -> Result<(), String> {
+        let Some(conns) = self.conns else { return Ok(()) };
+        if conns == 0 || conns > run.clients {
+            return Err("--conns must be at least 1 and at most --clients".into());
+        }
+        if run.clients.div_ceil(conns).saturating_mul(run.pipeline) > MAX_SLOTS {
+            return Err(format!(
+                "a connection can have at most {MAX_SLOTS} requests in flight: use more --conns"
+            ));
+        }
+        Ok(())
+    }
+
     /// Connections for this many clients.
     #[must_use]
     pub fn conns(&self, clients: usize) -> usize {

@@ -151,7 +151,7 @@ fn bare_loop(
         protocol.encode(&workload.next_op(), 1, &mut workload, &mut request);
         stream.write_all(&request).map_err(fail)?;
         let mut have = 0;
-        while protocol.decode(&reply[..have])? == Decoded::Incomplete {
+        while protocol.decode(&reply[..have], &mut request)? == Decoded::Incomplete {
             if polls {
                 poll.poll(&mut events, None).map_err(fail)?;
             }

@@ -2,7 +2,7 @@
 //! (benchmarks of the embedded engine and of the machine's limits).
 //!
 //! ```text
-//!   args ──▶ main ─┬─▶ driver ──▶ target (frames, sessions | RESP) ──▶ workload
+//!   args ──▶ main ─┬─▶ driver ──▶ target (frames, sessions | RESP), etcd (gRPC) ──▶ workload
 //!                  ├─▶ report (environment), html (plot), hlog ──▶ outputs
 //!                  ├─▶ check (--check), sweep (--sweep) ◀─▶ driver
 //!                  ├─▶ others: protects foreign keys, deletes its own after the run
@@ -13,10 +13,6 @@
 //!   bin/beach-bench ─┬─▶ probe (exactness) ──▶ files, ideal (followers), driver
 //!                    └─▶ embedded ──▶ beachdb_engine::Db
 //! ```
-//!
-//! etcd uses gRPC, and a gRPC client needs dependencies that this workspace avoids. So
-//! `loadgen/peers` is a separate build with a separate driver. It shares the arguments, workloads,
-//! statistics, and report.
 
 pub mod args;
 pub mod check;
@@ -26,6 +22,7 @@ pub mod draw;
 pub mod driver;
 pub mod embedded;
 pub mod environment;
+pub mod etcd;
 pub mod exactness;
 pub mod files;
 pub mod follow;

@@ -8,6 +8,7 @@ use beach_loadgen::check::{Checked, History};
 use beach_loadgen::clock;
 use beach_loadgen::compare::{Comparison, read_runs};
 use beach_loadgen::driver::{Driver, DriverOptions};
+use beach_loadgen::etcd::Etcd;
 use beach_loadgen::others;
 use beach_loadgen::outputs::{Output, say};
 use beach_loadgen::sessions::Sessions;
@@ -16,16 +17,17 @@ use beach_loadgen::watch::Servers;
 use beach_loadgen::workload::{Action, OpKind, Spec, Workload};
 use beachdb_base::units::NOTATION;
 use beachdb_client::ClientOptions;
+use beachdb_env::os::CachingAllocator;
 use clap::Parser;
 use std::net::SocketAddr;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// The program that `--target etcd` executes.
-const ETCD_CLIENT: &str = "beach-loadgen-etcd";
+/// A gRPC call needs many small allocations, and the load generator must be cheap.
+#[global_allocator]
+static ALLOCATOR: CachingAllocator = CachingAllocator;
 
 /// The beginning of `--help`.
 const ABOUT: &str = "\
@@ -168,8 +170,7 @@ enum TargetName {
     Beachd,
     /// Redis, with SET, GET, and MSET; default port 6379
     Redis,
-    /// etcd, with Put, Range, and Txn over gRPC; default port 2379. Needs `beach-loadgen-etcd`, a
-    /// separate build in loadgen/peers
+    /// etcd, with Put, Range, and Txn over gRPC; default port 2379
     Etcd,
 }
 
@@ -192,6 +193,8 @@ impl TargetName {
 }
 
 fn main() -> ExitCode {
+    // The driver runs in this thread.
+    CachingAllocator::cache_in_this_thread();
     beachdb_env::os::use_builtin_name_lookup();
     let args = beachdb_terminal::pages::parse::<Args>();
     if let Some(Command::Compare { a, b }) = &args.command {
@@ -249,11 +252,12 @@ fn check_usage(args: &Args) -> Result<(), String> {
     if !etcd && (args.etcd.conns.is_some() || args.etcd.spread) {
         return Err("--conns and --spread require --target etcd".into());
     }
-    if etcd && args.spin {
-        return Err("--target etcd has no --spin".into());
+    if etcd && !all_supported::<Etcd>(&args.run.workload) {
+        return Err("--workload: update is not supported with --target etcd".into());
     }
     args.pace.check()?;
     args.run.check()?;
+    args.etcd.check(&args.run)?;
     if args.check {
         args.run.workload()?.stamp_values(0)?;
     }
@@ -265,9 +269,6 @@ fn all_supported<P: Protocol>(workload: &Spec) -> bool {
 }
 
 fn start(args: &Args) -> Result<bool, String> {
-    if args.target == TargetName::Etcd {
-        return Err(become_etcd_client());
-    }
     let endpoints = args.run.endpoints(args.target.default_endpoint())?;
     let ran = run(args, &endpoints)?;
     Ok(clean_up(args, &endpoints) && ran)
@@ -305,7 +306,14 @@ fn run(args: &Args, endpoints: &[SocketAddr]) -> Result<bool, String> {
             let measured = measure(args, &prepared, endpoints, beachd, workload)?.1;
             args.run.deliver(prepared, args.target.name(), &measured)
         }
-        _ => {
+        TargetName::Etcd => {
+            let options = driver_options(args, &prepared, &endpoints)?;
+            let etcd =
+                Etcd::discover(&options, args.etcd.conns(options.clients), args.etcd.spread)?;
+            let measured = measure(args, &prepared, endpoints, etcd, workload)?.1;
+            args.run.deliver(prepared, args.target.name(), &measured)
+        }
+        TargetName::Redis => {
             let measured = measure(args, &prepared, endpoints, Redis, workload)?.1;
             args.run.deliver(prepared, args.target.name(), &measured)
         }
@@ -346,17 +354,21 @@ fn check(
     args.run.deliver(prepared, args.target.name(), &measured)
 }
 
-/// Replaces this process with the build that has a gRPC client, with the same arguments. Returns
-/// the error if that fails.
-fn become_etcd_client() -> String {
-    let beside = std::env::current_exe().ok().map(|exe| exe.with_file_name(ETCD_CLIENT));
-    let program = beside.filter(|path| path.exists()).unwrap_or_else(|| ETCD_CLIENT.into());
-    let error = std::process::Command::new(&program).args(std::env::args_os().skip(1)).exec();
-    format!(
-        "--target etcd needs {ETCD_CLIENT}, which did not start ({}: {error}); build it with \
-         cargo build --release --manifest-path loadgen/peers/Cargo.toml --target-dir target",
-        program.display()
-    )
+fn driver_options(
+    args: &Args,
+    prepared: &Prepared,
+    endpoints: &[SocketAddr],
+) -> Result<DriverOptions, String> {
+    Ok(DriverOptions {
+        endpoints: endpoints.to_vec(),
+        clients: args.run.clients,
+        pipeline: args.run.pipeline,
+        timeout: args.run.timeout,
+        progress: !args.run.quiet,
+        spin: args.spin,
+        tls: args.run.tls()?,
+        stop: Arc::clone(&prepared.stop),
+    })
 }
 
 /// Does all runs. Returns the protocol with its state.
@@ -368,16 +380,7 @@ fn measure<P: Protocol>(
     mut workload: Workload,
 ) -> Result<(P, Measured), String> {
     debug_assert!(all_supported::<P>(&args.run.workload));
-    let options = DriverOptions {
-        endpoints: endpoints.clone(),
-        clients: args.run.clients,
-        pipeline: args.run.pipeline,
-        timeout: args.run.timeout,
-        progress: !args.run.quiet,
-        spin: args.spin,
-        tls: args.run.tls()?,
-        stop: Arc::clone(&prepared.stop),
-    };
+    let options = driver_options(args, prepared, &endpoints)?;
     let beachd = args.target == TargetName::Beachd;
     let client = if beachd { Some(args.run.client(&endpoints)?) } else { None };
     let servers = Servers { endpoints, client };

@@ -1,5 +1,5 @@
-//! The protocols of the servers: BeachDB's frames and Redis' RESP. Both implement one small trait,
-//! so that the same loop drives both sides of a comparison.
+//! The protocols of the servers: BeachDB's frames and Redis' RESP. Like [`crate::etcd`], they
+//! implement one trait, so that the same loop drives all sides of a comparison.
 
 use crate::follow::Approach;
 use crate::sessions::Sessions;
@@ -19,6 +19,7 @@ use beachdb_proto::{
 use beachdb_proto::{ScanRange, ScanRequest};
 use bytes::Bytes;
 use std::io::Write;
+use std::net::SocketAddr;
 
 /// The outcome of one request.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,10 +48,15 @@ pub enum Outcome {
 pub enum Decoded {
     /// More bytes are needed.
     Incomplete,
-    /// A reply to [`Protocol::greet`].
-    Greeted {
-        /// Its length.
+    /// Bytes that end no operation, such as a reply to [`Protocol::greet`].
+    Other {
+        /// Their number.
         consumed: usize,
+    },
+    /// The connection should move to another server after its open replies.
+    Leave {
+        /// The address of the leader, if it is known.
+        leader: Option<String>,
     },
     /// The server closes the connection and sends no further replies.
     Goodbye {
@@ -68,18 +74,55 @@ pub enum Decoded {
     },
 }
 
-/// A request encoder and reply decoder. Neither keeps state about connections.
+/// A protocol's state for one connection.
+pub trait Transport {
+    /// The protocol's name in the TLS handshake, if the server needs one.
+    const ALPN: Option<&'static str> = None;
+    /// The state of a new connection to `endpoint`.
+    fn open(endpoint: SocketAddr, has_tls: bool) -> Self;
+    /// The bytes to send. The caller removes those that it has sent.
+    fn output(&mut self) -> &mut Vec<u8>;
+}
+
+/// A protocol with self-contained requests needs only a buffer.
+impl Transport for Vec<u8> {
+    fn open(_endpoint: SocketAddr, _has_tls: bool) -> Self {
+        Self::new()
+    }
+
+    fn output(&mut self) -> &mut Vec<u8> {
+        self
+    }
+}
+
+/// A request encoder and reply decoder, which all connections share.
 pub trait Protocol {
+    /// Its state for each connection.
+    type Transport: Transport;
     /// Whether replies come in the order of the requests (and carry no id).
     const IN_ORDER: bool;
     /// Whether the server supports this kind of operation.
     fn supports(kind: OpKind) -> bool;
+    /// The number of connections that these clients share.
+    fn connections(&self, clients: usize) -> usize {
+        clients
+    }
+    /// The endpoint that all connections try first, if the leader is known before the run.
+    fn leader(&self) -> Option<SocketAddr> {
+        None
+    }
     /// Appends the first requests of every connection, if there are any.
-    fn greet(&self, _approach: Approach, _out: &mut Vec<u8>) {}
+    fn greet(&self, _approach: Approach, _out: &mut Self::Transport) {}
     /// Appends the request for `op` to `out`; for a read-modify-write, its read.
-    fn encode(&mut self, op: &Op, id: u64, workload: &mut Workload, out: &mut Vec<u8>);
+    fn encode(&mut self, op: &Op, id: u64, workload: &mut Workload, out: &mut Self::Transport);
     /// Appends the write of a read-modify-write.
-    fn encode_write_back(&mut self, op: &Op, id: u64, workload: &mut Workload, out: &mut Vec<u8>) {
+    fn encode_write_back(
+        &mut self,
+        op: &Op,
+        id: u64,
+        workload: &mut Workload,
+        out: &mut Self::Transport,
+    ) {
         self.encode(&Op { kind: OpKind::Put, ..*op }, id, workload, out);
     }
     /// Whether the request with the id `id` has no outcome yet and can be retried without being
@@ -88,13 +131,14 @@ pub trait Protocol {
         false
     }
     /// Appends a retry of such a request. Its id changes from `before` to `id`.
-    fn encode_again(&mut self, before: u64, _id: u64, _out: &mut Vec<u8>) {
+    fn encode_again(&mut self, before: u64, _id: u64, _out: &mut Self::Transport) {
         unreachable!("`repeats` did not return true for {before}");
     }
     /// Drops the state of the request with the id `id`, whose outcome is no longer needed.
     fn forget(&mut self, _id: u64) {}
-    /// Decodes one reply. After an error the connection cannot be used any more.
-    fn decode(&mut self, input: &[u8]) -> Result<Decoded, String>;
+    /// Decodes one reply. The driver repeats this until it is incomplete, even with an empty input.
+    /// After an error the connection cannot be used any more.
+    fn decode(&mut self, input: &[u8], transport: &mut Self::Transport) -> Result<Decoded, String>;
     /// Whether it cannot record another request, so that the run must end.
     fn is_full(&self) -> bool {
         false
@@ -162,6 +206,7 @@ impl Beachd {
 }
 
 impl Protocol for Beachd {
+    type Transport = Vec<u8>;
     const IN_ORDER: bool = false;
 
     fn supports(_kind: OpKind) -> bool {
@@ -251,14 +296,14 @@ impl Protocol for Beachd {
         }
     }
 
-    fn decode(&mut self, input: &[u8]) -> Result<Decoded, String> {
+    fn decode(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Decoded, String> {
         match frame::decode(input, CrcPolicy::OptionalOnLoopback).map_err(|e| e.to_string())? {
             frame::Decoded::Incomplete { .. } => Ok(Decoded::Incomplete),
             frame::Decoded::Frame { header, body, consumed } => {
                 let id = header.request_id;
                 if header.opcode == Opcode::Auth.byte() | REPLY_BIT {
                     return match beachd_outcome(&header, body)? {
-                        Outcome::Done { .. } => Ok(Decoded::Greeted { consumed }),
+                        Outcome::Done { .. } => Ok(Decoded::Other { consumed }),
                         Outcome::Error { message, .. } => Err(message),
                     };
                 }
@@ -274,7 +319,7 @@ impl Protocol for Beachd {
                 // redirects, and the ideal server answers every frame as a PUT.
                 if id == HELLO_ID {
                     self.note_cluster(&header, body);
-                    return Ok(Decoded::Greeted { consumed });
+                    return Ok(Decoded::Other { consumed });
                 }
                 // After a retryable error only this attempt has ended.
                 if !ErrorCode::from_u32(header.word).is_some_and(ErrorCode::retryable) {
@@ -324,6 +369,7 @@ fn beachd_error(error: ErrorReply) -> Outcome {
 pub struct Redis;
 
 impl Protocol for Redis {
+    type Transport = Vec<u8>;
     const IN_ORDER: bool = true;
 
     fn supports(kind: OpKind) -> bool {
@@ -361,7 +407,7 @@ impl Protocol for Redis {
         }
     }
 
-    fn decode(&mut self, input: &[u8]) -> Result<Decoded, String> {
+    fn decode(&mut self, input: &[u8], _: &mut Vec<u8>) -> Result<Decoded, String> {
         let Some(end) = input.windows(2).position(|w| w == b"\r\n") else {
             return if input.len() > 64 << 10 {
                 Err("the server sent a RESP line of more than 64 KiB".into())
@@ -452,9 +498,11 @@ mod tests {
         while at < whole.len() {
             let mut end = at;
             loop {
-                match Redis.decode(&whole[at..end]).unwrap() {
+                match Redis.decode(&whole[at..end], &mut Vec::new()).unwrap() {
                     Decoded::Incomplete => end += 1,
-                    other @ (Decoded::Greeted { .. } | Decoded::Goodbye { .. }) => {
+                    other @ (Decoded::Other { .. }
+                    | Decoded::Leave { .. }
+                    | Decoded::Goodbye { .. }) => {
                         panic!("Redis has no such reply: {other:?}")
                     }
                     Decoded::Reply { consumed, outcome, .. } => {
@@ -474,8 +522,8 @@ mod tests {
 
     #[test]
     fn garbage_is_an_error_not_a_panic() {
-        assert!(Redis.decode(b"HTTP/1.1 400\r\n").is_err());
-        assert!(Redis.decode(b"$99999999999999\r\n").is_err());
-        assert!(Redis.decode(b"\r\n").is_err());
+        assert!(Redis.decode(b"HTTP/1.1 400\r\n", &mut Vec::new()).is_err());
+        assert!(Redis.decode(b"$99999999999999\r\n", &mut Vec::new()).is_err());
+        assert!(Redis.decode(b"\r\n", &mut Vec::new()).is_err());
     }
 }

@@ -457,6 +457,7 @@ struct StandsStill {
 }
 
 impl Protocol for StandsStill {
+    type Transport = Vec<u8>;
     const IN_ORDER: bool = Beachd::IN_ORDER;
 
     fn supports(kind: OpKind) -> bool {
@@ -467,8 +468,8 @@ impl Protocol for StandsStill {
         self.inner.encode(op, id, workload, out);
     }
 
-    fn decode(&mut self, input: &[u8]) -> Result<target::Decoded, String> {
-        let decoded = self.inner.decode(input)?;
+    fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<target::Decoded, String> {
+        let decoded = self.inner.decode(input, out)?;
         self.replies += u64::from(matches!(decoded, target::Decoded::Reply { .. }));
         if self.replies == 20 {
             self.replies += 1;

@@ -16,7 +16,7 @@
 # CASES are the measurements, as WORKLOAD-CLIENTSxPIPELINE. Each uses KEYS keys, which are written first.
 #
 # Each round starts one side after the other, with new data on the same file system and free ports on loopback. The order changes with each round.
-# beach-loadgen drives all servers with the same operations (for etcd, its build in loadgen/peers). Clients connect to the leader. Only clients of
+# beach-loadgen drives all servers with the same operations. Clients connect to the leader. Only clients of
 # beachd that just read stay distributed over all nodes. Unsupported cases are skipped: the ideal server only has puts, and Valkey has no ordered scans
 # (YCSB E). Servers that are not installed are skipped, too. `PATH=$(bash scripts/bench/peers.sh):$PATH` provides the newest etcd and Valkey.
 # The tables name the version of each server, and the protocol that drove beachd.
@@ -55,10 +55,7 @@ without() { echo "compare.sh: skipping $1, which is not installed ($2)"; SIDES=$
 case $SIDES in *redis*) command -v redis-server >/dev/null || without Redis "apt-get install redis-server" redis ;; esac
 case $SIDES in *valkey*) command -v valkey-server >/dev/null || without Valkey "see scripts/bench/peers.sh" valkey ;; esac
 case $SIDES in *etcd*) command -v etcd >/dev/null || without etcd "see scripts/bench/peers.sh" etcd ;; esac
-if [ "${BUILD:-yes}" != no ]; then
-  cargo build --release --bins
-  case $SIDES in *etcd*|*grpc*) cargo build --release --manifest-path loadgen/peers/Cargo.toml --target-dir target ;; esac
-fi
+[ "${BUILD:-yes}" = no ] || cargo build --release --bins
 bin=target/release
 make_work_dir "$OUT"
 for side in $SIDES; do

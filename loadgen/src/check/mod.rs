@@ -70,6 +70,7 @@ impl Checked {
 }
 
 impl Protocol for Checked {
+    type Transport = Vec<u8>;
     const IN_ORDER: bool = Beachd::IN_ORDER;
 
     fn supports(kind: OpKind) -> bool {
@@ -105,8 +106,8 @@ impl Protocol for Checked {
         self.inner.forget(id);
     }
 
-    fn decode(&mut self, input: &[u8]) -> Result<Decoded, String> {
-        let decoded = self.inner.decode(input)?;
+    fn decode(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<Decoded, String> {
+        let decoded = self.inner.decode(input, out)?;
         if let Decoded::Reply { consumed, .. } = &decoded {
             self.history.answered(&input[..*consumed])?;
         }

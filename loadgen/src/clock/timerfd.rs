@@ -3,7 +3,7 @@
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
 /// A one-shot timer as a file descriptor (`timerfd`). epoll's own timeout counts whole
 /// milliseconds, which an open loop at 10,000 requests/s would report as the server's latency.
@@ -33,7 +33,7 @@ impl Timer {
 
     /// Makes the timer end a poll, with an event for `token`.
     pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
-        registry.register(&mut SourceFd(&self.as_raw_fd()), token, Interest::READABLE)
+        registry.register(&mut SourceFd(&self.fd.as_raw_fd()), token, Interest::READABLE)
     }
 
     /// Fires once, `ns` nanoseconds from now (at least 1).
@@ -57,11 +57,5 @@ impl Timer {
     /// The timeout of the next poll. It stays `wait_ns`, because the timer has its own event.
     pub const fn limit_wait(&mut self, _now: u64, wait_ns: u64) -> u64 {
         wait_ns
-    }
-}
-
-impl AsRawFd for Timer {
-    fn as_raw_fd(&self) -> RawFd {
-        self.fd.as_raw_fd()
     }
 }

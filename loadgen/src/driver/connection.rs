@@ -4,14 +4,19 @@
 use super::socket::Socket;
 use crate::follow::Course;
 use crate::stats::ErrorKind;
-use crate::target::Protocol;
+use crate::target::{Protocol, Transport};
 use crate::workload::{Op, OpKind, Workload};
+use beachdb_client::ClientTls;
+use mio::net::TcpStream;
 use mio::{Interest, Poll, Token};
 use std::collections::VecDeque;
 use std::io;
 
 /// How long to wait after BUSY if the server did not name a time.
 const BUSY_PAUSE_NS: u64 = 1_000_000;
+
+/// Most requests in flight on one connection.
+pub const MAX_SLOTS: usize = 1 << 16;
 
 /// A slot for one request in flight.
 #[derive(Clone, Copy)]
@@ -48,13 +53,14 @@ const FREE: Slot = Slot {
 };
 
 /// A connection to a server, with its requests in flight and its buffers.
-pub(super) struct Connection {
+pub(super) struct Connection<P: Protocol> {
     pub(super) course: Course,
     pub(super) stream: Option<Socket>,
     pub(super) connected: bool,
     /// Time of the last attempt to open it.
     pub(super) opened: u64,
-    pub(super) out: Vec<u8>,
+    pub(super) transport: P::Transport,
+    /// How many bytes of the transport's output are sent.
     pub(super) written: usize,
     /// The beginning of a reply whose rest has not arrived.
     pub(super) tail: Vec<u8>,
@@ -72,16 +78,16 @@ pub(super) struct Connection {
     pub(super) leaving: Option<(Option<String>, u32)>,
 }
 
-impl Connection {
+impl<P: Protocol> Connection<P> {
     /// Connection number `i` of the driver.
     pub(super) fn new(course: Course, pipeline: usize, i: usize) -> Self {
-        let pipeline = pipeline.clamp(1, 1 << 16);
+        let pipeline = pipeline.clamp(1, MAX_SLOTS);
         Self {
+            transport: Transport::open(course.endpoint, false),
             course,
             stream: None,
             connected: false,
             opened: 0,
-            out: Vec::new(),
             written: 0,
             tail: Vec::new(),
             slots: vec![FREE; pipeline],
@@ -99,14 +105,29 @@ impl Connection {
         self.connected && self.paused_until <= now && self.leaving.is_none()
     }
 
-    pub(super) fn register(&mut self, poll: &Poll, i: usize) -> io::Result<()> {
-        let Some(stream) = self.stream.as_mut() else { return Ok(()) };
-        stream.tcp().set_nodelay(true)?;
-        poll.registry().register(stream.tcp(), Token(i), Interest::READABLE | Interest::WRITABLE)
+    /// Continues with a new socket to its endpoint, and queues the protocol's first requests.
+    pub(super) fn attach(
+        &mut self,
+        mut tcp: TcpStream,
+        protocol: &P,
+        tls: Option<&ClientTls>,
+        poll: &Poll,
+        i: usize,
+    ) -> io::Result<()> {
+        tcp.set_nodelay(true)?;
+        poll.registry().register(&mut tcp, Token(i), Interest::READABLE | Interest::WRITABLE)?;
+        self.stream = Some(Socket::new(tcp, self.course.endpoint, tls)?);
+
+        // The buffered bytes belong to the previous socket.
+        self.transport = Transport::open(self.course.endpoint, tls.is_some());
+        self.written = 0;
+        self.tail.clear();
+        protocol.greet(self.course.approach(), &mut self.transport);
+        Ok(())
     }
 
     /// Puts one request into the output buffer. There must be a free slot.
-    pub(super) fn send<P: Protocol>(
+    pub(super) fn send(
         &mut self,
         protocol: &mut P,
         workload: &mut Workload,
@@ -116,14 +137,14 @@ impl Connection {
     ) {
         let index = self.free.pop().expect("the caller checked that a slot is free");
         let write_follows = op.kind == OpKind::ReadModifyWrite;
-        let id = self
-            .occupy::<P>(index, Slot { id: 0, start, sent: now, begun: now, op, write_follows });
-        protocol.encode(&op, id, workload, &mut self.out);
+        let id =
+            self.occupy(index, Slot { id: 0, start, sent: now, begun: now, op, write_follows });
+        protocol.encode(&op, id, workload, &mut self.transport);
     }
 
     /// The second half of a read-modify-write, whose slot was just released. Returns the id of its
     /// request.
-    pub(super) fn write_back<P: Protocol>(
+    pub(super) fn write_back(
         &mut self,
         protocol: &mut P,
         workload: &mut Workload,
@@ -131,17 +152,17 @@ impl Connection {
         now: u64,
     ) -> u64 {
         let index = self.free.pop().expect("its own slot is free");
-        let id = self.occupy::<P>(index, Slot { sent: now, write_follows: false, ..*slot });
-        protocol.encode_write_back(&slot.op, id, workload, &mut self.out);
+        let id = self.occupy(index, Slot { sent: now, write_follows: false, ..*slot });
+        protocol.encode_write_back(&slot.op, id, workload, &mut self.transport);
         id
     }
 
     /// Retries the request of `slot`, which was sent on this or another connection. There must be a
     /// free slot.
-    pub(super) fn send_again<P: Protocol>(&mut self, protocol: &mut P, slot: &Slot, now: u64) {
+    pub(super) fn send_again(&mut self, protocol: &mut P, slot: &Slot, now: u64) {
         let index = self.free.pop().expect("the caller checked that a slot is free");
-        let id = self.occupy::<P>(index, Slot { sent: now, ..*slot });
-        protocol.encode_again(slot.id, id, &mut self.out);
+        let id = self.occupy(index, Slot { sent: now, ..*slot });
+        protocol.encode_again(slot.id, id, &mut self.transport);
     }
 
     /// Handles a refused request: the connection may have to pause, or to move to another node.
@@ -165,7 +186,7 @@ impl Connection {
     }
 
     /// Fills a slot and gives its request an id.
-    fn occupy<P: Protocol>(&mut self, index: u16, slot: Slot) -> u64 {
+    fn occupy(&mut self, index: u16, slot: Slot) -> u64 {
         self.serial += 1;
         let id = self.serial << 16 | u64::from(index);
         self.slots[usize::from(index)] = Slot { id, ..slot };
@@ -190,7 +211,7 @@ impl Connection {
         }
     }
 
-    /// Frees all slots and drops all buffered bytes. Returns the requests that were in flight.
+    /// Frees all slots. Returns the requests that were in flight.
     pub(super) fn take_all(&mut self) -> Vec<Slot> {
         let mut taken = Vec::new();
         for (index, slot) in self.slots.iter_mut().enumerate().filter(|(_, slot)| slot.id != 0) {
@@ -198,9 +219,6 @@ impl Connection {
             self.free.push(index as u16);
         }
         self.order.clear();
-        self.out.clear();
-        self.written = 0;
-        self.tail.clear();
         taken
     }
 }

@@ -2,7 +2,6 @@
 
 use super::connection::{Connection, Slot};
 use super::run::Run;
-use super::socket::Socket;
 use super::{Driver, DriverOptions, Pace, RECONNECT_NS, REPLY_GRACE_NS, say};
 use crate::clock;
 use crate::follow::{Approach, Course};
@@ -31,7 +30,6 @@ impl<P: Protocol> Driver<P> {
         );
         connection.stream = None;
         connection.connected = false;
-        connection.tail.clear();
         connection.paused_until = now + u64::from(pause) * 1_000_000;
         self.next_pause_end = self.next_pause_end.min(connection.paused_until);
     }
@@ -118,12 +116,9 @@ impl<P: Protocol> Driver<P> {
             ));
         }
 
-        let opened = TcpStream::connect(endpoint).and_then(|stream| {
-            let tls = self.options.tls.as_ref();
-            connection.stream = Some(Socket::new(stream, endpoint, tls)?);
-            self.protocol.greet(approach, &mut connection.out);
-            connection.register(&self.poll, i)
-        });
+        let tls = self.options.tls.as_ref();
+        let opened = TcpStream::connect(endpoint)
+            .and_then(|tcp| connection.attach(tcp, &self.protocol, tls, &self.poll, i));
         if let Err(e) = opened {
             self.broken(run, i, &e.to_string());
         }
@@ -151,7 +146,8 @@ impl<P: Protocol> Driver<P> {
     pub(super) fn abandon_in_flight(&mut self, run: &mut Run<'_>) {
         let mut abandoned: Vec<Slot> = self.again.drain(..).collect();
         // A connection that is still being opened keeps its login, which it has yet to send.
-        let waiting = |connection: &&mut Connection| connection.free.len() < connection.slots.len();
+        let waiting =
+            |connection: &&mut Connection<P>| connection.free.len() < connection.slots.len();
         for connection in self.connections.iter_mut().filter(waiting) {
             abandoned.extend(connection.take_all());
             connection.stream = None;

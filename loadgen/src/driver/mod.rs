@@ -1,5 +1,5 @@
-//! The client side: one thread with one mio loop and hundreds of connections, each with up to
-//! `pipeline` requests in flight.
+//! The client side: one thread with one mio loop and hundreds of connections, and up to `pipeline`
+//! requests in flight for each client.
 //!
 //! ```text
 //!   closed loop   reply ──▶ record(now - sent) ──▶ next operation on the same connection,
@@ -38,16 +38,17 @@ use crate::clock::{self, Timer};
 use crate::follow::Names;
 use crate::outputs::say;
 use crate::stats::{ErrorKind, Recorder};
-use crate::target::{Decoded, Outcome, Protocol};
+use crate::target::{Decoded, Outcome, Protocol, Transport};
 use crate::workload::Workload;
 use beachdb_client::ClientTls;
+pub use connection::MAX_SLOTS;
 use connection::{Connection, Slot};
 use links::connect_somewhere;
 use mio::net::TcpStream;
 use mio::{Events, Poll, Token};
 use run::Run;
 pub use run::{EndedEarly, Pace, RunSummary, Until, WriteBacks};
-use socket::Socket;
+pub(crate) use socket::Socket;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -72,9 +73,9 @@ pub struct DriverOptions {
     /// Addresses of the servers. Connections use them in turn, and move to the leader that a node
     /// names.
     pub endpoints: Vec<SocketAddr>,
-    /// Number of connections.
+    /// Number of clients. Each has its own connection, unless the protocol shares them.
     pub clients: usize,
-    /// Most requests in flight on each, at most 65,536.
+    /// Most requests in flight for each client. A connection has at most [`MAX_SLOTS`].
     pub pipeline: usize,
     /// The deadline of each request.
     pub timeout: Duration,
@@ -88,13 +89,24 @@ pub struct DriverOptions {
     pub stop: Arc<AtomicBool>,
 }
 
+impl DriverOptions {
+    /// The TLS configuration for connections with this transport.
+    pub(crate) fn tls_for<T: Transport>(&self) -> Option<ClientTls> {
+        let tls = self.tls.clone()?;
+        Some(match T::ALPN {
+            Some(name) => tls.offering(name),
+            None => tls,
+        })
+    }
+}
+
 /// The loop and its connections.
 pub struct Driver<P: Protocol> {
     protocol: P,
     options: DriverOptions,
     poll: Poll,
     timer: Timer,
-    connections: Vec<Connection>,
+    connections: Vec<Connection<P>>,
     scratch: Vec<u8>,
     /// Number of operations in progress.
     in_flight: usize,
@@ -115,31 +127,34 @@ pub struct Driver<P: Protocol> {
 impl<P: Protocol> Driver<P> {
     /// Opens all connections and waits until they are established. After a signal to end, it opens
     /// no further ones, and the next run ends immediately.
-    pub fn connect(protocol: P, options: DriverOptions) -> Result<Self, String> {
+    pub fn connect(protocol: P, mut options: DriverOptions) -> Result<Self, String> {
+        options.tls = options.tls_for::<P::Transport>();
         let fail = |what: &str, e: io::Error| format!("{what}: {e}");
         let poll = Poll::new().map_err(|e| fail("epoll", e))?;
         let timer = Timer::new().map_err(|e| fail("timerfd", e))?;
         timer.register(poll.registry(), TIMER).map_err(|e| fail("epoll", e))?;
-        let mut connections = Vec::with_capacity(options.clients);
+        let count = protocol.connections(options.clients);
+        let leader = options.endpoints.iter().position(|at| Some(*at) == protocol.leader());
+        let mut connections = Vec::with_capacity(count);
         let mut silent = BTreeSet::new();
-        for i in 0..options.clients {
+        for i in 0..count {
             // Blocking connects, one after the other. So a full accept queue drops no connection,
             // and an unreachable server causes one clear error.
-            let connected = connect_somewhere(i, &options, &mut silent);
+            let connected = connect_somewhere(leader.unwrap_or(i), &options, &mut silent);
             if options.stop.load(Ordering::Relaxed) {
                 break;
             }
-            let (course, stream) = connected
-                .map_err(|e| format!("connection {} of {}: {e}", i + 1, options.clients))?;
+            let (course, stream) =
+                connected.map_err(|e| format!("connection {} of {count}: {e}", i + 1))?;
             stream.set_nonblocking(true).map_err(|e| fail("a socket", e))?;
             let tcp = TcpStream::from_std(stream);
-            let endpoint = course.endpoint;
-            let socket = Socket::new(tcp, endpoint, options.tls.as_ref());
-            let mut connection = Connection::new(course, options.pipeline, i);
-            connection.stream = Some(socket.map_err(|e| fail("TLS", e))?);
-            protocol.greet(connection.course.approach(), &mut connection.out);
+
+            // The clients use the connections in turn.
+            let clients = (options.clients - i).div_ceil(count);
+            let mut connection = Connection::new(course, clients * options.pipeline, i);
+            let attached = connection.attach(tcp, &protocol, options.tls.as_ref(), &poll, i);
+            attached.map_err(|e| fail("a socket", e))?;
             connection.connected = true;
-            connection.register(&poll, i).map_err(|e| fail("epoll", e))?;
             connections.push(connection);
         }
         Ok(Self {
@@ -484,11 +499,18 @@ impl<P: Protocol> Driver<P> {
         now: u64,
     ) -> Result<(), String> {
         let mut at = 0;
-        while at < len {
-            let (consumed, id, outcome) = match self.protocol.decode(&self.scratch[at..len])? {
+        loop {
+            let connection = &mut self.connections[i];
+            let decoded =
+                self.protocol.decode(&self.scratch[at..len], &mut connection.transport)?;
+            let (consumed, id, outcome) = match decoded {
                 Decoded::Incomplete => break,
-                Decoded::Greeted { consumed } => {
+                Decoded::Other { consumed } => {
                     at += consumed;
+                    continue;
+                }
+                Decoded::Leave { leader } => {
+                    connection.leaving.get_or_insert((leader, 0));
                     continue;
                 }
                 Decoded::Goodbye { reason } => {
@@ -498,7 +520,6 @@ impl<P: Protocol> Driver<P> {
                 Decoded::Reply { consumed, id, outcome } => (consumed, id, outcome),
             };
             at += consumed;
-            let connection = &mut self.connections[i];
             let slot = connection.release(id)?;
             match outcome {
                 Outcome::Done { .. } if slot.write_follows => {
@@ -548,13 +569,14 @@ impl<P: Protocol> Driver<P> {
     fn flush(&mut self, run: &mut Run<'_>, i: usize) {
         let connection = &mut self.connections[i];
         let Some(stream) = connection.stream.as_mut() else { return };
-        while connection.written < connection.out.len() {
-            match stream.write(&connection.out[connection.written..]) {
+        let out = connection.transport.output();
+        while connection.written < out.len() {
+            match stream.write(&out[connection.written..]) {
                 Ok(n) => connection.written += n,
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
                     // If there are always more bytes to send, those already sent must be removed.
-                    if connection.written > connection.out.len() / 2 {
-                        connection.out.drain(..connection.written);
+                    if connection.written > out.len() / 2 {
+                        out.drain(..connection.written);
                         connection.written = 0;
                     }
                     return;
@@ -564,7 +586,7 @@ impl<P: Protocol> Driver<P> {
             }
         }
         let flushed = stream.flush();
-        connection.out.clear();
+        out.clear();
         connection.written = 0;
         match flushed {
             Err(e) if e.kind() != io::ErrorKind::WouldBlock => self.broken(run, i, &e.to_string()),

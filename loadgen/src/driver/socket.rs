@@ -7,7 +7,7 @@ use std::io::{self, IoSlice, Read, Write};
 use std::net::SocketAddr;
 
 /// A non-blocking TCP connection, with or without TLS.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     tcp: TcpStream,
     tls: Option<Box<Session>>,
 }
@@ -15,7 +15,7 @@ pub(super) struct Socket {
 impl Socket {
     /// Wraps a connection to `endpoint`, which may still be in progress. Reads and writes continue
     /// the TLS handshake.
-    pub(super) fn new(
+    pub(crate) fn new(
         tcp: TcpStream,
         endpoint: SocketAddr,
         tls: Option<&ClientTls>,
@@ -24,7 +24,7 @@ impl Socket {
         Ok(Self { tcp, tls: tls.map_err(io::Error::other)?.map(Box::new) })
     }
 
-    pub(super) const fn tcp(&mut self) -> &mut TcpStream {
+    pub(crate) const fn tcp(&mut self) -> &mut TcpStream {
         &mut self.tcp
     }
 

@@ -3,5 +3,6 @@
 
 mod check;
 mod compare;
+mod etcd;
 mod outputs;
 mod watch;

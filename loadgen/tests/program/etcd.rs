@@ -1,15 +1,11 @@
-//! Runs the whole program against a new etcd with temporary data and a free port. The tests are
+//! Runs the load generator against a new etcd with temporary data and a free port. The tests are
 //! skipped with a message if etcd is not installed (`apt-get install etcd-server`).
-#![expect(
-    clippy::disallowed_methods,
-    reason = "waits for a real process, and ends it during a run"
-)]
 
-use beach_loadgen::driver::{EndedEarly, Pace, RunSummary, Until};
+use beach_loadgen::driver::{Driver, DriverOptions, EndedEarly, Pace, RunSummary, Until};
+use beach_loadgen::etcd;
 use beach_loadgen::schedule::Arrivals;
 use beach_loadgen::stats::Recorder;
 use beach_loadgen::workload::{Keys, Mix, OpKind, Workload, WorkloadOptions};
-use beach_peers::driver::{Driver, DriverOptions};
 use beachdb_client::TlsArgs;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -18,7 +14,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
-use testkit::{Ability, let_time_pass, reserve_address, skip, wait_until};
+use testkit::{Ability, let_time_pass, program, reserve_address, skip, wait_until};
 
 /// An etcd process, which is killed when this is dropped.
 struct Etcd {
@@ -41,9 +37,26 @@ fn start_etcd() -> Option<Etcd> {
 
 /// With a directory of certificates, clients must use TLS.
 fn start_etcd_with(certificates: Option<&Path>) -> Option<Etcd> {
-    let data = tempfile::tempdir().unwrap();
+    start_cluster(1, certificates)?.pop()
+}
+
+fn start_cluster(size: usize, certificates: Option<&Path>) -> Option<Vec<Etcd>> {
     // etcd cannot choose free ports by itself.
-    let [address, peer, metrics] = [(); 3].map(|()| reserve_address());
+    let peers: Vec<SocketAddr> = (0..size).map(|_| reserve_address()).collect();
+    let list: Vec<String> = peers.iter().map(|at| format!("{}=http://{at}", at.port())).collect();
+    let members = peers.iter().map(|peer| start_member(*peer, &list.join(","), certificates));
+    let members: Vec<Etcd> = members.collect::<Option<_>>()?;
+    for etcd in &members {
+        wait_until("a healthy etcd", || {
+            page(etcd.metrics, "/health").contains("\"health\":\"true\"")
+        });
+    }
+    Some(members)
+}
+
+fn start_member(peer: SocketAddr, cluster: &str, certificates: Option<&Path>) -> Option<Etcd> {
+    let data = tempfile::tempdir().unwrap();
+    let [address, metrics] = [(); 2].map(|()| reserve_address());
     let mut etcd = Command::new("etcd");
     etcd.arg("--data-dir").arg(data.path()).stdout(Stdio::null()).stderr(Stdio::null());
     if let Some(dir) = certificates {
@@ -57,7 +70,8 @@ fn start_etcd_with(certificates: Option<&Path>) -> Option<Etcd> {
         ("--listen-metrics-urls", format!("http://{metrics}")),
         ("--listen-peer-urls", format!("http://{peer}")),
         ("--initial-advertise-peer-urls", format!("http://{peer}")),
-        ("--initial-cluster", format!("default=http://{peer}")),
+        ("--initial-cluster", cluster.to_owned()),
+        ("--name", peer.port().to_string()),
     ] {
         etcd.arg(flag).arg(value);
     }
@@ -68,9 +82,7 @@ fn start_etcd_with(certificates: Option<&Path>) -> Option<Etcd> {
             return None;
         }
     };
-    let etcd = Etcd { process, address, metrics, _data: data };
-    wait_until("a healthy etcd", || page(metrics, "/health").contains("\"health\":\"true\""));
-    Some(etcd)
+    Some(Etcd { process, address, metrics, _data: data })
 }
 
 /// The response, or the part of it that was received.
@@ -91,18 +103,32 @@ fn puts(metrics: SocketAddr) -> f64 {
     number.and_then(|(_, number)| number.parse().ok()).unwrap_or_default()
 }
 
-fn options(address: SocketAddr, conns: usize) -> DriverOptions {
+fn options(address: SocketAddr) -> DriverOptions {
     DriverOptions {
         endpoints: vec![address],
         clients: 8,
         pipeline: 1,
-        conns,
-        spread: false,
         timeout: Duration::from_secs(10),
         tls: None,
         progress: false,
-        interrupt: Arc::default(),
+        spin: false,
+        stop: Arc::default(),
     }
+}
+
+fn connect(options: DriverOptions, conns: usize) -> Result<Driver<etcd::Etcd>, String> {
+    Driver::connect(etcd::Etcd::discover(&options, conns, false)?, options)
+}
+
+fn drive(
+    driver: &mut Driver<etcd::Etcd>,
+    mut workload: Workload,
+    pace: Pace,
+    until: Until,
+) -> (Recorder, RunSummary) {
+    let mut recorder = Recorder::default();
+    let summary = driver.run(&mut workload, &mut recorder, pace, until).unwrap();
+    (recorder, summary)
 }
 
 fn workload(mix: Mix, preloaded: bool) -> Workload {
@@ -113,26 +139,25 @@ fn workload(mix: Mix, preloaded: bool) -> Workload {
     Workload::new(WorkloadOptions { mix, keys, key_size, value_size, seed, preloaded }).unwrap()
 }
 
-fn run(driver: &Driver, mix: Mix, until: Until) -> Recorder {
+fn run(driver: &mut Driver<etcd::Etcd>, mix: Mix, until: Until) -> Recorder {
     run_workload(driver, workload(mix, true), until)
 }
 
-fn run_workload(driver: &Driver, workload: Workload, until: Until) -> Recorder {
-    let (_, recorder, _) = driver.run(workload, Recorder::default(), Pace::Closed, until).unwrap();
+fn run_workload(driver: &mut Driver<etcd::Etcd>, workload: Workload, until: Until) -> Recorder {
+    let (recorder, _) = drive(driver, workload, Pace::Closed, until);
     assert_eq!(recorder.errors().total(), 0, "{:?}", recorder.first_error());
     recorder
 }
 
 /// Runs puts for `measure_ns`. The server is killed after some replies.
 fn run_and_kill(etcd: Etcd, conns: usize, measure_ns: u64) -> (Recorder, RunSummary) {
-    let driver = Driver::connect(options(etcd.address, conns)).unwrap();
+    let mut driver = connect(options(etcd.address), conns).unwrap();
     let killer = std::thread::spawn(move || {
         wait_until("more puts than there are clients", || puts(etcd.metrics) > 8.0);
         drop(etcd);
     });
     let until = Until::Elapsed { warmup_ns: 0, measure_ns };
-    let (_, recorder, summary) =
-        driver.run(workload(Mix::Put, false), Recorder::default(), Pace::Closed, until).unwrap();
+    let (recorder, summary) = drive(&mut driver, workload(Mix::Put, false), Pace::Closed, until);
     killer.join().unwrap();
     (recorder, summary)
 }
@@ -141,19 +166,19 @@ fn run_and_kill(etcd: Etcd, conns: usize, measure_ns: u64) -> (Recorder, RunSumm
 fn puts_arrive_and_gets_find_them() {
     let Some(etcd) = start_etcd() else { return };
     for conns in [1, 3] {
-        let driver = Driver::connect(options(etcd.address, conns)).unwrap();
+        let mut driver = connect(options(etcd.address), conns).unwrap();
         let short = Until::Elapsed { warmup_ns: 0, measure_ns: 300_000_000 };
         if conns == 1 {
-            let nothing = run(&driver, Mix::Get, short);
+            let nothing = run(&mut driver, Mix::Get, short);
             assert_eq!(nothing.not_found(), nothing.successes(), "the store is empty");
         }
-        let written = run(&driver, Mix::Put, Until::Written { keys: 500 });
+        let written = run(&mut driver, Mix::Put, Until::Written { keys: 500 });
         assert_eq!(written.latencies(OpKind::Put).len(), 500);
-        let read = run(&driver, Mix::Get, short);
+        let read = run(&mut driver, Mix::Get, short);
         assert!(read.successes() > 0);
         assert_eq!(read.not_found(), 0, "every key is there");
-        assert!(run(&driver, Mix::Scan, short).successes() > 0);
-        let both = run(&driver, Mix::YcsbF, short);
+        assert!(run(&mut driver, Mix::Scan, short).successes() > 0);
+        let both = run(&mut driver, Mix::YcsbF, short);
         assert!(!both.latencies(OpKind::ReadModifyWrite).is_empty());
     }
 }
@@ -161,11 +186,15 @@ fn puts_arrive_and_gets_find_them() {
 #[test]
 fn a_batch_arrives_whole_also_when_a_key_is_in_it_twice() {
     let Some(etcd) = start_etcd() else { return };
-    let driver = Driver::connect(options(etcd.address, 1)).unwrap();
+    let mut driver = connect(options(etcd.address), 1).unwrap();
     let keys = Keys { keys: 20, key_size: 16, seed: 1, preloaded: true };
-    let run = |spec: &str| {
+    let mut run = |spec: &str| {
         let workload = Workload::of(spec.parse().unwrap(), keys).unwrap();
-        run_workload(&driver, workload, Until::Elapsed { warmup_ns: 0, measure_ns: 300_000_000 })
+        run_workload(
+            &mut driver,
+            workload,
+            Until::Elapsed { warmup_ns: 0, measure_ns: 300_000_000 },
+        )
     };
     // Each batch contains all 20 keys, and 5 of them twice.
     let head = "name = test\nversion = 1\ndistribution = sequential\n";
@@ -179,28 +208,28 @@ fn a_batch_arrives_whole_also_when_a_key_is_in_it_twice() {
 #[test]
 fn a_server_with_tls_is_spoken_to_by_tls() {
     let dir = tempfile::tempdir().unwrap();
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/certs.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/certs.sh");
     let made = Command::new("bash").arg(script).arg(dir.path()).output().unwrap();
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let Some(etcd) = start_etcd_with(Some(dir.path())) else { return };
     let trusting = |file: &str| {
         let tls = TlsArgs { tls_ca: Some(dir.path().join(file)), ..TlsArgs::default() };
-        DriverOptions { tls: tls.load().unwrap(), ..options(etcd.address, 2) }
+        DriverOptions { tls: tls.load().unwrap(), ..options(etcd.address) }
     };
-    let driver = Driver::connect(trusting("ca.pem")).unwrap();
-    run(&driver, Mix::Put, Until::Written { keys: 500 });
+    let mut driver = connect(trusting("ca.pem"), 2).unwrap();
+    run(&mut driver, Mix::Put, Until::Written { keys: 500 });
     let short = Until::Elapsed { warmup_ns: 0, measure_ns: 300_000_000 };
-    assert_eq!(run(&driver, Mix::Get, short).not_found(), 0, "every key is there");
+    assert_eq!(run(&mut driver, Mix::Get, short).not_found(), 0, "every key is there");
     // Replies with more than one record.
-    assert!(run(&driver, Mix::Scan, short).successes() > 0);
-    let refused = Driver::connect(trusting("client.pem")).err().unwrap();
+    assert!(run(&mut driver, Mix::Scan, short).successes() > 0);
+    let refused = connect(trusting("client.pem"), 2).err().unwrap();
     assert!(refused.contains("not signed by a CA"), "{refused}");
 }
 
 #[test]
 fn an_open_loop_keeps_its_rate_and_counts_a_pause_of_the_server_in_full() {
     let Some(etcd) = start_etcd() else { return };
-    let driver = Driver::connect(options(etcd.address, 1)).unwrap();
+    let mut driver = connect(options(etcd.address), 1).unwrap();
     let pid = etcd.process.id().to_string();
     let signal = move |name: &str| {
         let sent = Command::new("kill").args(["-s", name, &pid]).status().unwrap();
@@ -214,8 +243,7 @@ fn an_open_loop_keeps_its_rate_and_counts_a_pause_of_the_server_in_full() {
     });
     let pace = Pace::Open { rate: 200.0, arrivals: Arrivals::Constant };
     let until = Until::Elapsed { warmup_ns: 0, measure_ns: 2_000_000_000 };
-    let (_, recorder, summary) =
-        driver.run(workload(Mix::Get, true), Recorder::default(), pace, until).unwrap();
+    let (recorder, summary) = drive(&mut driver, workload(Mix::Get, true), pace, until);
     pauser.join().unwrap();
     assert_eq!(summary.scheduled, 400);
     assert!(summary.client_cpu > 0.0, "{summary:?}");
@@ -231,10 +259,10 @@ fn an_open_loop_keeps_its_rate_and_counts_a_pause_of_the_server_in_full() {
 #[test]
 fn an_open_loop_that_is_interrupted_waits_for_no_request_that_is_due_later() {
     let Some(etcd) = start_etcd() else { return };
-    let options = options(etcd.address, 1);
-    let interrupt = Arc::clone(&options.interrupt);
+    let options = options(etcd.address);
+    let interrupt = Arc::clone(&options.stop);
     let metrics = etcd.metrics;
-    let driver = Driver::connect(options).unwrap();
+    let mut driver = connect(options, 1).unwrap();
     let interrupter = std::thread::spawn(move || {
         wait_until("the first put", || puts(metrics) > 0.0);
         interrupt.store(true, Ordering::Relaxed);
@@ -243,8 +271,7 @@ fn an_open_loop_that_is_interrupted_waits_for_no_request_that_is_due_later() {
     let pace = Pace::Open { rate: 0.01, arrivals: Arrivals::Constant };
     let until = Until::Elapsed { warmup_ns: 0, measure_ns: 3_600_000_000_000 };
     let begin = Instant::now();
-    let (_, recorder, summary) =
-        driver.run(workload(Mix::Put, false), Recorder::default(), pace, until).unwrap();
+    let (recorder, summary) = drive(&mut driver, workload(Mix::Put, false), pace, until);
     interrupter.join().unwrap();
     assert!(begin.elapsed() < Duration::from_secs(60), "{:?}", begin.elapsed());
     assert_eq!(summary.ended_early, Some(EndedEarly::Interrupted));
@@ -255,7 +282,8 @@ fn an_open_loop_that_is_interrupted_waits_for_no_request_that_is_due_later() {
 fn the_program_runs_at_one_rate_after_the_other() {
     let Some(etcd) = start_etcd() else { return };
     let endpoint = etcd.address.to_string();
-    let output = Command::new(env!("CARGO_BIN_EXE_beach-loadgen-etcd"))
+    let output = program(env!("CARGO_BIN_EXE_beach-loadgen"))
+        .args(["--target", "etcd"])
         .args(["--endpoints", &endpoint, "--workload", "put", "--clients", "4"])
         .args(["--sweep", "--rate", "100", "--warmup", "0s", "--duration", "100ms"])
         .args(["--quiet", "--no-probe", "--json", "-"])
@@ -284,4 +312,70 @@ fn a_server_that_ends_is_counted_and_the_run_goes_on() {
     let errors = recorder.errors();
     assert!(errors.conn > 0 && errors.conn == errors.total(), "{errors:?}");
     assert!(summary.reconnects > 0 && summary.disconnected, "{summary:?}");
+}
+
+#[test]
+fn large_values_and_deep_pipelines_pass_flow_control() {
+    let Some(etcd) = start_etcd() else { return };
+    let short = Until::Elapsed { warmup_ns: 0, measure_ns: 300_000_000 };
+    for (keys, value_size, pipeline) in [(4_000, 16, 256), (16, 1 << 20, 1)] {
+        let timeout = Duration::from_secs(60);
+        let options = DriverOptions { pipeline, timeout, ..options(etcd.address) };
+        let mut driver = connect(options, 1).unwrap();
+        let gets = WorkloadOptions {
+            mix: Mix::Get,
+            keys,
+            key_size: 16,
+            value_size,
+            seed: 1,
+            preloaded: true,
+        };
+        run_workload(&mut driver, Workload::new(gets).unwrap(), Until::Written { keys });
+        let read = run_workload(&mut driver, Workload::new(gets).unwrap(), short);
+        assert!(read.successes() > 0 && read.not_found() == 0);
+    }
+}
+
+/// Whether clients have sent puts to this member.
+fn has_served_puts(etcd: &Etcd) -> bool {
+    let counter = "grpc_server_started_total{grpc_method=\"Put\"";
+    page(etcd.metrics, "/metrics").lines().any(|it| it.starts_with(counter) && !it.ends_with(" 0"))
+}
+
+fn is_leader(etcd: &Etcd) -> bool {
+    page(etcd.metrics, "/metrics").contains("\netcd_server_is_leader 1")
+}
+
+#[test]
+fn connections_go_to_the_leader_unless_they_are_spread() {
+    let Some(mut members) = start_cluster(3, None) else { return };
+    members.sort_by_cached_key(is_leader);
+    let follower = options(members[0].address);
+    let refused = connect(follower.clone(), 1).err().unwrap();
+    assert!(refused.contains("follows member") && refused.contains("--spread"), "{refused}");
+
+    let endpoints = members.iter().map(|etcd| etcd.address).collect();
+    let all = DriverOptions { endpoints, ..follower };
+    for spread in [false, true] {
+        let protocol = etcd::Etcd::discover(&all, 3, spread).unwrap();
+        let mut driver = Driver::connect(protocol, all.clone()).unwrap();
+        run(&mut driver, Mix::Put, Until::Written { keys: 100 });
+        let served: Vec<bool> = members.iter().map(has_served_puts).collect();
+        assert_eq!(served, [spread, spread, true]);
+    }
+}
+
+#[test]
+fn new_connection_moves_from_a_follower_to_the_leader() {
+    let Some(mut members) = start_cluster(3, None) else { return };
+    members.sort_by_cached_key(is_leader);
+    let follower = options(members[0].address);
+    let endpoints = members.iter().map(|etcd| etcd.address).collect();
+    let all = DriverOptions { endpoints, ..follower.clone() };
+
+    // The driver begins at a follower, as after a broken connection.
+    let protocol = etcd::Etcd::discover(&all, 1, false).unwrap();
+    let mut driver = Driver::connect(protocol, follower).unwrap();
+    run(&mut driver, Mix::Put, Until::Written { keys: 500 });
+    assert!(has_served_puts(&members[2]));
 }

@@ -1,21 +1,40 @@
 //! The operations of a workload as calls of etcd's API. Each request is a framed gRPC body.
 
-use crate::rpc::{framed, unframed};
-use beach_loadgen::workload::OpKind;
+use super::rpc::{framed, unframed};
 use beachdb_etcd::messages::{
-    HeaderResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    Empty, HeaderResponse, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
 };
 use bytes::Bytes;
 use std::collections::BTreeMap;
 
-/// The method that writes a key.
-pub const PUT: &str = "/etcdserverpb.KV/Put";
-/// The method that reads one key or a range.
-pub const RANGE: &str = "/etcdserverpb.KV/Range";
-/// The method that applies several operations atomically.
-pub const TXN: &str = "/etcdserverpb.KV/Txn";
-/// The method that returns the leader.
-pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+/// A method of etcd's API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Method {
+    Put,
+    Range,
+    Txn,
+    Status,
+}
+
+impl Method {
+    /// All methods, in the order of their numbers.
+    pub const ALL: [Self; 4] = [Self::Put, Self::Range, Self::Txn, Self::Status];
+
+    pub const fn path(self) -> &'static str {
+        match self {
+            Self::Put => "/etcdserverpb.KV/Put",
+            Self::Range => "/etcdserverpb.KV/Range",
+            Self::Txn => "/etcdserverpb.KV/Txn",
+            Self::Status => "/etcdserverpb.Maintenance/Status",
+        }
+    }
+}
+
+/// A request for the ids of the member and of its leader.
+#[must_use]
+pub fn status() -> Bytes {
+    framed(&Empty {})
+}
 
 /// A put of one key.
 #[must_use]
@@ -55,19 +74,16 @@ pub fn scan(start: &[u8], limit: u32) -> Bytes {
     })
 }
 
-/// Checks the response to a call of this kind, and returns the number of key-value pairs in it.
-pub fn pairs_in_response(kind: OpKind, body: Bytes) -> Result<usize, String> {
-    let (header, pairs) = match kind {
-        OpKind::Get | OpKind::Scan | OpKind::ReadModifyWrite => {
-            let response: RangeResponse = unframed(body)?;
-            (response.header, response.kvs.len())
-        }
-        OpKind::Put | OpKind::Batch | OpKind::Update => {
-            (unframed::<HeaderResponse>(body)?.header, 0)
-        }
+/// Checks a response. Returns false if it belongs to a read that has found no key.
+pub fn has_found(method: Method, body: Bytes) -> Result<bool, String> {
+    let (header, found) = if method == Method::Range {
+        let response: RangeResponse = unframed(body)?;
+        (response.header, !response.kvs.is_empty())
+    } else {
+        (unframed::<HeaderResponse>(body)?.header, true)
     };
     match header {
-        Some(header) if header.revision != 0 => Ok(pairs),
+        Some(header) if header.revision != 0 => Ok(found),
         _ => Err("a response whose header has no revision".into()),
     }
 }
@@ -103,15 +119,15 @@ mod tests {
     }
 
     #[test]
-    fn responses_count_pairs() {
-        assert_eq!(pairs_in_response(OpKind::Put, bytes(ONLY_HEADER)), Ok(0));
-        assert_eq!(pairs_in_response(OpKind::Get, bytes(ONLY_HEADER)), Ok(0));
-        assert_eq!(pairs_in_response(OpKind::Get, bytes(GET_RESPONSE)), Ok(1));
+    fn only_an_empty_range_is_a_miss() {
+        assert_eq!(has_found(Method::Put, bytes(ONLY_HEADER)), Ok(true));
+        assert_eq!(has_found(Method::Range, bytes(ONLY_HEADER)), Ok(false));
+        assert_eq!(has_found(Method::Range, bytes(GET_RESPONSE)), Ok(true));
     }
 
     #[test]
     fn bad_responses_are_refused() {
-        let error = |body| pairs_in_response(OpKind::Get, body).unwrap_err();
+        let error = |body| has_found(Method::Range, body).unwrap_err();
         assert!(error(bytes("0000000000")).contains("no revision"));
         assert!(error(bytes("0100000000")).contains("compressed"));
         assert!(error(bytes("000000000180")).contains("varint"));

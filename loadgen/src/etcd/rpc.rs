@@ -9,15 +9,14 @@
 //! ```
 //!
 //! Calls have no `grpc-timeout`, because etcd would need a timer for each request. etcd's own
-//! benchmark tool does not send it either. To give up, the caller drops the call, which resets the
-//! stream.
+//! benchmark tool does not send it either.
 
-use beach_loadgen::stats::ErrorKind;
-use beach_loadgen::workload::OpKind;
+use super::calls::Method;
+use crate::stats::ErrorKind;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use h2::client::SendRequest;
+use h2::client::{ResponseFuture, SendRequest};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderValue, TE};
-use http::{Method, Request, StatusCode, Uri, Version};
+use http::{Request, StatusCode, Uri, Version};
 use prost::Message;
 use std::net::SocketAddr;
 
@@ -28,6 +27,8 @@ const MAX_RESPONSE_BYTES: usize = 256 << 20;
 /// Flow-control windows, large enough that they never delay a reply.
 const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 64 << 20;
+/// Most calls in flight until the server has announced its limit.
+const FIRST_STREAMS: usize = 100;
 
 /// gRPC status codes with a separate kind of error.
 const DEADLINE_EXCEEDED: u32 = 4;
@@ -53,10 +54,10 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// The kind of error for an operation of this kind, and a message.
+    /// The kind of error for a call of this method, and a message.
     #[must_use]
-    pub fn classify(self, op: OpKind) -> (ErrorKind, String) {
-        let write = !matches!(op, OpKind::Get | OpKind::Scan);
+    pub fn classify(self, method: Method) -> (ErrorKind, String) {
+        let write = matches!(method, Method::Put | Method::Txn);
         match self {
             Self::Conn(message) => (ErrorKind::Conn, message),
             Self::Proto(message) => (ErrorKind::Proto, message),
@@ -85,12 +86,19 @@ impl From<h2::Error> for Failure {
     }
 }
 
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Self {
+        Self::Conn(error.to_string())
+    }
+}
+
 /// The settings of every connection.
 #[must_use]
 pub fn connection_settings() -> h2::client::Builder {
     let mut builder = h2::client::Builder::new();
     builder
         .enable_push(false)
+        .initial_max_send_streams(FIRST_STREAMS)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW);
     builder
@@ -98,11 +106,12 @@ pub fn connection_settings() -> h2::client::Builder {
 
 /// The head of every request for `method` to `server`; cloned for each.
 #[must_use]
-pub fn head(server: SocketAddr, has_tls: bool, method: &str) -> Request<()> {
+pub fn head(server: SocketAddr, has_tls: bool, method: Method) -> Request<()> {
     let scheme = if has_tls { "https" } else { "http" };
-    let uri = Uri::builder().scheme(scheme).authority(server.to_string()).path_and_query(method);
+    let uri =
+        Uri::builder().scheme(scheme).authority(server.to_string()).path_and_query(method.path());
     let mut request = Request::new(());
-    *request.method_mut() = Method::POST;
+    *request.method_mut() = http::Method::POST;
     *request.version_mut() = Version::HTTP_2;
     *request.uri_mut() = uri.build().expect("an address and a constant path are a URI");
     let headers = request.headers_mut();
@@ -137,15 +146,20 @@ pub fn unframed<M: Message + Default>(mut body: Bytes) -> Result<M, String> {
     M::decode(body).map_err(|e| e.to_string())
 }
 
-/// Sends one request and waits for the whole response; returns its body.
-pub async fn call(
-    connection: SendRequest<Bytes>,
+/// Queues one request immediately. The future returns the body of the whole response.
+pub fn call(
+    mut connection: SendRequest<Bytes>,
     head: Request<()>,
     body: Bytes,
-) -> Result<Bytes, Failure> {
-    let mut connection = connection.ready().await?;
-    let (response, mut stream) = connection.send_request(head, false)?;
-    stream.send_data(body, true)?;
+) -> impl Future<Output = Result<Bytes, Failure>> {
+    let sent = connection.send_request(head, false).and_then(|(response, mut stream)| {
+        stream.send_data(body, true)?;
+        Ok(response)
+    });
+    async move { read_body(sent?).await }
+}
+
+async fn read_body(response: ResponseFuture) -> Result<Bytes, Failure> {
     let (head, mut incoming) = response.await?.into_parts();
     if head.status != StatusCode::OK {
         return Err(Failure::Proto(format!("HTTP status {}", head.status)));
@@ -195,8 +209,8 @@ mod tests {
         let kind = |code, message: &str, op| {
             Failure::Status { code, message: message.into() }.classify(op).0
         };
-        let put = OpKind::Put;
-        let get = OpKind::Get;
+        let put = Method::Put;
+        let get = Method::Range;
         assert_eq!(kind(14, "etcdserver: request timed out", put), ErrorKind::Unknown);
         assert_eq!(kind(14, "etcdserver: request timed out", get), ErrorKind::Refused);
         assert_eq!(kind(4, "context deadline exceeded", put), ErrorKind::Unknown);
@@ -211,9 +225,9 @@ mod tests {
     #[test]
     fn the_head_is_what_grpc_over_http_2_asks_for() {
         let server = "127.0.0.1:2379".parse().unwrap();
-        let uri = |has_tls| head(server, has_tls, crate::calls::PUT).uri().to_string();
+        let uri = |has_tls| head(server, has_tls, Method::Put).uri().to_string();
         assert_eq!(uri(true), "https://127.0.0.1:2379/etcdserverpb.KV/Put");
-        let head = head(server, false, crate::calls::PUT);
+        let head = head(server, false, Method::Put);
         assert_eq!(head.uri().to_string(), "http://127.0.0.1:2379/etcdserverpb.KV/Put");
         assert_eq!(head.method(), "POST");
         assert_eq!(head.headers()["content-type"], "application/grpc");
