@@ -7,19 +7,21 @@ use crate::follow::look_up;
 use crate::hlog::hgrm;
 use crate::html;
 use crate::limits;
-use crate::outputs::{Output, say};
+use crate::outputs::Output;
 use crate::probe::{self, Beside, Shape};
 use crate::report::{Asked, Report};
 use crate::schedule::Arrivals;
 use crate::stats::Recorder;
+use crate::status::say;
 use crate::stop;
+use crate::summary::summary;
 use crate::sweep::{self, SweepOptions};
 use crate::watch::Servers;
 use crate::workload::{Action, Distribution, KEY_PREFIX, Keys, OpKind, Spec, Workload};
 use beachdb_base::address::Address;
 use beachdb_base::units::{UnitError, parse_bytes, parse_duration};
 use beachdb_client::{ClientError, ClientOptions, ClientTls, Endpoints, Login, LoginArgs, TlsArgs};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -45,6 +47,7 @@ pub struct RunArgs {
     ///
     /// Connections are distributed evenly over the servers. Servers that are down are skipped. If a
     /// server replies that another node is the leader, the client connects to that node instead.
+    /// BEACHCTL_ENDPOINTS does not change the default.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub endpoints: Vec<String>,
     /// Operations to run: a name from the list below, or a workload file
@@ -89,6 +92,11 @@ pub struct RunArgs {
     /// Seed for all random choices; the same seed produces the same operations
     #[arg(long, default_value_t = 1, help_heading = DATA)]
     pub seed: u64,
+    /// Print the full report on a terminal, instead of a summary
+    ///
+    /// A pipe or a file always gets the full report.
+    #[arg(long, help_heading = OUTPUT)]
+    pub full: bool,
     /// Write the report as JSON (- for stdout)
     #[arg(long, value_name = "FILE", help_heading = OUTPUT)]
     pub json: Option<PathBuf>,
@@ -451,6 +459,24 @@ impl RunArgs {
         Ok(Measured { pace, recorder, summary })
     }
 
+    /// Whether a person reads the output, and has not asked for the full report.
+    #[must_use]
+    pub fn is_brief(&self) -> bool {
+        !self.full && io::stdout().is_terminal()
+    }
+
+    /// The form of the report for stdout.
+    fn text(&self, report: &Report, recorder: &Recorder) -> String {
+        // A wrong reply may not happen again, so its details are always printed.
+        if !self.is_brief() || report.check().is_some_and(|check| check.violations > 0) {
+            return report.to_text();
+        }
+        match report.sweep() {
+            Some(sweep) => format!("{sweep}\n{}", summary(report, recorder)),
+            None => summary(report, recorder),
+        }
+    }
+
     /// Writes the output files and prints the report of a finished run. Returns whether the report
     /// is valid and covers the whole run.
     pub fn deliver(
@@ -503,7 +529,7 @@ impl RunArgs {
         }
         if prints {
             // A closed pipe is no error: its reader has seen enough.
-            let printed = io::stdout().write_all(report.to_text().as_bytes());
+            let printed = io::stdout().write_all(self.text(&report, recorder).as_bytes());
             let failed = printed.err().filter(|e| e.kind() != io::ErrorKind::BrokenPipe);
             written.extend(failed.map(|e| Err(format!("stdout: {e}"))));
         }

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   args ──▶ main ─┬─▶ driver ──▶ target (frames, sessions | RESP), etcd (gRPC) ──▶ workload
-//!                  ├─▶ report (environment), html (plot), hlog ──▶ outputs
+//!                  ├─▶ report (environment), summary, html (plot), hlog ──▶ outputs
 //!                  ├─▶ check (--check), sweep (--sweep) ◀─▶ driver
 //!                  ├─▶ others: protects foreign keys, deletes its own after the run
 //!                  └─▶ watch (node_stats, server_process): the servers during the run
@@ -43,7 +43,9 @@ pub mod sessions;
 pub mod spec;
 pub mod stamp;
 pub mod stats;
+pub mod status;
 pub mod stop;
+pub mod summary;
 pub mod sweep;
 pub mod target;
 pub mod timeline;

@@ -10,15 +10,17 @@ use beach_loadgen::compare::{Comparison, read_runs};
 use beach_loadgen::driver::{Driver, DriverOptions};
 use beach_loadgen::etcd::Etcd;
 use beach_loadgen::others;
-use beach_loadgen::outputs::{Output, say};
+use beach_loadgen::outputs::Output;
 use beach_loadgen::sessions::Sessions;
+use beach_loadgen::status::{self, say};
 use beach_loadgen::target::{Beachd, Protocol, Redis};
 use beach_loadgen::watch::Servers;
 use beach_loadgen::workload::{Action, OpKind, Spec, Workload};
 use beachdb_base::units::NOTATION;
-use beachdb_client::ClientOptions;
+use beachdb_client::{ClientOptions, Endpoints};
 use beachdb_env::os::CachingAllocator;
 use clap::Parser;
+use std::io::{self, IsTerminal};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -34,9 +36,12 @@ const ABOUT: &str = "\
 Benchmark BeachDB, Redis, or etcd over the network
 
 Clients run the operations of a workload for a fixed time. The report contains throughput, latency percentiles, and errors.
-It also shows whether the results are valid, and compares them with the limits of this machine.
+Its last line shows whether the results are valid. A terminal gets a summary, and --full prints the whole report.
 
 Examples:
+  Measure the node on this machine, and then etcd:
+    beach-loadgen
+    beach-loadgen --target etcd
   Write with 64 clients:
     beach-loadgen --workload put --clients 64
   Read from a million keys, which --preload writes first, and save the report as a web page:
@@ -65,8 +70,7 @@ Workloads (those marked with * read existing keys: use --preload):
   ycsb-d *  95 % get, 5 % insert; latest
   ycsb-e *  95 % scan, 5 % insert; zipfian
   ycsb-f *  50 % get, 50 % read-modify-write; zipfian
-The YCSB workloads have values of 1,000 bytes. To write your own workload file, start with a copy of one in loadgen/workloads.
-loadgen/src/spec.rs describes the format.
+The YCSB workloads have values of 1,000 bytes. docs/loadgen.md describes the format of a workload file.
 
 More examples:
   beach-loadgen --workload put --clients 64 --pipeline 16 --keys 1000000 --value-size 100
@@ -270,8 +274,29 @@ fn all_supported<P: Protocol>(workload: &Spec) -> bool {
 
 fn start(args: &Args) -> Result<bool, String> {
     let endpoints = args.run.endpoints(args.target.default_endpoint())?;
+    warn_of_ignored_endpoints(args);
+    if args.run.is_brief() && io::stderr().is_terminal() {
+        status::overwrite_progress();
+    }
     let ran = run(args, &endpoints)?;
     Ok(clean_up(args, &endpoints) && ran)
+}
+
+/// Warns if `beachctl` would use a different database. The variable must not select the target,
+/// because it may name a production cluster.
+fn warn_of_ignored_endpoints(args: &Args) {
+    if args.target != TargetName::Beachd || !args.run.endpoints.is_empty() {
+        return;
+    }
+    let Ok(variable) = std::env::var("BEACHCTL_ENDPOINTS") else { return };
+    let Ok(Endpoints { addresses, .. }) = Endpoints::read(&[variable]) else { return };
+    let default = args.target.default_endpoint();
+    if addresses.iter().all(|address| address.replace("localhost:", "127.0.0.1:") != default) {
+        say(format_args!(
+            "warning: this run uses {default}, although BEACHCTL_ENDPOINTS names {}; use --endpoints to choose the servers",
+            addresses.join(",")
+        ));
+    }
 }
 
 /// Deletes the load generator's keys if `--clean-up` is set. Returns false if that failed.

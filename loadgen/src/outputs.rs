@@ -5,17 +5,11 @@
 #![expect(clippy::disallowed_methods, reason = "files that the user asked for")]
 
 use serde::Serialize;
-use std::fmt::Arguments;
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use tempfile::NamedTempFile;
-
-/// Prints a line to stderr. A closed stderr does not end the run.
-pub fn say(line: Arguments<'_>) {
-    drop(writeln!(io::stderr(), "{line}"));
-}
 
 /// An output file.
 #[derive(Debug)]

@@ -12,7 +12,7 @@ use crate::stats::{Errors, Percentiles, Recorder};
 use crate::sweep::Sweep;
 use crate::timeline::Second;
 use crate::watch::Observations;
-use crate::workload::{Distribution, OpKind};
+use crate::workload::{Action, Distribution, OpKind, Spec};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -53,6 +53,8 @@ const OWN_LATE_MIN: u64 = 10;
 /// percentile, and the report is invalid. Otherwise they affect only higher percentiles, which is a
 /// warning.
 const STALLED_SHARE_MAX: f64 = 0.01;
+/// If a larger share of the reads finds no key, the verdict has a warning. A miss is cheap.
+const MISSED_SHARE_MAX: f64 = 0.1;
 /// Follows a ratio that is better than the limit of the machine.
 const MORE_THAN_ALL: &str = "; this is impossible: the machine was slower during the probe";
 
@@ -100,6 +102,9 @@ pub struct Report {
     valid: bool,
     reasons: Vec<String>,
     warnings: Vec<String>,
+    /// The warnings that are part of the verdict. They change neither `valid` nor the exit code.
+    #[serde(skip)]
+    doubts: Vec<String>,
     #[serde(flatten)]
     asked: Asked,
     throughput_ops_s: f64,
@@ -135,11 +140,13 @@ impl Report {
     #[must_use]
     pub fn new(asked: Asked, pace: Pace, recorder: &Recorder, summary: &RunSummary) -> Self {
         let reasons = reasons(pace, recorder, summary);
-        Self {
+        let missed = missed_reads(&asked, recorder);
+        let mut report = Self {
             schema: 1,
             valid: reasons.is_empty(),
             reasons,
             warnings: warnings(pace, recorder, summary),
+            doubts: Vec::new(),
             asked,
             throughput_ops_s: recorder.throughput().round(),
             ops: percentiles(|kind| recorder.latencies(kind)),
@@ -168,7 +175,16 @@ impl Report {
             of_ideal: None,
             p50_over_probe: BTreeMap::new(),
             environment: Environment::read(),
+        };
+        if let Some(missed) = missed {
+            report.doubt(missed);
         }
+        report
+    }
+
+    fn doubt(&mut self, warning: String) {
+        self.warnings.push(warning.clone());
+        self.doubts.push(warning);
     }
 
     /// Adds the result of the probe and compares the run with it; or adds the reason why there is
@@ -215,6 +231,19 @@ impl Report {
         };
         self.p50_over_probe = OpKind::ALL.into_iter().filter_map(over).collect();
         self.probe = Some(probe);
+        if self.beats_probe() {
+            let warning = "the run beat the limit that the probe had measured, so the probe \
+                           is wrong; repeat the run on an idle machine, or use --no-probe";
+            self.doubt(warning.into());
+        }
+    }
+
+    /// Whether the figure in [`Self::share_text`] is better than the limit of the machine.
+    fn beats_probe(&self) -> bool {
+        match self.of_ideal.or(self.of_echo) {
+            Some(share) => share > 1.0,
+            None => self.p50_over_probe.values().any(|times| *times < 1.0),
+        }
     }
 
     /// Whether some operations handled several records each. They cannot be compared with the
@@ -227,10 +256,10 @@ impl Report {
     /// Compares the results with the limits of the machine, in a sentence.
     #[must_use]
     pub fn share_text(&self) -> String {
+        let doubt = if self.beats_probe() { MORE_THAN_ALL } else { "" };
         if let Some((share, row)) = self.of_ideal.or(self.of_echo).zip(self.probe_row) {
             let what = if self.sweep.is_some() { "the knee is at" } else { "this run reached" };
             let row = row.text();
-            let doubt = if share > 1.0 { MORE_THAN_ALL } else { "" };
             return format!(
                 "{what} {share:.2} of this machine's highest throughput ({row}){doubt}"
             );
@@ -239,8 +268,6 @@ impl Report {
         let over: Vec<String> = over.map(|(op, times)| format!("{op} {times:.1} times")).collect();
         if !over.is_empty() {
             let over = over.join(", ");
-            let is_less = self.p50_over_probe.values().any(|times| *times < 1.0);
-            let doubt = if is_less { MORE_THAN_ALL } else { "" };
             return format!("p50: {over} this machine's lowest latency at this rate{doubt}");
         }
         let why = match (&self.probe_left_out, self.asked.rate) {
@@ -267,13 +294,19 @@ impl Report {
         &self.reasons
     }
 
-    /// The verdict in words: one line, or one line for each reason why it is invalid.
+    /// The verdict in words: one line, or one line for each reason why it is invalid. The last line
+    /// also has the doubts.
     #[must_use]
     pub fn verdict(&self) -> Vec<String> {
-        if self.valid {
-            return vec!["valid: the results can be trusted".into()];
+        let mut lines: Vec<_> = self.reasons.iter().map(|why| format!("INVALID: {why}")).collect();
+        let doubts = self.doubts.join("; ");
+        match lines.last_mut() {
+            None if doubts.is_empty() => lines.push("valid: the results can be trusted".into()),
+            None => lines.push(format!("valid: but {doubts}")),
+            Some(_) if doubts.is_empty() => {}
+            Some(last) => *last += &format!("; also, {doubts}"),
         }
-        self.reasons.iter().map(|reason| format!("INVALID: {reason}")).collect()
+        lines
     }
 
     /// A title for the report.
@@ -283,6 +316,18 @@ impl Report {
     }
 
     /// The settings of the run.
+    #[must_use]
+    pub const fn asked(&self) -> &Asked {
+        &self.asked
+    }
+
+    /// The verdict of `--check`.
+    #[must_use]
+    pub const fn check(&self) -> Option<&Verdict> {
+        self.check.as_ref()
+    }
+
+    /// The settings of the run, as text.
     #[must_use]
     pub fn asked_text(&self) -> String {
         let a = &self.asked;
@@ -311,10 +356,11 @@ impl Report {
         )
     }
 
-    /// Problems that may affect some of the results.
+    /// Problems that may affect some of the results, except for those in the verdict.
     #[must_use]
-    pub fn warnings(&self) -> &[String] {
-        &self.warnings
+    pub fn warnings(&self) -> Vec<&str> {
+        let others = self.warnings.iter().filter(|warning| !self.doubts.contains(warning));
+        others.map(String::as_str).collect()
     }
 
     /// The seconds of the window.
@@ -370,7 +416,7 @@ impl Report {
         self.throughput_ops_s
     }
 
-    /// The report as text for a terminal.
+    /// The full report as text.
     #[must_use]
     pub fn to_text(&self) -> String {
         let mut text = String::new();
@@ -448,7 +494,7 @@ impl Report {
             "{} cores of {}, Linux {}, {}, commit {}",
             e.cores, e.cpu, e.kernel, e.filesystem, e.commit
         )?;
-        for warning in &self.warnings {
+        for warning in self.warnings() {
             writeln!(out, "warning: {warning}")?;
         }
         for line in self.verdict() {
@@ -604,6 +650,26 @@ fn silence(silent_ns: u64, window_ns: u64) -> String {
     format!("nothing succeeded for {silent:.1} of {window:.1} s")
 }
 
+/// A warning if many reads have found no key.
+fn missed_reads(asked: &Asked, recorder: &Recorder) -> Option<String> {
+    // Redis reports the failed condition of an update as a miss.
+    let kinds = [OpKind::Get, OpKind::Scan, OpKind::Update];
+    let reads: u64 = kinds.iter().map(|kind| recorder.latencies(*kind).len()).sum();
+    let share = recorder.not_found() as f64 / reads.max(1) as f64;
+    if share <= MISSED_SHARE_MAX {
+        return None;
+    }
+
+    let missed = format!("{:.0} % of the reads found no key", share * 100.0);
+    if !asked.preload {
+        return Some(format!("{missed}; use --preload to write the keys first"));
+    }
+    if asked.workload_text.parse::<Spec>().is_ok_and(|spec| spec.has(Action::GetMissing)) {
+        return None;
+    }
+    Some(format!("{missed}, even after --preload; check whether keys are evicted or deleted"))
+}
+
 fn warnings(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> Vec<String> {
     let mut warnings = Vec::new();
     if let Some(why) = summary.ended_early {
@@ -636,7 +702,7 @@ fn warnings(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> Vec<String
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
     use crate::files::{FileMode, FileProbe};
     use crate::html;
@@ -644,7 +710,7 @@ mod tests {
     use crate::stats::{self, ErrorKind};
     use crate::workload::Mix;
 
-    fn asked() -> Asked {
+    pub fn asked() -> Asked {
         Asked {
             target: "beachd".into(),
             workload: "put".into(),
@@ -875,6 +941,8 @@ mod tests {
             let line = report.share_text();
             let text = report.to_text();
             assert!(text.lines().any(|other| other == line), "{text}");
+            let ending = if line.ends_with(MORE_THAN_ALL) { "--no-probe\n" } else { "trusted\n" };
+            assert!(report.valid() && text.ends_with(ending), "{text}");
             assert!(html::page(&report, &recorder).contains(&format!("<p>{line}</p>")), "{line}");
             line
         };
@@ -945,6 +1013,27 @@ mod tests {
                 "p50: put 2.0 times this machine's lowest latency at this rate"
             );
         }
+    }
+
+    #[test]
+    fn last_line_warns_of_missed_reads() {
+        let last_line = |mix: Mix, preload, misses, client_cpu| {
+            let mut recorder = Recorder::default();
+            (0..100).for_each(|read| recorder.success(OpKind::Get, 0, 1, read >= misses));
+            let asked = Asked { preload, workload_text: mix.spec().to_string(), ..asked() };
+            let summary = RunSummary { client_cpu, ..RunSummary::default() };
+            let report = Report::new(asked, Pace::Closed, &recorder, &summary);
+            assert_eq!(report.valid(), client_cpu < 0.9, "misses do not change the exit code");
+            report.to_text().lines().last().unwrap().to_owned()
+        };
+        for (client_cpu, begin) in [(0.1, "valid: "), (1.0, "INVALID: ")] {
+            let line = last_line(Mix::Get, false, 100, client_cpu);
+            assert!(line.starts_with(begin) && line.contains("use --preload"), "{line}");
+        }
+        assert!(last_line(Mix::B, false, 40, 0.1).contains("40 % of the reads found no key"));
+        assert!(last_line(Mix::Get, true, 40, 0.1).contains("even after --preload"));
+        assert!(last_line(Mix::A, false, 1, 0.1).ends_with("can be trusted"));
+        assert!(last_line(Mix::C, true, 100, 0.1).ends_with("can be trusted"));
     }
 
     #[test]

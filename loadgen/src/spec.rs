@@ -1,18 +1,6 @@
 //! Workloads as text: a file describes a workload completely, so that a report can name it.
 //!
-//! ```text
-//! # a comment
-//! name = sessions            letters, digits, and -
-//! version = 1                increase it with each change of the file
-//! get = 90                   share of each operation in percent, 100 in total:
-//! put = 8                      get, get-missing, put, insert, scan, read-modify-write,
-//! batch = 2                    batch, update
-//! distribution = zipfian     how keys are chosen; default uniform
-//! value-size = 100:80, 4096:20   bytes, or bytes:percent for several sizes; default 256
-//! scan-length = 1..100       entries that a scan requests, all lengths equally likely; default 100
-//! batch-keys = 10            puts in one batch; default 10
-//! ```
-//!
+//! - `docs/loadgen.md` describes the format.
 //! - `Display` writes all settings, without comments. Every report contains this text, and parsing
 //!   it returns the same workload. [`Spec::id`] consists of the name, the version, and a hash of
 //!   this text.

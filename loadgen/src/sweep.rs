@@ -13,10 +13,10 @@
 //! - The report describes the run at the knee, and also contains the sweep.
 
 use crate::driver::{Pace, RunSummary};
-use crate::outputs;
 use crate::report;
 use crate::schedule::Arrivals;
 use crate::stats::{Percentiles, Recorder};
+use crate::status;
 use serde::Serialize;
 use std::fmt;
 
@@ -131,7 +131,7 @@ fn drive_undisturbed(
 impl SweepOptions {
     fn say(&self, what: &str) {
         if self.progress {
-            outputs::say(format_args!("sweep: {what}"));
+            status::say(format_args!("sweep: {what}"));
         }
     }
 }

@@ -21,7 +21,7 @@
 use crate::Kind;
 use beach_loadgen::embedded::process;
 use beach_loadgen::embedded::{BenchOptions, BenchResult, BenchWorkload, Leave};
-use beach_loadgen::outputs::say;
+use beach_loadgen::status::say;
 use serde::{Deserialize, Serialize};
 use std::io::{BufRead, BufReader, Write};
 use std::path::PathBuf;

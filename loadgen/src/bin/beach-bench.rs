@@ -6,8 +6,9 @@ use beach_loadgen::embedded::{
     self, Beachdb, BenchOptions, BenchResult, BenchWorkload, Compression, EngineOptions, Leave,
 };
 use beach_loadgen::ideal::{self, IdealOptions, SyncMode};
-use beach_loadgen::outputs::{Output, say};
+use beach_loadgen::outputs::Output;
 use beach_loadgen::probe::{self, ProbeOptions};
+use beach_loadgen::status::say;
 use beach_loadgen::workload::{Mix, Workload, WorkloadOptions};
 use beachdb_base::units::{parse_bytes, parse_duration};
 use clap::{Parser, Subcommand};

@@ -2,10 +2,11 @@
 
 use super::connection::{Connection, Slot};
 use super::run::Run;
-use super::{Driver, DriverOptions, Pace, RECONNECT_NS, REPLY_GRACE_NS, say};
+use super::{Driver, DriverOptions, Pace, RECONNECT_NS, REPLY_GRACE_NS};
 use crate::clock;
 use crate::follow::{Approach, Course};
 use crate::stats::ErrorKind;
+use crate::status::say;
 use crate::target::Protocol;
 use mio::net::TcpStream;
 use std::collections::BTreeSet;

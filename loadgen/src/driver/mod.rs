@@ -36,8 +36,8 @@ mod socket;
 
 use crate::clock::{self, Timer};
 use crate::follow::Names;
-use crate::outputs::say;
 use crate::stats::{ErrorKind, Recorder};
+use crate::status::{clear_progress, progress};
 use crate::target::{Decoded, Outcome, Protocol, Transport};
 use crate::workload::Workload;
 use beachdb_client::ClientTls;
@@ -190,7 +190,9 @@ impl<P: Protocol> Driver<P> {
         let until = Until::Written { keys: keys.len() as u64 };
         let mut run = Run::new(workload, &mut recorder, Pace::Closed, until, patience_ns);
         run.read_back = Some(keys);
-        self.turn_until_done(&mut run)
+        let result = self.turn_until_done(&mut run);
+        clear_progress();
+        result
     }
 
     /// Runs operations of `workload` until the end and waits for the last replies.
@@ -205,6 +207,7 @@ impl<P: Protocol> Driver<P> {
         let mut run = Run::new(workload, recorder, pace, until, patience_ns);
         let reconnects = self.reconnects;
         let result = self.turn_until_done(&mut run);
+        clear_progress();
         run.count_unsent();
         run.summary.reconnects = self.reconnects - reconnects;
         result.map(|()| run.summary)
@@ -605,11 +608,11 @@ impl<P: Protocol> Driver<P> {
                 let phase = if run.read_back.is_some() { "reading back" } else { "preload" };
                 let done = run.written * 100 / keys.max(1);
                 let written = run.written;
-                say(format_args!("{phase} {done:>3} %  {written} of {keys} keys  {line}"));
+                progress(format_args!("{phase} {done:>3} %  {written} of {keys} keys  {line}"));
             }
             Until::Elapsed { warmup_ns, .. } => {
                 let phase = if now < run.begin + warmup_ns + SECOND_NS / 2 { "warmup" } else { "" };
-                say(format_args!("{at:>4} s {line}  {phase}"));
+                progress(format_args!("{at:>4} s {line}  {phase}"));
             }
         }
     }

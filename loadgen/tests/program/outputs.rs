@@ -379,3 +379,39 @@ fn every_program_has_man_pages_and_completions() {
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-loadgen"), &["beach-loadgen"]);
     testkit::pages::check(env!("CARGO_BIN_EXE_beach-bench"), &["beach-bench"]);
 }
+
+#[test]
+fn only_a_terminal_gets_the_summary() {
+    let endpoint = server().to_string();
+    let mut args = vec!["--target", "redis", "--endpoints", &endpoint, "--no-probe"];
+    args.extend(["--clients", "1", "--warmup", "0s", "--duration", "1100ms"]);
+    let on_terminal = |more: &[&str]| {
+        let mut python = program("python3");
+        python.args(["-c", "import pty, sys; pty.spawn(sys.argv[1:])"]);
+        python.arg(env!("CARGO_BIN_EXE_beach-loadgen")).args(&args).args(more);
+        String::from_utf8(python.output().unwrap().stdout).unwrap()
+    };
+
+    let summary = on_terminal(&[]);
+    assert!(summary.lines().count() <= 10 && summary.contains('■'), "{summary}");
+    assert!(summary.contains("\rredis, workload a"), "the progress is erased: {summary:?}");
+    for full in [on_terminal(&["--full"]), String::from_utf8(loadgen(&args).stdout).unwrap()] {
+        assert!(full.contains("\nthroughput ") && !full.contains('■'), "{full}");
+    }
+}
+
+#[test]
+fn ignored_endpoints_variable_causes_a_warning() {
+    let warns = |variable: &str, args: &[&str]| {
+        // The unusable output file ends the run before it connects to the default port.
+        let mut command = program(env!("CARGO_BIN_EXE_beach-loadgen"));
+        command.env("BEACHCTL_ENDPOINTS", variable).args(["--quiet", "--json", "/"]).args(args);
+        let stderr = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(stderr.contains("writing /"), "{stderr}");
+        stderr.contains("uses 127.0.0.1:7400, although BEACHCTL_ENDPOINTS names")
+    };
+    assert!(warns("127.0.0.1:7410", &[]));
+    assert!(!warns("127.0.0.1:7410", &["--endpoints", "127.0.0.1:7420"]));
+    assert!(!warns("127.0.0.1:7410, http://localhost:7400", &[]));
+    assert!(!warns("", &[]));
+}
