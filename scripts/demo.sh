@@ -17,7 +17,9 @@ UNICODE=/usr/share/unicode/UnicodeData.txt
 cluster() { bash scripts/cluster.sh "$@"; }
 heading() { printf '\n== %s\n' "$*"; }
 
-[ -x "$BIN/beachd" ] || cargo build --release --workspace --bins
+for program in beachd beachctl beach-loadgen wal_dump; do
+  [ -x "$BIN/$program" ] || cargo build --release --workspace --bins
+done
 rm -rf "$DIR"
 trap 'cluster down > /dev/null 2>&1 || true' EXIT
 heading "three nodes"

@@ -16,7 +16,11 @@ need_namespaces
 make_work_dir "${TMPDIR:-/tmp}"
 cd "$WORK_DIR"
 
-install_git() { cargo install --debug --locked --root installed --git "file://$ROOT" beachdb; }
+install_git() {
+  local program
+  cargo install --debug --locked --root installed --target-dir target --git "file://$ROOT" beachdb beach-loadgen beach-dump
+  for program in beach-loadgen manifest_dump sst_dump wal_dump; do "installed/bin/$program" --version; done
+}
 
 install_crates() {
   local manifest=(--manifest-path "$ROOT/Cargo.toml") published crate
