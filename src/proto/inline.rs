@@ -11,7 +11,7 @@
 //! DELRANGE start end            OK seq=N index=N
 //! SCAN [start [end]] [LIMIT n] [REVERSE]
 //!                               ENTRY key value seq=N …
-//!                               then END count=N snapshot=N [more=key] [hint=text]
+//!                               then END count=N snapshot=N [more=key | hint=text]
 //! TXN if key = value; put key value; else; get key
 //!                               a line for each executed operation,
 //!                               then END then|else seq=N (`inline/txn.rs`)

@@ -104,14 +104,16 @@ fn star_in_a_text_scan_adds_only_a_hint() {
         String::from_utf8(reply).unwrap()
     };
     let hint = "hint=\"SCAN has no wildcards; for this prefix, type SCAN user/ user0\"";
-    for options in ["", " LIMIT 1", " REVERSE"] {
+    for options in ["", " LIMIT 9", " REVERSE"] {
         let quoted = ask(&format!("SCAN \"user/*\"{options}"));
         assert_eq!(ask(&format!("SCAN user/*{options}")), format!("{} {hint}\n", quoted.trim()));
     }
     for line in ["SCAN *", "SCAN zz*", "SCAN --prefix a"] {
         assert!(ask(line).contains(" hint="), "{line}");
     }
-    for line in ["SCAN dns/*", "SCAN user/* z", "SCAN user/", "SCAN --prefix z"] {
+    for line in
+        ["SCAN dns/*", "SCAN user/* z", "SCAN user/", "SCAN user/* LIMIT 1", "SCAN --prefix z"]
+    {
         assert!(!ask(line).contains(" hint="), "{line}");
     }
 }

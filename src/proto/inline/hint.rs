@@ -35,6 +35,8 @@ impl ScanHint {
         let Response::Scan(scan) = response else { return };
         match self {
             Self::Option(advice) => options::add_hint(out, response, advice),
+            // A script may take the rest of the line after `more=` as its next start.
+            Self::Star(_) if scan.resume.is_some() => {}
             // The star is part of a real key, for example of the first key of the next page.
             Self::Star(start) if scan.entries.iter().any(|it| it.key.starts_with(start)) => {}
             Self::Star(start) => {
