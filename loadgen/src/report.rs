@@ -232,8 +232,8 @@ impl Report {
         self.p50_over_probe = OpKind::ALL.into_iter().filter_map(over).collect();
         self.probe = Some(probe);
         if self.beats_probe() {
-            let warning = "the run beat the limit that the probe had measured, so the probe \
-                           is wrong; repeat the run on an idle machine, or use --no-probe";
+            let warning = "the run beat the limit that the probe measured; check that the server \
+                           syncs to the disk of --probe, repeat the run, or use --no-probe";
             self.doubt(warning.into());
         }
     }
@@ -650,24 +650,33 @@ fn silence(silent_ns: u64, window_ns: u64) -> String {
     format!("nothing succeeded for {silent:.1} of {window:.1} s")
 }
 
-/// A warning if many reads have found no key.
+/// A warning if the keys that the workload reads are missing, or may be.
 fn missed_reads(asked: &Asked, recorder: &Recorder) -> Option<String> {
+    let spec: Spec = asked.workload_text.parse().ok()?;
+    let percent = |actions: &[Action]| -> f64 {
+        let shares = spec.shares.iter().filter(|(action, _)| actions.contains(action));
+        shares.map(|(_, percent)| f64::from(*percent)).sum()
+    };
+
     // Redis reports the failed condition of an update as a miss.
     let kinds = [OpKind::Get, OpKind::Scan, OpKind::Update];
     let reads: u64 = kinds.iter().map(|kind| recorder.latencies(*kind).len()).sum();
     let share = recorder.not_found() as f64 / reads.max(1) as f64;
-    if share <= MISSED_SHARE_MAX {
-        return None;
+    let all = percent(&[Action::Get, Action::GetMissing, Action::Scan, Action::Update]);
+    let intended = percent(&[Action::GetMissing]) / all.max(1.0);
+    if share > intended + MISSED_SHARE_MAX {
+        let advice = match asked.preload {
+            true => ", even after --preload; check whether keys are evicted or deleted",
+            false => "; use --preload to write the keys first",
+        };
+        return Some(format!("{:.0} % of the reads found no key{advice}", share * 100.0));
     }
 
-    let missed = format!("{:.0} % of the reads found no key", share * 100.0);
-    if !asked.preload {
-        return Some(format!("{missed}; use --preload to write the keys first"));
+    // Only gets and updates prove that the keys exist. For example, a scan finds any later key.
+    if spec.wants_preload() && !asked.preload && percent(&[Action::Get, Action::Update]) == 0.0 {
+        return Some("the keys of this workload may be missing; use --preload to be sure".into());
     }
-    if asked.workload_text.parse::<Spec>().is_ok_and(|spec| spec.has(Action::GetMissing)) {
-        return None;
-    }
-    Some(format!("{missed}, even after --preload; check whether keys are evicted or deleted"))
+    None
 }
 
 fn warnings(pace: Pace, recorder: &Recorder, summary: &RunSummary) -> Vec<String> {
@@ -1033,6 +1042,8 @@ pub(crate) mod tests {
         assert!(last_line(Mix::B, false, 40, 0.1).contains("40 % of the reads found no key"));
         assert!(last_line(Mix::Get, true, 40, 0.1).contains("even after --preload"));
         assert!(last_line(Mix::A, false, 1, 0.1).ends_with("can be trusted"));
+        assert!(last_line(Mix::C, false, 100, 0.1).contains("use --preload"));
+        assert!(last_line(Mix::YcsbE, false, 0, 0.1).contains("use --preload"));
         assert!(last_line(Mix::C, true, 100, 0.1).ends_with("can be trusted"));
     }
 

@@ -14,7 +14,7 @@ const BAR_WIDTH: f64 = 40.0;
 #[must_use]
 pub fn summary(report: &Report, recorder: &Recorder) -> String {
     let latencies = recorder.all_latencies();
-    let mut lines = vec![title(report), totals(report, &latencies)];
+    let mut lines = vec![title(report, recorder), totals(report, &latencies)];
 
     let mut notes = Vec::new();
     notes.extend(report.check().map(|check| format!("check: {check}")));
@@ -39,7 +39,7 @@ pub fn summary(report: &Report, recorder: &Recorder) -> String {
     lines.join("\n") + "\n"
 }
 
-fn title(report: &Report) -> String {
+fn title(report: &Report, recorder: &Recorder) -> String {
     let asked = report.asked();
     let mut clients = counted(asked.clients as u64, "client");
     if asked.pipeline > 1 {
@@ -49,8 +49,8 @@ fn title(report: &Report) -> String {
         Some(rate) => format!("open loop at {rate} op/s"),
         None => "closed loop".into(),
     };
-    let seconds = asked.duration_s;
-    format!("{}, workload {}, {clients}, {pace}, {seconds} s", asked.target, asked.workload)
+    let measured = duration(recorder.window_ns() as f64 / 1e3);
+    format!("{}, workload {}, {clients}, {pace}, {measured}", asked.target, asked.workload)
 }
 
 fn totals(report: &Report, latencies: &Histogram<u64>) -> String {
