@@ -118,7 +118,7 @@ measure_side() { # ROUND SIDE
       written=$records
       load "$server" "$WORK_DIR/preload.json" "$workload" 64x4 --no-probe --preload --duration 100ms --warmup 0s
     fi
-    case $mode-$side-$workload in puts-beachd-1-put) top_up_memtable "$shape" ;; esac
+    case $mode-$side-$workload in puts-beachd-1-put|puts-grpc-1-put) top_up_memtable "$shape" ;; esac
     load "$server" "$json" "$workload" "$shape" "${probe[@]}" --seed "$round" --duration "${SECONDS_EACH}s" --warmup 1s
     printf '%-3s %-9s %-13s %s\n' "$round" "$side" "$case" "$(grep -m1 throughput "$WORK_DIR/text")"
   done

@@ -6,7 +6,7 @@ import { mkdirSync } from "node:fs";
 import { resolve } from "node:path";
 import { launch, leaderOf, open, program, startDemo } from "./harness.js";
 
-const LAPTOP = { viewport: { width: 1366, height: 768 } };
+const LAPTOP = { viewport: { width: 1366, height: 900 } };
 /** The step of each lesson that shows the most. */
 const LESSON_STEPS = { "torn-log": 3, write: 9, read: 5, compaction: 5, election: 2, "split-vote": 5, "figure-8": 5 };
 
