@@ -53,15 +53,18 @@ jobs:
       - id: deploy
         uses: actions/deploy-pages@v4
 
-  # Many tests inspect processes through Linux's /proc, so this job runs only the storage tests and the programs.
+  # The slower tiers need Linux, so this job follows README and the tutorial.
   macos:
     runs-on: macos-15
-    timeout-minutes: 45
+    timeout-minutes: 60
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
       - *checkout
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: brew install etcd
+      - run: python3 -B scripts/readme.py
+      - run: /bin/bash scripts/quickstart.sh
       - run: cargo build --locked --workspace
       - name: A key survives a killed server
         run: |
@@ -76,7 +79,6 @@ jobs:
           kill $!
           wait $!
       - run: target/debug/beach-sim run --seed 1 --minutes 0.25 --twice
-      - run: cargo test --locked --lib -p beachdb-wal -p beachdb-sstable -p beachdb-engine -p beachdb-raft-log
 
   release:
     if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'
