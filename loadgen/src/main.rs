@@ -256,6 +256,9 @@ fn check_usage(args: &Args) -> Result<(), String> {
     if !etcd && (args.etcd.conns.is_some() || args.etcd.spread) {
         return Err("--conns and --spread require --target etcd".into());
     }
+    if etcd && args.spin {
+        return Err("--target etcd has no --spin".into());
+    }
     if etcd && !all_supported::<Etcd>(&args.run.workload) {
         return Err("--workload: update is not supported with --target etcd".into());
     }
