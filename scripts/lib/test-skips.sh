@@ -5,3 +5,14 @@
 LONG_TIER_SKIPS=(--skip={::measure_,perf_tests::})
 # Other tests and scripts start these helpers.
 LONG_TIER_SKIPS+=(--skip=::{panic_in_a_job,panic_on_a_screen,panics_for_the_tests_above,write_corpora})
+
+# The filters of the ignored tests that .ci/run runs. tests/docs.rs reads each array from its line.
+# The programs of the quick tier:
+CI_IGNORED_QUICK=(crash power_loss pitfall_ random_schedules documents:: lessons_happen round_trip)
+CI_IGNORED_BLACK_BOX=(released::)
+CI_IGNORED_CLUSTER_HISTORY=(last_release::)
+
+# The filters of the tools' tests that .ci/run runs. These tests are not ignored.
+CI_SIM_LIB=(lifecycle:: sockets::)
+CI_LOADGEN_LIB=(follow:: summary:: report:: etcd:: target::)
+CI_LOADGEN_PROGRAM=(etcd:: only_a_terminal ignored_endpoints)
