@@ -6,25 +6,15 @@ import (
 	"context"
 	"time"
 
+	"../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
-	"go.uber.org/zap"
 )
 
 type etcdClient struct{ *clientv3.Client }
 
-// dial returns a client that knows one node. It has the keepalive settings of kube-apiserver.
+// dial returns a client that knows one node.
 func dial(n *node) etcdClient {
-	quiet := zap.NewProductionConfig()
-	quiet.Level.SetLevel(zap.FatalLevel)
-	c, err := clientv3.New(clientv3.Config{
-		Endpoints:            []string{n.clientAddr()},
-		TLS:                  clientTLS(),
-		LogConfig:            &quiet,
-		DialKeepAliveTime:    30 * time.Second,
-		DialKeepAliveTimeout: 10 * time.Second,
-	})
-	must(err)
-	return etcdClient{c}
+	return etcdClient{rig.Connect([]string{n.ClientAddr}, *certs, rig.KubeKeepAlive, rig.Silent)}
 }
 
 func requestContext() (context.Context, context.CancelFunc) {

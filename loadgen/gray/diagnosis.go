@@ -36,7 +36,7 @@ func runDoctor() *doctorReport {
 // probeReadiness returns the status code of /readyz, or 0 if the node does not reply.
 func (n *node) probeReadiness() int {
 	prober := http.Client{Timeout: 2 * time.Second}
-	reply, err := prober.Get("http://" + n.httpAddr() + "/readyz")
+	reply, err := prober.Get("http://" + n.ProbeAddr + "/readyz")
 	if err != nil {
 		return 0
 	}
@@ -47,7 +47,7 @@ func (n *node) probeReadiness() int {
 // countSentAway returns how often the nodes have logged that they send their clients away.
 func countSentAway() (count int) {
 	for _, n := range nodes {
-		text, err := os.ReadFile(n.logFile())
+		text, err := os.ReadFile(n.LogFile)
 		must(err)
 		count += bytes.Count(text, []byte("health: sending clients away"))
 	}

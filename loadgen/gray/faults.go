@@ -6,6 +6,9 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"../../tools/rig"
+	"golang.org/x/sys/unix"
 )
 
 type fault struct {
@@ -40,7 +43,7 @@ var nodeFaults = []fault{
 
 	{"throttled", noHook, func(i incident) { i.pulse(400*ms, 100*ms, i.sick.freeze) }},
 	{"frozen", noHook, func(i incident) { i.hold(i.sick.freeze) }},
-	{"killed", noHook, func(i incident) { must(i.sick.process.Kill()) }},
+	{"killed", noHook, func(i incident) { must(i.sick.Signal(unix.SIGKILL)) }},
 
 	{"one-link-cut", linkHook, cutOneLink},
 	{"port-blocked", noHook, blockPeerPort},
@@ -111,7 +114,7 @@ func stutterAllDisks(i incident) {
 
 func restartAll(i incident) {
 	for _, n := range append([]*node{i.sick}, i.sick.peers()...) {
-		n.stop()
+		n.Stop(unix.SIGTERM)
 		n.start()
 		n.awaitReady()
 		time.Sleep(3 * time.Second)
@@ -147,7 +150,7 @@ func sendBurst(i incident) {
 
 	ctx, cancel := context.WithDeadline(context.Background(), i.end)
 	defer cancel()
-	inParallel(12, func(k int) { i.sick.admin.Put(ctx, fmt.Sprint("large", k), value) })
+	rig.Parallel(12, func(k int) { i.sick.admin.Put(ctx, fmt.Sprint("large", k), value) })
 	i.repairLinksAtEnd()
 }
 

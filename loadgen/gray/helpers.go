@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log"
 	"os/exec"
-	"sync"
 	"time"
 )
 
@@ -34,24 +33,4 @@ func retry(what string, step func() error) {
 		}
 		time.Sleep(200 * ms)
 	}
-}
-
-// A taskGroup runs functions concurrently.
-type taskGroup struct{ sync.WaitGroup }
-
-func (g *taskGroup) start(task func()) {
-	g.Add(1)
-	go func() {
-		defer g.Done()
-		task()
-	}()
-}
-
-func inParallel(count int, work func(i int)) {
-	var tasks taskGroup
-	for i := 0; i < count; i++ {
-		i := i
-		tasks.start(func() { work(i) })
-	}
-	tasks.Wait()
 }

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
 )
 
@@ -66,19 +67,19 @@ func (u *user) prepare(n *node, ttlSeconds int64) {
 
 // send paces puts and gets until the end, and then waits for their replies.
 func (u *user) send(puts, gets *recorder, isOver func() bool) {
-	var tasks taskGroup
+	var tasks rig.Tasks
 	put := func() error { return u.put(u.key, randomValue(valueBytes)) }
 	get := func() error { return u.get(u.key) }
-	tasks.start(func() { u.pace(puts, isOver, func() error { return u.puts.record(put) }) })
-	tasks.start(func() { u.pace(gets, isOver, func() error { return u.gets.record(get) }) })
+	tasks.Start(func() { u.pace(puts, isOver, func() error { return u.puts.record(put) }) })
+	tasks.Start(func() { u.pace(gets, isOver, func() error { return u.gets.record(get) }) })
 	tasks.Wait()
 }
 
 // pace sends requests at random intervals. Only a blocking client waits for each reply.
 func (u *user) pace(r *recorder, isOver func() bool, request func() error) {
-	var inFlight taskGroup
+	var inFlight rig.Tasks
 	for !isOver() {
-		inFlight.start(func() { r.measure(request) })
+		inFlight.Start(func() { r.measure(request) })
 		time.Sleep(time.Duration((0.5 + rand.Float64()) / u.perSecond * float64(time.Second)))
 		if u.isBlocking() {
 			inFlight.Wait()
@@ -103,7 +104,7 @@ type groupFigures struct {
 
 func (g *group) run(measured period, isOver func() bool) {
 	g.puts, g.gets = newRecorder(measured), newRecorder(measured)
-	inParallel(len(g.users), func(i int) { g.users[i].send(g.puts, g.gets, isOver) })
+	rig.Parallel(len(g.users), func(i int) { g.users[i].send(g.puts, g.gets, isOver) })
 }
 
 func (g *group) figures(measured period, leader *node) groupFigures {

@@ -6,6 +6,8 @@ import (
 	"math/rand"
 	"sync/atomic"
 	"time"
+
+	"../../tools/rig"
 )
 
 const (
@@ -57,16 +59,16 @@ func runFault(f fault, sickRole string) faultFigures {
 	warmUp := time.Duration(3000+rand.Intn(3000)) * ms
 	measured := periodFrom(time.Now().Add(warmUp), *seconds)
 	figures := faultFigures{Began: measured.start, SickNode: sick.id}
-	var tasks taskGroup
+	var tasks rig.Tasks
 	var isOver atomic.Bool
-	tasks.start(func() { spread.run(measured, isOver.Load) })
-	tasks.start(func() { pinnedSick.run(measured, isOver.Load) })
-	tasks.start(func() { pinnedOthers.run(measured, isOver.Load) })
+	tasks.Start(func() { spread.run(measured, isOver.Load) })
+	tasks.Start(func() { pinnedSick.run(measured, isOver.Load) })
+	tasks.Start(func() { pinnedOthers.run(measured, isOver.Load) })
 	time.Sleep(warmUp)
 
 	sentAwayBefore := countSentAway()
 	var repaired time.Time
-	tasks.start(func() {
+	tasks.Start(func() {
 		i := incident{measured, sick, peer}
 		f.inject(i)
 		i.awaitEnd()
@@ -74,13 +76,13 @@ func runFault(f fault, sickRole string) faultFigures {
 		oneEndpoint.await(repaired, sick)
 		isOver.Store(true)
 	})
-	tasks.start(func() { figures.HarnessStallMs = longestStall(measured.end).Milliseconds() })
+	tasks.Start(func() { figures.HarnessStallMs = longestStall(measured.end).Milliseconds() })
 
 	time.Sleep(earliestDiagnosis)
 	if !isBrief[f.name] {
 		time.Sleep(time.Until(measured.end) - diagnosisTime)
 	}
-	tasks.start(func() { figures.SickReadyz = sick.probeReadiness() })
+	tasks.Start(func() { figures.SickReadyz = sick.probeReadiness() })
 	figures.Doctor = runDoctor()
 	tasks.Wait()
 

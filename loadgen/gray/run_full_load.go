@@ -8,6 +8,7 @@ import (
 	"os/exec"
 	"time"
 
+	"../../tools/rig"
 	"golang.org/x/sys/unix"
 )
 
@@ -37,7 +38,7 @@ func runFullLoad() fullLoadFigures {
 	measured := periodFrom(time.Now(), *seconds)
 	puts, gets := newRecorder(measured), newRecorder(measured)
 	go compactRegularly(leader.admin)
-	inParallel(workersPerNode*len(nodes), func(worker int) {
+	rig.Parallel(workersPerNode*len(nodes), func(worker int) {
 		c := nodes[worker%len(nodes)].admin
 		key, value := fmt.Sprint("key", worker), randomValue(256)
 		for time.Now().Before(measured.end) {

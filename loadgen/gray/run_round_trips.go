@@ -5,6 +5,8 @@ package main
 import (
 	"fmt"
 	"time"
+
+	"../../tools/rig"
 )
 
 type roundTripFigures struct {
@@ -47,7 +49,7 @@ func measureRoundTrips(c client, rtt time.Duration) roundTripFigures {
 
 	// Many writers fill the replication window.
 	flood, began := recorders["flood_put"], time.Now()
-	inParallel(256, func(writer int) {
+	rig.Parallel(256, func(writer int) {
 		key, value := fmt.Sprint("key", writer), randomValue(4096)
 		for i := 0; i < 40 && time.Since(began) < 6*time.Second; i++ {
 			flood.measure(func() error { return c.put(key, value) })

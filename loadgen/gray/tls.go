@@ -2,12 +2,6 @@
 
 package main
 
-import (
-	"crypto/tls"
-
-	"go.etcd.io/etcd/pkg/transport"
-)
-
 func usesTLS() bool { return *certs != "" }
 
 func cert(name string) string { return *certs + "/" + name }
@@ -42,14 +36,4 @@ func etcdTLSFlags() []string {
 		// The gateway would use server.pem as a client certificate.
 		"--enable-grpc-gateway=false",
 	)
-}
-
-func clientTLS() *tls.Config {
-	if !usesTLS() {
-		return nil
-	}
-	files := transport.TLSInfo{CertFile: cert("client.pem"), KeyFile: cert("client.key"), TrustedCAFile: cert("ca.pem")}
-	config, err := files.ClientConfig()
-	must(err)
-	return config
 }

@@ -7,6 +7,8 @@ import (
 	"log"
 	"sync/atomic"
 	"time"
+
+	"../../tools/rig"
 )
 
 const (
@@ -103,7 +105,7 @@ func (c *crowd) restart(m *member) {
 	c.puts.setInCrowd(true)
 	together(
 		func() {
-			parallel(*lists, c.list)
+			rig.Parallel(*lists, c.list)
 			c.listTime += time.Since(launched)
 		},
 		func() {

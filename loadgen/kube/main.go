@@ -9,8 +9,11 @@ import (
 	"context"
 	"flag"
 	"log"
-	"sync"
+	"strings"
 	"time"
+
+	"../../tools/rig"
+	"go.etcd.io/etcd/clientv3"
 )
 
 var (
@@ -76,23 +79,14 @@ func must(err error) {
 	}
 }
 
+func endpoints() []string { return strings.Split(*endpoint, ",") }
+
+func connect() *clientv3.Client { return rig.Connect(endpoints(), *certs) }
+
 // limited returns the context of one request.
 func limited() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.Background(), *patience)
 }
 
 // together runs the jobs at the same time, and waits for all of them.
-func together(jobs ...func()) { parallel(len(jobs), func(i int) { jobs[i]() }) }
-
-// parallel runs work for 0 to count-1 at the same time, and waits for all of them.
-func parallel(count int, work func(worker int)) {
-	var group sync.WaitGroup
-	group.Add(count)
-	for worker := 0; worker < count; worker++ {
-		go func(worker int) {
-			defer group.Done()
-			work(worker)
-		}(worker)
-	}
-	group.Wait()
-}
+func together(jobs ...func()) { rig.Parallel(len(jobs), func(i int) { jobs[i]() }) }

@@ -7,6 +7,7 @@ import (
 	"log"
 	"time"
 
+	"../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
 )
@@ -24,7 +25,7 @@ func manyWatchers(phase string) {
 	}
 	defer cancel()
 	r.watchers = make([]*watcher, streams)
-	parallel(streams, func(i int) {
+	rig.Parallel(streams, func(i int) {
 		r.watchers[i] = &watcher{}
 		go r.watchers[i].receive(ctx, openStream(ctx, clients[i%connections], r.prefix))
 	})

@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
@@ -110,9 +111,6 @@ func isEstablished(socket *net.TCPConn) bool {
 // socket first, because a server can also end a connection with GOAWAY, with a TLS alert, or by
 // never finishing the handshake.
 func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
-	config := clientConfig()
-	config.Endpoints = []string{m.address}
-
 	dial := func(attempt context.Context, address string) (net.Conn, error) {
 		stoppedTimes := m.stoppedTimes.Load()
 		dialed, wasRestarting := time.Now(), m.isRestarting()
@@ -134,10 +132,9 @@ func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
 			}
 		}}, nil
 	}
-	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial)}
-	client, err := clientv3.New(config)
-	must(err)
-	return client
+	return rig.Connect([]string{m.address}, *certs, func(config *clientv3.Config) {
+		config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial)}
+	})
 }
 
 type observedConn struct {

@@ -7,6 +7,7 @@ import (
 	"math/rand"
 	"time"
 
+	"../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
 )
 
@@ -63,7 +64,7 @@ func (r *resource) list(limit int64) error {
 func (r *resource) randomGets(phase string, inFlight int) {
 	var times histogram
 	cpuBefore, bytesBefore, start := serverCPU(), procNumber("io", "read_bytes"), time.Now()
-	parallel(inFlight, func(int) {
+	rig.Parallel(inFlight, func(int) {
 		for sent := start; sent.Sub(start).Seconds() < *seconds; sent = time.Now() {
 			i := rand.Intn(len(r.revisions))
 			response, err := r.get(r.key(i))

@@ -24,12 +24,6 @@ type resource struct {
 	watchers   []*watcher
 }
 
-func connect() *clientv3.Client {
-	client, err := clientv3.New(clientConfig())
-	must(err)
-	return client
-}
-
 func newResource(name string, count, valueBytes int) *resource {
 	return &resource{
 		prefix:     "/registry/" + name + "/",

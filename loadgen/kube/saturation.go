@@ -8,6 +8,8 @@ import (
 	"math"
 	"sync/atomic"
 	"time"
+
+	"../../tools/rig"
 )
 
 const (
@@ -59,16 +61,16 @@ func (r *resource) overload(phase string, fewest, most int, request call) {
 // request in flight. The time ends with the last reply, so a starved client lowers the rate.
 func (r *resource) rate(clients int, seconds float64, request call) float64 {
 	views := make([]*resource, clients)
-	parallel(clients, func(i int) {
+	rig.Parallel(clients, func(i int) {
 		views[i] = r.through(connect())
 		views[i].storeRevision() // This completes the handshake.
 	})
-	defer parallel(clients, func(i int) { views[i].client.Close() })
+	defer rig.Parallel(clients, func(i int) { views[i].client.Close() })
 	settle(afterReads)
 
 	var completed, failed atomic.Int64
 	start := time.Now()
-	parallel(clients, func(i int) {
+	rig.Parallel(clients, func(i int) {
 		for time.Since(start).Seconds() < seconds {
 			if err := request(views[i], i, clients); err == nil {
 				completed.Add(1)

@@ -7,6 +7,8 @@ import (
 	"os"
 	"sync/atomic"
 	"time"
+
+	"../../tools/rig"
 )
 
 // measureWrites reports the cost of the writes that work makes to these resources. The CPU time
@@ -43,7 +45,7 @@ func create(phase string, resources ...*resource) {
 }
 
 func fill(workers int, resources ...*resource) {
-	parallel(workers, func(worker int) {
+	rig.Parallel(workers, func(worker int) {
 		for _, r := range resources {
 			for i := worker; i < len(r.revisions); i += workers {
 				r.put(i, time.Now())
@@ -55,7 +57,7 @@ func fill(workers int, resources ...*resource) {
 // saturate makes a fixed number of updates, so that all servers have the same history afterwards.
 func (r *resource) saturate(phase string, count int) {
 	measureWrites(phase, []*resource{r}, func() {
-		parallel(*workers, func(worker int) {
+		rig.Parallel(*workers, func(worker int) {
 			for i := worker; i < count; i += *workers {
 				r.update(worker, *workers, time.Now())
 			}
@@ -68,7 +70,7 @@ func (r *resource) saturate(phase string, count int) {
 func pace(rate float64, workers int, isOver func(time.Time) bool, write func(int, time.Time)) {
 	period := time.Duration(float64(workers) / rate * float64(time.Second))
 	start := time.Now()
-	parallel(workers, func(worker int) {
+	rig.Parallel(workers, func(worker int) {
 		planned := start.Add(time.Duration(rand.Int63n(int64(period))))
 		for ; !isOver(planned); planned = planned.Add(period) {
 			time.Sleep(time.Until(planned))

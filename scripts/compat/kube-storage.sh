@@ -25,6 +25,7 @@ if [ ! -e "$OUT/root/complete" ]; then
   touch "$OUT/root/complete"
 fi
 cp "$ROOT/tests/etcd/storage/embed.go" "$GOPATH/src/go.etcd.io/etcd/server/embed/"
+install -D -m 644 -t "$GOPATH/src/beachdb/rig" "$ROOT/tools/rig/server.go"
 mkdir -p "$OUT/tests/tmp"
 cd "$GOPATH/src/k8s.io/apiserver"
 

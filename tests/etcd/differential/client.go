@@ -75,7 +75,7 @@ func (n *node) connect() {
 	dial := func(ctx context.Context, address string) (net.Conn, error) { // It ignores proxies.
 		return (&net.Dialer{}).DialContext(ctx, "tcp", address)
 	}
-	connection, err := grpc.Dial(n.address, grpc.WithInsecure(), grpc.WithContextDialer(dial),
+	connection, err := grpc.Dial(n.ClientAddr, grpc.WithInsecure(), grpc.WithContextDialer(dial),
 		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pause, MinConnectTimeout: patience}),
 		grpc.WithInitialWindowSize(1<<24), grpc.WithInitialConnWindowSize(1<<24),
 		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(1<<30)))
@@ -104,7 +104,7 @@ func (n *node) callGRPC(c call, token string) answer {
 // callJSON returns the first answer. If there is a `next`, it gets the answers of a stream until it
 // returns false.
 func (n *node) callJSON(c call, token string, next func(answer) bool) answer {
-	request, err := http.NewRequest("POST", "http://"+n.address+"/v3/"+c.path, bytes.NewReader(encodeJSON(c.request)))
+	request, err := http.NewRequest("POST", "http://"+n.ClientAddr+"/v3/"+c.path, bytes.NewReader(encodeJSON(c.request)))
 	check(err)
 	if token != "" {
 		request.Header.Set("Authorization", token)

@@ -2,24 +2,21 @@ package main
 
 import (
 	"fmt"
-	"net"
 	"net/http"
-	"os"
 	"os/exec"
-	"strings"
-	"sync/atomic"
 	"syscall"
 
+	"../../../tools/rig"
 	"google.golang.org/grpc"
 )
 
 // A node is one server process, with the connections to it.
 type node struct {
-	address, log string
-	command      []string
-	process      *exec.Cmd
-	grpc         *grpc.ClientConn
-	http         *http.Client
+	*rig.Server
+	program string
+	flags   []string
+	grpc    *grpc.ClientConn
+	http    *http.Client
 }
 
 // A cluster is one side of the comparison.
@@ -28,71 +25,47 @@ type cluster struct {
 	tokens map[string]string // the latest token of each user
 }
 
-var portsTried atomic.Int64
-
-// freeAddress stays below the ports of outgoing connections, which could take a port before its
-// server does.
-func freeAddress() string {
-	for {
-		address := fmt.Sprint("127.0.0.1:", 20_000+(int64(os.Getpid())*997+portsTried.Add(1))%12_000)
-		if listener, err := net.Listen("tcp", address); err == nil {
-			listener.Close()
-			return address
-		}
+func startCluster(program, directory string, size int, flags func(rig.Cluster, *rig.Server) []string) *cluster {
+	var members rig.Cluster
+	for id := 1; id <= size; id++ {
+		data := fmt.Sprint(directory, id)
+		members = append(members, &rig.Server{
+			Name: fmt.Sprint(id), DataDir: data, LogFile: data + ".log", ClientAddr: rig.FreeAddress(), PeerAddr: rig.FreeAddress(),
+		})
 	}
-}
-
-func newCluster(nodes ...*node) *cluster {
-	for _, n := range nodes {
+	c := &cluster{tokens: map[string]string{"forger": "forged.1"}}
+	for _, s := range members {
+		n := &node{Server: s, program: program, flags: flags(members, s)}
 		n.start()
+		c.nodes = append(c.nodes, n)
 	}
-	return &cluster{nodes, map[string]string{"forger": "forged.1"}}
+	return c
 }
 
 func startEtcd(directory string) *cluster {
-	client, peer := freeAddress(), "http://"+freeAddress()
-	return newCluster(&node{address: client, log: directory + ".log", command: []string{
-		*etcdPath, "--data-dir=" + directory, "--bcrypt-cost=4", "--auth-token-ttl=86400", "--log-level=error",
-		"--listen-client-urls=http://" + client, "--advertise-client-urls=http://" + client,
-		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=default=" + peer,
-	}})
+	return startCluster(*etcdPath, directory, 1, func(c rig.Cluster, s *rig.Server) []string {
+		return append(c.EtcdFlags(s, "http", "http"), "--bcrypt-cost=4", "--auth-token-ttl=86400", "--log-level=error")
+	})
 }
 
 // startBeachd uses a small memtable, so that requests also read sstables.
 func startBeachd(directory string) *cluster {
-	var nodes []*node
-	var members []string
-	for id := 1; id <= 3; id++ {
-		client, peer, data := freeAddress(), freeAddress(), fmt.Sprint(directory, id)
-		members = append(members, fmt.Sprint(id, "=", peer))
-		nodes = append(nodes, &node{address: client, log: data + ".log", command: []string{
-			*beachdPath, fmt.Sprint("--node-id=", id), "--data-dir=" + data, "--listen=" + client, "--peer-listen=" + peer,
-			"--http=off", "--segment-size=4MiB", "--memtable-size=1MiB",
-		}})
-	}
-	for _, n := range nodes {
-		n.command = append(n.command, "--initial-cluster="+strings.Join(members, ","))
-	}
-	return newCluster(nodes...)
+	return startCluster(*beachdPath, directory, 3, func(c rig.Cluster, s *rig.Server) []string {
+		return append(c.BeachdFlags(s), "--segment-size=4MiB", "--memtable-size=1MiB")
+	})
 }
 
 func (n *node) start() {
-	log, err := os.OpenFile(n.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	check(err)
-	defer log.Close()
-	n.process = exec.Command(n.command[0], n.command[1:]...)
-	n.process.Env = []string{"GOMAXPROCS=1", "GOGC=400"} // etcd then needs less processor time.
-	n.process.Stdout, n.process.Stderr = log, log
-	n.process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	check(n.process.Start())
+	command := exec.Command(n.program, n.flags...)
+	command.Env = []string{"GOMAXPROCS=1", "GOGC=400"} // etcd then needs less processor time.
+	check(n.Start(command, nil))
 	n.connect()
 }
 
 func (n *node) stop(signal syscall.Signal) {
 	n.grpc.Close()
 	n.http.CloseIdleConnections()
-	n.process.Process.Signal(signal)
-	n.process.Wait()
+	n.Stop(signal)
 }
 
 func (c *cluster) stop() {

@@ -25,6 +25,8 @@ import (
 	"sort"
 	"sync"
 	"time"
+
+	"../../../tools/rig"
 )
 
 const (
@@ -91,17 +93,11 @@ func main() {
 		isLate := *seconds > 0 && time.Since(start).Seconds() > float64(*seconds)
 		return isLate || totals.get("requests") >= *requests || totals.get("failures") >= *maxFailures
 	}
-	var workers sync.WaitGroup
-	for job := 0; job < *jobs; job++ {
-		workers.Add(1)
-		go func() {
-			defer workers.Done()
-			for !isOver() {
-				runRound(*firstSeed+int64(totals.add("rounds", 1))-1, isOver)
-			}
-		}()
-	}
-	workers.Wait()
+	rig.Parallel(*jobs, func(int) {
+		for !isOver() {
+			runRound(*firstSeed+int64(totals.add("rounds", 1))-1, isOver)
+		}
+	})
 	sent, failures := totals.get("requests"), totals.get("failures")
 	totals.print()
 	fmt.Printf("%d requests in %.0f s, %d failures\n", sent, time.Since(start).Seconds(), failures)

@@ -303,7 +303,7 @@ func (r *round) await(what string, attempt func() (last any, holds bool)) {
 // awaitRead repeats a read, by default that of an absent key, until the node answers it.
 func (r *round) awaitRead(c *cluster, n *node, read ...call) (a answer) {
 	read = append(read, rangeCall(&pb.RangeRequest{Key: []byte("barrier")}))
-	r.await("a read at "+n.log, func() (any, bool) {
+	r.await("a read at "+n.LogFile, func() (any, bool) {
 		a = n.callGRPC(read[0], c.tokens[r.admin()])
 		return a, a.ok()
 	})

@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"../../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
 	"go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
@@ -42,20 +43,12 @@ var loadKinds = []string{
 
 // A group runs workers until it is stopped.
 type group struct {
-	sync.WaitGroup
+	rig.Tasks
 	stop chan struct{}
 }
 
-func (g *group) start(worker func()) {
-	g.Add(1)
-	go func() {
-		defer g.Done()
-		worker()
-	}()
-}
-
 func (g *group) repeat(pause time.Duration, step func()) {
-	g.start(func() {
+	g.Start(func() {
 		for {
 			select {
 			case <-g.stop:
@@ -217,7 +210,7 @@ func main() {
 	var grants sync.Map
 	for i, cache := range caches {
 		cache, own := cache, c.connect(c.endpoints[i%len(c.endpoints)])
-		watchers.start(func() { cache.run(own, recordExpiry(c, &grants)) })
+		watchers.Start(func() { cache.run(own, recordExpiry(c, &grants)) })
 	}
 
 	load := group{stop: make(chan struct{})}

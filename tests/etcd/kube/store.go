@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"../../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
 	"go.etcd.io/etcd/etcdserver/api/v3rpc/rpctypes"
 	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
-	"go.uber.org/zap"
 )
 
 // A maximum is the highest revision that any worker has reported.
@@ -40,14 +40,7 @@ type store struct {
 }
 
 func (c *cluster) connect(endpoints ...string) store {
-	// The client would log every expected error as a warning.
-	logging := zap.NewProductionConfig()
-	logging.Level.SetLevel(zap.ErrorLevel)
-	client, err := clientv3.New(clientv3.Config{
-		Endpoints: endpoints, DialKeepAliveTime: 30 * time.Second, DialKeepAliveTimeout: 10 * time.Second, LogConfig: &logging,
-	})
-	must("connect", err)
-	return store{c, client}
+	return store{c, rig.Connect(endpoints, "", rig.KubeKeepAlive)}
 }
 
 func must(call string, err error) {
