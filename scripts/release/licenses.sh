@@ -34,9 +34,11 @@ crates=$(cargo metadata --locked --format-version 1 --filter-platform "$(rust_ta
   .packages[] | select(.source and ("\(.name) v\(.version)" | IN($linked | split("\n")[]))) | [.name, .version, .license, .manifest_path] | @tsv')
 while IFS=$'\t' read -r name version license manifest; do
   source=${manifest%/*}
-  # This crate is published without the text of its license. Its manifest names the license and the author.
+  # This crate is published without the text of its license. The file LICENSE in its
+  # repository has the standard text, with this copyright line.
   if [ "$name $license" = 'httlib-huffman MIT' ]; then
-    add "$name" "$version" "$license" "$manifest" "$rust/licenses/MIT.txt"
+    add "$name" "$version" "$license" "$rust/licenses/MIT.txt"
+    sed -i 's/^Copyright .*/Copyright (c) 2020 Kristijan Sedlak/' "$out/$name-$version/MIT.txt"
     continue
   fi
   mapfile -t files < <(find "$source" -type f -iregex '.*/\([a-z]*-\)?\(licen[cs]e\|unlicense\|copying\|copyright\|notice\)[^/]*' -printf '%P\n')
