@@ -12,6 +12,7 @@
 # saved in tests/fuzz/artifacts/TARGET/, and the command to run it again is printed. Exit code 3: fuzzing is not possible on this machine.
 set -u
 . "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT" || exit 1
 SECONDS_EACH=10 RUNS=-1 SEED=1 MAX_LEN=0 JOBS=1 targets=() how=() search=() # RUNS=-1: no limit; MAX_LEN=0: chosen from the corpus
 while [ $# -gt 0 ]; do
@@ -39,9 +40,7 @@ command -v cargo-fuzz >/dev/null || cargo install --quiet --locked --debug cargo
 # RUSTC_BOOTSTRAP allows cargo-fuzz to use a stable compiler. Set it only here, because build scripts of dependencies check it. Otherwise target/
 # would be rebuilt for the corpora, and again for the next build without it. A backtrace of cargo-fuzz itself would hide the finding.
 fuzz() { RUSTC_BOOTSTRAP=1 RUST_LIB_BACKTRACE=0 cargo fuzz "$1" --fuzz-dir tests/fuzz "${how[@]}" "${@:2}"; }
-# cargo test also succeeds if the test does not exist.
-written=$(cargo test --quiet --locked --workspace --test quick -- --ignored write_corpora) && [[ $written = *'ok. 1 passed'* ]] ||
-  { echo "fuzz.sh: could not write the corpora"; exit 1; }
+run_tests write_corpora cargo test --quiet --locked --workspace --test quick -- --ignored || exit 1
 fuzz build || exit 1
 one() { # TARGET LOG: fuzzes it, and prints its result
   # The allocator must keep freed memory for the next input. Otherwise the system clears the same pages again for each input.

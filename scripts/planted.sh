@@ -3,6 +3,7 @@
 #
 #   bash scripts/planted.sh                      with the simulator, at most 300 seconds each. The script skips
 #                                                bugs that the simulator cannot find (`prey` in tools/sim/src/planted/mod.rs)
+#   bash scripts/planted.sh --stored             only with the stored seed of each bug
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
 #   bash scripts/planted.sh --unit               with the unit tests that have `planted` in their names; the exit code is that of cargo
 #   bash scripts/planted.sh --crash [--only LogNotSynced]
@@ -15,12 +16,14 @@
 # target/planted. beachd is never built with them, and the script checks that no program in target/release has them.
 set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT"
 help_if_asked "$@"
 if [ "${1:-}" = --unit ]; then
     [ $# = 1 ] || usage
-    BEACH_SWEEP=full RUSTFLAGS='--cfg beach_planted' exec cargo test --locked --no-fail-fast --target-dir target/planted \
-        --package=beachdb-{base,engine,node,raft} --lib -- --include-ignored planted
+    BEACH_SWEEP=full RUSTFLAGS='--cfg beach_planted' run_tests planted cargo test --locked --no-fail-fast --target-dir target/planted \
+        --package=beachdb-{base,engine,node,raft} --lib -- --include-ignored
+    exit
 fi
 marker='this program carries planted bugs'
 RUSTFLAGS='--cfg beach_planted' cargo build --release --target-dir target/planted -p beach-sim -p beach-crash
@@ -46,11 +49,8 @@ if [ "${1:-}" = --wire ]; then
         shift 2
     done
     export BEACH_PLANTED_SIM=$PWD/target/planted/release/beach-sim
-    log=target/planted/wire.log
     cargo build --locked --bin beachd --bin beachctl
-    cargo test --locked --workspace --test cluster_history -- --ignored --exact planted::planted_bugs_are_seen_over_the_wire --nocapture | tee "$log"
-    # cargo test also succeeds if the test does not exist.
-    grep -q '^[1-9][0-9]* found, 0 not found$' "$log" || { echo "planted.sh: no bug was tested, or some were not found" >&2; exit 1; }
+    run_tests planted::planted_bugs_are_seen_over_the_wire cargo test --locked --workspace --test cluster_history -- --ignored --nocapture
     exit
 fi
 case " $* " in *" --seconds"*) ;; *) set -- --seconds 300 "$@" ;; esac

@@ -18,6 +18,7 @@
 # and the directory with its plan, history, logs, and data. Set BEACHD_BIN=target/release/beachd to test another build of beachd.
 set -euo pipefail
 . "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT"
 
 SEED=$((RANDOM << 15 | RANDOM)) MINUTES=5 ROUNDS= OPERATIONS=10000
@@ -40,6 +41,5 @@ export BEACH_SEED=$SEED BEACH_SOAK_SECONDS=$((MINUTES * 60)) BEACH_SOAK_ROUNDS=$
 if [ -n "$ROUNDS" ]; then length="$ROUNDS rounds"; else length="$MINUTES minutes"; fi
 echo "soak.sh: seed $SEED, $length, $OPERATIONS operations each, log in $OUT/soak.log"
 cargo build --locked --bin beachd --bin beachctl || exit 1
-cargo test --locked --workspace --test cluster_history -- --ignored --exact soak::soak --nocapture 2>&1 | tee "$OUT/soak.log" || exit 1
-# cargo test also succeeds if the test does not exist.
+run_tests soak::soak cargo test --locked --workspace --test cluster_history -- --ignored --exact --nocapture 2>&1 | tee "$OUT/soak.log" || exit 1
 grep -q '^[1-9][0-9]* passed, 0 failed, ' "$OUT/soak.log" || { echo "soak.sh: no round was run"; exit 1; }

@@ -20,6 +20,7 @@
 # The first failure ends the script. The exit code is 3 if it cannot run here.
 set -euo pipefail
 . "$(dirname "$0")/../lib/launch.sh"
+. "$(dirname "$0")/../lib/test-skips.sh"
 help_if_asked "$@"
 ALL=(build quickstart seeds released dist)
 [ $# -gt 0 ] || set -- "${ALL[@]}"
@@ -78,8 +79,7 @@ part_released() {
   local tests=(cargo test --locked --workspace --test black_box --)
   [ -z "${BLACK_BOX:-}" ] || tests=("$BLACK_BOX")
   # The skipped tests start no server, so they would run no arm64 code.
-  BEACHD_BIN=$WRAPPERS/beachd "${tests[@]}" --include-ignored released:: --skip released_embedded --skip released_modules | tee "$WORK_DIR/released.log"
-  grep -q '^test result: ok\. [1-9]' "$WORK_DIR/released.log" || fail_with_logs "no test is named released"
+  BEACHD_BIN=$WRAPPERS/beachd run_tests released:: "${tests[@]}" --include-ignored --skip released_embedded --skip released_modules
 }
 
 part_dist() { bash scripts/release.sh; }

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2034 # the scripts use this variable
-# Some ignored tests are not part of the long tier. These arguments of a test program skip them.
+# Which tier runs which Rust test, and how scripts run tests.
 
-# Measurements need a release build and an idle machine.
+# The long tests omit two kinds of ignored tests. Measurements need an idle machine.
 LONG_TIER_SKIPS=(--skip={::measure_,perf_tests::})
 # Other tests and scripts start these helpers.
 LONG_TIER_SKIPS+=(--skip=::{panic_in_a_job,panic_on_a_screen,panics_for_the_tests_above,write_corpora})
@@ -16,3 +16,17 @@ CI_IGNORED_CLUSTER_HISTORY=(last_release::)
 CI_SIM_LIB=(lifecycle:: sockets::)
 CI_LOADGEN_LIB=(follow:: summary:: report:: etcd:: target::)
 CI_LOADGEN_PROGRAM=(etcd:: only_a_terminal ignored_endpoints)
+
+# Appends the filters to the command, and runs it. Unlike cargo, it fails if one selects no test.
+run_tests() { # 'FILTER…' COMMAND…
+  local filters filter selected
+  read -r -a filters <<< "$1"
+  shift
+  selected=$("$@" --list "${filters[@]}") || return 1
+  # The list has the ignored tests, even if they will not run.
+  [[ " $* " = *'-ignored '* ]] || selected=$(grep -vxFf <("$@" --list --ignored 2> /dev/null) <<< "$selected") || true
+  for filter in "${filters[@]:-}"; do
+    grep -q "$filter.*: test$" <<< "$selected" || { echo "the filter '$filter' selects no test: $*" >&2; return 1; }
+  done
+  "$@" "${filters[@]}"
+}
