@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# nightly.sh: runs the tests that take too long for every change. `.ci/run` has the tests for every change.
+# nightly.sh: runs open-ended searches, soaks, and the tests that need large outside programs. `.ci/run` has all other tests.
 #
 #   bash scripts/nightly.sh                       run all parts: the first seven for an hour, the others once; with a random seed
 #   bash scripts/nightly.sh --hours 8 --seed 7    use this time and seed; after an interruption, the same command skips finished steps
-#   bash scripts/nightly.sh --hours 1 browser     run only the given parts
+#   bash scripts/nightly.sh --hours 1 swarm       run only the given parts
 #   bash scripts/nightly.sh --hours 8 --dry-run   print the commands without running them
 #   0 22 * * * cd /srv/beachdb && git pull -q && bash scripts/nightly.sh --hours 8 > nightly.log 2>&1     line for root's crontab, to run every night
 #
@@ -15,23 +15,18 @@
 # fuzz      coverage-guided fuzzing of every decoder, a client's connection, and the engine
 # socket    random and nearly valid bytes for the client, node, and HTTP ports of real daemons
 # mutants   mutation tests: a unit test must fail for each change of the code
-# faults    failing system calls, full or slow disks, and corrupted data, with real nodes (some only as root)
-# planted   the simulator, unit tests, and real crashes must find planted bugs
-# wire      clients of real nodes must find planted bugs (as root)
 # miri      unit tests in Miri, to find undefined behavior (in the background, while other parts wait)
 # endurance the memory, files, and disk use of three nodes must stop growing (for two hours, with little CPU time)
-# exercises each exercise of the guide must fail with an empty body and a typical mistake, and pass with our code
 # arm64     the quick start, some seeds, and the released data on arm64, under QEMU; then the files of its release (in a clean checkout)
-# extras    the long tier of tests, the guide's last chapter, the load generators for etcd and for other engines,
-#           a short run of the benchmarks, a small crowd, rolling upgrades from all releases,
-#           the incidents for doctor, and all procedures of the manual
 # dist      the files of a release are built, and each way to install BeachDB is tested (as root, in a clean checkout)
-# kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back
+# kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back; then kube-apiserver runs alone
 # kubeadm   kubeadm and real kubelets use the image that dist has built (as root)
 # storage   the storage tests of Kubernetes
 # clients   real gRPC libraries and applications, through restarts, with etcd as the control
+# patroni   Patroni moves from etcd to BeachDB, and PostgreSQL fails over (as root)
 # coverage  the tests must cover 90 % of all lines
-# browser   the plots in reports of beach-loadgen, in headless Chromium (installed if missing): they must be readable and match the JSON
+#
+# The full check covers faults, planted, wire, exercises, extras, and browser. They run here only if they are named.
 #
 # The first seven parts share the time. They run every hour, with new seeds. The other parts run once, in addition to that time, and take at most two
 # hours each, except for miri and endurance. A step fails if it takes two hours more than twice its time. Results are in $OUT/SEED (target/nightly/SEED): a directory for each
@@ -41,9 +36,11 @@
 set -u
 export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets a shorter PATH
 . "$(dirname "$0")/lib/script.sh"
+. "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT" || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants faults planted wire miri endurance exercises arm64 extras dist kube kubeadm storage clients coverage browser)
+ALL=(kill power swarm soak fuzz socket mutants miri endurance arm64 dist kube kubeadm storage clients patroni coverage)
+ON_REQUEST=(faults planted wire exercises extras browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
 HOURS=1 SEED=$((RANDOM + 1)) DRY=no PARTS=()
@@ -53,7 +50,7 @@ while [ $# -gt 0 ]; do
     --seed) [[ ${2:-} =~ ^[1-9][0-9]{0,5}$ ]] || usage; SEED=$2; shift 2 ;;
     --dry-run) DRY=yes; shift ;;
     -h | --help) print_help; exit 0 ;;
-    *) [[ " ${ALL[*]} " = *" $1 "* ]] || usage; PARTS+=("$1"); shift ;;
+    *) [[ " ${ALL[*]} ${ON_REQUEST[*]} " = *" $1 "* ]] || usage; PARTS+=("$1"); shift ;;
   esac
 done
 [ ${#PARTS[@]} -gt 0 ] || PARTS=("${ALL[@]}")
@@ -66,11 +63,13 @@ for part in "${PARTS[@]}"; do shares=$((shares + ${SHARE[$part]:-0})); done
 # Runs a command, or prints it with --dry-run.
 execute() { if [ $DRY = yes ]; then printf '  %s\n' "$*"; else "$@"; fi; }
 
-# Runs the selected tests of a program. Unlike cargo, it fails if the filter selects none.
-run_tests() { # PROGRAM ARGUMENTS…
-  local test=(cargo test --locked --workspace --test "$1" -- "${@:2}")
-  [ $DRY = yes ] || [[ $("${test[@]}" --list) = *': test'* ]] || { echo "no test is selected: ${test[*]}"; return 1; }
-  execute "${test[@]}" --nocapture
+test_program() { # PROGRAM 'FILTER…' ARGUMENTS…
+  execute run_tests "$2" cargo test --locked --workspace --test "$1" -- --include-ignored --nocapture "${@:3}"
+}
+ci_parts() { # PART…: .ci/run reports a skip only in its summary
+  # Without BUILD=no, the benchmarks would replace the programs with CI's less optimized ones.
+  execute env BUILD=no bash .ci/run "$@" || return 1
+  [ $DRY = yes ] || ! grep SKIPPED target/skips.log || return 3
 }
 
 # Each part gets its directory, its time in seconds, and the number of the hour. All seeds follow from SEED and the hour. If a part cannot run here,
@@ -93,8 +92,7 @@ part_kill() {
     execute env TMPDIR="$(realpath -m "$1/files")" target/release/beach-crash run --seed $((SEED * 1000000 + 999)) --cycles 10 --at "$point" || return
   done
   # Only a follower that receives a snapshot reaches the remaining points, which a test with clusters covers.
-  BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 run_tests black_box --include-ignored \
-    --exact a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up
+  BEACH_SEED=$((SEED * 1000000 + 999)) BEACH_SNAPSHOT_ROUNDS=10 test_program black_box a_follower_that_is_killed_at_each_step_of_a_snapshot_catches_up
 }
 part_power() {
   # A run without cycles checks whether this is possible on this machine.
@@ -114,7 +112,7 @@ part_fuzz() {
   execute bash scripts/fuzz.sh --seed $((SEED * 1000 + $3)) --seconds $(($2 / ${#targets[@]} + 1))
 }
 part_socket() {
-  BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" run_tests black_box --include-ignored random_bytes:: --test-threads 3
+  BEACH_SEED=$((SEED * 1000 + $3)) BEACH_SOCKET_SECONDS="$2" test_program black_box random_bytes:: --test-threads 3
 }
 part_mutants() { # small samples until the time is over
   local end=$((SECONDS + $2)) seed=$((SEED * 1000000 + $3 * 1000))
@@ -124,76 +122,25 @@ part_mutants() { # small samples until the time is over
     [ $DRY = no ] && [ $SECONDS -lt $end ] || return 0
   done
 }
-part_faults() {
-  run_tests black_box --include-ignored syscalls:: full_disk:: bad_data:: &&
-    run_tests cluster_history disks:: rot::
-}
-# Always start with the simulator's first seed. So if a bug is no longer found, the cause is a change of the code and not chance.
-part_planted() { execute bash scripts/planted.sh && execute bash scripts/planted.sh --unit && execute bash scripts/planted.sh --crash; }
-part_wire() {
-  # Faults that are not possible here would be skipped, and bugs that need them would count as not found.
-  if [ $DRY = no ]; then
-    [ -e /dev/net/tun ] && python3 -V > /dev/null && unshare --net ip link > /dev/null && strace -qq -o /dev/null true ||
-      { echo "this part needs root, /dev/net/tun, ip, python3, and strace"; return 3; }
-  fi
-  execute bash scripts/planted.sh --wire
-}
+part_faults() { test_program black_box 'syscalls:: full_disk:: bad_data::' && test_program cluster_history 'disks:: rot::'; }
+part_planted() { ci_parts planted planted_unit planted_crash; }
+part_wire() { ci_parts wire; }
+part_exercises() { ci_parts exercises; }
+part_extras() { ci_parts tools long guide_planted peers bench last_release upgrade incidents procedures_slow; }
+part_browser() { ci_parts tools browser; }
 part_miri() { execute chrt --idle 0 bash scripts/miri.sh; }
 part_endurance() { execute env OUT="$1" python3 -B scripts/endurance.py; }
-part_exercises() { execute python3 -B scripts/exercise.py verify; }
 part_arm64() { execute bash scripts/cross/arm64.sh; }
-part_extras() {
-  local verdict=0
-  check() { execute "$@" || verdict=$(($? == 3 && verdict != 1 ? 3 : 1)); } # a failure outweighs a skip
-  # Without BUILD=no, the benchmarks would replace the programs with CI's less optimized ones.
-  check env BUILD=no bash .ci/run tools long guide_planted peers bench upgrade
-  check python3 -B scripts/incidents.py --seed "$SEED"
-  check python3 -B scripts/procedures.py --slow
-  check env SERVERS=beachd OUT="$1/crowd" bash scripts/bench/kube.sh crowd -crowd 300 -lists 30
-  # The part `upgrade` has built the programs of 0.4.0.
-  check env OLD_BIN=target/upgrade/75d14072d97bee81714568159f21ef458639cee1 python3 -B scripts/procedures.py
-  return $verdict
-}
 part_dist() {
   [ $DRY = yes ] || unshare --net --mount --pid --fork true || { echo "this part needs root, and namespaces"; return 3; }
   execute bash .ci/run dist
 }
-part_kube() { # .ci/run reports a skip only in its summary
-  execute bash .ci/run kubernetes_full || return 1
-  [ $DRY = yes ] || ! grep SKIPPED target/skips.log || return 3
-}
+part_kube() { ci_parts kubernetes_full && execute env -u OUT python3 -B scripts/compat/kube-apiserver.py; }
 part_kubeadm() { execute bash scripts/compat/kubeadm.sh; }
 part_storage() { execute bash scripts/compat/kube-storage.sh; }
 part_clients() { execute env OUT=target/client-matrix bash scripts/compat/client-matrix.sh; }
+part_patroni() { execute env -u OUT python3 -B scripts/compat/patroni.py --from-etcd; }
 part_coverage() { execute bash scripts/coverage.sh; }
-part_browser() {
-  if [ $DRY = yes ]; then echo "  loadgen/tests/check_page.py with pages of six runs"; return; fi
-  if ! command -v chromium >/dev/null; then
-    local sudo=(); [ "$(id -u)" = 0 ] || sudo=(sudo)
-    "${sudo[@]}" apt-get update -qq && "${sudo[@]}" env DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends chromium ||
-      { echo "chromium is missing and could not be installed"; return 3; }
-  fi
-  local out=$1 server address verdict=0
-  make_work_dir "${TMPDIR:-/tmp}"
-  # A small memtable, so that the reports contain flushes and compactions.
-  start_beachd "$out/beachd.log" "$WORK_DIR/data" target/release/beachd --http off --memtable-size 2MiB
-  server=$! address=$(address_in "$out/beachd.log" listen)
-  echo "beachd at $address"
-  check_page() { # NAME ARGUMENTS…
-    local name=$1; shift
-    # On a busy machine a run may be INVALID, but its page must still be correct.
-    target/release/beach-loadgen --endpoints "$address" --quiet --json "$out/$name.json" --html "$out/$name.html" "$@" > "$out/$name.txt" || echo "$name: no valid run"
-    python3 loadgen/tests/check_page.py "$out/$name.html" "$out/$name.json" --browser "$out/$name.png" || { echo "$name FAILED"; verdict=1; }
-  }
-  check_page put --workload put --clients 64 --pipeline 4 --duration 12s
-  check_page mixed --workload ycsb-a --preload --keys 20000 --clients 16 --duration 5s
-  check_page scans --workload ycsb-e --keys 20000 --clients 4 --duration 65s --warmup 0s
-  check_page open --workload b --rate 500 --arrivals poisson --clients 64 --duration 3s
-  check_page sweep --workload b --sweep --keys 20000 --clients 64 --duration 1s --warmup 200ms
-  check_page short --workload get --clients 1 --duration 500ms
-  kill "$server" && reap "$server" || verdict=1
-  return $verdict
-}
 
 # Summarizes the logs of a part.
 count() { # PART LOG…
@@ -212,7 +159,7 @@ count() { # PART LOG…
     socket) awk '/[0-9]+ rounds of random bytes$/ { n += $(NF - 4) } END { if (n) printf "%d connections", n }' "$@" ;;
     mutants) awk '/^[0-9]+ caught, [0-9]+ missed of [0-9]+ mutants$/ { c += $1; m += $3 } END { if (c + m) printf "%d of %d mutants caught, %.1f %%", c, c + m, 100 * c / (c + m) }' "$@" ;;
     faults) awk '/^test result: / { p += $4; f += $6 } /SKIPPED / { s++ } END { if (p + f) printf "%d tests passed, %d failed, %d skipped", p - s, f, s }' "$@" ;;
-    miri | endurance | exercises | clients) awk '/^[0-9]+ passed, [0-9]+ failed$/ { p += $1; f += $3 } END { if (p + f) printf "%d passed, %d failed", p, f }' "$@" ;;
+    miri | endurance | clients) awk '/^[0-9]+ passed, [0-9]+ failed$/ { p += $1; f += $3 } END { if (p + f) printf "%d passed, %d failed", p, f }' "$@" ;;
     coverage) awk '/^\| [a-z].* % \|$/ { each = each ", " $2 " " $6 } /^\| \*\*all\*\* / { gsub(/[*|]/, ""); printf "%s %% of %s lines%s", $3, $2, each }' "$@" ;;
     planted | wire) awk '/^[0-9]+ found, [0-9]+ not found(,|$)/ { some += $1; none += $3 } END { if (some + none) printf "%d found, %d not found", some, none }' "$@" ;;
   esac
@@ -222,7 +169,7 @@ state=${OUT:-target/nightly}/$SEED
 commit=$(git describe --always --dirty --exclude '*')
 night="nightly.sh --hours $HOURS --seed $SEED ${PARTS[*]} # $commit"
 again="bash scripts/nightly.sh --hours $HOURS --seed $SEED"
-[ ${#PARTS[@]} = ${#ALL[@]} ] || again+=" ${PARTS[*]}"
+[ "${PARTS[*]}" = "${ALL[*]}" ] || again+=" ${PARTS[*]}"
 if [ $DRY = no ]; then
   if [ -e "$state/night" ] && [ "$(cat "$state/night")" != "$night" ]; then
     printf '%s\n' "nightly.sh: $state belongs to a run with other options:" "  $(cat "$state/night")" "Use another seed, or remove the directory." >&2
@@ -237,7 +184,7 @@ running='' background=''
 trap 'kill $background 2>/dev/null' EXIT
 trap 'kill $running 2>/dev/null; echo "nightly.sh: interrupted; to continue: $again"; exit 130' INT TERM
 export SEED DRY CRASH_CYCLES
-export -f execute run_tests crash "${ALL[@]/#/part_}"
+export -f execute run_tests test_program ci_parts crash "${PARTS[@]/#/part_}"
 
 step() { # HOUR PART [MORE_SECONDS]
   local dir seconds verdict start=$SECONDS

@@ -1,4 +1,5 @@
 # Runs the checks of .ci/run for every change. For a version tag, or on request, it also builds and tests the files of a release.
+# Every night, it also runs the full check and scripts/nightly.sh.
 # The tests need root, for namespaces and loop devices.
 name: CI
 
@@ -8,6 +9,8 @@ on:
     tags: ["v*"]
   pull_request:
   workflow_dispatch:
+  schedule:
+    - cron: "17 1 * * *"
 
 permissions:
   contents: read
@@ -28,12 +31,71 @@ jobs:
           persist-credentials: false
       - &trust
         run: git config --global --add safe.directory '*' # the checkout belongs to the runner's user
+      - &micromamba
+        uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run
       - if: vars.PUBLISH_BOOK == 'true' && github.ref == 'refs/heads/main'
         uses: actions/upload-pages-artifact@v3
         with:
           path: target/book
+
+  # A new advisory can appear without a change of the code, so no other job waits for this one.
+  dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    container: *debian
+    steps:
+      - *checkout
+      - *micromamba
+      - run: bash .ci/run licenses advisories && test ! -s target/skips.log
+
+  full:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container: *debian
+    steps:
+      - *checkout
+      - *trust
+      - run: rustup component add rustfmt
+      - run: bash .ci/run --full
+
+  # A job may take six hours. The part kubeadm is missing, because it needs cgroups of version 1.
+  nightly:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 350
+    container: *debian
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - parts: kill power swarm soak
+          - parts: fuzz socket mutants
+          - parts: miri endurance
+          - parts: coverage
+          - parts: dist
+          - parts: arm64
+            packages: buildah gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          - parts: kube storage clients patroni
+            packages: postgresql
+    steps:
+      - *checkout
+      - *trust
+      - *micromamba
+      - run: bash .ci/run tools && apt-get install -y --no-install-recommends ${{ matrix.packages }}
+      - run: bash scripts/nightly.sh --hours 2 ${{ matrix.parts }}
+      - name: Every part could run
+        run: if grep ^skipped target/nightly/*/*/verdict; then exit 1; fi
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: nightly ${{ matrix.parts }}
+          path: target/nightly
 
   # This job is skipped by default, because it would fail where Pages is off. To publish the book, choose
   # "GitHub Actions" as the source of Pages, and set the repository variable PUBLISH_BOOK to true.

@@ -2,7 +2,7 @@
 # etcd-e2e.sh: runs etcd's own end-to-end tests, which use etcdctl and curl, against beachd.
 #
 #   bash scripts/compat/etcd-e2e.sh              all tests that are not in tests/etcd/expected-failures.txt
-#   bash scripts/compat/etcd-e2e.sh --every 4    every fourth of them, always the same ones
+#   bash scripts/compat/etcd-e2e.sh --every 4    every fourth of them, always the same ones; --except-every 4 runs the others
 #   bash scripts/compat/etcd-e2e.sh NAME…        these tests, even if they are expected to fail
 #
 # It needs the Debian packages golang-go, golang-etcd-server-dev, etcd-client, curl, and iproute2, and it exits with 3 without them. The tests
@@ -26,12 +26,12 @@ ln -sfn $SOURCE/integration "$OUT/integration" # the certificates
 ln -sf "$(command -v etcdctl)" "$PWD/tests/etcd/etcd" "$OUT/bin/"
 rm -rf "$OUT/logs" && mkdir "$OUT/logs"
 
-if [ $# -gt 0 ] && [ "$1" != --every ]; then
+if [ $# -gt 0 ] && [ "$1" != --every ] && [ "$1" != --except-every ]; then
   printf '%s\n' "$@"
 else
   sed -n 's/^\(Test[^ ]*\).*/\1/p' tests/etcd/expected-failures.txt > "$OUT/expected"
   (cd "$OUT/tests/run" && ../../e2e.test -bin-dir ../../bin -test.list '^Test(CtlV3|V3Curl|V3Metrics)') | grep '^Test' | grep -vxEf "$OUT/expected" |
-    awk -v every="${2:-1}" '(NR - 1) % every == 0'
+    awk -v every="${2:-1}" -v flag="${1:---every}" '((NR - 1) % every == 0) == (flag == "--every")'
 fi > "$OUT/selected"
 
 run_test() { # NAME

@@ -11,11 +11,8 @@ the watch cache, so that each list and watch reaches beachd. It checks:
 - No acknowledged write is lost, and one watch sees every change once and in order, across all kills.
 - kube-apiserver logs no unexpected problem with its storage while all nodes run.
 
-It needs kube-apiserver and kubectl in PATH, and the Debian packages openssl and iproute2. It exits with 3 without them. The first two are in the
-server binaries of a Kubernetes release, and in conda-forge:
-
-    micromamba create -y -p target/kubernetes -c conda-forge kubernetes-server kubernetes-client
-    PATH=$PWD/target/kubernetes/bin:$PATH python3 scripts/compat/kube-apiserver.py
+It needs kube-apiserver and kubectl, and the Debian packages openssl and iproute2. It exits with 3 without them. `bash .ci/run kubernetes`
+installs the first two in target/kubernetes, where the script looks before PATH.
 
 Everything runs in a network namespace that has only a loopback interface. Variables: BEACHD (target/release/beachd), ETCD (etcd), OUT
 (target/kube-apiserver), where the logs are.
@@ -220,6 +217,7 @@ def scenario() -> None:
 
 def main() -> None:
     help_if_asked(__doc__, is_usage_error=sys.argv[1:] not in ([], ["--etcd"]))
+    os.environ["PATH"] = f"{TARGET}/kubernetes/bin:{os.environ['PATH']}"
     need(PROGRAM, "kube-apiserver", "kubectl", "openssl")
     # The programs must not find the user's proxy or kubeconfig.
     isolate("--mount-proc", env={"PATH": os.environ["PATH"], "HOME": str(RUN), "OUT": str(RUN.parent), SERVER.upper(): PROGRAM})
