@@ -9,13 +9,13 @@
 //! ```
 //!
 //! Invariants:
-//! - Every request that reaches the [`Sink`] gets exactly one [`Connection::reply`], unless the
+//! - Every request that reaches the node gets exactly one [`Connection::reply`], unless the
 //!   connection is dropped first.
 //! - A *paused* connection takes no further request. It pauses while too many requests are in
 //!   flight, too many reply bytes are unsent, or a login is delayed. A pause drops no bytes: the
 //!   server stops reading, and TCP slows the client down.
 //! - One call takes at most [`REQUESTS_PER_ROUND`] requests, which is one *round*. The others wait
-//!   for [`Connection::resume`], after the other connections. A request for a document ends the
+//!   for the next round, after the other connections. A request for a document ends the
 //!   round.
 //! - A *closing* connection takes no further input. It is finished after the replies to its
 //!   requests in flight are sent.
@@ -28,27 +28,27 @@ mod binary;
 mod input;
 mod text;
 
-use crate::clients::etcd::{EtcdPort, SharedValues};
+use crate::clients::etcd::EtcdPort;
+use crate::clients::host::Host;
 use crate::clients::output::Output;
+pub use crate::compat::sink::{Incoming, Sink};
 use crate::nanos;
 use crate::settings::config::Config;
 use crate::settings::config::settings::{FRAME_TIMEOUT, IDLE_TIMEOUT};
 use beachdb_base::Nanos;
-use beachdb_base::access::{Account, AccountKey, SlowSalt, Verifier};
 use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, DEFAULT_DEADLINE_MS, MAX_DEADLINE_MS, MAX_INLINE_BYTES,
     REQUESTS_PER_ROUND, RequestMemory,
 };
-use beachdb_etcd::internal::{Availability, NodeMemory};
-use beachdb_etcd::{CallId, CallObserver};
+use beachdb_etcd::CallId;
+use beachdb_etcd::internal::Availability;
 pub use beachdb_etcd::{Condition, NodeView};
-use beachdb_node::NodeState;
 use beachdb_proto::frame::{self, CrcPolicy};
-use beachdb_proto::internal::{Command, Reply};
-use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Request, Response, Wire, classify};
+use beachdb_proto::internal::Reply;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response, Wire, classify};
 use binary::{Binary, PartialFrame};
 use input::Input;
-use std::rc::Rc;
+use std::ops::Range;
 use text::Text;
 
 /// The longest frame that is buffered for a client that must still log in; HELLO and AUTH fit. A
@@ -61,21 +61,6 @@ const SKIP_FROM_BYTES: usize = 64 << 10;
 /// output has no room for them.
 const LARGE_RESULT_BYTES: usize = 4 << 10;
 
-/// A request on its way to the node.
-#[derive(Debug)]
-pub struct Incoming<'a> {
-    /// The client's id for it.
-    pub request_id: u64,
-    /// The decoded request.
-    pub request: Request<'a>,
-    /// When its last byte came.
-    pub received_at: Nanos,
-    /// When its client stops waiting.
-    pub deadline: Nanos,
-    /// Bytes it took on the wire.
-    pub bytes: usize,
-}
-
 /// What the server does with an AUTH that arrives.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LoginStep {
@@ -85,143 +70,6 @@ pub enum LoginStep {
     Delay,
     /// Too many logins wait. It gets `BUSY`, and the node does not see it.
     Refuse,
-}
-
-/// Takes the requests of a connection.
-pub trait Sink {
-    /// One complete, well-formed request.
-    fn request(&mut self, incoming: Incoming<'_>);
-    /// One command of etcd's API.
-    #[doc(hidden)]
-    fn submit(&mut self, command: Command<'_>) {
-        crate::compat::sink::submit(self, &command);
-    }
-    /// The connection has a call of another user than before.
-    #[doc(hidden)]
-    fn note_user(&mut self, user: u64) {
-        self.act_as(user);
-    }
-    /// Whether the client must log in first: no large frame is collected for it.
-    fn is_stranger(&self) -> bool;
-    /// The error of the last request, if it is already refused. The reply is sent at the end of the
-    /// turn, like all others.
-    fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
-        self.has_refused(request_id).then_some(ErrorCode::Busy)
-    }
-    /// Whether that error is `BUSY`. Only the default of [`Sink::refusal`] calls it.
-    fn has_refused(&self, _request_id: u64) -> bool {
-        false
-    }
-    /// No longer called, because a login token needs no AUTH.
-    fn vouch_for_login(&mut self) {}
-    /// The decision about the last AUTH.
-    fn login_step(&self) -> LoginStep {
-        LoginStep::Check
-    }
-    /// Whether this turn has time for requests. If not, the connection only keeps the new bytes.
-    fn has_time(&self) -> bool {
-        true
-    }
-    /// What the node knows without a request.
-    fn view(&self) -> NodeView {
-        NodeView::default()
-    }
-    /// The verifier of a user's token; [`Verifier::NOBODY`] if there is none.
-    fn verifier(&self, _user: &str) -> Verifier {
-        Verifier::NOBODY
-    }
-    /// Looks up a user for a call of etcd's API.
-    fn account(&self, _key: AccountKey<'_>) -> Option<Account> {
-        None
-    }
-    /// The next requests belong to the user with this id. The id 0 means that they have no login.
-    fn act_as(&mut self, _user: u64) {}
-    /// Whether every member can store login tokens and slow hashes.
-    fn has_login_tokens(&self) -> bool {
-        false
-    }
-    /// Computes the slow hash of a password, and replies with it as a [`Response::Value`].
-    fn stretch(&mut self, _request_id: u64, _password: &[u8], _salt: SlowSalt) {}
-    /// The same, but the reply is an error if the hash cannot be ready before `deadline`.
-    #[doc(hidden)]
-    fn stretch_until(
-        &mut self,
-        request_id: u64,
-        password: &[u8],
-        salt: SlowSalt,
-        _deadline: Nanos,
-    ) {
-        self.stretch(request_id, password, salt);
-    }
-    /// The time by which login tokens expire, in seconds since 1970.
-    #[doc(hidden)]
-    fn login_time_s(&self) -> u64 {
-        beachdb_env::os::wall_clock().as_secs()
-    }
-    /// The source of login tokens and salts.
-    #[doc(hidden)]
-    fn random(&self) -> Box<dyn beachdb_env::Random> {
-        Box::new(beachdb_env::os::OsRandom::new())
-    }
-    /// Whether this connection uses TLS.
-    #[doc(hidden)]
-    fn uses_tls(&self) -> bool {
-        self.view().is_tls
-    }
-    #[doc(hidden)]
-    fn rules(&self) -> Option<&super::rules::ClientRules> {
-        None
-    }
-    /// Whether clients reach this node under this host name.
-    fn is_own_name(&self, _name: &str) -> bool {
-        false
-    }
-    /// The next request is a watch that needs the previous values of its keys.
-    fn include_previous(&mut self, _request_id: u64) {}
-    /// Makes the node answer this watch now, even without a change.
-    fn end_wait(&mut self, _request_id: u64) {}
-    /// The state that etcd's probes report.
-    fn condition(&self) -> Condition {
-        Condition::default()
-    }
-
-    /// The node's relation to its cluster.
-    fn state(&self) -> NodeState {
-        NodeState::Serving
-    }
-    /// Whether clients should use another node.
-    #[doc(hidden)]
-    fn availability(&self) -> Availability {
-        Availability::Normal
-    }
-    /// Whether this new gRPC connection waits until the node serves, instead of being refused.
-    #[doc(hidden)]
-    fn holds_connection(&mut self) -> bool {
-        false
-    }
-    /// The memory of the other connections.
-    #[doc(hidden)]
-    fn memory(&self) -> Option<NodeMemory> {
-        None
-    }
-    /// This many calls of etcd's API were refused for lack of memory.
-    #[doc(hidden)]
-    fn note_memory_refusals(&mut self, _count: u64) {}
-    /// This many requests have violated HTTP/2.
-    #[doc(hidden)]
-    fn note_protocol_errors(&mut self, _count: u64) {}
-    #[doc(hidden)]
-    fn shared_values(&self) -> Option<Rc<SharedValues>> {
-        None
-    }
-    /// The page `/metrics`.
-    fn metrics(&self) -> String {
-        String::new()
-    }
-    /// Who counts the calls of etcd's API.
-    fn call_observer(&self) -> Option<Rc<dyn CallObserver>> {
-        None
-    }
 }
 
 /// The timeouts of a connection, in nanoseconds.
@@ -294,20 +142,13 @@ impl Common {
         self.output_at(now).append(encode);
     }
 
-    /// Adds the times to a request. A `deadline_ms` of 0 selects the default.
-    fn incoming<'a>(
-        &self,
-        request_id: u64,
-        request: Request<'a>,
-        deadline_ms: u32,
-        bytes: usize,
-    ) -> Incoming<'a> {
+    /// The time from a request's arrival to its deadline. A `deadline_ms` of 0 selects the default.
+    fn lifetime(&self, deadline_ms: u32) -> Range<Nanos> {
         let ms = match u64::from(deadline_ms) {
             0 => DEFAULT_DEADLINE_MS,
             ms => ms.min(MAX_DEADLINE_MS),
         };
-        let deadline = self.received_at.plus(ms * 1_000_000);
-        Incoming { request_id, request, received_at: self.received_at, deadline, bytes }
+        self.received_at..self.received_at.plus(ms * 1_000_000)
     }
 }
 
@@ -378,24 +219,24 @@ impl Connection {
 
     /// Takes bytes from the socket. `now` is when the loop learned of them, because their deadlines
     /// run while they wait for their turn.
-    pub fn receive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
+    pub(crate) fn feed(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host) {
         self.active_at = now;
         self.common.received_at = now;
         if self.etcd().is_some() {
-            return self.drive_etcd(now, fresh, sink);
+            return self.drive_etcd(now, fresh, host);
         }
         self.input.count(fresh.len());
         if self.input.pending().is_empty() {
             // Complete requests are parsed in place. Only the rest is copied.
-            let used = self.parse(now, fresh, sink);
+            let used = self.parse(now, fresh, host);
             if used < fresh.len() {
                 self.input.keep(&fresh[used..]);
             }
         } else {
             debug_assert!(!self.common.closing, "a closing connection holds no input");
             self.input.keep(fresh);
-            if !self.is_line_open(fresh, sink) {
-                self.resume(now, sink);
+            if !self.is_line_open(fresh, host) {
+                self.advance(now, host);
             }
         }
         self.input.update_timer(now);
@@ -418,24 +259,24 @@ impl Connection {
     }
 
     /// Continues with the bytes that have already arrived, after a pause.
-    pub fn resume(&mut self, now: Nanos, sink: &mut impl Sink) {
+    pub(crate) fn advance(&mut self, now: Nanos, host: &mut impl Host) {
         if self.etcd().is_some() {
-            return self.drive_etcd(now, &[], sink);
+            return self.drive_etcd(now, &[], host);
         }
         if self.input.pending().len() < self.input.need() && !self.common.input_ended {
             return self.input.starve(self.input.need());
         }
         let pending = self.input.take();
-        let used = self.parse(now, &pending, sink);
+        let used = self.parse(now, &pending, host);
         self.input.put_back(pending, used);
         self.input.update_timer(now);
         self.refuse_cut_frame(now);
     }
 
     /// The client has closed its sending side. Its requests are still answered.
-    pub fn end_input(&mut self, now: Nanos, sink: &mut impl Sink) {
+    pub(crate) fn feed_end(&mut self, now: Nanos, host: &mut impl Host) {
         self.common.input_ended = true;
-        self.resume(now, sink);
+        self.advance(now, host);
     }
 
     /// Returns the error that replaces `response` if the output has no room for it. `has_room` is
@@ -487,7 +328,7 @@ impl Connection {
         }
     }
 
-    /// Takes the reply to a request that the sink has received. Returns whether the client may ask
+    /// Takes the reply to a request that the node has received. Returns whether the client may ask
     /// later what the request waited for.
     pub fn reply(
         &mut self,
@@ -776,7 +617,7 @@ impl Connection {
         is_starved && !self.common.closing && !self.common.input_ended && !self.paused()
     }
 
-    /// Whether [`Connection::resume`] may find a request, and is allowed to take it.
+    /// Whether another round may find a request, and is allowed to take it.
     pub fn can_resume(&self) -> bool {
         let has_work = match self.etcd() {
             Some(etcd) => etcd.is_runnable() && !etcd.waits_for_socket(&self.common.output),
@@ -920,8 +761,8 @@ impl Connection {
 
     /// Whether the input, which now ends with `fresh`, is still one line without an end. Only
     /// `fresh` is searched, because a search of the whole line for each byte takes quadratic time.
-    fn is_line_open(&self, fresh: &[u8], sink: &impl Sink) -> bool {
-        let most = || if sink.is_stranger() { MAX_LOGIN_FRAME_BYTES } else { MAX_INLINE_BYTES };
+    fn is_line_open(&self, fresh: &[u8], host: &impl Host) -> bool {
+        let most = || if host.needs_login() { MAX_LOGIN_FRAME_BYTES } else { MAX_INLINE_BYTES };
         self.input.is_starved()
             && self.speaks_text()
             && self.input.pending().len() <= most()
@@ -938,9 +779,9 @@ impl Connection {
 
     /// Takes one round of requests from `bytes`, and returns the number of bytes used. A closing
     /// connection uses all of them.
-    fn parse(&mut self, now: Nanos, bytes: &[u8], sink: &mut impl Sink) -> usize {
+    fn parse(&mut self, now: Nanos, bytes: &[u8], host: &mut impl Host) -> usize {
         let mut used = 0;
-        let mut round_left = if sink.has_time() { REQUESTS_PER_ROUND } else { 0 };
+        let mut round_left = if host.has_time() { REQUESTS_PER_ROUND } else { 0 };
         self.input.begin_parse();
         while round_left > 0 && !self.common.closing && !self.paused() {
             round_left -= 1;
@@ -948,9 +789,9 @@ impl Connection {
             let step = match &mut self.protocol {
                 _ if rest.is_empty() => Step::Need(0),
                 _ if self.input.is_skipping() => Step::Used(self.input.take_skipped(rest.len())),
-                Protocol::Binary(binary) => binary.take_frame(now, rest, &mut self.common, sink),
-                Protocol::Text(text) => text.take_line(now, rest, &mut self.common, sink),
-                Protocol::Undecided => self.decide_protocol(now, rest, sink),
+                Protocol::Binary(binary) => binary.take_frame(now, rest, &mut self.common, host),
+                Protocol::Text(text) => text.take_line(now, rest, &mut self.common, host),
+                Protocol::Undecided => self.decide_protocol(now, rest, host),
                 Protocol::Etcd(_) | Protocol::Ended(_) => unreachable!("they use all bytes"),
             };
             match step {
@@ -971,7 +812,7 @@ impl Connection {
 
     /// Chooses the protocol from the first bytes of the connection.
     #[cold]
-    fn decide_protocol(&mut self, now: Nanos, bytes: &[u8], sink: &mut impl Sink) -> Step {
+    fn decide_protocol(&mut self, now: Nanos, bytes: &[u8], host: &mut impl Host) -> Step {
         match classify(bytes) {
             Wire::Empty => Step::Need(0),
             Wire::Binary => {
@@ -980,7 +821,7 @@ impl Connection {
             }
             Wire::Inline => {
                 let mut text = Text::default();
-                let step = text.take_line(now, bytes, &mut self.common, sink);
+                let step = text.take_line(now, bytes, &mut self.common, host);
                 // An incomplete line may still turn out to be HTTP.
                 if !matches!(step, Step::Need(_)) {
                     self.protocol = Protocol::Text(text);
@@ -992,9 +833,9 @@ impl Connection {
                 // ends without one, the client uses its other nodes.
                 let is_unserved = etcd.is_http2()
                     && (self.is_winding_down
-                        || sink.view().is_starting
-                        || sink.availability() == Availability::Closed);
-                let is_held = is_unserved && !self.is_winding_down && sink.holds_connection();
+                        || host.view().is_starting
+                        || host.policy().availability == Availability::Closed);
+                let is_held = is_unserved && !self.is_winding_down && host.holds_connection();
                 if is_held {
                     etcd.hold();
                 }
@@ -1002,7 +843,7 @@ impl Connection {
                 if is_unserved && !is_held {
                     self.close_gently();
                 }
-                self.drive_etcd(now, bytes, sink);
+                self.drive_etcd(now, bytes, host);
                 Step::Used(bytes.len())
             }
             wire => {
@@ -1020,11 +861,11 @@ impl Connection {
         self.close_gently();
     }
 
-    fn drive_etcd(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink) {
+    fn drive_etcd(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host) {
         let Protocol::Etcd(etcd) = &mut self.protocol else { return };
-        etcd.drive(now, fresh, sink, self.common.output_at(now));
+        etcd.drive(now, fresh, host, self.common.output_at(now));
         if etcd.is_finished() || self.common.input_ended && !etcd.has_work() {
-            etcd.abandon(now, sink);
+            etcd.abandon(now, host);
             self.close_gently();
         }
     }

@@ -24,22 +24,15 @@ mod websocket;
 
 pub use response_memory::SharedValues;
 
-use crate::clients::connection::Sink;
+use crate::clients::host::{Host, Policy};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
-use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
-use beachdb_etcd::internal::{Accounts, Availability, Health, NodePort};
-use beachdb_etcd::{
-    CallId, CallObserver, Calls, Codec, Condition, Head, LoginInputs, NodeView, Opening, Refusal,
-    is_etcd_path,
-};
-use beachdb_node::NodeState;
-use beachdb_proto::internal::{Command, Reply};
+use beachdb_etcd::{CallId, Calls, is_etcd_path};
+use beachdb_proto::internal::Reply;
 use deferred_handshake::DeferredHandshake;
 use http1::Http1;
 use http2::Http2;
-use std::rc::Rc;
 
 /// The most memory for a client that has not logged in. Its first call contains both its login and
 /// its request.
@@ -53,7 +46,7 @@ trait Transport: std::fmt::Debug {
     /// Bytes of the client have arrived.
     fn feed(&mut self, bytes: &[u8]);
     /// Passes what has arrived to the calls.
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink);
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, policy: &Policy<'_>);
     /// Appends what the calls have for the client.
     fn send(&mut self, calls: &mut Calls, output: &mut Output);
     /// Takes no further calls, and ends when the open ones have ended.
@@ -86,85 +79,6 @@ trait Transport: std::fmt::Debug {
     }
     /// Ends their calls, and drops them.
     fn reset_blocked(&mut self, _calls: &mut Calls) {}
-}
-
-/// The call that a request makes, if the server allows it.
-fn route(head: &impl Head, sink: &dyn Sink) -> Result<Opening, Refusal> {
-    let accepts_name =
-        |name: &str| sink.uses_tls() || sink.view().requires_login || sink.is_own_name(name);
-    let opening = beachdb_etcd::route(head, accepts_name)?;
-    if opening.codec == Codec::Json
-        && let Some(rules) = sink.rules()
-    {
-        rules.check_json(head, sink.uses_tls())?;
-    }
-    Ok(opening)
-}
-
-/// Adapts a sink to the node interface of the crate `etcd`.
-struct Node<'a> {
-    sink: &'a mut dyn Sink,
-}
-
-impl NodePort for Node<'_> {
-    fn view(&self) -> NodeView {
-        self.sink.view()
-    }
-
-    fn submit(&mut self, command: Command<'_>) {
-        self.sink.submit(command);
-    }
-
-    fn end_wait(&mut self, request_id: u64) {
-        self.sink.end_wait(request_id);
-    }
-}
-
-impl Accounts for Node<'_> {
-    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
-        self.sink.account(key)
-    }
-
-    fn note_user(&mut self, user: u64) {
-        self.sink.note_user(user);
-    }
-
-    fn unix_s(&self) -> u64 {
-        self.sink.login_time_s()
-    }
-
-    fn login_inputs(&mut self) -> LoginInputs {
-        let mut random = self.sink.random();
-        LoginInputs {
-            has_login_tokens: self.sink.has_login_tokens(),
-            token_bits: std::array::from_fn(|_| random.next_u64()),
-            salt_bits: std::array::from_fn(|_| random.next_u64()),
-        }
-    }
-
-    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos) {
-        self.sink.stretch_until(request_id, password, salt, deadline);
-    }
-}
-
-impl Health for Node<'_> {
-    fn condition(&self) -> Condition {
-        self.sink.condition()
-    }
-
-    fn barrier(&self) -> Option<&'static str> {
-        let state = self.sink.state();
-        (state == NodeState::Restored || self.sink.availability() == Availability::Closed)
-            .then(|| state.name())
-    }
-
-    fn metrics(&self) -> String {
-        self.sink.metrics()
-    }
-
-    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
-        self.sink.call_observer()
-    }
 }
 
 /// The transport and the open calls of one connection that uses etcd's API.
@@ -214,32 +128,32 @@ impl EtcdPort {
     }
 
     /// Takes `fresh` bytes, which may be none, and does everything that can be done now.
-    pub fn drive(&mut self, now: Nanos, fresh: &[u8], sink: &mut impl Sink, output: &mut Output) {
+    pub fn drive(&mut self, now: Nanos, fresh: &[u8], host: &mut impl Host, output: &mut Output) {
         self.transport.feed(fresh);
-        if !sink.has_time() {
+        if !host.has_time() {
             return self.count_held_bytes();
         }
+        let policy = host.policy();
         if output.len() < CONNECTION_OUTPUT_SOFT_BYTES {
-            self.calls.set_availability(sink.availability());
-            self.calls.set_settings(sink.rules().map(|rules| rules.api).unwrap_or_default());
-            self.transport.receive(now, &mut self.calls, sink);
+            self.calls.set_availability(policy.availability);
+            self.calls.set_settings(policy.rules.api);
+            self.transport.receive(now, &mut self.calls, &policy);
         }
         if self.is_winding_down {
             self.calls.end_endless();
         }
-        self.calls.set_memory(sink.memory());
-        self.calls.poll(now, &mut Node { sink });
-        sink.note_memory_refusals(self.calls.take_refusals());
+        self.calls.set_memory(policy.memory);
+        self.calls.poll(now, host);
         if self.calls.held_bytes() + self.transport.input_bytes() > MAX_UNAUTHENTICATED_BYTES
-            && sink.is_stranger()
+            && host.needs_login()
         {
-            self.calls.note_valid_user(&mut Node { sink });
-            if sink.is_stranger() {
+            self.calls.note_valid_user(host);
+            if host.needs_login() {
                 self.stop(output);
             }
         }
         self.transport.send(&mut self.calls, output);
-        sink.note_protocol_errors(self.transport.take_protocol_errors());
+        host.count_refusals(self.calls.take_refusals(), self.transport.take_protocol_errors());
         if self.transport.take_progress() {
             self.blocked_since = None;
         }
@@ -267,9 +181,9 @@ impl EtcdPort {
 
     /// Cancels all calls after a disconnect, and tries to delete the keys of waiting Lock and
     /// Campaign calls.
-    pub fn abandon(&mut self, now: Nanos, sink: &mut impl Sink) {
+    pub fn abandon(&mut self, now: Nanos, host: &mut impl Host) {
         self.calls.cancel_all();
-        self.calls.poll(now, &mut Node { sink });
+        self.calls.poll(now, host);
         self.count_held_bytes();
     }
 

@@ -4,6 +4,7 @@ pub mod caller;
 pub mod client;
 pub mod connection;
 pub mod etcd;
+pub mod host;
 pub mod in_flight;
 pub mod login_clock;
 pub mod login_delays;

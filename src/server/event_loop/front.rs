@@ -1,4 +1,4 @@
-//! [`Front`]: the [`Sink`] through which a connection reaches the node during its turn.
+//! [`Front`]: the [`Host`] through which a connection reaches the node during its turn.
 
 use super::admin::ClientAdmin;
 use super::context::Context;
@@ -6,22 +6,22 @@ use super::logins::Logins;
 use super::recording::Recording;
 use super::returning::Returning;
 use crate::clients::client::ClientKey;
-use crate::clients::connection::{Incoming, LoginStep, Sink};
+use crate::clients::connection::LoginStep;
 use crate::clients::etcd::SharedValues;
-use crate::clients::rules::ClientRules;
+use crate::clients::host::{Host, HostNames, Intake, Policy, Receipt};
 use crate::observation::counters::Gauges;
 use crate::observation::limit_hits::Limit;
-use beachdb_base::access::{Account, AccountKey, SlowSalt};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
 use beachdb_base::{Nanos, RegionId};
-use beachdb_etcd::internal::{Availability, NodeMemory};
+use beachdb_etcd::internal::{Health, NodeMemory, NodePort};
 use beachdb_etcd::{CallObserver, Condition, NodeView};
 use beachdb_node::internal::Output;
 use beachdb_node::{Event, NodeState, Origin};
 use beachdb_proto::internal::{Command, Operation, Reply, Subject};
-use beachdb_proto::{AdminRequest, ErrorCode, Response, TraceRequest};
+use beachdb_proto::{AdminRequest, ErrorCode, Request, Response, TraceRequest};
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::rc::Rc;
 
 /// Hands a connection's requests to the node.
@@ -43,51 +43,26 @@ pub(super) struct Front<'a> {
     pub uses_tls: bool,
     /// The client has logged in, or has shown a certificate.
     pub has_new_user: bool,
-    /// The decision about the last AUTH.
-    pub login_step: LoginStep,
     /// The turn's budget is not used up.
     pub has_time: bool,
 }
 
-impl Sink for Front<'_> {
-    fn request(&mut self, incoming: Incoming<'_>) {
-        let Incoming { request_id, request, received_at, deadline, bytes } = incoming;
-        self.submit(Command::of_request(request_id, request, received_at, deadline, bytes));
-    }
-
-    #[inline]
-    fn submit(&mut self, command: Command<'_>) {
-        self.cx.counters.requests += 1;
-        let origin = Origin { conn: self.conn, request_id: command.id };
-        match command.operation {
-            Operation::Document(Subject::Status) => self.cx.update_links(),
-            Operation::Trace(_)
-            | Operation::Monitor(_)
-            | Operation::Admin(AdminRequest::Disconnect(_)) => {
-                return self.answer(origin, &command);
-            }
-            _ => {}
-        }
-
-        self.cx.records.asked(origin, &command.operation);
-        match command.operation {
-            Operation::Auth(auth) => self.begin_login(&command, auth),
-            _ => self.pass_on(command),
-        }
-    }
-
-    fn login_step(&self) -> LoginStep {
-        self.login_step
-    }
-
+impl Intake for Front<'_> {
     fn has_time(&self) -> bool {
         self.has_time
     }
 
-    fn is_stranger(&self) -> bool {
+    fn needs_login(&self) -> bool {
         self.cx.service.node().is_stranger(self.conn)
     }
 
+    fn take(&mut self, id: u64, request: Request<'_>, time: Range<Nanos>, bytes: usize) -> Receipt {
+        let login = self.dispatch(Command::of_request(id, request, time.start, time.end, bytes));
+        Receipt { refusal: self.refusal(id), login }
+    }
+}
+
+impl NodePort for Front<'_> {
     fn view(&self) -> NodeView {
         let node = self.cx.service.node();
         NodeView {
@@ -112,57 +87,59 @@ impl Sink for Front<'_> {
         }
     }
 
-    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
-        self.cx.service.node().account(self.conn, key)
-    }
-
-    fn note_user(&mut self, user: u64) {
-        self.cx.service.node_mut().note_user(self.conn, user);
-        self.has_new_user = true;
-    }
-
-    fn has_login_tokens(&self) -> bool {
-        self.cx.service.node().has_login_tokens()
-    }
-
-    fn stretch_until(&mut self, request_id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos) {
-        self.begin_stretch(request_id, password, salt, deadline);
-    }
-
-    fn login_time_s(&self) -> u64 {
-        self.cx.login_clock.unix_s(self.at, self.cx.wall_ms())
-    }
-
-    fn random(&self) -> Box<dyn beachdb_env::Random> {
-        self.cx.system.random()
-    }
-
-    fn uses_tls(&self) -> bool {
-        self.uses_tls
-    }
-
-    fn rules(&self) -> Option<&ClientRules> {
-        Some(&self.cx.settings.rules)
-    }
-
-    fn is_own_name(&self, name: &str) -> bool {
-        self.cx.is_own_name(name)
+    fn submit(&mut self, command: Command<'_>) {
+        self.dispatch(command);
     }
 
     fn end_wait(&mut self, request_id: u64) {
         self.cx.step(self.at, Event::EndWait(Origin { conn: self.conn, request_id }));
     }
+}
 
-    fn state(&self) -> NodeState {
-        self.cx.service.node().state()
+impl Health for Front<'_> {
+    fn condition(&self) -> Condition {
+        self.cx.condition()
     }
 
-    fn availability(&self) -> Availability {
-        super::membership::availability(self.cx)
+    fn barrier(&self) -> Option<&'static str> {
+        let node = self.cx.service.node();
+        let state = node.state();
+        (state == NodeState::Restored || node.sends_clients_away()).then(|| state.name())
+    }
+
+    fn metrics(&self) -> String {
+        self.cx.metrics(self.gauges)
+    }
+
+    fn observer(&self) -> Option<Rc<dyn CallObserver>> {
+        Some(Rc::clone(&self.cx.calls) as _)
+    }
+}
+
+impl HostNames for Front<'_> {
+    fn accepts(&self, name: &str) -> bool {
+        self.cx.service.node().requires_login() || self.cx.is_own_name(name)
+    }
+}
+
+impl Host for Front<'_> {
+    fn policy(&self) -> Policy<'_> {
+        Policy {
+            rules: &self.cx.settings.rules,
+            uses_tls: self.uses_tls,
+            names: self,
+            availability: super::membership::availability(self.cx),
+            memory: Some(NodeMemory {
+                limit: self.cx.limits.memory.input_bytes,
+                others: self.gauges.input_bytes - self.own_input_bytes,
+                unsent: self.gauges.output_bytes,
+            }),
+            shared_values: Some(&self.shared_values),
+        }
     }
 
     fn holds_connection(&mut self) -> bool {
-        let (state, client) = (self.state(), self.address);
+        let (state, client) = (self.cx.service.node().state(), self.address);
         let may_recover = !matches!(state, NodeState::Conflict | NodeState::Removed);
         if may_recover && self.returning.holds(self.cx.now, ClientKey::of(self.conn), client.ip()) {
             return true;
@@ -176,21 +153,10 @@ impl Sink for Front<'_> {
         false
     }
 
-    fn memory(&self) -> Option<NodeMemory> {
-        Some(NodeMemory {
-            limit: self.cx.limits.memory.input_bytes,
-            others: self.gauges.input_bytes - self.own_input_bytes,
-            unsent: self.gauges.output_bytes,
-        })
-    }
-
-    fn note_memory_refusals(&mut self, count: u64) {
-        (0..count).for_each(|_| super::request_limits::note_refusal(self.cx, self.address));
-    }
-
-    fn note_protocol_errors(&mut self, count: u64) {
+    fn count_refusals(&mut self, for_memory: u64, for_protocol: u64) {
         let client = self.address;
-        for _ in 0..count {
+        (0..for_memory).for_each(|_| super::request_limits::note_refusal(self.cx, client));
+        for _ in 0..for_protocol {
             if self.cx.hit(Limit::ProtocolError, client) {
                 log::warn!(
                     "clients: reset an HTTP/2 stream for a protocol error, check the client's headers and any proxy client={client}"
@@ -198,24 +164,35 @@ impl Sink for Front<'_> {
             }
         }
     }
+}
 
-    fn shared_values(&self) -> Option<Rc<SharedValues>> {
-        Some(Rc::clone(&self.shared_values))
+impl Front<'_> {
+    /// Sends a command to the part that answers it. Returns the decision about an AUTH.
+    #[inline]
+    fn dispatch(&mut self, command: Command<'_>) -> Option<LoginStep> {
+        self.cx.counters.requests += 1;
+        let origin = Origin { conn: self.conn, request_id: command.id };
+        match command.operation {
+            Operation::Document(Subject::Status) => self.cx.update_links(),
+            Operation::Trace(_)
+            | Operation::Monitor(_)
+            | Operation::Admin(AdminRequest::Disconnect(_)) => {
+                self.answer(origin, &command);
+                return None;
+            }
+            _ => {}
+        }
+
+        self.cx.records.asked(origin, &command.operation);
+        match command.operation {
+            Operation::Auth(auth) => return Some(self.begin_login(&command, auth)),
+            _ => self.pass_on(command),
+        }
+        None
     }
 
-    fn condition(&self) -> Condition {
-        self.cx.condition()
-    }
-
-    fn metrics(&self) -> String {
-        self.cx.metrics(self.gauges)
-    }
-
-    fn call_observer(&self) -> Option<Rc<dyn CallObserver>> {
-        Some(Rc::clone(&self.cx.calls) as _)
-    }
-
-    fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
+    /// The error of the last request, if it is already refused.
+    pub fn refusal(&self, request_id: u64) -> Option<ErrorCode> {
         match self.cx.effects.last()? {
             Output::Reply { origin, reply: Reply::Refused(refusal), .. } => {
                 (*origin == Origin { conn: self.conn, request_id }).then_some(refusal.error.code)
@@ -223,9 +200,7 @@ impl Sink for Front<'_> {
             _ => None,
         }
     }
-}
 
-impl Front<'_> {
     /// Passes a command to the node.
     #[inline]
     pub fn pass_on(&mut self, command: Command<'_>) {

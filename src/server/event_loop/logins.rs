@@ -6,14 +6,16 @@ use super::context::Context;
 use super::front::Front;
 use super::serving::Input;
 use crate::clients::client::ClientKey;
-use crate::clients::connection::{LoginStep, Sink};
+use crate::clients::connection::LoginStep;
 use crate::clients::login_delays::{DELAY_NS, LoginDelays, WaitingLogin};
 use crate::clients::password_lane::{PasswordLane, Waiter};
 use crate::clients::refused_clients::Cause;
-use beachdb_base::access::{SlowSalt, Verifier};
+use beachdb_base::access::{Account, AccountKey, SlowSalt, Verifier};
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::Completion;
+use beachdb_etcd::LoginInputs;
+use beachdb_etcd::internal::Accounts;
 use beachdb_node::Origin;
 use beachdb_node::internal::Output;
 use beachdb_proto::internal::Command;
@@ -48,59 +50,72 @@ fn reply(origin: Origin, received_at: Nanos, response: Response) -> Output {
     }
 }
 
+impl Accounts for Front<'_> {
+    fn account(&self, key: AccountKey<'_>) -> Option<Account> {
+        self.cx.service.node().account(self.conn, key)
+    }
+
+    fn note_user(&mut self, user: u64) {
+        self.cx.service.node_mut().note_user(self.conn, user);
+        self.has_new_user = true;
+    }
+
+    fn unix_s(&self) -> u64 {
+        self.cx.login_clock.unix_s(self.at, self.cx.wall_ms())
+    }
+
+    fn login_inputs(&mut self) -> LoginInputs {
+        let mut random = self.cx.system.random();
+        LoginInputs {
+            has_login_tokens: self.cx.service.node().has_login_tokens(),
+            token_bits: std::array::from_fn(|_| random.next_u64()),
+            salt_bits: std::array::from_fn(|_| random.next_u64()),
+        }
+    }
+
+    fn stretch(&mut self, request_id: u64, password: &[u8], salt: SlowSalt, deadline: Nanos) {
+        if self.logins.passwords.is_full(self.address.ip()) {
+            return self.refuse_login(request_id, TOO_MANY_HASHES);
+        }
+        let origin = Origin { conn: self.conn, request_id };
+        let waiter = Waiter::Call { origin, password: password.to_vec(), deadline };
+        self.logins.passwords.push(self.at, self.address.ip(), waiter, salt);
+    }
+}
+
 impl Front<'_> {
     /// An AUTH has arrived.
-    pub(super) fn begin_login(&mut self, command: &Command<'_>, auth: AuthRequest<'_>) {
+    pub fn begin_login(&mut self, command: &Command<'_>, auth: AuthRequest<'_>) -> LoginStep {
         let address = self.address.ip();
         let is_slow = self.cx.service.node().verifier(auth.user).slow_salt().is_some();
         if is_slow && self.logins.passwords.is_full(address) {
-            return self.refuse_login(command.id, TOO_MANY_HASHES);
+            self.refuse_login(command.id, TOO_MANY_HASHES);
+            return LoginStep::Refuse;
         }
-        self.login_step = self.logins.delays.arrive(self.at, (self.conn, address), command, auth);
-        match self.login_step {
+        match self.logins.delays.arrive(self.at, (self.conn, address), command, auth) {
             LoginStep::Check => self.continue_login(WaitingLogin::new(self.conn, command, auth)),
-            LoginStep::Delay => {}
+            LoginStep::Delay => LoginStep::Delay,
             LoginStep::Refuse => {
                 let message = "turn: logins from this address have failed, and too many logins as this \
                                user are waiting; retry";
                 self.refuse_login(command.id, message);
+                LoginStep::Refuse
             }
         }
     }
 
     /// A login needs no further delay.
-    pub(super) fn continue_login(&mut self, login: WaitingLogin) {
-        match self.cx.service.node().verifier(login.auth().user).slow_salt() {
-            Some(salt) if !login.is_stretched => {
-                self.login_step = LoginStep::Delay;
-                self.logins.passwords.push(self.at, self.address.ip(), Waiter::Login(login), salt);
-            }
-            _ => self.check_login(login.command(), login.auth()),
+    pub fn continue_login(&mut self, login: WaitingLogin) -> LoginStep {
+        let salt = self.cx.service.node().verifier(login.auth().user).slow_salt();
+        if let Some(salt) = salt.filter(|_| !login.is_stretched) {
+            self.logins.passwords.push(self.at, self.address.ip(), Waiter::Login(login), salt);
+            return LoginStep::Delay;
         }
-    }
-
-    /// A call of etcd's API needs the slow hash of a password.
-    pub(super) fn begin_stretch(
-        &mut self,
-        request_id: u64,
-        password: &[u8],
-        salt: SlowSalt,
-        deadline: Nanos,
-    ) {
-        if self.logins.passwords.is_full(self.address.ip()) {
-            return self.refuse_login(request_id, TOO_MANY_HASHES);
-        }
-        let origin = Origin { conn: self.conn, request_id };
-        self.logins.passwords.push(
-            self.at,
-            self.address.ip(),
-            Waiter::Call { origin, password: password.to_vec(), deadline },
-            salt,
-        );
+        self.check_login(login.command(), login.auth());
+        LoginStep::Check
     }
 
     fn refuse_login(&mut self, request_id: u64, message: &str) {
-        self.login_step = LoginStep::Refuse;
         let error = ErrorReply {
             retry_after_ms: (DELAY_NS / 1_000_000) as u32,
             ..ErrorReply::new(ErrorCode::Busy, Effect::None, message)

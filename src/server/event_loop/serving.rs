@@ -4,7 +4,6 @@ use super::client_table::log_failed;
 use super::front::Front;
 use super::{EventLoop, READ_BUDGET_BYTES, TURN_BUDGET, reply_limits};
 use crate::clients::client::{Client, ClientKey, SMALL_READ_BYTES};
-use crate::clients::connection::LoginStep;
 use crate::clients::login_delays::WaitingLogin;
 use crate::observation::counters::CloseReason;
 use crate::observation::limit_hits::Limit;
@@ -140,13 +139,12 @@ impl EventLoop {
             address: client.caller.address,
             uses_tls: client.socket.is_tls(),
             has_new_user: false,
-            login_step: LoginStep::Check,
             has_time: !matches!(input, Input::Batch { has_time: false, .. }),
         };
         let was_http2 = client.connection.http2_silence(now).is_some();
         let written = client.connection.output().len();
         if client.connection.can_resume() {
-            client.connection.resume(now, &mut front);
+            client.connection.advance(now, &mut front);
         }
         // A gRPC client has all its calls on this connection. If it gets their responses first, it
         // works on them while the loop reads the next calls. Every other turn reads in any case.
@@ -171,7 +169,7 @@ impl EventLoop {
             Input::Socket | Input::Nothing => (0, Ok(None)),
         };
         match read {
-            Ok(Some(0)) => client.connection.end_input(now, &mut front),
+            Ok(Some(0)) => client.connection.feed_end(now, &mut front),
             Ok(Some(n)) => {
                 let bytes = &self.scratch[start..start + n];
                 front.cx.counters.bytes_in += n as u64;
@@ -186,7 +184,7 @@ impl EventLoop {
                 if client.socket.is_plain_on_tls() {
                     client.connection.ask_for_tls(now, bytes);
                 } else {
-                    client.connection.receive(arrived, bytes, &mut front);
+                    client.connection.feed(arrived, bytes, &mut front);
                 }
                 if client.connection.speaks_etcd() {
                     front.cx.counters.etcd_bytes.received += n as u64;

@@ -6,7 +6,8 @@
 //! - A few requests that the node refuses at once do not count against the window either. Their
 //!   replies then share one write, which costs more than the refusals do.
 
-use super::{Common, LoginStep, MAX_LOGIN_FRAME_BYTES, Sink, Step};
+use super::{Common, LoginStep, MAX_LOGIN_FRAME_BYTES, Step};
+use crate::clients::host::{Intake, Receipt};
 use crate::clients::in_flight::{InFlight, Unanswered};
 use beachdb_base::Nanos;
 use beachdb_base::limits::{CONNECTION_OUTPUT_SOFT_BYTES, MAX_CONNECTION_IN_FLIGHT};
@@ -79,17 +80,17 @@ impl Binary {
         now: Nanos,
         input: &[u8],
         common: &mut Common,
-        sink: &mut impl Sink,
+        node: &mut impl Intake,
     ) -> Step {
         match frame::decode(input, self.crc) {
             Ok(Decoded::Frame { header, body, consumed }) => {
-                match self.take_request(now, &header, body, common, sink) {
+                match self.take_request(now, &header, body, common, node) {
                     Some(opcode) if opcode.is_document() => Step::EndRound(consumed),
                     _ => Step::Used(consumed),
                 }
             }
             Ok(Decoded::Incomplete { need })
-                if need > MAX_LOGIN_FRAME_BYTES && sink.is_stranger() =>
+                if need > MAX_LOGIN_FRAME_BYTES && node.needs_login() =>
             {
                 let Some(head) = input.first_chunk() else { return Step::Need(need) };
                 let header = frame::parse_header(head);
@@ -113,7 +114,7 @@ impl Binary {
         header: &FrameHeader,
         body: &[u8],
         common: &mut Common,
-        sink: &mut impl Sink,
+        node: &mut impl Intake,
     ) -> Option<Opcode> {
         let id = header.request_id;
         let request = match Request::decode_frame(header, body) {
@@ -148,16 +149,15 @@ impl Binary {
             answer_frame(now, header, error, common);
             return None;
         }
-        sink.request(common.incoming(id, request, header.word, header.length as usize));
-        let refusal = sink.refusal(id);
+        let time = common.lifetime(header.word);
+        let Receipt { refusal, login } = node.take(id, request, time, header.length as usize);
         self.refused += usize::from(refusal == Some(ErrorCode::Busy));
-        match opcode {
-            Opcode::Hello => self.has_failed_hello = refusal.is_some(),
-            Opcode::Auth => {
-                self.has_invalid_auth = sink.login_step() == LoginStep::Refuse;
-                common.awaits_login = sink.login_step() == LoginStep::Delay;
-            }
-            _ => {}
+        if opcode == Opcode::Hello {
+            self.has_failed_hello = refusal.is_some();
+        }
+        if let Some(step) = login {
+            self.has_invalid_auth = step == LoginStep::Refuse;
+            common.awaits_login = step == LoginStep::Delay;
         }
         Some(opcode)
     }

@@ -8,15 +8,17 @@ use beachdb_base::limits::{
     CONNECTION_OUTPUT_SOFT_BYTES, MAX_CONNECTION_IN_FLIGHT, MAX_FRAME_BYTES,
     MIN_REQUEST_MEMORY_BYTES,
 };
+use beachdb_proto::Request;
 use beachdb_proto::frame::{Decoded, FLAG_NO_CRC};
 use bytes::Bytes;
 
 const NOW: Nanos = Nanos(1_000_000_000);
 const TIMEOUTS: Timeouts = Timeouts { idle: 60_000_000_000, frame: 10_000_000_000 };
 
-/// Records the requests. The flag is true for a client that must log in first.
+/// A released program, which records the requests. The first flag is true for a client that must
+/// log in first. With the second one, every request is refused at once.
 #[derive(Default)]
-struct Asked(Vec<(u64, String)>, bool);
+struct Asked(Vec<(u64, String)>, bool, bool);
 
 impl Sink for Asked {
     fn request(&mut self, incoming: Incoming<'_>) {
@@ -31,6 +33,22 @@ impl Sink for Asked {
     fn is_stranger(&self) -> bool {
         self.1
     }
+
+    fn has_refused(&self, _: u64) -> bool {
+        self.2
+    }
+
+    fn is_own_name(&self, name: &str) -> bool {
+        name == "own"
+    }
+
+    fn metrics(&self) -> String {
+        "tides 2".into()
+    }
+}
+
+fn connect(loopback: bool) -> (Connection, Asked) {
+    (Connection::new(NOW, loopback), Asked::default())
 }
 
 fn get(id: u64, key: &[u8]) -> Vec<u8> {
@@ -85,8 +103,7 @@ fn pong(connection: &mut Connection, id: u64) {
 fn requests_come_out_the_same_however_the_bytes_are_cut() {
     let stream = [get(1, b"a"), put(2, &[7; 5_000]), get(3, b"b"), get(4, b"c")].concat();
     for cut in [1, 2, 7, 23, 24, 25, 100, 5_000, stream.len()] {
-        let mut c = Connection::new(NOW, false);
-        let mut asked = Asked::default();
+        let (mut c, mut asked) = connect(false);
         for piece in stream.chunks(cut) {
             assert!(c.wants_bytes());
             c.receive(NOW, piece, &mut asked);
@@ -100,8 +117,7 @@ fn requests_come_out_the_same_however_the_bytes_are_cut() {
 
 #[test]
 fn memory_grows_with_the_bytes_that_came_and_not_with_the_length_that_was_announced() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let mut head = get(1, b"k")[..24].to_vec();
     head[..4].copy_from_slice(&(MAX_FRAME_BYTES as u32).to_be_bytes());
     c.receive(NOW, &head, &mut asked);
@@ -115,8 +131,7 @@ fn memory_grows_with_the_bytes_that_came_and_not_with_the_length_that_was_announ
 /// A partial request does not keep the memory of a large request that arrived before it.
 #[test]
 fn the_beginning_of_a_request_does_not_keep_the_memory_of_a_large_one_before_it() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let stream = [put(1, &[7; 100_000]), get(2, b"k")].concat();
     let (begun, rest) = stream[..stream.len() - 1].split_at(1_000);
     c.receive(NOW, begun, &mut asked);
@@ -147,8 +162,7 @@ fn what_is_no_frame_is_answered_and_closes() {
         (short, ErrorCode::BadFrame, 0),
         (zero, ErrorCode::BadFrame, 0),
     ] {
-        let mut c = Connection::new(NOW, false);
-        let mut asked = Asked::default();
+        let (mut c, mut asked) = connect(false);
         c.receive(NOW, &[get(1, b"x"), frame, get(2, b"never seen")].concat(), &mut asked);
         assert_eq!(asked.0.len(), 1, "{code}");
         assert!(!c.wants_bytes() && !c.finished(), "request 1 is still answered");
@@ -158,12 +172,10 @@ fn what_is_no_frame_is_answered_and_closes() {
     }
     // The largest frame is merely slow. A larger length does not fit in the lower three bytes, and
     // a connection whose first byte is not 00 is not binary.
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, &long, &mut asked);
     assert!(c.wants_bytes());
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, &[get(1, b"x"), vec![0xff; 40]].concat(), &mut asked);
     assert_eq!(frames(&mut c), [(0, ErrorCode::FrameTooLarge.status())]);
 }
@@ -172,16 +184,14 @@ fn what_is_no_frame_is_answered_and_closes() {
 fn a_frame_without_checksum_is_taken_from_loopback_only() {
     let mut bytes = Vec::new();
     Request::Ping.encode_with_flags(&mut bytes, 5, 0, FLAG_NO_CRC).unwrap();
-    let mut c = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(true);
     c.receive(NOW, &bytes, &mut asked);
     assert_eq!(asked.0, [(5, "ping".to_owned())]);
 }
 
 #[test]
 fn a_bad_request_in_a_good_frame_is_answered_and_the_connection_goes_on() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let mut unknown = Vec::new();
     frame::begin(&mut unknown, 99, 0, 7, 0).finish(&mut unknown).unwrap();
     c.receive(NOW, &[unknown, get(8, b""), get(9, b"k")].concat(), &mut asked);
@@ -193,8 +203,7 @@ fn a_bad_request_in_a_good_frame_is_answered_and_the_connection_goes_on() {
 
 #[test]
 fn an_id_in_flight_is_refused_and_the_first_request_still_answered() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, &[get(1, b"a"), get(1, b"b")].concat(), &mut asked);
     assert_eq!(frames(&mut c), [(1, ErrorCode::DuplicateRequestId.status())]);
     pong(&mut c, 1);
@@ -206,8 +215,7 @@ fn an_id_in_flight_is_refused_and_the_first_request_still_answered() {
 #[test]
 fn too_many_in_flight_pauses_and_answers_widen_the_window() {
     const MANY: u64 = 3 * MAX_CONNECTION_IN_FLIGHT as u64;
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let many: Vec<u8> = (0..MANY).flat_map(|id| get(id, b"k")).collect();
     c.receive(NOW, &many, &mut asked);
     assert_eq!(asked.0.len(), FIRST_WINDOW);
@@ -237,8 +245,7 @@ fn watches_take_no_place_of_other_requests() {
         watch.encode(&mut out, id, 0).unwrap();
         out
     };
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let watches: Vec<u8> = (1..=100).flat_map(watch).collect();
     c.receive(NOW, &watches, &mut asked);
     assert_eq!(asked.0.len(), 100);
@@ -330,33 +337,17 @@ fn a_connection_that_is_refused_is_read_more_slowly_until_it_is_served_again() {
     assert_eq!(binary(&c).window(), FIRST_WINDOW, "and never stopped");
 }
 
-/// Refuses everything at once, and counts it.
-struct Refusing(usize);
-
-impl Sink for Refusing {
-    fn request(&mut self, _: Incoming<'_>) {
-        self.0 += 1;
-    }
-    fn is_stranger(&self) -> bool {
-        false
-    }
-    fn refusal(&self, _: u64) -> Option<ErrorCode> {
-        Some(ErrorCode::Busy)
-    }
-}
-
 /// A limited number of refused requests occupy no place in the window, so that their replies leave
 /// in one write.
 #[test]
 fn a_few_are_refused_together_and_no_more_than_before_are_admitted() {
     let many = |ids: std::ops::Range<u64>| ids.flat_map(|id| get(id, b"k")).collect::<Vec<u8>>();
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, &many(1..FIRST_WINDOW as u64), &mut asked);
     assert_eq!(asked.0.len(), FIRST_WINDOW - 1);
-    let mut refusing = Refusing(0);
+    let mut refusing = Asked(Vec::new(), false, true);
     c.receive(NOW, &many(10..30), &mut refusing);
-    assert_eq!(refusing.0, 1 + FIRST_WINDOW);
+    assert_eq!(refusing.0.len(), 1 + FIRST_WINDOW);
     assert!(!c.can_resume(), "not before they are answered");
     let busy = Response::Error(ErrorReply::new(ErrorCode::Busy, Effect::None, "queue: full"));
     for id in 10..=10 + FIRST_WINDOW as u64 {
@@ -368,8 +359,7 @@ fn a_few_are_refused_together_and_no_more_than_before_are_admitted() {
 
 #[test]
 fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let seq = SequenceNumber(1);
     let reply = |c: &mut Connection, id: u64, size: usize| {
         let value = Bytes::from(vec![1; size]);
@@ -391,8 +381,7 @@ fn large_replies_narrow_the_window_and_small_ones_widen_it_again() {
 
 #[test]
 fn unsent_replies_pause_reading_until_they_are_taken() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, &get(1, b"k"), &mut asked);
     let value = Bytes::from(vec![1; CONNECTION_OUTPUT_SOFT_BYTES]);
     let applied = SequenceNumber(1);
@@ -404,8 +393,7 @@ fn unsent_replies_pause_reading_until_they_are_taken() {
 
 #[test]
 fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, b"PING\r\n\nGET k\nNONSENSE\nPUT k v\nQUIT\nPING\n", &mut asked);
     assert_eq!(asked.0.len(), 1);
     let mut transcript = String::new();
@@ -427,8 +415,7 @@ fn text_commands_are_taken_one_at_a_time_and_answered_in_order() {
 
 #[test]
 fn the_last_line_needs_no_line_end() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, b"PI", &mut asked);
     c.receive(NOW, b"NG", &mut asked);
     c.end_input(NOW, &mut asked);
@@ -444,8 +431,7 @@ fn the_last_line_needs_no_line_end() {
 #[test]
 fn a_write_that_may_be_cut_off_is_refused() {
     for line in ["PUT k 12", "DEL user/1", "DELRANGE a b"] {
-        let mut c = Connection::new(NOW, false);
-        let mut asked = Asked::default();
+        let (mut c, mut asked) = connect(false);
         c.receive(NOW, line.as_bytes(), &mut asked);
         c.end_input(NOW, &mut asked);
         assert!(asked.0.is_empty(), "{line}");
@@ -460,8 +446,7 @@ fn cut_frame_is_refused_after_all_replies() {
     let complete = 2 * FIRST_WINDOW as u64;
     let last = get(99, b"k");
     for len in 1..last.len() {
-        let mut c = Connection::new(NOW, false);
-        let mut asked = Asked::default();
+        let (mut c, mut asked) = connect(false);
         let mut stream: Vec<u8> = (1..=complete).flat_map(|id| get(id, b"k")).collect();
         stream.extend(&last[..len]);
         c.receive(NOW, &stream, &mut asked);
@@ -487,8 +472,7 @@ fn http_tls_and_noise_are_told_what_this_port_speaks() {
         (b"\x16\x03\x01\x02\x00\x01", b"\x15\x03"),
         (b"\xff\xfe\xfd", b"ERR WRONG_PROTOCOL"),
     ] {
-        let mut c = Connection::new(NOW, true);
-        let mut asked = Asked::default();
+        let (mut c, mut asked) = connect(true);
         c.receive(NOW, bytes, &mut asked);
         let mut said = Vec::new();
         c.output_mut().write_to(&mut said).unwrap();
@@ -499,8 +483,7 @@ fn http_tls_and_noise_are_told_what_this_port_speaks() {
 
 #[test]
 fn an_endless_line_is_refused() {
-    let mut c = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(true);
     c.receive(NOW, &[b'x'; MAX_INLINE_BYTES], &mut asked);
     assert!(c.wants_bytes());
     c.receive(NOW, b"x", &mut asked);
@@ -513,7 +496,7 @@ fn an_endless_line_is_refused() {
 fn a_line_may_come_byte_by_byte() {
     for (needs_login, most) in [(true, MAX_LOGIN_FRAME_BYTES), (false, MAX_INLINE_BYTES)] {
         let mut c = Connection::new(NOW, true);
-        let mut asked = Asked(Vec::new(), needs_login);
+        let mut asked = Asked(Vec::new(), needs_login, false);
         for byte in b"get k\n" {
             assert!(asked.0.is_empty() && c.wants_bytes());
             c.receive(NOW, &[*byte], &mut asked);
@@ -563,8 +546,7 @@ fn a_slow_frame_an_idle_connection_and_a_deaf_one_are_given_up() {
 /// Pending requests are answered after a slow frame has been refused.
 #[test]
 fn what_is_in_flight_is_answered_after_a_slow_frame_was_given_up() {
-    let mut c = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(true);
     c.receive(NOW, &[&get(1, b"k")[..], &get(2, b"k")[..30]].concat(), &mut asked);
     let late = NOW.plus(TIMEOUTS.frame + 1);
     assert_eq!(c.check_time(late, TIMEOUTS), Patience::Told);
@@ -578,8 +560,7 @@ fn what_is_in_flight_is_answered_after_a_slow_frame_was_given_up() {
 /// The time limit of a frame does not run while the server does not read the connection.
 #[test]
 fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let bytes = [get(1, b"slow"), get(2, b"large"), get(3, b"half")[..30].to_vec()].concat();
     c.receive(NOW, &bytes, &mut asked);
     let seq = SequenceNumber(1);
@@ -601,8 +582,7 @@ fn a_frame_is_not_slow_while_the_server_does_not_read_it() {
 /// Guarantee: M4
 #[test]
 fn a_large_request_has_the_time_that_a_slow_network_takes() {
-    let mut c = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(true);
     let mut now = NOW;
     let large = put(1, &vec![7; 4 << 20]);
     // 1 Mbit a second.
@@ -625,8 +605,7 @@ fn a_large_request_has_the_time_that_a_slow_network_takes() {
 
 #[test]
 fn a_large_half_frame_can_be_skipped_and_is_answered_busy() {
-    let mut c = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(true);
     let large = put(5, &[9; 200_000]);
     c.receive(NOW, &large[..100_000], &mut asked);
     assert!(c.skip_partial_frame(NOW, 250));
@@ -651,8 +630,7 @@ fn a_large_half_frame_can_be_skipped_and_is_answered_busy() {
 /// A frame that follows a skipped one has its own time limit.
 #[test]
 fn a_frame_behind_a_skipped_one_has_its_own_time() {
-    let mut c = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(true);
     let large = put(5, &[9; 200_000]);
     let late = NOW.plus(TIMEOUTS.frame);
     c.receive(NOW, &large[..100_000], &mut asked);
@@ -666,7 +644,7 @@ fn a_frame_behind_a_skipped_one_has_its_own_time() {
 #[test]
 fn no_large_frame_is_collected_of_who_has_not_logged_in() {
     let mut c = Connection::new(NOW, true);
-    let mut asked = Asked(Vec::new(), true);
+    let mut asked = Asked(Vec::new(), true, false);
     let large = put(5, &[9; 2 * MAX_LOGIN_FRAME_BYTES]);
     c.receive(NOW, &large[..100], &mut asked);
     assert_eq!(
@@ -686,7 +664,7 @@ fn no_long_line_is_collected_of_who_has_not_logged_in() {
     let half = vec![b'x'; MAX_LOGIN_FRAME_BYTES + 1];
     for needs_login in [true, false] {
         let mut c = Connection::new(NOW, true);
-        let mut asked = Asked(Vec::new(), needs_login);
+        let mut asked = Asked(Vec::new(), needs_login, false);
         c.receive(NOW, &half, &mut asked);
         assert_eq!((c.held_bytes() == 0, c.output().is_empty()), (needs_login, !needs_login));
     }
@@ -694,8 +672,7 @@ fn no_long_line_is_collected_of_who_has_not_logged_in() {
 
 #[test]
 fn half_a_line_that_others_need_the_room_of_ends_its_connection() {
-    let mut c = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(true);
     assert!(!c.refuse_partial(NOW), "there is none");
     c.receive(NOW, b"PUT tide hi", &mut asked);
     assert!(!c.skip_partial_frame(NOW, 250) && c.refuse_partial(NOW));
@@ -730,8 +707,7 @@ fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
     // The cases are: no request, all requests answered, half a frame, and a frame after a pause.
     let many: Vec<u8> = (1..=8).flat_map(|id| get(id, b"k")).collect();
     for bytes in [&[][..], &get(1, b"k"), &get(1, b"k")[..30], &many] {
-        let mut c = Connection::new(NOW, false);
-        let mut asked = Asked::default();
+        let (mut c, mut asked) = connect(false);
         c.receive(NOW, bytes, &mut asked);
         for (id, _) in &asked.0 {
             pong(&mut c, *id);
@@ -746,8 +722,7 @@ fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
         assert!(frames(&mut c).is_empty(), "once");
     }
     // A request that reached the node after the drain gets no reply.
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     c.receive(NOW, &get(1, b"k"), &mut asked);
     c.say_goodbye(NOW);
     assert_eq!(frames(&mut c), [goodbye]);
@@ -756,8 +731,7 @@ fn the_goodbye_follows_the_answers_and_says_that_nothing_else_was_taken() {
 
 #[test]
 fn a_refusal_of_a_server_that_stops_is_followed_by_the_goodbye_when_the_others_are_answered() {
-    let mut c = Connection::new(NOW, false);
-    let mut asked = Asked::default();
+    let (mut c, mut asked) = connect(false);
     let half = get(3, b"never taken")[..30].to_vec();
     c.receive(NOW, &[get(1, b"a"), get(2, b"b"), half].concat(), &mut asked);
     let stops = ErrorReply::new(ErrorCode::ShuttingDown, Effect::None, "it stops");
@@ -822,8 +796,7 @@ fn txn_result_without_room_is_replaced_by_its_effect() {
 /// The write would otherwise run as the previous user of the connection.
 #[test]
 fn expired_login_refuses_later_writes() {
-    let mut connection = Connection::new(NOW, true);
-    let mut asked = Asked::default();
+    let (mut connection, mut asked) = connect(true);
     let token = beachdb_base::access::Secret(b"sand");
     let mut auth = Vec::new();
     Request::Auth(beachdb_proto::AuthRequest { user: "app", token })
@@ -835,4 +808,24 @@ fn expired_login_refuses_later_writes() {
 
     connection.receive(NOW, &put(2, b"value"), &mut asked);
     assert_eq!(asked.0, [(1, "auth".to_owned())]);
+}
+
+#[test]
+fn released_sink_serves_etcd_calls() {
+    let leases = "POST /v3/lease/leases HTTP/1.1\r\nHost:";
+    for (head, expected) in [
+        (format!("{leases} own"), "ebb"),
+        (format!("{leases} other"), "421 Misdirected"),
+        ("GET /metrics HTTP/1.1".into(), "tides 2"),
+    ] {
+        let (mut c, mut asked) = connect(true);
+        c.receive(NOW, format!("{head}\r\nContent-Length: 2\r\n\r\n{{}}").as_bytes(), &mut asked);
+        if let Some((id, _)) = asked.0.pop() {
+            let error = ErrorReply::new(ErrorCode::BadRequest, Effect::None, "ebb");
+            c.reply(NOW, Opcode::Get, id, &Response::Error(error));
+        }
+        c.resume(NOW, &mut asked);
+        let response = text(&mut c);
+        assert!(response.contains(expected), "{head}: {response}");
+    }
 }

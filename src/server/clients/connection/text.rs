@@ -1,6 +1,7 @@
 //! [`Text`]: the text protocol. One command is in flight at a time, even if it is a watch.
 
-use super::{Common, MAX_LOGIN_FRAME_BYTES, Sink, Step};
+use super::{Common, MAX_LOGIN_FRAME_BYTES, Step};
+use crate::clients::host::Intake;
 use beachdb_base::Nanos;
 use beachdb_base::limits::MAX_INLINE_BYTES;
 use beachdb_proto::inline::{self, InlineCommand, InlineRequest};
@@ -41,10 +42,10 @@ impl Text {
         now: Nanos,
         input: &[u8],
         common: &mut Common,
-        sink: &mut impl Sink,
+        node: &mut impl Intake,
     ) -> Step {
         let end = input.iter().position(|b| *b == b'\n').map(|at| at + 1);
-        let is_long = end.is_none() && input.len() > MAX_LOGIN_FRAME_BYTES && sink.is_stranger();
+        let is_long = end.is_none() && input.len() > MAX_LOGIN_FRAME_BYTES && node.needs_login();
         let most = if is_long { MAX_LOGIN_FRAME_BYTES } else { MAX_INLINE_BYTES };
         let line = match end {
             Some(end) => &input[..end],
@@ -59,12 +60,18 @@ impl Text {
             write_error(now, error, common);
             common.closing = true;
         } else {
-            self.take_command(now, line, common, sink);
+            self.take_command(now, line, common, node);
         }
         Step::Used(line.len())
     }
 
-    fn take_command(&mut self, now: Nanos, line: &[u8], common: &mut Common, sink: &mut impl Sink) {
+    fn take_command(
+        &mut self,
+        now: Nanos,
+        line: &[u8],
+        common: &mut Common,
+        node: &mut impl Intake,
+    ) {
         debug_assert!(self.in_flight.is_none(), "a command in flight pauses the connection");
         match inline::parse(line) {
             Ok(InlineCommand::Empty) => {}
@@ -97,7 +104,7 @@ impl Text {
                 }
                 let hint = ScanHint::of(&command, line);
                 self.in_flight = Some(Command { bytes: line.len(), hint });
-                sink.request(common.incoming(INLINE_ID, request, 0, line.len()));
+                node.take(INLINE_ID, request, common.lifetime(0), line.len());
             }
             Err(e) => write_error(now, e.reply(), common),
         }

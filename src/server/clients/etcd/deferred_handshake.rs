@@ -4,7 +4,7 @@
 //! meanwhile. Other libraries might wait here instead of trying their next endpoint. They send
 //! settings or calls at once, and any such byte ends the connection.
 
-use super::{Http2, Sink, Transport};
+use super::{Http2, Policy, Transport};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_etcd::Calls;
@@ -33,7 +33,7 @@ impl Transport for DeferredHandshake {
         }
     }
 
-    fn receive(&mut self, _: Nanos, _: &mut Calls, _: &dyn Sink) {}
+    fn receive(&mut self, _: Nanos, _: &mut Calls, _: &Policy<'_>) {}
 
     fn send(&mut self, _: &mut Calls, output: &mut Output) {
         if matches!(self, Self::Leaving) {

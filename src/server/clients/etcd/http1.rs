@@ -6,7 +6,7 @@
 //! may also turn the connection into a [`WebSocket`].
 
 use super::websocket::{Handshake, WebSocket, write_close};
-use super::{Sink, Transport};
+use super::{Policy, Transport};
 use crate::clients::output::Output;
 use crate::net::http_framing::{Body, Head, Syntax, field_space, write_chunk, write_head};
 use beachdb_base::Nanos;
@@ -97,7 +97,12 @@ fn has_header(head: &impl etcd::Head, name: &str, value: &str) -> bool {
 
 impl Http1 {
     /// Takes the next part of a request. Returns `Ok(false)` if it has not arrived yet.
-    fn step(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink) -> Result<bool, Refusal> {
+    fn step(
+        &mut self,
+        now: Nanos,
+        calls: &mut Calls,
+        policy: &Policy<'_>,
+    ) -> Result<bool, Refusal> {
         if let Some(websocket) = &mut self.websocket {
             let step = websocket.step(&mut self.input, (calls, self.call), &mut self.own);
             return Ok(step.unwrap_or_else(|code| {
@@ -112,7 +117,7 @@ impl Http1 {
                 self.reading = Reading::Head;
             }
             Reading::Done => return Ok(false),
-            Reading::Head => return self.take_head(now, calls, sink),
+            Reading::Head => return self.take_head(now, calls, policy),
             Reading::Body(body) => {
                 let Some(part) = body.next(&self.input).map_err(|_| BAD_REQUEST)? else {
                     return self.wait_for_input();
@@ -137,7 +142,7 @@ impl Http1 {
         &mut self,
         now: Nanos,
         calls: &mut Calls,
-        sink: &dyn Sink,
+        policy: &Policy<'_>,
     ) -> Result<bool, Refusal> {
         let mut fields = field_space();
         let mut head = Head::new(&mut fields);
@@ -147,8 +152,8 @@ impl Http1 {
         let body = head.body(Syntax::Lenient).map_err(|_| BAD_REQUEST)?;
         let handshake = Handshake::of(&head);
         let opening = match &handshake {
-            Some(handshake) => super::route(handshake, sink)?,
-            None => super::route(&head, sink)?,
+            Some(handshake) => policy.route(handshake)?,
+            None => policy.route(&head)?,
         };
         if opening.codec == Codec::Grpc {
             return Err(NEEDS_HTTP2);
@@ -195,12 +200,12 @@ impl Transport for Http1 {
         self.input.extend_from_slice(bytes);
     }
 
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink) {
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, policy: &Policy<'_>) {
         if std::mem::take(&mut self.waits_for_room) {
             calls.has_room(self.call);
         }
         while !self.is_stuck && !self.is_finished() {
-            match self.step(now, calls, sink) {
+            match self.step(now, calls, policy) {
                 Ok(has_moved) => self.is_stuck = !has_moved,
                 Err(Refusal { status, body }) => {
                     // The start of the next request cannot be found after an error.

@@ -13,7 +13,7 @@
 use super::authority::AuthorityFilter;
 use super::frames::ResetCounter;
 use super::response_memory::{Counted, SharedValues};
-use super::{Sink, Transport};
+use super::{Policy, Transport};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::{CONNECTION_OUTPUT_SOFT_BYTES, SMALL_READ_BYTES};
@@ -444,11 +444,11 @@ impl Http2 {
         request: http::Request<RecvStream>,
         reply: SendResponse<Counted>,
         calls: &mut Calls,
-        sink: &dyn Sink,
+        policy: &Policy<'_>,
     ) {
         self.accepted_bytes -= head_bytes(&request);
         let (parts, request) = request.into_parts();
-        let routed = super::route(&RequestHead::new(&parts), sink);
+        let routed = policy.route(&RequestHead::new(&parts));
         let content_type = routed.as_ref().map_or("text/plain", Opening::content_type);
         let (id, codec) = match routed {
             Ok(opening @ Opening { codec, .. }) => {
@@ -466,7 +466,7 @@ impl Http2 {
             blocked: VecDeque::new(),
             written: 0,
             end: None,
-            shared: if parts.uri.path().ends_with("/Watch") { sink.shared_values() } else { None },
+            shared: policy.shared_values.filter(|_| parts.uri.path().ends_with("/Watch")).cloned(),
         };
         if let Some(shared) = &stream.shared {
             calls.share_events(Rc::clone(&shared.events));
@@ -505,7 +505,7 @@ impl Transport for Http2 {
         filter.filter(bytes, input);
     }
 
-    fn receive(&mut self, now: Nanos, calls: &mut Calls, sink: &dyn Sink) {
+    fn receive(&mut self, now: Nanos, calls: &mut Calls, policy: &Policy<'_>) {
         if self.accepted.is_empty() || self.has_fresh_input {
             self.accepted_at = now;
         }
@@ -517,7 +517,7 @@ impl Transport for Http2 {
         }
         for _ in 0..CALLS_PER_ROUND {
             let Some((request, reply)) = self.accepted.pop_front() else { break };
-            self.open(request, reply, calls, sink);
+            self.open(request, reply, calls, policy);
         }
         let woken = std::mem::take(&mut *self.woken.streams());
         for id in woken {
