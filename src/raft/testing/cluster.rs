@@ -13,7 +13,10 @@ use super::doubles::{learner, replica};
 use super::machine::{Machine, Receiving, Transfer};
 use super::show;
 use crate::message::{Message, SnapshotChunk, SnapshotOutcome, SnapshotReply};
-use crate::{Action, Change, Config, Event, HardState, IoId, LogView, Raft, ReadId, Role, Start};
+use crate::{
+    Action, Change, Config, Event, HardState, IoId, LogView, ProposeError, Raft, ReadId, Role,
+    Start,
+};
 use beachdb_base::{LogIndex, Member, Membership, Nanos, NodeId, ReplicaId, Term};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -60,6 +63,8 @@ pub struct Replica {
     pub installing: Option<(ReplicaId, SnapshotReply, Machine)>,
     /// Reads that may be answered.
     pub ready: Vec<(ReadId, LogIndex)>,
+    pub refused_reads: Vec<ReadId>,
+    pub refused_proposals: Vec<ProposeError>,
     /// The last role that was told.
     pub told: (Role, Term),
 }
@@ -83,6 +88,8 @@ impl Replica {
             receiving: None,
             installing: None,
             ready: Vec::new(),
+            refused_reads: Vec::new(),
+            refused_proposals: Vec::new(),
             told: (Role::Follower, Term::ZERO),
         }
     }
@@ -127,8 +134,9 @@ pub struct Cluster {
     first: Membership,
     /// Snapshots that moved a replica forward.
     pub installs: u64,
+    /// Snapshots that a leader asked for.
+    pub transfers: u64,
     reads: u64,
-    transfers: u64,
     /// Events that the driver owes.
     queue: VecDeque<(NodeId, Event)>,
 }
@@ -345,10 +353,10 @@ impl Cluster {
         match effect {
             Action::Persist(_)
             | Action::Proposed { .. }
-            | Action::ProposeRefused(_)
             | Action::TransferStarted { .. }
             | Action::LogLost { .. }
             | Action::Trace(_) => {}
+            Action::ProposeRefused(error) => self.node_mut(node).refused_proposals.push(error),
             Action::Fatal { reason } => panic!("fatal: {node} says {reason}"),
             Action::Send { message, after } => self.send(node, message, after),
             Action::Apply { through } => {
@@ -364,6 +372,7 @@ impl Cluster {
             Action::ReadRefused { read } => {
                 let id = self.node(node).id;
                 self.checker.read_refused(id, read);
+                self.node_mut(node).refused_reads.push(read);
             }
             Action::RoleChange { role, term, .. } => {
                 self.node_mut(node).told = (role, term);
@@ -612,6 +621,12 @@ impl Cluster {
         }
     }
 
+    /// Cuts all links of `node`.
+    pub fn isolate(&mut self, node: NodeId) {
+        let others: Vec<NodeId> = self.replicas.keys().copied().filter(|n| *n != node).collect();
+        self.partition(&[&[node], &others]);
+    }
+
     /// Takes the messages that fit off the wire.
     pub fn take(&mut self, fits: impl Fn(&Message) -> bool) -> Vec<Message> {
         let (taken, kept): (Vec<Message>, Vec<Message>) =
@@ -692,6 +707,20 @@ impl Cluster {
     pub fn run_rounds(&mut self, node: NodeId, rounds: usize) {
         for _ in 0..rounds {
             self.tick(node);
+            self.settle();
+        }
+    }
+
+    /// Advances all clocks in steps of 10 ms. Everything settles after each step.
+    pub fn run_ms(&mut self, ms: u64) {
+        for _ in 0..ms / 10 {
+            for node in self.up() {
+                let replica = self.node_mut(node);
+                replica.clock = replica.clock.plus(10_000_000);
+                if replica.raft().next_deadline() <= replica.clock {
+                    self.step(node, Event::Tick);
+                }
+            }
             self.settle();
         }
     }

@@ -34,3 +34,5 @@ mod replication;
 mod script;
 mod show;
 mod status;
+
+pub use cluster::Cluster;
