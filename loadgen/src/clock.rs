@@ -15,7 +15,7 @@ pub use timeout::Timer;
 pub use timerfd::Timer;
 
 use std::sync::OnceLock;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Nanoseconds since the first call in this process. Monotonic; costs about 25 ns.
 #[must_use]
@@ -46,9 +46,6 @@ pub fn unix_seconds_at(at: u64) -> f64 {
 /// Nanoseconds of CPU that the calling thread has used.
 #[must_use]
 pub fn thread_cpu() -> u64 {
-    let mut used = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `used` is a valid timespec for the call to fill in. Linux and macOS have this clock,
-    // so the call does not fail.
-    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut used) };
-    used.tv_sec as u64 * 1_000_000_000 + used.tv_nsec as u64
+    let used = nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID.now();
+    Duration::from(used.expect("Linux and macOS have this clock")).as_nanos() as u64
 }

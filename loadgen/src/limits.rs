@@ -1,21 +1,14 @@
 //! Resource limits of this process.
 
+use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
 use std::io;
 
 /// Raises the soft limit on open files to the hard limit. Each connection needs a descriptor, and
 /// the soft limit is only 1,024 on many systems.
 pub fn raise_descriptor_limit() -> io::Result<()> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid rlimit for the call to fill in.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    limit.rlim_cur = beachdb_env::os::platform::highest_open_file_limit(limit.rlim_max);
-    // SAFETY: `limit` is a valid rlimit for the call to read.
-    if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(())
+    let (_, hard) = getrlimit(RLIMIT_NOFILE)?;
+    let highest = beachdb_env::os::platform::highest_open_file_limit(hard);
+    Ok(setrlimit(RLIMIT_NOFILE, highest, hard)?)
 }
 
 #[cfg(all(test, target_os = "linux"))]

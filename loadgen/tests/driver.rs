@@ -15,7 +15,6 @@ use beachdb_proto::frame::{self, CrcPolicy, Decoded};
 use beachdb_proto::{CONNECTION_OPCODE, Effect, ErrorCode, ErrorReply, Response};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::os::fd::AsRawFd;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -617,13 +616,7 @@ fn an_endpoint_that_lets_nobody_in_is_left_after_the_timeout() {
     // The accept queue is full and nothing accepts connections, so the kernel does not reply any
     // more.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
-    #[expect(
-        unsafe_code,
-        reason = "the standard library has no way to set the length of the queue"
-    )]
-    // SAFETY: the descriptor is open, and `listen` takes no pointers.
-    let shortened = unsafe { libc::listen(silent.as_raw_fd(), 0) };
-    assert_eq!(shortened, 0);
+    socket2::SockRef::from(&silent).listen(0).unwrap();
     let silent_at = silent.local_addr().unwrap();
     let _waiting = TcpStream::connect(silent_at).unwrap();
     assert!(TcpStream::connect_timeout(&silent_at, Duration::from_millis(100)).is_err());

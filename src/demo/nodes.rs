@@ -2,6 +2,8 @@
 
 use crate::load;
 use crate::state::{NODES, Port, Process, State};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -64,8 +66,8 @@ impl Nodes {
                 self.kill(node);
                 self.spawn(node).map_err(|e| format!("cannot start node {node}: {e}"))?;
             }
-            Action::Pause => self.signal(node, libc::SIGSTOP, Process::Paused),
-            Action::Resume => self.signal(node, libc::SIGCONT, Process::Running),
+            Action::Pause => self.signal(node, Signal::SIGSTOP, Process::Paused),
+            Action::Resume => self.signal(node, Signal::SIGCONT, Process::Running),
             Action::Isolate => {
                 self.state.set_isolated(node, true);
                 crate::spawn(&self.state, move |state| load::write_to_isolated(state, node));
@@ -95,10 +97,7 @@ impl Nodes {
         #[cfg(target_os = "linux")]
         // SAFETY: `prctl` is safe after a fork. The node then ends even if the demo is killed.
         unsafe {
-            command.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) {
-                0 => Ok(()),
-                _ => Err(io::Error::last_os_error()),
-            })
+            command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?))
         };
         self.children.insert(node, command.spawn()?);
         self.state.set_process(node, Process::Running);
@@ -113,11 +112,10 @@ impl Nodes {
         }
     }
 
-    fn signal(&mut self, node: u64, signal: libc::c_int, result: Process) {
+    fn signal(&mut self, node: u64, signal: Signal, result: Process) {
         let Some(child) = self.children.get(&node) else { return };
-        // SAFETY: the call has no preconditions. The id is still the child's, because this process
-        // has not waited for it.
-        if unsafe { libc::kill(child.id() as libc::pid_t, signal) } == 0 {
+        // The id is still the child's, because this process has not waited for it.
+        if kill(Pid::from_raw(child.id() as i32), signal).is_ok() {
             self.state.set_process(node, result);
         }
     }

@@ -17,8 +17,10 @@
 //!   empty as blocks are replaced. All empty chunks but one are returned to the system.
 
 use bytes::Bytes;
+use nix::sys::mman::{self, MapFlags, ProtFlags};
 use std::alloc::{Layout, handle_alloc_error};
 use std::fmt;
+use std::num::NonZero;
 use std::ptr::NonNull;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -150,27 +152,27 @@ impl Chunks {
 impl Chunk {
     /// Maps a chunk directly, because the allocator might not return freed memory to the system.
     fn new() -> Self {
-        let protection = libc::PROT_READ | libc::PROT_WRITE;
-        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
+        let protection = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
         // Twice as much, so that an aligned chunk is in it; the rest is given back untouched.
+        let length = const { NonZero::new(2 * CHUNK_BYTES).unwrap() };
         // SAFETY: a new mapping at an address that the kernel chooses; it touches no memory of
         // ours.
         let mapped =
-            unsafe { libc::mmap(std::ptr::null_mut(), 2 * CHUNK_BYTES, protection, flags, -1, 0) };
-        let memory = NonNull::new(mapped.cast::<u8>()).filter(|_| mapped != libc::MAP_FAILED);
-        let Some(mapped) = memory else { handle_alloc_error(Layout::new::<[u8; CHUNK_BYTES]>()) };
+            unsafe { mman::mmap_anonymous(None, length, protection, MapFlags::MAP_PRIVATE) };
+        let Ok(mapped) = mapped else { handle_alloc_error(Layout::new::<[u8; CHUNK_BYTES]>()) };
+        let mapped = mapped.cast::<u8>();
         let before = mapped.as_ptr().align_offset(CHUNK_BYTES);
         // SAFETY: all three ranges are parts of the mapping just made, and the two that are
         // unmapped are not used.
         let memory = unsafe {
             let memory = mapped.add(before);
             if before > 0 {
-                libc::munmap(mapped.as_ptr().cast(), before);
+                mman::munmap(mapped.cast(), before).ok();
             }
-            libc::munmap(memory.add(CHUNK_BYTES).as_ptr().cast(), CHUNK_BYTES - before);
+            mman::munmap(memory.add(CHUNK_BYTES).cast(), CHUNK_BYTES - before).ok();
             // If the system has no large page, or knows none, everything works with small ones.
             #[cfg(target_os = "linux")]
-            libc::madvise(memory.as_ptr().cast(), CHUNK_BYTES, libc::MADV_HUGEPAGE);
+            mman::madvise(memory.cast(), CHUNK_BYTES, mman::MmapAdvise::MADV_HUGEPAGE).ok();
             memory
         };
         Self { memory, claimed: [0; FRAMES / 64], count: 0 }
@@ -190,7 +192,7 @@ impl Chunk {
 impl Drop for Chunk {
     fn drop(&mut self) {
         // SAFETY: the mapping is ours, and none of its frames is claimed.
-        unsafe { libc::munmap(self.memory.as_ptr().cast(), CHUNK_BYTES) };
+        unsafe { mman::munmap(self.memory.cast(), CHUNK_BYTES) }.ok();
     }
 }
 

@@ -52,7 +52,7 @@ impl MemFile {
         if self.fail_at != Some(*n) {
             return Ok(());
         }
-        let source = io::Error::from_raw_os_error(libc::EIO);
+        let source = io::Error::from(nix::Error::EIO);
         Err(IoError { op, path: self.path().into(), offset, source })
     }
 }
@@ -68,7 +68,7 @@ impl File for MemFile {
         self.step("read", Some(offset))?;
         self.reads.lock().unwrap().push((offset, buf.len() as u64));
         if self.unreadable.is_some_and(|at| (offset..offset + buf.len() as u64).contains(&at)) {
-            let source = io::Error::from_raw_os_error(libc::EIO);
+            let source = io::Error::from(nix::Error::EIO);
             return Err(IoError {
                 op: "read",
                 path: self.path().into(),

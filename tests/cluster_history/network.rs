@@ -19,7 +19,6 @@
 
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -102,10 +101,7 @@ impl Network {
         let namespace = File::open(Path::new("/run/netns").join(clients)).expect("it was added");
         let outcome = thread::scope(|scope| {
             let moved = move || {
-                // SAFETY: setns(2) with an open descriptor of a network namespace; it changes this
-                // thread alone.
-                let entered = unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) };
-                assert_eq!(entered, 0, "setns: {}", std::io::Error::last_os_error());
+                nix::sched::setns(namespace, nix::sched::CloneFlags::CLONE_NEWNET).expect("setns");
                 task()
             };
             scope.spawn(moved).join()

@@ -1,6 +1,8 @@
 //! The storage, memory, and processor time that this process uses, as counted by Linux.
 #![expect(clippy::disallowed_methods, reason = "reads /proc and sizes, removes what was made")]
 
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -31,14 +33,8 @@ impl Usage {
 }
 
 fn cpu_us() -> u64 {
-    // SAFETY: all-zero bytes are a valid `rusage`, which is only integers.
-    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
-    // SAFETY: `usage` is ours and outlives the call.
-    if unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut usage) } != 0 {
-        return 0;
-    }
-    let us = |t: libc::timeval| t.tv_sec as u64 * 1_000_000 + t.tv_usec as u64;
-    us(usage.ru_utime) + us(usage.ru_stime)
+    let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return 0 };
+    (usage.user_time() + usage.system_time()).num_microseconds() as u64
 }
 
 /// Resident memory now, and its peak since [`forget_peak`] or the start.
@@ -59,14 +55,12 @@ pub fn forget_peak() {
 
 /// Syncs all file systems, so that the pending writes of one engine do not slow down the next one.
 pub fn sync_disks() {
-    // SAFETY: `sync` takes nothing and cannot fail.
-    unsafe { libc::sync() };
+    nix::unistd::sync();
 }
 
 /// Ends the process like a crash: it closes nothing and runs no destructors or exit handlers.
 pub fn exit_at_once(code: i32) -> ! {
-    // SAFETY: `_exit` does not return; skipping destructors is its purpose.
-    unsafe { libc::_exit(code) }
+    signal_hook::low_level::exit(code)
 }
 
 /// Bytes allocated to all files under `dir`. Files that are removed at the same time do not count.

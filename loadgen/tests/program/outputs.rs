@@ -218,7 +218,7 @@ fn a_run_that_is_interrupted_while_the_machine_is_probed_has_an_empty_report() {
         assert_eq!(child.try_wait().unwrap(), None, "it ended before it was interrupted");
         std::fs::read_dir(dir.path()).unwrap().next().is_some()
     });
-    testkit::signal(&child, libc::SIGINT);
+    testkit::signal(&child, signal_hook::consts::SIGINT);
     assert_eq!(child.wait().unwrap().code(), Some(1));
     let report: Value = serde_json::from_str(&std::fs::read_to_string(json).unwrap()).unwrap();
     assert_eq!((&report["ended_early"], &report["valid"]), (&"interrupted".into(), &false.into()));

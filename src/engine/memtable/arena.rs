@@ -17,6 +17,8 @@
 
 use beachdb_base::limits::MAX_BATCH_BYTES;
 use beachdb_base::{prefetch, varint};
+#[cfg(target_os = "linux")]
+use nix::sys::mman::{MmapAdvise, madvise};
 use std::ops::Range;
 
 const OFFSET_BITS: u32 = 20;
@@ -107,7 +109,7 @@ impl Arena {
         self.chunks.push(chunk);
         // Populating all pages at once costs 0.4 us per KiB. Separate page faults cost 0.65 us.
         #[cfg(target_os = "linux")]
-        advise(&mut self.chunks[number], libc::MADV_POPULATE_WRITE);
+        advise(&mut self.chunks[number], MmapAdvise::MADV_POPULATE_WRITE);
         if own {
             self.own.push(number as u32);
         } else {
@@ -122,7 +124,7 @@ impl Arena {
     #[cfg(target_os = "linux")]
     fn give_back(&mut self) {
         for chunk in &mut self.chunks {
-            advise(chunk, libc::MADV_DONTNEED);
+            advise(chunk, MmapAdvise::MADV_DONTNEED);
         }
     }
 
@@ -246,16 +248,16 @@ impl Drop for Arena {
 /// Calls `madvise` on the whole pages of `chunk`, if it is a large chunk. Unsupported or failed
 /// advice is harmless.
 #[cfg(target_os = "linux")]
-fn advise(chunk: &mut Vec<u8>, advice: libc::c_int) {
+fn advise(chunk: &mut Vec<u8>, advice: MmapAdvise) {
     if chunk.capacity() < MAX_CHUNK_BYTES {
         return;
     }
-    let memory = chunk.as_mut_ptr();
+    let memory = std::ptr::NonNull::new(chunk.as_mut_ptr()).expect("the chunk is allocated");
     let before = memory.align_offset(PAGE_BYTES);
     let bytes = (chunk.capacity() - before) / PAGE_BYTES * PAGE_BYTES;
     // SAFETY: the range is inside the chunk, which is borrowed for writing, and either advice
     // leaves readable and writable bytes there.
-    unsafe { libc::madvise(memory.add(before).cast(), bytes, advice) };
+    unsafe { madvise(memory.add(before).cast(), bytes, advice) }.ok();
 }
 
 #[cfg(test)]

@@ -25,12 +25,14 @@
 
 use super::held_dir::OsHeldDir;
 use crate::{DirEntry, Disk, File, HeldDir, IoError, IoResult, LockGuard, OpenMode};
+use nix::sys::statvfs::{FsFlags, Statvfs};
+#[cfg(target_os = "linux")]
+use nix::{errno::Errno, fcntl};
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
 #[cfg(target_os = "linux")]
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -253,23 +255,23 @@ impl Disk for OsDisk {
         let stat = statvfs(dir)?;
         // A file system without a size, such as ramfs, reports no blocks. A full one still has
         // some.
-        if stat.f_blocks == 0 {
+        if stat.blocks() == 0 {
             return Ok(FREE_WITHOUT_LIMIT);
         }
         #[allow(clippy::unnecessary_cast, reason = "the fields' widths differ between platforms")]
-        Ok((stat.f_bavail as u64).saturating_mul(stat.f_frsize as u64))
+        Ok((stat.blocks_available() as u64).saturating_mul(stat.fragment_size() as u64))
     }
 
     fn total_bytes(&self, dir: &Path) -> IoResult<Option<u64>> {
         let stat = statvfs(dir)?;
         #[allow(clippy::unnecessary_cast, reason = "the fields' widths differ between platforms")]
-        Ok(Some((stat.f_blocks as u64).saturating_mul(stat.f_frsize as u64)))
+        Ok(Some((stat.blocks() as u64).saturating_mul(stat.fragment_size() as u64)))
     }
 
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {
         let stat = statvfs(dir)?;
         #[allow(clippy::useless_conversion, reason = "the fields' widths differ between platforms")]
-        Ok((stat.f_files != 0).then(|| stat.f_favail.into()))
+        Ok((stat.files() != 0).then(|| stat.files_available().into()))
     }
 
     #[cfg(target_os = "linux")]
@@ -299,24 +301,13 @@ impl Disk for OsDisk {
 }
 
 /// The statistics of the file system that holds `path`.
-fn statvfs(path: &Path) -> IoResult<libc::statvfs> {
-    let fail = |e| error("statvfs", path, None, e);
-    let name = std::ffi::CString::new(path.as_os_str().as_bytes())
-        .map_err(|_| fail(io::ErrorKind::InvalidInput.into()))?;
-    let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: `name` is a NUL-terminated string and `stat` is writable memory of the type that the
-    // call fills; both outlive the call.
-    let result = unsafe { libc::statvfs(name.as_ptr(), stat.as_mut_ptr()) };
-    if result != 0 {
-        return Err(fail(io::Error::last_os_error()));
-    }
-    // SAFETY: the call succeeded, so it filled the structure.
-    Ok(unsafe { stat.assume_init() })
+fn statvfs(path: &Path) -> IoResult<Statvfs> {
+    nix::sys::statvfs::statvfs(path).map_err(|e| error("statvfs", path, None, e.into()))
 }
 
 /// Whether `path` is read-only for every process.
 pub(super) fn is_read_only(path: &Path) -> IoResult<bool> {
-    Ok(statvfs(path)?.f_flag & libc::ST_RDONLY != 0)
+    Ok(statvfs(path)?.flags().contains(FsFlags::ST_RDONLY))
 }
 
 impl OsDisk {
@@ -437,10 +428,8 @@ impl File for OsFile {
     fn read_soon(&self, offset: u64, len: u64) {
         let (Ok(offset), Ok(len)) = (offset.try_into(), len.try_into()) else { return };
         // The result does not matter: the read that follows reports what is wrong with the file.
-        // SAFETY: the descriptor is open; no memory is involved.
-        unsafe {
-            libc::posix_fadvise(self.file.as_raw_fd(), offset, len, libc::POSIX_FADV_WILLNEED)
-        };
+        let advice = fcntl::PosixFadviseAdvice::POSIX_FADV_WILLNEED;
+        fcntl::posix_fadvise(&self.file, offset, len, advice).ok();
     }
 
     fn allocated_bytes(&self) -> IoResult<u64> {
@@ -454,16 +443,12 @@ impl File for OsFile {
         let (Ok(from), Ok(bytes @ 1..)) = (offset.try_into(), len.try_into()) else {
             return crate::extend_with_zeros(self, offset + len);
         };
-        // SAFETY: the descriptor is open; no memory is involved.
-        if unsafe { libc::fallocate(self.file.as_raw_fd(), 0, from, bytes) } == 0 {
-            return Ok(());
+        match fcntl::fallocate(&self.file, fcntl::FallocateFlags::empty(), from, bytes) {
+            Err(Errno::EOPNOTSUPP | Errno::ENOSYS | Errno::EPERM) => {
+                crate::extend_with_zeros(self, offset + len)
+            }
+            result => result.map_err(|e| error("fallocate", &self.path, Some(offset), e.into())),
         }
-
-        let failure = io::Error::last_os_error();
-        if matches!(failure.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS | libc::EPERM)) {
-            return crate::extend_with_zeros(self, offset + len);
-        }
-        Err(error("fallocate", &self.path, Some(offset), failure))
     }
 
     fn set_len(&self, len: u64) -> IoResult<()> {

@@ -4,11 +4,10 @@
 //! the records that replace them. The `NOCOW` flag (`chattr +C`) turns that off. A file inherits
 //! the flag from its directory when it is created, and cannot get it later.
 
-use std::ffi::CString;
+use nix::sys::statfs::{BTRFS_SUPER_MAGIC, statfs};
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// `FS_NOCOW_FL` of `linux/fs.h`.
@@ -36,17 +35,7 @@ pub(super) fn overwrite_in_place(dir: &Path, extension: &str) -> io::Result<bool
 }
 
 fn is_btrfs(dir: &Path) -> io::Result<bool> {
-    let name = CString::new(dir.as_os_str().as_bytes())?;
-    let mut stat = std::mem::MaybeUninit::<libc::statfs>::uninit();
-    // SAFETY: `name` is a NUL-terminated string and `stat` is writable memory of the type that the
-    // call fills; both outlive the call.
-    if unsafe { libc::statfs(name.as_ptr(), stat.as_mut_ptr()) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: the call succeeded, so it filled the structure.
-    let stat = unsafe { stat.assume_init() };
-    #[allow(clippy::unnecessary_cast, reason = "the type differs between platforms")]
-    Ok(stat.f_type as u32 == libc::BTRFS_SUPER_MAGIC as u32)
+    Ok(statfs(dir)?.filesystem_type() == BTRFS_SUPER_MAGIC)
 }
 
 fn flags_of(file: &File) -> io::Result<libc::c_int> {

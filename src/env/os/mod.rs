@@ -43,6 +43,8 @@ pub use usage::{Usage, boot_id, usage, wall_clock};
 
 use super::{Clock, Env, Random};
 use beachdb_base::Nanos;
+use nix::sys::signal::{SIGXFSZ, SigHandler, signal};
+use nix::time::ClockId;
 use rand::Rng;
 use rand::rngs::StdRng;
 use std::fmt;
@@ -52,9 +54,9 @@ use std::sync::Arc;
 /// `CLOCK_MONOTONIC`, and with it `Instant`, stops during a suspension. A node would then treat an
 /// old message as recent. On macOS, `CLOCK_MONOTONIC` continues.
 #[cfg(target_os = "linux")]
-const CLOCK: libc::clockid_t = libc::CLOCK_BOOTTIME;
+const CLOCK: ClockId = ClockId::CLOCK_BOOTTIME;
 #[cfg(not(target_os = "linux"))]
-const CLOCK: libc::clockid_t = libc::CLOCK_MONOTONIC;
+const CLOCK: ClockId = ClockId::CLOCK_MONOTONIC;
 
 /// Nanoseconds since this value was created, which keeps numbers in traces small. The time in which
 /// the machine was suspended counts.
@@ -95,12 +97,9 @@ impl Clock for OsClock {
 }
 
 fn read_clock() -> Nanos {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid timespec for the call to fill in.
-    let result = unsafe { libc::clock_gettime(CLOCK, &raw mut time) };
-    assert_eq!(result, 0, "the system has no clock {CLOCK}");
+    let time = CLOCK.now().expect("the system has a monotonic clock");
     // 2^64 ns are 584 years.
-    Nanos(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
+    Nanos(time.tv_sec() as u64 * 1_000_000_000 + time.tv_nsec() as u64)
 }
 
 /// Random numbers from a generator that the operating system seeded.
@@ -144,7 +143,7 @@ pub fn pause(duration: std::time::Duration) {
 /// Without this the signal ends the process without a message.
 pub fn ignore_file_size_signal() {
     // SAFETY: no handler of ours runs.
-    unsafe { libc::signal(libc::SIGXFSZ, libc::SIG_IGN) };
+    unsafe { signal(SIGXFSZ, SigHandler::SigIgn) }.ok();
 }
 
 /// Runs `work` in its own thread and waits at most `time` for the result, because `work` may block

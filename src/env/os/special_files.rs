@@ -1,6 +1,7 @@
 //! The files that [`Disk`](crate::Disk) does not model: links, sockets, keys, and text logs.
 //! Nothing that the simulator runs may use them.
 
+use nix::sys::stat::{Mode, umask};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt};
@@ -13,11 +14,9 @@ static WITHHELD: AtomicU32 = AtomicU32::new(0);
 /// Removes all permissions of other accounts from new files, except for sockets and text logs.
 /// All threads share the umask, so these two regain their permissions after they are created.
 pub fn tighten_umask() {
-    // SAFETY: the call takes no pointers and cannot fail.
-    let mask = unsafe { libc::umask(0o077) };
-    // SAFETY: the same.
-    unsafe { libc::umask(mask | 0o007) };
-    WITHHELD.fetch_or(u32::from(!mask as u8) & 0o007, Ordering::Relaxed);
+    let mask = umask(Mode::S_IRWXG | Mode::S_IRWXO);
+    umask(mask | Mode::S_IRWXO);
+    WITHHELD.fetch_or(u32::from(!mask.bits() as u8) & 0o007, Ordering::Relaxed);
 }
 
 /// The permissions of a file that was created with `mode`, if the original umask had applied.

@@ -1,6 +1,8 @@
 //! The resource usage of this process, for metrics.
 
 use super::platform;
+use nix::sys::resource::{Resource, getrlimit};
+use nix::time::ClockId;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The current resource usage. A field is `None` if the system does not report it.
@@ -42,19 +44,11 @@ pub fn boot_id() -> Option<String> {
 }
 
 fn cpu() -> Option<Duration> {
-    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: `time` is a valid timespec for the call to fill in.
-    let result = unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time) };
-    let seconds = u64::try_from(time.tv_sec).ok()?;
-    let nanos = u32::try_from(time.tv_nsec).ok()?;
-    (result == 0).then(|| Duration::new(seconds, nanos))
+    ClockId::CLOCK_PROCESS_CPUTIME_ID.now().ok().map(Duration::from)
 }
 
 fn max_open_files() -> Option<u64> {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid rlimit for the call to fill in.
-    let result = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) };
-    (result == 0).then_some(limit.rlim_cur)
+    getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(soft, _)| soft)
 }
 
 #[cfg(test)]

@@ -28,6 +28,7 @@ use beachdb_proto::internal::{Command, Refusal};
 use beachdb_proto::peer::{self, Lane, PeerFrame, PeerHello, PeerMessage};
 use beachdb_proto::{ErrorCode, Request, TraceRequest};
 use beachdb_tls::ServerTls;
+use nix::sys::{pthread::pthread_kill, signal::Signal};
 use std::cell::RefCell;
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream as Client};
@@ -453,21 +454,7 @@ fn a_reset_in_mid_pipeline_leaves_no_bytes_on_the_books() {
 
 /// Makes the close of this socket a reset.
 fn reset_on_close(client: &Client) {
-    use std::os::fd::AsRawFd;
-    let linger = libc::linger { l_onoff: 1, l_linger: 0 };
-    let size = size_of::<libc::linger>() as libc::socklen_t;
-    // SAFETY: the descriptor is open for as long as `client` lives, and the option's value is a
-    // `linger` of `size`.
-    let done = unsafe {
-        libc::setsockopt(
-            client.as_raw_fd(),
-            libc::SOL_SOCKET,
-            libc::SO_LINGER,
-            (&raw const linger).cast(),
-            size,
-        )
-    };
-    assert_eq!(done, 0);
+    socket2::SockRef::from(client).set_linger(Some(std::time::Duration::ZERO)).unwrap();
 }
 
 #[test]
@@ -483,9 +470,7 @@ fn a_signal_that_ends_a_sleep_is_no_stand_still_and_does_not_hide_one() {
         ask(&mut client, Request::Ping, id);
         running.sleeps();
         clock.advance(ms * 1_000_000);
-        let thread = running.thread.as_pthread_t();
-        // SAFETY: the thread has not been joined.
-        assert_eq!(unsafe { libc::pthread_kill(thread, signal_hook::consts::SIGIO) }, 0);
+        pthread_kill(running.thread.as_pthread_t(), Signal::SIGIO).unwrap();
         ask(&mut client, Request::Ping, id + 1);
     };
     // With a connection it wants to wake up after a second.
@@ -521,9 +506,7 @@ fn what_came_while_the_process_was_stopped_is_read_before_anybody_is_given_up() 
     };
     // SAFETY: the handler does nothing but look at a number.
     unsafe { signal_hook::low_level::register(signal_hook::consts::SIGALRM, hold) }.unwrap();
-    let thread = running.thread.as_pthread_t();
-    // SAFETY: the thread has not been joined.
-    assert_eq!(unsafe { libc::pthread_kill(thread, signal_hook::consts::SIGALRM) }, 0);
+    pthread_kill(running.thread.as_pthread_t(), Signal::SIGALRM).unwrap();
     while stop.load(Ordering::SeqCst) == 0 {
         thread::yield_now();
     }

@@ -1,36 +1,33 @@
 //! The settings that the process requests from the kernel.
 
+use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-/// Why the last call to the kernel failed.
-fn last_error() -> String {
-    io::Error::last_os_error().to_string()
+fn describe(error: nix::Error) -> String {
+    io::Error::from(error).to_string()
 }
 
 /// Raises the soft open-file limit to the hard limit, and returns the resulting limit. Each
 /// connection needs a descriptor. The common soft limit of 1,024 exists only for programs that use
 /// `select`.
 pub fn raise_descriptor_limit() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `limit` is a valid rlimit for the call to fill in.
-    if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
-        log::warn!("start: cannot read the limit of open files error={:?}", last_error());
-        return 1_024;
-    }
-    let highest = beachdb_env::os::platform::highest_open_file_limit(limit.rlim_max);
-    if limit.rlim_cur < highest {
-        let raised = libc::rlimit { rlim_cur: highest, ..limit };
-        // SAFETY: `raised` is a valid rlimit for the call to read.
-        if unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const raised) } == 0 {
-            return raised.rlim_cur;
+    let (soft, hard) = match getrlimit(RLIMIT_NOFILE) {
+        Ok(limits) => limits,
+        Err(e) => {
+            log::warn!("start: cannot read the limit of open files error={:?}", describe(e));
+            return 1_024;
         }
-        log::warn!("start: cannot raise the limit of open files error={:?}", last_error());
+    };
+    let highest = beachdb_env::os::platform::highest_open_file_limit(hard);
+    if soft < highest {
+        let Err(e) = setrlimit(RLIMIT_NOFILE, highest, hard) else { return highest };
+        log::warn!("start: cannot raise the limit of open files error={:?}", describe(e));
     }
-    limit.rlim_cur
+    soft
 }
 
 /// Makes new files unreadable for accounts outside the process's user and group, because they are

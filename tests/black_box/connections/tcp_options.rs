@@ -4,14 +4,12 @@ use crate::strangers::{greet, hello};
 use beachdb::proto::peer::{self, Lane, PeerFrame, PeerHello};
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::os::fd::AsRawFd;
 use testkit::cluster::Cluster;
 use testkit::strace::Strace;
 use testkit::{Daemon, PATIENCE, http_get, or_skip};
 
 fn send_urgent(socket: &TcpStream) {
-    // SAFETY: one byte is read from a string of one byte.
-    let sent = unsafe { libc::send(socket.as_raw_fd(), b"!".as_ptr().cast(), 1, libc::MSG_OOB) };
+    let sent = socket2::SockRef::from(socket).send_out_of_band(b"!").unwrap();
     assert_eq!(sent, 1, "an urgent byte");
 }
 

@@ -5,9 +5,11 @@ use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::{KeyRange, Region};
 use beachdb_base::{NodeId, RegionId, SequenceNumber};
 use beachdb_client::{Client, ClientOptions, ErrorCode, RegionRequest, Regions, Scan, ScanOptions};
+use nix::fcntl::{OFlag, open};
+use nix::pty::{posix_openpt, ptsname_r, unlockpt};
+use nix::sys::stat::Mode;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::time::Duration;
 use tempfile::TempDir;
 use testkit::{beachctl, beachd_program, program, wait_until};
@@ -410,19 +412,10 @@ fn closed_terminal_ends_the_process() {
     for is_split in [false, true] {
         let directory = tempfile::tempdir().unwrap();
         let mut node = Node::new(directory.path(), 1);
-        let master = std::fs::File::options().read(true).write(true).open("/dev/ptmx").unwrap();
-        // SAFETY: `master` is open, and the descriptor that the second call returns has no other
-        // owner.
-        let terminal = unsafe {
-            assert_eq!(libc::unlockpt(master.as_raw_fd()), 0);
-            let peer = libc::ioctl(
-                master.as_raw_fd(),
-                libc::TIOCGPTPEER,
-                libc::O_RDWR | libc::O_NOCTTY | libc::O_CLOEXEC,
-            );
-            assert!(peer >= 0);
-            OwnedFd::from_raw_fd(peer)
-        };
+        let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
+        let master = posix_openpt(flags).unwrap();
+        unlockpt(&master).unwrap();
+        let terminal = open(ptsname_r(&master).unwrap().as_str(), flags, Mode::empty()).unwrap();
         node.start_on(terminal.into(), &[]);
         node.ctl(&["put", "a", "1"]).ok();
         if is_split {

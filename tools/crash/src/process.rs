@@ -3,6 +3,8 @@
 use super::oracle::Violation;
 use super::pipe::Message;
 use super::sys;
+use nix::sys::signal::{SIGTERM, kill};
+use nix::unistd::Pid;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
@@ -83,10 +85,8 @@ impl Process {
 
     /// SIGTERM.
     pub fn terminate(&self) {
-        let pid = libc::pid_t::try_from(self.child.id()).expect("a pid fits");
-        // SAFETY: kill(2) takes no pointers; the child is not reaped yet, so the pid is still its
-        // own.
-        unsafe { libc::kill(pid, libc::SIGTERM) };
+        // The child is not reaped yet, so the pid is still its own.
+        kill(Pid::from_raw(self.child.id() as i32), SIGTERM).ok();
     }
 
     /// Whether it has ended by itself.

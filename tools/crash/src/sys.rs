@@ -1,5 +1,7 @@
 //! System calls that the standard library does not have. Mounts and the loss of power are Linux's.
 
+use nix::sys::signal::{self, SaFlags, SigAction, SigHandler, SigSet, Signal};
+use nix::unistd::Pid;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,15 +20,11 @@ extern "C" fn stop(_signal: libc::c_int) {
 /// From here on the first Ctrl-C or SIGTERM only asks to stop, see `is_asked_to_stop`; the second
 /// one ends the process.
 pub fn stop_when_asked() {
-    let handler: extern "C" fn(libc::c_int) = stop;
-    for signal in [libc::SIGINT, libc::SIGTERM] {
-        // SAFETY: all zeros is a valid `sigaction`, and the handler does nothing but store a flag.
-        unsafe {
-            let mut action: libc::sigaction = std::mem::zeroed();
-            action.sa_sigaction = handler as libc::sighandler_t;
-            action.sa_flags = libc::SA_RESTART | libc::SA_RESETHAND;
-            libc::sigaction(signal, &raw const action, std::ptr::null_mut());
-        }
+    let flags = SaFlags::SA_RESTART | SaFlags::SA_RESETHAND;
+    let action = SigAction::new(SigHandler::Handler(stop), flags, SigSet::empty());
+    for signal in [Signal::SIGINT, Signal::SIGTERM] {
+        // SAFETY: the handler does nothing but store a flag.
+        unsafe { signal::sigaction(signal, &action) }.expect("the signal can have a handler");
     }
 }
 
@@ -37,17 +35,17 @@ pub fn is_asked_to_stop() -> bool {
 
 /// `kill -9` of this process. Other threads may still run for a moment.
 pub fn kill_this_process() {
-    // SAFETY: both take no pointers.
-    unsafe { libc::kill(libc::getpid(), libc::SIGKILL) };
+    signal::kill(Pid::this(), Signal::SIGKILL).ok();
 }
 
 #[cfg(target_os = "linux")]
 mod linux {
-    use super::{Path, io};
-    use std::ffi::CString;
+    use super::{Path, Signal, io};
+    use nix::errno::Errno;
+    use nix::mount::{MntFlags, MsFlags, mount, umount2};
+    use nix::sched::{CloneFlags, unshare};
     use std::fs::File;
     use std::os::fd::AsRawFd;
-    use std::os::unix::ffi::OsStrExt;
     use std::os::unix::process::CommandExt;
     use std::process::Command;
 
@@ -55,10 +53,6 @@ mod linux {
     const SHUTDOWN: u32 = 0x8004_587d;
     /// Its argument: at once, without a flush of the journal.
     const WITHOUT_LOG_FLUSH: u32 = 2;
-
-    fn outcome(done: libc::c_int) -> io::Result<()> {
-        if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-    }
 
     /// Takes the power from the file system of `dir`: what was not synced is gone, and every call
     /// that wants the disk fails. No harm when it has none any more.
@@ -70,32 +64,26 @@ mod linux {
         };
         let how = WITHOUT_LOG_FLUSH;
         // SAFETY: the descriptor is open, and the call reads the four bytes of `how`.
-        outcome(unsafe { libc::ioctl(dir.as_raw_fd(), SHUTDOWN as _, &raw const how) })
+        Errno::result(unsafe { libc::ioctl(dir.as_raw_fd(), SHUTDOWN as _, &raw const how) })?;
+        Ok(())
     }
 
     /// From here on this thread, and what it starts, sees mounts of its own.
     pub fn own_namespace() -> io::Result<()> {
-        // SAFETY: it takes no pointer.
-        outcome(unsafe { libc::unshare(libc::CLONE_NEWNS) })?;
-        let (null, private) = (std::ptr::null(), libc::MS_REC | libc::MS_PRIVATE);
-        // SAFETY: the call reads a constant string, and with these flags nothing else.
-        outcome(unsafe { libc::mount(null, c"/".as_ptr(), null, private, null.cast()) })
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        let none = None::<&str>;
+        Ok(mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)?)
     }
 
     /// Unmounts what is mounted at `at`; `lazily`: the kernel removes it after its last use.
     pub fn detach(at: &Path, lazily: bool) -> io::Result<()> {
-        let at = CString::new(at.as_os_str().as_bytes())?;
-        let flags = if lazily { libc::MNT_DETACH } else { 0 };
-        // SAFETY: the call reads a string that ends in NUL and outlives it.
-        outcome(unsafe { libc::umount2(at.as_ptr(), flags) })
+        let flags = if lazily { MntFlags::MNT_DETACH } else { MntFlags::empty() };
+        Ok(umount2(at, flags)?)
     }
 
     /// The kernel kills what `command` starts when the thread that starts it ends.
     pub fn end_with_parent(command: &mut Command) {
-        let ask = || {
-            // SAFETY: with this option it takes no pointer.
-            outcome(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) })
-        };
+        let ask = || Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?);
         // SAFETY: between fork and exec it makes one system call and touches no memory but its own
         // stack.
         unsafe { command.pre_exec(ask) };

@@ -355,7 +355,7 @@ pub fn assert_log_shape(stderr: &str) {
 #[test]
 fn ps_shows_stopped_and_ended_processes() {
     let mut child = Command::new("cat").stdin(Stdio::piped()).spawn().unwrap();
-    for (signal, state) in [(libc::SIGSTOP, 'T'), (libc::SIGKILL, 'Z')] {
+    for (signal, state) in [(nix::libc::SIGSTOP, 'T'), (nix::libc::SIGKILL, 'Z')] {
         assert!(!state_from_ps(child.id()).starts_with(state));
         crate::signal(&child, signal);
         wait_until("the new state", || state_from_ps(child.id()).starts_with(state));

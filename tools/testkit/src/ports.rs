@@ -6,7 +6,7 @@
 //! can listen there. Without such a server, the port refuses connections.
 
 use beachdb_base::region::PORT_STEP;
-use std::io;
+use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 /// The hard limit of macOS is usually infinite, but it may refuse a soft limit above this one.
@@ -26,28 +26,12 @@ pub fn reserve_address_on(host: Ipv4Addr) -> SocketAddr {
     // A test program can have more reservations than the usual soft limit allows.
     raise_open_file_limit();
 
-    let mut address = libc::sockaddr_in {
-        sin_family: libc::AF_INET as libc::sa_family_t,
-        sin_port: 0,
-        sin_addr: libc::in_addr { s_addr: host.to_bits().to_be() },
-        sin_zero: [0; 8],
-    };
-    let mut len = size_of_val(&address) as libc::socklen_t;
-    let on = 1_i32;
-    // SAFETY: each pointer refers to a local variable of the given length.
-    unsafe {
-        let fd = check(libc::socket(libc::AF_INET, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0));
-        check(libc::bind(fd, (&raw const address).cast(), len));
-        check(libc::setsockopt(
-            fd,
-            libc::SOL_SOCKET,
-            libc::SO_REUSEADDR,
-            (&raw const on).cast(),
-            4,
-        ));
-        check(libc::getsockname(fd, (&raw mut address).cast(), &raw mut len));
-    }
-    (host, u16::from_be(address.sin_port)).into()
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
+    socket.bind(&SocketAddr::from((host, 0)).into()).expect("an address of this machine");
+    socket.set_reuse_address(true).unwrap();
+    let address = socket.local_addr().unwrap().as_socket().expect("an IP address");
+    std::mem::forget(socket);
+    address
 }
 
 /// Finds a free port of `host`. macOS does not let a server share the address of a reservation, so
@@ -85,23 +69,10 @@ fn claim_region_ports(host: Ipv4Addr) -> Option<[SocketAddr; 3]> {
 
 /// Raises this process's open-file limit to the hard limit, and returns it.
 pub fn raise_open_file_limit() -> u64 {
-    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: both pointers refer to a local variable.
-    unsafe {
-        check(libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit));
-        limit.rlim_cur = limit.rlim_max;
-        if cfg!(target_os = "macos") {
-            limit.rlim_cur = limit.rlim_cur.min(MACOS_OPEN_FILES);
-        }
-        check(libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit));
-    }
-    limit.rlim_cur
-}
-
-#[track_caller]
-fn check(result: i32) -> i32 {
-    assert!(result >= 0, "{}", io::Error::last_os_error());
-    result
+    let (_, hard) = getrlimit(RLIMIT_NOFILE).unwrap();
+    let soft = if cfg!(target_os = "macos") { hard.min(MACOS_OPEN_FILES) } else { hard };
+    setrlimit(RLIMIT_NOFILE, soft, hard).unwrap();
+    soft
 }
 
 #[test]
@@ -119,7 +90,7 @@ fn reserved_ports_go_only_to_servers_that_name_them() {
     let reserved = [(); 200].map(|()| reserve_address());
     for address in reserved {
         let refused = TcpStream::connect(address).unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
         drop(TcpListener::bind(address).unwrap());
     }
 

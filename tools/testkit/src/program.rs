@@ -1,5 +1,7 @@
 //! Where our programs are, and how they start without the user's settings and files.
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -53,6 +55,5 @@ pub fn program(path: impl AsRef<OsStr>) -> Command {
 /// Sends a signal to a child that has not been waited for, so that its pid is still its own.
 pub fn signal(child: &Child, number: i32) {
     let pid = i32::try_from(child.id()).expect("a pid");
-    // SAFETY: kill(2) has no memory of ours to harm.
-    assert_eq!(unsafe { libc::kill(pid, number) }, 0);
+    kill(Pid::from_raw(pid), Signal::try_from(number).expect("a signal")).unwrap();
 }

@@ -190,7 +190,7 @@ fn so_does_the_report_of_an_interrupted_run() {
         assert_eq!(child.try_wait().unwrap(), None, "it ended before it was interrupted");
         store.lock().unwrap().seq >= 100
     });
-    testkit::signal(&child, libc::SIGINT);
+    testkit::signal(&child, signal_hook::consts::SIGINT);
     let output = child.wait_with_output().unwrap();
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(Schema::read().errors(&report), [""; 0]);

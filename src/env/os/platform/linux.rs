@@ -1,6 +1,7 @@
 //! The calls of Linux.
 
 use crate::net::TcpCounters;
+use nix::unistd::{SysconfVar, sysconf};
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
 use std::path::PathBuf;
@@ -82,7 +83,6 @@ pub(crate) fn boot_id() -> Option<String> {
 pub(crate) fn resident_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = text.split(' ').nth(1)?.parse().ok()?;
-    // SAFETY: takes and returns numbers.
-    let page = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    let page = sysconf(SysconfVar::PAGE_SIZE).ok()??;
     Some(pages * u64::try_from(page).ok()?)
 }

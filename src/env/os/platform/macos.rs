@@ -43,6 +43,7 @@ pub fn highest_open_file_limit(hard_limit: u64) -> u64 {
 
 /// The path of an open file. It follows renames, but may no longer lead to the file.
 pub(crate) fn last_path(file: BorrowedFd<'_>) -> Option<PathBuf> {
+    // The wrapper in nix panics if the path is not UTF-8.
     let mut path = [0_u8; libc::PATH_MAX as usize];
     // SAFETY: the descriptor is open, and the kernel writes at most `PATH_MAX` bytes to `path`.
     if unsafe { libc::fcntl(file.as_raw_fd(), libc::F_GETPATH, path.as_mut_ptr()) } != 0 {

@@ -226,7 +226,7 @@ fn umask_opens_sockets_and_logs_to_others_but_never_data() {
         // SAFETY: `umask` takes no pointers, and may be called after a fork.
         unsafe {
             command.pre_exec(move || {
-                libc::umask(umask);
+                nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_retain(umask));
                 Ok(())
             });
         }
