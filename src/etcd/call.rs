@@ -374,7 +374,8 @@ impl Call {
             id,
             codec: opening.codec,
             is_stream: opening.method.is_stream(),
-            needs_leader: opening.needs_leader,
+            // A login has several steps, and an election between them must not end a watch.
+            needs_leader: opening.needs_leader && opening.method != Method::Authenticate,
             is_server: false,
             method: opening.method,
             retry: opening.retry,

@@ -40,8 +40,9 @@ pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> 
         let wait_ns = if is_patient { u64::MAX } else { opening.timeout_ns };
         wait_until(call, wait_ns, |view| !view.is_starting).await;
     }
-    if opening.needs_leader && opening.method == Method::Watch {
+    if opening.needs_leader && matches!(opening.method, Method::Watch | Method::Authenticate) {
         // The clients of a leader that stops move their watches while its successor is elected.
+        // The Go client first logs in with the watch's headers, and ends the watch if that fails.
         wait_for_election(call).await;
     }
     match call.view() {
@@ -123,7 +124,9 @@ mod tests {
             NodeView { has_leader, election_timeout_ns: SECOND_NS, ..NodeView::default() }
         }
 
-        fn request(&mut self, _: u64, _: beachdb_proto::Request<'_>, _: Nanos, _: usize) {}
+        fn request(&mut self, _: u64, _: beachdb_proto::Request<'_>, _: Nanos, _: usize) {
+            assert!(self.has_leader, "the node would refuse this request");
+        }
 
         fn end_wait(&mut self, _: u64) {}
 
@@ -135,7 +138,7 @@ mod tests {
         let opening = Opening {
             method,
             codec: Codec::Grpc,
-            timeout_ns: SECOND_NS,
+            timeout_ns: 5 * SECOND_NS,
             limit_ns: None,
             token: None,
             needs_leader: true,
@@ -144,6 +147,9 @@ mod tests {
         let mut calls = Calls::default();
         let id: CallId = calls.open(Nanos::ZERO, opening);
         std::array::from_fn(|second| {
+            if method == Method::Authenticate && second == 2 {
+                calls.receive(id, &[0; 5], true);
+            }
             calls.tick();
             while calls.is_runnable() {
                 let now = Nanos::ZERO.plus(second as u64 * SECOND_NS);
@@ -159,9 +165,16 @@ mod tests {
     }
 
     #[test]
+    fn login_of_a_watch_outlasts_an_election() {
+        // The node has no leader when the call opens, and again when its message arrives.
+        assert_eq!(outputs(Method::Authenticate, [false, true, false]), [None, None, None]);
+    }
+
+    #[test]
     fn new_calls_fail_without_a_leader() {
         let refused = || Some(Output::End(Status::NO_LEADER));
         assert_eq!(outputs(Method::Watch, [false; 3]), [None, None, refused()]);
+        assert_eq!(outputs(Method::Authenticate, [false; 3]), [None, None, refused()]);
         assert_eq!(outputs(Method::LeaseKeepAlive, [false]), [refused()]);
     }
 }
