@@ -29,7 +29,7 @@ use watcher::Watcher;
 const TIMEOUTS: [Duration; 2] = [Duration::from_millis(300), Duration::from_secs(10)];
 
 /// Runs `faults` while users and watchers work at all nodes, and judges what they saw.
-fn run_etcd(name: &str, cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster, &Users)) {
+pub fn run_etcd(name: &str, cluster: &mut Cluster, faults: impl FnOnce(&mut Cluster, &Users)) {
     let nodes: &[SocketAddr] = &cluster.nodes.iter().map(|node| node.listen).collect::<Vec<_>>();
     let mut random = SimRandom::new(given_seed().unwrap_or_else(any_seed));
     let users = &Users::default();

@@ -32,6 +32,7 @@ mod etcd;
 mod faults;
 mod forwarding;
 mod kills;
+mod last_release;
 mod leases;
 mod load;
 mod members;

@@ -4,13 +4,15 @@
 //!   git archive OLD ─► target/upgrade/OLD/src ─► cargo build ─► target/upgrade/OLD/beachd
 //! ```
 //!
+//! A clone without the commit skips the test.
+//!
 //! The rule is in `proto-spec/peer.md` (*Versions and features*): two versions whose HELLO ranges
 //! meet run in one cluster, so nodes are upgraded one by one, and one can go back as long as
 //! nothing new was used.
 
 mod etcd;
 
-use crate::load::{Habits, any_seed, client, given_seed, run_seeded};
+use crate::load::{Habits, Load, any_seed, client, given_seed, run_seeded};
 use beachdb_base::{NodeId, RegionId};
 use beachdb_client::RegionRequest;
 use beachdb_client::table::{RowRange, Table};
@@ -30,13 +32,15 @@ const THIRD: &str = "3e393a033fe88c973292d58e0d1ffcfcd2effc90";
 const FOURTH: &str = "26fc368bdb1e7403d640232a5290592c6e88667c";
 /// Version 0.4.0.
 const FIFTH: &str = "75d14072d97bee81714568159f21ef458639cee1";
+/// The release with which CI compares this build.
+pub const LAST: &str = FIFTH;
 
-fn repository() -> &'static Path {
+pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in `tests`")
 }
 
 /// Builds `beachd` of an earlier commit, with `beachctl` beside it, unless an earlier run did.
-fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
+pub fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     // Two tests may need the same commit.
     static BUILDING: Mutex<()> = Mutex::new(());
     let _building = BUILDING.lock().expect("no other build has failed");
@@ -77,6 +81,7 @@ fn build(commit: &str) -> Result<PathBuf, testkit::Lack> {
     if commit == FIRST {
         cargo.args(["--package", "beach-tools"]);
     }
+    cargo.env("CARGO_INCREMENTAL", "0");
     cargo.arg("--target-dir").arg(&target).current_dir(&sources);
     // Without optimization, most dependencies are built already. The old `beach-register` is not
     // mistaken for ours, because ours is optimized and therefore has another hash.
@@ -106,39 +111,32 @@ fn restart(cluster: &mut Cluster, node: u64, program: Option<PathBuf>) {
 }
 
 #[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+#[ignore = "it builds beachd of an earlier commit"]
 fn upgrade_from_6bc37d9() {
     // New features must not be used, because they prevent a downgrade.
     let habits = Habits { old: true, ..Habits::default() };
-    upgrade_under_load(FIRST, habits, assert_split_is_refused);
+    upgrade_under_load(FIRST, habits, |cluster, load, old| {
+        roll(cluster, old, |cluster, downgraded| {
+            if let Some(node) = downgraded {
+                assert_split_is_refused(&cluster.endpoints(), node);
+            }
+            load.goes_on();
+        });
+    });
 }
 
 #[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
-fn upgrade_from_70f3bfb() {
-    upgrade_under_load(SECOND, Habits::default(), |_, _| ());
+#[ignore = "it builds beachd of an earlier commit"]
+fn upgrade_from_older_releases() {
+    for commit in [SECOND, THIRD, FOURTH] {
+        upgrade_under_load(commit, Habits::default(), |cluster, load, old| {
+            roll(cluster, old, |_, _| load.goes_on());
+        });
+    }
 }
 
 #[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
-fn upgrade_from_3e393a0() {
-    upgrade_under_load(THIRD, Habits::default(), |_, _| ());
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
-fn upgrade_from_26fc368b() {
-    upgrade_under_load(FOURTH, Habits::default(), |_, _| ());
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
-fn upgrade_from_75d14072() {
-    upgrade_under_load(FIFTH, Habits::default(), |_, _| ());
-}
-
-#[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+#[ignore = "it builds beachd of an earlier commit"]
 fn session_offset_is_applied_by_75d14072() {
     let Some(old) = or_skip(build(FIFTH)) else { return };
     let mut cluster = Cluster::prepared(3);
@@ -160,9 +158,31 @@ fn session_offset_is_applied_by_75d14072() {
     assert_eq!(session.state().client_id(), id);
 }
 
-/// Upgrades three nodes one by one, downgrades one, and upgrades it again. `check_mixed` gets the
-/// endpoints and the downgraded node.
-fn upgrade_under_load(commit: &str, habits: Habits, check_mixed: fn(&[String], u64)) {
+/// The order of the manual's procedure.
+fn followers_first(cluster: &Cluster) -> Vec<u64> {
+    let leader = cluster.leader();
+    (1..=3).filter(|node| *node != leader).chain([leader]).collect()
+}
+
+/// Upgrades three nodes one by one, downgrades one, and upgrades it again. `check` runs between the
+/// steps, and gets the node that the last step has downgraded.
+pub fn roll(cluster: &mut Cluster, old: &Path, check: impl Fn(&Cluster, Option<u64>)) {
+    for node in followers_first(cluster) {
+        restart(cluster, node, None);
+        check(cluster, None);
+    }
+
+    // One goes back, and leads the new ones for a while.
+    let back = cluster.follower();
+    restart(cluster, back, Some(old.to_owned()));
+    check(cluster, Some(back));
+    crate::faults::move_leader(cluster, back);
+    check(cluster, None);
+    restart(cluster, back, None);
+}
+
+/// Starts three nodes of `commit` under load. `upgrade` gets their program, and must replace it.
+pub fn upgrade_under_load(commit: &str, habits: Habits, upgrade: fn(&mut Cluster, &Load, &Path)) {
     let Some(old) = or_skip(build(commit)) else { return };
     let mut cluster = Cluster::prepared(3);
     // The least that 0.1.0 accepts.
@@ -175,20 +195,7 @@ fn upgrade_under_load(commit: &str, habits: Habits, check_mixed: fn(&[String], u
     let notes = run_seeded(&name, seed, habits, &mut cluster, |cluster, load| {
         assert_tables_work(&cluster.endpoints());
         assert_new_client_reads_old_reports(&cluster.endpoints());
-        // The followers first, and then the leader.
-        let leader = cluster.leader();
-        let order = (1..=3).filter(|node| *node != leader).chain([leader]);
-        for node in order {
-            restart(cluster, node, None);
-            load.goes_on();
-        }
-        // One goes back, and leads the new ones for a while.
-        let back = cluster.follower();
-        restart(cluster, back, Some(old.clone()));
-        check_mixed(&cluster.endpoints(), back);
-        crate::faults::move_leader(cluster, back);
-        load.goes_on();
-        restart(cluster, back, None);
+        upgrade(cluster, load, &old);
     });
     // Only new programs are left, which have read what the old ones wrote.
     assert_eq!(notes.unhidden, Vec::<String>::new());

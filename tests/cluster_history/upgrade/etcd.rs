@@ -1,6 +1,7 @@
 //! A rolling upgrade under etcd's Go client, from each release with etcd's API.
 
-use super::{FIFTH, FOURTH, SECOND, THIRD, build, restart};
+use super::{FIFTH, FOURTH, SECOND, THIRD, build, followers_first, restart};
+use crate::load::Stop;
 use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
@@ -17,15 +18,6 @@ struct Stream(Child, Arc<Mutex<Vec<String>>>);
 impl Drop for Stream {
     fn drop(&mut self) {
         self.0.kill().and_then(|()| self.0.wait()).expect("our child");
-    }
-}
-
-/// Sets its flag when it is dropped, also by a panic.
-struct Stop<'a>(&'a AtomicBool);
-
-impl Drop for Stop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 
@@ -78,25 +70,25 @@ fn post(endpoint: &str, path: &str, token: &str, body: &str) -> Value {
 }
 
 #[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+#[ignore = "it builds beachd of an earlier commit"]
 fn revisions_leases_passwords_and_watches_survive() {
     upgrade_under_etcdctl(SECOND);
 }
 
 #[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+#[ignore = "it builds beachd of an earlier commit"]
 fn etcd_clients_survive_from_3e393a0() {
     upgrade_under_etcdctl(THIRD);
 }
 
 #[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+#[ignore = "it builds beachd of an earlier commit"]
 fn etcd_clients_survive_from_26fc368b() {
     upgrade_under_etcdctl(FOURTH);
 }
 
 #[test]
-#[ignore = "it builds beachd of an earlier commit: bash .ci/run upgrade"]
+#[ignore = "it builds beachd of an earlier commit"]
 fn etcd_clients_survive_from_75d14072() {
     upgrade_under_etcdctl(FIFTH);
 }
@@ -138,7 +130,8 @@ fn upgrade_under_etcdctl(commit: &str) {
                 acknowledged.lock().unwrap().extend(revision.map(|revision| (value, revision)));
             }
         });
-        for node in 1..=3 {
+        // Up to 0.4.0, a follower refuses the login of a watch while the leader hands over.
+        for node in followers_first(&cluster) {
             restart(&mut cluster, node, None);
             let before = acknowledged.lock().unwrap().len();
             wait_until("further puts", || acknowledged.lock().unwrap().len() >= before + 2);
