@@ -4,7 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "a test reads the source tree")]
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The folders with tests.
 const SOURCES: [&str; 4] = ["src", "tests", "tools", "loadgen"];
@@ -166,14 +166,79 @@ fn bug_classes_have_tests() {
     );
 }
 
-/// The ids in comments `/// Guarantee: W1, C2` that are directly above a test, by `git grep`'s
-/// rules: anywhere in the sources.
-fn marked_guarantees(text: &str, out: &mut BTreeSet<String>) {
-    let ids = text.lines().filter_map(|line| line.trim_start().split_once("// Guarantee: "));
-    for (start, ids) in ids {
-        if start.is_empty() || start == "/" {
-            out.extend(ids.split(',').map(|id| id.trim().to_owned()));
+/// Whether `.ci/run` runs the test of this file that has these attributes and this name.
+fn runs_in_ci(root: &Path, file: &Path, attributes: &str, name: &str) -> bool {
+    let is_selected = |program: &Path, array: &str| {
+        let arrays = include_str!("../scripts/lib/test-skips.sh");
+        let (_, rest) = arrays.split_once(&format!("\n{array}=(")).expect(array);
+        let module = file.strip_prefix(program).unwrap().with_extension("");
+        let test = format!("{}/{name}", module.display()).replace("/mod/", "/").replace('/', "::");
+        rest.split(')').next().unwrap().split_whitespace().any(|filter| test.contains(filter))
+    };
+    if !attributes.contains("#[test]") || attributes.contains("#[cfg") {
+        return false;
+    }
+
+    let is_ignored = attributes.contains("#[ignore");
+    let folder: PathBuf = file.iter().take(2).collect();
+    match folder.to_str().unwrap() {
+        "tests/main_paths" => !is_ignored,
+        "tests/black_box" => !is_ignored || is_selected(&folder, "CI_IGNORED_BLACK_BOX"),
+        "tests/cluster_history" => is_ignored && is_selected(&folder, "CI_IGNORED_CLUSTER_HISTORY"),
+        "tools/sim" if file.starts_with("tools/sim/src") => {
+            !is_ignored && is_selected(&folder.join("src"), "CI_SIM_LIB")
         }
+        _ => {
+            let manifest = std::fs::read_to_string(root.join(&folder).join("Cargo.toml"));
+            let is_quick = manifest.is_ok_and(|text| !text.contains("\ntest = false"));
+            is_quick && (!is_ignored || is_selected(&folder, "CI_IGNORED_QUICK"))
+        }
+    }
+}
+
+/// Asserts that comments such as `/// Guarantee: W1, C2` name exactly the listed ids, and that each
+/// id is above a test that CI runs.
+fn assert_marked(root: &Path, mark: &str, listed: &BTreeSet<String>) {
+    let mut untested = listed.clone();
+    let mut check = |path: &Path, text: &str| {
+        let file = path.strip_prefix(root).unwrap();
+        for (at, start) in text.match_indices(&format!("/// {mark}: ")) {
+            if !text[..at].trim_end_matches(' ').ends_with('\n') {
+                continue;
+            }
+            let (ids, _) = text[at + start.len()..].split_once('\n').unwrap();
+
+            // Attributes can also precede the comment.
+            let item = &text[text[..at].rfind("\n\n").unwrap_or(0)..];
+            let (attributes, rest) = item.split_once("fn ").unwrap();
+            let runs = runs_in_ci(root, file, attributes, rest.split('(').next().unwrap());
+            for id in ids.split(", ") {
+                assert!(listed.contains(id), "{file:?}: docs/guarantees.md lacks `{mark}: {id}`");
+                if runs {
+                    untested.remove(id);
+                }
+            }
+        }
+    };
+    for dir in SOURCES {
+        files_below(&root.join(dir), "rs", &mut check);
+    }
+    assert!(untested.is_empty(), "CI runs no test with the mark `{mark}: …` for {untested:?}");
+}
+
+#[test]
+fn tests_outside_ci_are_noticed() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    for (file, attributes) in [
+        ("src/wal/tests.rs", ""),
+        ("src/wal/tests.rs", "#[test] #[ignore]"),
+        ("src/wal/tests.rs", "#[cfg(beach_planted)] #[test]"),
+        ("src/demo/lib.rs", "#[test]"),
+        ("tests/black_box/crash.rs", "#[test] #[ignore]"),
+        ("tests/cluster_history/kills.rs", "#[test]"),
+        ("tools/sim/src/planted.rs", "#[test]"),
+    ] {
+        assert!(!runs_in_ci(root, Path::new(file), attributes, "name"), "{file}: {attributes}");
     }
 }
 
@@ -241,19 +306,12 @@ fn guarantees_that_are_long_or_misplaced_are_noticed() {
 #[test]
 fn guarantees_have_tests_and_marks_have_guarantees() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut marked = BTreeSet::new();
-    for dir in SOURCES {
-        files_below(&root.join(dir), "rs", &mut |_, text| marked_guarantees(text, &mut marked));
-    }
     let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
     let listed = guarantees(&page);
     let unique: BTreeSet<String> = listed.iter().cloned().collect();
     assert!(unique.len() > 80, "only {} guarantees: is the page still read right?", unique.len());
     assert_eq!(unique.len(), listed.len(), "an id has two rows");
-    let untested: Vec<_> = unique.difference(&marked).collect();
-    assert!(untested.is_empty(), "no test has the comment `/// Guarantee: …` for {untested:?}");
-    let unknown: Vec<_> = marked.difference(&unique).collect();
-    assert!(unknown.is_empty(), "docs/guarantees.md has no row for {unknown:?}");
+    assert_marked(root, "Guarantee", &unique);
 }
 
 /// The guarantees in a library's row, in which `W1 to W3` stands for three.
@@ -269,24 +327,13 @@ fn guarantees_of_library(page: &str, library: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn guarantees_of_libraries_have_tests_that_are_not_ignored() {
+fn guarantees_of_libraries_have_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let page = std::fs::read_to_string(root.join("docs/guarantees.md")).unwrap();
     for library in ["client", "Db"] {
-        let mut marked = BTreeSet::new();
-        let mut collect = |_: &Path, text: &str| {
-            for rest in text.split(&format!("// Guarantee ({library}): ")).skip(1) {
-                let (ids, test) = rest.split_once('\n').unwrap();
-                if !test.split_once("fn ").unwrap().0.contains("#[ignore") {
-                    marked.extend(ids.split(", ").map(str::to_owned));
-                }
-            }
-        };
-        for dir in SOURCES {
-            files_below(&root.join(dir), "rs", &mut collect);
-        }
-        assert_eq!(guarantees_of_library(&page, library), marked, "{library}");
-        assert!(marked.is_subset(&guarantees(&page).into_iter().collect()), "{library}");
+        let listed = guarantees_of_library(&page, library);
+        assert_marked(root, &format!("Guarantee ({library})"), &listed);
+        assert!(listed.is_subset(&guarantees(&page).into_iter().collect()), "{library}");
     }
 }
 

@@ -187,7 +187,6 @@ fn damage_is_told_by_file_and_offset_with_exit_code_1() {
 /// A checkpoint without enough space fails before the first copy, and the client does not retry it.
 /// Guarantee: B9
 #[test]
-#[ignore = "long"]
 fn checkpoint_without_room_is_tried_once() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 16)) else { return };

@@ -42,7 +42,6 @@ fn restarted(daemon: Daemon, data: &Path, args: &[&str]) -> Daemon {
 /// The small reads are answered while most of the earlier large ones still wait.
 /// Guarantee: M11
 #[test]
-#[ignore = "long"]
 fn small_reads_overtake_large_ones() {
     const CONNECTIONS: usize = 400;
     let _alone = crate::alone();
@@ -202,7 +201,6 @@ fn failed_logins_delay_the_next_ones() {
 
 /// Guarantee: M11
 #[test]
-#[ignore = "long"]
 fn abandoned_scans_do_not_end_the_scan_of_another_user() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = guarded(&dir.path().join("data"));

@@ -11,7 +11,6 @@ use testkit::{Ability, Daemon, batch_of, batch_ref, frame_of, happens_within, ne
 
 /// Guarantee: M6
 #[test]
-#[ignore = "long"]
 fn one_client_with_a_thousand_puts_in_flight_does_not_starve_another() {
     const POLITE: u64 = 100;
     let dir = tempfile::tempdir().expect("a temporary directory");

@@ -95,7 +95,6 @@ fn nearly(random: &mut SimRandom, seeds: &[Vec<u8>]) -> Vec<u8> {
 
 /// Guarantee: M3
 #[test]
-#[ignore = "long"]
 fn random_bytes_never_harm_the_daemon_or_its_other_clients() {
     let batch = testkit::batch_of(&[(b"some key", b"some value")]);
     let requests = [
@@ -161,7 +160,6 @@ fn links_up(node: &Node) -> usize {
 
 /// Guarantee: M3
 #[test]
-#[ignore = "long"]
 fn random_bytes_between_nodes_never_harm_the_cluster_nor_come_as_far_as_raft() {
     let mut cluster = Cluster::prepared(3);
     cluster.args.extend(SMALL.map(str::to_owned));
@@ -220,7 +218,6 @@ fn absurd_request(random: &mut SimRandom) -> Vec<u8> {
 
 /// Guarantee: M3
 #[test]
-#[ignore = "long"]
 fn random_requests_to_the_http_port_never_harm_the_daemon_or_keep_others_from_its_pages() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(&dir.path().join("data"), &SMALL);

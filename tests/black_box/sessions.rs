@@ -68,7 +68,6 @@ fn pitfall_36_a_retry_over_a_new_connection_is_applied_once_also_after_kill_9() 
 
 /// Guarantee: S5, S6
 #[test]
-#[ignore = "long"]
 fn the_session_above_the_limit_makes_the_one_unused_the_longest_go() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = Daemon::start(&dir.path().join("data"), &[]);

@@ -83,7 +83,6 @@ fn start_with_many_leases() {
 
 /// Guarantee: M12
 #[test]
-#[ignore = "long"]
 fn start_with_overlapping_range_deletes() {
     check_start(&SMALL, |daemon| {
         let mut wire = daemon.connect();

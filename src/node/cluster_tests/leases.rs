@@ -152,7 +152,6 @@ fn lease_renewal_is_not_acknowledged_before_its_commit() {
 
 /// Guarantee: L3
 #[test]
-#[ignore = "long"]
 fn lease_end_deletes_only_the_keys_that_still_have_it() {
     for on_disk in [false, true] {
         let (mut cluster, mut leader) = Cluster::with_leader(3, uncached);

@@ -111,7 +111,6 @@ fn users_are_added_log_in_and_may_do_what_was_granted() {
 
 /// Guarantee: H6
 #[test]
-#[ignore = "long"]
 fn watch_needs_the_right_to_read_its_whole_range() {
     let daemon = Beachd::start();
     // The first use starts the history.

@@ -53,7 +53,6 @@ fn range(stream: u32) -> Vec<u8> {
 
 /// Guarantee: E5
 #[test]
-#[ignore = "long"]
 fn etcd_clients_that_stall_are_disconnected() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &["--idle-timeout", "1s", "--frame-timeout", "1s"]);
@@ -76,7 +75,6 @@ fn etcd_clients_that_stall_are_disconnected() {
 
 /// Guarantee: E5
 #[test]
-#[ignore = "long"]
 fn etcd_clients_that_misbehave_do_not_affect_others() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut daemon = Daemon::start(dir.path(), &[]);

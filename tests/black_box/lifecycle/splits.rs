@@ -30,7 +30,6 @@ fn write_and_stop(hosts: &mut [Host], value: &str) {
 ///
 /// Guarantee: N18
 #[test]
-#[ignore = "long"]
 fn replica_that_differs_is_named() {
     let mut hosts = three();
     stop_all(&mut hosts);
