@@ -451,3 +451,50 @@ impl Watch {
         .await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::route::Method;
+    use crate::{Backend, Calls, Codec, Opening};
+    use beachdb_proto::{Effect, ErrorReply, Request};
+
+    /// The ids of its unanswered watches.
+    struct Node(Vec<u64>);
+
+    impl Backend for Node {
+        fn view(&self) -> NodeView {
+            NodeView { has_leader: true, max_held_bytes: 1 << 20, ..NodeView::default() }
+        }
+
+        fn request(&mut self, id: u64, _: Request<'_>, _: Nanos, _: usize) {
+            self.0.push(id);
+        }
+
+        fn end_wait(&mut self, _: u64) {}
+
+        fn include_previous(&mut self, _: u64) {}
+    }
+
+    #[test]
+    fn new_watch_asks_again_if_a_write_precedes_the_history() {
+        let opening = Opening {
+            method: Method::Watch,
+            codec: Codec::Json,
+            timeout_ns: 1_000_000_000,
+            limit_ns: None,
+            token: None,
+            needs_leader: false,
+            retry: crate::deflection::Retry::Unknown,
+        };
+        let (mut calls, mut node) = (Calls::default(), Node(Vec::new()));
+        let id = calls.open(Nanos::ZERO, opening);
+        calls.receive(id, br#"{"create_request":{"key":"aw=="}}"#, true);
+        calls.run(Nanos::ZERO, &mut node);
+
+        let too_old = ErrorReply::new(ErrorCode::SnapshotTooOld, Effect::None, "");
+        calls.reply(node.0.pop().unwrap(), &Response::Error(too_old));
+        calls.run(Nanos::ZERO, &mut node);
+        assert_eq!((calls.take_output_of(id), node.0.len()), (None, 1));
+    }
+}

@@ -419,3 +419,25 @@ fn old_image_of_a_removed_leader_causes_no_conflict() {
     cluster.elect();
     assert_eq!(cluster.node(2).state(), NodeState::Serving);
 }
+
+/// The handshakes may be from before the voter replaced an earlier incarnation.
+#[test]
+fn old_handshakes_do_not_remove_a_voter_that_loses_its_leader() {
+    let (mut cluster, leader) = Cluster::with_leader(3, |_| {});
+    let voter = cluster.another(leader);
+    cluster.put(leader, "k", "v");
+    for other in cluster.others(voter) {
+        let mut facts = testing::internal::handshake(cluster.node(other), NodeId(voter));
+        facts.known += 1;
+        cluster.driver(voter).event(Event::PeerUp(facts));
+    }
+
+    cluster.cut_off(voter);
+    cluster.pass(4_000);
+    assert_eq!(cluster.node(voter).raft().leader(), None);
+    assert_ne!(cluster.node(voter).state(), NodeState::Removed);
+
+    // A real link would have renewed its facts by now.
+    cluster.pass(6_000);
+    assert_eq!(cluster.node(voter).state(), NodeState::Removed);
+}
