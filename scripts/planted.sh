@@ -3,7 +3,7 @@
 #
 #   bash scripts/planted.sh                      with the simulator, at most 300 seconds each. The script skips
 #                                                bugs that the simulator cannot find (`prey` in tools/sim/src/planted/mod.rs)
-#   bash scripts/planted.sh --stored             only with the stored seed of each bug
+#   bash scripts/planted.sh --store              also stores the seed that finds each bug, which later runs try first
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
 #   bash scripts/planted.sh --unit               with the unit tests that have `planted` in their names; the exit code is that of cargo
 #   bash scripts/planted.sh --crash [--only LogNotSynced]

@@ -13,7 +13,7 @@ CI_IGNORED_BLACK_BOX=(released::)
 CI_IGNORED_CLUSTER_HISTORY=(last_release::)
 
 # The filters of the tools' tests that .ci/run runs. These tests are not ignored.
-CI_SIM_LIB=(lifecycle:: sockets::)
+CI_SIM_LIB=(lifecycle:: sockets:: world::tests:: sick_node:: bandwidth:: logins::)
 CI_LOADGEN_LIB=(follow:: summary:: report:: etcd:: target::)
 CI_LOADGEN_PROGRAM=(etcd:: only_a_terminal ignored_endpoints)
 

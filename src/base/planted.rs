@@ -30,8 +30,8 @@
 //! 3. Name the faults that show it to clients, or why they cannot see it, in
 //!    `tests/cluster_history/planted.rs`.
 //!
-//! Which seed finds a bug changes with everything that is added to the simulated worlds.
-//! `tools/sim/src/planted/seeds.rs` selects the seeds for rare bugs.
+//! `tools/sim/src/planted/seeds.txt` has a seed for each bug. Which seed finds a bug changes with
+//! the server and the simulator, so `bash scripts/planted.sh --store` renews the file.
 //!
 //! Unit tests with `planted` in their names find some of the bugs without the simulator:
 //! `bash scripts/planted.sh --unit`.
@@ -203,6 +203,7 @@ bugs! {
     LeaderIgnoresLinks: "a leader that is far away or has lost a link keeps the leadership",
     ReadCutsBatch: "a historical read sees a part of a batch",
     RecoveryKeepsNumbers: "an uncommitted write keeps its revision after a recovery, although a lost write had it too",
+    BufferKeepsOldVersion: "the change buffer reports a key's old version after a transaction has changed several keys",
 }
 
 impl Bug {

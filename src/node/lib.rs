@@ -4,7 +4,7 @@
 //! It is sans-I/O: it takes a client's command or another [`Event`], and appends what the driver
 //! must do. Programs use [`Node::step`] for both, which appends [`Action`]s.
 //! Blocking work leaves as jobs ([`beachdb_env::Jobs`]) and comes back as [`Event::JobDone`]. The
-//! server and the simulator are two drivers of it.
+//! server drives it, and unit tests have their own driver.
 //!
 //! [`Node`] passes each event to its owner. Each folder owns its state and uses only those below
 //! it:

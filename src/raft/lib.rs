@@ -3,7 +3,7 @@
 //! [`Raft::step`] takes the time, one [`Event`], and a view of the log, and appends [`Action`]s. It
 //! reads no clock and draws its random numbers from a seed, so the same events give the same
 //! actions. A *driver* supplies the events and carries out the actions: the node is one driver, and
-//! the simulator another. "§n" is a section of the extended Raft paper (Ongaro and Ousterhout,
+//! the test cluster another. "§n" is a section of the extended Raft paper (Ongaro and Ousterhout,
 //! 2014), and "thesis n" a section of Ongaro's dissertation. "Pitfall n" is a class of bugs in
 //! `docs/internals/bug-classes.md`.
 //!

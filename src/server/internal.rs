@@ -1,6 +1,7 @@
 //! Lets the simulator run the server on its own [`System`]. No release promises these items.
 
 use crate::ServerError;
+use crate::daemon::further_region::Attempt;
 use crate::daemon::region_loop::{Process, RegionLoop};
 use crate::offline::etcd_dir;
 use crate::settings::config::{Cli, Command, Config, Given};
@@ -12,6 +13,7 @@ use std::error::Error;
 use std::ffi::OsString;
 use std::rc::Rc;
 
+pub use crate::daemon::further_region::FurtherRegion;
 pub use crate::daemon::system::{SIGNAL_TOKEN, System};
 pub use crate::event_loop::{End, Node, Service};
 
@@ -27,12 +29,13 @@ pub fn read_settings(words: &[String], disk: &dyn Disk) -> Result<(Cli, Given, C
     Ok((cli, given, config))
 }
 
-/// A daemon with one region, whose caller runs each turn.
-pub struct Daemon(RegionLoop);
+/// The loop of one region, whose caller runs each turn.
+pub struct Daemon(RegionLoop, Option<FurtherRegion>);
 
 impl Daemon {
-    /// Starts `beachd` or `beachd restore` with this command line, up to its first turn.
-    pub fn start(system: Rc<dyn System>, words: &[String]) -> Result<Self, Box<dyn Error>> {
+    /// Starts `beachd` or `beachd restore` with this command line, up to its first turn. Returns
+    /// the loop of the first region, unless that was moved away.
+    pub fn start(system: Rc<dyn System>, words: &[String]) -> Result<Option<Self>, Box<dyn Error>> {
         let env = system.blocking_env();
         let (cli, given, config) = read_settings(words, &*env.disk)?;
         etcd_dir::check_start(&*env.disk, &config)?;
@@ -45,7 +48,33 @@ impl Daemon {
         let reloader = Reloader::new(given, config, Logging::unused(env.clock), env.disk);
         let process = Process::new(&*system, &reloader);
         let (_, first) = crate::daemon::start(system, process, reloader, restore)?;
-        Ok(Self(first.ok_or("the first region was moved away")?))
+        Ok(first.map(|first| Self(first, None)))
+    }
+
+    /// Tries to open a further region. [`System::start_region`] gets it back for another attempt.
+    pub fn open(
+        system: &Rc<dyn System>,
+        mut region: FurtherRegion,
+    ) -> Result<Option<Self>, ServerError> {
+        let again = match region.attempt(Rc::clone(system))? {
+            Attempt::Opened(region_loop) => return Ok(Some(Self(*region_loop, Some(region)))),
+            Attempt::Busy => Some(region),
+            Attempt::Needless => region.end(Ok(())),
+        };
+        again.map(|region| system.start_region(region)).transpose()?;
+        Ok(None)
+    }
+
+    /// Whether the process outlives this loop, whose replica was removed.
+    #[must_use]
+    pub fn ends_alone(&self) -> bool {
+        self.0.ends_alone()
+    }
+
+    /// Deletes that replica. Returns its region if another start was requested meanwhile.
+    pub fn delete(self) -> Result<Option<FurtherRegion>, ServerError> {
+        self.0.delete()?;
+        Ok(self.1.and_then(|region| region.end(Ok(()))))
     }
 
     /// Waits for input or a timer, and runs one turn.
@@ -55,7 +84,7 @@ impl Daemon {
 
     /// Continues after [`End::Reopen`].
     pub fn reopen(self) -> Result<Self, ServerError> {
-        self.0.reopen().map(Self)
+        Ok(Self(self.0.reopen()?, self.1))
     }
 
     /// When the next turn is due without an event.

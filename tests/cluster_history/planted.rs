@@ -228,7 +228,7 @@ fn unseen(bug: Bug) -> Option<&'static str> {
         Bug::IndexServesLaterReads | Bug::ProposalOvertakes => {
             "it needs a long round trip, and no fault of these rounds delays messages"
         }
-        Bug::OneNoticeRemoves => "it needs a disk image from before a member was added",
+        Bug::BufferKeepsOldVersion => "the plain writes of these clients keep that cache empty",
         Bug::SlowDisksDepose | Bug::SickNodeKeepsClients | Bug::LeaderIgnoresLinks => {
             "it delays writes, and changes no answer"
         }

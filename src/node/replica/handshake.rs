@@ -1,5 +1,5 @@
-//! The rules of the handshake between nodes, as pure functions. The server and the simulator carry
-//! the frames, and decide nothing. `proto-spec/peer.md` has the layouts.
+//! The rules of the handshake between nodes, as pure functions. The server carries
+//! the frames, and decides nothing. `proto-spec/peer.md` has the layouts.
 //!
 //! | The sender of HELLO | Reply |
 //! |---|---|

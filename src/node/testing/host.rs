@@ -1,11 +1,10 @@
 //! [`Host`]: the simulated clock, disk, and lanes of one node, and the node while it runs.
 //!
-//! A test uses [`Host::driver`], which runs the jobs and collects the actions. The simulator uses
-//! [`Host::step`], because it chooses the time of each job and each message itself.
+//! A test uses [`Host::driver`], which runs the jobs and collects the actions.
 
 use super::driver::SimDriver;
-use crate::{Action, EngineMachine, Event, Node, NodeConfig, OpenError, PeerFacts};
-use beachdb_base::{Nanos, NodeId};
+use crate::{EngineMachine, Node, NodeConfig, OpenError, PeerFacts};
+use beachdb_base::NodeId;
 use beachdb_env::Env;
 use beachdb_env::sim::{self, CrashKind, SimClock, SimDisk, SimHandles, SimJobs};
 use beachdb_raft::Role;
@@ -93,18 +92,6 @@ impl Host {
     #[cfg(test)]
     pub(crate) fn is_drained(&self) -> bool {
         self.driver.as_ref().is_some_and(|driver| driver.drained)
-    }
-
-    /// Steps a node that is up. The caller carries out the actions.
-    pub fn step(&mut self, now: Nanos, event: Event<'_>, actions: &mut Vec<Action>) {
-        self.clock.advance_to(now);
-        self.driver().node.step(now, event, actions);
-    }
-
-    /// Whether the node is up and needs a tick.
-    #[must_use]
-    pub fn is_due(&self, now: Nanos) -> bool {
-        self.node().and_then(Node::next_wakeup).is_some_and(|at| at <= now)
     }
 }
 

@@ -1,9 +1,10 @@
-//! Starts the replica of a further region, whose ports follow from those of the first region.
+//! [`FurtherRegion`]: starts the replica in `DATA/regions/n`, whose ports follow from those of the
+//! first region.
 
 use crate::ServerError;
 use crate::daemon::region_loop::{Place, RegionLoop, Unopened};
 use crate::daemon::regions::Regions;
-use crate::daemon::system::OsSystem;
+use crate::daemon::system::{OsSystem, System};
 use crate::net::listeners::Endpoint;
 use crate::settings::config::{Addresses, Advertised, settings};
 use crate::settings::reload::Reloader;
@@ -13,6 +14,7 @@ use beachdb_env::os;
 use beachdb_node::{Home, OpenError};
 use std::io;
 use std::net::SocketAddr;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,35 +25,122 @@ const BIND_ATTEMPTS_PER_LINE: u64 = 50;
 /// The number of retries for a locked directory, each after [`BIND_PAUSE`].
 const LOCK_RETRIES: u32 = 25;
 
-/// Runs the replica in `DATA/regions/n`, if there is one. Another loop's job has created the
-/// directory, and may hold its lock a moment longer.
-pub(crate) fn run_when_unlocked(
-    regions: &Arc<Regions>,
-    region: RegionId,
-    reloader: &Reloader,
-) -> Result<(), ServerError> {
-    for _ in 0..LOCK_RETRIES {
-        match run_further(regions, region, reloader.for_another_loop()) {
-            Err(ServerError::Open(OpenError::Locked { .. })) => os::pause(BIND_PAUSE),
-            result => return result,
-        }
-    }
-    run_further(regions, region, reloader.for_another_loop())
+/// A region that a [`System`] shall run beside the other loops of its process.
+pub struct FurtherRegion {
+    regions: Arc<Regions>,
+    id: RegionId,
+    reloader: Reloader,
+    busy_ports: u64,
+    busy_locks: u32,
 }
 
-fn run_further(
-    regions: &Arc<Regions>,
+/// The outcome of one attempt to open a further region.
+pub(crate) enum Attempt {
+    Opened(Box<RegionLoop>),
+    /// A port or the directory is in use, so the caller tries again later.
+    Busy,
+    /// The directory has no replica, or the process is stopping.
+    Needless,
+}
+
+impl FurtherRegion {
+    pub(crate) const fn new(regions: Arc<Regions>, id: RegionId, reloader: Reloader) -> Self {
+        Self { regions, id, reloader, busy_ports: 0, busy_locks: 0 }
+    }
+
+    /// The number of the region.
+    #[must_use]
+    pub const fn id(&self) -> RegionId {
+        self.id
+    }
+
+    /// Runs the region in this thread, on the real system.
+    pub(crate) fn run(self) {
+        crate::observation::logging::tag_thread(self.id);
+        let mut next = Some(self);
+        while let Some(mut region) = next {
+            let result = region.run_once();
+            next = region.end(result);
+        }
+    }
+
+    fn run_once(&mut self) -> Result<(), ServerError> {
+        let system = OsSystem::new(self.reloader.config().get(&settings::IO_URING))?;
+        loop {
+            match self.attempt(system.clone())? {
+                Attempt::Opened(region_loop) => return region_loop.run(),
+                Attempt::Busy => os::pause(BIND_PAUSE),
+                Attempt::Needless => return Ok(()),
+            }
+        }
+    }
+
+    /// The replica has ended. Returns the region if its start was requested again meanwhile.
+    pub(crate) fn end(self, result: Result<(), ServerError>) -> Option<Self> {
+        let is_over = self.regions.further_has_ended(self.id, result);
+        (!is_over).then(|| Self::new(self.regions, self.id, self.reloader))
+    }
+
+    pub(crate) fn attempt(&mut self, system: Rc<dyn System>) -> Result<Attempt, ServerError> {
+        match self.open(system) {
+            // The split is already committed, so the region waits as long as it takes.
+            Err(ServerError::Bind { address, source, .. })
+                if source.kind() == io::ErrorKind::AddrInUse =>
+            {
+                if self.busy_ports.is_multiple_of(BIND_ATTEMPTS_PER_LINE) {
+                    log::error!(
+                        "regions: a port is in use, this replica starts as soon as it is free address={address}"
+                    );
+                }
+                self.busy_ports += 1;
+                Ok(Attempt::Busy)
+            }
+            // Another loop's job has created the directory, and may hold its lock a moment longer.
+            Err(ServerError::Open(OpenError::Locked { .. })) if self.busy_locks < LOCK_RETRIES => {
+                self.busy_locks += 1;
+                Ok(Attempt::Busy)
+            }
+            result => result,
+        }
+    }
+
+    fn open(&self, system: Rc<dyn System>) -> Result<Attempt, ServerError> {
+        let (regions, region) = (&self.regions, self.id);
+        let reloader = self.reloader.for_another_loop();
+        let config = reloader.config();
+        let dir = beachdb_node::region_dir(&config.get(&settings::DATA_DIR), region);
+        let identity = match Home::read(&*reloader.disk(), &dir).map_err(OpenError::from)? {
+            Home::Replica(identity) if !regions.is_stopping() => identity,
+            _ => return Ok(Attempt::Needless),
+        };
+
+        let first_name = region.first_name(&identity.cluster_id);
+        let first = first_region(&config.get(&settings::CLUSTER_ID), first_name);
+        let at = ports_of(regions, first, region)?;
+        let (unopened, _) = Unopened::bind(system, &reloader, &at)?;
+
+        let moved = |address: &str| first.address_of(region, address).unwrap_or_default();
+        let Advertised { client, peer } = &regions.first_advertised;
+        let advertised = Advertised { client: moved(client), peer: moved(peer) };
+        log::info!("regions: starting listen={} dir={dir:?}", at.first_for_clients());
+        let place = Place {
+            further: Some(region),
+            dir,
+            cluster_id: identity.cluster_id,
+            node_id: NodeId(config.get(&settings::NODE_ID)),
+            advertised,
+            opening: Opening::of_further_region(config),
+        };
+        Ok(Attempt::Opened(RegionLoop::open(unopened, regions, place, reloader)?.into()))
+    }
+}
+
+/// The ports of `region` in a process whose configured ports belong to `first`.
+fn ports_of(
+    regions: &Regions,
+    first: RegionId,
     region: RegionId,
-    reloader: Reloader,
-) -> Result<(), ServerError> {
-    let config = reloader.config();
-    let dir = beachdb_node::region_dir(&config.get(&settings::DATA_DIR), region);
-    let Home::Replica(identity) = Home::read(&*reloader.disk(), &dir).map_err(OpenError::from)?
-    else {
-        return Ok(());
-    };
-    let first =
-        first_region(&config.get(&settings::CLUSTER_ID), region.first_name(&identity.cluster_id));
+) -> Result<Addresses, ServerError> {
     let moved = |address: SocketAddr| {
         let port =
             first.port_of(region, address.port()).ok_or(ServerError::NoPort { region, address })?;
@@ -61,28 +150,14 @@ fn run_further(
     let Addresses { listen, peer, http, listen_urls, is_dual_stack, .. } = &regions.first_ports;
     let urls = listen_urls.iter().filter_map(|url| Some((url.tcp()?, url.security)));
     let urls = urls.map(|(at, security)| moved(at).map(|at| Endpoint::of_tcp(at, security)));
-    let at = Addresses {
+    Ok(Addresses {
         listen: all_moved(listen)?,
         peer: all_moved(peer)?,
         http: all_moved(http)?,
         is_dual_stack: *is_dual_stack,
         listen_urls: urls.collect::<Result<_, _>>()?,
         http_urls: Vec::new(),
-    };
-    let Some(unopened) = bind_patiently(regions, &reloader, &at)? else { return Ok(()) };
-    let moved = |address: &str| first.address_of(region, address).unwrap_or_default();
-    let Advertised { client, peer } = &regions.first_advertised;
-    let advertised = Advertised { client: moved(client), peer: moved(peer) };
-    log::info!("regions: starting listen={} dir={dir:?}", at.first_for_clients());
-    let place = Place {
-        further: Some(region),
-        dir,
-        cluster_id: identity.cluster_id,
-        node_id: NodeId(config.get(&settings::NODE_ID)),
-        advertised,
-        opening: Opening::of_further_region(config),
-    };
-    RegionLoop::open(unopened, regions, place, reloader)?.run()
+    })
 }
 
 /// The region that the configured cluster name denotes, if region 1 has the name `first_name`.
@@ -90,30 +165,4 @@ fn first_region(configured: &str, first_name: &str) -> RegionId {
     let number = configured.strip_prefix(first_name).and_then(|rest| rest.strip_prefix('.'));
     let region = number.and_then(|number| number.parse().ok()).map(RegionId);
     region.filter(|region| region.is_valid()).unwrap_or(RegionId::FIRST)
-}
-
-/// Binds the ports of a region, and retries while one is in use, because the split is already
-/// committed. Returns `None` if the process stops first.
-fn bind_patiently(
-    regions: &Regions,
-    reloader: &Reloader,
-    at: &Addresses,
-) -> Result<Option<Unopened>, ServerError> {
-    let system = OsSystem::new(reloader.config().get(&settings::IO_URING))?;
-    for attempt in (0..).take_while(|_| !regions.is_stopping()) {
-        match Unopened::bind(system.clone(), reloader, at) {
-            Err(ServerError::Bind { address, source, .. })
-                if source.kind() == io::ErrorKind::AddrInUse =>
-            {
-                if attempt % BIND_ATTEMPTS_PER_LINE == 0 {
-                    log::error!(
-                        "regions: a port is in use, this replica starts as soon as it is free address={address}"
-                    );
-                }
-                os::pause(BIND_PAUSE);
-            }
-            bound => return bound.map(|(unopened, _)| Some(unopened)),
-        }
-    }
-    Ok(None)
 }

@@ -1,6 +1,6 @@
 //! The process: it starts one event loop for each region, and waits until all have ended.
 
-mod further_region;
+pub mod further_region;
 mod last_look;
 mod preparation;
 pub mod region_loop;
@@ -86,7 +86,7 @@ pub(crate) fn start(
     // 1. Bind the ports before any data is touched, so that a port in use fails fast.
     preparation::create_certificates(&*disk, config)
         .map_err(|why| preparation::refusal(config, why))?;
-    let (first, bound) = Unopened::bind(system, &reloader, &config.addresses())?;
+    let (first, bound) = Unopened::bind(Rc::clone(&system), &reloader, &config.addresses())?;
     let advertised = config.advertised(&bound);
     first.certificates.warn_of_expiry(Duration::from_millis(env.clock.wall_ms().unwrap_or(0)));
     warn_of_little_memory(config, memory_limit(&*disk));
@@ -109,7 +109,7 @@ pub(crate) fn start(
     process.lacks_ready_line.store(!has_first, Ordering::SeqCst);
     let regions = Regions::new(process, bound, advertised.clone(), has_first);
     let first = opening.map(|opening| (first, opening));
-    regions.start(&beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
+    regions.start(&*system, &beachdb_node::hosted(&*disk, &dir)?, &reloader)?;
     let Some((first, opening)) = first else {
         log::info!("regions: the first region of this node was moved away, its ports stay closed");
         beachdb_node::clear_removed(&*disk, &dir)?;

@@ -248,6 +248,23 @@ impl RegionLoop {
         Self::open(unopened, &regions, place, reloader)
     }
 
+    /// A removed replica ends alone. Any other end stops all regions.
+    pub fn ends_alone(&self) -> bool {
+        self.event_loop.is_removed() && !self.regions.is_stopping()
+    }
+
+    /// Closes a removed replica, and deletes its files.
+    pub fn delete(self) -> Result<(), ServerError> {
+        let Self { event_loop, regions, place, .. } = self;
+        drop(event_loop);
+        log::info!("regions: deleting the files of a removed replica dir={:?}", place.dir);
+        beachdb_node::clear_removed(&*regions.process.disk, &place.dir)?;
+        if place.further.is_none() {
+            regions.first_has_ended();
+        }
+        Ok(())
+    }
+
     /// Runs the loop in this thread, until the node is drained or fails.
     pub fn run(mut self) -> Result<(), ServerError> {
         if self.regions.is_stopping() {
@@ -266,14 +283,11 @@ impl RegionLoop {
             }
         };
 
-        // A removed replica ends alone. Any other end stops all regions.
-        let Self { event_loop, regions, place, last_look, .. } = self;
-        if event_loop.is_removed() && !regions.is_stopping() {
-            // A drain that takes too long is no reason to end the other regions.
-            drop(event_loop);
-            log::info!("regions: deleting the files of a removed replica dir={:?}", place.dir);
-            return Ok(beachdb_node::clear_removed(&*regions.process.disk, &place.dir)?);
+        // A drain that takes too long is no reason to end the other regions.
+        if self.ends_alone() {
+            return self.delete();
         }
+        let Self { event_loop, regions, last_look, .. } = self;
         regions.stop();
         // A drop would wait for the helper threads. One may run a long compaction whose result is
         // no longer needed, or be stuck in the kernel or a resolver. The end of the process stops

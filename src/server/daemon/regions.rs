@@ -14,7 +14,7 @@
 //! - An error of any region ends the process.
 
 use crate::ServerError;
-use crate::daemon::further_region;
+use crate::daemon::further_region::FurtherRegion;
 use crate::daemon::region_loop::Process;
 use crate::daemon::system::{OsSystem, System};
 use crate::settings::config::{Addresses, Advertised};
@@ -23,7 +23,7 @@ use beachdb_base::RegionId;
 use beachdb_base::region::Region;
 use beachdb_env::Clock;
 use beachdb_env::net::Waker;
-use beachdb_env::os::{self, OsClock};
+use beachdb_env::os::OsClock;
 use beachdb_node::Neighbors;
 use std::collections::BTreeMap;
 use std::io;
@@ -122,7 +122,12 @@ impl Regions {
 
     /// Runs the replicas of these regions, unless they run already. All are counted before the
     /// first one takes its share.
-    pub fn start(self: &Arc<Self>, regions: &[RegionId], reloader: &Reloader) -> io::Result<()> {
+    pub fn start(
+        self: &Arc<Self>,
+        system: &dyn System,
+        regions: &[RegionId],
+        reloader: &Reloader,
+    ) -> io::Result<()> {
         let new: Vec<RegionId> = self.change(|table| {
             let is_new = |region: &RegionId| {
                 let is_new = !table.threads.contains_key(region);
@@ -131,34 +136,36 @@ impl Regions {
             };
             regions.iter().copied().filter(is_new).collect()
         });
-        new.into_iter().try_for_each(|region| {
-            let shared = Arc::clone(self);
-            let reloader = reloader.for_another_loop();
-            os::spawn(format!("region-{region}"), move || shared.run(region, &reloader))
+        new.into_iter().try_for_each(|id| {
+            system.start_region(FurtherRegion::new(
+                Arc::clone(self),
+                id,
+                reloader.for_another_loop(),
+            ))
         })
     }
 
-    fn run(self: &Arc<Self>, region: RegionId, reloader: &Reloader) {
-        crate::observation::logging::tag_thread(region);
-        loop {
-            let result = further_region::run_when_unlocked(self, region, reloader);
-            let is_over = self.change(|table| {
-                table.records.remove(&Some(region));
-                let is_asked_again = table.threads.insert(region, false) == Some(true);
-                if let Err(error) = result {
-                    table
-                        .failure
-                        .get_or_insert(ServerError::Region { region, error: Box::new(error) });
-                } else if is_asked_again && !self.is_stopping() {
-                    return false;
-                }
-                table.threads.remove(&region);
-                true
-            });
-            if is_over {
-                return;
+    /// Returns false if the region must look at its directory once more.
+    pub fn further_has_ended(&self, region: RegionId, result: Result<(), ServerError>) -> bool {
+        self.change(|table| {
+            table.records.remove(&Some(region));
+            let is_asked_again = table.threads.insert(region, false) == Some(true);
+            if let Err(error) = result {
+                table.failure.get_or_insert(ServerError::Region { region, error: Box::new(error) });
+            } else if is_asked_again && !self.is_stopping() {
+                return false;
             }
-        }
+            table.threads.remove(&region);
+            true
+        })
+    }
+
+    /// The main thread no longer runs a region.
+    pub fn first_has_ended(&self) {
+        self.change(|table| {
+            table.has_first = false;
+            table.records.remove(&None);
+        });
     }
 
     /// Waits until the process is asked to stop and all other loops have ended. The main thread
@@ -172,10 +179,7 @@ impl Regions {
         system.catch_stop_signals()?;
         let network = system.network();
         self.subscribe(&network.waker());
-        self.change(|table| {
-            table.has_first = false;
-            table.records.remove(&None);
-        });
+        self.first_has_ended();
         let clock = OsClock::new();
         let mut stopping_since = None;
         loop {

@@ -1,6 +1,7 @@
 //! [`System`]: everything that one event loop needs from its operating system. The simulator has
 //! its own implementation, so it runs the same server as `beachd`.
 
+use crate::daemon::further_region::FurtherRegion;
 use crate::event_loop::{Node, Service};
 use crate::net::os_network::OsNetwork;
 use crate::net::systemd;
@@ -45,6 +46,8 @@ pub trait System {
     fn report_ready(&self, line: String);
     /// Runs work for which nothing waits.
     fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()>;
+    /// Runs a further region beside this loop, on a system of its own.
+    fn start_region(&self, region: FurtherRegion) -> io::Result<()>;
     /// Writes the flight recorder if the process panics.
     fn write_on_panic(&self, _dumper: Dumper) {}
 }
@@ -122,6 +125,10 @@ impl System for OsSystem {
 
     fn spawn(&self, name: &str, work: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         os::spawn(name.to_owned(), work)
+    }
+
+    fn start_region(&self, region: FurtherRegion) -> io::Result<()> {
+        os::spawn(format!("region-{}", region.id()), || region.run())
     }
 
     fn write_on_panic(&self, dumper: Dumper) {

@@ -60,6 +60,6 @@ impl RegionHandle {
     /// Starts the loop of another region.
     pub fn start(&self, cx: &Context, id: RegionId) -> Result<(), ServerError> {
         let Some(reloader) = &cx.settings.reloader else { return Ok(()) };
-        Ok(self.regions.start(&[id], reloader)?)
+        Ok(self.regions.start(&*cx.system, &[id], reloader)?)
     }
 }

@@ -7,7 +7,7 @@ use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_node::internal::Output;
 use beachdb_node::internal::handshake::{Receiver, Remarks};
-use beachdb_node::{EngineMachine, Event, NodeState};
+use beachdb_node::{EngineMachine, Event, NodeState, Tuning};
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Command;
 use beachdb_proto::internal::Notice;
@@ -47,6 +47,12 @@ pub trait Service {
     /// receives `BUSY`.
     fn read_refused(&mut self, opcode: Opcode) {
         self.node_mut().read_refused(opcode);
+    }
+
+    /// Puts new sizes in force.
+    fn tune(&mut self, now: Nanos, tuning: Tuning, change_buffer_bytes: usize) {
+        self.node_mut().tune(now, tuning);
+        self.node_mut().set_change_buffer_bytes(change_buffer_bytes);
     }
 
     /// For the flight recorder.

@@ -2,7 +2,7 @@
 
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ReplicaId, change};
-use beachdb_node::{Action, EntryOutcome, Observed, PeerFacts};
+use beachdb_node::{Action, EntryOutcome, Observed};
 use beachdb_proto::Response;
 use beachdb_raft::message::{AppendOutcome, Body, SnapshotOutcome};
 use beachdb_raft::{Brief, Message, ProgressState, Trace};
@@ -115,7 +115,8 @@ pub fn digest_response(response: &Response) -> u64 {
             })
         }
         Response::Values(reply) => reply.values.iter().fold(mix(7, reply.at.0), |hash, found| {
-            let (seq, value) = found.as_ref().map_or((0, 0), |(s, v)| (s.0, key_hash(v)));
+            // The values of the crowds are too large to hash.
+            let (seq, value) = found.as_ref().map_or((0, 0), |(s, v)| (s.0, v.len() as u64));
             mix(mix(hash, seq), value)
         }),
         Response::Stale { staleness, answer } => {
@@ -191,19 +192,6 @@ pub fn digest_message(message: &Message) -> u64 {
     }
 }
 
-/// What a peer says of itself, for people.
-#[must_use]
-pub fn describe_facts(facts: &PeerFacts) -> String {
-    let PeerFacts { replica, cluster, blank, known, .. } = facts;
-    let is = if *blank { "blank" } else { "not blank" };
-    format!(
-        "{}.{} is {is}, of cluster {cluster}, knows this number as {}",
-        replica.node.0,
-        replica.incarnation % 1000,
-        known % 1000
-    )
-}
-
 /// An effect for people: what `--trace` prints.
 #[must_use]
 pub fn describe(effect: &Action) -> String {
@@ -223,6 +211,9 @@ pub fn describe(effect: &Action) -> String {
 /// A reply for people.
 #[must_use]
 pub fn describe_response(response: &Response) -> String {
+    if let Response::Values(reply) = response {
+        return format!("{} values as of {}", reply.values.len(), reply.at);
+    }
     let mut text = format!("{response:?}");
     if text.len() > 300 {
         let cut = (0..=300).rev().find(|n| text.is_char_boundary(*n)).unwrap_or(0);

@@ -10,7 +10,7 @@
 )]
 
 use super::faults::TimedFault;
-use super::hooks::{Harness, Marks, Setup, Violation};
+use super::hooks::{Marks, Violation};
 use super::run::{RunReport, run};
 use super::shape::RunOptions;
 use beachdb_base::planted::{self, Bug};
@@ -173,10 +173,10 @@ impl Drop for Process {
 ///
 /// # Errors
 /// A line that is no job; a closed standard output.
-pub fn serve(harness: fn(&Setup) -> Harness) -> io::Result<()> {
+pub fn serve() -> io::Result<()> {
     for line in io::stdin().lock().lines() {
         let job: Job = serde_json::from_str(&line?)?;
-        let mut report = run(&job.options, job.plan, harness, false);
+        let mut report = run(&job.options, job.plan, false);
         if report.violation.is_none() {
             report.plan.clear();
         }

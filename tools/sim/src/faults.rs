@@ -2,13 +2,14 @@
 //!
 //! A schedule is a list of (time, fault), drawn before the run begins and independent of what
 //! happens in it, so that shrinking may take any of them out. Whether a fault may strike at its
-//! time is the atlas's word ([`super::strike`]): it keeps within what the cluster can survive,
+//! time is decided in `world/operator.rs`: it keeps within what the cluster can survive,
 //! right at the limit.
 //!
 //! Each class is on or off with its own mean interval per seed, so that runs differ in kind: some
 //! have no fault at all, some have one class, some have all of them at once.
 
 use super::lifecycle::Task;
+use super::shape::{Begin, RunOptions, Shape};
 use beachdb_env::Lane;
 use beachdb_env::sim::SimRandom;
 
@@ -43,9 +44,9 @@ pub enum Fault {
     /// The links of the slots in `set` are clogged one after the other, `step_ms` apart, and
     /// released in another order (swizzle-clogging).
     Swizzle { set: u64, step_ms: u64, order: u64 },
-    /// Loss, copies, and long delays on all links.
+    /// Loss and long delays on all links. Nodes may also get Raft's messages late or twice.
     Storm { loss_ppm: u64, duplicate_ppm: u64, slow_ppm: u64, ms: u64 },
-    /// Clients lose their connections to this slot.
+    /// All connections of this slot break.
     Disconnect { slot: usize },
     /// The process dies, or (`power`) the machine with its un-synced data.
     Crash { slot: usize, power: bool, down_ms: u64 },
@@ -90,12 +91,12 @@ pub enum Fault {
     Leave { slot: usize, ms: u64 },
     /// The operator transfers the leadership, to this slot or to one that raft chooses.
     Transfer { to: Option<usize> },
-    /// Where a cluster forms itself: a node of another cluster of the same name, with the number of
-    /// `number`, is found by `slot` at that one's address, and speaks to it.
+    /// The node in `slot` gets a message of another cluster, from a node with the number of
+    /// the slot `number`. Only older versions use `ms`.
     Stranger { slot: usize, number: usize, ms: u64 },
-    /// The operator asks the node for a checkpoint; see [`super::copies`].
+    /// The operator asks the node for a checkpoint; see `world/copies.rs`.
     Checkpoint { slot: usize },
-    /// The operator adds a user, who logs in everywhere; see [`super::logins`].
+    /// The operator adds a user, who logs in everywhere; see `world/logins.rs`.
     NewUser,
     /// The operator makes a cluster of its own of this node, once it has begun; only in worlds that
     /// have this.
@@ -407,6 +408,29 @@ pub fn schedule(
     }
     faults.sort_by_key(|f| f.at_ms);
     faults
+}
+
+/// The schedule that a seed draws for itself.
+#[must_use]
+pub fn plan_of(options: &RunOptions) -> Vec<TimedFault> {
+    let mut root = SimRandom::new(options.seed);
+    let shape = Shape::of(&mut root.fork());
+    let random = &mut root.fork();
+    let duration = options.duration_ns();
+    let nodes = options.nodes;
+    let mut plan = schedule(random, nodes, duration, shape.election_timeout_ns);
+    if options.begin != Begin::Given {
+        plan.extend(early(&mut random.fork(), nodes));
+        if options.begin == Begin::Recovers {
+            plan.extend(impatient(&mut random.fork(), nodes));
+        }
+        if options.begin == Begin::Operator {
+            super::lifecycle::add_tasks(&mut plan, &mut random.fork(), options);
+        }
+        plan.retain(|f| f.at_ms < duration / 1_000_000);
+        plan.sort_by_key(|f| f.at_ms);
+    }
+    plan
 }
 
 #[cfg(test)]

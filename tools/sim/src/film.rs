@@ -2,8 +2,7 @@
 //! with and without it.
 
 use super::faults::Fault;
-use super::hooks::{SimNode, Violation};
-use super::layout::Layout;
+use super::hooks::{LoopId, SimNode, Violation};
 use super::net::Net;
 use super::shape::{Begin, RunOptions};
 use beachdb_base::{Nanos, RegionId};
@@ -115,6 +114,7 @@ pub(super) struct Shot<'a> {
     pub node: Option<&'a SimNode>,
     /// The time on the node's own clock.
     pub local: Nanos,
+    pub has_process: bool,
     pub is_paused: bool,
 }
 
@@ -122,20 +122,18 @@ pub(super) struct Shot<'a> {
 #[derive(Debug)]
 pub struct Film {
     reel: Reel,
-    layout: Layout,
     next_frame: Nanos,
-    /// Of each slot: the life of its process, and the records of that process.
-    nodes: BTreeMap<usize, (u64, Records)>,
+    /// The life and the records of the last loop in each place.
+    nodes: BTreeMap<(usize, RegionId), (u64, Records)>,
 }
 
 impl Film {
     pub(super) fn new(reel: &Reel) -> Self {
-        let layout = reel.options.layout();
-        Self { reel: reel.clone(), layout, next_frame: Nanos::ZERO, nodes: BTreeMap::new() }
+        Self { reel: reel.clone(), next_frame: Nanos::ZERO, nodes: BTreeMap::new() }
     }
 
-    pub(super) fn sent(&mut self, from: usize, message: &Message, is_lost: bool) {
-        self.reel.write(self.layout.region(from), |recording| recording.message(message, is_lost));
+    pub(super) fn sent(&mut self, region: RegionId, message: &Message, is_lost: bool) {
+        self.reel.write(region, |recording| recording.message(message, is_lost));
     }
 
     /// Notes an event in all regions. A frame follows it at once.
@@ -158,25 +156,18 @@ impl Film {
     }
 
     /// A node is about to take a step.
-    pub(super) fn steps(&self, at: usize) {
-        self.reel.lock().active = self.layout.region(at);
+    pub(super) fn steps(&self, at: LoopId) {
+        self.reel.lock().active = at.region;
     }
 
     /// A node has taken a step.
-    pub(super) fn stepped(
-        &mut self,
-        now: Nanos,
-        at: usize,
-        life: u64,
-        node: &SimNode,
-        effects: &[Action],
-    ) {
-        let (recorded_life, records) = self.nodes.entry(at).or_default();
-        if *recorded_life != life {
-            (*recorded_life, *records) = (life, Records::default());
+    pub(super) fn stepped(&mut self, now: Nanos, at: LoopId, node: &SimNode, effects: &[Action]) {
+        let (recorded_life, records) = self.nodes.entry((at.slot, at.region)).or_default();
+        if *recorded_life != at.life {
+            (*recorded_life, *records) = (at.life, Records::default());
         }
         if let Some(text) = records.stepped(now, node, effects) {
-            self.reel.write(self.layout.region(at), |recording| recording.event(now, text));
+            self.reel.write(at.region, |recording| recording.event(now, text));
             self.next_frame = now;
         }
     }
@@ -185,33 +176,31 @@ impl Film {
         self.next_frame <= now
     }
 
-    /// Takes a frame of each region.
-    pub(super) fn shoot(&mut self, now: Nanos, slots: &[Shot<'_>], net: &Net) {
+    /// Takes a frame of a region.
+    pub(super) fn shoot(&mut self, now: Nanos, region: RegionId, slots: &[Shot<'_>], net: &Net) {
         self.next_frame = self.reel.frame_after(now);
-        let machines = self.layout.machines;
-        for first in (0..slots.len()).step_by(machines) {
-            let nodes =
-                (first..first + machines).map(|at| self.part(now, at, slots, net)).collect();
-            self.reel
-                .write(self.layout.region(first), |recording| recording.frame(now, nodes, None));
-        }
+        let nodes = (0..slots.len()).map(|at| self.part(now, (at, region), slots, net)).collect();
+        self.reel.write(region, |recording| recording.frame(now, nodes, None));
     }
 
-    fn part(&mut self, now: Nanos, at: usize, slots: &[Shot<'_>], net: &Net) -> Value {
+    fn part(
+        &mut self,
+        now: Nanos,
+        (at, region): (usize, RegionId),
+        slots: &[Shot<'_>],
+        net: &Net,
+    ) -> Value {
         let slot = &slots[at];
-        let process_runs =
-            self.layout.column(at, slots.len()).any(|other| slots[other].node.is_some());
         let mut part = match slot.node {
-            Some(node) => self.nodes.entry(at).or_default().1.part(now, slot.local, node),
-            None if process_runs => frame::absent(slot.number, "no replica"),
+            Some(node) => self.nodes.entry((at, region)).or_default().1.part(now, slot.local, node),
+            None if slot.has_process => frame::absent(slot.number, "no replica"),
             None => frame::absent(slot.number, "down"),
         };
         if slot.is_paused {
             part["state"] = "paused".into();
         }
 
-        let cut =
-            (0..self.layout.machines).filter(|to| net.is_blocked(self.layout.machine(at), *to));
+        let cut = (0..slots.len()).filter(|to| net.is_blocked(at, *to));
         part["links"] = cut.map(|to| json!({"to": slots[to].number, "state": "down"})).collect();
         part
     }

@@ -1,7 +1,6 @@
 //! `beach-sim`: simulated clusters with injected faults. See `beach_sim`.
 
 use beach_sim::artifact::Artifact;
-use beach_sim::check::harness;
 use beach_sim::child::{self, Job, Worker};
 use beach_sim::faults::TimedFault;
 use beach_sim::film::Reel;
@@ -171,9 +170,12 @@ struct PlantedArgs {
     /// Number of bugs to look for in parallel
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
-    /// The first seed; the others follow in order
+    /// The first seed to try if the stored seed misses the bug; the others follow in order
     #[arg(long, default_value_t = 1)]
     start_seed: u64,
+    /// Store the seeds that find the bugs, so that the next run tries them first
+    #[arg(long)]
+    store: bool,
     /// Print the results as one JSON document
     #[arg(long)]
     json: bool,
@@ -272,7 +274,7 @@ fn main() -> ExitCode {
             write_page(&html, &lesson.record().html())
                 .map_or_else(|e| fail(&e), |()| ExitCode::SUCCESS)
         }
-        Command::Worker => match child::serve(harness) {
+        Command::Worker => match child::serve() {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => fail(&error),
         },
@@ -282,7 +284,7 @@ fn main() -> ExitCode {
 /// `planted`. Exit code 1 if a bug is not found.
 #[cfg(beach_planted)]
 fn planted(args: &PlantedArgs) -> ExitCode {
-    use beach_sim::planted::{HuntOptions, hunt_all, prey, table};
+    use beach_sim::planted::{HuntOptions, hunt_all, prey, stored, table};
     use beachdb_base::planted::Bug;
     let mut bugs = Vec::new();
     for name in &args.only {
@@ -308,6 +310,11 @@ fn planted(args: &PlantedArgs) -> ExitCode {
         Ok(hunts) => hunts,
         Err(error) => return fail(&error),
     };
+    if args.store
+        && let Err(error) = stored::update(&hunts)
+    {
+        return fail(&error);
+    }
     if args.json {
         match serde_json::to_string(&hunts) {
             Ok(text) => println!("{text}"),
@@ -365,7 +372,7 @@ fn run_here(
     html: Option<PathBuf>,
 ) -> ExitCode {
     let Some(path) = html else {
-        let report = run(options, plan, harness, trace);
+        let report = run(options, plan, trace);
         return end_of_one(report.violation.map(|v| v.to_string()), report.hash);
     };
     let reel = Reel::new(options);
@@ -378,7 +385,7 @@ fn run_here(
             fail(&error);
         }
     }));
-    let report = record(options, plan, harness, trace, Some(&reel));
+    let report = record(options, plan, trace, Some(&reel));
     let page = reel.html(report.violation.as_ref()).expect("the run has ended");
     match write_page(&path, &page) {
         Ok(()) => end_of_one(report.violation.map(|v| v.to_string()), report.hash),

@@ -1,12 +1,11 @@
-//! The network between the nodes: every message is lost, copied, or delayed on its own.
+//! The paths between the machines: every packet is lost or delayed on its own.
 //!
-//! - loss, duplication: odds per message
-//! - delay, reordering: a delay per message from a range, now and then a long one; without
+//! - loss: odds per packet
+//! - delay, reordering: a delay per packet from a range, now and then a long one; without
 //!   reordering a link is a queue
 //! - partition, one way or both; bridge; flapping: blocked links lose what is sent on them
 //! - clogging: a clogged link keeps what is sent on it and delivers it all when it is released
-//! - bandwidth: where there is little of it, a link is a queue, and each message takes its time;
-//!   see [`super::bandwidth`]
+//! - bandwidth: where there is little of it, a link is a queue, and each packet takes its time
 
 use beachdb_base::Nanos;
 use beachdb_env::sim::SimRandom;
@@ -14,11 +13,11 @@ use beachdb_env::sim::SimRandom;
 /// How the links behave when no fault is on them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quality {
-    /// Messages lost, in a million.
+    /// Packets lost, in a million.
     pub loss_ppm: u64,
-    /// Messages delivered twice, in a million.
+    /// Raft's messages that a node gets late or twice, in a million.
     pub duplicate_ppm: u64,
-    /// Messages with a long delay, in a million.
+    /// Packets with a long delay, in a million.
     pub slow_ppm: u64,
     /// The shortest delay.
     pub delay_min: u64,
@@ -26,7 +25,7 @@ pub struct Quality {
     pub delay_max: u64,
     /// The longest unusual delay.
     pub delay_slow: u64,
-    /// Whether a message may overtake another one of its link.
+    /// Whether a packet may overtake another one of its link.
     pub reorder: bool,
     /// Bytes a second on each link; 0: no byte takes any time.
     pub bandwidth: u64,
@@ -47,11 +46,11 @@ struct Link {
     /// Nothing arrives before this.
     clogged_until: Nanos,
     last_arrival: Nanos,
-    /// Each message takes this much longer.
+    /// Each packet takes this much longer.
     length_ns: u64,
 }
 
-/// Decides whether and when each message between nodes arrives.
+/// Decides whether and when each packet between nodes arrives.
 #[derive(Clone, Debug)]
 pub struct Net {
     nodes: usize,
@@ -74,20 +73,17 @@ impl Net {
         &mut self.links[from * self.nodes + to]
     }
 
-    /// The arrival times of a message of this many bytes that is sent now: none, one, or two.
-    pub fn route(&mut self, now: Nanos, from: usize, to: usize, bytes: u64) -> [Option<Nanos>; 2] {
+    /// When a packet of this many bytes arrives that is sent now. `None` if it is lost.
+    pub fn route(&mut self, now: Nanos, from: usize, to: usize, bytes: u64) -> Option<Nanos> {
         let quality = self.quality(now);
         if self.link(from, to).blocked > 0 || self.random.chance(quality.loss_ppm, 1_000_000) {
-            return [None, None];
+            return None;
         }
-        let takes = quality.time_of(bytes);
-        let first = self.arrival(now, from, to, quality, takes);
-        let again =
-            quality.duplicate_ppm > 0 && self.random.chance(quality.duplicate_ppm, 1_000_000);
-        [Some(first), again.then(|| self.arrival(now, from, to, quality, takes))]
+        Some(self.arrival(now, from, to, quality, quality.time_of(bytes)))
     }
 
-    fn quality(&mut self, now: Nanos) -> Quality {
+    /// The quality at this time.
+    pub fn quality(&mut self, now: Nanos) -> Quality {
         match self.storm {
             Some((quality, until)) if now < until => quality,
             _ => {
@@ -124,7 +120,7 @@ impl Net {
         link.blocked = if blocked { link.blocked + 1 } else { link.blocked.saturating_sub(1) };
     }
 
-    /// Delays all messages in this direction, until the network heals.
+    /// Delays all packets in this direction, until the network heals.
     pub fn lengthen(&mut self, from: usize, to: usize, ns: u64) {
         self.link(from, to).length_ns = ns;
     }
@@ -132,18 +128,13 @@ impl Net {
     /// Whether this direction is blocked.
     #[must_use]
     pub fn is_blocked(&self, from: usize, to: usize) -> bool {
-        self.links[from * self.nodes + to].blocked > 0
+        to < self.nodes && self.links[from * self.nodes + to].blocked > 0
     }
 
     /// Whether any link is.
     #[must_use]
     pub fn any_blocked(&self) -> bool {
         self.links.iter().any(|link| link.blocked > 0)
-    }
-
-    /// What is sent on this link from now on waits for nothing that was sent before.
-    pub fn free(&mut self, from: usize, to: usize) {
-        self.link(from, to).last_arrival = Nanos::ZERO;
     }
 
     /// Whatever is sent on this link from now on arrives after `until`.
@@ -199,7 +190,7 @@ mod tests {
     fn a_link_without_reordering_is_a_queue() {
         let mut net = net(QUALITY);
         let arrivals: Vec<Nanos> =
-            (0..100).filter_map(|n| net.route(Nanos(n * 100), 0, 1, 100)[0]).collect();
+            (0..100).filter_map(|n| net.route(Nanos(n * 100), 0, 1, 100)).collect();
         assert_eq!(arrivals.len(), 100);
         assert!(arrivals.is_sorted());
     }
@@ -208,7 +199,7 @@ mod tests {
     fn a_link_with_reordering_is_not_one() {
         let mut net = net(Quality { reorder: true, ..QUALITY });
         let arrivals: Vec<Nanos> =
-            (0..100).filter_map(|n| net.route(Nanos(n * 100), 0, 1, 100)[0]).collect();
+            (0..100).filter_map(|n| net.route(Nanos(n * 100), 0, 1, 100)).collect();
         assert!(!arrivals.is_sorted());
     }
 
@@ -216,31 +207,29 @@ mod tests {
     fn bytes_take_their_time_and_a_heartbeat_waits_behind_them() {
         let quality = Quality { delay_max: 1_000, reorder: true, bandwidth: 1_000_000, ..QUALITY };
         let mut net = net(quality);
-        assert_eq!(net.route(Nanos(0), 0, 1, 2_000_000)[0], Some(Nanos(2_000_001_000)));
-        assert_eq!(net.route(Nanos(0), 0, 1, 100)[0], Some(Nanos(2_000_101_000)));
-        assert_eq!(net.route(Nanos(0), 1, 0, 100)[0], Some(Nanos(101_000)), "the way back is free");
+        assert_eq!(net.route(Nanos(0), 0, 1, 2_000_000), Some(Nanos(2_000_001_000)));
+        assert_eq!(net.route(Nanos(0), 0, 1, 100), Some(Nanos(2_000_101_000)));
+        assert_eq!(net.route(Nanos(0), 1, 0, 100), Some(Nanos(101_000)), "the way back is free");
     }
 
     #[test]
     fn a_blocked_link_loses_one_direction_and_a_clogged_one_keeps() {
         let mut net = net(QUALITY);
         net.block(0, 1, true);
-        assert_eq!(net.route(Nanos(0), 0, 1, 100), [None, None]);
-        assert!(net.route(Nanos(0), 1, 0, 100)[0].is_some());
+        assert_eq!(net.route(Nanos(0), 0, 1, 100), None);
+        assert!(net.route(Nanos(0), 1, 0, 100).is_some());
         net.block(0, 1, false);
         net.clog(0, 1, Nanos(1_000_000));
-        assert!(net.route(Nanos(0), 0, 1, 100)[0].is_some_and(|at| at >= Nanos(1_000_000)));
+        assert!(net.route(Nanos(0), 0, 1, 100).is_some_and(|at| at >= Nanos(1_000_000)));
     }
 
     #[test]
-    fn copies_and_losses_come_at_their_odds() {
-        let mut net = net(Quality { loss_ppm: 500_000, duplicate_ppm: 500_000, ..QUALITY });
+    fn losses_come_at_their_odds() {
+        let mut net = net(Quality { loss_ppm: 500_000, ..QUALITY });
         let routes: Vec<_> = (0..1000).map(|n| net.route(Nanos(n), 0, 1, 100)).collect();
-        let lost = routes.iter().filter(|r| r[0].is_none()).count();
-        let twice = routes.iter().filter(|r| r[1].is_some()).count();
+        let lost = routes.iter().filter(|r| r.is_none()).count();
         assert!((400..600).contains(&lost), "{lost}");
-        assert!((200..300).contains(&twice), "{twice}");
         net.heal();
-        assert!((0..100).all(|n| matches!(net.route(Nanos(n), 0, 1, 100), [Some(_), None])));
+        assert!((0..100).all(|n| net.route(Nanos(n), 0, 1, 100).is_some()));
     }
 }

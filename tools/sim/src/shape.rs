@@ -1,8 +1,6 @@
 //! What kind of world a seed makes: timings, limits, latencies, and which faults there are.
 //! Everything a run needs to know before it begins follows from [`RunOptions`] alone.
 
-use super::bandwidth;
-use super::layout::Layout;
 use super::net::Quality;
 use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_CHANGE_BUFFER_BYTES, DEFAULT_HISTORY_NS};
 use beachdb_engine::CompactionOptions;
@@ -33,11 +31,10 @@ const RECOVERS_MINUTES: f64 = 0.3;
 )]
 #[serde(rename_all = "snake_case")]
 pub enum Begin {
-    /// Every node starts with the list of members; connections are not simulated
+    /// All nodes start together, with the list of members
     #[default]
     Given,
-    /// The nodes start without data and form the cluster, as with --initial-cluster; connections
-    /// can fail
+    /// Like given, but some nodes start late, and more faults strike while the cluster forms
     Forms,
     /// Like forms, but an operator also runs beachd recover on one or two nodes; the run is short
     /// and has no clients
@@ -45,12 +42,17 @@ pub enum Begin {
     /// One or three members that split and move regions, with faults aimed at the splits; 0.07
     /// minutes are enough
     Regions,
-    /// An operator founds, changes, restores, and recovers clusters of real servers, and makes
-    /// mistakes; 0.25 minutes are enough
+    /// An operator founds, changes, restores, and recovers clusters, and makes mistakes; 0.25
+    /// minutes are enough
     Operator,
 }
 
 impl Begin {
+    /// Whether the run has one Raft group, and its history has every write of every client.
+    pub(crate) const fn has_one_history(self) -> bool {
+        matches!(self, Self::Given | Self::Forms)
+    }
+
     /// Whether it is the one that is not said.
     #[must_use]
     pub fn is_given(&self) -> bool {
@@ -74,16 +76,16 @@ pub struct RunOptions {
 }
 
 impl RunOptions {
-    /// A cluster that is given its members.
+    /// A cluster whose nodes start together.
     #[must_use]
     pub const fn given(seed: u64, nodes: usize, minutes: f64) -> Self {
         Self { seed, nodes, minutes, begin: Begin::Given }
     }
 
-    pub(crate) const fn layout(&self) -> Layout {
+    pub(crate) const fn machines(&self) -> usize {
         match self.begin {
-            Begin::Regions => super::regions::LAYOUT,
-            _ => Layout { machines: self.nodes },
+            Begin::Regions => super::regions::MACHINES,
+            _ => self.nodes,
         }
     }
 
@@ -147,6 +149,10 @@ pub struct Shape {
     /// As in `NodeConfig`. With few bytes, watches search the tables all the time, and the searches
     /// stop at their limit.
     pub change_buffer_bytes: usize,
+    /// As in `NodeConfig`.
+    pub snapshot_rate: Option<u64>,
+    /// As in `NodeConfig`, unless the default holds.
+    pub max_held_log_bytes: Option<u64>,
 }
 
 /// One of the values, at random.
@@ -206,20 +212,22 @@ impl Shape {
             cache_bytes: pick(random, &[0, DEFAULT_CACHE_BYTES]),
             history_ns: None,
             change_buffer_bytes: DEFAULT_CHANGE_BUFFER_BYTES,
+            snapshot_rate: None,
+            max_held_log_bytes: None,
         };
-        // Drawn last, so that the other worlds stay as they were.
         if random.chance(1, 8) {
-            shape.quality.bandwidth = bandwidth::scarce(election);
+            shape.quality.bandwidth = crate::world::SCARCE_BANDWIDTH;
         }
         if random.chance(2, 3) {
             shape.history_ns = Some(pick(random, &[0, 20_000 * MS, DEFAULT_HISTORY_NS]));
             shape.change_buffer_bytes = pick(random, &[512, 8 << 10, DEFAULT_CHANGE_BUFFER_BYTES]);
         }
+        shape.snapshot_rate = pick(random, &[None, Some(256 << 10), Some(1 << 20), Some(4 << 20)]);
         shape
     }
 
     /// Gives a node the tiny limits, and makes it report what the rules need.
-    pub(crate) const fn shrink(&self, config: &mut NodeConfig) {
+    pub(crate) fn shrink(&self, config: &mut NodeConfig) {
         config.memtable_bytes = self.memtable_bytes;
         config.compaction = self.compaction;
         config.cache_bytes = self.cache_bytes;
@@ -233,8 +241,27 @@ impl Shape {
         config.raft.max_uncommitted_bytes = self.max_uncommitted_bytes;
         config.max_sessions = self.max_sessions;
         config.change_buffer_bytes = self.change_buffer_bytes;
+        config.history_ns = self.history_ns.unwrap_or(0);
+        config.snapshot_rate = self.snapshot_rate;
+        config.max_held_log_bytes = self.max_held_log_bytes.unwrap_or(config.max_held_log_bytes);
+        // A node may assume twice what a clock is off: one is fast, the other slow.
+        if let Some(drift_ppm) = &mut config.raft.lease_drift_ppm {
+            *drift_ppm = 2 * self.clock_drift_ppm as u32 + 1_000;
+        }
         config.observe = true;
     }
+}
+
+/// The shape that a seed draws.
+pub(crate) fn shape_of(options: &RunOptions) -> Shape {
+    let random = &mut SimRandom::new(options.seed).fork();
+    let mut shape = Shape::of(random);
+    match options.begin {
+        Begin::Operator => super::lifecycle::adjust(&mut shape),
+        Begin::Regions => super::regions::adjust(&mut shape, random),
+        Begin::Given | Begin::Forms | Begin::Recovers => {}
+    }
+    shape
 }
 
 /// A number in the range, both ends included.

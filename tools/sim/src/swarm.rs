@@ -4,11 +4,11 @@
 use super::artifact::Artifact;
 use super::check::history::{CHECKED, GAVE_UP};
 use super::child::{Job, Worker, elapsed};
+use super::faults::plan_of;
 use super::hooks::{Marks, Violation};
 use super::run::RunReport;
 use super::shape::{Begin, RunOptions};
 use super::shrink::shrink;
-use super::world::plan_of;
 use beachdb_env::Clock;
 use beachdb_env::os::OsClock;
 use std::fmt::Write as _;

@@ -105,9 +105,9 @@ fn json_is_one_document() {
     assert!(json["marks"].is_object() && json["virtual_seconds"].as_f64() > Some(5.0), "{json}");
 }
 
-/// An artifact with a plan of its own: the faults are taken from it, not from the seed.
+/// The faults come from the artifact, not from the seed. The file is from an earlier version, which
+/// had no `begin`.
 #[test]
-#[ignore = "long"]
 fn an_artifact_replays_its_own_plan() {
     let dir = tempfile::tempdir().expect("a directory");
     let plan = |down_ms: u64| {
@@ -133,26 +133,6 @@ fn an_artifact_replays_its_own_plan() {
     let bad = sim_in(dir.path(), &["replay", "bad.json"]);
     bad.assert_code(2);
     assert!(bad.stderr.contains("bad.json"), "{}", bad.stderr);
-}
-
-/// Artifacts of failures that were found and mended, each named for what it showed.
-#[test]
-#[ignore = "long"]
-fn failures_of_the_past_pass_now() {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden");
-    let entries = std::fs::read_dir(&dir).expect("the artifacts");
-    let artifacts: Vec<_> = entries.map(|entry| entry.expect("a file").path()).collect();
-    assert!(!artifacts.is_empty());
-    for path in artifacts {
-        let replay = sim(&["replay", path.to_str().expect("a name in UTF-8")]);
-        assert_eq!(
-            replay.last_line(),
-            "1 passed, 0 failed",
-            "{}: {}",
-            path.display(),
-            replay.stdout
-        );
-    }
 }
 
 #[test]

@@ -238,7 +238,9 @@ impl ChangeBuffer {
             all.extend(changes);
 
             // A search among many changes would be no faster than the engine.
-            all.iter().for_each(|change| self.last_changes.forget(key_hash(&change.key), seq));
+            if !beachdb_base::planted!(BufferKeepsOldVersion) {
+                all.iter().for_each(|it| self.last_changes.forget(key_hash(&it.key), seq));
+            }
             TxnChanges::Many(all)
         };
         let bytes = changes.iter().map(Change::size).sum();

@@ -15,7 +15,7 @@ use bytes::Bytes;
 const NOW: Nanos = Nanos(1_000_000_000);
 const TIMEOUTS: Timeouts = Timeouts { idle: 60_000_000_000, frame: 10_000_000_000 };
 
-/// A released program, which records the requests. The first flag is true for a client that must
+/// A `Sink` that records the requests. The first flag is true for a client that must
 /// log in first. With the second one, every request is refused at once.
 #[derive(Default)]
 struct Asked(Vec<(u64, String)>, bool, bool);

@@ -40,7 +40,7 @@ impl<T> Caller<T> {
     }
 
     /// Whether it is time for a new request. Closes the connection if a reply is overdue.
-    pub fn is_free(&mut self, port: &mut dyn ClientPort) -> bool {
+    pub fn is_free(&mut self, port: &mut ClientPort) -> bool {
         if self.asked.values().any(|(_, until)| *until <= port.now()) {
             self.leave(port);
         }
@@ -48,7 +48,7 @@ impl<T> Caller<T> {
     }
 
     /// Sends a request with a random deadline, and returns its origin.
-    pub fn send(&mut self, port: &mut dyn ClientPort, request: &Request<'_>, asked: T) -> Origin {
+    pub fn send(&mut self, port: &mut ClientPort, request: &Request<'_>, asked: T) -> Origin {
         let origin = self.next_origin(port);
         let deadline_ms = 100 + self.random.below(3_900);
         port.send(origin.conn, origin.request_id, request, deadline_ms as u32);
@@ -57,7 +57,7 @@ impl<T> Caller<T> {
     }
 
     /// Numbers the next request. Connects to a random node, unless the client has a connection.
-    pub fn next_origin(&mut self, port: &mut dyn ClientPort) -> Origin {
+    pub fn next_origin(&mut self, port: &mut ClientPort) -> Origin {
         let slot = self.random.below(port.nodes() as u64) as usize;
         let conn = *self.conn.get_or_insert_with(|| port.connect(slot));
         self.last_request += 1;
@@ -90,7 +90,7 @@ impl<T> Caller<T> {
     }
 
     /// A connection broke.
-    pub fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
+    pub fn closed(&mut self, conn: u64, port: &mut ClientPort) {
         if self.conn == Some(conn) {
             self.leave(port);
         }
@@ -98,7 +98,7 @@ impl<T> Caller<T> {
 
     /// Closes the connection. The outcomes of its requests stay unknown, and the next request goes
     /// to any node, soon.
-    pub fn leave(&mut self, port: &mut dyn ClientPort) {
+    pub fn leave(&mut self, port: &mut ClientPort) {
         if let Some(conn) = self.conn.take() {
             port.close(conn);
         }

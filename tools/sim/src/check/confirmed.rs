@@ -49,7 +49,7 @@ impl Known {
 #[derive(Debug, Default)]
 pub struct Confirmed {
     /// When each request arrived, and what was known then.
-    arrived: BTreeMap<Origin, (Nanos, Known)>,
+    arrived: BTreeMap<(u64, Origin), (Nanos, Known)>,
     /// When each replica last answered an append of a term.
     answered: BTreeMap<(Term, ReplicaId), Nanos>,
     /// When the leader of a term told a successor to take over.
@@ -57,9 +57,9 @@ pub struct Confirmed {
 }
 
 impl Confirmed {
-    /// A request arrives.
-    pub fn begin(&mut self, now: Nanos, origin: Origin, known: Known) {
-        self.arrived.insert(origin, (now, known));
+    /// A read arrives at a loop. `from` begins with the loop's `LoopId::life`.
+    pub fn begin(&mut self, now: Nanos, from: (u64, Origin), known: Known) {
+        self.arrived.insert(from, (now, known));
         if self.arrived.len() > MAX_REMEMBERED {
             self.arrived.pop_first();
         }
@@ -90,7 +90,9 @@ impl Confirmed {
         leaders: &BTreeMap<Term, ReplicaId>,
         known: Known,
     ) -> Verdict {
-        let Some((arrived, before)) = self.arrived.remove(&origin) else { return Ok(()) };
+        let Some((arrived, before)) = self.arrived.remove(&(step.life, origin)) else {
+            return Ok(());
+        };
         let (raft, lease) = (step.node.raft(), step.node.config().raft.lease_drift_ppm.is_some());
         let is_newest = raft.membership_index() == known.newest;
         if before != known || !is_newest || known.newest > step.node.applied() {

@@ -6,7 +6,7 @@
 //! Each key with a lease must have its link, and no link may outlive its lease.
 
 use super::model::Model;
-use crate::hooks::{SimNode, SlotView, Verdict, Violation};
+use crate::hooks::{SimNode, Verdict, Violation};
 use beachdb_base::batch::RESERVED_KEY_END;
 use beachdb_base::hash::key_hash;
 use beachdb_base::lease::{LINKS_END, LINKS_START, links_of};
@@ -43,10 +43,9 @@ impl Sampler {
     ///
     /// # Errors
     /// Some cannot.
-    pub fn readable(view: &SlotView<'_>) -> Verdict {
-        let Some(node) = view.node else { return Ok(()) };
+    pub fn readable(node: &SimNode) -> Verdict {
         let unreadable = |fault: ReadFault| {
-            Violation::new("checkpoints-can-be-restored", format!("{}: {fault}", view.replica))
+            Violation::new("checkpoints-can-be-restored", format!("{}: {fault}", node.replica()))
         };
         rows_from(node, RESERVED_KEY_END).map(drop).map_err(unreadable)?;
         node.machine().internal_rows().map(drop).map_err(unreadable)
@@ -54,19 +53,19 @@ impl Sampler {
 
     /// Everything in this node's state machine is what the model has at its place. A disk that
     /// cannot be read says nothing.
-    pub fn compare(&mut self, model: &Model, view: &SlotView<'_>) -> Verdict {
-        let Some(node) = view.node else { return Ok(()) };
+    pub fn compare(&mut self, model: &Model, node: &SimNode) -> Verdict {
         if node.last_seq() > model.shown() || node.applied() > model.applied() {
-            // It replays what it had applied before the observer knew its place; a later sample
+            // It replays what it had applied before the judge knew its place; a later sample
             // will see it.
             return Ok(());
         }
         if let Ok(entries) = rows_from(node, RESERVED_KEY_END) {
             let verdict = model.check_scan(RESERVED_KEY_END, None, node.last_seq(), &entries);
-            verdict.map_err(|v| Violation::new(v.rule, format!("{}: {}", view.replica, v.what)))?;
+            verdict
+                .map_err(|v| Violation::new(v.rule, format!("{}: {}", node.replica(), v.what)))?;
         }
         if let Ok(links) = rows(node, LINKS_START, Some(LINKS_END)) {
-            check_links(model, view.replica, (node.applied(), node.last_seq()), &links)?;
+            check_links(model, node.replica(), (node.applied(), node.last_seq()), &links)?;
         }
         let Ok(rows) = node.machine().internal_rows() else { return Ok(()) };
         let mut bytes = Vec::new();
@@ -75,7 +74,7 @@ impl Sampler {
             bytes.push(0);
             bytes.extend_from_slice(value);
         }
-        self.compare_internal(view.replica, node.applied(), key_hash(&bytes), rows.len())
+        self.compare_internal(node.replica(), node.applied(), key_hash(&bytes), rows.len())
     }
 
     fn compare_internal(

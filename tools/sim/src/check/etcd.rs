@@ -1,23 +1,14 @@
 //! [`EtcdClients`]: clients of etcd's API. Each has one connection at a time, with a stream of
 //! watches and one other call.
 //!
-//! ```text
-//!  client ─ gRPC messages ─▶ beachdb_etcd::Calls ─ requests ─▶ (latency, loss) ─▶ node
-//! ```
-//!
 //! | file | what |
 //! |---|---|
-//! | `connection` | the real [`beachdb_etcd::Calls`], connected to a simulated node |
 //! | `kv` | a call of the service KV, and how its response is judged |
 //! | `locks` | a call of the service Lock, and the rule that a lock has one holder |
 //! | `tenants` | users with roles who share a connection |
 //! | `txns` | transactions as etcd's messages, and back |
 //! | `watches` | a stream of watches, and which events it must get |
-//!
-//! The server runs `Calls` in the loop of the node. Here its requests have latency, so more happens
-//! between two steps of a call.
 
-mod connection;
 mod kv;
 mod locks;
 mod tenants;
@@ -26,16 +17,18 @@ mod watches;
 
 use super::history::{Floor, History};
 use super::marks;
+use super::model::WriteId;
 use super::users::millis;
 use crate::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
+use crate::shape::pick;
+use crate::wire::{CallId, GrpcConnection, Output};
+use beachdb_base::batch::WriteBatch;
+use beachdb_base::txn::TxnRef;
 use beachdb_base::{LeaseId, Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
-use beachdb_etcd::messages::{self, LeaseResponse, ResponseHeader};
-use beachdb_etcd::{CallId, Code, Output, Status};
-use beachdb_node::Origin;
-use beachdb_proto::Response;
+use beachdb_etcd::messages::{self, LeaseResponse, Message, ResponseHeader};
+use beachdb_etcd::{Code, Status};
 use bytes::Bytes;
-use connection::{Connection, decode};
 use kv::KvCall;
 use locks::LockCall;
 use std::cell::RefCell;
@@ -59,7 +52,7 @@ pub struct EtcdClients {
 
 struct Client {
     random: SimRandom,
-    connection: Option<Connection>,
+    connection: Option<(usize, GrpcConnection)>,
     /// The call that has not ended, and the time at which the client stops waiting.
     asked: Option<(CallId, Asked, Nanos)>,
     watches: Watches,
@@ -97,7 +90,7 @@ impl EtcdClients {
 }
 
 impl Client {
-    fn act(&mut self, port: &mut dyn ClientPort, history: &mut History) {
+    fn act(&mut self, port: &mut ClientPort, history: &mut History) {
         let now = port.now();
         self.next_at = now.plus(millis(1 + self.random.below(THINK_MS)));
         let leaves = match self.asked {
@@ -105,12 +98,13 @@ impl Client {
             None => self.random.chance(1, 30),
         };
         if leaves {
-            return self.leave(port);
+            return self.leave();
         }
         let slot = self.random.below(port.nodes() as u64) as usize;
-        let connection = self.connection.get_or_insert_with(|| Connection::new(port.connect(slot)));
-        connection.tick();
-        self.watches.act(now, connection, history);
+        let window = pick(&mut self.random, &[2 << 10, 1 << 20]);
+        let (_, connection) =
+            self.connection.get_or_insert_with(|| port.connect_grpc(slot, window));
+        self.watches.act(connection, history);
         if self.asked.is_none() {
             let leases = history.model.leases.recent();
             let lease = leases.get(self.random.below(20) as usize).copied();
@@ -122,53 +116,47 @@ impl Client {
             let (call, asked) = match (lock, lease) {
                 (Some(lock), _) => {
                     self.queued = lock.queued_key();
-                    (lock.send(now, connection), Asked::Lock(lock))
+                    (lock.send(connection), Asked::Lock(lock))
                 }
                 (None, Some(id)) => {
-                    let call = connection.open(now, "Lease/LeaseKeepAlive", None);
-                    connection.send(call, &messages::LeaseId { id: id.0 as i64 }, true);
+                    let request = encode(&messages::LeaseId { id: id.0 as i64 });
+                    let call = connection.call("Lease/LeaseKeepAlive", None, &request);
                     (call, Asked::KeepAlive(id, (port.fastest_clock(), history.floor())))
                 }
                 (None, None) => {
                     self.operation += 1;
                     let kv = KvCall::draw(self.operation, &mut self.random, history);
                     let timeout_ms = 100 + self.random.below(3_900);
-                    (kv.send(now, timeout_ms, connection), Asked::Kv(Box::new(kv)))
+                    (kv.send(timeout_ms, connection), Asked::Kv(Box::new(kv)))
                 }
             };
             self.asked = Some((call, asked, now.plus(millis(PATIENCE_MS))));
         }
-        self.run(port, history);
+        self.run(history);
     }
 
     /// Lets the calls continue, and judges their outputs.
-    fn run(&mut self, port: &mut dyn ClientPort, history: &mut History) {
-        // A slow client takes its responses in its next turn.
-        let is_slow = self.random.chance(1, 4);
-        let outputs = self.connection.as_mut().and_then(|c| c.run(port, is_slow, history));
-        let Some(outputs) = outputs else { return self.leave(port) };
-        let mut has_failed = false;
+    fn run(&mut self, history: &mut History) {
+        let Some((_, connection)) = &mut self.connection else { return };
+        let outputs = connection.poll_all();
+        let mut has_failed = connection.is_closed();
         for (call, output) in outputs {
             let asked =
                 self.asked.as_ref().filter(|(id, ..)| *id == call).map(|(_, asked, _)| asked);
             let verdict = match (&output, asked) {
-                (Output::Message(bytes), Some(Asked::Kv(kv))) => {
-                    kv.answered(&bytes.joined(), history)
-                }
-                (Output::Message(bytes), Some(Asked::Lock(lock))) => {
-                    lock.answered(&bytes.joined(), history)
-                }
+                (Output::Message(bytes), Some(Asked::Kv(kv))) => kv.answered(bytes, history),
+                (Output::Message(bytes), Some(Asked::Lock(lock))) => lock.answered(bytes, history),
                 (Output::Message(bytes), Some(&Asked::KeepAlive(id, sent))) => {
-                    decode(&bytes.joined())
-                        .and_then(|response| check_renewal(id, sent, &response, history))
+                    decode(bytes).and_then(|response| check_renewal(id, sent, &response, history))
                 }
-                (Output::Message(bytes), None) => decode(&bytes.joined())
-                    .and_then(|response| self.watches.answered(&response, history)),
+                (Output::Message(bytes), None) => {
+                    decode(bytes).and_then(|response| self.watches.answered(&response, history))
+                }
                 (Output::End(status), Some(_)) if status.code == Code::Ok => Ok(()),
                 (Output::End(status), Some(Asked::Kv(kv))) => kv.failed(status, history),
                 (Output::End(status), Some(Asked::Lock(lock))) => lock.failed(status, history),
                 (Output::End(status), _) => check_passing(status),
-                (Output::Whole(..), _) => Err(unfit(&output)),
+                (Output::Broken(_), _) => return self.leave(),
             };
             history.judge(verdict);
             if let Output::End(status) = output {
@@ -177,23 +165,32 @@ impl Client {
             }
         }
         if has_failed {
-            self.leave(port);
+            self.leave();
         }
     }
 
     /// Closes the connection. The outcome of its call stays unknown, and the watches resume at any
     /// node.
-    fn leave(&mut self, port: &mut dyn ClientPort) {
-        if let Some(connection) = self.connection.take() {
-            port.close(connection.conn);
-        }
+    fn leave(&mut self) {
+        self.connection = None;
         self.asked = None;
         self.watches.interrupted();
     }
+}
 
-    fn connection(&mut self, conn: u64) -> Option<&mut Connection> {
-        self.connection.as_mut().filter(|connection| connection.conn == conn)
+/// A node takes a transaction. The clients of locks and the tenants do not count their attempts.
+pub(super) fn count_attempt(txn: &TxnRef<'_>, history: &mut History) {
+    if locks::changes_queue(&txn.outline) || tenants::puts_tenant_key(&txn.outline) {
+        history.sent(WriteId::of_built(&WriteBatch::txn_request(txn).expect("within the limits")));
     }
+}
+
+fn encode(message: &impl Message) -> Vec<u8> {
+    message.encode_to_vec()
+}
+
+fn decode<M: Message>(bytes: &[u8]) -> Result<M, Violation> {
+    M::decode(bytes).map_err(|error| unfit(&error))
 }
 
 fn unfit(what: &dyn std::fmt::Debug) -> Violation {
@@ -245,28 +242,22 @@ impl Clients for EtcdClients {
             .unwrap_or(Nanos::MAX)
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
+    fn act(&mut self, port: &mut ClientPort) {
         for client in &mut self.clients {
             if self.stopped {
-                client.leave(port);
+                client.leave();
             } else if client.next_at <= port.now() {
                 client.act(port, &mut self.history.borrow_mut());
             }
         }
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
+    fn woken(&mut self, token: usize, _port: &mut ClientPort) {
         for client in &mut self.clients {
-            let Some(connection) = client.connection(origin.conn) else { continue };
-            connection.reply(origin.request_id, response);
-            client.run(port, &mut self.history.borrow_mut());
-        }
-    }
-
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
-        for client in &mut self.clients {
-            if client.connection(conn).is_some() {
-                client.leave(port);
+            // A slow client takes its responses later.
+            let is_own = client.connection.as_ref().is_some_and(|(own, _)| *own == token);
+            if is_own && !client.random.chance(1, 4) {
+                client.run(&mut self.history.borrow_mut());
             }
         }
     }

@@ -1,8 +1,8 @@
-//! [`Formation`]: the rules for the formation of clusters, and for their uids in the whole run. It
-//! checks nothing if nodes are given their members, because such clusters have no uid.
+//! [`Formation`]: the rules for the formation of clusters, and for their uids in the whole run.
 //!
 //! - one beginning: nodes that are up are of one cluster; of two only when the disk of the one that
 //!   formed the first was lost before
+//! - forms among blank nodes: a node forms no cluster while it knows that a peer has one
 //! - one M0: every node of a uid has begun with the same first members
 //! - begins as a member: a node that sends the first members of a cluster is one of them, as is the
 //!   receiver, and belongs to that cluster
@@ -13,10 +13,7 @@
 //! - hears no other: a node that belongs to a cluster neither answers a message of another cluster
 //!   nor adopts its term
 
-use crate::hooks::{
-    Harness, Marks, Nobody, Observer, Setup, SimNode, Step, StepKind, StopKind, Verdict, WorldView,
-    broken,
-};
+use crate::hooks::{Marks, SimNode, Step, StepKind, Verdict, broken};
 use beachdb_base::{ClusterUid, LogIndex, Membership, NodeId, ReplicaId, Term};
 use beachdb_node::Action;
 use beachdb_raft::Message;
@@ -39,6 +36,7 @@ const TWICE: &str = "formed twice, after a lost disk";
 /// What a slot's node showed last.
 #[derive(Clone, Copy, Debug, Default)]
 struct Shown {
+    replica: ReplicaId,
     cluster: ClusterUid,
     begun: bool,
     term: Term,
@@ -48,6 +46,8 @@ struct Shown {
 #[derive(Debug)]
 pub struct Formation {
     shown: Vec<Shown>,
+    /// The cluster of each peer, as each slot's process has last heard it.
+    heard: Vec<BTreeMap<NodeId, ClusterUid>>,
     /// The first members of each cluster.
     first: BTreeMap<ClusterUid, Membership>,
     /// In which cluster a replica has given its word.
@@ -61,8 +61,11 @@ pub struct Formation {
     marks: Marks,
 }
 
-fn has_begun(node: &SimNode) -> bool {
-    !node.raft().membership().is_empty()
+impl Shown {
+    fn of(node: &SimNode) -> Self {
+        let (begun, term) = (!node.raft().membership().is_empty(), node.raft().term());
+        Self { replica: node.replica(), cluster: node.cluster(), begun, term }
+    }
 }
 
 /// The first members, while they are the ones in force.
@@ -92,6 +95,7 @@ impl Formation {
         }
         Self {
             shown: vec![Shown::default(); slots],
+            heard: vec![BTreeMap::new(); slots],
             first: BTreeMap::new(),
             word: BTreeMap::new(),
             lost: BTreeSet::new(),
@@ -101,17 +105,29 @@ impl Formation {
         }
     }
 
-    fn count_beginning(&mut self, step: &Step<'_>) {
+    fn check_beginning(&mut self, step: &Step<'_>) -> Verdict {
         let mark = match step.kind {
-            StepKind::PeerUp => FORMED,
             StepKind::Begin(_) => TOLD,
-            _ => ADDED,
+            StepKind::Peer(_) | StepKind::Job(_) => ADDED,
+            _ if first_members(step.node).is_none() => ADDED,
+            _ => FORMED,
         };
         self.marks.add(mark, 1);
+
+        match self.heard[step.slot].iter().find(|(_, cluster)| !cluster.is_none()) {
+            Some((node, cluster)) if mark == FORMED => {
+                let what = format!(
+                    "{} formed a cluster, but knew that node {node} belongs to {cluster}",
+                    step.replica
+                );
+                broken("forms-among-blank-nodes", what)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Checks that all nodes belong to the same cluster.
-    fn belongs(&mut self, world: &dyn WorldView, slot: usize, node: &SimNode) -> Verdict {
+    fn belongs(&mut self, node: &SimNode) -> Verdict {
         let (replica, cluster) = (node.replica(), node.cluster());
         if cluster.is_none() {
             return Ok(());
@@ -134,16 +150,13 @@ impl Formation {
                 return broken("one-beginning", what);
             }
         }
-        for other in (0..world.slots()).filter(|other| *other != slot) {
-            let view = world.slot(other);
-            let Some(theirs) = view.node.map(SimNode::cluster) else { continue };
+        for &Shown { cluster: theirs, replica: other, .. } in &self.shown {
             if theirs.is_none() || theirs == cluster || self.made.contains_key(&theirs) {
                 continue;
             }
             if ![cluster, theirs].iter().any(|uid| self.former_is_lost(*uid)) {
                 let what = format!(
-                    "{replica} belongs to cluster {cluster}, but {} to cluster {theirs}, and no disk was lost",
-                    view.replica
+                    "{replica} belongs to cluster {cluster}, but {other} to cluster {theirs}, and no disk was lost"
                 );
                 return broken("one-beginning", what);
             }
@@ -202,64 +215,60 @@ impl Formation {
         }
         Ok(())
     }
-}
 
-/// Checks formation only, without clients.
-#[must_use]
-pub fn harness(setup: &Setup) -> Harness {
-    let observer = Box::new(Formation::new(setup.nodes));
-    Harness { observer, clients: Box::new(Nobody) }
-}
-
-impl Observer for Formation {
-    fn node_started(&mut self, world: &dyn WorldView, slot: usize) -> Verdict {
-        let view = world.slot(slot);
-        let Some(node) = view.node else { return Ok(()) };
+    /// A node has opened its directory.
+    pub fn node_started(&mut self, slot: usize, node: &SimNode) -> Verdict {
         let cluster = node.cluster();
-        let had = self.had.remove(&view.replica);
+        let had = self.had.remove(&node.replica());
         if had.is_some() && cluster.is_none() {
             self.marks.add(FORGOTTEN, 1);
         }
-        let word = self.word.get(&view.replica).copied();
+        let word = self.word.get(&node.replica()).copied();
         if word.is_some_and(|word| word != cluster) {
             let what = format!(
                 "{} voted or acknowledged entries in cluster {}, but restarted in cluster {cluster}",
-                view.replica,
+                node.replica(),
                 word.unwrap_or_default()
             );
             return broken("cluster-durable-before-said", what);
         }
-        self.shown[slot] = Shown { cluster, begun: has_begun(node), term: node.raft().term() };
-        self.belongs(world, slot, node)
+        self.shown[slot] = Shown::of(node);
+        self.belongs(node)
     }
 
-    fn node_stopped(&mut self, world: &dyn WorldView, slot: usize, why: StopKind) -> Verdict {
-        let replica = world.slot(slot).replica;
+    /// A node has ended.
+    pub fn node_stopped(&mut self, slot: usize) {
+        self.heard[slot].clear();
         let shown = std::mem::take(&mut self.shown[slot]);
-        if why == StopKind::Wiped {
-            self.lost.insert(replica);
-            self.had.remove(&replica);
-        } else if shown.begun && !shown.cluster.is_none() {
-            self.had.insert(replica, shown.cluster);
+        if shown.begun && !shown.cluster.is_none() {
+            self.had.insert(shown.replica, shown.cluster);
         }
-        Ok(())
     }
 
-    fn after_step(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
+    /// The data of these replicas is gone.
+    pub fn lose(&mut self, replicas: impl IntoIterator<Item = ReplicaId>) {
+        self.lost.extend(replicas);
+    }
+
+    /// A node has taken a step.
+    pub fn after_step(&mut self, step: &Step<'_>) -> Verdict {
         let node = step.node;
         let cluster = node.cluster();
         let before = self.shown[step.slot];
-        let now = Shown { cluster, begun: has_begun(node), term: node.raft().term() };
+        let now = Shown::of(node);
         self.shown[step.slot] = now;
+        if let StepKind::PeerUp(peer, cluster) = step.kind {
+            self.heard[step.slot].insert(peer, cluster);
+        }
         self.hears_no_other(step, before, now)?;
         if cluster.is_none() {
             return Ok(());
         }
         if cluster != before.cluster || now.begun != before.begun {
             if now.begun {
-                self.count_beginning(step);
+                self.check_beginning(step)?;
             }
-            self.belongs(world, step.slot, node)?;
+            self.belongs(node)?;
         }
         for effect in step.effects {
             match effect {
@@ -282,14 +291,14 @@ impl Observer for Formation {
         Ok(())
     }
 
-    fn recovered(&mut self, before: ReplicaId, after: ReplicaId, cluster: ClusterUid) -> Verdict {
+    /// The node that was `before` is a cluster of its own from its next start on, as `after`.
+    pub fn recovered(&mut self, before: ReplicaId, after: ReplicaId, cluster: ClusterUid) {
         self.made.insert(cluster, after);
-        self.lost.insert(before);
-        self.had.remove(&before);
-        Ok(())
+        self.lose([before]);
     }
 
-    fn marks(&self, marks: &mut Marks) {
+    /// Adds how often each rare event has happened.
+    pub fn marks(&self, marks: &mut Marks) {
         marks.merge(&self.marks);
     }
 }

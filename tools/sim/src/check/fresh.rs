@@ -5,7 +5,7 @@
 //! - a stale read is so old: all that this node had applied so long ago is in it: the time that the
 //!   read took is in its age
 //! - this token is wrong: it is ready, and has the entry that added the user neither applied nor in
-//!   its log: all tokens here are good ([`crate::logins`])
+//!   its log: all tokens here are good (`world/logins.rs`)
 //!
 //! What it does not do: judge whether a node should have heard more. How long a word was on its way
 //! is in no age.

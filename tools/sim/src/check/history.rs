@@ -102,7 +102,7 @@ impl History {
         self.floor
     }
 
-    /// Remembers the first violation; the observer reports it with its next step.
+    /// Remembers the first violation; the judge reports it with its next step.
     pub fn judge(&mut self, verdict: Verdict) {
         if let Err(violation) = verdict {
             self.violation.get_or_insert(violation);

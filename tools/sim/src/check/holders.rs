@@ -159,7 +159,7 @@ impl Clients for Holders {
         times.min().unwrap_or(Nanos::MAX)
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
+    fn act(&mut self, port: &mut ClientPort) {
         let mut history = self.history.borrow_mut();
         for holder in &mut self.holders {
             if holder.caller.is_free(port) && !self.stopped {
@@ -169,7 +169,7 @@ impl Clients for Holders {
         }
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
+    fn reply(&mut self, origin: Origin, response: &Response, port: &mut ClientPort) {
         let now = port.now();
         for holder in &mut self.holders {
             let Some(sent) = holder.caller.answered(origin, now, THINK_MS) else { continue };
@@ -186,7 +186,7 @@ impl Clients for Holders {
         }
     }
 
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
+    fn closed(&mut self, conn: u64, port: &mut ClientPort) {
         self.holders.iter_mut().for_each(|holder| holder.caller.closed(conn, port));
     }
 

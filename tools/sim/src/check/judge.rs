@@ -54,21 +54,20 @@
 
 use super::confirmed::{Confirmed, Known};
 use super::content;
-use super::formation::Formation;
 use super::fresh::Fresh;
 use super::history::History;
 use super::hung_disk::HungDisk;
 use super::marks;
 use super::rest::Rest;
 use super::space::Space;
-use crate::hooks::{
-    Marks, Observer, Setup, SimNode, SlotView, Step, StepKind, StopKind, Verdict, WorldView, broken,
-};
+use crate::hooks::{Marks, Setup, SimNode, Step, StopKind, Verdict, broken};
+use crate::shape::Begin;
+use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::hash::key_hash;
 use beachdb_base::{LogIndex, Membership, Nanos, ReplicaId, Term};
-use beachdb_env::sim::CrashKind;
-use beachdb_node::{Action, Observed};
+use beachdb_node::{Action, Observed, Origin};
 use beachdb_proto::Response;
+use beachdb_proto::internal::{Command, Operation};
 use beachdb_raft::message::{Append, AppendOutcome, Body, SnapshotOutcome};
 use beachdb_raft::{LogView, Message, Role};
 use std::cell::RefCell;
@@ -111,6 +110,7 @@ struct RaftState {
     commit: LogIndex,
     membership: LogIndex,
     leads: bool,
+    last: LogIndex,
 }
 
 /// Checks the rules of Raft after every step of every node.
@@ -132,7 +132,7 @@ pub struct Judge {
     reads: Confirmed,
     marks: marks::Watch,
     content: content::Sampler,
-    formation: Formation,
+    begin: Begin,
     space: Space,
     rest: Rest,
     hung_disk: HungDisk,
@@ -141,7 +141,7 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// Creates the judge for one run.
+    /// Creates the judge for one Raft group.
     #[must_use]
     pub fn new(setup: &Setup, history: Rc<RefCell<History>>) -> Self {
         Self {
@@ -157,7 +157,7 @@ impl Judge {
             reads: Confirmed::default(),
             marks: marks::Watch::new(setup),
             content: content::Sampler::new(setup.seed),
-            formation: Formation::new(setup.nodes),
+            begin: setup.begin,
             space: Space::new(setup.nodes),
             rest: Rest::new(setup.nodes),
             hung_disk: HungDisk::new(setup.nodes),
@@ -419,7 +419,8 @@ impl Judge {
         let leads = raft.role() == Role::Leader;
         let before = self.last_state[step.slot];
         let membership = raft.membership_index();
-        self.last_state[step.slot] = RaftState { term, commit, membership, leads };
+        self.last_state[step.slot] =
+            RaftState { term, commit, membership, leads, last: step.node.log().last().0 };
 
         self.check_promised_entry(step)?;
         self.check_membership(step, before)?;
@@ -571,12 +572,7 @@ impl Judge {
     }
 
     /// Checks an applied entry, an installed snapshot, or a release of old log entries.
-    fn check_observed(
-        &mut self,
-        world: &dyn WorldView,
-        step: &Step<'_>,
-        observed: &Observed,
-    ) -> Verdict {
+    fn check_observed(&mut self, step: &Step<'_>, observed: &Observed) -> Verdict {
         match observed {
             Observed::Applied { index, term, payload, outcome } => {
                 let mut history = self.history.borrow_mut();
@@ -586,16 +582,20 @@ impl Judge {
                     return broken("applied-is-committed", what);
                 }
 
+                if !self.has_data() {
+                    return Ok(());
+                }
+
                 let entry = (*index, *term);
                 let id =
                     history.model.apply(step.replica, raft.term(), entry, payload, *outcome)?;
-                if let Some(id) = id {
+                if let Some(id) = id.filter(|_| self.begin.has_one_history()) {
                     history.applied(id);
                 }
 
-                let nodes = (0..world.slots()).filter_map(|slot| world.slot(slot).node);
-                let last_proposed = nodes.map(|node| node.log().last().0).fold(*index, Ord::max);
-                history.leases_applied(entry, last_proposed, step.at, world.fastest_clock())
+                let ends = self.last_state.iter().map(|state| state.last);
+                let last_proposed = ends.fold(step.node.log().last().0, Ord::max);
+                history.leases_applied(entry, last_proposed, step.at, step.fastest)
             }
             Observed::Installed { index, term } => {
                 let history = self.history.borrow();
@@ -603,6 +603,8 @@ impl Judge {
                     Some((expected, _)) if expected == *term => {
                         self.check_installed_membership(step, *index)
                     }
+                    // A new region begins with a snapshot of its parent.
+                    None if !self.has_data() => Ok(()),
                     expected => {
                         let what = format!(
                             "{} installed a snapshot at entry {index}, term {term}, but the committed entry is {expected:?}",
@@ -674,28 +676,26 @@ impl Judge {
     }
 
     /// Checks that a restarted node still has the term, the vote, and the entry that it promised.
-    fn check_promises(&self, world: &dyn WorldView, slot: usize) -> Verdict {
-        let view = world.slot(slot);
-        let (Some(node), Some(promises)) = (view.node, self.promises.get(&view.replica)) else {
-            return Ok(());
-        };
+    fn check_promises(&self, node: &SimNode) -> Verdict {
+        let replica = node.replica();
+        let Some(promises) = self.promises.get(&replica) else { return Ok(()) };
 
         let hard_state = node.log().hard_state();
         if hard_state.term < promises.term {
             let what = format!(
                 "{} sent messages in term {}, but restarted in term {}",
-                view.replica, promises.term, hard_state.term
+                replica, promises.term, hard_state.term
             );
             return broken("term-durable-before-said", what);
         }
 
         // Its vote for itself counts for nothing before it is durable, so only votes for others are
         // promises.
-        let vote = promises.votes.get(&hard_state.term).filter(|v| **v != view.replica);
+        let vote = promises.votes.get(&hard_state.term).filter(|v| **v != replica);
         if vote.is_some_and(|v| hard_state.vote != Some(*v)) {
             let what = format!(
                 "{} voted for {vote:?} in term {}, but restarted with the vote {:?}",
-                view.replica, hard_state.term, hard_state.vote
+                replica, hard_state.term, hard_state.vote
             );
             return broken("vote-durable-before-said", what);
         }
@@ -706,7 +706,7 @@ impl Judge {
         if index >= log.first_index() && log.term(index) != Some(term) {
             let what = format!(
                 "{} acknowledged entry {index}, term {term}, but the entry has term {:?} after a restart, and the log ends at {:?}",
-                view.replica,
+                replica,
                 log.term(index),
                 log.last()
             );
@@ -716,10 +716,10 @@ impl Judge {
     }
 
     /// Checks one action of a step: a message to a peer, an observed event, or a reply to a client.
-    fn check_effect(&mut self, world: &dyn WorldView, step: &Step<'_>, effect: &Action) -> Verdict {
+    fn check_effect(&mut self, step: &Step<'_>, effect: &Action) -> Verdict {
         match effect {
             Action::Send(message) => self.check_message(step, message),
-            Action::Observed(observed) => self.check_observed(world, step, observed),
+            Action::Observed(observed) => self.check_observed(step, observed),
             Action::Reply {
                 origin,
                 response:
@@ -748,21 +748,25 @@ impl Judge {
     }
 }
 
-impl Observer for Judge {
-    fn node_started(&mut self, world: &dyn WorldView, slot: usize) -> Verdict {
-        let view = world.slot(slot);
-        self.marks.started(world.now(), &view);
-        self.formation.node_started(world, slot)?;
-        let Some(node) = view.node else { return Ok(()) };
+// The events of a run.
+impl Judge {
+    /// A node has opened its directory, and has not taken a step yet.
+    pub fn node_started(&mut self, now: Nanos, slot: usize, node: &SimNode) -> Verdict {
+        let replica = node.replica();
+        self.marks.started(now, slot, node);
         self.last_state[slot] = RaftState {
             term: node.raft().term(),
             commit: node.raft().commit(),
             membership: node.raft().membership_index(),
             leads: false,
+            last: node.log().last().0,
         };
 
         // The node must have recovered all that it promised, and its data must match the model.
-        self.check_promises(world, slot)?;
+        self.check_promises(node)?;
+        if !self.has_data() {
+            return Ok(());
+        }
         let (applied, seq) = (node.applied(), node.last_seq());
         let newest = self.history.borrow().model.applied();
         if applied > newest {
@@ -770,36 +774,61 @@ impl Observer for Judge {
             // had applied.
             let what = format!(
                 "{} restarted with entry {applied} applied, but no node had applied more than entry {newest}",
-                view.replica
+                replica
             );
             return broken("applied-is-committed", what);
         }
-        self.history.borrow_mut().model.stands_at(view.replica, applied, seq)?;
-        self.content.compare(&self.history.borrow().model, &view)
+        self.history.borrow_mut().model.stands_at(replica, applied, seq)?;
+        self.content.compare(&self.history.borrow().model, node)
     }
 
-    fn node_stopped(&mut self, world: &dyn WorldView, slot: usize, why: StopKind) -> Verdict {
-        self.marks.stopped(&world.slot(slot), why);
+    /// A node has ended.
+    pub fn node_stopped(&mut self, slot: usize, why: StopKind) {
+        self.marks.stopped(slot, why);
         self.hung_disk.stopped(slot);
-        self.formation.node_stopped(world, slot, why)?;
-        if why == StopKind::Crash(CrashKind::Process) {
-            self.marks.hit(marks::PROCESS_CRASH);
-        }
         self.last_state[slot] = RaftState::default();
-        Ok(())
     }
 
-    fn after_step(&mut self, world: &dyn WorldView, step: &Step<'_>) -> Verdict {
-        self.history.borrow_mut().verdict()?;
-        self.formation.after_step(world, step)?;
-        if let StepKind::Request(origin) = step.kind {
-            let known = Known::of(&self.memberships, &self.history.borrow().model);
-            self.reads.begin(step.at, origin, known);
+    /// A replica gets an old image of its disk. A leader may still count its acknowledgements.
+    pub fn forget_promises(&mut self, replica: ReplicaId) {
+        let Promises { acked_by_term, .. } = self.promises.remove(&replica).unwrap_or_default();
+        self.promises.insert(replica, Promises { acked_by_term, ..Promises::default() });
+    }
+
+    /// A node with a diverged log has taken a step. No rule holds for it, but the others may count
+    /// its votes and acknowledgements.
+    pub fn overhear(&mut self, step: &Step<'_>) {
+        for effect in step.effects {
+            if let Action::Send(message) = effect
+                && !matches!(message.body, Body::Append(_) | Body::Snapshot(_))
+            {
+                self.forget_promises(step.replica);
+                self.check_message(step, message).ok();
+            }
         }
+    }
+
+    /// A loop passes a command to its node. `from` begins with the loop's `LoopId::life`.
+    pub fn received(&mut self, now: Nanos, from: (u64, Origin), command: &Command<'_>) {
+        let history = &mut *self.history.borrow_mut();
+        match &command.operation {
+            // Such a key names a part of a backup, which the node makes from its own data.
+            Operation::Get { key, .. } if key.starts_with(RESERVED_KEY_PREFIX) => {}
+            Operation::Get { .. } | Operation::MultiGet(_) | Operation::Scan(_) => {
+                self.reads.begin(now, from, Known::of(&self.memberships, &history.model));
+            }
+            Operation::Txn(command) => super::etcd::count_attempt(&command.txn, history),
+            _ => {}
+        }
+    }
+
+    /// A node has taken a step. Its messages and replies have not left yet.
+    pub fn after_step(&mut self, step: &Step<'_>) -> Verdict {
+        self.history.borrow_mut().verdict()?;
 
         // Check the actions first, because the state checks use the promises recorded here.
         for effect in step.effects {
-            self.check_effect(world, step, effect)?;
+            self.check_effect(step, effect)?;
         }
         self.check_state(step)?;
         Self::check_bounds(step)?;
@@ -835,36 +864,41 @@ impl Observer for Judge {
             // Comparing all data is slow, so do it only after a snapshot and at sampled steps.
             let installed = |e: &Action| matches!(e, Action::Observed(Observed::Installed { .. }));
             if step.effects.iter().any(installed) || self.content.is_due() {
-                self.content.compare(&history.model, &world.slot(step.slot))?;
+                self.content.compare(&history.model, node)?;
             }
         }
         Ok(())
     }
 
-    fn restored(&mut self, view: &SlotView<'_>) -> Verdict {
-        content::Sampler::readable(view)?;
-        let history = self.history.borrow();
-        self.content.compare(&history.model, view)
+    /// This node has opened a restored checkpoint.
+    pub fn restored(&mut self, node: &SimNode) -> Verdict {
+        content::Sampler::readable(node)?;
+        self.content.compare(&self.history.borrow().model, node)
     }
 
-    fn leases_have_ended(&self, world: &dyn WorldView, calm_since: Nanos) -> Verdict<bool> {
-        let lifetimes = &self.history.borrow().lifetimes;
-        lifetimes.have_ended(world.now(), calm_since, self.election_timeout_ns)
+    /// Whether all leases have ended. The clients have stopped, and all nodes have been healthy
+    /// since `calm_since`.
+    pub fn leases_have_ended(&self, now: Nanos, calm_since: Nanos) -> Verdict<bool> {
+        self.history.borrow().lifetimes.have_ended(now, calm_since, self.election_timeout_ns)
     }
 
-    fn finish(&mut self, world: &dyn WorldView) -> Verdict {
+    /// The faults and the clients have stopped, and these nodes have converged.
+    pub fn finish<'a>(&mut self, mut nodes: impl Iterator<Item = &'a SimNode>) -> Verdict {
         let mut history = self.history.borrow_mut();
         history.verdict()?;
-        for slot in 0..world.slots() {
-            self.content.compare(&history.model, &world.slot(slot))?;
-        }
+        nodes.try_for_each(|node| self.content.compare(&history.model, node))?;
         history.check_registers()
     }
 
-    fn marks(&self, marks: &mut Marks) {
+    /// Adds how often each rare event has happened.
+    pub fn marks(&self, marks: &mut Marks) {
         self.marks.report(marks);
-        self.formation.marks(marks);
         marks.merge(&self.history.borrow().marks);
+    }
+
+    /// Whether the model has the keys. In `Regions` and `Recovers` runs, it has only the log.
+    const fn has_data(&self) -> bool {
+        !matches!(self.begin, Begin::Regions | Begin::Recovers)
     }
 }
 

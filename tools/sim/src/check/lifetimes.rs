@@ -10,7 +10,7 @@
 //!   and [`LATE_NS`], summed over all terms since its last renewal
 //!
 //! Clocks drift and jump, so the first two rules measure with
-//! [`WorldView::fastest_clock`](crate::hooks::WorldView::fastest_clock).
+//! [`ClientPort::fastest_clock`](crate::hooks::ClientPort::fastest_clock).
 
 use super::leases::{Lease, LeaseEvent};
 use crate::faults::MAX_CLOCK_ERROR_PPM;

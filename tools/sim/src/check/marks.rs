@@ -1,9 +1,10 @@
 //! Marks: rare events that a swarm must have covered. Each is counted where it can be observed from
 //! outside. A swarm in which one of [`ALL`] never happens fails.
 
-use crate::hooks::{Marks, Setup, SlotView, Step, StepKind, StopKind};
+use crate::hooks::{Marks, Setup, SimNode, Step, StepKind, StopKind};
 use beachdb_base::{LogIndex, Nanos, ReplicaId, Term};
 use beachdb_env::Lane;
+use beachdb_env::sim::CrashKind;
 use beachdb_node::{Action, EntryOutcome, Observed, StateMachine as _};
 use beachdb_proto::{ErrorCode, Response};
 use beachdb_raft::message::{AppendOutcome, Body, SnapshotOutcome};
@@ -185,6 +186,8 @@ marks! {
     RANGE_DELETED = "range delete acknowledged";
     /// A condition was judged by what is only in tables.
     CONDITION_LOOKUP = "condition looked up on the disk";
+    /// A large message began to arrive.
+    PART_ARRIVED = "part of a large entry arrived";
     /// A tail was cut at recovery.
     TAIL_CUT = "torn tail of the log cut";
 }
@@ -234,14 +237,7 @@ impl Watch {
         for name in ALL {
             marks.add(name, 0);
         }
-        Self {
-            marks,
-            slots: vec![Slot::default(); setup.nodes],
-            members: (
-                LogIndex::ZERO,
-                (0..setup.nodes).map(|slot| (setup.replica(slot), true)).collect(),
-            ),
-        }
+        Self { marks, slots: vec![Slot::default(); setup.nodes], members: Default::default() }
     }
 
     /// Counts one.
@@ -255,25 +251,22 @@ impl Watch {
     }
 
     /// A process came up.
-    pub fn started(&mut self, now: Nanos, view: &SlotView<'_>) {
-        let recovery = view.node.map(|node| node.status(now).recovery).unwrap_or_default();
+    pub fn started(&mut self, now: Nanos, slot: usize, node: &SimNode) {
+        let recovery = node.status(now).recovery;
         if recovery.iter().any(|line| line.contains("; cut: ")) {
             self.hit(TAIL_CUT);
         }
-        if view.life > 0 {
-            self.hit(RESTARTED);
+        let before = self.slots[slot].replica;
+        if before != ReplicaId::default() {
+            self.hit(if before == node.replica() { RESTARTED } else { NEW_INCARNATION });
         }
-        let before = self.slots[view.slot].replica;
-        if before != ReplicaId::default() && before != view.replica {
-            self.hit(NEW_INCARNATION);
-        }
-        self.slots[view.slot] = Slot { replica: view.replica, ..Slot::default() };
+        self.slots[slot] = Slot { replica: node.replica(), ..Slot::default() };
     }
 
     /// A process went down.
-    pub fn stopped(&mut self, view: &SlotView<'_>, why: StopKind) {
-        let slot = std::mem::take(&mut self.slots[view.slot]);
-        self.slots[view.slot].replica = slot.replica;
+    pub fn stopped(&mut self, at: usize, why: StopKind) {
+        let slot = std::mem::take(&mut self.slots[at]);
+        self.slots[at].replica = slot.replica;
         if slot.led.is_some() {
             self.hit(LEADER_LOST);
         }
@@ -283,8 +276,8 @@ impl Watch {
         if slot.compacts && why != StopKind::Drained {
             self.hit(CRASH_IN_COMPACTION);
         }
-        if let StopKind::Crash(beachdb_env::sim::CrashKind::PowerLoss) = why {
-            self.hit(POWER_LOSS);
+        if let StopKind::Crash(kind) = why {
+            self.hit(if kind == CrashKind::PowerLoss { POWER_LOSS } else { PROCESS_CRASH });
         }
     }
 
@@ -310,6 +303,9 @@ impl Watch {
                 _ => {}
             }
         }
+        if step.kind == StepKind::PartArrived {
+            self.hit(PART_ARRIVED);
+        }
         self.upkeep(step, compacts);
         let (raft, last) = (node.raft(), node.log().last());
         let leads = (raft.role() == Role::Leader).then(|| raft.term());
@@ -327,7 +323,7 @@ impl Watch {
         }
         if leads.is_some() {
             let index = raft.membership_index();
-            if index > self.members.0 {
+            if index > self.members.0 || self.members.1.is_empty() {
                 self.members_changed(index, raft.membership(), step);
             }
         }
@@ -367,7 +363,7 @@ impl Watch {
         let now: BTreeMap<ReplicaId, bool> =
             membership.members().map(|m| (m.replica, membership.is_voter(m.replica))).collect();
         let before = std::mem::replace(&mut self.members, (index, now)).1;
-        self.hit(MEMBERSHIP_CHANGED);
+        self.marks.add(MEMBERSHIP_CHANGED, (!before.is_empty()).into());
         let voters = |of: &BTreeMap<ReplicaId, bool>| of.values().filter(|votes| **votes).count();
         if voters(&before) > 1 && voters(&self.members.1) == 1 {
             self.hit(ALONE);

@@ -31,6 +31,7 @@ pub mod overwriter;
 pub mod pipelines;
 pub mod replies;
 pub mod rest;
+pub(crate) mod rules;
 pub mod sessions;
 pub mod space;
 pub mod txn_source;
@@ -38,32 +39,6 @@ pub mod txns;
 pub mod users;
 pub mod versions;
 pub mod watchers;
-
-use super::hooks::{Clients, Harness, Setup};
-use super::shape::Begin;
-use std::cell::RefCell;
-use std::rc::Rc;
-
-/// The judge and the users of one run.
-#[must_use]
-pub fn harness(setup: &Setup) -> Harness {
-    if setup.begin == Begin::Recovers {
-        return formation::harness(setup);
-    }
-    let history = Rc::new(RefCell::new(history::History::new(setup.max_sessions)));
-    Harness {
-        observer: Box::new(judge::Judge::new(setup, Rc::clone(&history))),
-        clients: Box::new(vec![
-            Box::new(users::Users::new(setup, Rc::clone(&history))) as Box<dyn Clients>,
-            Box::new(holders::Holders::new(setup, Rc::clone(&history))),
-            Box::new(pipelines::Pipelines::new(setup, Rc::clone(&history))),
-            Box::new(overwriter::Overwriter::new(setup, Rc::clone(&history))),
-            Box::new(etcd::EtcdClients::new(setup, Rc::clone(&history))),
-            Box::new(etcd::Tenants::new(setup, Rc::clone(&history))),
-            Box::new(watchers::Watchers::new(setup, history)),
-        ]),
-    }
-}
 
 #[cfg(test)]
 mod tests {
@@ -76,7 +51,7 @@ mod tests {
     fn nodes_that_are_alone_keep_every_rule() {
         for seed in 0..12 {
             let options = RunOptions::given(seed, 1, 0.2);
-            let report = run(&options, None, harness, false);
+            let report = run(&options, None, false);
             assert_eq!(report.violation, None, "seed {seed}");
             assert!(report.acknowledged > 10, "seed {seed}: {}", report.acknowledged);
         }
@@ -86,7 +61,7 @@ mod tests {
     fn three_nodes_keep_every_rule() {
         for seed in 0..6 {
             let options = RunOptions::given(seed, 3, 0.2);
-            let report = run(&options, None, harness, false);
+            let report = run(&options, None, false);
             assert_eq!(report.violation, None, "seed {seed}");
             assert!(report.acknowledged > 100, "seed {seed}: {}", report.acknowledged);
         }
@@ -108,7 +83,7 @@ mod tests {
             marks::ETCD_DENIED,
         ];
         for seed in 100.. {
-            let report = run(&RunOptions::given(seed, 3, 0.2), None, harness, false);
+            let report = run(&RunOptions::given(seed, 3, 0.2), None, false);
             assert_eq!(report.violation, None, "seed {seed}");
             missing.retain(|mark| report.marks.0.get(*mark).is_none_or(|count| *count == 0));
             if missing.is_empty() {
@@ -122,7 +97,7 @@ mod tests {
     fn of_two_nodes_one_leaves_the_other_alone_and_comes_back() {
         for slot in 0..2 {
             let plan = vec![TimedFault { at_ms: 6_000, fault: Fault::Leave { slot, ms: 6_000 } }];
-            let report = run(&RunOptions::given(1, 2, 0.3), Some(plan), harness, false);
+            let report = run(&RunOptions::given(1, 2, 0.3), Some(plan), false);
             assert_eq!(report.violation, None, "slot {slot}");
             assert!(report.marks.0.contains_key(marks::ALONE), "slot {slot}: {:?}", report.marks);
         }

@@ -106,8 +106,13 @@ impl WriteId {
                     Txn { compares: Vec::new(), ..txn.without_reads() }.encode(&mut changes);
                     key_hash(&changes)
                 }
-                // The node adds the base of the id to a grant.
-                None if let Some(change) = batch.lease() => {
+                // The node adds the base of the id to a grant, and the client's user.
+                None if let Some(mut change) = batch.lease() => {
+                    if let LeaseChange::Grant { owner: user, .. }
+                    | LeaseChange::Revoke { user, .. } = &mut change
+                    {
+                        *user = None;
+                    }
                     key_hash(beachdb_base::batch::WriteBatch::lease(&change).as_bytes())
                 }
                 None => key_hash(batch.as_bytes()),

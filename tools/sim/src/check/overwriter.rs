@@ -23,7 +23,6 @@ const THINK_MS: u64 = 5;
 pub struct Overwriter {
     history: Rc<RefCell<History>>,
     caller: Caller<(WriteId, Floor)>,
-    writes: u64,
     bytes_left: u64,
 }
 
@@ -32,7 +31,7 @@ impl Overwriter {
     #[must_use]
     pub fn new(setup: &Setup, history: Rc<RefCell<History>>) -> Self {
         let caller = Caller::new(SimRandom::new(setup.seed ^ 0x0e_52_17_e5), Nanos::ZERO);
-        Self { history, caller, writes: 0, bytes_left: 0 }
+        Self { history, caller, bytes_left: 0 }
     }
 }
 
@@ -41,14 +40,15 @@ impl Clients for Overwriter {
         self.caller.next_at(!self.is_overwriting())
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
+    fn act(&mut self, port: &mut ClientPort) {
         if !self.caller.is_free(port) || !self.is_overwriting() {
             return;
         }
-        self.writes += 1;
-        let value = format!("{:0VALUE_BYTES$}", self.writes);
+        // The server compresses its sstables, so only random bytes fill a disk.
+        let value: Vec<u8> =
+            (0..VALUE_BYTES).map(|_| self.caller.random.below(256) as u8).collect();
         let mut batch = WriteBatch::new();
-        batch.put(KEY, value.as_bytes()).expect("within the limits");
+        batch.put(KEY, &value).expect("within the limits");
         let batch = BatchRef::parse(batch.as_bytes()).expect("built just now");
         let id = WriteId::of(batch);
         let mut history = self.history.borrow_mut();
@@ -57,7 +57,7 @@ impl Clients for Overwriter {
         self.caller.send(port, &request, (id, history.floor()));
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
+    fn reply(&mut self, origin: Origin, response: &Response, port: &mut ClientPort) {
         let Some((id, floor)) = self.caller.answered(origin, port.now(), THINK_MS) else { return };
         let mut history = self.history.borrow_mut();
         match *response {
@@ -73,7 +73,7 @@ impl Clients for Overwriter {
         }
     }
 
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
+    fn closed(&mut self, conn: u64, port: &mut ClientPort) {
         self.caller.closed(conn, port);
     }
 

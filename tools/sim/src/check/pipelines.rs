@@ -98,7 +98,7 @@ impl Pipelines {
 }
 
 impl Pipeline {
-    fn write(&mut self, port: &mut dyn ClientPort, history: &mut History) {
+    fn write(&mut self, port: &mut ClientPort, history: &mut History) {
         self.number += 1;
         let is_common = self.random.chance(1, 3);
         let value =
@@ -112,7 +112,7 @@ impl Pipeline {
         self.caller.send(port, &request, Asked::Write(id, history.floor()));
     }
 
-    fn read(&mut self, port: &mut dyn ClientPort, written: SequenceNumber) {
+    fn read(&mut self, port: &mut ClientPort, written: SequenceNumber) {
         let request = Request::StaleGet { key: KEY, snapshot: SequenceNumber::ZERO };
         self.caller.send(port, &request, Asked::Read(written));
     }
@@ -139,7 +139,7 @@ impl Clients for Pipelines {
         times.min().unwrap_or(Nanos::MAX)
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
+    fn act(&mut self, port: &mut ClientPort) {
         let mut history = self.history.borrow_mut();
         for pipeline in &mut self.pipelines {
             if pipeline.caller.is_free(port) && !self.stopped {
@@ -150,7 +150,7 @@ impl Clients for Pipelines {
         }
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
+    fn reply(&mut self, origin: Origin, response: &Response, port: &mut ClientPort) {
         for pipeline in &mut self.pipelines {
             let Some(asked) = pipeline.caller.answered(origin, port.now(), THINK_MS) else {
                 continue;
@@ -185,7 +185,7 @@ impl Clients for Pipelines {
         }
     }
 
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
+    fn closed(&mut self, conn: u64, port: &mut ClientPort) {
         self.pipelines.iter_mut().for_each(|pipeline| pipeline.caller.closed(conn, port));
     }
 

@@ -3,7 +3,8 @@
 //! refused, not which session makes room.
 //!
 //! - REGISTER: registered under its index plus the offset; the session goes whose last use (its
-//!   registration, or the last write applied in its name) is the oldest, if all places are taken
+//!   registration, or the last write applied in its name) is the oldest, if all places are taken.
+//!   With several owners, the node chooses one owner and evicts that owner's oldest session
 //! - a write of a session that is not there: refused: unknown
 //! - … below what its client has acknowledged: refused: stale
 //! - … with a sequence that was applied: a duplicate of that entry
@@ -11,6 +12,7 @@
 
 use crate::hooks::{Verdict, Violation};
 use beachdb_base::LogIndex;
+use beachdb_base::access::{AccessChange, AccessEntry};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::limits::MAX_SESSIONS;
 use beachdb_node::EntryOutcome;
@@ -19,6 +21,7 @@ use std::collections::BTreeMap;
 
 #[derive(Clone, Debug)]
 struct Session {
+    owner: Option<String>,
     last_used: LogIndex,
     acked_below: u64,
     /// Where each sequence that is not acknowledged was applied.
@@ -80,7 +83,7 @@ impl Sessions {
             return Err(Violation::new("session-rules", what));
         }
 
-        let expected = self.apply(index, batch);
+        let expected = self.apply(index, batch, outcome);
         let fits = match expected {
             // The model judges what depends on the state: conditions, transactions, and leases.
             Expected::Written => match outcome {
@@ -108,26 +111,41 @@ impl Sessions {
         Err(Violation::new("session-rules", what))
     }
 
-    fn apply(&mut self, index: LogIndex, batch: BatchRef<'_>) -> Expected {
-        match batch.client_id() {
-            0 if matches!(batch.ops().next(), Some(Op::Register)) => {
-                let evicted = self.register(index);
-                Expected::Is(EntryOutcome::Registered { client_id: index.0 + self.offset, evicted })
-            }
-            0 => Expected::Written,
-            id => self.write(index, id, batch.client_sequence(), batch.acked_below()),
+    fn apply(&mut self, index: LogIndex, batch: BatchRef<'_>, outcome: EntryOutcome) -> Expected {
+        match (batch.client_id(), batch.ops().next()) {
+            (0, Some(Op::Register)) => self.register(index, None, outcome),
+            (0, Some(Op::Access(change))) => match AccessEntry::decode(change.0) {
+                Ok(AccessEntry::Change(AccessChange::Session(owner))) => {
+                    self.register(index, Some(owner), outcome)
+                }
+                _ => Expected::Written,
+            },
+            (0, _) => Expected::Written,
+            (id, _) => self.write(index, id, batch.client_sequence(), batch.acked_below()),
         }
     }
 
-    fn register(&mut self, index: LogIndex) -> Option<u64> {
-        let oldest = self.by_id.iter().min_by_key(|(_, s)| s.last_used).map(|(id, _)| *id);
+    fn register(
+        &mut self,
+        index: LogIndex,
+        owner: Option<String>,
+        found: EntryOutcome,
+    ) -> Expected {
+        let loser = match found {
+            EntryOutcome::Registered { evicted: Some(id), .. } => self.by_id.get(&id),
+            _ => None,
+        };
+        let of_loser =
+            self.by_id.iter().filter(|(_, s)| loser.is_none_or(|it| it.owner == s.owner));
+        let oldest = of_loser.min_by_key(|(_, s)| s.last_used).map(|(id, _)| *id);
         let evicted = oldest.filter(|_| self.by_id.len() >= self.most);
         if let Some(id) = evicted {
             self.by_id.remove(&id);
         }
-        let session = Session { last_used: index, acked_below: 0, applied: BTreeMap::new() };
-        self.by_id.insert(index.0 + self.offset, session);
-        evicted
+        let session = Session { owner, last_used: index, acked_below: 0, applied: BTreeMap::new() };
+        let client_id = index.0 + self.offset;
+        self.by_id.insert(client_id, session);
+        Expected::Is(EntryOutcome::Registered { client_id, evicted })
     }
 
     fn write(&mut self, index: LogIndex, id: u64, sequence: u64, acked_below: u64) -> Expected {

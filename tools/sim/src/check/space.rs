@@ -8,7 +8,6 @@
 
 use super::marks::{self, Watch};
 use crate::hooks::{Step, StepKind, Verdict, Violation};
-use crate::logins::LOGIN_CONN;
 use beachdb_base::LogIndex;
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::lease::LeaseChange;
@@ -51,10 +50,8 @@ impl Space {
         }
         let had_none = std::mem::replace(&mut slot.has_none, step.node.is_read_only());
         slot.has_again = !slot.has_none && (had_none || slot.has_again);
-        // New users are taken as well, and are no deletes.
         if let StepKind::Request(origin) = step.kind
             && slot.has_none
-            && origin.conn < LOGIN_CONN
         {
             slot.let_in.insert(origin, step.node.role() == beachdb_raft::Role::Leader);
             if slot.let_in.len() > MAX_REMEMBERED {

@@ -222,7 +222,7 @@ impl Users {
         self.next_at = times.min().unwrap_or(Nanos::MAX);
     }
 
-    fn act_of(&mut self, at: usize, port: &mut dyn ClientPort) {
+    fn act_of(&mut self, at: usize, port: &mut ClientPort) {
         let now = port.now();
         let client = &mut self.clients[at];
         if !self.stopped && client.has_room() && client.next_operation <= now {
@@ -241,7 +241,7 @@ impl Users {
     }
 
     /// Sends an attempt when one is due, or gives the operation up.
-    fn attempt(&mut self, at: usize, id: u64, port: &mut dyn ClientPort) {
+    fn attempt(&mut self, at: usize, id: u64, port: &mut ClientPort) {
         let now = port.now();
         let client = &mut self.clients[at];
         let Some(operation) = client.operations.get_mut(&id) else { return };
@@ -487,7 +487,7 @@ impl Client {
         self.target
     }
 
-    fn connection(&mut self, slot: usize, port: &mut dyn ClientPort) -> u64 {
+    fn connection(&mut self, slot: usize, port: &mut ClientPort) -> u64 {
         *self.connections.entry(slot).or_insert_with(|| {
             let (conn, redirect) = (port.connect(slot), self.number >= CLIENTS - REDIRECTED);
             let hello =
@@ -501,7 +501,7 @@ impl Client {
         &mut self,
         id: u64,
         slot: usize,
-        port: &mut dyn ClientPort,
+        port: &mut ClientPort,
         history: &mut History,
     ) -> Origin {
         let conn = self.connection(slot, port);
@@ -794,24 +794,24 @@ impl Clients for Users {
         self.next_at
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
+    fn act(&mut self, port: &mut ClientPort) {
         for at in 0..self.clients.len() {
             self.act_of(at, port);
         }
         self.plan();
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
+    fn reply(&mut self, origin: Origin, response: &Response, port: &mut ClientPort) {
         self.answer(origin, response, port.now());
         self.plan();
     }
 
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
+    fn closed(&mut self, conn: u64, port: &mut ClientPort) {
         self.connection_gone(conn, port.now());
         self.plan();
     }
 
-    fn goodbye(&mut self, conn: u64, port: &mut dyn ClientPort) {
+    fn goodbye(&mut self, conn: u64, port: &mut ClientPort) {
         let message = "the server is shutting down; requests without a reply were not processed";
         let error = ErrorReply::new(ErrorCode::ShuttingDown, Effect::NotApplied, message);
         let goodbye = Response::Error(error);

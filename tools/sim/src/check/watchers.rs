@@ -93,7 +93,7 @@ impl Watcher {
         };
     }
 
-    fn ask(&mut self, port: &mut dyn ClientPort, changes: &ChangeLog) {
+    fn ask(&mut self, port: &mut ClientPort, changes: &ChangeLog) {
         let origin = self.caller.next_origin(port);
         let deadline_ms = 100 + self.caller.random.below(1_900) as u32;
         let trims = match changes.floor() {
@@ -194,7 +194,7 @@ impl Clients for Watchers {
         times.min().unwrap_or(Nanos::MAX)
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
+    fn act(&mut self, port: &mut ClientPort) {
         let history = self.history.borrow();
         for watcher in &mut self.watchers {
             if watcher.caller.is_free(port) && !self.stopped {
@@ -203,7 +203,7 @@ impl Clients for Watchers {
         }
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
+    fn reply(&mut self, origin: Origin, response: &Response, port: &mut ClientPort) {
         for watcher in &mut self.watchers {
             let Some(trims) = watcher.caller.take(origin) else { continue };
             let mut history = self.history.borrow_mut();
@@ -220,7 +220,7 @@ impl Clients for Watchers {
         }
     }
 
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
+    fn closed(&mut self, conn: u64, port: &mut ClientPort) {
         self.watchers.iter_mut().for_each(|watcher| watcher.caller.closed(conn, port));
     }
 

@@ -2,10 +2,10 @@
 
 use super::Tools;
 use super::commands::Console;
+use super::promises::Source;
 use super::site::Site;
-use super::timeline::Source;
 use crate::hooks::{Verdict, Violation};
-use crate::slot::{new_disk, repair};
+use crate::world::{new_disk, repair};
 use beachdb_base::backup::{BackupRead, BackupWriter, RegionHead};
 use beachdb_base::{LogIndex, SequenceNumber};
 use beachdb_engine::snapshot::SnapshotBody;

@@ -1,6 +1,6 @@
 //! [`Call`]: a request of a simulated client, in BeachDB's protocol and in etcd's API.
 
-use super::wire::{FrameConnection, GrpcConnection};
+use crate::wire::{FrameConnection, GrpcConnection};
 use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
 use beachdb_base::conditions::Expect;
 use beachdb_base::txn::{Compare, Txn, TxnOp};

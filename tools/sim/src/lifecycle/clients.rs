@@ -4,12 +4,12 @@
 use super::broken;
 use super::calls::Call;
 use super::memory::Memory;
-use super::timeline::Reply;
-use super::wire::{Arrival, Dialer, FrameConnection, GrpcConnection};
-use super::world::{Machine, SharedWitness};
-use crate::hooks::{Verdict, Violation};
+use super::promises::Reply;
+use crate::hooks::{ClientPort, Clients, Verdict, Violation};
 use crate::shape::pick;
-use beachdb_base::{LogIndex, Nanos};
+use crate::wire::{Arrival, FrameConnection, GrpcConnection};
+use crate::world::{SharedWitness, client_socket};
+use beachdb_base::{LogIndex, Nanos, RegionId};
 use beachdb_env::sim::SimRandom;
 use beachdb_proto::{ErrorCode, Response};
 use bytes::Bytes;
@@ -67,11 +67,10 @@ struct Client {
 /// All clients of a run.
 pub struct LastingClients {
     clients: Vec<Client>,
-    dialer: Dialer,
 }
 
 impl LastingClients {
-    pub fn new(witness: &SharedWitness, dialer: Dialer, mut random: SimRandom) -> Self {
+    pub fn new(witness: &SharedWitness, mut random: SimRandom) -> Self {
         let client = |number| Client {
             number,
             witness: Rc::clone(witness),
@@ -83,43 +82,34 @@ impl LastingClients {
             acts_at: Nanos::ZERO,
             acknowledged: 0,
         };
-        Self { clients: (0..NATIVE_CLIENTS + ETCD_CLIENTS).map(client).collect(), dialer }
+        Self { clients: (0..NATIVE_CLIENTS + ETCD_CLIENTS).map(client).collect() }
     }
+}
 
-    /// When [`LastingClients::act`] must be called.
-    pub fn next_at(&self) -> Nanos {
+impl Clients for LastingClients {
+    fn next_at(&self) -> Nanos {
         self.clients.iter().map(|client| client.acts_at).min().unwrap_or(Nanos::MAX)
     }
 
-    /// The calls that have succeeded.
-    pub fn acknowledged(&self) -> u64 {
+    fn acknowledged(&self) -> u64 {
         self.clients.iter().map(|client| client.acknowledged).sum()
     }
 
-    /// Once the faults have stopped, one native client only writes in a session at these slots.
-    /// Random calls might never do so. An empty list releases the client.
-    pub fn direct_to(&mut self, slots: &[usize]) {
+    fn direct_to(&mut self, slots: &[usize]) {
         self.clients[0].awaited_at = slots.to_vec();
     }
 
-    /// Lets the clients act whose time has come.
-    pub fn act(&mut self, machines: &[Machine], is_calm: bool) -> Verdict {
-        for client in &mut self.clients {
-            if client.acts_at > client.now() {
-                continue;
-            }
-            if client.waiting.is_some() {
-                client.give_up(machines)?;
-            } else {
-                client.call(&self.dialer, machines, is_calm)?;
-            }
+    fn act(&mut self, port: &mut ClientPort) {
+        for client in self.clients.iter_mut().filter(|client| client.acts_at <= port.now()) {
+            let verdict =
+                if client.waiting.is_some() { client.give_up(port) } else { client.call(port) };
+            client.witness.borrow_mut().record(verdict);
         }
-        Ok(())
     }
 
-    /// The socket with this token has an event.
-    pub fn poll(&mut self, token: usize) -> Verdict {
-        self.clients[token].poll()
+    fn woken(&mut self, token: usize, _port: &mut ClientPort) {
+        let verdict = self.clients[token].poll();
+        self.clients[token].witness.borrow_mut().record(verdict);
     }
 }
 
@@ -141,9 +131,9 @@ impl Client {
     }
 
     /// Without faults, a server that has accepted a connection answers each request in time.
-    fn give_up(&mut self, machines: &[Machine]) -> Verdict {
+    fn give_up(&mut self, port: &ClientPort) -> Verdict {
         let Link { slot, life, is_calm, is_served, .. } = *self.link.as_ref().expect("it waits");
-        if is_calm && is_served && machines[slot].life == life {
+        if is_calm && is_served && port.lives[slot] == life {
             let Waiting { call, .. } = self.waiting.as_ref().expect("it waits");
             let what = format!("n{} has not answered {call:?} by its deadline", slot + 1);
             return broken("requests-are-answered", what);
@@ -152,16 +142,16 @@ impl Client {
         Ok(())
     }
 
-    fn call(&mut self, dialer: &Dialer, machines: &[Machine], is_calm: bool) -> Verdict {
-        let is_directed = is_calm && !self.awaited_at.is_empty();
+    fn call(&mut self, port: &ClientPort) -> Verdict {
+        let is_directed = port.is_calm && !self.awaited_at.is_empty();
         self.link.take_if(|link| is_directed && !self.awaited_at.contains(&link.slot));
         if self.link.is_none() {
             let slot = if is_directed {
                 pick(&mut self.random, &self.awaited_at)
             } else {
-                self.random.below(machines.len() as u64) as usize
+                self.random.below(port.nodes() as u64) as usize
             };
-            self.link = Some(self.connect(dialer, machines, slot, is_calm));
+            self.link = Some(self.connect(port, slot));
         }
 
         let deadline_ms = 100 + self.random.below(3_900);
@@ -173,7 +163,7 @@ impl Client {
                 } else {
                     self.memory.next_call(&mut self.random)
                 };
-                let id = self.witness.borrow_mut().judge.sent(call, sent_at);
+                let id = self.witness.borrow_mut().rules.lifecycle.sent(call, sent_at);
                 call.queue(connection, id, deadline_ms as u32);
                 Waiting { call, id, sent_at }
             }
@@ -191,8 +181,8 @@ impl Client {
         self.poll()
     }
 
-    fn connect(&self, dialer: &Dialer, machines: &[Machine], slot: usize, is_calm: bool) -> Link {
-        let to = machines[slot].flags.client_socket();
+    fn connect(&self, port: &ClientPort, slot: usize) -> Link {
+        let (dialer, to) = (&port.dialer, client_socket(slot, RegionId::FIRST));
         let connection = if self.number < NATIVE_CLIENTS {
             Connection::Frames(FrameConnection::new(dialer.dial(to).registered(self.number)).into())
         } else {
@@ -200,12 +190,13 @@ impl Client {
                 GrpcConnection::new(dialer.dial_http2(to).registered(self.number)).into(),
             )
         };
-        Link { connection, slot, life: machines[slot].life, is_calm, is_served: false }
+        Link { connection, slot, life: port.lives[slot], is_calm: port.is_calm, is_served: false }
     }
 
     fn poll(&mut self) -> Verdict {
         // The operator keeps clients away from a node that runs on an old disk image.
-        let is_barred = |link: &Link| self.witness.borrow().judge.rolled_back.contains(&link.slot);
+        let is_barred =
+            |link: &Link| self.witness.borrow().rules.lifecycle.rolled_back.contains(&link.slot);
         if self.link.as_ref().is_some_and(is_barred) {
             self.leave();
         }
@@ -229,14 +220,15 @@ impl Client {
     fn take_frame(&mut self, arrival: Arrival) -> Verdict {
         match (arrival, self.waiting.take()) {
             (Arrival::Reply(id, response), Some(Waiting { call, .. })) => {
-                let is_related = self.witness.borrow_mut().judge.received(id, &response)?;
+                let is_related =
+                    self.witness.borrow_mut().rules.lifecycle.received(id, &response)?;
                 self.finish(call, Some(&response), is_related);
                 return Ok(());
             }
             (Arrival::Refusal(error), Some(Waiting { id, .. }))
                 if error.code == ErrorCode::ShuttingDown =>
             {
-                self.witness.borrow_mut().judge.dismissed(id)?;
+                self.witness.borrow_mut().rules.lifecycle.dismissed(id)?;
             }
             _ => {}
         }
@@ -256,7 +248,7 @@ impl Client {
             let mut witness = self.witness.borrow_mut();
             let (now, applied) = (witness.fastest_now, LogIndex::ZERO);
             let reply = Reply { call, response, sent_at, now, applied, is_joining: false };
-            is_related = witness.judge.received_call(cluster, &reply)?;
+            is_related = witness.rules.lifecycle.received_call(cluster, &reply)?;
         }
         self.finish(call, response.as_ref(), is_related);
         Ok(())

@@ -5,18 +5,22 @@
 
 use super::broken;
 use super::calls::Call;
-use super::timeline::{Reply, Source, Timeline, Write};
-use crate::hooks::{SimNode, Verdict};
+use super::promises::{Promises, Reply, Source};
+use crate::check::history::History;
+use crate::hooks::{SimNode, Step, Verdict};
+use beachdb_base::change::Change;
 use beachdb_base::{ClusterUid, LeaseId, LogIndex, Membership, Nanos, ReplicaId, SequenceNumber};
-use beachdb_node::EntryOutcome;
+use beachdb_node::{Action, Observed};
 use beachdb_proto::Response;
+use std::cell::RefCell;
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 /// What the world knows about one cluster.
 #[derive(Default)]
 pub struct Cluster {
-    timeline: Timeline,
+    promises: Promises,
     is_related: bool,
     /// A later restore or recovery has a greater generation. A cluster that was founded has 0.
     generation: usize,
@@ -35,6 +39,10 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    pub fn history(&self) -> Rc<RefCell<History>> {
+        self.promises.history()
+    }
+
     pub const fn members(&self) -> &Membership {
         &self.members.1
     }
@@ -79,11 +87,11 @@ impl Cluster {
         self.follow_members(node);
 
         let (index, members) = &self.members;
-        let voters = if *index > self.timeline.inherited() { members.voter_count() } else { 1 };
+        let voters = if *index > self.promises.inherited() { members.voter_count() } else { 1 };
         if 2 * voters > self.expected_voters
             && let Some(since) = self.waits_since.take()
         {
-            self.timeline.extend_leases(now.since(since));
+            self.promises.extend_leases(now.since(since));
         }
     }
 
@@ -110,15 +118,20 @@ struct Fence {
 #[derive(Default)]
 pub struct Clusters {
     clusters: BTreeMap<ClusterUid, Cluster>,
+    max_sessions: usize,
     has_first: bool,
     /// Each write, with the generation of its cluster.
-    revisions: BTreeMap<SequenceNumber, (usize, Write)>,
+    revisions: BTreeMap<SequenceNumber, (usize, Change)>,
     sessions: BTreeSet<u64>,
     leases: BTreeSet<LeaseId>,
     fences: Vec<Fence>,
 }
 
 impl Clusters {
+    pub fn new(max_sessions: usize) -> Self {
+        Self { max_sessions, ..Self::default() }
+    }
+
     pub fn get(&self, uid: ClusterUid) -> &Cluster {
         &self.clusters[&uid]
     }
@@ -128,14 +141,15 @@ impl Clusters {
     }
 
     pub fn get_mut(&mut self, uid: ClusterUid) -> &mut Cluster {
-        self.clusters.entry(uid).or_default()
+        let new = || Cluster { promises: Promises::new(self.max_sessions), ..Cluster::default() };
+        self.clusters.entry(uid).or_insert_with(new)
     }
 
     /// A restore or a recovery has made the cluster `uid`.
     pub fn derive(&mut self, uid: ClusterUid, source: Source, expected_voters: usize) {
         let parent = self.get(source.cluster);
         let cluster = Cluster {
-            timeline: parent.timeline.prefix(source),
+            promises: parent.promises.prefix(source, self.max_sessions),
             is_related: parent.is_related,
             generation: self.clusters.len(),
             expected_voters,
@@ -146,23 +160,23 @@ impl Clusters {
         self.clusters.insert(uid, cluster);
     }
 
-    pub fn apply(
-        &mut self,
-        uid: ClusterUid,
-        now: Nanos,
-        index: LogIndex,
-        payload: &[u8],
-        outcome: EntryOutcome,
-    ) -> Verdict {
-        let cluster = self.clusters.entry(uid).or_default();
-        if !self.has_first {
-            self.has_first = true;
-            cluster.is_related = true;
+    /// Takes the entries that a step has applied.
+    pub fn apply(&mut self, step: &Step<'_>) -> Verdict {
+        let uid = step.node.cluster();
+        for effect in step.effects {
+            if let Action::Observed(applied @ Observed::Applied { .. }) = effect {
+                let is_first = !std::mem::replace(&mut self.has_first, true);
+                let cluster = self.get_mut(uid);
+                cluster.is_related |= is_first;
+                let changes = cluster.promises.apply(step.fastest, applied)?;
+                changes.into_iter().try_for_each(|change| self.check_change(uid, change))?;
+            }
         }
-        let Some((seq, write)) = cluster.timeline.apply(now, index, payload, outcome)? else {
-            return Ok(());
-        };
+        Ok(())
+    }
 
+    fn check_change(&mut self, uid: ClusterUid, write: Change) -> Verdict {
+        let (cluster, seq) = (self.get(uid), write.seq);
         if cluster.is_waiting() {
             return broken(
                 "restored-node-waits",
@@ -201,7 +215,7 @@ impl Clusters {
                 "a majority of its list does not vote yet".into(),
             );
         }
-        cluster.timeline.check_reply(reply)?;
+        cluster.promises.check_reply(reply)?;
         if !cluster.is_related {
             return Ok(());
         }

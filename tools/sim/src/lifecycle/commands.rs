@@ -4,8 +4,8 @@
 //! checks its effect, or repeats it.
 
 use super::site::Site;
-use super::wire::{Arrival, Channel, FrameConnection, GrpcConnection};
 use crate::hooks::{Verdict, Violation};
+use crate::wire::{Arrival, Channel, FrameConnection, GrpcConnection};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::txn::Txn;
 use beachdb_proto::internal::{Survey, SurveyReply};
@@ -30,7 +30,7 @@ impl Site {
     pub fn connect(&self, slot: usize) -> Console {
         let machine = self.machine(slot);
         let connection =
-            FrameConnection::new(self.world.dialer.dial(machine.flags.client_socket()));
+            FrameConnection::new(self.world.port.dialer.dial(machine.flags.client_socket()));
         Console { slot, life: machine.life, connection }
     }
 
@@ -109,7 +109,7 @@ impl Site {
     ) -> Verdict<Option<R>> {
         let machine = self.machine(slot);
         let mut connection =
-            GrpcConnection::new(self.world.dialer.dial_http2(machine.flags.client_socket()));
+            GrpcConnection::new(self.world.port.dialer.dial_http2(machine.flags.client_socket()));
         connection.begin(method, request, DEADLINE_MS);
         let outcome = self.await_end(slot, machine.life, || Ok(connection.poll().map(Some)))?;
         drop(connection);
@@ -136,13 +136,13 @@ impl Site {
     pub fn survey(&mut self, slot: usize, survey: &Survey) -> Verdict<Option<SurveyReply>> {
         let mut frame = Vec::new();
         survey.encode(&mut frame).expect("it fits into a frame");
-        let channel = self.world.dialer.dial(self.machine(slot).flags.peer_socket());
+        let channel = self.world.port.dialer.dial(self.machine(slot).flags.peer_socket());
         Ok(self.read_to_end(slot, channel, &frame)?.and_then(|reply| SurveyReply::decode(&reply)))
     }
 
     /// Reads one gauge from the page `/metrics` of a node.
     pub fn gauge(&mut self, slot: usize, name: &str) -> Verdict<Option<usize>> {
-        let channel = self.world.dialer.dial_plain(self.machine(slot).flags.http_socket());
+        let channel = self.world.port.dialer.dial_plain(self.machine(slot).flags.http_socket());
         let request = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
         let Some(page) = self.read_to_end(slot, channel, request)? else { return Ok(None) };
 

@@ -7,10 +7,10 @@ mod reading;
 
 use super::calls::Call;
 use super::site::Site;
-use super::wire::{Arrival, FrameConnection};
-use super::world::MAX_CONNECTIONS;
 use super::{Crowd, broken};
 use crate::hooks::Verdict;
+use crate::wire::{Arrival, FrameConnection};
+use crate::world::MAX_CONNECTIONS;
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::{MAX_VALUE_BYTES, MIN_REQUEST_MEMORY_BYTES, RequestMemory};
@@ -48,7 +48,7 @@ pub fn meet(site: &mut Site, crowd: Crowd) -> Verdict {
 
 fn connect(site: &Site, slot: usize, count: usize) -> Vec<FrameConnection> {
     let to = site.machine(slot).flags.client_socket();
-    (0..count).map(|_| FrameConnection::new(site.world.dialer.dial(to))).collect()
+    (0..count).map(|_| FrameConnection::new(site.world.port.dialer.dial(to))).collect()
 }
 
 /// Lets the crowd send for a while. It reads nothing.
@@ -130,14 +130,14 @@ fn await_replies(
         while !connection.unanswered().is_empty() {
             match connection.poll()? {
                 Some(Arrival::Reply(id, response)) if id > LAST_OWN_ID => {
-                    site.judge().received(id, &response)?;
+                    site.rules().received(id, &response)?;
                 }
                 Some(Arrival::Reply(..)) => {}
                 Some(Arrival::Refusal(error)) if error.code == ErrorCode::ShuttingDown => {
                     connection
                         .unanswered()
                         .iter()
-                        .try_for_each(|id| site.judge().dismissed(*id))?;
+                        .try_for_each(|id| site.rules().dismissed(*id))?;
                     return Ok(Some(Outcome::Dismissed));
                 }
                 None if site.machine(slot).life == life => return Ok(None),
@@ -198,7 +198,7 @@ fn write_during_drain(site: &mut Site, slot: usize) -> Verdict {
     for connection in &mut crowd {
         for _ in 0..8 {
             let call = Call::PlainPut { key: b"a", value: site.random.next_u64() };
-            let id = site.judge().sent(call, site.world.fastest_clock());
+            let id = site.rules().sent(call, site.world.fastest_clock());
             call.queue(connection, id, DEADLINE_MS);
         }
         connection.channel.poll_without_reading();
@@ -266,7 +266,7 @@ fn stall_requests(site: &mut Site, slot: usize) -> Verdict {
     let to = site.machine(slot).flags.client_socket();
     let mut crowd = Vec::new();
     for _ in 0..=limit / MAX_VALUE_BYTES + 1 {
-        let mut connection = FrameConnection::new(site.world.dialer.dial_wide(to));
+        let mut connection = FrameConnection::new(site.world.port.dialer.dial_wide(to));
         connection.queue(1, &request, DEADLINE_MS);
         connection.channel.output.truncate(MAX_VALUE_BYTES / 8 * 7);
         crowd.push(connection);

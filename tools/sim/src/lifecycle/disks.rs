@@ -4,16 +4,17 @@
 //! others have every committed entry.
 
 use super::site::Site;
-use super::{broken, members, restores};
+use super::{Task, Tools, broken, members, restores};
+use crate::faults::Fault;
 use crate::hooks::Verdict;
-use crate::rot::cut_newest_segment;
-use crate::slot::repair;
+use crate::world::cut_newest_segment;
+use crate::world::repair;
 use beachdb_base::batch::{BatchRef, WriteBatch};
-use beachdb_base::{Nanos, ReplicaId};
+use beachdb_base::{Nanos, NodeId, ReplicaId};
 use beachdb_env::Random;
 use beachdb_env::sim::{CrashKind, SimDisk};
 use beachdb_node::NodeState;
-use beachdb_proto::{Opcode, Request, Response};
+use beachdb_proto::{AdminRequest, Opcode, Request, Response};
 use std::path::Path;
 
 pub const ROLLED_BACK: &str = "operator: started a member on an old disk image";
@@ -22,7 +23,9 @@ pub const CUT: &str = "operator: replaced a member with a cut log";
 pub const CUT_ALONE: &str = "operator: recovered the only member after its log was cut";
 pub const DIVERGED: &str = "old image acknowledged a write alone";
 pub const MOVED: &str = "old image called its former learner from a new address";
-pub const MARKS: [&str; 6] = [MOVED, DIVERGED, CUT, CUT_ALONE, ROLLED_BACK, ROLLED_BACK_ALONE];
+pub const GROWN: &str = "operator: added a voter to an old disk image";
+pub const MARKS: [&str; 7] =
+    [GROWN, MOVED, DIVERGED, CUT, CUT_ALONE, ROLLED_BACK, ROLLED_BACK_ALONE];
 
 /// How long an old image runs at most before the operator replaces it.
 const LONGEST_RUN_MS: u64 = 8_000;
@@ -54,6 +57,10 @@ pub fn take_images(site: &mut Site) {
 
 /// Sometimes replaces the image of the only voter while the node in `added` is its learner.
 pub fn take_image_with_learner(site: &mut Site, added: usize) {
+    // An image that gains a voter may stop its former learners (`docs/limits.md`).
+    if site.world.will_strike(&Fault::Task(Task::GrowImage)) {
+        return;
+    }
     let [slot, _] = site.members[..] else { return };
     let Some(member) = members::committed_member(site, added) else { return };
     let Some(node) = site.node(slot) else { return };
@@ -83,7 +90,7 @@ fn await_others(site: &mut Site, stopped: usize) -> Verdict {
 }
 
 /// The healthy majority must keep serving, whatever the old image does.
-pub fn roll_back(site: &mut Site) -> Verdict {
+pub fn roll_back(site: &mut Site, gains_voter: bool) -> Verdict {
     if site.members.len() < 3 {
         return members::grow(site);
     }
@@ -99,11 +106,15 @@ pub fn roll_back(site: &mut Site) -> Verdict {
     disk.crash(CrashKind::PowerLoss);
     site.world.note(format_args!("=== n{} gets an old image of its disk", slot + 1));
     site.world.machines[slot].disk = disk;
-    site.judge().rolled_back.insert(slot);
+    site.rules().rolled_back.insert(slot);
     if is_alone {
-        site.judge().forks.insert(replica.node);
+        site.rules().forks.insert(replica.node);
+        site.rules().diverged.insert(slot);
     }
+    site.world.rules().roll_back(site.cluster, replica);
     site.marks.add(if is_alone { ROLLED_BACK_ALONE } else { ROLLED_BACK }, 1);
+
+    let spare = site.any_spare().filter(|_| gains_voter && is_alone && learner.is_none());
 
     // No member dials a new address, so the image must be able to reach its former learner.
     let flags = site.machine(slot).flags.clone();
@@ -114,7 +125,10 @@ pub fn roll_back(site: &mut Site) -> Verdict {
         site.world.machines[slot].flags.change_address();
         site.marks.add(MOVED, 1);
     }
-    if is_alone {
+    if let Some(spare) = spare {
+        outgrow_members(site, slot)?;
+        add_voter(site, slot, spare)?;
+    } else if is_alone {
         write_alone(site, slot)?;
         site.wait("old-image-stops", |site| site.state(slot) == Some(NodeState::Conflict))?;
     } else {
@@ -142,6 +156,43 @@ fn outgrow_members(site: &mut Site, slot: usize) -> Verdict {
         site.pause(1)?;
     }
     site.stop(slot);
+    Ok(())
+}
+
+/// The operator mistakes the node on the old image for the real cluster, and adds a voter to it.
+/// That node then tells the real members that they are not in its membership.
+fn add_voter(site: &mut Site, slot: usize, spare: usize) -> Verdict {
+    let node = match site.tools {
+        Tools::Kubeadm => NodeId(site.next_number()),
+        Tools::Native | Tools::Init => members::number_of(spare),
+    };
+    site.erase(spare);
+    site.rules().rolled_back.insert(spare);
+    site.rules().diverged.insert(spare);
+    site.rules().has_grown_image = true;
+
+    let ms = LONGEST_RUN_MS / 2;
+    let end = site.world.now().plus(Nanos::from_millis(ms).0);
+    site.world.block(ms, |from, to| [slot, spare].contains(&from) != [slot, spare].contains(&to));
+    site.start_again(slot)?;
+    site.start_joining(spare)?;
+    let voters = |site: &Site| site.node(slot).map_or(0, |it| it.raft().membership().voter_count());
+    while site.world.now() < end && voters(site) < 2 {
+        let peer_address = &site.address(spare);
+        site.ask(slot, &Request::Admin(AdminRequest::Add { node, peer_address }))?;
+        site.ask(slot, &Request::Admin(AdminRequest::Promote(node)))?;
+        site.pause(100)?;
+    }
+    site.marks.add(GROWN, (voters(site) == 2).into());
+
+    // An image that has taken the real membership could lead, and no rule would hold then.
+    while site.world.now() < end.plus(Nanos::from_millis(ms).0) && voters(site) <= 2 {
+        site.pause(5)?;
+    }
+    site.stop(slot);
+    site.erase(spare);
+    site.world.machines[spare].was_used = false;
+    site.rules().has_grown_image = false;
     Ok(())
 }
 
@@ -210,7 +261,7 @@ fn await_refusal(site: &mut Site, slot: usize) -> Verdict {
     let machine = &mut site.world.machines[slot];
     machine.expects_refusal = false;
     match machine.refusal.take() {
-        Some(error) if error.contains("beachd recover") => Ok(()),
+        Some(error) if error.to_string().contains("beachd recover") => Ok(()),
         Some(error) => broken(RULE, format!("n{} names no remedy: {error}", slot + 1)),
         None => broken(RULE, format!("n{} has started", slot + 1)),
     }

@@ -2,8 +2,8 @@
 
 use super::Tools;
 use super::site::Site;
-use super::world::Intent;
 use crate::hooks::Verdict;
+use crate::world::Intent;
 use beachdb_base::{Member, MemberRole, NodeId};
 use beachdb_etcd::messages::{
     HeaderResponse, MemberAddRequest, MemberListRequest, MemberListResponse, MemberRequest,
@@ -308,7 +308,7 @@ fn change(site: &mut Site, method: &str, node: NodeId) -> Verdict {
 
 /// The member that runs or has run in this slot, in the cluster's newest committed membership.
 pub fn committed_member(site: &Site, slot: usize) -> Option<Member> {
-    let (judge, replicas) = (site.judge(), &site.machine(slot).replicas);
+    let (judge, replicas) = (site.rules(), &site.machine(slot).replicas);
     let members = judge.clusters.get(site.cluster).members();
     members.members().find(|member| replicas.contains(&member.replica)).cloned()
 }

@@ -85,10 +85,7 @@ impl Memory {
                 self.unanswered = None;
             }
             (_, Response::Leases(reply)) => {
-                // Before log feature 13, a lease has the number of its grant. Every clock entry
-                // then uses a number, so the timeline could not tell when a lock expires.
-                let leases = reply.leases.iter().filter(|it| it.id.0 != reply.seq.0);
-                self.lease = leases.filter(|it| it.ttl_ms > 0).map(|it| it.id).next();
+                self.lease = reply.leases.iter().find(|it| it.ttl_ms > 0).map(|it| it.id);
             }
             (_, Response::Changes { changes, .. }) => self.watch_from = changes.through.next(),
             (Call::Get(key), Response::Value { seq, .. }) => self.last_read = Some((key, *seq)),

@@ -2,9 +2,9 @@
 
 use super::site::Site;
 use super::states::LISTEN_NS;
-use super::world::Intent;
 use super::{Remedy, backups, broken, members, restores};
 use crate::hooks::Verdict;
+use crate::world::Intent;
 use beachdb_node::NodeState;
 
 pub const REPLACED: &str = "operator: replaced a wiped member";

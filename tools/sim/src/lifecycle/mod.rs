@@ -1,24 +1,20 @@
 //! A cluster from its founding to its last restore: `beach-sim swarm --begin operator`.
 //!
-//! Each machine runs the real server, from its command line to its sockets. An operator does one
-//! [`Task`] after the other while the faults strike. Clients and old members outlive each task, so
-//! several clusters may run at once.
+//! An operator does one [`Task`] after the other while the faults strike. Clients and old members
+//! outlive each task, so several clusters may run at once.
 //!
 //! | File | Content |
 //! |---|---|
-//! | `world` | The machines, their processes, and the faults |
-//! | `wire` | The clients' side of frames, HTTP/2, and TLS |
 //! | `tasks` | The tasks, and the schedule that a seed draws |
 //! | `site`, `commands` | What the operator can do: start, stop, wait, and send commands |
 //! | `members`, `mistakes`, `backups`, `restores`, `seeds` | The steps of the tasks |
 //! | `disks`, `crowds`, `strangers` | The steps of the tasks in which something goes wrong |
-//! | `wall_clock` | The time of day that restores and recoveries read |
 //! | `clients`, `memory`, `calls` | Clients that keep their sessions, leases, and revisions |
-//! | `timeline` | The model of one cluster, and the rules for its entries and replies |
+//! | `promises` | What a cluster inherits from its source, and the rules for its replies |
 //! | `clusters` | The descent of clusters, and the rules for numbers that must never repeat |
 //! | `states`, `peer_calls` | The rules for the states of a node, and what has reached it |
 //! | `changes` | The rules for promotions and removals |
-//! | `judge` | Passes each step of a node to these rules |
+//! | `rules` | Passes each step of a node to these rules |
 //!
 //! Each task ends before the next one begins.
 
@@ -30,12 +26,13 @@ mod clusters;
 mod commands;
 mod crowds;
 mod disks;
-mod judge;
 mod members;
 mod memory;
 mod mistakes;
 mod peer_calls;
+mod promises;
 mod restores;
+mod rules;
 mod seeds;
 mod site;
 mod states;
@@ -43,26 +40,22 @@ mod strangers;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod timeline;
-mod wall_clock;
-mod wire;
-mod world;
 
+pub(crate) use rules::LifecycleRules;
 pub(crate) use tasks::add_tasks;
 pub use tasks::{Crowd, Encounter, Remedy, Restore, Task, Tools};
 
-use super::faults::TimedFault;
-use super::film::Reel;
-use super::hooks::{Marks, Verdict, Violation};
+use super::hooks::{Verdict, Violation};
 use super::run::RunReport;
 use super::shape::{RunOptions, Shape};
-use super::world::plan_of;
+use super::world::World;
+use beachdb_base::limits::DEFAULT_HISTORY_NS;
 use beachdb_base::planted::Bug;
 use site::Site;
-use world::World;
 
-/// The planted bugs that only the operator's world can show.
-pub const BUGS: [Bug; 22] = [
+/// The planted bugs that only these runs can show.
+pub const BUGS: [Bug; 23] = [
+    Bug::OneNoticeRemoves,
     Bug::JoinsAnyCluster,
     Bug::BelievesForeignClaims,
     Bug::OldImageFollows,
@@ -92,24 +85,19 @@ fn broken(rule: &str, what: String) -> Verdict {
     Err(Violation::new(rule, what))
 }
 
-/// The sockets limit the bandwidth by their buffers.
+/// The crowds need fast links, and the clients need the nodes to keep old revisions.
 pub(crate) const fn adjust(shape: &mut Shape) {
     shape.quality.bandwidth = 0;
+    shape.history_ns = Some(DEFAULT_HISTORY_NS);
 }
 
-/// Runs one seed. With `text`, the trace goes to stdout. With a `reel`, the run is recorded.
-#[must_use]
-pub fn run(
-    options: &RunOptions,
-    plan: Option<Vec<TimedFault>>,
-    text: bool,
-    reel: Option<&Reel>,
-) -> RunReport {
-    let plan = plan.unwrap_or_else(|| plan_of(options));
-    let mut site = Site::new(World::new(options, plan, text, reel));
-    let verdict = operate(&mut site);
+/// Runs the tasks of a world.
+pub(crate) fn operate(mut world: World, options: &RunOptions) -> RunReport {
+    world.clients = Box::new(clients::LastingClients::new(&world.witness, world.random.fork()));
+    let mut site = Site::new(world);
+    let verdict = run_tasks(&mut site);
 
-    let mut marks = Marks::default();
+    let marks = &mut site.world.marks;
     for name in [
         &members::MARKS[..],
         &mistakes::MARKS,
@@ -124,10 +112,10 @@ pub fn run(
         marks.add(name, 0);
     }
     marks.merge(&site.marks);
-    site.world.report(options, verdict.err(), marks)
+    site.world.report(options, verdict.err())
 }
 
-fn operate(site: &mut Site) -> Verdict {
+fn run_tasks(site: &mut Site) -> Verdict {
     while let Some(task) = site.next_task()? {
         site.world.note(format_args!("=== {task:?}, with the slots {:?}", site.members));
         // A reduced plan may have lost its founding.
@@ -149,7 +137,8 @@ fn operate(site: &mut Site) -> Verdict {
             Task::BackUp => backups::back_up(site)?,
             Task::Restore { age, voters, how } => restores::restore(site, age, voters, how)?,
             Task::Recover => restores::recover(site)?,
-            Task::RollBack => disks::roll_back(site)?,
+            Task::RollBack => disks::roll_back(site, false)?,
+            Task::GrowImage => disks::roll_back(site, true)?,
             Task::CutLog => disks::cut_log(site)?,
             Task::Meet(crowd) => crowds::meet(site, crowd)?,
             Task::Rotate => members::rotate(site)?,

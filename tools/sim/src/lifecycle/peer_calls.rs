@@ -4,9 +4,9 @@
 //! TLS the observer cannot read the frames, so those runs check only the permissions.
 
 use super::clusters::Cluster;
-use super::world::{Deployment, Flags};
 use crate::hooks::SimNode;
 use crate::sockets::{Tap, host_at};
+use crate::world::{Deployment, Flags};
 use beachdb_base::hash::key_hash;
 use beachdb_base::{ClusterUid, LogIndex, ReplicaId};
 use beachdb_node::NodeState;
@@ -162,4 +162,52 @@ fn claim_in(request: &[u8], node: &SimNode, flags: &Flags) -> Option<Obligation>
         && hello.cluster == node.identity().cluster_id
         && hello.cluster_uid != node.cluster();
     (is_claim && is_meant).then_some(Obligation::Claimed { by: hello.cluster_uid, is_planned })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::hooks::Verdict;
+    use crate::lifecycle::Tools;
+    use crate::lifecycle::tests::site_with;
+
+    #[test]
+    fn rival_has_a_different_cluster_that_does_not_list_the_asker() {
+        let site = site_with(Tools::Native, 2).unwrap();
+        let node = site.node(0).unwrap();
+        let is_rival_of = |cluster, slot| {
+            let inquiry = Inquiry {
+                asker: ReplicaId::default(),
+                cluster,
+                address: site.address(slot),
+                cluster_name: site.cluster_name.into(),
+                source: None,
+                has_reached_rival: false,
+            };
+            let mut calls = PeerCalls { inquiries: [(1, inquiry)].into(), ..PeerCalls::default() };
+            calls.answered(node, &Cluster::default(), 1);
+            calls.inquiries[&1].has_reached_rival
+        };
+        assert!(is_rival_of(ClusterUid(7), 2));
+        assert!(!is_rival_of(ClusterUid(7), 1), "the old cluster lists the address");
+        assert!(!is_rival_of(site.cluster, 2), "the asker has added the node since");
+    }
+
+    #[test]
+    fn question_counts_even_if_its_sender_is_already_in_conflict() -> Verdict {
+        let mut site = site_with(Tools::Kubeadm, 2)?;
+        site.erase(0);
+        site.world.cut_off(0, 3_000);
+        site.start_again(0)?;
+        site.wait("wiped-member-is-claimed", |site| site.state(0) == Some(NodeState::Conflict))?;
+
+        let (sender, asked) = (site.node(0).unwrap(), site.members[1]);
+        for has_inquired in [false, true] {
+            let mut calls = PeerCalls::default();
+            calls.askers.extend(has_inquired.then_some(sender.replica()));
+            calls.dialed(sender, &Cluster::default(), 1, site.address(asked));
+            assert_eq!(calls.has_met_rival(site.node(asked).unwrap()), has_inquired);
+        }
+        Ok(())
+    }
 }

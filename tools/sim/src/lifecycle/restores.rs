@@ -2,12 +2,12 @@
 //! machines.
 
 use super::backups::back_up;
+use super::promises::Source;
 use super::site::Site;
-use super::timeline::Source;
-use super::world::{DEFAULT_NAME, Intent};
 use super::{Restore, Tools, broken, members};
 use crate::hooks::{Verdict, Violation};
-use crate::recover::recover_directory;
+use crate::world::recover_directory;
+use crate::world::{DEFAULT_NAME, Intent};
 use beachdb_base::ClusterUid;
 use beachdb_env::sim;
 use beachdb_env::{Env, Random};
@@ -187,7 +187,7 @@ pub fn prepare_machine(site: &mut Site, slot: usize, backup: usize, voters: usiz
     machine.disk = backup.copy_disk(seed);
 
     site.world.note(format_args!("=== n{} is restored from {:?}", slot + 1, backup.source));
-    site.judge().expect_restore(slot, backup.source, voters);
+    site.rules().expect_restore(slot, backup.source, voters);
 }
 
 /// Runs `beachd restore --no-start` with the machine's flags.
@@ -288,7 +288,7 @@ fn start_as_first_member(site: &mut Site, slot: usize) -> Verdict {
 fn give_up(site: &mut Site, others: &[usize]) -> Verdict {
     for slot in others {
         site.members.retain(|member| member != slot);
-        site.judge().clusters.get_mut(site.cluster).expect_voters(site.members.len());
+        site.rules().clusters.get_mut(site.cluster).expect_voters(site.members.len());
         members::remove_planned(site, *slot)?;
     }
     site.marks.add(GAVE_UP, 1);
@@ -350,7 +350,7 @@ fn run_recovery(site: &mut Site, slot: usize, is_cut: bool) -> Result<ClusterUid
     let before = machine.replica().expect("it has run");
     machine.replicas.push(plan.identity.replica());
 
-    let (cluster, synced) = site.judge().synced(before);
+    let (cluster, synced) = site.rules().synced(before);
     if plan.last.0 < synced && !is_cut {
         let what =
             format!("{before} had synced entry {synced}, but its recovery ends at {}", plan.last.0);
@@ -359,12 +359,12 @@ fn run_recovery(site: &mut Site, slot: usize, is_cut: bool) -> Result<ClusterUid
 
     let taken_at = site.world.fastest_clock();
     let committed = synced.min(plan.last.0).max(plan.applied.0);
-    let members = site.judge().clusters.get(cluster).members().clone();
+    let members = site.rules().clusters.get(cluster).members().clone();
     let was_only_voter =
         members.voters().chain(plan.others.voters()).all(|it| it.node == before.node);
     let source = Source { cluster, committed, last: plan.last.0, was_only_voter, taken_at };
     site.world.note(format_args!("=== n{} is recovered from {source:?}", slot + 1));
-    site.judge().clusters.derive(plan.cluster, source, 1);
+    site.rules().clusters.derive(plan.cluster, source, 1);
     site.start_again(slot)?;
     Ok(plan.cluster)
 }

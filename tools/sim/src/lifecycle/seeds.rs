@@ -3,8 +3,8 @@
 use super::members::{self, number_of};
 use super::restores::{prepare_machine, restore_with};
 use super::site::Site;
-use super::world::Intent;
 use crate::hooks::Verdict;
+use crate::world::Intent;
 use beachdb_base::access::RosterChange;
 use beachdb_base::address::Address;
 use beachdb_node::internal::Seed;

@@ -5,13 +5,13 @@
 
 use super::backups::Backup;
 use super::disks::Image;
-use super::judge::Judge;
-use super::world::{DEFAULT_NAME, Intent, Machine, Owner, World};
+use super::rules::LifecycleRules;
 use super::{Task, Tools, broken};
-use crate::ending::LIVENESS_TIMEOUTS;
 use crate::hooks::{Marks, SimNode, Verdict, Violation};
 use crate::shape::pick;
-use crate::slot::{new_disk, run_offline};
+use crate::world::LIVENESS_TIMEOUTS;
+use crate::world::{DEFAULT_NAME, Intent, Machine, Owner, World};
+use crate::world::{new_disk, run_offline};
 use beachdb_base::{ClusterUid, Nanos};
 use beachdb_env::Random;
 use beachdb_env::sim::{CrashKind, SimRandom};
@@ -69,8 +69,8 @@ impl Site {
     }
 
     /// The world must not run while the result is in use.
-    pub fn judge(&self) -> RefMut<'_, Judge> {
-        RefMut::map(self.world.witness.borrow_mut(), |witness| &mut witness.judge)
+    pub fn rules(&self) -> RefMut<'_, LifecycleRules> {
+        RefMut::map(self.world.rules(), |rules| &mut rules.lifecycle)
     }
 
     pub fn machine(&self, slot: usize) -> &Machine {
@@ -92,7 +92,7 @@ impl Site {
     /// The slot and the node of the cluster's newest leader.
     pub fn leader(&self) -> Option<(usize, &SimNode)> {
         let slots =
-            (0..self.world.machines.len()).filter(|it| !self.judge().rolled_back.contains(it));
+            (0..self.world.machines.len()).filter(|it| !self.rules().rolled_back.contains(it));
         let nodes = slots.filter_map(|slot| Some((slot, self.node(slot)?)));
         let leaders =
             nodes.filter(|(_, it)| it.cluster() == self.cluster && it.role() == Role::Leader);
@@ -167,13 +167,13 @@ impl Site {
         self.world.note(format_args!("=== n{} gets an empty disk", slot + 1));
         self.world.machines[slot].disk = new_disk(self.random.next_u64());
         self.world.machines[slot].behind_ms = 0;
-        self.judge().forget_directory(slot);
+        self.rules().forget_directory(slot);
     }
 
     /// Stops a node, and runs `beachd rejoin`. The command is repeated after a crash.
     pub fn rejoin(&mut self, slot: usize) -> Verdict {
         self.stop(slot);
-        self.judge().forget_directory(slot);
+        self.rules().forget_directory(slot);
         self.world.note(format_args!("=== n{} runs beachd rejoin", slot + 1));
 
         let Machine { disk, flags, .. } = &self.world.machines[slot];
@@ -257,7 +257,7 @@ impl Site {
 
     /// Waits until the cluster acknowledges a client's write in a session.
     pub fn await_write(&mut self) -> Verdict {
-        let writes = |site: &Self| site.judge().session_writes(site.cluster);
+        let writes = |site: &Self| site.rules().session_writes(site.cluster);
         let before = writes(self);
         self.world.clients.direct_to(&self.members);
         self.wait("cluster-serves", |site| writes(site) > before)?;

@@ -5,10 +5,10 @@
 
 use super::site::Site;
 use super::states::LISTEN_NS;
-use super::world::{DEFAULT_NAME, Intent, Owner};
 use super::{Encounter, Tools, backups, broken, members, restores};
 use crate::hooks::Verdict;
-use crate::slot::repair;
+use crate::world::repair;
+use crate::world::{DEFAULT_NAME, Intent, Owner};
 use beachdb_base::{ClusterUid, NodeId};
 use beachdb_etcd::messages::{HeaderResponse, MemberAddRequest};
 use beachdb_node::NodeState;
@@ -45,7 +45,7 @@ fn start(site: &mut Site, slot: usize, owner: Owner, list: &[usize]) -> Verdict 
     flags.cluster_name = DEFAULT_NAME;
     flags.owner = owner;
 
-    site.judge().strangers.insert(slot);
+    site.rules().strangers.insert(slot);
     site.start_again(slot)
 }
 

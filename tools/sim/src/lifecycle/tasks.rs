@@ -110,6 +110,8 @@ pub enum Task {
     Recover,
     /// Start one member on an old image of its disk, and replace it later.
     RollBack,
+    /// The same, but an image with one voter first gains a second one.
+    GrowImage,
     /// Cut the log of a stopped member short, as an interrupted copy does.
     CutLog,
     /// Let a crowd meet one member.
@@ -139,6 +141,7 @@ pub fn add_tasks(plan: &mut Vec<TimedFault>, random: &mut SimRandom, options: &R
         task = match random.below(6) {
             0..=1 if has_lone_founder => draw_wipe(random),
             2 if has_lone_founder => Task::RollBack,
+            3 if has_lone_founder => Task::GrowImage,
             _ => draw(random),
         };
     }

@@ -1,9 +1,15 @@
-//! Each task once without faults, and a few seeds with faults.
+//! Each task once without faults, a few seeds with faults, and rare orders of events.
 
 use super::*;
-use crate::faults::Fault;
+use crate::faults::{Fault, TimedFault};
+use crate::hooks::Marks;
+use crate::run::run;
 use crate::shape::Begin;
 use crate::swarm::nodes_of;
+use crate::world::{Intent, cut_newest_segment};
+use beachdb_env::Lane;
+use beachdb_env::sim::CrashKind;
+use beachdb_node::NodeState;
 
 const BOTH_TOOLS: [Tools; 2] = [Tools::Native, Tools::Kubeadm];
 
@@ -12,7 +18,7 @@ const BOTH_TOOLS: [Tools; 2] = [Tools::Native, Tools::Kubeadm];
 fn check(tasks: &[Task], expected: &[&str]) {
     let plan = tasks.iter().map(|task| TimedFault { at_ms: 0, fault: Fault::Task(*task) });
     let options = RunOptions { seed: 1, nodes: 5, minutes: 0.01, begin: Begin::Operator };
-    let report = run(&options, Some(plan.collect()), false, None);
+    let report = run(&options, Some(plan.collect()), false);
 
     assert_eq!(report.violation, None, "{tasks:?}");
     for mark in expected {
@@ -118,7 +124,7 @@ fn restores_make_one_cluster_each() {
         let tasks = [found(Tools::Kubeadm), restore(0), Task::BackUp, restore(1)];
         check(
             &tasks,
-            &[restores::RESTORED_AGAIN, restores::RESTORED_OLDER, judge::REFUSED_RESTORED],
+            &[restores::RESTORED_AGAIN, restores::RESTORED_OLDER, rules::REFUSED_RESTORED],
         );
     }
 }
@@ -152,32 +158,11 @@ fn seeds_keep_every_rule() {
     for seed in 1..=6 {
         let options =
             RunOptions { seed, nodes: nodes_of(seed), minutes: 0.25, begin: Begin::Operator };
-        let report = run(&options, None, false, None);
+        let report = run(&options, None, false);
         assert_eq!(report.violation, None, "seed {seed}");
         marks.merge(&report.marks);
     }
-    assert!(marks.0[judge::LOCKED] > 0 && marks.0[judge::UNKNOWN_SESSION] > 0, "{marks:?}");
-}
-
-#[track_caller]
-fn check_seed(seed: u64) {
-    let options = RunOptions { seed, nodes: nodes_of(seed), minutes: 0.25, begin: Begin::Operator };
-    assert_eq!(run(&options, None, false, None).violation, None);
-}
-
-#[test]
-fn recovery_renumbers_a_key_of_etcds_api() {
-    check_seed(10_459);
-}
-
-#[test]
-fn watch_works_after_a_cut_has_taken_the_whole_log() {
-    check_seed(11_128);
-}
-
-#[test]
-fn old_cluster_that_lists_the_address_is_no_rival() {
-    check_seed(10_509);
+    assert!(marks.0[rules::LOCKED] > 0 && marks.0[rules::UNKNOWN_SESSION] > 0, "{marks:?}");
 }
 
 /// Guarantee: C9, N13
@@ -185,6 +170,7 @@ fn old_cluster_that_lists_the_address_is_no_rival() {
 fn old_disk_image_removes_nobody() {
     check(&[found(Tools::Kubeadm), Task::RollBack], &[disks::ROLLED_BACK_ALONE]);
     check(&[found(Tools::Native), Task::RollBack], &[disks::ROLLED_BACK]);
+    check(&[found(Tools::Kubeadm), Task::GrowImage], &[disks::GROWN]);
 }
 
 /// Guarantee: C9
@@ -218,49 +204,110 @@ fn same_seed_gives_the_same_run_with_and_without_tls() {
         let options = |seed| RunOptions { seed, nodes: 3, minutes: 0.05, begin: Begin::Operator };
         let has_tls = |it: &RunOptions| World::new(it, Vec::new(), false, None).deployment.uses_tls;
         let options = (1..).map(options).find(|it| has_tls(it) == uses_tls).unwrap();
-        let report = run(&options, None, false, None);
+        let report = run(&options, None, false);
         assert!(report.acknowledged > 0);
-        assert_eq!(run(&options, None, false, None), report);
+        assert_eq!(run(&options, None, false), report);
     }
-}
-
-/// A member learns the name of another one while the lookup of its address hangs.
-#[test]
-fn claim_after_a_slow_lookup_has_the_name() {
-    check_seed(30_037);
-}
-
-#[test]
-fn lease_clock_of_the_older_numbering_is_no_expiry() {
-    check_seed(40_336);
-}
-
-/// No roaming client has tried a write in a session at the recovered node.
-#[test]
-fn client_writes_where_the_operator_waits() {
-    let options = RunOptions { seed: 54_227, nodes: 5, minutes: 0.25, begin: Begin::Operator };
-    assert_eq!(run(&options, None, false, None).violation, None);
 }
 
 /// Guarantee: C9
 #[test]
-fn old_disk_image_at_a_new_address_stops_nobody() {
-    let alone = Task::Found { tools: Tools::Native, voters: 1, one_dies: false };
-    check(&[alone, Task::Grow, Task::Grow, Task::RollBack], &[disks::MOVED]);
+fn old_disk_image_at_a_new_address_stops_nobody() -> Verdict {
+    let mut site = site_with(Tools::Native, 1)?;
+    site.start_joining(1)?;
+    members::request_addition(&mut site, 1, true)?;
+
+    // Each call takes the image only by chance.
+    site.members.push(1);
+    (0..20).for_each(|_| disks::take_image_with_learner(&mut site, 1));
+    site.members.pop();
+
+    members::add(&mut site, 1)?;
+    members::grow(&mut site)?;
+    site.settle()?;
+    disks::roll_back(&mut site, false)?;
+    assert_eq!(site.marks.get(disks::MOVED), 1);
+    site.settle()?;
+    site.await_write()
+}
+
+/// A new cluster on seven machines without faults. Its members dial each other by name.
+pub(super) fn site_with(tools: Tools, voters: usize) -> Verdict<Site> {
+    let options = |seed| RunOptions { seed, nodes: 7, minutes: 0.0, begin: Begin::Operator };
+    let mut worlds = (1..).map(|seed| World::new(&options(seed), Vec::new(), false, None));
+    let mut world = worlds.find(|it| it.deployment.uses_names).unwrap();
+    (world.shape.election_timeout_ns, world.shape.heartbeat_ns) = (500_000_000, 100_000_000);
+    world.clients = Box::new(clients::LastingClients::new(&world.witness, world.random.fork()));
+
+    let mut site = Site::new(world);
+    members::found(&mut site, tools, voters, false)?;
+    site.settle()?;
+    Ok(site)
 }
 
 #[test]
-fn question_after_a_slow_lookup_still_counts() {
-    check_seed(61_779);
+fn client_writes_where_the_operator_waits() -> Verdict {
+    // A roaming client spends most of its time at machines that never answer.
+    let mut site = site_with(Tools::Native, 1)?;
+    (1..7).for_each(|slot| site.world.stop(slot, CrashKind::PowerLoss));
+    for _ in 0..50 {
+        let began = site.world.now();
+        site.await_write()?;
+        assert!(site.world.now().since(began) < 2 * site.world.shape.election_timeout_ns);
+    }
+    Ok(())
 }
 
+/// Such a member may have forgotten that the other one has moved.
 #[test]
-fn late_answer_of_an_own_member_shows_no_rival() {
-    check_seed(61_897);
+fn member_that_crashes_before_its_move_gets_the_list() -> Verdict {
+    let mut site = site_with(Tools::Native, 2)?;
+    for _ in 0..4 {
+        for slot in 0..2 {
+            site.set_flags(slot, Intent::Join, &[]);
+            site.world.strike(&Fault::CrashAtIo { slot, changes: 0, power: true, down_ms: 1 })?;
+        }
+        members::readdress(&mut site, false)?;
+        assert!((0..2).any(|slot| site.machine(slot).flags.list.len() == 2));
+        site.settle()?;
+    }
+    Ok(())
 }
 
-/// The only voter is recovered from an empty log. A second voter is added, and then moves.
+/// A member is removed during a lookup. Its HELLO from before the lookup would be a claim.
 #[test]
-fn recovered_node_stores_its_missing_address() {
-    check_seed(63_404);
+fn hello_after_a_slow_lookup_is_up_to_date() -> Verdict {
+    let mut site = site_with(Tools::Native, 4)?;
+    let (caller, lookup_end) = (site.members[1], site.world.now().plus(4_500_000_000));
+    site.world.machines[caller].faults.hung_until[Lane::Names as usize] = lookup_end;
+    site.world.stop(0, CrashKind::Process);
+    members::remove(&mut site, caller)?;
+    site.wait("removed-member-learns", |site| site.state(caller) == Some(NodeState::Removed))?;
+    assert!(site.world.now() < lookup_end);
+
+    site.members.clone().into_iter().for_each(|slot| site.erase(slot));
+    site.start_listing(0, &[0])?;
+    site.pause(6_000)?;
+    assert_eq!(site.state(0), Some(NodeState::Serving));
+    Ok(())
+}
+
+/// The log has lost its membership and its creation.
+#[test]
+fn node_that_is_recovered_from_an_empty_log_stores_its_address_and_serves() -> Verdict {
+    let mut site = site_with(Tools::Native, 1)?;
+    site.stop(0);
+    site.machine(0).disk.restart();
+    cut_newest_segment(&site.machine(0).disk, site.machine(0).dir(), 0).unwrap();
+    site.cluster = restores::recover_cut_log(&mut site, 0)?;
+    site.settle()?;
+    assert!(!site.node(0).unwrap().numbers_keys_only());
+
+    // The rules must accept the watches, leases, and locks of the older numbering.
+    site.pause(15_000)?;
+    let mut marks = Marks::default();
+    site.rules().add_marks(&mut marks);
+    assert!(marks.get(rules::LOCKED) > 0);
+    assert_eq!(members::committed_member(&site, 0).unwrap().peer_address, site.address(0));
+    Ok(())
 }

@@ -15,18 +15,17 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 mod seeds;
+pub mod stored;
 
 /// A run that takes longer than this, in wall time, hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// All bugs except three that the simulator misses. `scripts/planted.sh` finds the first two
-/// with `--wire`, and the third with `--unit`.
+/// All bugs except two that the simulator misses. `scripts/planted.sh --wire` finds them.
 /// - `CompactionIgnoresPins`: the judge accepts `snapshot too old` for any later page of a scan.
 /// - `OldestReadableNotRaised`: a new cluster has a history, whose floor refuses such reads first.
-/// - `OneNoticeRemoves`: it needs an old disk image that gains a voter, which no task adds.
 #[must_use]
 pub fn prey() -> Vec<Bug> {
-    let unseen = [Bug::CompactionIgnoresPins, Bug::OldestReadableNotRaised, Bug::OneNoticeRemoves];
+    let unseen = [Bug::CompactionIgnoresPins, Bug::OldestReadableNotRaised];
     Bug::ALL.iter().copied().filter(|bug| !unseen.contains(bug)).collect()
 }
 
@@ -41,7 +40,7 @@ pub struct HuntOptions {
     pub minutes: f64,
     /// Bugs hunted at once.
     pub jobs: usize,
-    /// The first seed.
+    /// The first seed to try if the stored seed misses the bug.
     pub start_seed: u64,
     /// Whether to say how it goes, on standard error.
     pub progress: bool,
@@ -58,6 +57,8 @@ pub struct Hunt {
     pub found_by: Option<String>,
     /// What was seen.
     pub seen: String,
+    /// The seed that found it.
+    pub seed: Option<u64>,
     /// Seeds run, the last one found it.
     pub seeds: u64,
     /// Wall time.
@@ -103,11 +104,12 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
         what: bug.what(),
         found_by: None,
         seen: String::new(),
+        seed: None,
         seeds: 0,
         seconds: 0.0,
         virtual_seconds: 0.0,
     };
-    for seed in options.start_seed.. {
+    for seed in stored::read()?.remove(bug.name()).into_iter().chain(options.start_seed..) {
         if hunt.found_by.is_some() || elapsed(&clock, began) >= options.time {
             break;
         }
@@ -123,6 +125,7 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
                 let what = format!("seed {seed} fails without {} as well: {other}", hunt.bug);
                 return Err(io::Error::other(what));
             }
+            hunt.seed = Some(seed);
             hunt.found_by = Some(violation.rule);
             hunt.seen = format!("seed {seed}: {}", violation.what);
         }

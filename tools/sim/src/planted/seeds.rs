@@ -5,12 +5,12 @@
 //!
 //! Invariant: a swarm with the same `--begin` and `--minutes` would make the same run.
 
-use crate::faults::{Fault, TimedFault};
+use crate::faults::{Fault, TimedFault, plan_of};
 use crate::lifecycle::{Crowd, Encounter, Task};
-use crate::shape::{Begin, RunOptions};
+use crate::shape::{Begin, RunOptions, shape_of};
 use crate::swarm::{begin_of, nodes_of};
-use crate::world::{plan_of, shape_of};
-use crate::{lifecycle, regions, small_disks};
+use crate::world::{World, small_disks};
+use crate::{lifecycle, regions};
 use beachdb_base::planted::Bug;
 
 /// The run of `seed`, unless it is unlikely to show `bug`.
@@ -23,13 +23,23 @@ pub(super) fn run_for(bug: Bug, seed: u64, minutes: f64) -> Option<RunOptions> {
         _ if lifecycle::BUGS.contains(&bug) => (Begin::Operator, 4.0),
         Bug::BeginByRecovered => (Begin::Recovers, 1.0),
         Bug::FormsBesideOthers => (Begin::Forms, 5.0),
-        Bug::LeaderIgnoresLinks | Bug::KeepsLogForNobody | Bug::NeedsRoomForGarbage => {
-            (begin_of(seed, nodes), 20.0)
-        }
+        Bug::LeaderIgnoresLinks
+        | Bug::KeepsLogForNobody
+        | Bug::NeedsRoomForGarbage
+        | Bug::SickNodeKeepsClients
+        | Bug::SlowDisksDepose => (begin_of(seed, nodes), 20.0),
         Bug::ChangeSurvivesTruncation
         | Bug::CutLogOpens
         | Bug::DamageIsCut
         | Bug::LeaseAfterTransfer
+        | Bug::FailoverIgnoresLease
+        | Bug::InstallNotSynced
+        | Bug::LeadsWithHungDisk
+        | Bug::ProposalOfOldTerm
+        | Bug::ReadBeforeOwnCommit
+        | Bug::ReleaseAboveFlushed
+        | Bug::UserOfPreviousCall
+        | Bug::WrongBeforeApplied
         | Bug::LongerLogWins => (Begin::Given, 3.0),
         _ => (begin_of(seed, nodes), 1.0),
     };
@@ -45,19 +55,49 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
     };
     let election_ms = 2 * shape.election_timeout_ns / 1_000_000;
 
+    let deployment = || World::new(run, Vec::new(), false, None).deployment;
+    let drops_log = shape.log_tail_entries <= 10 && shape.memtable_bytes <= 32 << 10;
+    let power_losses = count(&|it| {
+        matches!(it, Fault::Crash { power: true, .. } | Fault::CrashAtIo { power: true, .. })
+    });
     let has = |task: Task| count(&|it| *it == Fault::Task(task)) >= 1;
     let meets = |crowd: Crowd| has(Task::Meet(crowd));
 
     let is_suited = match bug {
         Bug::BeginByRecovered => true,
+        Bug::BufferKeepsOldVersion => {
+            return shape.history_ns.is_some() && shape.change_buffer_bytes > 512 && run.nodes <= 3;
+        }
         Bug::ChangeSurvivesTruncation => leaves_under_cut_off_leader(&plan, election_ms),
         Bug::ConnectionsAreUnbounded | Bug::SilentClientsStay => return meets(Crowd::Silent),
         Bug::CutLogOpens => count(&|it| matches!(it, Fault::CutLog { .. })) >= 1,
         Bug::DamageIsCut => count(&|it| matches!(it, Fault::BitRot { kind: 0, .. })) >= 2,
-        Bug::FormsBesideOthers => count(&|it| matches!(it, Fault::Wipe { slot: 0, .. })) >= 1,
-        Bug::FullReadEmptiesSocket => return meets(Crowd::Pipelining),
+        // The founder loses its disk before the first election.
+        Bug::FormsBesideOthers => plan.iter().any(|it| {
+            matches!(it.fault, Fault::Wipe { slot: 0, .. })
+                && (300..election_ms).contains(&it.at_ms)
+        }),
+        Bug::FailoverIgnoresLease => {
+            shape.lease && count(&|it| matches!(it, Fault::Firewall { .. })) >= 6
+        }
+        Bug::FullReadEmptiesSocket => {
+            return meets(Crowd::Pipelining) && deployment().has_batches && !deployment().uses_tls;
+        }
+        Bug::InstallNotSynced => {
+            drops_log && count(&|it| matches!(it, Fault::Wipe { .. })) >= 1 && power_losses >= 5
+        }
+        Bug::LeadsWithHungDisk => {
+            count(&|it| matches!(it, Fault::HungLeader { ms } if *ms >= 2 * election_ms)) >= 1
+        }
+        Bug::ProposalOfOldTerm | Bug::ReadBeforeOwnCommit => {
+            count(&|it| matches!(it, Fault::Transfer { .. } | Fault::Crash { .. })) >= 10
+        }
+        Bug::RecoveryKeepsNumbers => return has(Task::Recover) && run.nodes > 1,
+        Bug::ReleaseAboveFlushed => drops_log && power_losses >= 4,
+        Bug::UserOfPreviousCall => shape.history_ns.is_some() && deployment().uses_tls,
+        Bug::WrongBeforeApplied => count(&|it| *it == Fault::NewUser) >= 4,
         Bug::JoinsAnyCluster => return has(Task::Reuse(Encounter::PlannedMember)),
-        Bug::KeepsLogForNobody => shape.log_tail_entries <= 10 && shape.memtable_bytes <= 32 << 10,
+        Bug::KeepsLogForNobody => drops_log,
         Bug::LeaseAfterTransfer => {
             shape.lease && count(&|it| matches!(it, Fault::Transfer { .. })) >= 4
         }
@@ -66,6 +106,7 @@ fn is_promising(bug: Bug, run: &RunOptions) -> bool {
             count(&|it| matches!(it, Fault::CutOff { ms, .. } if *ms >= election_ms)) >= 6
         }
         Bug::NeedsRoomForGarbage => return small_disks::is_suited(&shape),
+        Bug::OneNoticeRemoves => return has(Task::GrowImage) && run.nodes >= 4,
         Bug::SnapshotDuringSplit => shape.log_tail_entries <= 4 && shape.memtable_bytes <= 8 << 10,
         _ => return true,
     };

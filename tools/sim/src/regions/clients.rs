@@ -4,11 +4,11 @@
 //! `NOT_LEADER`, as released clients do. A retry keeps its session and sequence, whichever region
 //! it reaches.
 
-use super::judge::number_in;
-use super::machine::{client_address, place_of};
-use super::site::{Ask, DEADLINE_MS, Place, Site};
+use super::models::number_in;
+use super::site::{Ask, DEADLINE_MS, Place, Site, place_of, slot_of};
 use super::{KEYS, Verdict, key, nodes};
 use crate::hooks::broken;
+use crate::world::client_socket;
 use beach_register::{Action, Answer, Operation, check};
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::region::{Region, RegionMap};
@@ -86,7 +86,8 @@ impl History {
 
 /// The map of a client that has never heard of a split.
 pub fn first_map() -> RegionMap {
-    let addresses = nodes().map(|node| client_address(node, RegionId::FIRST)).collect();
+    let addresses =
+        nodes().map(|node| client_socket(slot_of(node), RegionId::FIRST).to_string()).collect();
     [Region { addresses, ..Region::whole() }].iter().collect()
 }
 
@@ -208,7 +209,7 @@ impl Client {
                 Ask::Write(batch)
             }
         };
-        self.waiting = Some((site.ask(self.conn, self.at, ask, self.map.is_some()), self.at));
+        self.waiting = Some((site.ask(self.conn, self.at, &ask, self.map.is_some()), self.at));
         let is_refused_at_once = site.replica(self.at).is_none();
         self.next_ms = site.now_ms
             + if is_refused_at_once { 5 } else { DEADLINE_MS / 4 + site.random.below(DEADLINE_MS) };

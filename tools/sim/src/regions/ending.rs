@@ -2,11 +2,11 @@
 //! every key.
 
 use super::clients::first_map;
-use super::judge::number_in;
-use super::machine::place_of;
-use super::site::{Ask, DEADLINE_MS};
-use super::{KEYS, LAYOUT, Run, Verdict, key};
+use super::models::number_in;
+use super::site::{Ask, DEADLINE_MS, place_of};
+use super::{KEYS, Run, Verdict, key};
 use crate::hooks::{SimNode, broken};
+use crate::world::Machine;
 use beachdb_base::RegionId;
 use beachdb_base::region::RegionMap;
 use beachdb_client::regions::MAX_MOVES;
@@ -23,8 +23,6 @@ impl Run {
     pub(super) fn finish(&mut self) -> Verdict {
         (self.faults.is_stopping, self.operator.is_stopping, self.clients.is_stopping) =
             (true, true, true);
-        self.site.world.core.net.heal();
-        self.site.world.core.slots.iter().for_each(|s| s.host.disk.clear_faults());
 
         let (until_ms, mut quiet_ms) = (self.site.now_ms + HEALING_MS, 0);
         while quiet_ms < QUIET_MS {
@@ -36,11 +34,10 @@ impl Run {
             }
         }
 
-        self.site.marks.add("regions at the end", self.site.regions().len() as u64);
-        for (slot, s) in self.site.world.core.slots.iter().enumerate() {
-            if let Some(node) = s.node() {
-                self.site.judge().check_state(LAYOUT.region(slot), node)?;
-            }
+        let regions = self.site.regions().len();
+        self.site.world.marks.add("regions at the end", regions as u64);
+        for it in self.site.world.machines.iter().flat_map(Machine::loops) {
+            self.site.rules().models.check_state(it.id.region, it.daemon.node())?;
         }
 
         let mut values = Vec::new();
@@ -125,7 +122,7 @@ impl Run {
             if self.site.replica(at).is_none_or(SimNode::is_blank) {
                 continue;
             }
-            let origin = self.site.ask(CONN, at, ask.clone(), true);
+            let origin = self.site.ask(CONN, at, ask, true);
             for _ in 0..2 * DEADLINE_MS {
                 self.step()?;
                 match self.site.take_reply(origin) {

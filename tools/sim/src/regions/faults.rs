@@ -1,24 +1,26 @@
 //! [`Faults`]: some strike at any time, and most are aimed at a split that was just asked for.
 
-use super::judge::Judge;
-use super::machine::{DOWN_MS, ROOT};
+use super::Verdict;
+use super::models::Models;
 use super::operator::Operator;
-use super::site::Site;
-use super::{LAYOUT, Verdict};
-use crate::hooks::{SimNode, StopKind, WorldView};
+use super::site::{Site, slot_of};
+use crate::faults::Fault;
+use crate::hooks::SimNode;
 use crate::shape::between;
-use crate::slot::{CrashPlan, new_disk};
+use crate::world::{CrashPlan, DATA_DIR, Intent, Machine, new_disk};
 use beachdb_base::batch::BatchRef;
 use beachdb_base::region::KeysChange;
-use beachdb_base::{Nanos, NodeId, RegionId};
+use beachdb_base::{NodeId, RegionId};
 use beachdb_env::sim::CrashKind;
 use beachdb_env::{Lane, Random};
-use beachdb_node::{Bootstrap, StateMachine, region_dir};
+use beachdb_node::{StateMachine, region_dir};
 use beachdb_raft::LogView;
 
 /// A crash that is aimed at a split strikes within this many changes of the disk. The job that
 /// creates a child makes most of them.
 const AIMED_CHANGES: u64 = 70;
+/// How long a process is down.
+const DOWN_MS: (u64, u64) = (5, 250);
 /// How long the other aimed faults last.
 const AIMED_MS: (u64, u64) = (200, 900);
 
@@ -38,15 +40,6 @@ enum Aimed {
     SlowAndIsolated,
 }
 
-fn any_crash(site: &mut Site) -> CrashPlan {
-    let kind = if site.random.chance(1, 2) { CrashKind::PowerLoss } else { CrashKind::Process };
-    CrashPlan { kind, down_ms: between(&mut site.random, DOWN_MS) }
-}
-
-const fn machine_of(node: NodeId) -> usize {
-    LAYOUT.slot(node, RegionId::FIRST)
-}
-
 /// The child of the split at which the apply of a replica stands.
 fn waits_at_split(node: &SimNode) -> Option<RegionId> {
     let next = node.applied().next();
@@ -60,20 +53,19 @@ fn waits_at_split(node: &SimNode) -> Option<RegionId> {
     }
 }
 
-/// The step of a split that the node of a slot has reached, as the files show it.
-pub fn step_of_split(judge: &Judge, world: &dyn WorldView, slot: usize) -> Option<&'static str> {
-    let view = world.slot(slot);
-    let node = view.node?;
+/// The step of a split that a replica has reached, as the files show it.
+pub fn step_of_split(models: &Models, machine: &Machine, region: RegionId) -> Option<&'static str> {
+    let node = machine.node_of(region)?;
     let (applied, durable) = (node.applied(), node.machine().durable_applied().0);
     let Some(child) = waits_at_split(node) else {
-        let mut splits = judge.splits_of(LAYOUT.region(slot));
+        let mut splits = models.splits_of(region);
         return splits.any(|at| durable < at && at <= applied).then_some("6, before its flush");
     };
 
-    let dir = region_dir(ROOT.as_ref(), child);
-    let identity = view.disk.read_file(dir.join("IDENTITY"));
+    let dir = region_dir(DATA_DIR.as_ref(), child);
+    let identity = machine.disk.read_file(dir.join("IDENTITY"));
     let is_splitting = identity.map(|text| String::from_utf8_lossy(&text).contains("splitting"));
-    let has_log = view.disk.read_file(dir.join("engine/CURRENT")).is_some();
+    let has_log = machine.disk.read_file(dir.join("engine/CURRENT")).is_some();
     Some(match is_splitting {
         None if durable < applied => "1 or 2, the flush",
         Some(false) => "5, after the rename",
@@ -113,10 +105,12 @@ impl Faults {
         let due = self.aimed.extract_if(.., |(node, parent, _)| {
             site.replica((*node, *parent)).and_then(waits_at_split).is_some()
         });
-        due.collect::<Vec<_>>().into_iter().for_each(|(node, _, fault)| strike(site, node, fault));
+        due.collect::<Vec<_>>()
+            .into_iter()
+            .try_for_each(|(node, _, fault)| strike(site, node, fault))?;
 
         // The replay of the parent may then reach the split that created the dropped replica.
-        let dropped_on = site.observer.borrow_mut().dropped_on.take();
+        let dropped_on = site.rules().dropped_on.take();
         if let Some(node) = dropped_on
             && runs(site, node)
             && site.random.chance(1, 2)
@@ -131,7 +125,7 @@ impl Faults {
             3 => {
                 isolate(site, node, (0, 400));
             }
-            4 if operator.allow_wipe(node, site.now_ms) => wipe(site, node)?,
+            4 if operator.allow_wipe(node, site.now_ms) => wipe(site, node),
             _ => {}
         }
         Ok(())
@@ -139,63 +133,51 @@ impl Faults {
 }
 
 fn runs(site: &Site, node: NodeId) -> bool {
-    !site.world.core.process(machine_of(node)).is_empty()
+    site.world.machines[slot_of(node)].is_up()
 }
 
 fn crash(site: &mut Site, node: NodeId) -> Verdict {
-    let CrashPlan { kind, down_ms } = any_crash(site);
-    site.world.stop(machine_of(node), StopKind::Crash(kind), kind, down_ms)
+    let (power, down_ms) = (site.random.chance(1, 2), between(&mut site.random, DOWN_MS));
+    site.world.strike(&Fault::Crash { slot: slot_of(node), power, down_ms })
 }
 
 /// Blocks the links of a machine, and returns for how long.
 fn isolate(site: &mut Site, node: NodeId, range_ms: (u64, u64)) -> u64 {
     let ms = between(&mut site.random, range_ms);
-    let core = &mut site.world.core;
-    core.block(core.links_of(machine_of(node)), ms);
+    site.world.cut_off(slot_of(node), ms);
     ms
 }
 
-fn wipe(site: &mut Site, node: NodeId) -> Verdict {
+fn wipe(site: &mut Site, node: NodeId) {
     site.note("a disk is replaced");
-    let machine = machine_of(node);
-    let down_ms = between(&mut site.random, DOWN_MS);
-    site.world.stop(machine, StopKind::Wiped, CrashKind::PowerLoss, down_ms)?;
-    site.observer.borrow_mut().wipes[machine] += 1;
-
-    let s = &mut site.world.core.slots[machine];
-    s.host.disk = new_disk(site.random.next_u64());
-    s.replica.incarnation = site.random.next_u64();
-    s.bootstrap = Some(Bootstrap::Join);
-    s.full_until = Nanos::ZERO;
-    Ok(())
+    let (slot, down_ms) = (slot_of(node), between(&mut site.random, DOWN_MS));
+    site.world.crash(slot, CrashPlan { kind: CrashKind::PowerLoss, down_ms });
+    site.rules().wipes[slot] += 1;
+    site.world.machines[slot].disk = new_disk(site.random.next_u64());
+    site.world.machines[slot].flags.intent = Intent::Join;
 }
 
-fn strike(site: &mut Site, node: NodeId, fault: Aimed) {
-    let machine = machine_of(node);
-    match fault {
+fn strike(site: &mut Site, node: NodeId, fault: Aimed) -> Verdict {
+    let slot = slot_of(node);
+    let fault = match fault {
         Aimed::Crash => {
-            let plan = any_crash(site);
-            let s = &mut site.world.core.slots[machine];
-            s.crash_plan = Some(plan);
-            s.host.disk.crash_at(s.host.disk.op_count() + site.random.below(AIMED_CHANGES));
+            let (power, down_ms) = (site.random.chance(1, 2), between(&mut site.random, DOWN_MS));
+            Fault::CrashAtIo { slot, changes: site.random.below(AIMED_CHANGES), power, down_ms }
         }
         Aimed::FullDisk => {
             let ms = between(&mut site.random, AIMED_MS);
-            site.world.core.fill_disk(machine, site.random.below(96 << 10), ms);
-            // A job that has failed may be reported a moment later.
-            site.world.core.slots[machine].full_until = Nanos::from_millis(site.now_ms + ms + 50);
             site.note("the disk is full in a split");
             // The node may then be offered a snapshot before it tries the split again.
             if site.random.chance(1, 2) {
                 isolate(site, node, (ms, ms));
             }
+            Fault::DiskFull { slot, spare_bytes: site.random.below(96 << 10), ms }
         }
         Aimed::SlowAndIsolated => {
-            let ms = isolate(site, node, AIMED_MS);
-            for slot in site.world.core.process(machine) {
-                site.world.core.hang(slot, Lane::Flush as usize, ms + 200);
-            }
             site.note("a split is slow on a member that is cut off");
+            let ms = 2 * isolate(site, node, AIMED_MS) + 200;
+            Fault::HungLane { slot, lane: Lane::Flush as usize, ms }
         }
-    }
+    };
+    site.world.strike(&fault)
 }

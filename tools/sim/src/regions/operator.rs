@@ -3,13 +3,12 @@
 //! It sees the nodes directly, and acts only through requests. Each look sends the next missing
 //! step of each region, and forgets the reply.
 
-use super::machine::member;
 use super::site::{Ask, DEADLINE_MS, Place, Site};
 use super::{KEYS, key};
 use crate::hooks::SimNode;
 use beachdb_base::{MemberRole, Membership, NodeId, RegionId};
-use beachdb_node::{Admin, Origin};
-use beachdb_proto::Response;
+use beachdb_node::Origin;
+use beachdb_proto::{AdminRequest, Response};
 use std::collections::{BTreeMap, BTreeSet};
 
 const CONN: u64 = 100;
@@ -56,7 +55,7 @@ impl Operator {
                 regions.iter().map(|region| self.next_step(site, *region, &regions)).collect();
             self.is_content = steps.iter().all(|step| matches!(step, Ok(None)));
             for (at, ask) in steps.into_iter().flatten().flatten() {
-                site.ask(CONN, at, ask, false);
+                site.ask(CONN, at, &ask, false);
             }
             self.plan(site, &regions);
         }
@@ -81,8 +80,10 @@ impl Operator {
         if self.split_at_ms.pop_if(|at| *at <= site.now_ms).is_some() {
             // Sometimes two splits at once.
             for _ in 0..1 + u64::from(site.random.chance(1, 6)) {
-                self.reserving
-                    .push((site.ask(CONN, leader, Ask::Reserve, false), site.now_ms + DEADLINE_MS));
+                self.reserving.push((
+                    site.ask(CONN, leader, &Ask::Reserve, false),
+                    site.now_ms + DEADLINE_MS,
+                ));
             }
         } else if regions.len() > 1 && site.random.chance(1, 8) {
             let Some(region) = site.pick(regions) else { return };
@@ -101,24 +102,24 @@ impl Operator {
 
     fn split(&mut self, site: &mut Site, child: RegionId) -> Option<RegionId> {
         let key = key(1 + site.random.below(KEYS - 1));
-        let parent = site.judge().map().owner(&key)?.id;
+        let parent = site.rules().models.map().owner(&key)?.id;
         let leader = leader_place(site, parent)?;
-        site.ask(CONN, leader, Ask::Split { key, child }, false);
+        site.ask(CONN, leader, &Ask::Split { key, child }, false);
         let other = site.any_node();
-        let has_peers = site.world.core.first_members.voter_count() > 1;
+        let has_peers = site.voters > 1;
         let rival = match site.random.below(10) {
-            0 => Some(Ask::Admin(Admin::Transfer(None))),
+            0 => Some(Ask::Admin(AdminRequest::Transfer(None))),
             1 => Some(Ask::Checkpoint(format!("checkpoint-{child}"))),
             2 if has_peers && other != leader.0 && self.is_content => {
                 self.removes_until_ms = site.now_ms + DEADLINE_MS;
-                Some(Ask::Admin(Admin::Remove(other)))
+                Some(Ask::Admin(AdminRequest::Remove(other)))
             }
             _ => None,
         };
         if let Some(rival) = rival {
             site.note("another command begins with a split");
             // It has its own connection, so it may overtake the split.
-            site.ask(CONN + 1, leader, rival, false);
+            site.ask(CONN + 1, leader, &rival, false);
         }
         Some(parent)
     }
@@ -159,12 +160,13 @@ impl Operator {
                         Ask::Host(region),
                     )));
                 }
-                (Some(replica), None) => {
-                    Admin::AddLearner(member(replica, region, MemberRole::Learner))
+                (Some(_), None) => {
+                    let address = &site.replica((node, region)).ok_or(())?.config().peer_address;
+                    return Ok(Some((at, Ask::Add(node, address.clone()))));
                 }
-                (Some(replica), Some(old)) if old.replica != replica => Admin::Remove(node),
+                (Some(replica), Some(old)) if old.replica != replica => AdminRequest::Remove(node),
                 (Some(_), Some(learner)) if learner.role == MemberRole::Learner => {
-                    Admin::Promote(node)
+                    AdminRequest::Promote(node)
                 }
                 (Some(_), Some(_)) => continue,
             };
@@ -174,9 +176,9 @@ impl Operator {
             members.members().map(|member| member.replica.node).find(|node| !goal.contains(node))
         {
             let command = if old == at.0 {
-                Admin::Transfer(goal.first().copied())
+                AdminRequest::Transfer(goal.first().copied())
             } else {
-                Admin::Remove(old)
+                AdminRequest::Remove(old)
             };
             return Ok(Some((at, Ask::Admin(command))));
         }

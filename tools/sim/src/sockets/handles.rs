@@ -1,6 +1,6 @@
 //! [`Host`]: the network as the program on one host sees it.
 
-use super::{SharedTcp, host_named, ip_of};
+use super::{Poller, SharedTcp, host_named, ip_of};
 use beachdb_env::net::{
     Event, Keepalive, Listener, Network, Operation, Place, Resolver, Stream, TcpCounters, Waker,
 };
@@ -9,25 +9,36 @@ use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// One host's access to the network.
+/// One event loop's access to the network.
 #[derive(Clone)]
 pub struct Host {
     tcp: SharedTcp,
-    number: usize,
+    poller: Poller,
     has_batches: bool,
+    is_woken: Arc<AtomicBool>,
+    waker: Waker,
 }
 
 impl Host {
     /// With `has_batches`, the host behaves like a kernel that allows io_uring.
-    pub fn new(tcp: &SharedTcp, number: usize, has_batches: bool) -> Self {
-        Self { tcp: Rc::clone(tcp), number, has_batches }
+    pub fn new(tcp: &SharedTcp, poller: Poller, has_batches: bool) -> Self {
+        let is_woken = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_woken);
+        let waker = Arc::new(move || flag.store(true, Ordering::Relaxed));
+        Self { tcp: Rc::clone(tcp), poller, has_batches, is_woken, waker }
+    }
+
+    /// Whether the waker was called since the last time.
+    pub fn take_wakeup(&self) -> bool {
+        self.is_woken.swap(false, Ordering::Relaxed)
     }
 
     /// Begins to connect. Both ends get buffers of `buffer_bytes`, or of the usual size.
     pub fn dial(&self, to: SocketAddr, buffer_bytes: Option<usize>) -> Box<dyn Stream> {
-        let id = self.tcp.borrow_mut().connect(self.number, to, buffer_bytes);
+        let id = self.tcp.borrow_mut().connect(self.poller, to, buffer_bytes);
         Box::new(SimStream { tcp: Rc::clone(&self.tcp), id })
     }
 }
@@ -35,10 +46,10 @@ impl Host {
 impl Network for Host {
     fn listen(&self, at: &Place, token: usize) -> io::Result<Box<dyn Listener>> {
         let at = match at {
-            Place::Tcp(at) if at.ip() == ip_of(self.number) && at.port() != 0 => *at,
+            Place::Tcp(at) if at.ip() == ip_of(self.poller.0) && at.port() != 0 => *at,
             _ => return Err(ErrorKind::AddrNotAvailable.into()),
         };
-        self.tcp.borrow_mut().listen(at, token)?;
+        self.tcp.borrow_mut().listen(at, self.poller.1, token)?;
         Ok(Box::new(SimListener { tcp: Rc::clone(&self.tcp), at }))
     }
 
@@ -48,13 +59,12 @@ impl Network for Host {
 
     /// The world runs a program only when it has an event or its timeout has passed.
     fn wait(&self, events: &mut Vec<Event>, _timeout: Option<Duration>) -> io::Result<()> {
-        *events = self.tcp.borrow_mut().take_events(self.number);
+        *events = self.tcp.borrow_mut().take_events(self.poller);
         Ok(())
     }
 
-    /// The world runs the jobs, so it knows when one has finished.
     fn waker(&self) -> Waker {
-        Arc::new(|| {})
+        Arc::clone(&self.waker)
     }
 
     /// A lookup takes as long as the world delays its job.

@@ -14,6 +14,7 @@
 //! - A stream delivers its bytes once and in order, or it fails.
 //! - Every event has a cause, so a program that ignores an edge waits forever.
 //! - A host without power sends nothing. Its peers get a reset only after it has returned.
+//! - The last bytes of a broken connection may arrive after those of its successor.
 //!
 //! [`crate::net`] decides the delay and the loss of each segment between two machines. One more
 //! host has the clients, and reaches every machine.
@@ -25,7 +26,7 @@ mod tcp;
 mod tests;
 
 pub use handles::Host;
-pub use tcp::{Settings, SharedTcp, Tap, Tcp};
+pub use tcp::{Poller, Settings, SharedTcp, Tap, Tcp};
 
 use std::net::{IpAddr, Ipv4Addr};
 

@@ -1,6 +1,7 @@
 //! [`Socket`]: the state of one end of a connection.
 
-use beachdb_base::Nanos;
+use super::Poller;
+use beachdb_base::{Nanos, RegionId};
 use beachdb_env::net::{Event, TcpCounters};
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -30,6 +31,8 @@ pub struct Segment {
 #[derive(Debug)]
 pub struct Socket {
     pub host: usize,
+    /// The loop that gets its events.
+    pub region: RegionId,
     pub state: State,
     pub peer_address: SocketAddr,
     /// The other end, after the first part of the handshake.
@@ -61,9 +64,10 @@ pub struct Socket {
 }
 
 impl Socket {
-    pub fn new(host: usize, peer_address: SocketAddr, capacity: usize) -> Self {
+    pub fn new((host, region): Poller, peer_address: SocketAddr, capacity: usize) -> Self {
         Self {
             host,
+            region,
             state: State::Open,
             peer_address,
             peer: None,

@@ -4,7 +4,7 @@ use super::socket::{FIRST_RETRY_NS, Segment, Socket, State};
 use super::{host_at, ip_of};
 use crate::net::Net;
 use crate::shape::between;
-use beachdb_base::Nanos;
+use beachdb_base::{Nanos, RegionId};
 use beachdb_env::net::{Event, TcpCounters};
 use beachdb_env::sim::SimRandom;
 use std::cell::RefCell;
@@ -17,6 +17,14 @@ use std::rc::Rc;
 const LONGEST_RETRY_NS: u64 = 8 * FIRST_RETRY_NS;
 /// The time until an unanswered handshake is repeated.
 const CONNECT_RETRY_NS: u64 = 1_000_000_000;
+
+/// On a slow link, the bytes of a write arrive in segments of this size.
+const SLOW_SEGMENT_BYTES: usize = 4 << 10;
+/// The longest delay of the last bytes of a connection that has broken at one end.
+const STRANDED_NS: u64 = 1_000_000_000;
+
+/// What receives events: a host, and the region of one of its loops.
+pub type Poller = (usize, RegionId);
 
 /// All programs of a run share it.
 pub type SharedTcp = Rc<RefCell<Tcp>>;
@@ -58,6 +66,7 @@ enum Timer {
 
 #[derive(Debug)]
 struct Listening {
+    region: RegionId,
     token: usize,
     queue: VecDeque<u64>,
 }
@@ -75,10 +84,10 @@ pub struct Tcp {
     sockets: BTreeMap<u64, Socket>,
     listeners: BTreeMap<SocketAddr, Listening>,
     timers: BTreeMap<(Nanos, u64), (u64, Timer)>,
-    /// The undelivered events of each host.
-    events: Vec<Vec<Event>>,
-    /// The hosts that have got an event since [`Tcp::take_woken`].
-    woken: BTreeSet<usize>,
+    /// The undelivered events of each poller.
+    events: BTreeMap<Poller, Vec<Event>>,
+    /// The pollers that have got an event since [`Tcp::take_woken`].
+    woken: BTreeSet<Poller>,
     unpowered: BTreeSet<usize>,
     /// Until when a firewall rejects the connections from one host to another.
     firewalls: BTreeMap<(usize, usize), Nanos>,
@@ -98,7 +107,7 @@ impl Tcp {
             sockets: BTreeMap::new(),
             listeners: BTreeMap::new(),
             timers: BTreeMap::new(),
-            events: vec![Vec::new(); machines + 1],
+            events: BTreeMap::new(),
             woken: BTreeSet::new(),
             unpowered: BTreeSet::new(),
             firewalls: BTreeMap::new(),
@@ -123,8 +132,8 @@ impl Tcp {
         self.now = now;
     }
 
-    /// Takes a host that has new events.
-    pub fn take_woken(&mut self) -> Option<usize> {
+    /// Takes a poller that has new events.
+    pub fn take_woken(&mut self) -> Option<Poller> {
         self.woken.pop_first()
     }
 
@@ -133,17 +142,17 @@ impl Tcp {
         std::mem::take(&mut self.taps)
     }
 
-    /// Takes the events of a host.
-    pub fn take_events(&mut self, host: usize) -> Vec<Event> {
-        std::mem::take(&mut self.events[host])
+    pub fn take_events(&mut self, poller: Poller) -> Vec<Event> {
+        std::mem::take(self.events.entry(poller).or_default())
     }
 
-    /// Gives a host an event. It joins an undelivered event with the same token.
-    pub fn post(&mut self, host: usize, event: Event) {
-        self.woken.insert(host);
-        match self.events[host].iter_mut().find(|earlier| earlier.token == event.token) {
+    /// The event joins an undelivered event with the same token.
+    pub fn post(&mut self, poller: Poller, event: Event) {
+        self.woken.insert(poller);
+        let events = self.events.entry(poller).or_default();
+        match events.iter_mut().find(|earlier| earlier.token == event.token) {
             Some(earlier) => *earlier = event,
-            None => self.events[host].push(event),
+            None => events.push(event),
         }
     }
 
@@ -157,25 +166,26 @@ impl Tcp {
     /// A new program starts on the host.
     pub fn power_on(&mut self, host: usize) {
         self.unpowered.remove(&host);
-        self.events[host].clear();
     }
 
-    /// Resets both ends of all connections of a host.
+    /// Breaks all connections of a host. Only the dialing end of each notices it at once.
     pub fn reset_connections(&mut self, host: usize) {
         let is_hit = |it: &Socket| it.host == host || it.peer_address.ip() == ip_of(host);
-        let hit = self.sockets.iter().filter(|(_, it)| is_hit(it) && it.peer.is_some());
+        let hit =
+            self.sockets.iter().filter(|(_, it)| is_hit(it) && it.is_dialed && it.peer.is_some());
         for id in hit.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.fail(id, ErrorKind::ConnectionReset);
+            self.strand(id);
         }
     }
 
-    /// Resets the connections that `from` has dialed to `to`, and refuses new ones.
-    pub fn reject(&mut self, from: usize, to: usize, until: Nanos) {
+    /// Resets the connections that `from` has dialed to `to`, and refuses new ones. Unless `to`
+    /// `is_heard`, `from` also loses its ends of the other connections between them.
+    pub fn reject(&mut self, from: usize, to: usize, is_heard: bool, until: Nanos) {
         self.firewalls.insert((from, to), until);
         let is_hit = |it: &Socket| it.host == from && it.peer_address.ip() == ip_of(to);
-        let hit = self.sockets.iter().filter(|(_, it)| it.is_dialed && is_hit(it));
+        let hit = self.sockets.iter().filter(|(_, it)| (it.is_dialed || !is_heard) && is_hit(it));
         for id in hit.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.fail(id, ErrorKind::ConnectionReset);
+            self.strand(id);
         }
     }
 
@@ -188,11 +198,16 @@ impl Tcp {
 
 // The calls of programs. A socket that is missing has vanished with its host.
 impl Tcp {
-    pub(super) fn listen(&mut self, at: SocketAddr, token: usize) -> io::Result<()> {
+    pub(super) fn listen(
+        &mut self,
+        at: SocketAddr,
+        region: RegionId,
+        token: usize,
+    ) -> io::Result<()> {
         if self.listeners.contains_key(&at) {
             return Err(ErrorKind::AddrInUse.into());
         }
-        self.listeners.insert(at, Listening { token, queue: VecDeque::new() });
+        self.listeners.insert(at, Listening { region, token, queue: VecDeque::new() });
         Ok(())
     }
 
@@ -211,11 +226,12 @@ impl Tcp {
     /// Both ends get buffers of `buffer_bytes`, or of the usual size.
     pub(super) fn connect(
         &mut self,
-        host: usize,
+        (host, region): Poller,
         to: SocketAddr,
         buffer_bytes: Option<usize>,
     ) -> u64 {
-        let socket = Socket::new(host, to, buffer_bytes.unwrap_or(self.settings.buffer_bytes));
+        let socket =
+            Socket::new((host, region), to, buffer_bytes.unwrap_or(self.settings.buffer_bytes));
         let id = self.insert(Socket { state: State::Connecting, is_dialed: true, ..socket });
         self.set_timer(self.now, id, Timer::Connect);
         if host < self.machines {
@@ -311,7 +327,10 @@ impl Tcp {
     pub(super) fn close(&mut self, id: u64) {
         let Some(socket) = self.sockets.get_mut(&id) else { return };
         if let Some(token) = socket.token.take() {
-            self.events[socket.host].retain(|event| event.token != token);
+            self.events
+                .entry((socket.host, socket.region))
+                .or_default()
+                .retain(|event| event.token != token);
         }
         if socket.is_dialed && socket.host < self.machines {
             self.taps.push(Tap::Closed { id, answer: std::mem::take(&mut socket.first_bytes) });
@@ -367,17 +386,17 @@ impl Tcp {
     fn notify(&mut self, id: u64) {
         let socket = &self.sockets[&id];
         if let Some(event) = socket.event() {
-            self.post(socket.host, event);
+            self.post((socket.host, socket.region), event);
         }
     }
 
     /// When a packet arrives that is sent now. Returns `None` if it is lost.
-    fn route(&mut self, from: usize, to: IpAddr) -> Option<Nanos> {
+    fn route(&mut self, from: usize, to: IpAddr, bytes: usize) -> Option<Nanos> {
         let to = host_at(to).filter(|to| *to <= self.machines && !self.unpowered.contains(to))?;
         if from == to || from == self.machines || to == self.machines {
             return Some(self.now.plus(between(&mut self.random, self.settings.client_delay)));
         }
-        self.paths.route(self.now, from, to, 0)[0]
+        self.paths.route(self.now, from, to, bytes as u64)
     }
 
     fn run_timer(&mut self, id: u64, timer: Timer) {
@@ -394,8 +413,15 @@ impl Tcp {
 
     fn begin_handshake(&mut self, id: u64) {
         let Socket { host, peer_address, .. } = self.sockets[&id];
-        let there = self.route(host, peer_address.ip());
-        let back = there.and(host_at(peer_address.ip())).and_then(|to| self.route(to, ip_of(host)));
+        let firewall = host_at(peer_address.ip()).and_then(|to| self.firewalls.get(&(host, to)));
+        if firewall.is_some_and(|until| self.now < *until) {
+            let at = self.now.plus(self.settings.client_delay.0);
+            return self.set_timer(at, id, Timer::Fail(ErrorKind::ConnectionRefused));
+        }
+
+        let there = self.route(host, peer_address.ip(), 0);
+        let back =
+            there.and(host_at(peer_address.ip())).and_then(|to| self.route(to, ip_of(host), 0));
         match there.zip(back) {
             Some((there, back)) => self.set_timer(there, id, Timer::Arrive(back.since(self.now))),
             None => self.set_timer(self.now.plus(CONNECT_RETRY_NS), id, Timer::Connect),
@@ -408,21 +434,21 @@ impl Tcp {
         let answered_at = self.now.plus(return_ns);
 
         // A full queue drops the handshake, and a closed port refuses it.
-        let is_rejected = self.firewalls.get(&(host, to)).is_some_and(|until| self.now < *until);
-        let listening = self.listeners.get(&peer_address).filter(|_| !is_rejected);
+        let listening = self.listeners.get(&peer_address);
         let is_full = listening.is_some_and(|it| it.queue.len() >= self.settings.backlog);
         if is_full || self.unpowered.contains(&to) {
             return self.set_timer(self.now.plus(CONNECT_RETRY_NS), id, Timer::Connect);
         }
-        let Some(&Listening { token, .. }) = listening else {
+        let Some(&Listening { region, token, .. }) = listening else {
             return self.set_timer(answered_at, id, Timer::Fail(ErrorKind::ConnectionRefused));
         };
 
         let from = SocketAddr::new(ip_of(host), 32_768 + (id % 28_000) as u16);
-        let accepted = self.insert(Socket { peer: Some(id), ..Socket::new(to, from, capacity) });
+        let accepted =
+            self.insert(Socket { peer: Some(id), ..Socket::new((to, region), from, capacity) });
         self.sockets.get_mut(&id).expect("it connects").peer = Some(accepted);
         self.listeners.get_mut(&peer_address).expect("it listens").queue.push_back(accepted);
-        self.post(to, Event { token, is_readable: true, ..Event::default() });
+        self.post((to, region), Event { token, is_readable: true, ..Event::default() });
         self.set_timer(answered_at, id, Timer::Establish);
     }
 
@@ -444,6 +470,22 @@ impl Tcp {
         }
     }
 
+    /// Resets one end. What it has sent still arrives, perhaps after it has connected again.
+    fn strand(&mut self, id: u64) {
+        let arrives_at = self.now.plus(self.random.below(STRANDED_NS));
+        let old = self.sockets.get_mut(&id).expect("the caller has checked");
+        if old.state == State::Open {
+            let mut rest = Socket::new((old.host, old.region), old.peer_address, old.capacity);
+            (rest.peer, rest.is_orphan) = (old.peer, true);
+            (rest.segments, rest.segment_bytes) =
+                (std::mem::take(&mut old.segments), old.segment_bytes);
+            let rest = self.insert(rest);
+            self.push_segment(rest, Vec::new());
+            self.plan_transmit(rest, arrives_at);
+        }
+        self.fail(id, ErrorKind::ConnectionReset);
+    }
+
     /// Removes a socket, and sends a reset to its other end.
     fn abort(&mut self, id: u64) {
         let Some(socket) = self.sockets.remove(&id) else { return };
@@ -453,14 +495,19 @@ impl Tcp {
     }
 
     fn send_reset(&mut self, from: usize, to: IpAddr, id: u64) {
-        if let Some(at) = self.route(from, to) {
+        if let Some(at) = self.route(from, to, 0) {
             self.set_timer(at, id, Timer::Fail(ErrorKind::ConnectionReset));
         }
     }
 
     fn push_segment(&mut self, id: u64, bytes: Vec<u8>) {
+        if bytes.len() > SLOW_SEGMENT_BYTES && self.paths.normal().bandwidth > 0 {
+            return bytes
+                .chunks(SLOW_SEGMENT_BYTES)
+                .for_each(|it| self.push_segment(id, it.into()));
+        }
         let Socket { host, peer_address, .. } = self.sockets[&id];
-        let arrives_at = self.route(host, peer_address.ip());
+        let arrives_at = self.route(host, peer_address.ip(), bytes.len());
 
         let socket = self.sockets.get_mut(&id).expect("it sends");
         let counters = &mut socket.counters;
@@ -517,7 +564,7 @@ impl Tcp {
 
     fn retransmit(&mut self, id: u64) {
         let Socket { host, peer_address, .. } = self.sockets[&id];
-        let arrives_at = self.route(host, peer_address.ip());
+        let arrives_at = self.route(host, peer_address.ip(), 0);
 
         let socket = self.sockets.get_mut(&id).expect("it sends");
         socket.retry_ns = (2 * socket.retry_ns).min(LONGEST_RETRY_NS);

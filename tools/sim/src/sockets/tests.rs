@@ -2,12 +2,13 @@
 
 use super::*;
 use crate::net::{Net, Quality};
-use beachdb_base::Nanos;
+use beachdb_base::{Nanos, RegionId};
 use beachdb_env::net::{Listener, Network, Place, Stream};
 use beachdb_env::sim::SimRandom;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
+const CLIENT: super::Poller = (0, RegionId::FIRST);
 const SERVER: SocketAddr = SocketAddr::new(ip_of(1), 7400);
 const BUFFER_BYTES: usize = 100;
 
@@ -37,7 +38,8 @@ impl Pair {
             client_delay: (1, 2),
         };
         let tcp = Tcp::new(2, Net::new(2, quality, SimRandom::new(1)), settings, SimRandom::new(2));
-        let listener = Host::new(&tcp, 1, false).listen(&Place::Tcp(SERVER), 9).unwrap();
+        let listener =
+            Host::new(&tcp, (1, RegionId::FIRST), false).listen(&Place::Tcp(SERVER), 9).unwrap();
         Self { tcp, now: Nanos::ZERO, listener }
     }
 
@@ -47,7 +49,7 @@ impl Pair {
     }
 
     fn dial(&self, to: SocketAddr) -> Box<dyn Stream> {
-        Host::new(&self.tcp, 0, false).dial(to, None)
+        Host::new(&self.tcp, CLIENT, false).dial(to, None)
     }
 
     fn connect(&mut self) -> (Box<dyn Stream>, Box<dyn Stream>) {
@@ -90,13 +92,13 @@ fn full_buffers_block_until_an_edge() {
         pair.pass(10);
     }
     assert_eq!(taken, 2 * BUFFER_BYTES);
-    pair.tcp.borrow_mut().take_events(0);
+    pair.tcp.borrow_mut().take_events(CLIENT);
     pair.pass(5_000);
-    assert_eq!(pair.tcp.borrow_mut().take_events(0), []);
+    assert_eq!(pair.tcp.borrow_mut().take_events(CLIENT), []);
 
     assert_eq!(read(&*server), Ok(BUFFER_BYTES));
     pair.pass(10);
-    assert!(pair.tcp.borrow_mut().take_events(0)[0].is_writable);
+    assert!(pair.tcp.borrow_mut().take_events(CLIENT)[0].is_writable);
 }
 
 #[test]
@@ -128,6 +130,24 @@ fn vanished_host_resets_only_after_its_return() {
     pair.tcp.borrow_mut().power_on(1);
     pair.pass(2_000);
     assert_eq!(read(&*client), Err(ErrorKind::ConnectionReset));
+}
+
+#[test]
+fn new_connection_overtakes_a_broken_one() {
+    let mut pair = Pair::new(0);
+    let (old_client, old_server) = pair.connect();
+    old_client.send(b"x").unwrap();
+    pair.tcp.borrow_mut().reset_connections(0);
+    assert_eq!(read(&*old_client), Err(ErrorKind::ConnectionReset));
+
+    let client = pair.dial(SERVER);
+    pair.pass(2);
+    client.send(b"y").unwrap();
+    pair.pass(1);
+    assert_eq!(read(&*pair.listener.accept().unwrap().0), Ok(1));
+    assert_eq!(read(&*old_server), Err(ErrorKind::WouldBlock));
+    pair.pass(1_000);
+    assert_eq!([read(&*old_server), read(&*old_server)], [Ok(1), Ok(0)]);
 }
 
 #[test]

@@ -4,9 +4,8 @@
 //! The revision in the header counts as the sequence number of the transaction. It must therefore
 //! name the call's own entry.
 
-use super::connection::{Connection, decode, encode};
 use super::txns::{request_of, result_of};
-use super::{check_passing, revision};
+use super::{check_passing, decode, encode, revision};
 use crate::check::history::{Fate, Floor, History};
 use crate::check::marks;
 use crate::check::model::WriteId;
@@ -14,14 +13,15 @@ use crate::check::replies::{check_refusal, is_refusal_of_apply, read_txn, wrote_
 use crate::check::txn_source::{MAX_OPS, TxnSource, possible_changes, snapshots};
 use crate::check::users::What;
 use crate::hooks::{Verdict, Violation};
+use crate::wire::{CallId, GrpcConnection};
+use beachdb_base::LeaseId;
 use beachdb_base::batch::WriteBatch;
 use beachdb_base::txn::{Txn, TxnResult};
-use beachdb_base::{LeaseId, Nanos};
 use beachdb_env::sim::SimRandom;
 use beachdb_etcd::messages::{
     DeleteRangeResponse, PutResponse, RangeResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
 };
-use beachdb_etcd::{CallId, Code, Status};
+use beachdb_etcd::{Code, Status};
 use beachdb_proto::{Effect, ErrorCode, ErrorReply};
 use std::collections::BTreeMap;
 
@@ -87,7 +87,7 @@ impl KvCall {
         success.first().filter(|_| success.len() == 1 && compare.is_empty() && failure.is_empty())
     }
 
-    pub fn send(&self, now: Nanos, timeout_ms: u64, connection: &mut Connection) -> CallId {
+    pub fn send(&self, timeout_ms: u64, connection: &mut GrpcConnection) -> CallId {
         let (method, request) = match self.single() {
             Some(RequestOp { request_range: Some(range), .. }) => ("KV/Range", encode(range)),
             Some(RequestOp { request_put: Some(put), .. }) => ("KV/Put", encode(put)),
@@ -96,9 +96,7 @@ impl KvCall {
             }
             _ => ("KV/Txn", encode(&self.request)),
         };
-        let call = connection.open(now, method, Some(timeout_ms));
-        connection.send_encoded(call, &request, true);
-        call
+        connection.call(method, Some(("grpc-timeout", &format!("{timeout_ms}m"))), &request)
     }
 
     pub fn answered(&self, bytes: &[u8], history: &mut History) -> Verdict {
@@ -206,7 +204,7 @@ mod tests {
     use super::*;
     use beachdb_base::batch::BatchRef;
     use beachdb_base::txn::TxnOp;
-    use beachdb_base::{LogIndex, NodeId, ReplicaId, Term};
+    use beachdb_base::{LogIndex, NodeId, ReplicaId, SequenceNumber, Term};
     use beachdb_node::EntryOutcome;
 
     /// Judges the reply "lease not found" to a Put whose entry was refused for its missing key.
@@ -234,5 +232,19 @@ mod tests {
         assert_eq!(judge_put_without_key(LeaseId(7)), Ok(()));
         let without_lease = judge_put_without_key(LeaseId::ZERO);
         assert_eq!(without_lease.unwrap_err().rule, "acknowledged-is-applied");
+    }
+
+    /// A first leader that has not met every member writes no creation.
+    #[test]
+    fn revisions_are_dense_only_after_a_creation() {
+        let (mut history, replica) = (History::default(), ReplicaId::default());
+        let read = TxnResult { seq: SequenceNumber(2), succeeded: true, ops: Vec::new() };
+        history.model.stands_at(replica, LogIndex(2), read.seq).unwrap();
+        assert_eq!(check_dense(&read, &history), Ok(()));
+
+        let (creation, seq) = (WriteBatch::creation().into_bytes().into(), SequenceNumber(1));
+        let outcome = EntryOutcome::Written { first_seq: seq, last_seq: seq };
+        history.model.apply(replica, Term(1), (LogIndex(1), Term(1)), &creation, outcome).unwrap();
+        assert_eq!(check_dense(&read, &history).unwrap_err().rule, "revisions-are-dense");
     }
 }

@@ -3,16 +3,16 @@
 //! A client holds the lock while its key is the oldest one of the queue. Only one key can be the
 //! oldest, so each response is compared with the model's queue at the response's revision.
 
-use super::connection::{Connection, decode};
-use super::{check_passing, revision};
+use super::{check_passing, decode, encode, revision};
 use crate::check::history::{Floor, History};
 use crate::check::marks;
 use crate::hooks::{Verdict, Violation};
+use crate::wire::{CallId, GrpcConnection};
 use beachdb_base::change::ChangeKind;
 use beachdb_base::txn::{Txn, TxnOp};
-use beachdb_base::{LeaseId, Nanos, SequenceNumber};
+use beachdb_base::{LeaseId, SequenceNumber};
 use beachdb_etcd::messages::{HeaderResponse, LockResponse, QueueRequest, UnlockRequest};
-use beachdb_etcd::{CallId, Code, Status};
+use beachdb_etcd::{Code, Status};
 use bytes::Bytes;
 
 const NAME: &str = "mutex";
@@ -52,18 +52,15 @@ impl LockCall {
         self.lease.map(|_| self.key.clone())
     }
 
-    pub fn send(&self, now: Nanos, connection: &mut Connection) -> CallId {
-        let method = if self.lease.is_some() { "Lock" } else { "Unlock" };
-        let call = connection.open(now, &format!("/v3lockpb.Lock/{method}"), None);
-        match self.lease {
-            Some(LeaseId(id)) => {
-                let request =
-                    QueueRequest { name: NAME.into(), lease: id as i64, value: Bytes::new() };
-                connection.send(call, &request, true);
-            }
-            None => connection.send(call, &UnlockRequest { key: self.key.clone() }, true),
-        }
-        call
+    pub fn send(&self, connection: &mut GrpcConnection) -> CallId {
+        let (method, request) = match self.lease {
+            Some(LeaseId(id)) => (
+                "Lock",
+                encode(&QueueRequest { name: NAME.into(), lease: id as i64, value: Bytes::new() }),
+            ),
+            None => ("Unlock", encode(&UnlockRequest { key: self.key.clone() })),
+        };
+        connection.call(&format!("/v3lockpb.Lock/{method}"), None, &request)
     }
 
     pub fn answered(&self, bytes: &[u8], history: &mut History) -> Verdict {

@@ -11,12 +11,12 @@
 //! A call must succeed exactly if its own user's roles cover its keys, unless a fault explains its
 //! error. A token must stay valid on every node, and across restarts and snapshots.
 
-use super::connection::{Connection, decode, encode};
-use super::{PATIENCE_MS, THINK_MS, check_passing};
+use super::{PATIENCE_MS, THINK_MS, check_passing, decode, encode};
 use crate::check::history::History;
 use crate::check::marks;
 use crate::check::users::millis;
 use crate::hooks::{ClientPort, Clients, Setup, Verdict, Violation};
+use crate::wire::{CallId, GrpcConnection, Output};
 use beachdb_base::Nanos;
 use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_env::sim::SimRandom;
@@ -24,9 +24,7 @@ use beachdb_etcd::messages::{
     AuthenticateRequest, AuthenticateResponse, Empty, NameRequest, Permission, PutRequest,
     RangeRequest, RoleGrantPermissionRequest, UserAddRequest, UserGrantRoleRequest,
 };
-use beachdb_etcd::{CallId, Code, Output, Status};
-use beachdb_node::Origin;
-use beachdb_proto::Response;
+use beachdb_etcd::{Code, Status};
 use bytes::Bytes;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -41,20 +39,18 @@ const ROLES: [(&str, &str, Range<u64>); 3] =
     [("low", "ann", 0..2), ("middle", "ann", 2..4), ("high", "bob", 3..KEYS)];
 const PASSWORD: &str = "sand";
 const READ_WRITE: i32 = 2;
-/// These errors show that an earlier attempt at a step has succeeded. The last one follows
-/// AuthEnable.
-const ALREADY_DONE: [Status; 3] = [Status::USER_EXISTS, Status::ROLE_EXISTS, Status::NO_USER];
+/// These errors show that an earlier attempt at a step has succeeded.
+const ALREADY_DONE: [Status; 2] = [Status::USER_EXISTS, Status::ROLE_EXISTS];
 
 /// The simulated users with roles.
 pub struct Tenants {
     history: Rc<RefCell<History>>,
     random: SimRandom,
-    connection: Option<Connection>,
+    connection: Option<(usize, GrpcConnection)>,
     /// The steps before the first use of a key, as methods and requests. Each is repeated until it
     /// succeeds.
     steps: VecDeque<(&'static str, Vec<u8>)>,
-    /// The tokens of the first users.
-    tokens: Vec<String>,
+    tokens: [String; USERS.len()],
     /// The calls that have not ended. A step has no user and keys.
     calls: BTreeMap<CallId, Option<(&'static str, Range<u64>)>>,
     /// When the client stops waiting for them.
@@ -80,8 +76,11 @@ fn steps() -> VecDeque<(&'static str, Vec<u8>)> {
     };
     let mut steps = VecDeque::new();
     for name in USERS.into_iter().chain(["root"]) {
-        let request =
-            UserAddRequest { name: name.into(), password: PASSWORD.into(), ..Default::default() };
+        let mut request = UserAddRequest { name: name.into(), ..Default::default() };
+        match name {
+            "root" => request.options.get_or_insert_default().no_password = true,
+            _ => request.password = PASSWORD.into(),
+        }
         steps.push_back(("Auth/UserAdd", encode(&request)));
     }
     for (role, user, keys) in ROLES {
@@ -117,14 +116,13 @@ fn check_rights(user: &str, keys: &Range<u64>, status: &Status, history: &mut Hi
 }
 
 impl Tenants {
-    /// For one run. A quarter of the runs with a history have these users.
+    /// For one run. The runs with a history and with TLS have these users. All other clients are
+    /// `root` there, because of their certificate.
     #[must_use]
     pub fn new(setup: &Setup, history: Rc<RefCell<History>>) -> Self {
-        let mut random = SimRandom::new(setup.seed ^ 0x7e_4a);
-        // The first turn precedes all requests, so that the other clients are admins from the
-        // start.
-        let next_at = if setup.history && random.chance(1, 4) { Nanos(0) } else { Nanos::MAX };
-        let (tokens, calls) = (Vec::new(), BTreeMap::new());
+        let random = SimRandom::new(setup.seed ^ 0x7e_4a);
+        let next_at = if setup.history && setup.uses_tls { Nanos(0) } else { Nanos::MAX };
+        let (tokens, calls) = (Default::default(), BTreeMap::new());
         Self {
             history,
             random,
@@ -138,16 +136,14 @@ impl Tenants {
     }
 
     /// Begins the next step, or one call for each user.
-    fn begin(&mut self, port: &mut dyn ClientPort) {
+    fn begin(&mut self, port: &mut ClientPort) {
         let now = port.now();
         let slot = self.random.below(port.nodes() as u64) as usize;
-        let connection = self
-            .connection
-            .get_or_insert_with(|| Connection::with_logins(port.connect(slot), port));
+        let (_, connection) =
+            self.connection.get_or_insert_with(|| port.connect_grpc(slot, 1 << 20));
         self.until = now.plus(millis(PATIENCE_MS));
         if let Some((method, request)) = self.steps.front() {
-            let call = connection.open(now, method, None);
-            connection.send_encoded(call, request, true);
+            let call = connection.call(method, None, request);
             self.calls.insert(call, None);
             return;
         }
@@ -166,24 +162,26 @@ impl Tenants {
                     RangeRequest { key: key(start), range_end: key(end), ..Default::default() };
                 ("KV/Range", end, encode(&range))
             };
-            let call = connection.open_as(now, method, None, Some(token));
-            connection.send_encoded(call, &request, true);
+            let call = connection.call(method, Some(("token", token)), &request);
             self.calls.insert(call, Some((user, start..end)));
         }
     }
 
     /// Lets the calls continue, and judges their outputs.
-    fn run(&mut self, port: &mut dyn ClientPort) {
+    fn run(&mut self) {
         let history = Rc::clone(&self.history);
         let history = &mut *history.borrow_mut();
-        let outputs = self.connection.as_mut().and_then(|c| c.run(port, false, history));
-        let Some(outputs) = outputs else { return self.leave(port) };
-        let mut has_failed = false;
+        let Some((_, connection)) = &mut self.connection else { return };
+        let outputs = connection.poll_all();
+        let mut has_failed = connection.is_closed();
         for (call, output) in outputs {
             let is_login = matches!(self.steps.front(), Some(("Auth/Authenticate", _)));
             let verdict = match output {
-                Output::Message(bytes) if is_login => decode(&bytes.joined())
-                    .map(|AuthenticateResponse { token, .. }| self.tokens.push(token)),
+                Output::Message(bytes) if is_login => {
+                    decode(&bytes).map(|AuthenticateResponse { token, .. }| {
+                        self.tokens[USERS.len() - self.steps.len()] = token
+                    })
+                }
                 Output::End(status) => {
                     has_failed |= status.code == Code::Unavailable;
                     match self.calls.remove(&call).flatten() {
@@ -197,24 +195,19 @@ impl Tenants {
                         None => check_passing(&status),
                     }
                 }
-                _ => Ok(()),
+                Output::Broken(_) => return self.leave(),
+                Output::Message(_) => Ok(()),
             };
             history.judge(verdict);
         }
         if has_failed {
-            self.leave(port);
+            self.leave();
         }
     }
 
-    fn leave(&mut self, port: &mut dyn ClientPort) {
-        if let Some(connection) = self.connection.take() {
-            port.close(connection.conn);
-        }
+    fn leave(&mut self) {
+        self.connection = None;
         self.calls.clear();
-    }
-
-    fn connection(&mut self, conn: u64) -> Option<&mut Connection> {
-        self.connection.as_mut().filter(|connection| connection.conn == conn)
     }
 }
 
@@ -223,7 +216,7 @@ impl Clients for Tenants {
         self.next_at
     }
 
-    fn act(&mut self, port: &mut dyn ClientPort) {
+    fn act(&mut self, port: &mut ClientPort) {
         let think_ms = if self.steps.is_empty() { THINK_MS } else { THINK_MS / 4 };
         self.next_at = port.now().plus(millis(1 + self.random.below(think_ms)));
         let leaves = if self.calls.is_empty() {
@@ -232,25 +225,17 @@ impl Clients for Tenants {
             self.until <= port.now()
         };
         if leaves {
-            self.leave(port);
+            self.leave();
         }
         if self.calls.is_empty() {
             self.begin(port);
         }
-        self.connection.iter_mut().for_each(Connection::tick);
-        self.run(port);
+        self.run();
     }
 
-    fn reply(&mut self, origin: Origin, response: &Response, port: &mut dyn ClientPort) {
-        if let Some(connection) = self.connection(origin.conn) {
-            connection.reply(origin.request_id, response);
-            self.run(port);
-        }
-    }
-
-    fn closed(&mut self, conn: u64, port: &mut dyn ClientPort) {
-        if self.connection(conn).is_some() {
-            self.leave(port);
+    fn woken(&mut self, token: usize, _port: &mut ClientPort) {
+        if self.connection.as_ref().is_some_and(|(own, _)| *own == token) {
+            self.run();
         }
     }
 

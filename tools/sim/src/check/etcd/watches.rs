@@ -7,18 +7,17 @@
 //! | progress of the stream | the same for each watch, so there is no such event |
 //! | a compaction | a cursor below the history floor |
 
-use super::connection::Connection;
-use super::{revision, unfit};
+use super::{encode, revision, unfit};
 use crate::check::history::History;
 use crate::check::marks;
 use crate::check::model::Model;
 use crate::check::users::{KEYS, key};
 use crate::check::versions::Value;
 use crate::hooks::{Verdict, Violation};
+use crate::wire::{CallId, GrpcConnection};
+use beachdb_base::SequenceNumber;
 use beachdb_base::change::ChangeKind;
-use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::sim::SimRandom;
-use beachdb_etcd::CallId;
 use beachdb_etcd::messages::{
     Empty, Event, KeyValue, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
@@ -70,14 +69,16 @@ impl Watches {
     }
 
     /// Opens the stream if necessary. Then it may begin a watch, cancel one, or ask for progress.
-    pub fn act(&mut self, now: Nanos, connection: &mut Connection, history: &History) {
+    pub fn act(&mut self, connection: &mut GrpcConnection, history: &History) {
         let create = |watch: &Watch| WatchRequest {
             create_request: Some(watch.request.clone()),
             ..WatchRequest::default()
         };
         let stream = *self.stream.get_or_insert_with(|| {
-            let stream = connection.open(now, "Watch/Watch", None);
-            self.watches.values().for_each(|watch| connection.send(stream, &create(watch), false));
+            let stream = connection.open("Watch/Watch", None);
+            self.watches
+                .values()
+                .for_each(|watch| connection.send(stream, &encode(&create(watch)), false));
             stream
         });
         let mut request = WatchRequest::default();
@@ -94,7 +95,7 @@ impl Watches {
             2..14 => request.progress_request = Some(Empty {}),
             _ => return,
         }
-        connection.send(stream, &request, false);
+        connection.send(stream, &encode(&request), false);
     }
 
     fn draw(&mut self, history: &History) -> Watch {

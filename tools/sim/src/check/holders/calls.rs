@@ -63,12 +63,7 @@ impl Call {
         })
     }
 
-    pub fn send(
-        self,
-        caller: &mut Caller<SentCall>,
-        port: &mut dyn ClientPort,
-        history: &mut History,
-    ) {
+    pub fn send(self, caller: &mut Caller<SentCall>, port: &mut ClientPort, history: &mut History) {
         let entry = self.entry();
         let entry = entry.as_ref().map(|e| BatchRef::parse(e.as_bytes()).expect("built just now"));
         let ids: Vec<[u8; 8]>;

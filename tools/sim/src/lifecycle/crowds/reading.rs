@@ -8,7 +8,7 @@ use super::{
 use crate::hooks::Verdict;
 use crate::lifecycle::broken;
 use crate::lifecycle::site::Site;
-use crate::lifecycle::wire::{Arrival, FrameConnection, GrpcConnection, GrpcFailure};
+use crate::wire::{Arrival, FrameConnection, GrpcConnection, GrpcFailure};
 use beachdb_etcd::messages::{RangeRequest, RequestOp, TxnRequest, TxnResponse};
 use beachdb_proto::{Request, Response};
 use bytes::Bytes;
@@ -110,7 +110,7 @@ pub fn meet(site: &mut Site, slot: usize) -> Verdict {
 
     let mut crowd = Vec::new();
     for number in 0..6 {
-        let channel = site.world.dialer.dial_wide(site.machine(slot).flags.client_socket());
+        let channel = site.world.port.dialer.dial_wide(site.machine(slot).flags.client_socket());
         let mut reader = match number {
             0..4 => Reader::Native(FrameConnection::new(channel).into()),
             _ => Reader::Etcd(GrpcConnection::new(channel).into()),
