@@ -58,7 +58,8 @@ impl World {
         }
 
         // Followers converge without a link between them, but a sick one needs that link to find
-        // a better follower.
+        // a better follower. A new member counts as linked during its first election timeout.
+        self.run_until(self.now.plus(self.shape.election_timeout_ns))?;
         if !self.wait_for(RELINK_NS / (2 * self.shape.election_timeout_ns), Self::are_all_linked)? {
             let what = format!("some members exchange no pulses: {}", self.describe());
             return Err(Violation::new("liveness", what));
@@ -86,8 +87,7 @@ impl World {
     fn are_all_linked(&self) -> bool {
         let timeout_ms = self.shape.election_timeout_ns / 1_000_000;
         let is_linked = |peer: &serde_json::Value| {
-            peer["round_trip_us"] != 0
-                && peer["unanswered_ms"].as_u64().is_some_and(|ms| ms < timeout_ms)
+            peer["unanswered_ms"].as_u64().is_some_and(|ms| ms < timeout_ms)
         };
         self.machines.iter().all(|machine| {
             let Some(node) = machine.node() else { return false };
