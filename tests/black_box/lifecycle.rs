@@ -203,3 +203,10 @@ fn succeed(command: &mut Command) -> String {
     assert!(status.success(), "{command:?}: {stderr}");
     stderr
 }
+
+/// Waits until a leader has noticed that `lost` is gone. A slow member can be unreachable, too.
+fn wait_for_loss(at: &Host, lost: &Host) {
+    let is_lost =
+        |line: &str| line.contains(&lost.peer.to_string()) && line.contains("unreachable");
+    wait_until("the loss", || at.ctl("member list").stdout.lines().any(is_lost));
+}

@@ -56,7 +56,9 @@ fn forwarding_ends_when_a_reachable_member_leads() {
     cluster.form();
     let [_, second, third] = &cluster.endpoints()[..] else { unreachable!() };
 
-    cluster.ctl(&["transfer-leader", "1"]).ok();
+    if cluster.leader() != 1 {
+        cluster.ctl(&["transfer-leader", "1"]).ok();
+    }
     let mut client = client(second);
     client.put(b"k", b"v").unwrap();
     assert_eq!(client.endpoint(), second);

@@ -1,6 +1,6 @@
 //! A first member that lists only itself, and etcd's program on BeachDB's directory.
 
-use super::{Host, follow, list, lone};
+use super::{Host, follow, list, lone, wait_for_loss};
 use std::fs;
 use testkit::{Beachd, Daemon, reserve_address, wait_until};
 
@@ -33,13 +33,6 @@ fn in_conflict() -> [Host; 3] {
     a.wait_for("conflict");
     b.wait_for("serving");
     [a, b, c]
-}
-
-/// Waits until a leader has noticed that `lost` is gone. A slow member can be unreachable, too.
-fn wait_for_loss(at: &Host, lost: &Host) {
-    let is_lost =
-        |line: &str| line.contains(&lost.peer.to_string()) && line.contains("unreachable");
-    wait_until("the loss", || at.ctl("member list").stdout.lines().any(is_lost));
 }
 
 /// Guarantee: N4

@@ -1,6 +1,6 @@
 //! Replicas that differ, and strangers at the addresses of old members.
 
-use super::{Host, follow, list, start_all, succeed, three};
+use super::{Host, follow, list, start_all, succeed, three, wait_for_loss};
 use serde_json::json;
 use std::fs;
 use std::process::Command;
@@ -72,9 +72,9 @@ fn replica_that_differs_is_named() {
     let rejoin = format!("beachd rejoin --data-dir '{}'", hosts[2].data().display());
     follow(&rejoin, "beachd rejoin", hosts[0].client);
     hosts[2].start(&all, "existing");
-    wait_until("the replacement", || {
-        hosts[0].ctl(&format!("member replace {odd}")).code == Some(0)
-    });
+    hosts[2].wait_for("joining");
+    wait_for_loss(&hosts[0], &hosts[2]);
+    hosts[0].ctl(&format!("member replace {odd}")).ok();
     assert_eq!(hosts[2].ctl("get k").ok(), "two\n");
     assert_eq!(hosts[0].status()["replicas"], json!({"differs_from": [], "outliers": []}));
 }
