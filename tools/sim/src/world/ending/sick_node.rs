@@ -199,6 +199,7 @@ mod tests {
     #[test]
     fn cluster_is_not_healthy_while_its_followers_lack_their_link() {
         let mut world = cluster(3);
+        world.run_until(world.calm_at).unwrap();
         let leader = world.leader().unwrap();
         for (from, to) in world.links(|from, to| from != leader && to != leader) {
             world.tcp.borrow_mut().paths.block(from, to, true);
