@@ -1,4 +1,4 @@
-//! [`Overwriter`]: a client that fills [small disks](crate::small_disks) with old values of one
+//! [`Overwriter`]: a client that fills small disks with old values of one
 //! key. It writes only when the world asks for it.
 
 use super::caller::Caller;
