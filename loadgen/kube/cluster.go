@@ -30,7 +30,7 @@ func (c cluster) compact(revision int64, options ...clientv3.CompactOption) erro
 func (c cluster) defragment() error {
 	ctx, cancel := limited()
 	defer cancel()
-	for _, member := range endpoints() {
+	for _, member := range endpoints {
 		if _, err := c.pods.client.Defragment(ctx, member); err != nil {
 			return err
 		}

@@ -31,7 +31,7 @@ func compare() {
 
 // selection returns the names that -phases matches. Each pattern must match a name.
 func selection(all []step) map[string]bool {
-	names := []string{restartPhase}
+	var names []string
 	for _, s := range all {
 		names = append(names, s.name)
 	}
@@ -118,6 +118,7 @@ func steps() []step {
 		{"whole_run", false, func(phase string) {
 			report(phase, "peak_heap_mib", math.Max(peakHeap, takePeakHeapMiB()))
 		}},
+		optional(restartPhase, restartAfterKill),
 	}
 }
 

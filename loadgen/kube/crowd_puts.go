@@ -27,7 +27,7 @@ type smallPuts struct {
 
 func startSmallPuts() *smallPuts {
 	flags := append([]string{}, os.Args[1:len(os.Args)-flag.NArg()]...)
-	process := exec.Command(os.Args[0], append(flags, smallPutsMode)...)
+	process := exec.Command(os.Args[0], append(append(flags, smallPutsMode), endpoints...)...)
 	process.Stdout, process.Stderr = os.Stdout, os.Stderr
 	input, err := process.StdinPipe()
 	must(err)

@@ -19,6 +19,9 @@ func large() {
 	pods.randomGets("random_gets_alone", 1)
 	measureRead("count_pods", pods.count)
 	reportFootprint("after_reads")
+	if selection(steps())[restartPhase] {
+		restartAfterKill(restartPhase)
+	}
 }
 
 // load writes the objects in the order of their keys, in large transactions. That is several times

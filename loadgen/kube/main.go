@@ -1,4 +1,4 @@
-// Command kube measures an empty server or cluster with etcd's API under the calls of kube-apiserver.
+// Command kube starts a server or cluster with etcd's API, and measures it under the calls of kube-apiserver.
 // scripts/bench/kube.sh builds and runs it, and explains its modes.
 //
 // Lost, repeated, or reordered events, a missing prev_kv, and wrong counts end the program with
@@ -9,7 +9,7 @@ import (
 	"context"
 	"flag"
 	"log"
-	"strings"
+	"syscall"
 	"time"
 
 	"../../tools/rig"
@@ -17,12 +17,14 @@ import (
 )
 
 var (
-	endpoint   = flag.String("endpoint", "", "addresses of the servers, separated by commas")
-	pid        = flag.String("pid", "", "processes of the servers in that order, separated by spaces")
-	certs      = flag.String("certs", "", "use mutual TLS, with this directory from scripts/certs.sh")
-	dir        = flag.String("dir", "", "data directory of the server")
-	cgroupFile = flag.String("cgroup-usage", "", "file with the memory use of the server's cgroup")
-	patience   = flag.Duration("patience", 3*time.Minute, "longest wait for a reply or an event")
+	serverKind  = flag.String("server", "beachd", "the flags that the program takes: beachd or etcd")
+	memberCount = flag.Int("members", 1, "members of the cluster")
+	logs        = flag.String("logs", ".", "directory for the members' logs")
+	cgroupDirs  = flag.String("cgroups", "", "the members' cgroups, separated by spaces")
+	certs       = flag.String("certs", "", "use mutual TLS, with this directory from scripts/certs.sh")
+	dir         = flag.String("dir", "", "parent of the members' data directories")
+	cgroupFile  = flag.String("cgroup-usage", "", "file with the memory use of the server's cgroup")
+	patience    = flag.Duration("patience", 3*time.Minute, "longest wait for a reply or an event")
 
 	objects  = flag.Int("objects", 0, "objects of 4 KiB")
 	isJSON   = flag.Bool("json", false, "write pods in JSON instead of random bytes")
@@ -39,7 +41,6 @@ var (
 	pause       = flag.Duration("pause", 30*time.Second, "sustained: final pause of the watchers, or 0")
 	crowdSize   = flag.Int("crowd", 2000, "crowd: watching clients")
 	lists       = flag.Int("lists", 50, "crowd: lists of all objects after each restart")
-	launched    = flag.Int64("launched", 0, "restart: Unix time of the server's launch, in ns")
 )
 
 var modes = map[string]func(){
@@ -49,15 +50,16 @@ var modes = map[string]func(){
 	"large":       large,
 	"crowd":       runCrowd,
 	"saturation":  saturation,
-	"restart":     restart,
 }
+
+// The client addresses of the members.
+var endpoints []string
 
 func main() {
 	flag.Parse()
 	mode := modes[flag.Arg(0)]
-	if mode == nil || flag.NArg() != 1 || *endpoint == "" || *pid == "" || *dir == "" {
-		log.Fatal("usage: kube -endpoint ADDRESS -pid PID -dir DIR [FLAG…] " +
-			"compare|sustained|large|crowd|saturation|restart")
+	if mode == nil || flag.NArg() < 2 || *dir == "" {
+		log.Fatal("usage: kube -dir DIR [FLAG…] compare|sustained|large|crowd|saturation PROGRAM [FLAG…]")
 	}
 	if *objects < 1000 || *nodes < 100 {
 		log.Fatal("there must be at least 1,000 objects and 100 nodes")
@@ -65,12 +67,19 @@ func main() {
 	if *workers < 1 || *workers > *objects/2 || *workers > *nodes {
 		log.Fatal("there must be a worker, and a node and two objects for each worker")
 	}
-	// The processes of a crowd change, so that mode takes its own samples.
-	if flag.Arg(0) != "crowd" && flag.Arg(0) != smallPutsMode {
+	fillStock()
+
+	// The child of a crowd gets the addresses of its parent's members, instead of a program.
+	if flag.Arg(0) == smallPutsMode {
+		endpoints = flag.Args()[1:]
+	} else {
+		startCluster(flag.Args()[1:])
 		go sampleMemory()
 	}
-	fillStock()
 	mode()
+	for _, p := range processes {
+		p.stop(syscall.SIGKILL)
+	}
 }
 
 func must(err error) {
@@ -79,9 +88,7 @@ func must(err error) {
 	}
 }
 
-func endpoints() []string { return strings.Split(*endpoint, ",") }
-
-func connect() *clientv3.Client { return rig.Connect(endpoints(), *certs) }
+func connect() *clientv3.Client { return rig.Connect(endpoints, *certs) }
 
 // limited returns the context of one request.
 func limited() (context.Context, context.CancelFunc) {

@@ -1,19 +1,14 @@
 // The members of a cluster that restarts, and the connections that they close.
-//
-// kube.sh owns the processes. It reads "stop NUMBER" or "start NUMBER" from this program's file 3,
-// and replies on the standard input with the member's process id.
 
 package main
 
 import (
 	"context"
-	"fmt"
 	"log"
 	"net"
-	"os"
-	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"../../tools/rig"
@@ -23,65 +18,42 @@ import (
 )
 
 type member struct {
-	number       int
-	address      string
-	pid          atomic.Value // A string, which is empty while the member restarts.
+	*process
 	stoppedTimes atomic.Int64
 	sockets      sync.Map // The set of open *net.TCPConn, without those that a restart has ended.
 }
 
-func (m *member) isRestarting() bool { return m.pid.Load() == "" }
-
 type members struct {
 	all         []*member
-	script      *os.File
 	closed      atomic.Int64 // Connections that have ended, but not through a restart.
 	peakHeapKiB atomic.Int64 // Of any one member.
 }
 
 func newMembers() *members {
-	c := &members{script: os.NewFile(3, "the pipe to kube.sh")}
-	for i, process := range strings.Fields(*pid) {
-		m := &member{number: i + 1, address: endpoints()[i]}
-		m.pid.Store(process)
-		c.all = append(c.all, m)
-		go c.sampleMemory(m)
+	c := &members{}
+	for _, p := range processes {
+		c.all = append(c.all, &member{process: p})
+		go c.sampleMemory(p)
 	}
 	return c
 }
 
-func (c *members) sampleMemory(m *member) {
+func (c *members) sampleMemory(p *process) {
 	for ; ; time.Sleep(20 * time.Millisecond) {
-		process := m.pid.Load().(string)
-		if process == "" {
-			continue
-		}
-		heap, err := processNumber(process, "status", "RssAnon")
-		if err != nil && m.pid.Load() == process {
-			log.Fatalf("member %d: %v", m.number, err)
-		}
-		raise(&c.peakHeapKiB, int64(heap))
+		raise(&c.peakHeapKiB, int64(p.number("status", "RssAnon")))
 	}
-}
-
-func (c *members) request(action string, m *member) (process string) {
-	_, err := fmt.Fprintln(c.script, action, m.number)
-	must(err)
-	_, err = fmt.Scanln(&process)
-	must(err)
-	return process
 }
 
 // stop returns when the process has ended.
 func (c *members) stop(m *member) {
-	m.pid.Store("")
-	c.request("stop", m)
+	m.stop(syscall.SIGTERM)
 	m.stoppedTimes.Add(1)
 }
 
 // start returns when the member is ready.
 func (c *members) start(m *member) {
-	process := c.request("start", m)
+	m.launch()
+	m.awaitReady()
 
 	// A starting member closes gRPC connections, and a busy client may notice that only after the
 	// restart. Drop these sockets now, so that c.closed does not count them.
@@ -91,7 +63,7 @@ func (c *members) start(m *member) {
 		}
 		return true
 	})
-	m.pid.Store(process)
+	m.markRunning()
 }
 
 func isEstablished(socket *net.TCPConn) bool {
@@ -127,12 +99,12 @@ func (c *members) connect(ctx context.Context, m *member) *clientv3.Client {
 			// A busy client may notice the end of a process only after the restart.
 			if ctx.Err() == nil && m.stoppedTimes.Load() == stoppedTimes {
 				c.closed.Add(1)
-				log.Printf("a connection to member %d ended after %v; it began during a restart: %t",
-					m.number, time.Since(dialed), wasRestarting)
+				log.Printf("a connection to member %s ended after %v; it began during a restart: %t",
+					m.Name, time.Since(dialed), wasRestarting)
 			}
 		}}, nil
 	}
-	return rig.Connect([]string{m.address}, *certs, func(config *clientv3.Config) {
+	return rig.Connect([]string{m.ClientAddr}, *certs, func(config *clientv3.Config) {
 		config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial)}
 	})
 }
@@ -153,7 +125,7 @@ func (m *member) isLeader() bool {
 	defer client.Close()
 	ctx, cancel := limited()
 	defer cancel()
-	status, err := client.Status(ctx, m.address)
+	status, err := client.Status(ctx, m.ClientAddr)
 	must(err)
 	return status.Leader == status.Header.MemberId
 }

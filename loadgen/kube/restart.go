@@ -1,33 +1,28 @@
-// The mode restart: the recovery of a server that was killed and has just been launched again.
+// The recovery of a server after SIGKILL.
 
 package main
 
 import (
-	"log"
-	"net/http"
+	"syscall"
 	"time"
 )
 
 const restartPhase = "restart_after_kill"
 
-func restart() {
-	start := time.Unix(0, *launched)
-	for !isHealthy() {
-		if time.Since(start) > *patience {
-			log.Fatalf("the server is not healthy after %v", *patience)
-		}
-		time.Sleep(5 * time.Millisecond)
+// restartAfterKill measures only a single member without TLS. It must be the last phase.
+func restartAfterKill(phase string) {
+	if len(processes) != 1 || *certs != "" {
+		return
 	}
-	report(restartPhase, "ms", ms(time.Since(start)))
-	report(restartPhase, "cpu_ms", ms(serverCPU()))
-}
 
-func isHealthy() bool {
-	client := http.Client{Timeout: *patience}
-	response, err := client.Get("http://" + *endpoint + "/health")
-	if err != nil {
-		return false
-	}
-	response.Body.Close()
-	return response.StatusCode == http.StatusOK
+	// Resumed watches would add to the server's work.
+	endWatches()
+	p := processes[0]
+	p.stop(syscall.SIGKILL)
+
+	start := time.Now()
+	p.launch()
+	p.awaitReady()
+	report(phase, "ms", ms(time.Since(start)))
+	report(phase, "cpu_ms", ms(serverCPU()))
 }

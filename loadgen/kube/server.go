@@ -4,7 +4,6 @@
 package main
 
 import (
-	"fmt"
 	"io/fs"
 	"log"
 	"os"
@@ -32,10 +31,8 @@ func cpuOf(pid int) time.Duration {
 }
 
 func serverCPU() (sum time.Duration) {
-	for _, text := range strings.Fields(*pid) {
-		member, err := strconv.Atoi(text)
-		must(err)
-		sum += cpuOf(member)
+	for _, p := range processes {
+		sum += cpuOf(p.Pid())
 	}
 	return sum
 }
@@ -48,7 +45,7 @@ const afterWrites, afterReads = 2200 * time.Millisecond, 300 * time.Millisecond
 func settle(quiet time.Duration) {
 	const step = 50 * time.Millisecond
 	steps := int(quiet / step)
-	limit := quiet / 50 * time.Duration(len(endpoints()))
+	limit := quiet / 50 * time.Duration(len(endpoints))
 	var samples []time.Duration
 	for start := time.Now(); time.Since(start) < *patience; time.Sleep(step) {
 		samples = append(samples, serverCPU())
@@ -74,21 +71,10 @@ func awaitRewrites() {
 
 // procNumber returns the number after a name in one of the server's files in /proc.
 func procNumber(file, name string) (sum float64) {
-	for _, member := range strings.Fields(*pid) {
-		number, err := processNumber(member, file, name)
-		must(err)
-		sum += number
+	for _, p := range processes {
+		sum += p.number(file, name)
 	}
 	return sum
-}
-
-func processNumber(process, file, name string) (float64, error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%s/%s", process, file))
-	_, rest, isFound := strings.Cut(string(text), "\n"+name+":")
-	if !isFound {
-		return 0, fmt.Errorf("the server has ended: it has no %s (read error: %v)", name, err)
-	}
-	return strconv.ParseFloat(strings.Fields(rest)[0], 64)
 }
 
 var peakHeapKiB atomic.Int64

@@ -14,6 +14,9 @@ import (
 
 var eventTimes histogram
 
+// The watches of the API servers end with this context.
+var watchContext, endWatches = context.WithCancel(context.Background())
+
 // A watcher checks the events of one watch. Their revisions must rise, so the count at a revision
 // shows whether an event was lost.
 type watcher struct {
@@ -69,7 +72,7 @@ func (r *resource) watched() *resource {
 }
 
 func (w *watcher) start(r *resource, from int64) {
-	ctx, cancel := context.WithCancel(context.Background())
+	ctx, cancel := context.WithCancel(watchContext)
 	client, ended := connect(), make(chan struct{})
 	w.stop = func() {
 		cancel()

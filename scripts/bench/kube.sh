@@ -65,7 +65,6 @@ esac
 : "${MEMBERS:=1}" "${TLS:=0}"
 [[ $ROUNDS =~ ^[1-9][0-9]*$ && $MEMBERS = [135] && $TLS = [01] ]] || usage
 read -ra servers <<< "$SERVERS"
-read -ra patterns <<< "$PHASES"
 
 need go python3
 [ -d /usr/share/gocode/src/go.etcd.io/etcd ] || cannot_run "golang-etcd-server-dev is missing"
@@ -95,8 +94,7 @@ GOPATH=/usr/share/gocode GO111MODULE=off go build -o "$WORK_DIR/kube" ./loadgen/
 
 beachd_tls=() etcd_tls=() tls_flags=()
 if [ "$TLS" = 1 ]; then
-  # shellcheck disable=SC2034 # start_cluster reads the scheme
-  certs=$WORK_DIR/certs ETCD_SCHEME=https
+  certs=$WORK_DIR/certs
   bash scripts/certs.sh "$certs" > /dev/null
   tls_flags=(-certs "$certs")
   beachd_tls=(--tls-cert="$certs/server.pem" --tls-key="$certs/server.key"
@@ -112,55 +110,24 @@ etcd_flag() { # NAME: prints the flag, which is experimental in older versions
   if [[ $("$ETCD" --help 2>&1) = *" --$1"* ]]; then echo "--$1"; else echo "--experimental-$1"; fi
 }
 set_command() { # SERVER
-  command=(in_cgroup "$BEACHD" "${beachd_tls[@]}")
+  command=("$BEACHD" "${beachd_tls[@]}")
   [ "$1" = etcd ] || return 0
-  command=(in_cgroup "$ETCD" "${etcd_tls[@]}")
+  command=("$ETCD" "${etcd_tls[@]}")
   [ "$TLS" = 0 ] || command+=("$(etcd_flag peer-skip-client-san-verification)")
   [ "$mode" != crowd ] || return 0
   command+=(--snapshot-count 10000 --quota-backend-bytes $((8 << 30)))
   command+=("$(etcd_flag watch-progress-notify-interval)=5s")
 }
-measure() { # FILE ARGUMENTS…: appends the figures of the running servers
-  "$WORK_DIR/kube" -endpoint "$ENDPOINTS" -pid "${MEMBER_PIDS[*]}" -dir "$WORK_DIR/data" \
-    -cgroup-usage "$CGROUP_USAGE" -objects "$OBJECTS" -seconds "$SECONDS_EACH" -phases "$PHASES" \
-    "${tls_flags[@]}" "${flags[@]}" "${@:2}" >> "$1" && return
-  ! was_out_of_memory || say "the kernel killed the server at the limit of $MEMORY"
-  say "the run failed; its figures are in $1, and the server's log is in $OUT"
-  exit 1
-}
-measure_crowd() { # FILE: stops and starts members at the request of loadgen/kube/members.go
-  local requests=$WORK_DIR/requests replies=$WORK_DIR/replies driver action number
-  [ -p "$requests" ] || mkfifo "$requests" "$replies"
-  measure "$1" crowd 3> "$requests" < "$replies" &
-  driver=$!
-  # The replies are also open for reading, so that a failed driver causes no SIGPIPE.
-  while read -r action number; do
-    case $action in
-      stop) stop TERM "${MEMBER_PIDS[number]}" ;;
-      start) launch_member "$number"; wait_for_member "$number" ;;
-    esac
-    echo "${MEMBER_PIDS[number]}"
-  done < "$requests" 1<> "$replies"
-  wait "$driver"
-}
-is_selected() { # PHASE
-  local pattern
-  # shellcheck disable=SC2053 # it is a pattern
-  for pattern in "${patterns[@]}"; do [[ $1 != $pattern ]] || return 0; done
-  return 1
-}
 run_server() { # ROUND SERVER
-  local figures=$OUT/$1.$2.tsv command launched
+  local figures=$OUT/$1.$2.tsv command
   say "round $1 of $2 writes $figures; the load average is $(cut -d' ' -f1 /proc/loadavg)"
   set_command "$2"
-  start_cluster "$2" "$MEMBERS" "$OUT" "$WORK_DIR/data" "${command[@]}"
-  if [ "$mode" = crowd ]; then measure_crowd "$figures"; else measure "$figures" "$mode"; fi
-  stop KILL "${!LOG_OF[@]}"
-  if [[ $mode =~ compare|large && $MEMBERS = 1 && $TLS = 0 ]] && is_selected restart_after_kill; then
-    launched=$(date +%s%N)
-    launch_member 1
-    measure "$figures" -launched "$launched" restart
-    stop KILL $!
+  if ! "$WORK_DIR/kube" -server "$2" -members "$MEMBERS" -dir "$WORK_DIR/data" -logs "$OUT" \
+    -cgroups "${CGROUPS[*]}" -cgroup-usage "$CGROUP_USAGE" -objects "$OBJECTS" -seconds "$SECONDS_EACH" \
+    -phases "$PHASES" "${tls_flags[@]}" "${flags[@]}" "$mode" "${command[@]}" > "$figures"; then
+    ! was_out_of_memory || say "the kernel killed the server at the limit of $MEMORY"
+    say "the run failed; its figures are in $figures, and the server's log is in $OUT"
+    exit 1
   fi
   rm -rf "$WORK_DIR/data"
 }

@@ -30,18 +30,11 @@ if ! command -v "$PROGRAM" > /dev/null; then
   exit 2
 fi
 
-# shellcheck disable=SC2317 # the shell in the namespace calls it
-replay() {
-  local flags=() endpoints
-  [ "$SERVER" = beachd ] || flags=(--experimental-watch-progress-notify-interval 5s)
-  start_cluster "$SERVER" 3 "$OUT" "$OUT/data" "$PROGRAM" "${flags[@]}"
-  IFS=, read -ra endpoints <<< "$ENDPOINTS"
-  "$OUT/kube" -load "${LOAD:-8s}" "${endpoints[@]}"
-}
-export -f replay
-export SERVER PROGRAM OUT no_proxy=127.0.0.1
-rm -rf "$OUT/data"
-if ! isolated replay; then
+flags=(-load "${LOAD:-8s}")
+[ $SERVER = beachd ] || flags+=(-etcd)
+export no_proxy=127.0.0.1
+rm -rf "$OUT/data" "$OUT"/member?.log
+if ! isolated "$OUT/kube" "${flags[@]}" "$PROGRAM" "$OUT"; then
   echo "The logs and the data of the servers are in $OUT."
   exit 1
 fi

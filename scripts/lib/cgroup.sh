@@ -1,6 +1,5 @@
 # shellcheck shell=bash
-# Memory cgroups for launched servers, which are removed when the script exits. The members of a
-# cluster take the cgroups in turn. This file includes launch.sh.
+# Memory cgroups for servers, which are removed when the script exits. This file includes launch.sh.
 
 # shellcheck source=launch.sh
 . "$(dirname "${BASH_SOURCE[0]}")/launch.sh"
@@ -8,7 +7,7 @@
 CGROUPS=()    # their directories
 CGROUP_USAGE= # the file with the last one's memory use in bytes
 
-trap 'clean_up; remove_cgroups' EXIT
+trap 'remove_cgroups; clean_up' EXIT
 
 make_cgroup() { # BYTES: adds a cgroup and sets CGROUP_USAGE, or fails if the machine does not permit it
   local parent files cgroup
@@ -27,7 +26,7 @@ make_cgroup() { # BYTES: adds a cgroup and sets CGROUP_USAGE, or fails if the ma
   cgroup=$parent/beach-bench-$$-${#CGROUPS[@]}
   mkdir "$cgroup" || return 1
   CGROUPS+=("$cgroup")
-  if ! { echo "$1" > "$cgroup/${files[0]}" && (in_cgroup true); }; then
+  if ! { echo "$1" > "$cgroup/${files[0]}" && (echo $BASHPID > "$cgroup/cgroup.procs"); }; then
     remove_cgroups
     return 1
   fi
@@ -36,12 +35,10 @@ make_cgroup() { # BYTES: adds a cgroup and sets CGROUP_USAGE, or fails if the ma
   CGROUP_USAGE=$cgroup/${files[2]}
 }
 remove_cgroups() {
-  [ ${#CGROUPS[@]} = 0 ] || rmdir "${CGROUPS[@]}"
+  local cgroup
+  # A killed server needs a moment to leave its cgroup.
+  for cgroup in "${CGROUPS[@]}"; do wait_for "the removal of $cgroup" rmdir "$cgroup"; done
   CGROUPS=()
-}
-in_cgroup() { # COMMAND…: replaces this shell with the command, in a cgroup if there is one
-  [ ${#CGROUPS[@]} = 0 ] || echo $BASHPID > "${CGROUPS[${MEMBER:-0} % ${#CGROUPS[@]}]}/cgroup.procs" || exit 1
-  exec "$@"
 }
 was_out_of_memory() { # whether the kernel has killed a process of a cgroup
   [ ${#CGROUPS[@]} != 0 ] && grep -qs '^oom_kill [1-9]' "${CGROUPS[@]/%//memory.events}" "${CGROUPS[@]/%//memory.oom_control}"

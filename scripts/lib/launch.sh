@@ -6,9 +6,7 @@
 . "$(dirname "${BASH_SOURCE[0]}")/script.sh"
 
 LOG_OF=() # by process id, for each process that was launched and not yet reaped
-MEMBER_PIDS=() MEMBER_COMMANDS=() MEMBER_PROBES=() # by number, for the last cluster
 WORK_DIR=
-ETCD_SCHEME=http # of the URLs of etcd's members
 
 clean_up() { stop_all; [ -z "$WORK_DIR" ] || rm -rf "$WORK_DIR"; }
 trap clean_up EXIT
@@ -94,7 +92,7 @@ address_in() { # LOG listen|http: the address in the `ready` line of beachd
 
 member_flags() { # beachd|etcd NUMBER CLIENT_ADDRESS PEER_ADDRESS…: sets MEMBER_FLAGS for the node that has the NUMBER-th peer address
   local kind=$1 number=$2 client=$3 peers=("${@:4}") scheme='' members='' i
-  [ "$kind" != etcd ] || scheme=$ETCD_SCHEME://
+  [ "$kind" != etcd ] || scheme=http://
   for i in "${!peers[@]}"; do members+=${members:+,}$((i + 1))=$scheme${peers[i]}; done
   if [ "$kind" = etcd ]; then
     MEMBER_FLAGS=(--name "$number" --{listen,advertise}-client-urls="$scheme$client" --{listen,initial-advertise}-peer-urls="$scheme${peers[number - 1]}")
@@ -108,25 +106,15 @@ start_cluster() { # beachd|etcd SIZE LOG_DIR DATA_DIR COMMAND…: sets ENDPOINTS
   read -r -a addresses <<< "$(free_ports $((3 * size)) | sed 's/^/127.0.0.1:/' | tr '\n' ' ')"
   local clients=("${addresses[@]:0:size}") peers=("${addresses[@]:size:size}") probes=("${addresses[@]:2*size}")
   [ "$kind" = etcd ] || path=/readyz probe_flag=--http=
-  MEMBER_PIDS=()
   for i in "${!clients[@]}"; do
     member_flags "$kind" $((i + 1)) "${clients[i]}" "${peers[@]}"
     MEMBER_FLAGS+=("$probe_flag${probes[i]}")
     : > "$logs/$kind$((i + 1)).log"
-    MEMBER_COMMANDS[i + 1]=$(printf '%q ' "$logs/$kind$((i + 1)).log" "${@:5}" --data-dir "$data/$((i + 1))" "${MEMBER_FLAGS[@]}")
-    MEMBER_PROBES[i + 1]=${probes[i]}$path
-    launch_member $((i + 1))
+    launch "$logs/$kind$((i + 1)).log" "${@:5}" --data-dir "$data/$((i + 1))" "${MEMBER_FLAGS[@]}"
   done
-  for i in "${!MEMBER_PIDS[@]}"; do wait_for_member "$i"; done
+  for i in "${!probes[@]}"; do wait_for "node $((i + 1))" answers_ok "${probes[i]}" $path; done
   ENDPOINTS=$(IFS=,; echo "${clients[*]}")
 }
-launch_member() { # NUMBER: of the last cluster, also after a stop. A COMMAND that is a function finds the number in MEMBER
-  # shellcheck disable=SC2034 # the command may use it
-  local MEMBER=$1
-  eval "launch ${MEMBER_COMMANDS[$1]}"
-  MEMBER_PIDS[$1]=$!
-}
-wait_for_member() { wait_for "node $1" answers_ok "${MEMBER_PROBES[$1]%/*}" "/${MEMBER_PROBES[$1]#*/}"; } # NUMBER
 start_listener() { # LOG COMMAND…: any other server, such as Valkey. A free port replaces `{port}` in the command. Sets ENDPOINTS
   local port command=("${@:2}")
   port=$(free_ports 1)

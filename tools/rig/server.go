@@ -7,19 +7,22 @@ package rig
 import (
 	"fmt"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"sync/atomic"
 	"syscall"
+	"time"
 )
 
 // A Server is one member of a cluster. It can start again after it has exited.
 type Server struct {
 	Name, DataDir, LogFile string // beachd needs a number as its name.
 	ClientAddr, PeerAddr   string
-	ProbeAddr              string // It serves /readyz without TLS, and may be empty.
+	ProbeAddr              string // It serves the probes without TLS, and may be empty.
 	HasOwnSession          bool
 
 	process *os.Process
@@ -28,6 +31,29 @@ type Server struct {
 
 // A Cluster lists the initial members.
 type Cluster []*Server
+
+// NewCluster plans members with free loopback addresses. Each member's data directory and log file
+// begin with these prefixes, and continue with its number.
+func NewCluster(size int, dataPrefix, logPrefix string) Cluster {
+	var c Cluster
+	for id := 1; id <= size; id++ {
+		name := fmt.Sprint(id)
+		c = append(c, &Server{
+			Name: name, DataDir: dataPrefix + name, LogFile: logPrefix + name + ".log",
+			ClientAddr: FreeAddress(), PeerAddr: FreeAddress(), ProbeAddr: FreeAddress(),
+		})
+	}
+	return c
+}
+
+// Endpoints returns the client addresses.
+func (c Cluster) Endpoints() []string {
+	var addresses []string
+	for _, s := range c {
+		addresses = append(addresses, s.ClientAddr)
+	}
+	return addresses
+}
 
 func (c Cluster) peers(prefix string) string {
 	var members []string
@@ -89,6 +115,44 @@ func (s *Server) Start(command *exec.Cmd, prepare func()) error {
 	s.process, s.exited = command.Process, exited
 	return err
 }
+
+// The probes that succeed when a member can serve. Older versions of etcd have no /readyz.
+const BeachdProbe, EtcdProbe = "/readyz", "/health"
+
+// AwaitReady waits until the probe succeeds. It fails as soon as the server has exited.
+func (s *Server) AwaitReady(probe string, patience time.Duration) error {
+	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	for start := time.Now(); time.Since(start) < patience; {
+		if response, err := client.Get("http://" + s.ProbeAddr + probe); err == nil {
+			response.Body.Close()
+			if response.StatusCode == http.StatusOK {
+				return nil
+			}
+		}
+		select {
+		case <-s.exited:
+			return fmt.Errorf("member %s has exited; %s", s.Name, s.endOfLog())
+		case <-time.After(5 * time.Millisecond):
+		}
+	}
+	return fmt.Errorf("member %s is not ready after %v; %s", s.Name, patience, s.endOfLog())
+}
+
+func (s *Server) endOfLog() string {
+	const shownLines = 15
+	text, err := os.ReadFile(s.LogFile)
+	if err != nil {
+		return err.Error()
+	}
+	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
+	if len(lines) > shownLines {
+		lines = lines[len(lines)-shownLines:]
+	}
+	return filepath.Base(s.LogFile) + " ends with:\n" + strings.Join(lines, "\n")
+}
+
+// Pid returns the process id of the last start.
+func (s *Server) Pid() int { return s.process.Pid }
 
 // Signal fails if the server has exited.
 func (s *Server) Signal(signal syscall.Signal) error { return s.process.Signal(signal) }

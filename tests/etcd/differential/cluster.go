@@ -1,7 +1,6 @@
 package main
 
 import (
-	"fmt"
 	"net/http"
 	"os/exec"
 	"syscall"
@@ -26,13 +25,7 @@ type cluster struct {
 }
 
 func startCluster(program, directory string, size int, flags func(rig.Cluster, *rig.Server) []string) *cluster {
-	var members rig.Cluster
-	for id := 1; id <= size; id++ {
-		data := fmt.Sprint(directory, id)
-		members = append(members, &rig.Server{
-			Name: fmt.Sprint(id), DataDir: data, LogFile: data + ".log", ClientAddr: rig.FreeAddress(), PeerAddr: rig.FreeAddress(),
-		})
-	}
+	members := rig.NewCluster(size, directory, directory)
 	c := &cluster{tokens: map[string]string{"forger": "forged.1"}}
 	for _, s := range members {
 		n := &node{Server: s, program: program, flags: flags(members, s)}

@@ -1,6 +1,6 @@
-// Command kube replays the calls of kube-apiserver against an empty cluster, and checks every answer. scripts/compat/etcd-kube.sh runs it.
+// Command kube replays the calls of kube-apiserver against three new members, and checks every answer. scripts/compat/etcd-kube.sh runs it.
 //
-//	kube [-load 8s] ENDPOINT...
+//	kube [-load 8s] [-etcd] PROGRAM DIRECTORY
 //
 // Concurrent workers record their answers. The acknowledged writes, in the order of their revisions, then give a model of the database at every
 // revision. Each read, transaction, and watch must agree with this model. Only the revision at which a lease ends is taken from a watch.
@@ -13,6 +13,7 @@ import (
 	"log"
 	"math/rand"
 	"os"
+	"os/exec"
 	"strconv"
 	"strings"
 	"sync"
@@ -180,12 +181,32 @@ func checkLimitsOfHistory(s store) {
 	s.note("future read", 1)
 }
 
+// startMembers returns when all members are ready. They die with this program.
+func startMembers(program, directory string, isEtcd bool) rig.Cluster {
+	members := rig.NewCluster(3, directory+"/data/", directory+"/member")
+	probe := rig.BeachdProbe
+	for _, s := range members {
+		flags := members.BeachdFlags(s)
+		if isEtcd {
+			flags = append(members.EtcdFlags(s, "http", "http"), "--experimental-watch-progress-notify-interval=5s")
+			probe = rig.EtcdProbe
+		}
+		must("start", s.Start(exec.Command(program, flags...), nil))
+	}
+	for _, s := range members {
+		must("start", s.AwaitReady(probe, patience))
+	}
+	return members
+}
+
 func main() {
 	duration := flag.Duration("load", 8*time.Second, "the shortest time of the load")
+	isEtcd := flag.Bool("etcd", false, "the program is etcd")
 	flag.Parse()
 	log.SetFlags(0)
-	c := &cluster{history: history{counts: map[string]int{}}, endpoints: flag.Args()}
-	require(len(c.endpoints) > 0, "there is no endpoint")
+	require(flag.NArg() == 2, "usage: kube [-load 8s] [-etcd] PROGRAM DIRECTORY")
+	members := startMembers(flag.Arg(0), flag.Arg(1), *isEtcd)
+	c := &cluster{history: history{counts: map[string]int{}}, endpoints: members.Endpoints()}
 	var phase atomic.Value
 	begin := func(what string) { phase.Store(what) }
 	begin("the start")
