@@ -170,9 +170,9 @@ struct PlantedArgs {
     /// Number of bugs to look for in parallel
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
-    /// The first seed to try if the stored seed misses the bug; the others follow in order
-    #[arg(long, default_value_t = 1)]
-    start_seed: u64,
+    /// The first seed; the others follow in order [default: the bug's stored seed, and then 1]
+    #[arg(long)]
+    start_seed: Option<u64>,
     /// Store the seeds that find the bugs, so that the next run tries them first
     #[arg(long)]
     store: bool,

@@ -40,8 +40,8 @@ pub struct HuntOptions {
     pub minutes: f64,
     /// Bugs hunted at once.
     pub jobs: usize,
-    /// The first seed to try if the stored seed misses the bug.
-    pub start_seed: u64,
+    /// The first seed. `None`: the bug's stored seed, and then 1.
+    pub start_seed: Option<u64>,
     /// Whether to say how it goes, on standard error.
     pub progress: bool,
 }
@@ -109,7 +109,11 @@ fn hunt(bug: Bug, options: &HuntOptions) -> io::Result<Hunt> {
         seconds: 0.0,
         virtual_seconds: 0.0,
     };
-    for seed in stored::read()?.remove(bug.name()).into_iter().chain(options.start_seed..) {
+    let (stored_seed, start_seed) = match options.start_seed {
+        Some(seed) => (None, seed),
+        None => (stored::read()?.remove(bug.name()), 1),
+    };
+    for seed in stored_seed.into_iter().chain(start_seed..) {
         if hunt.found_by.is_some() || elapsed(&clock, began) >= options.time {
             break;
         }
