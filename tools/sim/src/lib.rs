@@ -14,7 +14,8 @@
 //!
 //! Invariant: a run is determined by its options and plan. No code here depends on the real clock,
 //! on threads, or on the order of a hash map. The exceptions are [`child`] and [`swarm`], which
-//! work outside the runs.
+//! work outside the runs. The server's HTTP/2 library forgets a reset stream after five real
+//! seconds, so a run may differ if its process is suspended.
 //!
 //! The world has no damage after the log's last watermark, which one node cannot distinguish from a
 //! torn write.

@@ -79,6 +79,8 @@ impl GrpcConnection {
         let channel = Rc::new(RefCell::new(channel));
         let mut builder = h2::client::Builder::new();
         builder.initial_window_size(bytes).initial_connection_window_size(WINDOW_BYTES);
+        // h2 would forget a reset stream by the real clock.
+        builder.reset_stream_duration(std::time::Duration::MAX);
         let handshake = pin!(builder.handshake(Pipe(Rc::clone(&channel))));
         let Poll::Ready(Ok((requests, driver))) =
             handshake.poll(&mut Context::from_waker(Waker::noop()))

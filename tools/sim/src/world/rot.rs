@@ -333,7 +333,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_rot_finds_files_of_a_real_node() {
-        let mut found = [0; 4];
+        let mut found = std::collections::BTreeSet::new();
         for seed in 0..4 {
             let options = RunOptions::given(seed, 1, 0.5);
             let mut world = World::new(&options, Vec::new(), false, None).with_one_cluster();
@@ -341,7 +341,7 @@ mod tests {
             let slot = &world.machines[0];
             for kind in 0..4 {
                 let targets = targets(&slot.disk, slot.dir(), kind);
-                found[kind as usize] += targets.len();
+                found.extend(targets.iter().map(|target| (kind, target.mark)));
                 let marks: &[&str] = match kind {
                     0 => &[ROTTEN[0], ROTTEN[3]],
                     1 => &ROTTEN[2..3],
@@ -351,6 +351,7 @@ mod tests {
                 assert!(targets.iter().all(|t| marks.contains(&t.mark)), "{targets:?}");
             }
         }
-        assert!(found.iter().all(|files| *files > 0), "log, tables, manifest, any: {found:?}");
+        // The log has two marks, tables and manifests have one each, and the last kind has all four.
+        assert_eq!(found.len(), 8, "{found:?}");
     }
 }
