@@ -171,7 +171,8 @@ def run(command: list[str], directory: Path, seconds: int | None = None, stderr:
     """Returns the exit code and the output. A timeout or an interrupt also ends the command's children."""
     # Proptest gets a fixed seed, so that the same code gets the same verdict.
     settings = {"CARGO_INCREMENTAL": "1", "BEACH_SWEEP": "full", "RUST_BACKTRACE": "0", "PROPTEST_RNG_SEED": "1", "PROPTEST_DISABLE_FAILURE_PERSISTENCE": "1"}
-    with subprocess.Popen(command, cwd=directory, env={**os.environ, **settings}, stdout=subprocess.PIPE, stderr=stderr, start_new_session=True) as child:
+    # Linux shares the processors equally among sessions, so a new session would lose a low priority.
+    with subprocess.Popen(command, cwd=directory, env={**os.environ, **settings}, stdout=subprocess.PIPE, stderr=stderr, preexec_fn=os.setpgrp) as child:
         try:
             output, _ = child.communicate(timeout=seconds)
         except BaseException:
