@@ -139,7 +139,8 @@ mod tests {
     }
 
     #[test]
-    fn every_point_has_its_turn_in_a_run_of_ci() {
+    fn every_point_has_its_turn_in_the_full_check() {
+        // The part `crash_points` of .ci/run has this many cycles.
         const CYCLES: usize = 40;
         let all: Vec<Point> =
             Point::ALL.iter().copied().filter(|point| !point.needs_a_leader()).collect();
