@@ -15,6 +15,8 @@
 # fuzz      coverage-guided fuzzing of every decoder, a client's connection, and the engine
 # socket    random and nearly valid bytes for the client, node, and HTTP ports of real daemons
 # mutants   mutation tests: a unit test must fail for each change of the code
+# histories the histories of real clusters, and the incidents, with new seeds (as root)
+# limits    the benchmarks that have limits: overload, and one sick node (as root, on an idle machine)
 # miri      unit tests in Miri, to find undefined behavior (in the background, while other parts wait)
 # endurance the memory, files, and disk use of three nodes must stop growing (for two hours, with little CPU time)
 # arm64     the quick start, some seeds, and the released data on arm64, under QEMU; then the files of its release (in a clean checkout)
@@ -39,7 +41,7 @@ export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets
 . "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT" || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants miri endurance arm64 dist kube kubeadm storage clients patroni coverage)
+ALL=(kill power swarm soak fuzz socket mutants histories limits miri endurance arm64 dist kube kubeadm storage clients patroni coverage)
 ON_REQUEST=(faults planted wire exercises extras browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
@@ -123,6 +125,8 @@ part_mutants() { # small samples until the time is over
   done
 }
 part_faults() { test_program black_box 'syscalls:: full_disk:: bad_data::' && test_program cluster_history 'disks:: rot::'; }
+part_histories() { BEACH_SEED=$SEED ci_parts histories && execute env -u OUT python3 -B scripts/incidents.py --seed "$SEED"; }
+part_limits() { execute env OUT="$1/overload" bash scripts/bench/overload.sh && execute env OUT="$1/gray" SERVERS=beachd bash scripts/bench/gray.sh faults; }
 part_planted() { ci_parts planted planted_unit planted_crash; }
 part_wire() { ci_parts wire; }
 part_exercises() { ci_parts exercises; }

@@ -63,6 +63,8 @@ jobs:
       - *trust
       - run: rustup component add rustfmt
       - run: bash .ci/run --full
+      - name: Every part could run
+        run: if grep -E '^SKIPPED \w+. needs ' target/skips.log; then exit 1; fi
 
   # A job may take six hours. The part kubeadm is missing, because it needs cgroups of version 1.
   nightly:
@@ -76,6 +78,8 @@ jobs:
         include:
           - parts: kill power swarm soak
           - parts: fuzz socket mutants
+          - parts: histories limits
+            packages: nftables
           - parts: miri endurance
           - parts: coverage
           - parts: dist
