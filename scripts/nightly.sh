@@ -28,7 +28,7 @@
 # patroni   Patroni moves from etcd to BeachDB, and PostgreSQL fails over (as root)
 # coverage  the tests must cover 90 % of all lines
 #
-# The full check covers faults, planted, wire, exercises, extras, and browser. They run here only if they are named.
+# The parts `faults`, `planted`, `wire`, `exercises`, `extras`, and `browser` repeat tests of `.ci/run` and its full check. They run only if they are named.
 #
 # The first seven parts share the time. They run every hour, with new seeds. The other parts run once, in addition to that time, and take at most two
 # hours each, except for miri and endurance. A step fails if it takes two hours more than twice its time. Results are in $OUT/SEED (target/nightly/SEED): a directory for each

@@ -6,7 +6,7 @@
 #   bash scripts/planted.sh --store              also stores the seed that finds each bug, which later runs try first
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
 #   bash scripts/planted.sh --build              only builds the programs with the bugs
-#   bash scripts/planted.sh --unit               with the unit tests that have `planted` in their names; the exit code is that of cargo
+#   bash scripts/planted.sh --unit               with the unit tests that have `planted` in their names; it fails if a test fails or none is selected
 #   bash scripts/planted.sh --crash [--only LogNotSynced]
 #                                                with beach-crash: bugs that appear after SIGKILL or a power loss (as root) on a real file system
 #   bash scripts/planted.sh --wire               with clients of real nodes, whose histories must be rejected (scripts/soak.sh)

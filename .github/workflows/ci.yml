@@ -1,4 +1,4 @@
-# Runs the checks of .ci/run for every change. For a version tag, or on request, it also builds and tests the files of a release.
+# Runs the checks of .ci/run for every change. For a version tag, or on request, it also runs the full check, and builds and tests the files of a release.
 # Every night, it also runs the full check and scripts/nightly.sh.
 # The tests need root, for namespaces and loop devices.
 name: CI
