@@ -5,7 +5,6 @@
 #                                                bugs that the simulator cannot find (`prey` in tools/sim/src/planted/mod.rs)
 #   bash scripts/planted.sh --store              also stores the seed that finds each bug, which later runs try first
 #   bash scripts/planted.sh --only AckBeforeSync --seconds 60
-#   bash scripts/planted.sh --build              only builds the programs with the bugs
 #   bash scripts/planted.sh --unit               with the unit tests that have `planted` in their names; it fails if a test fails or none is selected
 #   bash scripts/planted.sh --crash [--only LogNotSynced]
 #                                                with beach-crash: bugs that appear after SIGKILL or a power loss (as root) on a real file system
@@ -35,7 +34,6 @@ for program in target/release/beachd target/release/beach-sim target/release/bea
         exit 1
     fi
 done
-[ "$*" != --build ] || exit 0
 if [ "${1:-}" = --crash ]; then
     shift
     exec target/planted/release/beach-crash planted "$@"
