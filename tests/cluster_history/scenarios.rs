@@ -54,6 +54,7 @@ pub fn of(bug: Bug) -> Option<Scenario> {
         Bug::FormsBesideOthers => a_majority_loses_its_disks,
         Bug::BeginByRecovered => blank_nodes_meet_a_recovered_one,
         Bug::ClusterNotPersisted => a_member_starts_again,
+        Bug::StateNotCarried => a_member_starts_without_its_first_segment,
         Bug::HearsOtherClusters => a_node_is_added,
         Bug::EvictsTheWrongSession => there_is_one_session_too_many,
         Bug::EvictedApplied => a_write_has_an_unknown_session,
@@ -280,10 +281,29 @@ fn blank_nodes_meet_a_recovered_one(wrap: &[String]) {
 fn a_member_starts_again(wrap: &[String]) {
     let mut cluster = formed(3, wrap);
     let node = cluster.follower();
+    keeps_its_cluster(&mut cluster, node);
+}
+
+/// A node stores its cluster only once, so each later segment must repeat it.
+fn a_member_starts_without_its_first_segment(wrap: &[String]) {
+    let mut cluster = prepared(3, wrap);
+    cluster.args.extend(SMALL_MEMTABLE.map(str::to_owned));
+    cluster.form();
+    let early_segments = of_kind(&cluster.node(1).data, "rlog");
+    fall_behind(&mut cluster, 3);
+    wait_until("the first segments are gone", || early_segments.iter().all(|it| !it.exists()));
+    keeps_its_cluster(&mut cluster, 1);
+}
+
+fn keeps_its_cluster(cluster: &mut Cluster, node: u64) {
     let uid = cluster.node(node).field("cluster_uid");
     cluster.kill(node);
     cluster.spawn(node);
-    wait_until("it starts", || cluster.node(node).status().is_some());
+    wait_until("it starts", || {
+        let daemon = cluster.nodes[node as usize - 1].daemon.as_mut().expect("it was started");
+        assert!(daemon.is_running(), "node {node} refuses to start");
+        cluster.node(node).status().is_some()
+    });
     assert_eq!(cluster.node(node).field("cluster_uid"), uid, "the cluster of node {node}");
 }
 
