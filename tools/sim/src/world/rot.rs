@@ -351,7 +351,7 @@ mod tests {
                 assert!(targets.iter().all(|t| marks.contains(&t.mark)), "{targets:?}");
             }
         }
-        // The log has two marks, tables and manifests have one each, and the last kind has all four.
+        // The log has two marks, sstables and manifests one each, and the last kind all four.
         assert_eq!(found.len(), 8, "{found:?}");
     }
 }
