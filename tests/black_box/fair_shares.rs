@@ -233,6 +233,8 @@ fn slow_readers_of_several_values_do_not_kill_a_small_node() {
     let args = ["--memtable-size", "4MiB", "--cache", "16MiB"];
     let mut daemon =
         Daemon::start_under(&wrap.each_ref().map(String::as_str), &dir.path().join("data"), &args);
+    // Most of this is the program's code, which is large in a debug build.
+    let at_start = daemon.peak_bytes();
     let keys: Vec<[u8; 1]> = (0..12).map(|n| [n]).collect();
     for key in &keys {
         daemon.connect().put_patiently(key, &vec![7; 3 << 20]).written();
@@ -248,7 +250,7 @@ fn slow_readers_of_several_values_do_not_kill_a_small_node() {
         assert_eq!(group.killed(), Some(0));
         metric(&daemon, "beachd_wire_replies_total") >= before + 300.0
     });
-    let peak = daemon.peak_bytes();
-    assert!(peak < 140 << 20, "{} MiB, although unsent replies may use only 49 MiB", peak >> 20);
+    let growth_mib = (daemon.peak_bytes() - at_start) >> 20;
+    assert!(growth_mib < 118, "{growth_mib} MiB, although unsent replies may use only 49 MiB");
     daemon.assert_well();
 }
