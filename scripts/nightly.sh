@@ -126,7 +126,11 @@ part_mutants() { # small samples until the time is over
 }
 part_faults() { test_program black_box 'syscalls:: full_disk:: bad_data::' && test_program cluster_history 'disks:: rot::'; }
 part_histories() { BEACH_SEED=$SEED ci_parts histories && execute env -u OUT python3 -B scripts/incidents.py --seed "$SEED"; }
-part_limits() { execute env OUT="$1/overload" bash scripts/bench/overload.sh && execute env OUT="$1/gray" SERVERS=beachd bash scripts/bench/gray.sh faults; }
+part_limits() { # the limits of gray.sh compare with etcd 3.5
+  execute env OUT="$1/overload" bash scripts/bench/overload.sh &&
+    execute bash scripts/lib/debian-unpack.sh trixie etcd-server "$1/debian" &&
+    execute env OUT="$1/gray" ETCD_BIN="$(realpath -m "$1/debian/usr/bin/etcd")" bash scripts/bench/gray.sh faults
+}
 part_planted() { ci_parts planted planted_unit planted_crash; }
 part_wire() { ci_parts wire; }
 part_exercises() { ci_parts exercises; }
