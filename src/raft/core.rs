@@ -76,6 +76,8 @@ pub struct Raft {
     pub(super) pre_votes: BTreeMap<ReplicaId, bool>,
     /// Set from the death of its leader until it hears a leader or leads. Never with read leases.
     pub(super) failover: Option<Failover>,
+    /// The election timeouts that other members have reported.
+    pub(super) peer_timeouts: BTreeMap<ReplicaId, u64>,
     /// The end of the log, including what was just handed out in an [`Action::Persist`].
     pub(super) last: (LogIndex, Term),
     /// The log is durable up to this index. It never exceeds `last`; a truncation lowers it.
@@ -132,6 +134,7 @@ impl Raft {
             votes: None,
             pre_votes: BTreeMap::new(),
             failover: None,
+            peer_timeouts: BTreeMap::new(),
             last,
             durable: last.0,
             commit: applied,

@@ -30,7 +30,7 @@ use super::context::Context;
 use super::message::Body;
 use super::replication::Transfer;
 use super::trace::Trace;
-use super::{Action, HardState, ProposeError, Raft, Role, quorum};
+use super::{Action, HardState, ProgressState, ProposeError, Raft, Role, quorum};
 use beachdb_base::limits::MAX_STORED_INDEX;
 use beachdb_base::{LogIndex, Nanos, NodeId, ReplicaId, Term};
 use std::collections::BTreeMap;
@@ -217,6 +217,8 @@ impl Raft {
 
         if granted {
             self.give_way(ctx);
+        } else if !self.is_up_to_date(last) {
+            self.rival_is_behind(from, ctx.now);
         }
     }
 
@@ -360,17 +362,19 @@ impl Raft {
     }
 
     /// The reachable voter with the highest match index. If this leader's disk is stalled, voters
-    /// with a working disk come first.
+    /// with a working disk come first. Tie-breakers come after the voters that keep up.
     fn best_successor(&self, now: Nanos) -> Option<ReplicaId> {
         let mut best = None;
-        let mut best_rank = (false, LogIndex::ZERO);
+        let mut best_rank = (false, false, LogIndex::ZERO);
         for (&replica, progress) in &self.lead.followers {
             let is_reachable = progress.is_recent(now, self.settings.election_timeout_ns);
             if !is_reachable || !self.memberships.is_voter(replica) {
                 continue;
             }
 
-            let rank = (self.has_a_better_disk(replica, now), progress.matched);
+            let is_preferred =
+                progress.state == ProgressState::Replicate && !self.is_tie_breaker(replica);
+            let rank = (self.has_a_better_disk(replica, now), is_preferred, progress.matched);
             if best.is_none() || rank > best_rank {
                 best = Some(replica);
                 best_rank = rank;

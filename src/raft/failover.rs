@@ -15,6 +15,9 @@
 //! only the one with the longest log may be able to win. The turns end with the dead leader's term,
 //! or after two election timeouts. A split vote is left to the usual timeout.
 //!
+//! A [tie-breaker](super::tie_breakers) votes at once, too. But it takes its first turn only after
+//! the timeouts of the others, or after each of them has asked with a log that is behind its own.
+//!
 //! # Invariants
 //! - Safety does not depend on the report, which a firewall can cause for a live leader. The report
 //!   changes only *when* a replica campaigns or votes.
@@ -43,6 +46,8 @@ pub(super) struct Failover {
     next_turn: Nanos,
     /// No turn begins at or after this time.
     until: Nanos,
+    /// A bit for the rank of each survivor that has asked with a log that is behind.
+    behind: u64,
 }
 
 impl Raft {
@@ -57,8 +62,11 @@ impl Raft {
         }
         let now = self.timers.observe(now);
         let until = now.plus(self.settings.election_timeout_ns.saturating_mul(2));
-        let mut failover = Failover { leader: peer, term: self.term(), next_turn: now, until };
-        failover.next_turn = now.plus(self.rank(&failover, self.id()) * self.turn_ns());
+        let mut failover =
+            Failover { leader: peer, term: self.term(), next_turn: now, until, behind: 0 };
+        let yields_ns = self.yields_for(self.id(), self.survivors(&failover)).unwrap_or(0);
+        let rank_ns = self.rank(&failover, self.id()) * self.turn_ns();
+        failover.next_turn = now.plus(yields_ns).plus(rank_ns);
         self.failover = Some(failover);
     }
 
@@ -82,7 +90,23 @@ impl Raft {
     pub(super) fn pass_turn(&mut self, now: Nanos) {
         let Some(failover) = self.taking_turns() else { return };
         let round_ns = self.survivors(&failover).count().max(1) as u64 * self.turn_ns();
-        self.failover = Some(Failover { next_turn: now.plus(round_ns), ..failover });
+        let next_turn = failover.next_turn.max(now.plus(round_ns));
+        self.failover = Some(Failover { next_turn, ..failover });
+    }
+
+    /// `rival` cannot get this replica's vote. A tie-breaker stops waiting once no survivor can.
+    pub(super) fn rival_is_behind(&mut self, rival: ReplicaId, now: Nanos) {
+        let Some(mut failover) = self.taking_turns() else { return };
+        if self.yields_for(self.id(), self.survivors(&failover)).is_none() {
+            return;
+        }
+
+        let bit = |replica| 1_u64.unbounded_shl(self.rank(&failover, replica) as u32);
+        let behind = failover.behind | bit(rival);
+        if self.survivors(&failover).all(|it| it == self.id() || behind & bit(it) != 0) {
+            failover.next_turn = failover.next_turn.min(now.plus(self.turn_ns()));
+        }
+        self.failover = Some(Failover { behind, ..failover });
     }
 
     /// Whether this replica's request for a pre-vote has crossed that of `rival`, and has priority.

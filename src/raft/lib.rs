@@ -43,6 +43,7 @@
 //! | `core` | the state, dispatch, terms, persisting, committing | §5.1 |
 //! | `election` | votes, pre-vote, stickiness, transfer | §5.2, §5.4.1, thesis 3.10, 4.2.3, 9.6 |
 //! | `failover` | an election without the timeout, after the leader's process has died | |
+//! | `tie_breakers` | voters with a long election timeout, which lead only if no other can | |
 //! | `replication` | appends, the commit index, check-quorum | §5.3, §5.4.2, thesis 6.2, 10.2 |
 //! | `disks` | slow disks, and hung ones | |
 //! | `progress` | one follower as its leader sees it | thesis 4.2.1, 10.2.1 |
@@ -141,6 +142,7 @@ mod snapshot;
 mod status;
 #[cfg(test)]
 mod testing;
+mod tie_breakers;
 mod timers;
 mod trace;
 mod types;

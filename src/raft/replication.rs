@@ -249,11 +249,20 @@ impl Raft {
         self.timers.heartbeat.min(self.wanted_round_at())
     }
 
+    /// How often this replica has led, and has missed a whole heartbeat interval.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn late_heartbeats(&self) -> u64 {
+        self.timers.late_heartbeats
+    }
+
     /// Once per heartbeat interval, checks that this replica can still lead, and sends heartbeats.
     pub(super) fn leader_tick(&mut self, ctx: &mut Context<'_>) {
         if self.lead.followers.is_empty() || ctx.now < self.timers.heartbeat {
             return;
         }
+        let is_late = ctx.now.since(self.timers.heartbeat) > self.settings.heartbeat_ns;
+        self.timers.late_heartbeats += u64::from(is_late);
         self.timers.heartbeat = ctx.now.plus(self.settings.heartbeat_ns);
 
         // Step down if this leader is partitioned or its disk hangs, so that another can take over.

@@ -36,6 +36,8 @@ pub(super) struct Timers {
     pub election: Nanos,
     /// When a leader sends its next heartbeat.
     pub heartbeat: Nanos,
+    /// The heartbeats that were late by more than their interval.
+    pub late_heartbeats: u64,
     /// When a leader was last heard (stickiness).
     pub leader_heard: Option<Nanos>,
 }
@@ -47,6 +49,7 @@ impl Timers {
             now: None,
             election: Nanos::ZERO,
             heartbeat: Nanos::MAX,
+            late_heartbeats: 0,
             leader_heard: None,
         }
     }

@@ -195,6 +195,35 @@ fn minority_of_two_is_cut_off() {
     cluster.pass(5_000);
     assert!((1..=5).all(|node| cluster.node(node).is_cut_off() == minority.contains(&node)));
     assert!(cluster.closed().is_empty());
+    let hears_lower = minority.map(|node| cluster.node(node).hears_lower_member());
+    assert_eq!(hears_lower, [minority[0] > minority[1], minority[0] < minority[1]]);
+}
+
+/// Guarantee: N16
+#[test]
+fn tie_breaker_leads_only_while_no_other_voter_can() {
+    let (mut cluster, first) = Cluster::with_leader(3, |config| {
+        config.raft.election_timeout_ns *= if config.node_id == NodeId(1) { 5 } else { 1 };
+    });
+    (1..=3).for_each(|node| cluster.driver(node).node.watch_health(true));
+    cluster.pass(2_000);
+    let second = 5 - first;
+    cluster.admin(first, Admin::Transfer(None)).unwrap();
+    assert_eq!(cluster.leaders(), [second]);
+
+    // Only the tie-breaker has the last write of the leader.
+    cluster.cut(second, first);
+    cluster.put(second, "k", "v");
+    cluster.cut_off(second);
+    cluster.run_until(30_000, |cluster| cluster.leaders().contains(&1));
+    cluster.run_until(5_000, |cluster| cluster.leaders() == [first]);
+    assert_eq!(cluster.get(first, "k").as_deref(), Some("v"));
+
+    cluster.heal();
+    cluster.pass(2_000);
+    cluster.admin(first, Admin::Transfer(Some(NodeId(1)))).unwrap();
+    cluster.pass(8_000);
+    assert_eq!(cluster.leaders(), [1], "an operator may choose it");
 }
 
 /// Guarantee: N16

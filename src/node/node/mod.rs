@@ -330,6 +330,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Takes a member's pulse. `is_returned` means that it arrived on a link that this node dialed.
     pub fn receive_pulse(&mut self, now: Nanos, from: ReplicaId, pulse: Pulse, is_returned: bool) {
         self.router.health.receive(now, from, pulse, is_returned);
+        self.router.cx.replica.set_timeout_of(from, pulse.election_timeout_ns);
         if let Some(digest) = pulse.digest {
             self.router.cluster.comparison.receive(&mut self.router.cx.replica, from, digest);
         }
@@ -352,6 +353,13 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
         self.router.cx.replica.lifecycle().unhealthy().is_some_and(|it| it.cause == Cause::CutOff)
+    }
+
+    /// Whether the node hears a member with a lower number.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hears_lower_member(&self) -> bool {
+        self.router.health.hears_lower_member(&self.router.cx)
     }
 }
 

@@ -726,6 +726,10 @@ impl Replica {
         self.core.raft.peer_died(now, peer);
     }
 
+    pub fn set_timeout_of(&mut self, peer: ReplicaId, timeout_ns: Option<u64>) {
+        self.core.raft.set_timeout_of(peer, timeout_ns);
+    }
+
     /// This blank node becomes one of the first members of a new cluster.
     pub fn begin_cluster(
         &mut self,

@@ -39,6 +39,8 @@ pub(crate) struct Context {
     pub quorum_sync_ns: u64,
     /// The round trip to the most distant member, without queues; 0 if that is unknown.
     pub route_ns: u64,
+    /// The round trips that a write of this node needs: to the leader, and to a majority.
+    pub commit_route_ns: u64,
     /// The links to other nodes, as the driver last reported them.
     pub links: Vec<LinkStatus>,
     /// During an event, the driver's list of actions. It is empty between events.
@@ -73,6 +75,7 @@ impl Context {
             freshness: Freshness::default(),
             quorum_sync_ns: 0,
             route_ns: 0,
+            commit_route_ns: 0,
             links: Vec::new(),
             out: Vec::new(),
             fatal: None,

@@ -52,7 +52,7 @@
 use crate::NodeConfig;
 use crate::requests::context::Context;
 use beachdb_base::ReplicaId;
-use beachdb_raft::{FollowerStatus, Raft};
+use beachdb_raft::{FollowerStatus, ProgressState, Raft};
 use std::cmp::Reverse;
 
 use crate::replica::{Phase, Replica};
@@ -131,12 +131,16 @@ impl Leadership {
     }
 }
 
-/// The reachable voter with the longest log, apart from those that were asked to lead.
+/// The reachable voter with the longest log, apart from those that were asked to lead. A
+/// tie-breaker comes after the voters that keep up.
 pub(crate) fn next_successor(raft: &Raft, asked: &[NodeId]) -> Option<NodeId> {
     let status = raft.status();
     let left = |f: &&FollowerStatus| f.voter && f.recent && !asked.contains(&f.replica.node);
-    let next =
-        status.followers.iter().filter(left).max_by_key(|f| (f.matched, Reverse(f.replica.node)));
+    let rank = |f: &&FollowerStatus| {
+        let is_preferred = f.state == ProgressState::Replicate && !raft.is_tie_breaker(f.replica);
+        (is_preferred, f.matched, Reverse(f.replica.node))
+    };
+    let next = status.followers.iter().filter(left).max_by_key(rank);
     next.map(|f| f.replica.node)
 }
 

@@ -14,6 +14,8 @@ pub const FEATURE_PULSES: u64 = 1 << 22;
 pub const FEATURE_DIGESTS: u64 = 1 << 27;
 /// The bit in HELLO by which a node accepts a pulse with a [`Strain`].
 pub const FEATURE_STRAIN: u64 = 1 << 28;
+/// The bit in HELLO by which a node accepts a pulse with an election timeout.
+pub const FEATURE_TIMEOUTS: u64 = 1 << 30;
 
 /// The worst conditions that a follower's clients have recently had.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -91,6 +93,8 @@ pub struct Pulse {
     pub digest: Option<Digest>,
     /// Only a node with [`FEATURE_STRAIN`] sends or receives it.
     pub strain: Option<Strain>,
+    /// Only a node with [`FEATURE_TIMEOUTS`] sends or receives it, and only after a strain.
+    pub election_timeout_ns: Option<u64>,
 }
 
 impl Pulse {
@@ -118,6 +122,9 @@ impl Pulse {
         if let Some(Strain { delay_ns, loss_percent }) = self.strain {
             out.extend_from_slice([delay_ns, loss_percent].map(u64::to_be_bytes).as_flattened());
         }
+        if let Some(ns) = self.strain.and(self.election_timeout_ns) {
+            out.extend_from_slice(&ns.to_be_bytes());
+        }
         open.finish(out)
     }
 
@@ -135,13 +142,17 @@ impl Pulse {
             Some((rows, rest)) => (Some(Digest::from_rows(rows.map(u64::from_be_bytes))), rest),
             None => (None, further),
         };
-        let strain = match <[[u8; 8]; STRAIN_ROWS]>::try_from(further) {
-            Ok(rows) => {
+        let (strain, further) = match further.split_first_chunk::<STRAIN_ROWS>() {
+            Some((rows, rest)) => {
                 let [delay_ns, loss_percent] = rows.map(u64::from_be_bytes);
-                Some(Strain { delay_ns, loss_percent })
+                (Some(Strain { delay_ns, loss_percent }), rest)
             }
-            Err(_) if further.is_empty() => None,
-            Err(_) => return None,
+            None => (None, further),
+        };
+        let election_timeout_ns = match further {
+            [] => None,
+            [row] if strain.is_some() => Some(u64::from_be_bytes(*row)),
+            _ => return None,
         };
         let [
             sent_at,
@@ -173,6 +184,7 @@ impl Pulse {
             is_receiving: flags & 4 != 0,
             digest,
             strain,
+            election_timeout_ns,
         })
     }
 }
@@ -198,6 +210,7 @@ mod tests {
             is_receiving: true,
             digest: None,
             strain: None,
+            election_timeout_ns: None,
         };
         let mut bytes = Vec::new();
         pulse.encode(&mut bytes).unwrap();
@@ -224,15 +237,17 @@ mod tests {
     }
 
     #[test]
-    fn strain_is_last_with_or_without_a_digest() {
+    fn strain_and_timeout_are_last_with_or_without_a_digest() {
         for digest in [None, Some(Digest::default())] {
             let strain = Some(Strain { delay_ns: 1, loss_percent: 2 });
-            let pulse = Pulse { digest, strain, ..Pulse::default() };
+            let pulse = Pulse { digest, strain, election_timeout_ns: Some(3), ..Pulse::default() };
             let mut bytes = Vec::new();
             pulse.encode(&mut bytes).unwrap();
-            assert!(bytes.ends_with([1, 2].map(u64::to_be_bytes).as_flattened()));
+            assert!(bytes.ends_with([1, 2, 3].map(u64::to_be_bytes).as_flattened()));
             assert_eq!(Pulse::decode(&bytes), Some(pulse));
-            assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), None);
+            let earlier = Pulse { election_timeout_ns: None, ..pulse };
+            assert_eq!(Pulse::decode(&bytes[..bytes.len() - 8]), Some(earlier));
+            assert_eq!(Pulse::decode(&bytes[..bytes.len() - 16]), None);
         }
     }
 }

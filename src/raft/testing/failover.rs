@@ -82,6 +82,47 @@ fn longer_log_wins() {
     }
 }
 
+/// Node 2 has the first rank, but the others know it as a tie-breaker.
+fn with_a_tie_breaker() -> Cluster {
+    let mut cluster = three_with_a_leader();
+    let timeout_ns = Parameters::default().election_timeout_ns;
+    let mut tell = |node, of, ns| {
+        cluster
+            .node_mut(node)
+            .raft
+            .as_mut()
+            .expect("it is up")
+            .set_timeout_of(replica(of), Some(ns));
+    };
+    [ONE, THREE].into_iter().for_each(|node| tell(node, 2, 4 * timeout_ns));
+    [1, 3].into_iter().for_each(|of| tell(TWO, of, timeout_ns / 4));
+    cluster
+}
+
+/// Guarantee: N16
+#[test]
+fn tie_breaker_wins_only_if_no_other_survivor_can() {
+    for reports in report_orders().step_by(7) {
+        assert_eq!(fail_over(with_a_tie_breaker(), &reports), [(THREE, 2)], "{reports:?}");
+
+        let mut cluster = with_a_tie_breaker();
+        cluster.block(ONE, THREE, true);
+        cluster.propose(ONE, "committed");
+        cluster.settle();
+        assert_eq!(fail_over(cluster, &reports), [(TWO, 2)], "{reports:?}");
+    }
+}
+
+#[test]
+fn one_short_timeout_makes_no_tie_breakers() {
+    let mut cluster = three_with_a_leader();
+    let raft = cluster.node_mut(ONE).raft.as_mut().expect("it is up");
+    raft.set_timeout_of(replica(3), Some(MS));
+    assert_eq!([1, 2, 3].map(|node| raft.is_tie_breaker(replica(node))), [false; 3]);
+    raft.set_timeout_of(replica(2), Some(MS));
+    assert_eq!([1, 2, 3].map(|node| raft.is_tie_breaker(replica(node))), [true, false, false]);
+}
+
 #[test]
 fn five_voters_elect_in_one_term() {
     for late in 0..16 {

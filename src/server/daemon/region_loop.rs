@@ -179,7 +179,8 @@ impl RegionLoop {
                 | beachdb_proto::peer::FEATURE_REPORTS
                 | beachdb_proto::internal::FEATURE_NOTICES
                 | beachdb_proto::internal::FEATURE_DIGESTS
-                | beachdb_proto::internal::FEATURE_STRAIN,
+                | beachdb_proto::internal::FEATURE_STRAIN
+                | beachdb_proto::internal::FEATURE_TIMEOUTS,
             expectations: place.opening.expectations.clone(),
         };
         let jobs = Arc::clone(&env.jobs);

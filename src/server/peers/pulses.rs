@@ -7,7 +7,9 @@ use super::dialing::{Dial, Purpose};
 use super::{Happened, Kind, Peers};
 use beachdb_base::ReplicaId;
 use beachdb_node::internal::{OutgoingPulse, TcpQuality};
-use beachdb_proto::internal::{FEATURE_DIGESTS, FEATURE_PULSES, FEATURE_STRAIN, Pulse};
+use beachdb_proto::internal::{
+    FEATURE_DIGESTS, FEATURE_PULSES, FEATURE_STRAIN, FEATURE_TIMEOUTS, Pulse,
+};
 use beachdb_proto::peer::Lane;
 
 impl Peers {
@@ -22,8 +24,10 @@ impl Peers {
         for (token, features) in routes {
             let digest = pulse.digest.filter(|_| features & FEATURE_DIGESTS != 0);
             let strain = pulse.strain.filter(|_| features & FEATURE_STRAIN != 0);
+            let election_timeout_ns =
+                pulse.election_timeout_ns.filter(|_| features & FEATURE_TIMEOUTS != 0);
             if let Some(socket) = self.sockets.get_mut(&token) {
-                socket.link.send_pulse(&Pulse { digest, strain, ..pulse });
+                socket.link.send_pulse(&Pulse { digest, strain, election_timeout_ns, ..pulse });
                 self.mark_dirty(token);
             }
         }

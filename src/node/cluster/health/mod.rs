@@ -194,6 +194,7 @@ impl Health {
         self.syncs.push(self.pauses.sync_ns(cx));
         cx.quorum_sync_ns = self.quorum_sync_ns(cx, own_sync_ns);
         cx.route_ns = self.contacts.values().filter_map(|it| it.shortest_ns).max().unwrap_or(0);
+        cx.commit_route_ns = self.commit_route_ns(cx);
         if let Some(applied) = self.fresh_pulses(cx).map(|(_, pulse)| pulse.applied).max() {
             self.lag.mark(now, applied);
         }
@@ -260,6 +261,18 @@ impl Health {
         self.contacts.get(&cx.replica.raft().leader()?)
     }
 
+    /// The network time of a commit: the route to the leader, and the leader's route to a majority.
+    /// Too long a time would hide a thin link from the write window. The leader reports a distance
+    /// that includes its load, so this node's own route to a majority is a second bound.
+    fn commit_route_ns(&self, cx: &Context) -> u64 {
+        let route_ns =
+            |contact: Option<&Contact>| contact.and_then(|it| it.shortest_ns).unwrap_or(0);
+        let majority_ns = of_majority(cx, |voter| route_ns(self.contacts.get(&voter)));
+        let Some(leader) = self.leader_link(cx) else { return majority_ns };
+        let reported_ns = leader.pulse(cx.now, timeout_ns(cx)).map_or(0, |it| it.distance_ns);
+        route_ns(Some(leader)) + majority_ns.min(reported_ns)
+    }
+
     /// The delay that a follower's clients must expect.
     fn delay_ns(&self, cx: &Context) -> u64 {
         self.lag.ns(cx.now) + JITTER_WEIGHT * self.leader_link(cx).map_or(0, Contact::jitter_ns)
@@ -273,6 +286,10 @@ impl Health {
             None => 0,
         });
         silent_ns < timeout_ns(cx)
+    }
+
+    pub fn hears_lower_member(&self, cx: &Context) -> bool {
+        self.fresh_pulses(cx).any(|(from, _)| from.node < cx.replica.id().node)
     }
 
     fn has_only_hung_disk(&self, cx: &Context) -> bool {
@@ -431,6 +448,7 @@ impl Health {
             distance_ns,
             serves,
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
+            election_timeout_ns: Some(timeout_ns),
             digest: Some(replica.apply.checksum.digest()),
             strain: Some(Strain { delay_ns: self.delays.max(), loss_percent: self.losses.max() }),
             ..Pulse::default()

@@ -1,14 +1,19 @@
 //! [`Placement`]: moves the leadership to the best connected voter.
 //!
 //! Raft keeps any leader that reaches a majority, even if it is far away or has lost a link. So the
-//! leader compares its own pulse with those of the voters. A voter is *better* in two cases:
+//! leader compares its own pulse with those of the voters. A voter is *better* in three cases:
 //!
 //! 1. It reaches more voters.
 //! 2. It reaches as many, and is much closer to a majority. This case does not apply to a leader
 //!    that an operator has chosen.
+//! 3. The leader is a tie-breaker, which leads only while no other voter can. This does not apply
+//!    to a chosen leader either. This move needs no repeated measurement, and does not wait for
+//!    [`REST_NS`]. It cannot cause a cycle, because a tie-breaker is never better than another
+//!    voter.
 //!
 //! Invariants:
-//! - The cluster makes at most one such move in [`REST_NS`]. The old leader announces this time.
+//! - The cluster makes at most one move of the first two kinds in [`REST_NS`]. The old leader
+//!   announces this time.
 //! - The successor has caught up, and its disk is healthy.
 //! - A follower reports its worst recent distance, so it does not look better because of one good
 //!   moment under a load or a packet loss that all nodes share.
@@ -129,7 +134,7 @@ impl Placement {
             if let Some(pulse) =
                 contacts.get(&follower.replica).and_then(|it| it.pulse(now, age_ns))
                 && follower.voter
-                && self.is_better(cx, pulse, own)
+                && self.is_better(cx, follower.replica, pulse, own)
             {
                 better.push((follower, pulse));
             }
@@ -143,7 +148,8 @@ impl Placement {
         // longer, because the other node may only be restarting.
         let is_distant = better.iter().any(|(_, pulse)| pulse.reach == own.reach);
         self.evidence = EVIDENCE.min(self.evidence + 1 + u64::from(is_distant));
-        if self.evidence < EVIDENCE || !self.may_move(cx) {
+        let is_due = self.evidence == EVIDENCE && now >= self.own_rest().max(self.others_rest);
+        if !(is_due || self.leads_as_tie_breaker(cx)) || !self.may_move(cx) {
             return;
         }
 
@@ -179,7 +185,20 @@ impl Placement {
         }
     }
 
-    fn is_better(&self, cx: &Context, voter: &Pulse, own: &Pulse) -> bool {
+    fn leads_as_tie_breaker(&self, cx: &Context) -> bool {
+        let raft = cx.replica.raft();
+        raft.is_tie_breaker(raft.id()) && self.chosen_term != raft.term()
+    }
+
+    fn is_better(&self, cx: &Context, replica: ReplicaId, voter: &Pulse, own: &Pulse) -> bool {
+        let raft = cx.replica.raft();
+        if raft.is_tie_breaker(replica) {
+            return false;
+        }
+        if self.leads_as_tie_breaker(cx) {
+            return voter.reach as usize > raft.membership().voters().count() / 2;
+        }
+
         if voter.reach != own.reach {
             return voter.reach > own.reach;
         }
@@ -196,7 +215,7 @@ impl Placement {
         self.is_allowed
             && cx.replica.is_ready()
             && !cx.leadership.is_moving()
-            && cx.now >= retry_at.max(self.own_rest()).max(self.others_rest)
+            && cx.now >= retry_at
             && !beachdb_base::planted!(LeaderIgnoresLinks)
     }
 }

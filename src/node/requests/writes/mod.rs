@@ -341,7 +341,11 @@ impl Writes {
                     self.term = term;
                 }
                 if bytes > 0 && self.unplaced_bytes.is_some() {
-                    self.window.add(LogIndex(first.0 + self.offered.len() as u64 - 1), bytes);
+                    self.window.add(
+                        LogIndex(first.0 + self.offered.len() as u64 - 1),
+                        bytes,
+                        cx.now,
+                    );
                 }
                 self.proposed.extend((first.0..).map(LogIndex).zip(self.offered.drain(..)));
                 return;

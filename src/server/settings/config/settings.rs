@@ -215,7 +215,8 @@ settings! {
         help: "Interval between two heartbeats from the leader to a follower; the same on all nodes", ..TIME }
     ELECTION_TIMEOUT: Duration = { name: "election-timeout", range: (50, 60_000, "50ms to 1m"), default: Fixed("1s"),
         help: "How long a node waits for a heartbeat before it starts an election (randomized up to twice this time); at least four times \
-               --heartbeat, and the same on all nodes", ..TIME }
+               --heartbeat. Use the same value on all nodes, except on a tie-breaker: a voter with at least twice the timeout of the \
+               others leads only if no other voter can", ..TIME }
     LEASE_READS: bool = { name: "lease-reads", form: Switch, metavar: "LEASE_READS", default: Fixed("false"),
         help: "Let the leader answer reads without asking the other nodes. It does so only while all nodes are connected and have this \
                setting and the same --election-timeout. To change one of these settings, restart the nodes one by one. No node's clock may run \

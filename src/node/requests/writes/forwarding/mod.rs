@@ -410,7 +410,7 @@ impl Forwarding {
         let batches = writes.iter().map(|write| write.batch.clone()).collect();
         let number = if self.sent.is_empty() { self.last.1 } else { self.last.1 | FOLLOWS };
         let ask_at = ask_at(cx.replica.config(), cx.now);
-        self.sent.push_back(Sent::new(leader, number, writes, after, ask_at));
+        self.sent.push_back(Sent::new(leader, number, writes, after, cx.now, ask_at));
         self.sent_at = cx.now;
         send(cx, (leader, self.term), (self.last.0, number), batches);
     }
@@ -472,7 +472,7 @@ impl Forwarding {
             let appended = writes.len().saturating_sub(reply.refusals.len()) as u64;
             if appended > 0 {
                 let bytes = writes.iter().map(|write| write.batch.len()).sum();
-                window.add(LogIndex(reply.first.0 + appended - 1), bytes);
+                window.add(LogIndex(reply.first.0 + appended - 1), bytes, sent.at);
             }
         }
         if !writes.is_empty() {

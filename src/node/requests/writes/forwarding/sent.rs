@@ -26,6 +26,8 @@ pub(super) struct Sent {
     pub bytes: usize,
     /// The reply, if it has overtaken that of an earlier proposal.
     pub reply: Option<ProposalReply>,
+    /// When it was sent.
+    pub at: Nanos,
     /// When the leader is asked for its reply.
     pub ask_at: Nanos,
     /// The leader had appended this entry before the proposal left.
@@ -44,6 +46,7 @@ impl Sent {
         number: u64,
         writes: Vec<Pending>,
         after: LogIndex,
+        at: Nanos,
         ask_at: Nanos,
     ) -> Self {
         let equalled = BTreeMap::new();
@@ -55,6 +58,7 @@ impl Sent {
             writes,
             bytes,
             reply: None,
+            at,
             ask_at,
             after,
             equalled,
