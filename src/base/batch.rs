@@ -60,6 +60,8 @@ pub const FLAG_LARGE_TXN: u8 = 0x08;
 pub(crate) const FLAG_NEW_HISTORY: u8 = 0x20;
 /// A creation begins the timeline. Any other no-op is followed by a time mark.
 const FLAG_TIMELINE: u8 = 0x40;
+/// Flag of a no-op: from this entry on, a user may have many login tokens.
+const FLAG_MANY_LOGINS: u8 = 0x80;
 /// Keys with this prefix hold replicated internal state (sessions, membership); user requests
 /// cannot name them.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\x00beach\x00";
@@ -373,6 +375,15 @@ impl WriteBatch {
     pub fn session_shares() -> Self {
         let mut batch = Self::no_op();
         batch.bytes[1] = FLAG_SESSION_SHARES;
+        batch
+    }
+
+    /// The batch that raises the limit on a user's login tokens, from its entry on.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn many_logins() -> Self {
+        let mut batch = Self::no_op();
+        batch.bytes[1] = FLAG_MANY_LOGINS;
         batch
     }
 

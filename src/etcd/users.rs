@@ -16,6 +16,11 @@ use beachdb_proto::internal::{Description, ListedUser, Subject, UserList};
 /// etcd enables authentication only if this user is an admin.
 pub(crate) const ROOT_USER: &str = "root";
 
+/// How an operator logs in if `root` has no password.
+const REGAIN_ACCESS: &str = "log in with a client certificate whose common name is root. If you \
+    have none, restart the nodes with BEACHD_AUTH=off and client addresses on loopback, run \
+    beachctl user token root at the leader, and restart them with their usual settings";
+
 /// Makes a change that must be the same in all regions.
 pub(crate) async fn change(call: &Call, change: AccessChange) -> Result<HeaderResponse, Status> {
     if call.view().has_other_regions {
@@ -44,10 +49,13 @@ pub(crate) async fn enable(call: &Call, _: Empty) -> Result<HeaderResponse, Stat
         Err(status) if status == Status::USER_NOT_FOUND => Err(Status::NO_ROOT_USER),
         // etcdctl then creates the role, and assigns it.
         Err(status) if status == Status::ROLE_NOT_GRANTED => Err(Status::NO_ROOT_ROLE),
-        // `root` has no password. The node accepts `Require` only from a logged-in admin, so at
-        // least one admin can log in.
+        // `root` is an admin without a password. etcd accepts that, and Cilium relies on it before
+        // it has TLS. The node accepts `Require` only from an admin, and the client may have no
+        // login, so the server proposes it.
         Err(status) if status == AccessRefusal::NoToken.into() => {
-            change(call, AccessChange::Require(true)).await
+            let response = change(&call.as_server(), AccessChange::Require(true)).await?;
+            log::warn!("users: logins are on, and root has no password advice={REGAIN_ACCESS:?}");
+            Ok(response)
         }
         result => result,
     }

@@ -175,6 +175,8 @@ pub(crate) const FEATURE_PIPELINE: u64 = 1 << 23;
 pub(crate) const FEATURE_TIMELINE: u64 = 1 << 24;
 /// Names of users and roles with spaces, or with characters outside ASCII.
 pub(crate) const FEATURE_UNICODE_NAMES: u64 = 1 << 25;
+/// A user may have more than 1,024 login tokens.
+pub(crate) const FEATURE_MANY_LOGINS: u64 = 1 << 29;
 
 /// The features that log entries and snapshots may need. A node that lacks one cannot be a member.
 pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
@@ -197,7 +199,8 @@ pub const LOG_FEATURES: u64 = FEATURE_SESSIONS
     | FEATURE_ROSTER
     | FEATURE_NEW_HISTORY
     | FEATURE_TIMELINE
-    | FEATURE_UNICODE_NAMES;
+    | FEATURE_UNICODE_NAMES
+    | FEATURE_MANY_LOGINS;
 /// All features of this software, as announced in the HELLO between nodes.
 pub const FEATURES: u64 =
     LOG_FEATURES | FEATURE_PRESSURE | FEATURE_PROPOSE | FEATURE_PULSES | FEATURE_PIPELINE;

@@ -3,9 +3,9 @@
 
 use super::{
     BATCH_HEADER_BYTES, BATCH_VERSION, BatchError, FLAG_CONDITIONS, FLAG_CREATION, FLAG_LARGE_TXN,
-    FLAG_NEW_HISTORY, FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, FLAG_TIMELINE, RESERVED_KEY_PREFIX,
-    check_bound_len, check_key_len, check_range, check_session, check_value_len, kind,
-    range_delete_cost,
+    FLAG_MANY_LOGINS, FLAG_NEW_HISTORY, FLAG_RANGE_DELETES, FLAG_SESSION_SHARES, FLAG_TIMELINE,
+    RESERVED_KEY_PREFIX, check_bound_len, check_key_len, check_range, check_session,
+    check_value_len, kind, range_delete_cost,
 };
 use crate::SequenceNumber;
 use crate::access::Secret;
@@ -103,6 +103,7 @@ impl<'a> BatchRef<'a> {
         expect("version", bytes[0].into(), BATCH_VERSION.into())?;
         let optional = match bytes[BATCH_HEADER_BYTES..] {
             [kind::NO_OP, ..] if bytes[1] & !FLAG_CREATION == FLAG_TIMELINE => bytes[1],
+            [kind::NO_OP] if bytes[1] == FLAG_MANY_LOGINS => FLAG_MANY_LOGINS,
             [kind::NO_OP] => FLAG_CONDITIONS | FLAG_SESSION_SHARES | FLAG_CREATION,
             [kind::TXN, ..] if bytes[1] & FLAG_CONDITIONS == 0 => FLAG_LARGE_TXN,
             [kind::MEMBERSHIP, ..] if bytes[1] == FLAG_NEW_HISTORY => FLAG_NEW_HISTORY,
@@ -304,6 +305,13 @@ impl<'a> BatchRef<'a> {
     #[must_use]
     pub const fn begins_session_shares(&self) -> bool {
         self.bytes[1] & FLAG_SESSION_SHARES != 0
+    }
+
+    /// Whether a user may have many login tokens from this entry on.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn begins_many_logins(&self) -> bool {
+        self.bytes[1] & FLAG_MANY_LOGINS != 0
     }
 
     /// Whether it is the [first entry](super::WriteBatch::creation) of a new cluster.

@@ -468,7 +468,11 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         let (known, used_s) = match key {
             AccountKey::Certificate => (self.router.cx.access.certified(conn, users)?, None),
             AccountKey::Name(name) => (users.get(name)?, None),
-            AccountKey::Token(hash) => users.of_token(hash).map(|(known, at)| (known, Some(at)))?,
+            AccountKey::Token(hash) => {
+                let (known, used_s) =
+                    users.of_token(hash, self.router.cx.replica.rows().token_limit())?;
+                (known, Some(used_s))
+            }
         };
         Some(Account {
             id: known.since.0,

@@ -50,8 +50,8 @@ use jobs::{JobOwner, OwnedJobs};
 use lifecycle::{Lifecycle, NodeState};
 use machine::{Machine, MachineOutcome};
 use neighbors::{Neighbors, RegionView};
+use new_rules::NewRules;
 use rows::Replicated;
-use rows::session_shares::SharesProposal;
 use session_offset::SessionOffset;
 use snapshots::log_retention::LogRetention;
 use snapshots::receive::Receiver;
@@ -71,6 +71,7 @@ pub mod lifecycle;
 pub mod log_store;
 pub mod machine;
 pub mod neighbors;
+mod new_rules;
 pub mod pace;
 pub mod raft;
 pub mod rows;
@@ -118,7 +119,7 @@ pub(crate) struct Replica {
     peers: Peers,
     fetches: Fetches,
     pub apply: Applier,
-    shares: SharesProposal,
+    new_rules: NewRules,
     session_offset: SessionOffset,
     dating: Dating,
     sole_voter: SoleVoter,
@@ -177,7 +178,7 @@ impl Replica {
             peers: Peers::default(),
             fetches: Fetches::default(),
             apply: Applier::new(&mut core, committed, parts.users_changed),
-            shares: SharesProposal::default(),
+            new_rules: NewRules::default(),
             session_offset: SessionOffset::default(),
             dating: Dating::default(),
             sole_voter: SoleVoter::default(),
@@ -333,7 +334,7 @@ impl Replica {
             io: _,
             peers: _,
             fetches: _,
-            shares: _,
+            new_rules: _,
             session_offset: _,
             dating: _,
             neighbors: _,
@@ -376,7 +377,7 @@ impl Replica {
             self.release_log(&mut step);
         }
         self.run_raft(&mut step, None);
-        if let Some(entry) = self.shares.due(&self.core, &self.peers, now) {
+        if let Some(entry) = self.new_rules.due(&self.core, &self.peers, now) {
             self.propose_own(&mut step, entry);
         }
         self.propose_due_floor(&mut step);

@@ -2,6 +2,7 @@
 
 use beachdb_base::address::Address;
 use std::fmt;
+use std::net::Ipv4Addr;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Url {
@@ -26,7 +27,7 @@ impl Url {
             "http" | "https" => {
                 // Go listens on every address if the host is empty.
                 let host = if address.starts_with(':') { "0.0.0.0" } else { "" };
-                let address = format!("{host}{address}");
+                let address = format!("{host}{}", without_ipv4_brackets(address));
                 let address = Address::parse(&address).map_err(|e| format!("{url}: {e}"))?;
                 Ok(Self { is_tls, is_unix: false, address: address.to_string() })
             }
@@ -37,6 +38,14 @@ impl Url {
     /// Reads one or more URLs that are separated by commas.
     pub fn parse_list(list: &str) -> Result<Vec<Self>, String> {
         list.split(',').map(Self::parse).collect()
+    }
+}
+
+/// Go accepts brackets around any host, and charts add them whatever the pod's address is.
+fn without_ipv4_brackets(address: &str) -> String {
+    match address.strip_prefix('[').and_then(|rest| rest.split_once("]:")) {
+        Some((host, port)) if host.parse::<Ipv4Addr>().is_ok() => format!("{host}:{port}"),
+        _ => address.to_owned(),
     }
 }
 

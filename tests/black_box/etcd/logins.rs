@@ -190,6 +190,72 @@ fn etcd_roles_combine_and_users_see_their_own() {
     assert_eq!(call(http, &root, "auth/user/delete", json!({"name": "root"})), 400);
 }
 
+/// Guarantee: L4
+#[test]
+fn etcd_reader_of_a_key_sees_its_ttl() {
+    let (_dir, daemon, mut http) = testkit::gateway::start();
+    let root = require_logins(daemon.listen);
+    let http = &mut http;
+    let perm = json!({"permType": "READ", "key": b64("a"), "range_end": b64("b")});
+    assert_eq!(call(http, &root, "auth/role/grant", json!({"name": "a", "perm": perm})), 200);
+    let a = log_in(http, "a", "a");
+    for (id, keys, expected) in
+        [(1, &["a1"][..], [200, 200]), (2, &["a2", "y"], [200, 403]), (3, &["z"], [403, 403])]
+    {
+        assert_eq!(call(http, &root, "lease/grant", json!({"ID": id, "TTL": 60})), 200);
+        for key in keys {
+            assert_eq!(call(http, &root, "kv/put", json!({"key": b64(key), "lease": id})), 200);
+        }
+        let ask = |keys| call(http, &a, "lease/timetolive", json!({"ID": id, "keys": keys}));
+        assert_eq!([false, true].map(ask), expected, "{keys:?}");
+        assert_eq!(call(http, &a, "lease/revoke", json!({"ID": id})), 403);
+    }
+
+    let (_, lives) = http.post_with("lease/timetolive", &a, r#"{"ID": 2}"#);
+    assert!(lives.contains(r#""grantedTTL":"60""#) && !lives.contains("keys"), "{lives}");
+    assert!(http.post_with("lease/timetolive", &a, r#"{"ID": 4}"#).1.contains(r#""TTL":"-1""#));
+    assert_eq!(call(http, "", "lease/timetolive", json!({"ID": 1})), 400);
+}
+
+#[test]
+fn etcd_root_needs_no_password_and_the_log_says_how_to_get_in() {
+    let (dir, daemon, mut http) = testkit::gateway::start();
+    let http = &mut http;
+    http.ok("auth/user/add", &json!({"name": "root", "options": {"no_password": true}}));
+    assert_eq!(call(http, "", "auth/enable", json!({})), 400, "root is no admin yet");
+    http.ok("auth/user/grant", &json!({"user": "root", "role": "root"}));
+    http.ok("auth/enable", &json!({}));
+    assert_eq!(put(http, "", "k"), 400);
+    assert_eq!(call(http, "", "auth/authenticate", json!({"name": "root", "password": ""})), 400);
+    testkit::wait_until("the advice", || daemon.log().contains("beachctl user token root"));
+
+    assert!(daemon.terminate().0.success());
+    let daemon = Daemon::start(dir.path(), &["--auth", "off"]);
+    let endpoint = daemon.listen.to_string();
+    let shown = testkit::beachctl(&["--endpoints", &endpoint, "user", "token", "root"], b"").ok();
+    assert!(daemon.terminate().0.success());
+    let daemon = Daemon::start(dir.path(), &[]);
+    let http = &mut Http::connect(daemon.listen);
+    let root = log_in(http, "root", shown.trim());
+    assert_eq!((put(http, &root, "k"), put(http, "", "k")), (200, 400));
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_fleet_of_one_user_keeps_its_logins() {
+    let (dir, daemon, mut http) = testkit::gateway::start();
+    require_logins(daemon.listen);
+    let fleet = Vec::from_iter((0..1_100).map(|_| log_in(&mut http, "a", "a")));
+    assert!(daemon.terminate().0.success());
+
+    let daemon = Daemon::start(dir.path(), &[]);
+    let http = &mut Http::connect(daemon.listen);
+    log_in(http, "a", "a");
+    assert!(
+        fleet.iter().all(|login| call(http, login, "kv/range", json!({"key": b64("a")})) == 200)
+    );
+}
+
 /// The expected rights are those of etcd 3.7.1, except that leases need a right to write.
 ///
 /// Guarantee: U1
@@ -228,7 +294,7 @@ fn etcd_calls_need_their_rights() {
         ("kv/range kv/put kv/deleterange lock/unlock", json!({"key": key})),
         ("kv/txn", json!({"failure": [nested]})),
         ("lease/grant lease/leases", json!({"TTL": 60})),
-        ("lease/revoke lease/timetolive", json!({"ID": 7})),
+        ("lease/revoke", json!({"ID": 7})),
         ("lock/lock election/campaign election/leader", json!({"name": key, "lease": 7})),
         ("election/proclaim election/resign", json!({"leader": leader})),
     ] {

@@ -44,11 +44,12 @@ use crate::replica::rows::sessions::{
     Sessions, Verdict,
 };
 use crate::replica::rows::timeline::{CHUNK_ROWS, MARK_ROWS, SINCE_ROW, Timeline};
-use crate::replica::rows::users::{REQUIRED_ROW, Users, features_of};
+use crate::replica::rows::users::{REQUIRED_ROW, TokenLimit, Users, features_of};
 use crate::types::{
     EntryOutcome, FEATURE_CONDITIONS, FEATURE_HISTORY, FEATURE_LARGE_TXNS, FEATURE_LEASE_IDS,
-    FEATURE_LEASES, FEATURE_NEW_HISTORY, FEATURE_RANGE_DELETES, FEATURE_REVISIONS,
-    FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TIMELINE, FEATURE_TXNS, LOG_FEATURES,
+    FEATURE_LEASES, FEATURE_MANY_LOGINS, FEATURE_NEW_HISTORY, FEATURE_RANGE_DELETES,
+    FEATURE_REVISIONS, FEATURE_SEQ_STEP, FEATURE_SESSION_SHARES, FEATURE_TIMELINE, FEATURE_TXNS,
+    LOG_FEATURES,
 };
 use beachdb_base::access::{AccessChange, AccessEntry, AccessRefusal, Secret, USER_ROWS};
 use beachdb_base::batch::{BatchRef, Op, RESERVED_KEY_PREFIX};
@@ -406,6 +407,16 @@ impl Replicated {
         self.features & FEATURE_SESSION_SHARES == 0 && self.sessions.are_contested()
     }
 
+    /// Whether the logins of one user could soon end each other, because their limit is the old
+    /// one.
+    pub(crate) fn needs_many_logins(&self) -> bool {
+        self.token_limit() == TokenLimit::Few && self.users.has_many_tokens()
+    }
+
+    pub(crate) const fn token_limit(&self) -> TokenLimit {
+        if self.features & FEATURE_MANY_LOGINS == 0 { TokenLimit::Few } else { TokenLimit::Many }
+    }
+
     /// The features that log entries have used, and that older software may lack.
     pub(crate) const fn features(&self) -> u64 {
         self.features
@@ -516,6 +527,7 @@ impl Replicated {
                 let entry = AccessEntry::decode(encoded)
                     .map_err(|e| RowError::new(&[USER_ROWS], e.to_string()))?;
                 self.uses(features_of(&entry));
+                let limit = self.token_limit();
                 let rows = &mut self.rows;
                 let changed = match entry {
                     AccessEntry::Change(AccessChange::Session(user)) => {
@@ -527,9 +539,10 @@ impl Replicated {
                     AccessEntry::Change(change) => {
                         self.users.change(index, change, rows).map_err(Outcome::UsersRefused)
                     }
-                    AccessEntry::TokenUse(token) => {
-                        self.users.use_token(index, token, rows).map_err(Outcome::UsersRefused)
-                    }
+                    AccessEntry::TokenUse(token) => self
+                        .users
+                        .use_token(index, token, limit, rows)
+                        .map_err(Outcome::UsersRefused),
                     AccessEntry::Roster(change) => {
                         self.roster.change(change, rows).map_err(Outcome::RosterRefused)
                     }
@@ -732,6 +745,9 @@ impl Replicated {
         }
         if batch.begins_session_shares() {
             self.uses(FEATURE_SESSION_SHARES);
+        }
+        if batch.begins_many_logins() {
+            self.uses(FEATURE_MANY_LOGINS);
         }
         if batch.is_txn() {
             self.uses(FEATURE_TXNS);

@@ -9,20 +9,12 @@
 //! All clients without a login count as one owner.
 //!
 //! Older versions evict without regard to the owner, and all replicas must evict the same session.
-//! So the rules begin with a log entry, which the leader proposes once all members support it.
-//! The entry prevents a downgrade, so the leader waits until several owners compete for sessions.
+//! So the rules begin with a [log entry](crate::replica::new_rules), once several owners compete
+//! for sessions.
 //!
 //! Normative: `proto-spec/sessions.md`, *Lifetime*.
 
-use crate::replica::core::Core;
-use crate::replica::raft::peers::Peers;
-use crate::types::FEATURE_SESSION_SHARES;
-use beachdb_base::Nanos;
-use beachdb_base::batch::WriteBatch;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The shortest time between two proposals.
-const RETRY_NS: u64 = 1_000_000_000;
 
 /// The number of sessions of each owner who has any. The owner `None` has no login.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -64,26 +56,6 @@ impl SessionCounts {
         let first = ranked().map(|(name, count)| rule(name, count)).min();
         let losers = ranked().filter(|(name, count)| Some(rule(*name, *count)) == first);
         losers.map(|(name, _)| name).collect()
-    }
-}
-
-/// The leader's attempts to begin the shares.
-#[derive(Debug, Default)]
-pub(crate) struct SharesProposal {
-    next_try: Nanos,
-}
-
-impl SharesProposal {
-    /// The entry that begins the shares, if this node is to propose it now.
-    pub fn due(&mut self, core: &Core, peers: &Peers, now: Nanos) -> Option<WriteBatch> {
-        let is_due = core.is_running_leader()
-            && core.replicated.needs_session_shares()
-            && now >= self.next_try
-            && peers.lacks(core, FEATURE_SESSION_SHARES).is_none();
-        is_due.then(|| {
-            self.next_try = now.plus(RETRY_NS);
-            WriteBatch::session_shares()
-        })
     }
 }
 

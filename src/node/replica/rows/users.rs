@@ -34,6 +34,7 @@ use beachdb_proto::text;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
+pub(crate) use tokens::TokenLimit;
 use tokens::Tokens;
 
 mod tokens;
@@ -192,6 +193,7 @@ impl Users {
         &mut self,
         index: LogIndex,
         token: TokenUse,
+        limit: TokenLimit,
         rows: &mut Vec<InternalOp>,
     ) -> Result<(), AccessRefusal> {
         let known = self.get(&token.user).filter(|known| known.since.0 == token.user_id);
@@ -203,7 +205,7 @@ impl Users {
             self.store(known, rows);
             self.tokens.keep_replaced(index, &token, fast, rows);
         }
-        self.tokens.record(index, token, rows);
+        self.tokens.record(index, token, limit, rows);
         Ok(())
     }
 
@@ -340,9 +342,14 @@ impl Users {
     }
 
     /// The user of a login token, and the time of its recorded use.
-    pub fn of_token(&self, hash: TokenHash) -> Option<(&Known, u64)> {
-        let (name, used_s) = self.tokens.get_for_use(hash)?;
+    pub fn of_token(&self, hash: TokenHash, limit: TokenLimit) -> Option<(&Known, u64)> {
+        let (name, used_s) = self.tokens.get_for_use(hash, limit)?;
         Some((self.get(name)?, used_s))
+    }
+
+    /// Whether a user has had over half of the tokens that [`TokenLimit::Few`] allows.
+    pub const fn has_many_tokens(&self) -> bool {
+        self.tokens.has_many()
     }
 
     /// The fast verifier that a slow one has replaced, while sealed tokens may still need it.

@@ -36,6 +36,9 @@ struct Listing {
     reply: LeaseReply,
     /// The lease whose keys are requested.
     keys_of: Option<LeaseId>,
+    /// Whether the reply lists the keys. If not, they only decide whether the user may see the
+    /// lease.
+    with_keys: bool,
     facts: TxnFacts,
 }
 
@@ -47,10 +50,12 @@ impl Listings {
     /// Serves a read of leases from what is applied now.
     pub fn read(&mut self, cx: &mut Context, ticket: Ticket, query: LeaseQuery) {
         match query {
-            LeaseQuery::One { id, with_keys: false } => match one_lease(cx, &ticket, id) {
-                Ok(lease) => cx.end(&ticket, Response::Leases(lease)),
-                Err(refusal) => cx.end(&ticket, refusal),
-            },
+            LeaseQuery::One { id, with_keys: false } if !is_foreign(cx, &ticket, id) => {
+                match one_lease(cx, &ticket, id) {
+                    Ok(lease) => cx.end(&ticket, Response::Leases(lease)),
+                    Err(refusal) => cx.end(&ticket, refusal),
+                }
+            }
             _ => {
                 self.waiting.push(ticket.requester(), (ticket, query));
                 self.begin_listing(cx);
@@ -72,12 +77,18 @@ impl Listings {
                 LeaseQuery::One { id, .. } => (one_lease(cx, &ticket, id), Some(id)),
                 LeaseQuery::After(after) => (Ok(lease_page(cx, &ticket, after)), None),
             };
+            let with_keys = matches!(query, LeaseQuery::One { with_keys: true, .. });
             match reply {
                 Err(refused) => cx.end(&ticket, refused),
                 Ok(reply) => {
                     cx.replica.machine_mut().snapshot();
-                    self.running =
-                        Some(Listing { ticket, reply, keys_of, facts: TxnFacts::default() });
+                    self.running = Some(Listing {
+                        ticket,
+                        reply,
+                        keys_of,
+                        with_keys,
+                        facts: TxnFacts::default(),
+                    });
                     submit(cx, || Ok(Answers::default()));
                 }
             }
@@ -128,11 +139,16 @@ impl Feature for Listings {
                         let keys = leases.into_iter().flat_map(|lease| lease.keys);
                         let (keys, hidden): (Vec<_>, Vec<_>) =
                             keys.partition(|key| access::may_read(cx, ticket.caller(), key));
-                        // etcd refuses the request instead of leaving keys out.
-                        if hidden.is_empty() || !cx.access.is_per_request(ticket.origin.conn) {
+                        // One readable key reveals the TTL. etcd refuses a request for the keys
+                        // instead of leaving some out.
+                        let is_allowed = hidden.is_empty()
+                            || !list.with_keys && !keys.is_empty()
+                            || !cx.access.is_per_request(ticket.origin.conn);
+                        if is_allowed {
+                            let keys = if list.with_keys { keys } else { Vec::new() };
                             Reply::Done(Response::Leases(LeaseReply { keys, ..list.reply }))
                         } else {
-                            let message = "the user may not read all keys of the lease";
+                            let message = "the user may not read the keys of the lease";
                             ticket.refusal(ErrorCode::PermissionDenied, message).into()
                         }
                     }
@@ -160,9 +176,17 @@ fn lease_page(cx: &Context, ticket: &Ticket, after: LeaseId) -> LeaseReply {
     }
 }
 
-/// The reply about one lease, without its keys.
+/// Whether a client of etcd's API asks for the lease of another user. Its keys then decide.
+fn is_foreign(cx: &Context, ticket: &Ticket, id: LeaseId) -> bool {
+    let lease = cx.replica.rows().leases().get(id);
+    cx.access.is_per_request(ticket.origin.conn)
+        && lease.is_some_and(|lease| !lease.is_open_to(cx.lease_user(ticket.caller())))
+}
+
+/// The reply about one lease, without its keys. It does not check a [foreign](is_foreign) lease.
 fn one_lease(cx: &Context, ticket: &Ticket, id: LeaseId) -> Result<LeaseReply, Refusal> {
-    let lease = cx.replica.rows().leases().owned(id, cx.lease_user(ticket.caller()));
+    let user = if is_foreign(cx, ticket, id) { None } else { cx.lease_user(ticket.caller()) };
+    let lease = cx.replica.rows().leases().owned(id, user);
     let lease = lease.map_err(|refusal| ticket.refusal(refusal.code(), refusal.to_string()))?;
     let seq = cx.replica.machine().last_seq();
     let leases = vec![lease_info(cx, id, lease)];

@@ -8,7 +8,8 @@
 //!
 //! A lease belongs to the user who was granted it. Only this user and admins may attach keys to it,
 //! renew it, revoke it, and see it. So another user cannot delete its keys through it, or keep them
-//! alive. A lease that was granted without a login is open to all.
+//! alive. A lease that was granted without a login is open to all. In etcd's API, a user who may
+//! read one of its keys also sees its TTL.
 
 use crate::NodeConfig;
 use crate::replica::rows::leases::{Lease, LeaseRefusal};

@@ -4,7 +4,7 @@ use super::Writes;
 use crate::requests::admission::Arrival;
 use crate::requests::context::Context;
 use beachdb_base::SequenceNumber;
-use beachdb_base::access::{AccessChange, AccessError, AccessRefusal, Secret};
+use beachdb_base::access::{AccessChange, AccessError, AccessRefusal, SERVER_USER, Secret};
 use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_proto::internal::Refusal;
 use beachdb_proto::{Effect, ErrorCode};
@@ -22,7 +22,8 @@ pub(crate) fn change_users(
     }
     // Without a login as an admin, this would lock out the sender, and perhaps every user.
     let admin = cx.user_of(arrival.caller()).cloned();
-    if *change == AccessChange::Require(true) && !admin.as_ref().is_some_and(|user| user.admin) {
+    let is_admin = arrival.user.0 == SERVER_USER || admin.as_ref().is_some_and(|user| user.admin);
+    if *change == AccessChange::Require(true) && !is_admin {
         return refused(
             "authentication was not enabled. Log in as an admin first, so that you cannot lock yourself out",
         );

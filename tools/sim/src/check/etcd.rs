@@ -9,6 +9,7 @@
 //! | `txns` | transactions as etcd's messages, and back |
 //! | `watches` | a stream of watches, and which events it must get |
 
+pub(super) mod fleet;
 mod kv;
 mod locks;
 mod tenants;

@@ -202,6 +202,8 @@ pub const ROOM_AGAIN: &str = "engine writable again";
 pub const SESSION_WITHOUT_SPACE: &str = "session begun by a node without space";
 /// One of two voters was removed. As rare: few clusters have two.
 pub const ALONE: &str = "last other voter removed";
+/// The oldest token of a fleet was accepted after all its logins. Few runs have a fleet.
+pub const FLEET_KEPT: &str = "first login of a fleet still valid";
 /// A leader whose disk hung gave up its office. As rare: one in some hundred runs.
 pub const HUNG_DISK_LEADER: &str = "leader with a hung disk handed over";
 

@@ -94,6 +94,18 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "long"]
+    fn fleet_keeps_its_oldest_login() {
+        let has_kept = (0..60).any(|n| {
+            let seed = n * etcd::fleet::SEEDS;
+            let report = run(&RunOptions::given(seed, 3, 1.0), None, false);
+            assert_eq!(report.violation, None, "seed {seed}");
+            report.marks.0.contains_key(marks::FLEET_KEPT)
+        });
+        assert!(has_kept);
+    }
+
+    #[test]
     fn of_two_nodes_one_leaves_the_other_alone_and_comes_back() {
         for slot in 0..2 {
             let plan = vec![TimedFault { at_ms: 6_000, fault: Fault::Leave { slot, ms: 6_000 } }];

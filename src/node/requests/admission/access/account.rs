@@ -12,6 +12,8 @@ use std::borrow::Cow;
 pub(super) struct Account<'a> {
     pub user: &'a User,
     pub roles: &'a Roles,
+    /// The request comes through etcd's API.
+    pub uses_etcd_api: bool,
 }
 
 const fn includes(rights: Rights, right: Rights) -> bool {

@@ -33,7 +33,7 @@ use crate::replica::rows::users::{Known, Users};
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::{BusyReason, Ticket};
 use crate::requests::context::{Context, retry_elsewhere};
-use crate::requests::leases;
+use crate::requests::leases::{self, LeaseQuery};
 use crate::requests::reads::ReadWork;
 use account::Account;
 use beachdb_base::LogIndex;
@@ -43,7 +43,9 @@ use beachdb_base::query::Query;
 use beachdb_base::txn::{Compare, Txn, TxnOp};
 use beachdb_proto as proto;
 use beachdb_proto::internal::{Command, Operation, Refusal, Subject};
-use beachdb_proto::{AuthRequest, ErrorCode, Opcode, Response, ScanRange, TraceRequest, text};
+use beachdb_proto::{
+    AuthRequest, ErrorCode, LeaseRequest, Opcode, Response, ScanRange, TraceRequest, text,
+};
 use std::collections::BTreeMap;
 
 mod account;
@@ -170,7 +172,8 @@ impl ConnectionAuth {
 
     /// The user of a request, with the current permissions.
     fn who<'u>(&self, caller: Caller, users: &'u Users) -> Option<Account<'u>> {
-        self.user(caller, users).map(|user| Account { user, roles: users.roles() })
+        let uses_etcd_api = self.is_per_request(caller.conn);
+        self.user(caller, users).map(|user| Account { user, roles: users.roles(), uses_etcd_api })
     }
 
     fn known<'u>(&self, caller: Caller, users: &'u Users) -> Option<&'u Known> {
@@ -257,6 +260,8 @@ fn judge<'a>(user: Option<Account<'_>>, operation: &'a Operation<'_>) -> Result<
         Operation::LastSeq => Ok(()),
         // A new session may evict the session of another user.
         Operation::Register => may_register(user),
+        // The keys of the lease decide.
+        Operation::Lease(LeaseRequest::Get { .. }) if user.uses_etcd_api => Ok(()),
         // Leases are for users who can attach keys to them. `leases` checks whose they are.
         Operation::Lease(_) => may_register(user),
         Operation::Backup(_) if user.may_back_up() => Ok(()),
@@ -495,6 +500,7 @@ pub(crate) fn check_read_again(
         ReadWork::MultiGet { keys, .. } => keys.iter().try_for_each(|key| may(user, READ, key)),
         ReadWork::Txn(txn) => may_txn(user, txn),
         ReadWork::LastSeq => Ok(()),
+        ReadWork::Leases(LeaseQuery::One { .. }) if user.uses_etcd_api => Ok(()),
         ReadWork::Leases(_) => may_register(user),
         ReadWork::Scan(plan) => {
             let (start, end) = plan.range();

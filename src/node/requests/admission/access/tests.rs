@@ -31,7 +31,11 @@ fn batch(fill: impl FnOnce(&mut WriteBatch)) -> WriteBatch {
 }
 
 fn is_allowed(user: &User, request: &Request<'_>) -> bool {
-    judge(Some(Account { user, roles: &Default::default() }), &(*request).into()).is_ok()
+    judge(
+        Some(Account { user, roles: &Default::default(), uses_etcd_api: false }),
+        &(*request).into(),
+    )
+    .is_ok()
 }
 
 /// Guarantee: U1

@@ -11,6 +11,7 @@
 //! A call must succeed exactly if its own user's roles cover its keys, unless a fault explains its
 //! error. A token must stay valid on every node, and across restarts and snapshots.
 
+use super::fleet::{self, Fleet};
 use super::{PATIENCE_MS, THINK_MS, check_passing, decode, encode};
 use crate::check::history::History;
 use crate::check::marks;
@@ -56,6 +57,7 @@ pub struct Tenants {
     /// When the client stops waiting for them.
     until: Nanos,
     next_at: Nanos,
+    fleet: Option<Fleet>,
 }
 
 fn key(number: u64) -> Bytes {
@@ -69,13 +71,13 @@ pub fn puts_tenant_key(txn: &Txn) -> bool {
     txn.then_ops.iter().any(is_put)
 }
 
-fn steps() -> VecDeque<(&'static str, Vec<u8>)> {
+fn steps(has_fleet: bool) -> VecDeque<(&'static str, Vec<u8>)> {
     let assign = |user: &str, role: &str| {
         let request = UserGrantRoleRequest { user: user.into(), role: role.into() };
         ("Auth/UserGrantRole", encode(&request))
     };
     let mut steps = VecDeque::new();
-    for name in USERS.into_iter().chain(["root"]) {
+    for name in USERS.into_iter().chain(["root"]).chain(has_fleet.then_some(fleet::USER)) {
         let mut request = UserAddRequest { name: name.into(), ..Default::default() };
         match name {
             "root" => request.options.get_or_insert_default().no_password = true,
@@ -123,15 +125,17 @@ impl Tenants {
         let random = SimRandom::new(setup.seed ^ 0x7e_4a);
         let next_at = if setup.history && setup.uses_tls { Nanos(0) } else { Nanos::MAX };
         let (tokens, calls) = (Default::default(), BTreeMap::new());
+        let fleet = setup.seed.is_multiple_of(fleet::SEEDS).then(Fleet::default);
         Self {
             history,
             random,
             connection: None,
-            steps: steps(),
+            steps: steps(fleet.is_some()),
             tokens,
             calls,
             until: Nanos(0),
             next_at,
+            fleet,
         }
     }
 
@@ -165,6 +169,9 @@ impl Tenants {
             let call = connection.call(method, Some(("token", token)), &request);
             self.calls.insert(call, Some((user, start..end)));
         }
+        if let Some(fleet) = &mut self.fleet {
+            fleet.begin(connection, PASSWORD);
+        }
     }
 
     /// Lets the calls continue, and judges their outputs.
@@ -175,6 +182,10 @@ impl Tenants {
         let outputs = connection.poll_all();
         let mut has_failed = connection.is_closed();
         for (call, output) in outputs {
+            if let Some(fleet) = self.fleet.as_mut().filter(|fleet| fleet.owns(call)) {
+                fleet.take(call, output, history);
+                continue;
+            }
             let is_login = matches!(self.steps.front(), Some(("Auth/Authenticate", _)));
             let verdict = match output {
                 Output::Message(bytes) if is_login => {
@@ -208,6 +219,7 @@ impl Tenants {
     fn leave(&mut self) {
         self.connection = None;
         self.calls.clear();
+        self.fleet.iter_mut().for_each(Fleet::forget_calls);
     }
 }
 
