@@ -49,7 +49,7 @@ fn run() -> i32 {
     // Wrong flags, --help, and --version end the process here: 2, 0, and 0.
     let (cli, given) = match Given::read(&line.words) {
         Ok(read) => read,
-        Err(e) if line.has_config_file && e.use_stderr() => return refuse(&[line.reword(&e)]),
+        Err(e) if line.needs_escapes() && e.use_stderr() => return refuse(&[line.reword(&e)]),
         Err(e) => e.exit(),
     };
     warn(given.warnings());

@@ -96,6 +96,7 @@ func steps() []step {
 		read("keys_only", func() error { return c.pods.getAll(clientv3.WithKeysOnly()) }),
 		read("list_500", func() error { return c.pods.list(500) }),
 		read("list_10000", func() error { return c.pods.list(10000) }),
+		read("list_stream", func() error { return c.pods.listStream() }),
 		read("list_unpaged_replica_sets", func() error { return c.replicaSets.list(0) }),
 		optional("watch_catch_up", func(phase string) {
 			count := c.pods.written.Load() - int64(len(c.pods.revisions))

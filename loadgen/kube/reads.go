@@ -3,12 +3,16 @@
 package main
 
 import (
+	"io"
 	"log"
+	"math"
 	"math/rand"
 	"time"
 
 	"../../tools/rig"
 	"go.etcd.io/etcd/clientv3"
+	pb "go.etcd.io/etcd/etcdserver/etcdserverpb"
+	"google.golang.org/grpc"
 )
 
 // measureRead repeats a read for half a second, and reports the means. A server may refuse a large
@@ -58,6 +62,45 @@ func (r *resource) list(limit int64) error {
 		}
 		key = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 	}
+}
+
+// A chunk is a response of RangeStream, which is newer than this client.
+type chunk struct {
+	Response *pb.RangeResponse `protobuf:"bytes,1,opt,name=range_response"`
+}
+
+func (c *chunk) Reset()         { *c = chunk{} }
+func (c *chunk) String() string { return c.Response.String() }
+func (*chunk) ProtoMessage()    {}
+
+// listStream reads all objects with one RangeStream call, as kube-apiserver 1.37 does.
+func (r *resource) listStream() error {
+	ctx, cancel := limited()
+	defer cancel()
+	stream, err := r.client.ActiveConnection().NewStream(ctx, &grpc.StreamDesc{ServerStreams: true},
+		"/etcdserverpb.KV/RangeStream", grpc.MaxCallRecvMsgSize(math.MaxInt32))
+	if err != nil {
+		return err
+	}
+	end := clientv3.GetPrefixRangeEnd(r.prefix)
+	if err := stream.SendMsg(&pb.RangeRequest{Key: []byte(r.prefix), RangeEnd: []byte(end)}); err != nil && err != io.EOF {
+		return err
+	}
+	must(stream.CloseSend())
+
+	// Only the last chunk has the count.
+	received, count := 0, int64(0)
+	var next chunk
+	for err = stream.RecvMsg(&next); err == nil; err = stream.RecvMsg(&next) {
+		received, count = received+len(next.Response.Kvs), next.Response.Count
+	}
+	if err != io.EOF {
+		return err
+	}
+	if received != len(r.revisions) || count != int64(received) {
+		log.Fatalf("%s: count %d, with %d of %d objects", r.prefix, count, received, len(r.revisions))
+	}
+	return nil
 }
 
 // randomGets reads random objects for -seconds, with the given number of requests in flight.

@@ -4,7 +4,7 @@
 #   bash scripts/bench/kube.sh compare
 #       Both servers create, update, count, list, and watch 200,000 objects, and compact their
 #       history. The servers alternate. The table has medians, and medians of the ratios within a
-#       round. This needs about 4 GB of disk space.
+#       round. This needs about 4 GB of disk space. The phase list_stream needs etcd 3.7 or later.
 #   PHASES='update_* count_pods' SERVERS=beachd ROUNDS=1 bash scripts/bench/kube.sh compare
 #       Only these phases run after the creates. An unknown name prints the list of phases.
 #   MEMBERS=3 TLS=1 PHASES='update_*' bash scripts/bench/kube.sh compare

@@ -7,6 +7,17 @@ use crate::reader::Reader;
 use crate::{SequenceNumber, varint};
 use serde::{Deserialize, Serialize};
 
+/// A node's keys and their changes, without the reserved keys.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct KeyCounts {
+    /// An estimate of the keys that have a value.
+    pub keys: u64,
+    /// The keys that were put since the start.
+    pub puts: u64,
+    /// The keys that were deleted since the start.
+    pub deletes: u64,
+}
+
 /// The estimated bytes of a node's data, by kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Deserialize, Serialize)]
 #[serde(default)]

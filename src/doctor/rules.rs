@@ -6,6 +6,7 @@
 
 mod clients;
 mod directories;
+mod etcd_flags;
 mod network;
 mod pauses;
 mod splits;
@@ -132,6 +133,7 @@ pub fn diagnose(survey: &Survey) -> Vec<Finding> {
     }
 
     findings.sort_by_key(|finding| finding.level);
+    findings.iter_mut().for_each(|finding| etcd_flags::reword(survey, finding));
     if let Some(region) = survey.best().and_then(|best| best.status.region) {
         findings.iter_mut().for_each(|finding| name_region(&mut finding.todo, region));
     }

@@ -9,7 +9,7 @@
 
 use crate::context::Context;
 use crate::jobs::Output;
-use crate::sampler::{Sample, Sampler, first_end};
+use crate::sampler::{Sample, Sampler, first_end, reserved_puts};
 use crate::version::LiveTable;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::usage::Space;
@@ -38,6 +38,34 @@ pub(crate) struct TableSamples {
     samples: Vec<(Sample, u64)>,
     /// The last sequence number in the sstables at that time.
     as_of: SequenceNumber,
+    /// The puts among which the samples of the present were taken, without the reserved keys.
+    present_puts: u64,
+}
+
+impl TableSamples {
+    /// Estimates the keys whose value is still in this sstable at `flushed`.
+    fn live_keys(&self, flushed: SequenceNumber) -> u64 {
+        let (mut all, mut live) = (0, 0);
+        for (sample, _) in &self.samples {
+            if !sample.is_past
+                && !sample.is_tombstone
+                && !sample.key.starts_with(RESERVED_KEY_PREFIX)
+            {
+                all += 1;
+                live += u64::from(sample.end.is_none_or(|end| end > flushed));
+            }
+        }
+        (self.present_puts * live).checked_div(all).unwrap_or(self.present_puts)
+    }
+}
+
+/// About how many puts the present of an sstable has. It reads nothing.
+fn present_puts(sstable: &LiveTable) -> u64 {
+    let entries = sstable.if_open(|table| {
+        let has_past = table.present_blocks() < table.data_blocks();
+        if has_past { table.properties().user_keys } else { sstable.meta.entries }
+    });
+    entries.unwrap_or(sstable.meta.entries).saturating_sub(sstable.meta.deletes)
 }
 
 #[derive(Debug, Default)]
@@ -126,6 +154,8 @@ impl Census {
         due.rotate_left(first);
         due.sort_by_cached_key(|sstable| sampled_at(sstable));
         due.truncate(TABLES_PER_JOB);
+        let known = |it: &LiveTable| self.tables.get(&it.meta.number).map(|it| it.present_puts);
+        let counted: Vec<_> = due.iter().map(|sstable| known(sstable)).collect();
         if may_repeat {
             self.next_repeat = now.plus(REPEAT_NS);
         }
@@ -137,11 +167,14 @@ impl Census {
         cx.jobs.submit(Lane::Maintenance, move || {
             let mut sampler = Sampler::new(&version, &deletes);
             let (mut tables, began) = (Vec::new(), clock.now());
-            for sstable in due {
+            for (sstable, counted) in due.into_iter().zip(counted) {
                 let samples = sampler.sections(&sstable, SAMPLES_PER_SECTION).unwrap_or_default();
                 // After an error, the sstable stays due, but does not jump ahead of the others.
                 let as_of = if samples.is_empty() { as_of.prev() } else { as_of };
-                tables.push((sstable.meta.number, TableSamples { samples, as_of }));
+                let present_puts = counted.unwrap_or_else(|| {
+                    present_puts(&sstable).saturating_sub(reserved_puts(&sstable).unwrap_or(0))
+                });
+                tables.push((sstable.meta.number, TableSamples { samples, as_of, present_puts }));
                 if clock.now().since(began) > JOB_NS {
                     break;
                 }
@@ -167,6 +200,17 @@ impl Census {
     pub fn hidden_bytes(&self, sstable: &LiveTable, horizon: SequenceNumber) -> u64 {
         let is_hidden = |it: &Sample| !it.is_tombstone && it.end.is_some_and(|end| end <= horizon);
         self.bytes(sstable, is_hidden).unwrap_or(0)
+    }
+
+    /// Estimates the keys that have a value in the sstables. An sstable without samples counts
+    /// with all its keys.
+    pub fn keys(&self, cx: &Context) -> u64 {
+        let flushed = cx.versions.durable().last_seq;
+        let keys = |sstable: &Arc<LiveTable>| match self.tables.get(&sstable.meta.number) {
+            Some(samples) => samples.live_keys(flushed),
+            None => present_puts(sstable),
+        };
+        cx.versions.current().tables().map(keys).sum()
     }
 
     /// The totals, apart from the log.

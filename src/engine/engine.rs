@@ -879,6 +879,13 @@ impl Engine {
         self.compaction.picker.census.space(&self.cx)
     }
 
+    /// The estimated keys, and their changes since the start. It reads nothing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_counts(&self) -> beachdb_base::usage::KeyCounts {
+        self.cx.memtables.key_counts(self.compaction.picker.census.keys(&self.cx))
+    }
+
     /// The number of non-empty memtables frozen since the start, and the size of the last one. The
     /// owner detects a freeze by polling this, so the engine needs no unbounded event list.
     #[must_use]

@@ -27,6 +27,7 @@ use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::internal_key::ValueKind;
 use beachdb_base::limits::{MAX_FROZEN_MEMTABLES, MAX_RANGE_DELETES};
 use beachdb_base::txn::{Change as TxnChange, DeletedRange};
+use beachdb_base::usage::KeyCounts;
 use beachdb_base::{InternalOp, KeyVersion, LogIndex, SequenceNumber, Term};
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -61,6 +62,9 @@ pub(crate) struct Memtables {
     /// Key and value bytes of the applied operations. Replayed ones count, because their sstables
     /// are written again.
     user_bytes: u64,
+    /// The puts and the tombstones among them.
+    puts: u64,
+    deletes: u64,
 }
 
 impl Memtables {
@@ -164,11 +168,13 @@ impl Memtables {
                 Op::Put { key, value } => {
                     self.user_bytes += (key.len() + value.len()) as u64;
                     self.active.insert(key, self.last_seq, ValueKind::Put, value);
+                    self.count_put(true);
                 }
                 Op::Delete { key } => {
                     // Older versions may be in immutable sstables, so a tombstone hides them.
                     self.user_bytes += key.len() as u64;
                     self.active.insert(key, self.last_seq, ValueKind::Delete, &[]);
+                    self.count_delete();
                 }
                 Op::DeleteRange { start, end } => self.delete_range(deletes, start, end),
                 Op::Txn(_) => panic!("the owner applies the changes of a transaction"),
@@ -231,10 +237,12 @@ impl Memtables {
                     self.user_bytes += value.len() as u64;
                     KeyVersion::next(*before, seq, *lease).encode(position, &mut header);
                     self.active.insert_parts(key, seq, ValueKind::Versioned, &header, value);
+                    self.count_put(before.is_none());
                 }
                 TxnChange::Delete => {
                     beachdb_base::key_version::encode_position(position, &mut header);
                     self.active.insert(key, seq, ValueKind::Delete, &header);
+                    self.count_delete();
                 }
             }
         }
@@ -250,6 +258,24 @@ impl Memtables {
         // If no user key changed, the returned range is empty.
         let last_seq = if changes_keys { seq } else { previous_seq };
         Applied { first_seq: seq, last_seq }
+    }
+
+    /// A batch does not read its keys, so its puts count as new ones.
+    fn count_put(&mut self, is_new: bool) {
+        self.puts += 1;
+        self.active.added_keys += i64::from(is_new);
+    }
+
+    const fn count_delete(&mut self) {
+        self.deletes += 1;
+        self.active.added_keys -= 1;
+    }
+
+    /// Adds the unflushed changes to the number of keys in the sstables.
+    pub fn key_counts(&self, flushed_keys: u64) -> KeyCounts {
+        let added = self.newest_first().map(|memtable| memtable.added_keys).sum();
+        let keys = flushed_keys.saturating_add_signed(added);
+        KeyCounts { keys, puts: self.puts, deletes: self.deletes }
     }
 
     /// Changes a row under the reserved prefix, with the last sequence number.

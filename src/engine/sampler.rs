@@ -1,12 +1,15 @@
 //! [`Sampler`]: picks versions in sstables, and finds the changes that have superseded them.
 
 use super::error::EngineError;
-use super::merge::{Merge, table_sources};
+use super::level_iter::LevelIter;
+use super::merge::{Merge, Source, table_sources};
 use super::range_delete::RangeDeletes;
-use super::version::{LiveTable, Version};
+use super::version::{LiveTable, Tables, Version};
 use beachdb_base::SequenceNumber;
 use beachdb_base::batch::RESERVED_KEY_PREFIX;
 use beachdb_base::internal_key::ValueKind;
+use beachdb_sstable::Fetch;
+use std::sync::Arc;
 
 /// A section gets at most one sample for this many bytes.
 const MIN_SAMPLE_BYTES: u64 = 1_024;
@@ -18,6 +21,8 @@ pub(crate) struct Sample {
     /// The change that superseded the version; `None` if it is live. A tombstone ends itself.
     pub end: Option<SequenceNumber>,
     pub is_tombstone: bool,
+    /// Its sstable has a newer version of the key.
+    pub is_past: bool,
 }
 
 pub(crate) struct Sampler<'a> {
@@ -43,11 +48,12 @@ impl<'a> Sampler<'a> {
         let border = (u128::from(bytes) * present / all.max(1)) as u64;
 
         let mut samples = Vec::new();
-        for (start, len) in [(0, border), (border, bytes - border)] {
+        for (start, len, is_past) in [(0, border, false), (border, bytes - border, true)] {
             let count = len.div_ceil(MIN_SAMPLE_BYTES).min(most);
             for n in 0..count {
                 let [from, to] = [n, n + 1].map(|n| start + len * n / count);
-                samples.push((self.sample(sstable, from.midpoint(to))?, to - from));
+                let sample = self.sample(sstable, from.midpoint(to))?;
+                samples.push((Sample { is_past, ..sample }, to - from));
             }
         }
         Ok(samples)
@@ -68,8 +74,29 @@ impl<'a> Sampler<'a> {
             let next = self.all.key().filter(|(found, _)| *found == key).map(|(_, next)| next >> 8);
             first_end(self.deletes, &key, seq, next)
         };
-        Ok(Sample { key, seq, end, is_tombstone })
+        Ok(Sample { key, seq, end, is_tombstone, is_past: false })
     }
+}
+
+/// Counts the reserved keys that have a value in an sstable. They are too small for samples, and
+/// may be as many as all other keys. Blocks on the disk.
+pub(crate) fn reserved_puts(sstable: &Arc<LiveTable>) -> Result<u64, EngineError> {
+    let first = sstable.meta.smallest_key.as_slice();
+    if first > RESERVED_KEY_PREFIX && !first.starts_with(RESERVED_KEY_PREFIX) {
+        return Ok(0);
+    }
+
+    let run = LevelIter::new(Tables::from([Arc::clone(sstable)]), 0..1, Fetch::Once);
+    let mut keys = Merge::new(vec![Source::Level(run)]);
+    keys.seek(RESERVED_KEY_PREFIX, u64::MAX)?;
+    let mut puts = 0;
+    while let Some((_, trailer)) =
+        keys.key().filter(|(key, _)| key.starts_with(RESERVED_KEY_PREFIX))
+    {
+        puts += u64::from(trailer as u8 != ValueKind::Delete as u8);
+        keys.pass_versions()?;
+    }
+    Ok(puts)
 }
 
 /// The earliest of a key's `next` version and the range deletes that cover its version `seq`.

@@ -30,6 +30,7 @@ pub(crate) enum Ask {
         max_bytes: u32,
         range: Rc<(Vec<u8>, Vec<u8>)>,
         with_previous: bool,
+        has_begun: bool,
     },
     Renew(Vec<[u8; 8]>),
     Lease(LeaseRequest<'static>),
@@ -136,7 +137,7 @@ impl Ask {
         let operation = match self {
             Self::Txn { txn, .. } => Operation::Txn(txn),
             Self::LastSeq { .. } => Operation::LastSeq,
-            Self::Watch { from, wait_ms, max_bytes, ref range, with_previous } => {
+            Self::Watch { from, wait_ms, max_bytes, ref range, with_previous, has_begun } => {
                 let (start, end) = &**range;
                 Operation::Watch(WatchCommand {
                     from,
@@ -145,6 +146,7 @@ impl Ask {
                     start,
                     end,
                     with_previous,
+                    has_begun,
                 })
             }
             Self::Renew(ref ids) => Operation::Lease(LeaseRequest::Renew(LeaseIds::new(ids))),

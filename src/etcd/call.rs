@@ -86,6 +86,7 @@ pub(crate) struct CallState {
     pub opened: Option<CallStart>,
     pub is_json: bool,
     pub is_stream: bool,
+    pub is_long_stream: bool,
     /// The call may never end by itself.
     pub is_endless: bool,
     /// It is a gRPC stream that the client opens again.
@@ -131,6 +132,8 @@ pub(crate) struct Shared {
     pub running: TaskId,
     pub ready: VecDeque<TaskId>,
     pub sleepers: BTreeSet<TaskId>,
+    /// The earliest time for which one of them has asked.
+    pub tick_by: Option<Nanos>,
     /// Tasks that are to be dropped.
     pub ended: Vec<TaskId>,
     /// Requests that wait because too many are in flight.
@@ -166,8 +169,11 @@ pub(crate) struct Shared {
     /// See [`Health::barrier`](crate::internal::Health::barrier).
     pub barrier: Option<&'static str>,
     pub availability: Availability,
+    /// The connection ends after its open calls.
+    pub is_winding_down: bool,
     pub settings: ApiSettings,
     pub deflections: Deflections,
+    pub node_deflections: Rc<RefCell<Deflections>>,
     pub has_new_probe: bool,
     pub reports: CallReports,
 }
@@ -274,7 +280,8 @@ impl Shared {
     /// Ends a call and all of its tasks, unless it has ended already.
     pub fn end(&mut self, id: CallId, mut status: Status) {
         // A client opens a stream again only after this code.
-        if status == Status::TOO_MANY_REQUESTS && self.call(id).is_some_and(|it| it.is_stream) {
+        if status == Status::TOO_MANY_REQUESTS && self.call(id).is_some_and(|it| it.is_long_stream)
+        {
             status.code = Code::Unavailable;
         }
         let Some(call) = self.take_call(id, Some(status.code)) else { return };
@@ -304,6 +311,8 @@ pub(crate) struct Call {
     id: CallId,
     method: Method,
     retry: Retry,
+    /// The timeout that its client has sent.
+    limit_ns: Option<u64>,
     pub codec: Codec,
     pub is_stream: bool,
     /// The client wants an error instead of a wait while there is no leader.
@@ -379,8 +388,9 @@ impl Call {
             is_server: false,
             method: opening.method,
             retry: opening.retry,
+            limit_ns: opening.limit_ns,
             deadline: now.plus(opening.timeout_ns),
-            ends_at: opening.limit_ns.map(|ns| now.plus(ns)),
+            ends_at: opening.limit_ns.filter(|_| opening.method.is_long()).map(|ns| now.plus(ns)),
         }
     }
 
@@ -443,6 +453,14 @@ impl Call {
         self.pause(|shared, task| _ = shared.sleepers.insert(task)).await;
     }
 
+    /// The same, but the tick comes at this time at the latest. A tick visits every connection, so
+    /// only rare calls may use this.
+    pub async fn sleep_until(&self, at: Nanos) {
+        let earlier = self.shared().tick_by;
+        self.shared().tick_by = Some(earlier.unwrap_or(at).min(at));
+        self.sleep().await;
+    }
+
     /// Lets the tasks that are ready run first.
     pub async fn take_turns(&self) {
         self.pause(|shared, task| shared.ready.push_back(task)).await;
@@ -499,6 +517,9 @@ impl Call {
         {
             return Err(Status::TOO_LARGE);
         }
+        if matches!(message, Ok(Some(_))) {
+            shared.reports.stream(self.method, 1, 0);
+        }
         if matches!(message, Ok(Some(_))) && self.method != Method::LeaseKeepAlive {
             shared.check_limit()?;
         }
@@ -517,7 +538,7 @@ impl Call {
             match message {
                 Ok(None) if !call.has_input_ended => {
                     call.reader = Some(task);
-                    if self.is_stream {
+                    if self.method.is_long_stream() {
                         return None;
                     }
                     let extra_ns = (call.input.len() / BYTES_PER_S) as u64 * 1_000_000_000;
@@ -581,10 +602,16 @@ impl Call {
             call.is_full = true;
             call.has_sent = true;
             call.sent_at = now;
+            shared.reports.stream(self.method, 0, 1);
             shared.held_bytes -= released;
             shared.reply_bytes -= released;
             shared.outputs.push_back((self.id, output));
         }
+    }
+
+    /// Counts a message that does not pass [`Call::output`].
+    pub fn count_message(&self) {
+        self.shared().reports.stream(self.method, 0, 1);
     }
 
     pub const fn id(&self) -> CallId {
@@ -632,18 +659,14 @@ impl Call {
         }
     }
 
-    /// Fails if the node is cut off, and the client should repeat this call at another node.
-    pub fn deflect(&self, checksum: u32) -> Result<(), Status> {
-        let attempt = self.attempt(checksum);
-        let shared = &mut *self.shared();
-        if shared.availability == Availability::CutOff && shared.deflections.deflects(attempt) {
-            return Err(DEFLECTED);
+    /// Fails if the node is cut off, and the client should retry this call at another node.
+    pub async fn deflect(&self, checksum: u32) -> Result<(), Status> {
+        if !self.shared().availability.is_cut_off() {
+            return Ok(());
         }
-        Ok(())
-    }
-
-    fn attempt(&self, checksum: u32) -> Attempt {
-        Attempt { at: self.now(), method: self.method, checksum, retry: self.retry }
+        let Self { method, retry, limit_ns: timeout_ns, .. } = *self;
+        let attempt = Attempt { at: self.now(), method, checksum, retry, timeout_ns };
+        Box::pin(deflection::deflect(self, attempt)).await
     }
 
     /// Returns the checksum of the call's body, if the call may be deflected. It does so only once.
@@ -655,16 +678,8 @@ impl Call {
 
     async fn exchange(&self, ask: Ask) -> Result<Reply, Status> {
         let checksum = if ask.needs_leader() { self.take_deflectable() } else { None };
-        let is_cut_off = self.shared().availability == Availability::CutOff;
-        if let Some(checksum) = checksum
-            && is_cut_off
-        {
-            match self.method {
-                Method::Range => {
-                    Box::pin(deflection::deflect_read(self, self.attempt(checksum))).await?
-                }
-                _ => self.deflect(checksum)?,
-            }
+        if let Some(checksum) = checksum {
+            self.deflect(checksum).await?;
         }
         if crate::outage::must_wait(self, &ask) {
             let deadline = if self.method.is_long() { Nanos::MAX } else { self.deadline };

@@ -11,7 +11,7 @@
 
 use crate::ask::Ask;
 use crate::call::{Call, CallId, CallState, Sent, Shared, Unsent, Work};
-use crate::deflection::{Availability, Retry, is_deflectable, is_resumable};
+use crate::deflection::{Availability, Deflections, Retry};
 use crate::internal::{EncodedEvents, NodePort};
 use crate::login::Logins;
 use crate::memory::{FEW_BYTES, NodeMemory};
@@ -117,10 +117,10 @@ impl Calls {
         let call = Call::new(Rc::clone(&self.shared), id, &opening, now);
         let is_json = call.codec == Codec::Json;
         let is_stream = call.is_stream;
-        let is_endless = opening.method.is_long() && opening.method != Method::Snapshot;
-        let retries = opening.retry != Retry::Unknown;
-        let is_resumable = retries && is_resumable(opening.method);
-        let is_deflectable = retries && is_deflectable(opening.method);
+        let is_long_stream = opening.method.is_long_stream();
+        let is_endless = opening.method.is_endless();
+        let is_resumable = opening.retry != Retry::Unknown && is_endless;
+        let is_deflectable = opening.retry != Retry::Unknown && !is_endless;
         let login = shared.logins.open(id, opening.token.take());
         let opened = Some(CallStart::new(&opening, now));
         shared.reports.start(opening.method);
@@ -130,6 +130,7 @@ impl Calls {
             opened,
             is_json,
             is_stream,
+            is_long_stream,
             is_endless,
             is_resumable,
             is_deflectable,
@@ -152,7 +153,7 @@ impl Calls {
     /// Adds received bytes to a call's body. `is_end` marks the last ones.
     pub fn receive(&mut self, id: CallId, data: &[u8], is_end: bool) {
         let shared = &mut *self.shared.borrow_mut();
-        let is_cut_off = shared.availability == Availability::CutOff;
+        let is_cut_off = shared.availability.is_cut_off();
         let Some(call) = shared.call(id) else { return };
         call.input.extend(data);
         if is_cut_off {
@@ -206,12 +207,34 @@ impl Calls {
         self.shared.borrow_mut().encoded_events = Some(events);
     }
 
+    /// Lets the calls recognize retries of calls that other connections have refused.
+    #[doc(hidden)]
+    pub fn share_deflections(&mut self, deflections: &Rc<RefCell<Deflections>>) {
+        self.shared.borrow_mut().node_deflections = Rc::clone(deflections);
+    }
+
     /// Wakes the tasks that sleep before a retry or until a deadline.
     pub fn tick(&mut self) {
         let shared = &mut *self.shared.borrow_mut();
         shared.ready.extend(std::mem::take(&mut shared.sleepers));
+        shared.tick_by = None;
         Logins::tick(shared);
         shared.shrink_if_idle();
+    }
+
+    /// The time by which a task needs a tick, if the regular ones are too rare.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn tick_by(&self) -> Option<Nanos> {
+        self.shared.borrow().tick_by
+    }
+
+    /// Frees old refusals, even if the connection is idle.
+    #[doc(hidden)]
+    pub fn expire(&mut self, now: Nanos) {
+        let mut shared = self.shared.borrow_mut();
+        shared.deflections.expire(now);
+        shared.node_deflections.borrow_mut().expire(now);
     }
 
     /// Whether [`Calls::run`] has something to do.
@@ -367,6 +390,13 @@ impl Calls {
         self.end_all(|call| call.is_endless);
     }
 
+    /// The same for a connection that is about to end.
+    #[doc(hidden)]
+    pub fn wind_down(&mut self) {
+        self.shared.borrow_mut().is_winding_down = true;
+        self.end_endless();
+    }
+
     /// Ends the gRPC streams of watches and renewals.
     #[doc(hidden)]
     pub fn end_resumable(&mut self) {
@@ -489,10 +519,9 @@ async fn serve(call: Call, opening: Opening) -> Result<(), Status> {
         // A scrape needs no login, and does not wait for a node that is starting.
         return Box::pin(cluster::metrics(call)).await;
     }
-    let needs_leader = opening.needs_leader && is_deflectable(opening.method);
-    if (needs_leader || is_resumable(opening.method)) && opening.retry != Retry::Unknown {
+    if opening.retry != Retry::Unknown && (opening.needs_leader || opening.method.is_endless()) {
         // The body may not have arrived yet.
-        call.deflect(0)?;
+        call.deflect(0).await?;
     }
     crate::timeout::start(call);
     if opening.needs_leader || call.shared().view.is_starting {

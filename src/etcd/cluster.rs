@@ -6,10 +6,15 @@ use crate::messages::current::{HashKvResponse, StatusResponse};
 use crate::messages::{Empty, HashKvRequest, HeaderResponse, MoveLeaderRequest};
 use crate::range::{Read, after, check_kept};
 use crate::{Code, Output, Status, watch};
-use beachdb_base::{NodeId, SequenceNumber, checksum};
+use beachdb_base::{Nanos, NodeId, SequenceNumber, checksum};
 use beachdb_proto::internal::{Description, Subject, Summary};
 use beachdb_proto::{AdminRequest, Response};
 use bytes::Bytes;
+
+/// Defragment leaves at least this much of its timeout for the response.
+const RESPONSE_NS: u64 = 1_000_000_000;
+/// How often Defragment asks whether the compaction has ended.
+const POLL_NS: u64 = 100_000_000;
 
 pub(crate) async fn summary(call: &Call) -> Result<Summary, Status> {
     match call.describe(Subject::Status).await? {
@@ -19,7 +24,7 @@ pub(crate) async fn summary(call: &Call) -> Result<Summary, Status> {
 }
 
 pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Status> {
-    let Description::Stats { table_bytes, room_bytes } = call.describe(Subject::Stats).await?
+    let Description::Stats { table_bytes, room_bytes, .. } = call.describe(Subject::Stats).await?
     else {
         return Err(unexpected());
     };
@@ -53,9 +58,27 @@ pub(crate) async fn status(call: &Call, _: Empty) -> Result<StatusResponse, Stat
     Ok(response)
 }
 
-/// Starts a compaction of all tables, which also purges the log.
+/// Compacts all tables, which also purges the log. A rolling job continues at the next node after
+/// the response, so the call waits for the end of the compaction.
+///
+/// The compaction may take longer than the client waits. It does not depend on the call, and the
+/// node serves meanwhile, so the call succeeds shortly before its timeout.
 pub(crate) async fn defragment(call: &Call, _: Empty) -> Result<HeaderResponse, Status> {
+    let until = call.ends_at.map_or(Nanos::MAX, |at| {
+        let timeout_ns = at.since(call.now());
+        call.now().plus((timeout_ns - timeout_ns / 5).min(timeout_ns.saturating_sub(RESPONSE_NS)))
+    });
     call.ask(Ask::Admin(AdminRequest::Compact { start: b"", end: b"" })).await?;
+
+    // The compaction has begun, so a node that is too busy to describe it is asked again. A node
+    // that is about to stop must not wait.
+    let is_over = |stats| matches!(stats, Ok(Description::Stats { is_compacting: false, .. }));
+    while call.now() < until && !call.shared().is_winding_down {
+        if is_over(call.as_server().describe(Subject::Stats).await) {
+            break;
+        }
+        call.sleep_until(until.min(call.now().plus(POLL_NS))).await;
+    }
     Ok(HeaderResponse { header: None })
 }
 

@@ -1,17 +1,20 @@
 //! [`Deflections`]: passes gRPC calls from a node that is cut off to the client's other nodes.
 //!
 //! Such a node may be the last survivor, so it must keep its connections. It refuses a call that
-//! needs a leader with `REFUSED_STREAM` instead. gRPC repeats that call once, at its next node.
+//! needs a leader with `REFUSED_STREAM` instead. Go's gRPC retries that call once, at its next
+//! node.
 //!
-//! A client that knows no other node repeats the call here, and a second refusal would fail it. So
-//! the repeated call waits for a leader, as it does in etcd.
+//! A client that knows no other node retries the call here, and a second refusal would fail it.
+//! Nothing marks a retry, so every call that *may* be one waits for a leader, as it does in etcd.
+//! A call is certainly no retry in two cases:
 //!
-//! Nothing marks a repeated call, so a new read of a popular key looks like one. Such a read is
-//! refused again only if that is harmless:
+//! - The node has refused no equal call within the time that etcd would have waited. A retry may
+//!   use another connection, because a client can know a node under two addresses.
+//! - Its timeout is longer than that of a retry could be. A retry keeps its deadline, and the node
+//!   delays a refusal by [`HOLD_NS`]. The timeout of the retry is shorter by at least this time.
 //!
-//! - The client has another node, because some refused calls have not come back. To make this
-//!   visible, equal reads are refused in bursts, which a steady stream of new reads cannot match.
-//! - The client is etcd's Go client, which repeats a failed read up to 100 times.
+//! etcd's Go client retries a failed read 100 times. Such a read is therefore refused even in
+//! doubt, but only after a [wait](read_wait_ns) that makes these retries last long enough.
 //!
 //! A node that sends its clients away also refuses unfinished calls with `REFUSED_STREAM`.
 //!
@@ -19,11 +22,12 @@
 //! known to [retry](Retry). Only a connection that ends refuses the unstarted calls of any client.
 
 use crate::call::Call;
+use crate::outage::MAX_WAIT_NS;
 use crate::route::Method;
 use crate::{Code, Head, Status};
 use beachdb_base::Nanos;
 use std::borrow::Cow;
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 
 /// The status for which the transport resets the stream.
 pub const DEFLECTED: Status =
@@ -38,87 +42,65 @@ pub enum Availability {
     /// It is unhealthy, but no other member seems to serve.
     Unhealthy,
     /// It hears no majority.
-    CutOff,
+    CutOff {
+        /// It hears no member with a lower number. Only one node of a minority refuses writes,
+        /// because their retries may reach the others.
+        is_first: bool,
+    },
     /// It sends its clients away.
     Closed,
 }
 
-/// A repeated call arrives within this time.
-const REPEAT_NS: u64 = 100_000_000;
-/// The time between two bursts of refusals of equal reads.
-const BURST_NS: u64 = 500_000_000;
-/// A client has another node if this many calls have not come back within [`EVIDENCE_NS`]. A single
-/// one may have been canceled.
-const MOVED_CALLS: usize = 4;
-const EVIDENCE_NS: u64 = 10_000_000_000;
-/// How long a read of etcd's Go client waits if it looks repeated.
-const READ_WAIT_NS: u64 = 300_000_000;
-/// gRPC sends a shorter timeout in microseconds.
+impl Availability {
+    /// Whether the node hears no majority.
+    #[must_use]
+    pub const fn is_cut_off(self) -> bool {
+        matches!(self, Self::CutOff { .. })
+    }
+}
+
+/// The node delays the refusal of a call with a timeout by this time. The delay must exceed the
+/// time between a client's choice of a deadline and its call. It must also be short, or the
+/// client's other calls advance its round robin back to this node.
+const HOLD_NS: u64 = 2_000_000;
+/// How long a refusal is remembered if the client also retries after a second refusal.
+const SHORT_MEMORY_NS: u64 = 1_000_000_000;
+/// The shortest wait of a read that may be a retry.
+const MIN_READ_WAIT_NS: u64 = 300_000_000;
+/// gRPC rounds a longer timeout to milliseconds.
 const PRECISE_TIMEOUT_NS: u64 = 100_000_000_000;
 /// Most refusals that are remembered. Further calls wait.
-const MAX_REMEMBERED: usize = 1_024;
+const MAX_REMEMBERED: usize = 65_536;
 
 /// What a client does after `REFUSED_STREAM`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Retry {
-    /// The call may fail, as it does in gRPC's C library.
+    /// The call may fail, as it does in gRPC's C library, or behind a proxy.
     Unknown,
+    /// gRPC retries the call once.
     Once,
-    /// The call is a read of etcd's Go client. `timeout_ns` is its timeout, if that is precise.
-    Often {
-        timeout_ns: Option<u64>,
-    },
+    /// etcd's Go client also retries a failed read, and opens a failed stream again.
+    Often,
 }
 
 impl Retry {
-    pub fn of_grpc(head: &impl Head, method: Method, timeout_ns: Option<u64>) -> Self {
+    pub fn of_grpc(head: &impl Head, method: Method) -> Self {
         // The library appends its name to that of the application.
         let library = head.header("user-agent").and_then(|names| names.rsplit(' ').next());
-        if !library.is_some_and(|it| it.starts_with("grpc-go/") || it.starts_with("grpc-java")) {
+        if !library.is_some_and(|name| name.starts_with("grpc-go/")) {
             return Self::Unknown;
         }
-        if method != Method::Range || head.header("client-api-version").is_none() {
-            return Self::Once;
-        }
-        Self::Often { timeout_ns: timeout_ns.filter(|ns| *ns < PRECISE_TIMEOUT_NS) }
-    }
-}
 
-/// Whether etcd's clients open this stream again after it has ended.
-pub(crate) const fn is_resumable(method: Method) -> bool {
-    matches!(method, Method::Watch | Method::LeaseKeepAlive)
-}
-
-/// Whether a call changes nothing before its first request that needs a leader.
-pub(crate) const fn is_deflectable(method: Method) -> bool {
-    use Method::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Range, Txn};
-    matches!(method, Range | Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke)
-}
-
-/// Fails if the client should repeat this read at another node. It returns as soon as the node
-/// reaches its majority.
-pub(crate) async fn deflect_read(call: &Call, read: Attempt) -> Result<(), Status> {
-    let refuse_at = call.shared().deflections.plan_read(read);
-    while call.shared().availability == Availability::CutOff {
-        let now = call.now();
-        let is_due = refuse_at.is_some_and(|at| at <= now);
-        // Canceled calls can look like moved ones. A client that retries by itself would then use
-        // up its attempts.
-        if is_due || read.retry == Retry::Once && call.shared().deflections.has_other_node(now) {
-            let is_known = call.shared().deflections.remember(Attempt { at: now, ..read });
-            return if is_known { Err(DEFLECTED) } else { Ok(()) };
-        }
-
-        let waited = now.since(read.at);
-        match read.retry {
-            Retry::Often { .. } if refuse_at.is_none() && waited >= READ_WAIT_NS => {
-                return Err(DEFLECTED);
-            }
-            _ if waited >= 2 * BURST_NS => break,
-            _ => call.sleep().await,
+        let is_etcd_client = head.header("client-api-version").is_some();
+        match method {
+            Method::Range | Method::Watch | Method::LeaseKeepAlive if is_etcd_client => Self::Often,
+            Method::Range | Method::RangeStream => Self::Once,
+            Method::Put | Method::DeleteRange | Method::Txn => Self::Once,
+            Method::LeaseGrant | Method::LeaseRevoke => Self::Once,
+            // Another call may change something before its first request that needs a leader.
+            _ => Self::Unknown,
         }
     }
-    Ok(())
 }
 
 /// One arrival of a call.
@@ -129,82 +111,106 @@ pub(crate) struct Attempt {
     /// The checksum of its body.
     pub checksum: u32,
     pub retry: Retry,
+    /// The timeout that its client has sent.
+    pub timeout_ns: Option<u64>,
 }
 
-impl Attempt {
-    fn may_repeat(&self, refused: &Self) -> bool {
-        // A repeated call keeps its deadline, so its timeout has shrunk by the time in between.
-        if let Retry::Often { timeout_ns: Some(left) } = self.retry
-            && let Retry::Often { timeout_ns: Some(before) } = refused.retry
-            && left + self.at.since(refused.at) / 2 >= before
-        {
-            return false;
-        }
-        (self.method, self.checksum) == (refused.method, refused.checksum)
+/// Fails if the client should retry this call at another node. It returns as soon as the node
+/// reaches its majority.
+pub(crate) async fn deflect(call: &Call, attempt: Attempt) -> Result<(), Status> {
+    let Availability::CutOff { is_first } = call.shared().availability else { return Ok(()) };
+    if attempt.retry == Retry::Once && !is_first {
+        return Ok(());
     }
+
+    // A client that retries often survives a second refusal. Its calls need not wait because
+    // other clients have made equal ones.
+    let planned = match attempt.retry {
+        Retry::Often => call.shared().deflections.plan(attempt),
+        _ => call.shared().node_deflections.borrow_mut().plan(attempt),
+    };
+    let Some(wait_ns) = planned else { return Ok(()) };
+
+    if wait_ns > 0 {
+        // The time of a turn is taken before its reads, so the wait begins in the next turn.
+        while call.now() <= attempt.at {
+            call.sleep_until(attempt.at.plus(1)).await;
+        }
+        let until = call.now().plus(wait_ns);
+        while call.now() < until && call.shared().availability.is_cut_off() {
+            call.sleep_until(until).await;
+        }
+    }
+    if call.shared().availability.is_cut_off() { Err(DEFLECTED) } else { Ok(()) }
 }
 
-/// The recent refusals of one connection.
+/// How long a read of etcd's Go client waits if it may be a retry. `span_ns` is its timeout, or
+/// else the time for which equal reads have been refused. A client with only this node makes 100
+/// attempts, and gRPC retries each one once. Together, they outlast its timeout, or last as long as
+/// its attempts do in etcd.
+fn read_wait_ns(span_ns: u64) -> u64 {
+    (span_ns / 32).clamp(MIN_READ_WAIT_NS, MAX_WAIT_NS)
+}
+
+/// The refusals of equal calls whose retries may still arrive.
+#[derive(Debug)]
+struct Refusals {
+    since: Nanos,
+    until: Nanos,
+    /// No retry of these calls has a longer timeout.
+    longest_retry_ns: u64,
+}
+
+/// The recent refusals of one connection, or of all connections of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Deflections {
-    /// The refusals of the last [`REPEAT_NS`] after which no equal call has arrived.
-    awaited: VecDeque<Attempt>,
-    /// The refused reads of the last [`BURST_NS`].
-    reads: VecDeque<Attempt>,
-    /// The times of the last [`MOVED_CALLS`] refusals whose calls have not come back.
-    moved: VecDeque<Nanos>,
+pub struct Deflections {
+    /// By the path of the method, and the checksum of the body.
+    refusals: BTreeMap<(Option<&'static str>, u32), Refusals>,
+    expired_at: Nanos,
 }
 
 impl Deflections {
-    /// Returns whether this call is refused now.
-    pub fn deflects(&mut self, attempt: Attempt) -> bool {
-        !self.takes_repetition(attempt) && self.remember(attempt)
-    }
-
-    /// When a read is refused; `None` if it may have been refused before.
-    fn plan_read(&mut self, read: Attempt) -> Option<Nanos> {
-        // A new read may arrive before the repeated one, so all early reads are in doubt.
-        self.takes_repetition(read);
-        match self.reads.iter().rfind(|refused| read.may_repeat(refused)) {
-            Some(last) if read.at.since(last.at) <= REPEAT_NS => None,
-            Some(last) => Some(last.at.plus(BURST_NS)),
-            None => Some(read.at),
+    /// Returns the time after which a call is refused, and remembers that refusal. With `None`, the
+    /// call waits for a leader.
+    fn plan(&mut self, attempt: Attempt) -> Option<u64> {
+        let Attempt { at, method, checksum, retry, timeout_ns } = attempt;
+        self.expire(at);
+        let precise_ns = timeout_ns.filter(|ns| *ns < PRECISE_TIMEOUT_NS);
+        let key = (method.grpc().map(|(_, path)| path), checksum);
+        if self.refusals.get(&key).is_some_and(|earlier| earlier.until < at) {
+            self.refusals.remove(&key);
         }
-    }
 
-    fn has_other_node(&mut self, now: Nanos) -> bool {
-        self.expire(now);
-        self.moved.len() == MOVED_CALLS
-    }
-
-    fn takes_repetition(&mut self, attempt: Attempt) -> bool {
-        self.expire(attempt.at);
-        let first = self.awaited.iter().position(|refused| attempt.may_repeat(refused));
-        first.and_then(|at| self.awaited.remove(at)).is_some()
-    }
-
-    /// Records a refusal. Returns false if there is no room, so that the call must wait.
-    fn remember(&mut self, refused: Attempt) -> bool {
-        if self.awaited.len() == MAX_REMEMBERED {
-            return false;
-        }
-        self.awaited.push_back(refused);
-        if refused.method == Method::Range {
-            if self.reads.len() == MAX_REMEMBERED {
-                self.reads.pop_front();
+        // The retry of a call without a precise timeout may have any long timeout, or none.
+        let wait_ns = match self.refusals.get(&key) {
+            Some(earlier) if precise_ns.unwrap_or(u64::MAX) <= earlier.longest_retry_ns => {
+                if (retry, method) != (Retry::Often, Method::Range) {
+                    return None;
+                }
+                read_wait_ns(timeout_ns.unwrap_or(at.since(earlier.since)))
             }
-            self.reads.push_back(refused);
-        }
-        true
+            None if self.refusals.len() == MAX_REMEMBERED => return None,
+            _ if precise_ns.is_some() => HOLD_NS,
+            _ => 0,
+        };
+
+        // If a retry takes longer than etcd's wait, the call would have failed there, too.
+        let memory_ns = if retry == Retry::Often { SHORT_MEMORY_NS } else { MAX_WAIT_NS };
+        let until = at.plus(wait_ns + memory_ns);
+        let longest_retry_ns = precise_ns.map_or(u64::MAX, |ns| ns.saturating_sub(HOLD_NS));
+        let all = Refusals { since: at, until, longest_retry_ns };
+        let all = self.refusals.entry(key).or_insert(all);
+        all.until = all.until.max(until);
+        all.longest_retry_ns = all.longest_retry_ns.max(longest_retry_ns);
+        Some(wait_ns)
     }
 
-    fn expire(&mut self, now: Nanos) {
-        while let Some(moved) = self.awaited.pop_front_if(|it| now.since(it.at) > REPEAT_NS) {
-            self.moved.truncate(MOVED_CALLS - 1);
-            self.moved.push_front(moved.at);
+    /// Frees the refusals whose retries can no longer arrive, at most once a second.
+    pub(crate) fn expire(&mut self, now: Nanos) {
+        if now.since(self.expired_at) >= SHORT_MEMORY_NS {
+            self.expired_at = now;
+            self.refusals.retain(|_, refusals| refusals.until >= now);
         }
-        self.moved.retain(|at| now.since(*at) <= EVIDENCE_NS);
-        while self.reads.pop_front_if(|it| now.since(it.at) >= BURST_NS).is_some() {}
     }
 }
 
@@ -212,36 +218,61 @@ impl Deflections {
 mod tests {
     use super::*;
 
-    fn read(at_ms: u64) -> Attempt {
-        let at = Nanos::from_millis(at_ms);
-        Attempt { at, method: Method::Range, checksum: 7, retry: Retry::Once }
+    const MS: u64 = 1_000_000;
+
+    fn put(at_ms: u64, timeout_ms: Option<u64>) -> Attempt {
+        let (at, timeout_ns) = (Nanos::from_millis(at_ms), timeout_ms.map(|ms| ms * MS));
+        Attempt { at, method: Method::Put, checksum: 7, retry: Retry::Once, timeout_ns }
     }
 
+    /// Guarantee: N15
     #[test]
-    fn equal_read_with_a_later_deadline_is_no_repetition() {
-        let timed = |at_ms, timeout_ms| Attempt {
-            retry: Retry::Often { timeout_ns: Some(Nanos::from_millis(timeout_ms).0) },
-            ..read(at_ms)
-        };
-        assert!(!timed(10, 1_000).may_repeat(&timed(0, 1_000)));
-        assert!(timed(10, 990).may_repeat(&timed(0, 1_000)));
-    }
+    fn retry_is_never_refused_however_late_it_is() {
+        for timeout_ms in [None, Some(5_000), Some(100_001)] {
+            // The client may be far away, or only its retry may be delayed.
+            for (late_ms, shorter_ms) in [(3, 2), (140, 140), (900, 2), (6_999, 4_000)] {
+                let mut deflections = Deflections::default();
+                assert!(deflections.plan(put(0, timeout_ms)).is_some());
+                deflections.expire(Nanos::from_millis(late_ms));
 
-    #[test]
-    fn burst_of_equal_reads_shows_whether_the_client_has_another_node() {
-        for has_one_node in [true, false] {
-            let mut deflections = Deflections::default();
-            let mut plans = Vec::new();
-            for ms in (0..=620).step_by(20) {
-                plans.push(deflections.plan_read(read(ms)));
-                let due = plans.iter().filter(|at| **at == Some(read(ms).at)).count();
-                (0..due).for_each(|_| assert!(deflections.remember(read(ms))));
-                if has_one_node {
-                    (0..due).for_each(|_| assert_eq!(deflections.plan_read(read(ms + 1)), None));
-                }
+                // An equal call that arrives first must not count as the retry.
+                deflections.plan(put(late_ms, timeout_ms));
+                let retry = put(late_ms, timeout_ms.map(|ms| ms - shorter_ms));
+                assert_eq!(deflections.plan(retry), None, "{timeout_ms:?} {late_ms}");
             }
-            assert_eq!(deflections.has_other_node(read(620).at), !has_one_node);
-            assert!(!deflections.has_other_node(read(620).at.plus(EVIDENCE_NS)));
+        }
+    }
+
+    #[test]
+    fn equal_calls_with_their_own_deadlines_are_all_refused() {
+        let mut deflections = Deflections::default();
+        for at_ms in (0..20_000).step_by(50) {
+            assert_eq!(deflections.plan(put(at_ms, Some(5_000))), Some(HOLD_NS));
+        }
+    }
+
+    #[test]
+    fn calls_wait_while_no_refusal_can_be_remembered() {
+        let mut deflections = Deflections::default();
+        let plans =
+            (0..70_000).map(|checksum| deflections.plan(Attempt { checksum, ..put(0, None) }));
+        assert_eq!(plans.flatten().count(), MAX_REMEMBERED);
+
+        deflections.expire(Nanos(MAX_WAIT_NS + 1));
+        assert!(deflections.refusals.is_empty());
+    }
+
+    #[test]
+    fn retries_of_a_read_last_as_long_as_in_etcd() {
+        for (timeout_ms, least_ms) in [(None, 600_000), (Some(60_000), 60_000)] {
+            let (mut deflections, mut at_ms) = (Deflections::default(), 0);
+            for _ in 0..200 {
+                let left_ms = timeout_ms.map(|ms: u64| ms.saturating_sub(at_ms));
+                let read = put(at_ms, left_ms);
+                let read = Attempt { method: Method::Range, retry: Retry::Often, ..read };
+                at_ms += deflections.plan(read).expect("a read is always refused") / MS;
+            }
+            assert!(at_ms >= least_ms, "{at_ms}");
         }
     }
 }

@@ -119,10 +119,9 @@ async fn next_change(call: &Call, range: (Vec<u8>, Vec<u8>), after: i64) -> Resu
     loop {
         let wait_ms = wait_ms.min(crate::timeout::remaining_ms(call)?);
         let range = Rc::clone(&range);
-        match call
-            .ask(Ask::Watch { from, wait_ms, max_bytes: 1, range, with_previous: false })
-            .await
-        {
+        let (with_previous, has_begun) = (false, false);
+        let ask = Ask::Watch { from, wait_ms, max_bytes: 1, range, with_previous, has_begun };
+        match call.ask(ask).await {
             Ok(Response::Changes { changes, .. }) => match changes.changes.first() {
                 Some(change) => return Ok(change.seq.0 as i64),
                 None => from = from.max(changes.through.next()),

@@ -187,6 +187,11 @@ impl Batch {
         self.events.is_empty() && self.large.is_none()
     }
 
+    /// The number of its events in memory.
+    pub const fn len(&self) -> usize {
+        self.events.len()
+    }
+
     pub const fn is_in_memory(&self) -> bool {
         self.large.is_none()
     }
@@ -306,6 +311,7 @@ impl EventPages {
             bytes = bytes.checked_sub(list_bytes(&page)).ok_or_else(unexpected)?;
             for fragment in fragments(&head, page, bytes == 0) {
                 sender.send(call.codec.encode(&fragment, true));
+                call.count_message();
             }
             sender.room().await;
         }

@@ -1,8 +1,9 @@
 //! What the server needs beyond the released API.
 
-pub use crate::deflection::{Availability, DEFLECTED};
+pub use crate::deflection::{Availability, DEFLECTED, Deflections};
 pub use crate::encoded_events::EncodedEvents;
 pub use crate::memory::NodeMemory;
+pub use crate::observer::WatchFigure;
 pub use crate::snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
 pub use crate::version::Version;
 

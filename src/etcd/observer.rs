@@ -2,6 +2,7 @@
 //!
 //! As in etcd, a JSON call counts as the gRPC call that it stands for. The pages do not count.
 
+use crate::call::Call;
 use crate::route::Method;
 use crate::{Code, Opening};
 use beachdb_base::Nanos;
@@ -16,6 +17,11 @@ impl GrpcMethod {
     #[doc(hidden)]
     pub const ON_DASHBOARD: [Self; 3] =
         [Self(Method::Range), Self(Method::Watch), Self(Method::LeaseKeepAlive)];
+
+    /// The methods that have their own metrics.
+    #[doc(hidden)]
+    pub const RANGE_AND_TXN: [Self; 3] =
+        [Self(Method::Range), Self(Method::RangeStream), Self(Method::Txn)];
 
     /// Whether it waits for another client, so that its duration is no sign of a slow server.
     #[doc(hidden)]
@@ -59,9 +65,55 @@ pub trait CallObserver {
     /// A call has begun.
     #[doc(hidden)]
     fn started(&self, _method: GrpcMethod) {}
+    /// A stream has received and sent this many further messages.
+    #[doc(hidden)]
+    fn streamed(&self, _method: GrpcMethod, _received: u64, _sent: u64) {}
+    /// A figure of the watches has changed.
+    #[doc(hidden)]
+    fn add(&self, _figure: WatchFigure, _change: i64) {}
     /// A call has ended after `ns` nanoseconds. `code` is `None` if its client has canceled it
     /// before its deadline.
     fn handled(&self, method: GrpcMethod, code: Option<Code>, ns: u64);
+}
+
+/// A figure of the watches of all connections.
+#[derive(Clone, Copy, Debug)]
+pub enum WatchFigure {
+    /// The open streams.
+    Streams,
+    /// The open watches.
+    Watchers,
+    /// The events in the responses that their clients have not taken yet.
+    PendingEvents,
+}
+
+/// Adds a count to a [`WatchFigure`], and subtracts it when dropped.
+pub(crate) struct Counted {
+    observer: Option<Rc<dyn CallObserver>>,
+    figure: WatchFigure,
+    count: i64,
+}
+
+impl Counted {
+    pub fn new(call: &Call, figure: WatchFigure, count: usize) -> Self {
+        let observer = call.shared().reports.observer.clone();
+        let mut counted = Self { observer, figure, count: 0 };
+        counted.set(count);
+        counted
+    }
+
+    pub fn set(&mut self, count: usize) {
+        let change = count as i64 - std::mem::replace(&mut self.count, count as i64);
+        if let Some(observer) = self.observer.as_ref().filter(|_| change != 0) {
+            observer.add(self.figure, change);
+        }
+    }
+}
+
+impl Drop for Counted {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 /// The start of a call.
@@ -106,6 +158,13 @@ impl CallReports {
     pub fn end(&mut self, start: CallStart, code: Option<Code>) {
         if start.method.grpc().is_some() {
             self.calls.push((start, code));
+        }
+    }
+
+    /// Counts the messages of a stream. Those of a unary call follow from its start and its end.
+    pub fn stream(&self, method: Method, received: u64, sent: u64) {
+        if let Some(observer) = self.observer.as_ref().filter(|_| method.is_stream()) {
+            observer.streamed(GrpcMethod(method), received, sent);
         }
     }
 

@@ -23,7 +23,7 @@ use beachdb_base::Nanos;
 /// not reopen such a watch, so an ordinary election must not end it.
 const STREAM_TIMEOUTS: u64 = 2;
 /// A request waits this long for a leader at most, as in etcd.
-const MAX_WAIT_NS: u64 = 7_000_000_000;
+pub(crate) const MAX_WAIT_NS: u64 = 7_000_000_000;
 
 /// Waits while the node is starting, and then applies `hasleader`.
 pub(crate) async fn admit(call: &Call, opening: &Opening) -> Result<(), Status> {

@@ -270,7 +270,9 @@ impl CountCache {
         self.0.remove(at).map(|(_, count)| count)
     }
 
-    fn add(&mut self, rest: (Keys, SequenceNumber), count: u64) {
+    /// Keeps the number of keys that `read` has after the key `last`.
+    fn add(&mut self, read: Read, last: &[u8], count: u64) {
+        let rest = ((successor(last), read.keys.1), read.snapshot);
         self.0.truncate(CACHED_COUNTS - 1);
         self.0.push_front((rest, count));
     }
@@ -358,8 +360,8 @@ pub(crate) async fn serve(
         (response(&request, found), None)
     };
     if let Some(last) = response.kvs.last().filter(|_| response.more && is_counted) {
-        let rest = ((successor(&last.key), read.keys.1), read.snapshot);
-        call.shared().counts.add(rest, response.count as u64 - response.kvs.len() as u64);
+        let left = response.count as u64 - response.kvs.len() as u64;
+        call.shared().counts.add(read, &last.key, left);
     }
     let response = RangeResponse { header, ..response };
     Ok(match list {
@@ -386,12 +388,14 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
         return Err(Status::own(Code::Unimplemented, why));
     }
     let (read, found, seq) = first_page(call, &request).await?;
-    let mut selection = Selection::new(&request, Vec::from_iter(read), found, false);
+    let mut selection = Selection::new(&request, Vec::from_iter(read.clone()), found, false);
     let send = |kvs, rest| {
         call.send(&RangeStreamResponse { range_response: Some(RangeResponse { kvs, ..rest }) })
     };
     let mut last = Vec::new();
+    let mut last_key = None;
     while let Some(page) = selection.next(call).await? {
+        last_key = page.last().map(|kv| kv.key.to_vec()).or(last_key);
         let (full, kvs) = split_list(page, CHUNK_BYTES);
         full.into_iter().for_each(|kvs| send(kvs, RangeResponse::default()));
 
@@ -403,6 +407,11 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
             call.room().await;
         }
     }
-    send(last, RangeResponse { header: call.header(seq), ..selection.summary() });
+
+    let summary = selection.summary();
+    if let Some((read, key)) = read.zip(last_key).filter(|_| summary.more) {
+        call.shared().counts.add(read, &key, (summary.count - request.limit) as u64);
+    }
+    send(last, RangeResponse { header: call.header(seq), ..summary });
     Ok(())
 }

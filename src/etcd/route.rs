@@ -111,9 +111,21 @@ impl Method {
         matches!(self, Self::Put | Self::Txn | Self::Campaign | Self::Proclaim)
     }
 
-    /// Whether the call may wait without a time limit.
+    /// Whether the call may wait without a time limit. RangeStream does not, because it is a Range
+    /// whose response has several messages.
     pub const fn is_long(self) -> bool {
-        self.is_stream() || matches!(self, Self::Lock | Self::Campaign)
+        self.is_endless() || matches!(self, Self::Snapshot | Self::Defragment)
+    }
+
+    /// Whether the call may never end by itself.
+    pub const fn is_endless(self) -> bool {
+        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Observe | Self::HealthWatch)
+            || matches!(self, Self::Lock | Self::Campaign)
+    }
+
+    /// Whether it is a stream that its client keeps open, or begins again.
+    pub const fn is_long_stream(self) -> bool {
+        self.is_stream() && self.is_long()
     }
 }
 
@@ -138,7 +150,7 @@ pub struct Opening {
     /// The form of its bodies.
     pub codec: Codec,
     pub(crate) timeout_ns: u64,
-    /// The client's time limit for a call that could otherwise wait forever.
+    /// The timeout that the client has sent, without a default or a maximum.
     pub(crate) limit_ns: Option<u64>,
     pub(crate) token: Option<String>,
     /// The client wants an error instead of a wait while there is no leader.
@@ -147,6 +159,13 @@ pub struct Opening {
 }
 
 impl Opening {
+    /// The same call from a peer that may not be the library in its user agent.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn of_unknown_peer(self) -> Self {
+        Self { retry: Retry::Unknown, ..self }
+    }
+
     /// The content type of the response.
     #[must_use]
     pub fn content_type(&self) -> &'static str {
@@ -224,13 +243,13 @@ pub fn route(
     Ok(Opening {
         method,
         codec,
-        limit_ns: timeout_ns.filter(|_| method.is_long()),
+        limit_ns: timeout_ns,
         timeout_ns: timeout_ns
             .unwrap_or(DEFAULT_DEADLINE_MS * 1_000_000)
             .min(MAX_DEADLINE_MS * 1_000_000),
         token,
         needs_leader: needs_leader == Some("true"),
-        retry: if is_grpc { Retry::of_grpc(head, method, timeout_ns) } else { Retry::Unknown },
+        retry: if is_grpc { Retry::of_grpc(head, method) } else { Retry::Unknown },
     })
 }
 

@@ -11,8 +11,8 @@
 //! | `meta` | the two names of the last compaction | its revision |
 //!
 //! etcd builds its index from the keys of the bucket `key`, so each record is filed under its own
-//! revision. The file lacks the deletes of its revision, so a watch must not start there. The
-//! compaction is therefore at the next revision, at which a restored cluster begins.
+//! revision. The file is compacted at its last revision, so a restored cluster begins there. A
+//! watch may start there too, so the bucket ends with the [`tombstones`] of that revision.
 
 mod access;
 mod download;
@@ -25,6 +25,7 @@ pub(crate) mod restored_wal;
 mod slots;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 
 use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};
@@ -39,6 +40,7 @@ use prost::Message;
 use slots::Place;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use tombstones::Tombstones;
 
 /// The most memory for sorting records.
 const MAX_SORT_BYTES: usize = 64 << 20;
@@ -81,12 +83,13 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let share = call.view().max_held_bytes / 2;
     let planning = call.reserve(share).await;
     outage::try_to_catch_up(call).await;
-    let keys = PinnedKeys::new(call).await?;
+    let (keys, mut tombstones) = pin(call).await?;
     let revision = keys.revision();
     let mut others = OtherBuckets::read(call, revision).await?;
 
     // Very many leases must not leave so little memory that the scans never end.
-    let unused = share.saturating_sub(TRANSIT_BYTES + others.memory_bytes());
+    let unused =
+        share.saturating_sub(TRANSIT_BYTES + others.memory_bytes() + tombstones.memory_bytes());
     let sort_bytes = unused.max(share / 4).min(MAX_SORT_BYTES);
 
     // The file begins with its length, so a first pass only counts the pages.
@@ -95,7 +98,8 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
             others.add_lease(id, ENDED_TTL_S);
         }
     };
-    let (bucket, mut counter) = KeyBucket::plan(call, keys, sort_bytes, note_lease).await?;
+    let (bucket, mut counter) =
+        KeyBucket::plan(call, keys, tombstones, sort_bytes, note_lease).await?;
     others.write(&mut counter, None).await;
     let file_bytes = counter.finish();
     drop(planning);
@@ -108,6 +112,31 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     bucket.write(&mut file, &mut download).await?;
     others.write(&mut file, Some(&mut download)).await;
     download.finish(file).await
+}
+
+/// Pins the present revision, and reads its deletes.
+async fn pin(call: &Call) -> Result<(PinnedKeys<'_>, Tombstones), Status> {
+    let mut keys = PinnedKeys::new(call).await?;
+    loop {
+        let revision = keys.revision();
+        match Tombstones::read(call, revision).await {
+            Ok(tombstones) => return Ok((keys, tombstones)),
+            Err(status) if status.is_overload() => call.sleep().await,
+            // A write and a Compact have come in between.
+            Err(status) if status == Status::COMPACTED && call.view().last_seq > revision => {
+                keys = PinnedKeys::new(call).await?;
+            }
+            // This node serves no watch from the revision, for example after a restore. That must
+            // not prevent a backup.
+            Err(status) => {
+                let why = status.message;
+                log::info!(
+                    "snapshot: the file omits the deletes of its last revision revision={revision} reason={why:?}"
+                );
+                return Ok((keys, Tombstones::none(call)));
+            }
+        }
+    }
 }
 
 fn revision_key((revision, position): Place) -> [u8; REVISION_KEY_BYTES] {
@@ -155,7 +184,7 @@ impl OtherBuckets {
         file.end_bucket("lease");
 
         for name in COMPACTIONS {
-            file.put(name, revision_key((self.revision.next(), 0)));
+            file.put(name, revision_key((self.revision, 0)));
         }
         file.end_bucket("meta");
     }

@@ -13,6 +13,12 @@ impl Version {
         Self([self.0[0], self.0[1], 0])
     }
 
+    /// Its first two numbers.
+    #[must_use]
+    pub const fn release(self) -> [u16; 2] {
+        [self.0[0], self.0[1]]
+    }
+
     /// The storage version. Before 3.6 there is none, and the other fields of 3.6 are missing too.
     pub(crate) fn of_storage(self) -> Option<String> {
         (self >= Self([3, 6, 0])).then(|| self.of_cluster().to_string())

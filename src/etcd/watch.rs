@@ -21,6 +21,7 @@ use crate::ask::Ask;
 use crate::call::{Call, MemoryReservation, TaskId, unexpected};
 use crate::events::{EventFilter, events};
 use crate::messages::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::observer::{Counted, WatchFigure};
 use crate::range::keys;
 use crate::{Code, NodeView, Status};
 use beachdb_base::batch::{BatchError, RESERVED_KEY_PREFIX};
@@ -50,6 +51,8 @@ pub(crate) const FIRST_CHANGE: SequenceNumber = SequenceNumber(2);
 
 const EMPTY_RANGE: Status = store_error("mvcc: watcher range is empty");
 const DUPLICATE_ID: Status = store_error("mvcc: duplicate watch ID provided on the WatchStream");
+const NEGATIVE_START: Status =
+    store_error("etcdserver: mvcc: required revision has been compacted");
 
 const fn store_error(message: &'static str) -> Status {
     Status { code: Code::InvalidArgument, message: std::borrow::Cow::Borrowed(message) }
@@ -81,12 +84,17 @@ struct Watch {
     range: Rc<(Vec<u8>, Vec<u8>)>,
     /// The cursor.
     next: SequenceNumber,
+    /// Whether the cursor was once in the history.
+    has_begun: bool,
     filter: EventFilter,
     /// The time of the watch's last response; `None` without progress notifications.
     sent_at: Option<Nanos>,
+    /// The events of its last response, until the client has taken them.
+    pending: Counted,
 }
 
 pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
+    let _counted = Counted::new(call, WatchFigure::Streams, 1);
     let stream = Rc::new(RefCell::new(Stream::default()));
     while let Some(request) = call.message::<WatchRequest>().await? {
         if let Some(create) = request.create_request {
@@ -121,7 +129,9 @@ fn canceled(call: &Call, watch_id: i64, status: &Status) -> WatchResponse {
     let cancel_reason = match status.code {
         Code::Ok => String::new(),
         // etcd reports the errors of its store without a code.
-        _ if [EMPTY_RANGE, DUPLICATE_ID].contains(status) => status.message.to_string(),
+        _ if [EMPTY_RANGE, DUPLICATE_ID, NEGATIVE_START].contains(status) => {
+            status.message.to_string()
+        }
         code => format!("rpc error: code = {code:?} desc = {}", status.message),
     };
     WatchResponse {
@@ -182,6 +192,7 @@ async fn ask_for_floor(
             max_bytes: 1,
             range,
             with_previous: false,
+            has_begun: false,
         };
         match call.ask_or(ask, &translate).await {
             Ok(Response::Changes { floor, .. }) => return Ok(floor),
@@ -198,6 +209,9 @@ async fn create_watch(
     stream: &Rc<RefCell<Stream>>,
     request: WatchCreateRequest,
 ) -> Result<(), Status> {
+    if request.start_revision < 0 {
+        return Err(NEGATIVE_START);
+    }
     let range = Rc::new(bounds(&request)?);
     let filter = EventFilter::of(&request);
     let WatchCreateRequest { start_revision, progress_notify, watch_id, .. } = request;
@@ -224,11 +238,11 @@ async fn create_watch(
         }
     };
     let next = match start_revision {
-        ..=0 => last.next().max(floor),
+        0 => last.next().max(floor),
         revision => SequenceNumber(revision as u64).clamp(FIRST_CHANGE, SequenceNumber::MAX),
     };
     let id = stream.borrow_mut().new_id(watch_id)?;
-    let revision = if start_revision <= 0 { next.prev() } else { last };
+    let revision = if start_revision == 0 { next.prev() } else { last };
     call.send(&WatchResponse {
         header: call.header(revision),
         watch_id: id,
@@ -241,8 +255,18 @@ async fn create_watch(
         return Ok(());
     }
     let sent_at = progress_notify.then(|| call.now());
-    let watch =
-        Watch { call: call.clone(), stream: Rc::clone(stream), id, range, next, filter, sent_at };
+    let has_begun = start_revision == 0;
+    let watch = Watch {
+        call: call.clone(),
+        stream: Rc::clone(stream),
+        id,
+        range,
+        next,
+        has_begun,
+        filter,
+        sent_at,
+        pending: Counted::new(call, WatchFigure::PendingEvents, 0),
+    };
     let task = call.spawn(watch.run());
     stream.borrow_mut().add(call, id, task, next);
     Ok(())
@@ -337,6 +361,7 @@ impl Stream {
 impl Watch {
     async fn run(mut self) -> Result<(), Status> {
         let _held = self.call.hold(self.range.0.len() + self.range.1.len());
+        let _counted = Counted::new(&self.call, WatchFigure::Watchers, 1);
         let mut was_refused = false;
         loop {
             let had_waited = !was_refused;
@@ -378,6 +403,7 @@ impl Watch {
     /// Asks the node once, and sends the resulting events.
     async fn step(&mut self, may_wait: bool) -> Result<(), Status> {
         self.call.room().await;
+        self.pending.set(0);
         let is_urgent = self.pause_for_progress().await;
         let wait_ms = match () {
             () if is_urgent || !may_wait => 0,
@@ -385,6 +411,7 @@ impl Watch {
             () => WAIT_MS,
         };
         let (changes, previous) = self.next_changes(wait_ms).await?;
+        self.has_begun = true;
         // If the events are compacted, the client continues after this revision.
         self.next = changes.changes.first().map_or(self.next, |first| first.seq.max(self.next));
         let (mut events, mut through) = events(&self.call, changes, previous, self.filter).await?;
@@ -398,11 +425,12 @@ impl Watch {
             events.retain_through(limit);
         }
         let now = self.call.now();
-        let has_begun = through.next() >= self.next;
+        let is_reached = through.next() >= self.next;
         let is_due =
             self.sent_at.is_some_and(|at| now.since(at) >= u64::from(PROGRESS_MS) * 1_000_000);
-        if !events.is_empty() || is_due && has_begun {
+        if !events.is_empty() || is_due && is_reached {
             self.sent_at = self.sent_at.map(|_| now);
+            self.pending.set(events.len());
             events.send(&self.call, self.id, through).await?;
         }
         self.next = self.next.max(through.next());
@@ -419,7 +447,8 @@ impl Watch {
         let mut with_previous = self.filter.has_prev_kv();
         loop {
             let (from, range) = (self.next, Rc::clone(&self.range));
-            let ask = Ask::Watch { from, wait_ms, max_bytes: RESPONSE_BYTES, range, with_previous };
+            let (max_bytes, has_begun) = (RESPONSE_BYTES, self.has_begun);
+            let ask = Ask::Watch { from, wait_ms, max_bytes, range, with_previous, has_begun };
             match self.call.ask_or(ask, translate).await {
                 Ok(Response::Changes { mut changes, .. }) => {
                     let before = changes.changes.partition_point(|change| change.seq < from);

@@ -88,6 +88,7 @@ fn description(response: &Response) -> Option<Description> {
             Description::Stats {
                 table_bytes: stats.engine.table_bytes.unwrap_or(0),
                 room_bytes: None,
+                is_compacting: false,
             }
         }
         _ => return None,

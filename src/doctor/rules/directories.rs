@@ -9,7 +9,7 @@ use crate::{Finding, Level};
 const FIND_THE_DATA: &str = "stop these nodes, and erase nothing. Find their old data directories, and check that their disks are mounted. Then \
      start each node with that --data-dir, and with --join";
 /// Without `--initial-cluster`, a node advertises the address on which it listens.
-const INSTEAD_OF_THE_LIST: &str = "In both cases, remove --initial-cluster, and pass the node's own address from that list as --advertise-peer";
+pub(super) const INSTEAD_OF_THE_LIST: &str = "In both cases, remove --initial-cluster, and pass the node's own address from that list as --advertise-peer";
 
 /// A survey for the page has no directories.
 fn directory(answer: &Answer) -> Option<&str> {

@@ -51,6 +51,8 @@ pub struct Memtable {
     smallest_seq: SequenceNumber,
     range_deletes: Vec<Arc<RangeDelete>>,
     range_delete_bytes: usize,
+    /// How many more keys exist because of its entries. Its writer keeps this estimate.
+    pub(crate) added_keys: i64,
 }
 
 /// What a lookup in one source found.

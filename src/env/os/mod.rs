@@ -39,6 +39,8 @@ pub use lane_limit::LaneLimit;
 pub use name_lookup::use_builtin_name_lookup;
 #[cfg(target_os = "linux")]
 pub use turns::take_turns;
+#[doc(hidden)]
+pub use usage::virtual_bytes;
 pub use usage::{Usage, boot_id, usage, wall_clock};
 
 use super::{Clock, Env, Random};

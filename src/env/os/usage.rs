@@ -24,10 +24,16 @@ pub struct Usage {
 pub fn usage() -> Usage {
     Usage {
         cpu: cpu(),
-        resident_bytes: platform::resident_bytes(),
+        resident_bytes: platform::memory_bytes().map(|[_, resident]| resident),
         open_files: std::fs::metadata("/proc/self/fd").ok().map(|dir| dir.len()).filter(|n| *n > 0),
         max_open_files: max_open_files(),
     }
+}
+
+/// The virtual memory of the process.
+#[must_use]
+pub fn virtual_bytes() -> Option<u64> {
+    platform::memory_bytes().map(|[all, _]| all)
 }
 
 /// The time since 1970. For display and for the expiry of logins, never for state.

@@ -197,6 +197,7 @@ impl<P: Pages> Body<P> {
         if self.codec == Codec::Json && !call.is_stream {
             sender.output(Output::End(Status::OK));
         }
+        call.count_message();
         sender.finish();
         Ok(())
     }

@@ -16,6 +16,7 @@
 use super::download::Download;
 use super::pinned::PinnedKeys;
 use super::slots::{Earliest, Place, RUN_SLOTS, Slot, merge};
+use super::tombstones::Tombstones;
 use super::{REVISION_KEY_BYTES, revision_key};
 use crate::Status;
 use crate::bolt::{BoltWriter, PageSize};
@@ -43,6 +44,7 @@ struct Part {
 pub(super) struct KeyBucket<'a> {
     call: &'a Call,
     keys: PinnedKeys<'a>,
+    tombstones: Tombstones,
     max_bytes: usize,
     page_size: PageSize,
     parts: Vec<Part>,
@@ -56,6 +58,7 @@ impl<'a> KeyBucket<'a> {
     pub async fn plan(
         call: &'a Call,
         keys: PinnedKeys<'a>,
+        tombstones: Tombstones,
         max_bytes: usize,
         mut note_lease: impl FnMut(u64),
     ) -> Result<(Self, BoltWriter), Status> {
@@ -75,7 +78,8 @@ impl<'a> KeyBucket<'a> {
         let is_usual = usual_bytes <= (FEW_PARTS * max_bytes as u64).max(2 * least_bytes);
         let page_size = if is_usual { PageSize::USUAL } else { PageSize::LEAST };
         let last_change = SequenceNumber::ZERO;
-        let mut bucket = Self { call, keys, max_bytes, page_size, parts: Vec::new(), last_change };
+        let mut bucket =
+            Self { call, keys, tombstones, max_bytes, page_size, parts: Vec::new(), last_change };
 
         // The number of leaves depends on the order of the lengths.
         let mut counter = BoltWriter::counter(page_size);
@@ -87,7 +91,7 @@ impl<'a> KeyBucket<'a> {
             earliest = Earliest::new(start, max_bytes);
             bucket.keys.scan(async |at, record| earliest.offer(slot_of(at, &record))).await?;
         }
-        bucket.end(&mut counter);
+        bucket.end(&mut counter, None).await?;
         Ok((bucket, counter))
     }
 
@@ -168,16 +172,35 @@ impl<'a> KeyBucket<'a> {
                 to.send_batch(file).await;
             }
         }
-        self.end(file);
-        Ok(())
+        self.end(file, Some(to)).await
     }
 
-    fn end(&self, file: &mut BoltWriter) {
+    /// Ends the bucket with the deletes of its revision.
+    async fn end(
+        &self,
+        file: &mut BoltWriter,
+        mut to: Option<&mut Download<'_>>,
+    ) -> Result<(), Status> {
+        // Their positions follow those of all keys.
+        let revision = self.keys.revision();
+        let first = self.parts.iter().map(|part| part.records as u32).sum();
+        let mut position: u32 = first;
+        let add = async |key| {
+            let filed_under = [&revision_key((revision, position))[..], b"t"].concat();
+            file.put(filed_under, KeyValue { key, ..KeyValue::default() }.encode_to_vec());
+            position += 1;
+            if let Some(download) = &mut to {
+                download.send_batch(file).await;
+            }
+        };
+        self.tombstones.scan(&self.keys, add).await?;
+
         // etcdutl takes the file's revision from the last record, and itself writes an empty one.
-        if self.last_change < self.keys.revision() {
-            file.put(revision_key((self.keys.revision(), 0)), []);
+        if self.last_change < revision && position == first {
+            file.put(revision_key((revision, 0)), []);
         }
         file.end_bucket("key");
+        Ok(())
     }
 }
 

@@ -76,7 +76,7 @@ impl<'a> PinnedKeys<'a> {
         Ok(())
     }
 
-    async fn next_page(&self, scan: &mut Scan) -> Result<Option<Vec<Entry>>, Status> {
+    pub async fn next_page(&self, scan: &mut Scan) -> Result<Option<Vec<Entry>>, Status> {
         loop {
             // Each full reply creates a new pin, so the node cannot limit the total time.
             if self.call.now() >= self.pinned_until {

@@ -4,6 +4,7 @@ use crate::deflection::Retry;
 use crate::memory::NodeMemory;
 use crate::route::{Method, Opening};
 use crate::{Backend, CallId, Calls, Code, Codec, NodeView, Output, Status};
+use beachdb_base::change::Changes;
 use beachdb_base::txn::{Entry, OpResult, TxnResult};
 use beachdb_base::{LeaseId, Nanos, SequenceNumber};
 use beachdb_proto::internal::{Description, MemberList, Reply, UserList};
@@ -34,6 +35,10 @@ impl Backend for Node {
                 let list =
                     MemberList { members: Vec::new(), roster: Vec::new(), is_committed: true };
                 Reply::Described(Box::new(Description::Members(list)))
+            }
+            Request::Watch { from, .. } => {
+                let changes = Changes { changes: Vec::new(), through: from };
+                Response::Changes { floor: from, changes }.into()
             }
             Request::Lease(_) => Response::Leases(LeaseReply::default()).into(),
             _ => {
@@ -73,7 +78,7 @@ impl StalledDownload {
             limit_ns: None,
             token: None,
             needs_leader: false,
-            retry: Retry::Once,
+            retry: Retry::Unknown,
         };
         let mut calls = Calls::default();
         let id = calls.open(Nanos::ZERO, opening);

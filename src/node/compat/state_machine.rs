@@ -7,7 +7,7 @@ use crate::replica::machine::{
 };
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
-use beachdb_base::usage::{Space, UsageCursor, UsagePage};
+use beachdb_base::usage::{KeyCounts, Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term, txn};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
@@ -331,6 +331,8 @@ state_machine! {
         fn engine_stats(&self) -> Option<EngineStats> { None };
         #[doc(hidden)]
         fn space(&self) -> Space { Space::default() };
+        #[doc(hidden)]
+        fn key_counts(&self) -> KeyCounts { KeyCounts::default() };
         #[doc(hidden)]
         fn usage(&self, _from: UsageCursor, _end: Option<Vec<u8>>) -> DiskRead<UsagePage> {
             Box::new(|| Err(ReadFault::Failed("this node cannot measure its keys".into())))

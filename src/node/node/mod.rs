@@ -639,6 +639,13 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.used_space()
     }
 
+    /// The estimated keys of this node, and their changes since its start.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn key_counts(&self) -> beachdb_base::usage::KeyCounts {
+        self.router.cx.replica.key_counts()
+    }
+
     /// The number of the log group for which at most four requests wait. `None`: no group is in
     /// flight, more requests wait, or there are other members.
     ///
@@ -760,6 +767,12 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// ask.
     pub fn set_settings(&mut self, settings: serde_json::Value) {
         self.router.settings = settings;
+    }
+
+    /// Makes STATUS report that the driver was started with etcd's flags.
+    #[doc(hidden)]
+    pub const fn set_etcd_flags(&mut self) {
+        self.router.has_etcd_flags = true;
     }
 
     /// Sets the expiry of the driver's certificates, for STATUS and [`Figures`].

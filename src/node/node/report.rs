@@ -31,6 +31,8 @@ pub(super) struct StatusDocument {
     rivals: Vec<RivalStatus>,
     replicas: ReplicasStatus,
     space: beachdb_base::usage::Space,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    etcd_flags: bool,
 }
 
 impl StatusDocument {
@@ -42,6 +44,7 @@ impl StatusDocument {
             rivals: node.cluster.rivals.status(node.cx.now),
             replicas: node.cluster.comparison.status(&node.cx.replica),
             space: node.cx.replica.used_space(),
+            etcd_flags: node.has_etcd_flags,
         }
     }
 }

@@ -37,6 +37,8 @@ pub(crate) struct Router {
     /// settings.
     pub(super) wall_ms: Option<u64>,
     pub(super) settings: serde_json::Value,
+    /// The driver was started with etcd's flags.
+    pub(super) has_etcd_flags: bool,
     pub(super) certificates: CertificateExpiry,
     /// This is the last field, so that it is dropped after every handle on the jobs. The last
     /// handle waits for the helper threads. No other process may open the directory while they may
@@ -57,6 +59,7 @@ impl Router {
             recovery,
             wall_ms: None,
             settings: serde_json::Value::Null,
+            has_etcd_flags: false,
             certificates: CertificateExpiry::new(),
             _lock: lock,
         }

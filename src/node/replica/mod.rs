@@ -1036,6 +1036,10 @@ impl Replica {
         space
     }
 
+    pub fn key_counts(&self) -> usage::KeyCounts {
+        self.apply.deleted_keys.key_counts(&self.core)
+    }
+
     /// The first sequence number whose changes a client may ask for.
     pub fn first_change(&self) -> SequenceNumber {
         let gone = self.core.machine.oldest_readable_seq().max(self.core.replicated.history_from());

@@ -173,6 +173,36 @@ fn watch_is_answered_when_the_node_stops() {
     assert!(world.driver.drained);
 }
 
+/// The floor may have passed the start of the watch, so its client could not ask again.
+#[test]
+fn watch_reports_its_progress_before_it_is_refused() {
+    let mut world = World::reading_disk(3);
+    let first = world.send(all(0, 0), 10_000);
+    world.answer(first);
+    world.store("tide", "low");
+    let last = world.driver.node.last_seq().0;
+    let key = Key::of("tide");
+    let wait = |world: &mut World, from| {
+        let origin = Origin { conn: CONN, request_id: 100 + from };
+        world.driver.node.include_previous(origin);
+        world.driver.request(origin, key.from(from, 100), 100);
+        world.driver.settle();
+        origin
+    };
+
+    // The read of the previous value outlasts the deadline.
+    let watch = wait(&mut world, last + 1);
+    world.store("surf", "up");
+    world.sim.jobs.hold(Lane::Read, true);
+    world.store("tide", "high");
+    world.driver.pass(1_000);
+    assert_eq!(changes(world.reply(watch)), (vec![], last + 1));
+
+    let watch = wait(&mut world, last + 2);
+    world.driver.pass(1_000);
+    assert_eq!(error(world.reply(watch)).code, ErrorCode::DeadlineExceeded);
+}
+
 #[test]
 fn watch_of_old_changes_reads_the_tables_and_then_waits() {
     let mut world = World::reading_disk(3);

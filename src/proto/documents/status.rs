@@ -46,6 +46,9 @@ pub struct Status {
     pub boot_id: Option<String>,
     pub certificates_not_after_s: CertificateExpiry,
     pub settings: Option<Settings>,
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub etcd_flags: bool,
     pub queue: Option<Queue>,
     pub log: Option<Log>,
     pub memory: Option<Memory>,

@@ -112,6 +112,9 @@ pub struct WatchCommand<'a> {
     /// The reply begins with the last put before `from`, for each changed key that had a value. If
     /// these puts are too large or gone, or if a range was deleted, the reply is `REPLY_TOO_LARGE`.
     pub with_previous: bool,
+    /// The command continues a watch. The history floor then does not end it while the node still
+    /// has its changes in memory.
+    pub has_begun: bool,
 }
 
 impl<'a> Command<'a> {
@@ -160,7 +163,16 @@ impl<'a> From<Request<'a>> for Operation<'a> {
             Request::Lease(lease) => Self::Lease(lease),
             Request::Watch { from, wait_ms, max_bytes, start, end } => {
                 let with_previous = false;
-                Self::Watch(WatchCommand { from, wait_ms, max_bytes, start, end, with_previous })
+                let has_begun = false;
+                Self::Watch(WatchCommand {
+                    from,
+                    wait_ms,
+                    max_bytes,
+                    start,
+                    end,
+                    with_previous,
+                    has_begun,
+                })
             }
             Request::Admin(AdminRequest::Access(change)) => {
                 Self::Change(Box::new(AccessEntry::decode(change.0)))

@@ -29,10 +29,12 @@ impl Subject {
 #[derive(PartialEq, Eq, Debug)]
 pub enum Description {
     Status(Summary),
-    /// `room_bytes` is the free disk space beyond the reserve, if it was measured.
     Stats {
         table_bytes: u64,
+        /// The free disk space beyond the reserve, if it was measured.
         room_bytes: Option<u64>,
+        /// A requested compaction has not ended, and can make progress.
+        is_compacting: bool,
     },
     Members(MemberList),
     Users(UserList),

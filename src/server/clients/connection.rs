@@ -439,6 +439,11 @@ impl Connection {
         }
     }
 
+    /// The time by which a call of etcd's API needs [`Connection::check_time`].
+    pub(crate) fn tick_by(&self) -> Option<Nanos> {
+        self.etcd()?.tick_by()
+    }
+
     /// Whether such a client still has calls; `None` after it has left, and for other clients.
     pub(crate) fn has_last_calls(&self) -> Option<bool> {
         self.etcd()?.has_last_calls()
@@ -663,7 +668,7 @@ impl Connection {
             if is_unread && etcd.blocks_much() {
                 return Patience::Deaf;
             }
-            etcd.tick();
+            etcd.tick(now);
         }
         if self.paused() {
             self.input.note_pause(now);

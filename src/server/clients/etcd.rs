@@ -19,6 +19,7 @@ mod deferred_handshake;
 mod frames;
 mod http1;
 mod http2;
+mod peer;
 mod response_memory;
 mod websocket;
 
@@ -28,11 +29,17 @@ use crate::clients::host::{Host, Policy};
 use crate::clients::output::Output;
 use beachdb_base::Nanos;
 use beachdb_base::limits::CONNECTION_OUTPUT_SOFT_BYTES;
+use beachdb_etcd::internal::Deflections;
 use beachdb_etcd::{CallId, Calls, is_etcd_path};
 use beachdb_proto::internal::Reply;
 use deferred_handshake::DeferredHandshake;
 use http1::Http1;
 use http2::Http2;
+use std::cell::RefCell;
+use std::rc::Rc;
+
+/// The calls that any connection has recently refused.
+pub(crate) type SharedDeflections = Rc<RefCell<Deflections>>;
 
 /// The most memory for a client that has not logged in. Its first call contains both its login and
 /// its request.
@@ -73,6 +80,11 @@ trait Transport: std::fmt::Debug {
     fn input_bytes(&self) -> usize;
     /// Bytes of responses that wait for the client's flow control.
     fn blocked_bytes(&self) -> usize;
+    /// The part of them that belongs to RangeStream. Its client may pause between two messages, and
+    /// never retries the call. Each such call holds at most one page.
+    fn paused_list_bytes(&self) -> usize {
+        0
+    }
     /// Whether the client has taken some of these since the last call.
     fn take_progress(&mut self) -> bool {
         false
@@ -194,14 +206,20 @@ impl EtcdPort {
     }
 
     /// Time has passed.
-    pub fn tick(&mut self) {
+    pub fn tick(&mut self, now: Nanos) {
+        self.calls.expire(now);
         self.calls.tick();
+    }
+
+    /// The time by which a call needs a tick.
+    pub fn tick_by(&self) -> Option<Nanos> {
+        self.calls.tick_by()
     }
 
     /// The server is about to stop. Streams end, and the connection ends after its other calls.
     pub fn wind_down(&mut self) {
         self.is_winding_down = true;
-        self.calls.end_endless();
+        self.calls.wind_down();
         self.transport.wind_down();
     }
 
@@ -277,7 +295,7 @@ impl EtcdPort {
 
     /// Whether these responses are too large to wait without a time limit.
     pub fn blocks_much(&self) -> bool {
-        self.transport.blocked_bytes() > MAX_BLOCKED_BYTES
+        self.transport.blocked_bytes() > MAX_BLOCKED_BYTES + self.transport.paused_list_bytes()
     }
 
     /// The memory of its requests and calls.

@@ -4,7 +4,7 @@
 //! calls of etcd's API use only [`NodePort`].
 
 use super::connection::LoginStep;
-use super::etcd::SharedValues;
+use super::etcd::{SharedDeflections, SharedValues};
 use super::rules::ClientRules;
 use beachdb_base::Nanos;
 use beachdb_etcd::internal::{Availability, NodeMemory, NodePort};
@@ -52,6 +52,7 @@ pub struct Policy<'a> {
     pub availability: Availability,
     pub memory: Option<NodeMemory>,
     pub shared_values: Option<&'a Rc<SharedValues>>,
+    pub deflections: Option<&'a SharedDeflections>,
 }
 
 impl Policy<'_> {

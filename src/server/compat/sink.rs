@@ -225,6 +225,7 @@ impl Host for Adapter<'_> {
             availability: Availability::Normal,
             memory: None,
             shared_values: None,
+            deflections: None,
         }
     }
 

@@ -163,6 +163,9 @@ impl RegionLoop {
         }
         let last_look = LastLook::prepare(&*env.disk, &place.dir);
         node.set_settings(reloader.shown());
+        if place.opening.is_etcd_member {
+            node.set_etcd_flags();
+        }
         if let Some(name) = config.node_name().filter(|_| place.further.is_none()) {
             node.set_name(name);
         }

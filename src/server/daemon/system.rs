@@ -42,6 +42,10 @@ pub trait System {
     fn descriptor_limit(&self) -> u64;
     /// What the process uses, for metrics.
     fn usage(&self) -> Usage;
+    /// Its virtual memory, if the system reports it.
+    fn virtual_bytes(&self) -> Option<u64> {
+        None
+    }
     /// Prints the `ready` line, and notifies the service manager.
     fn report_ready(&self, line: String);
     /// Runs work for which nothing waits.
@@ -116,6 +120,10 @@ impl System for OsSystem {
 
     fn usage(&self) -> Usage {
         os::usage()
+    }
+
+    fn virtual_bytes(&self) -> Option<u64> {
+        os::virtual_bytes()
     }
 
     fn report_ready(&self, line: String) {

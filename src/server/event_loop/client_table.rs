@@ -4,7 +4,7 @@ use super::context::Context;
 use crate::clients::caller::UserName;
 use crate::clients::client::{Client, ClientKey};
 use crate::clients::connection::Connection;
-use crate::clients::etcd::SharedValues;
+use crate::clients::etcd::{SharedDeflections, SharedValues};
 use crate::observation::counters::{CloseReason, Gauges};
 use crate::observation::limit_hits::Limit;
 use crate::observation::logging::field_value;
@@ -42,6 +42,7 @@ pub(super) struct Clients {
     output_bytes: usize,
     /// The values that this sum counts more than once.
     pub shared_values: Rc<SharedValues>,
+    pub deflections: SharedDeflections,
 }
 
 impl Index<ClientKey> for Clients {
@@ -197,6 +198,9 @@ impl Clients {
             return;
         }
 
+        if let Some(at) = connection.tick_by() {
+            cx.sweep_by(at);
+        }
         if connection.can_resume() || client.wants_read() {
             self.mark_ready(cx.now, key);
         }

@@ -171,6 +171,10 @@ impl Context {
             node.config().reserve_bytes,
             self.settings.rules.api.version,
         );
+        etcd::add_replica(&mut out, node.raft(), node.key_counts());
+        if let Some(bytes) = self.system.virtual_bytes() {
+            etcd::add_virtual_memory(&mut out, bytes);
+        }
         process_metrics(&mut out, self.started, self.system.usage());
         out.page()
     }

@@ -7,7 +7,7 @@ use super::recording::Recording;
 use super::returning::Returning;
 use crate::clients::client::ClientKey;
 use crate::clients::connection::LoginStep;
-use crate::clients::etcd::SharedValues;
+use crate::clients::etcd::{SharedDeflections, SharedValues};
 use crate::clients::host::{Host, HostNames, Intake, Policy, Receipt};
 use crate::observation::counters::Gauges;
 use crate::observation::limit_hits::Limit;
@@ -36,6 +36,7 @@ pub(super) struct Front<'a> {
     /// The connection's part of [`Gauges::input_bytes`].
     pub own_input_bytes: usize,
     pub shared_values: Rc<SharedValues>,
+    pub deflections: SharedDeflections,
     /// When the connection's turn began.
     pub at: Nanos,
     pub conn: u64,
@@ -135,6 +136,7 @@ impl Host for Front<'_> {
                 unsent: self.gauges.output_bytes,
             }),
             shared_values: Some(&self.shared_values),
+            deflections: Some(&self.deflections),
         }
     }
 

@@ -10,7 +10,7 @@ use beachdb_node::{NodeState, PeerFacts};
 const EXIT_DELAY_NS: u64 = 1_000_000_000;
 /// A node that is cut off ends its streams this often, because a client may have returned to it.
 const MOVE_STREAMS_NS: u64 = 5_000_000_000;
-/// It also sweeps this often, because some reads wait only briefly before they are deflected.
+/// It also sweeps this often, so that its calls continue soon after it has a leader again.
 const CUT_OFF_SWEEP_NS: u64 = 100_000_000;
 
 pub(super) fn availability(cx: &Context) -> Availability {
@@ -18,7 +18,7 @@ pub(super) fn availability(cx: &Context) -> Availability {
     if node.sends_clients_away() {
         Availability::Closed
     } else if node.is_cut_off() {
-        Availability::CutOff
+        Availability::CutOff { is_first: !node.hears_lower_member() }
     } else if node.state() == NodeState::Unhealthy {
         Availability::Unhealthy
     } else {
@@ -47,11 +47,11 @@ impl Leaving {
         if availability == Availability::Closed && self.availability != availability {
             clients.wind_down(cx);
         }
-        if availability == Availability::CutOff && self.next_move <= cx.now {
+        if availability.is_cut_off() && self.next_move <= cx.now {
             self.next_move = cx.now.plus(MOVE_STREAMS_NS);
             clients.move_streams(cx);
         }
-        if availability == Availability::CutOff && !clients.is_empty() {
+        if availability.is_cut_off() && !clients.is_empty() {
             cx.sweep_by(cx.now.plus(CUT_OFF_SWEEP_NS));
         }
 

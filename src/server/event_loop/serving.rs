@@ -112,6 +112,7 @@ impl EventLoop {
         let now = self.cx.now;
         let gauges = self.clients.gauges();
         let shared_values = Rc::clone(&self.clients.shared_values);
+        let deflections = Rc::clone(&self.clients.deflections);
         let Some(client) = self.clients.get_mut(key) else { return };
         // The input that is read now arrived while the connection waited for its turn.
         let arrived = match input {
@@ -134,6 +135,7 @@ impl EventLoop {
             gauges,
             own_input_bytes: client.counted_input,
             shared_values,
+            deflections,
             at,
             conn: key.number(),
             address: client.caller.address,

@@ -77,19 +77,27 @@ pub struct CommandLine {
     /// The command takes only etcd's flags.
     pub(crate) is_etcd: bool,
     /// The values come from etcd's config file, which may contain any text.
-    #[doc(hidden)]
-    pub has_config_file: bool,
+    has_config_file: bool,
+    /// A value contains a control character, such as a line break.
+    has_controls: bool,
 }
 
 impl CommandLine {
-    /// A message that names only the flags that this command takes, and that quotes a config file
+    /// Whether a message that quotes its values must pass [`CommandLine::reword`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn needs_escapes(&self) -> bool {
+        self.has_config_file || self.has_controls
+    }
+
+    /// A message that names only the flags that this command takes, and that quotes its values
     /// safely.
     #[doc(hidden)]
     #[must_use]
     pub fn reword(&self, message: &dyn ToString) -> String {
         let mut message = message.to_string();
-        if self.has_config_file {
-            message = excerpt::of_message(&message);
+        if self.needs_escapes() {
+            message = excerpt::of_message(&message, self.has_controls);
         }
         if self.is_etcd { with_etcd_flags(&message) } else { message }
     }
@@ -130,6 +138,7 @@ pub fn translate(
             ignored: Vec::new(),
             is_etcd: false,
             has_config_file: false,
+            has_controls: false,
         });
     };
     let mut flags = match Flags::read(of_etcd, variables.clone(), disk) {
@@ -147,7 +156,7 @@ pub fn translate(
     let mut settings = words::settings(&mut flags);
     let is_forced = flags.is_on("force-new-cluster") && own.is_empty();
     let mut warnings = std::mem::take(&mut flags.warnings);
-    let has_config_file = flags.has_config_file;
+    let Flags { has_config_file, has_controls, .. } = flags;
     let ignored = match flags.finish() {
         Ok(ignored) => ignored,
         Err(problems) => return Invocation::Refuse(problems),
@@ -174,6 +183,7 @@ pub fn translate(
         ignored,
         is_etcd: own.is_empty(),
         has_config_file,
+        has_controls,
     })
 }
 

@@ -206,14 +206,17 @@ fn etcd_watch_before_the_first_revision() {
     };
     let first = |mut watch: Http| watch.next()["events"][0]["kv"]["mod_revision"].take();
     assert_eq!(first(from(1)), revisions[0].to_string());
-    let live = from(-1);
+    let mut stream = from(0);
+    stream.request(&json!({"create_request": {"key": b64("k"), "start_revision": -1}}));
+    let refusal = stream.next();
+    assert_eq!((&refusal["watch_id"], &refusal["canceled"]), (&json!("-1"), &json!(true)));
+    assert_eq!(refusal["cancel_reason"], "etcdserver: mvcc: required revision has been compacted");
     let third = http.put("k", "3");
-    assert_eq!(first(live), third.to_string());
-    assert_eq!(from(-2).next()["compact_revision"], "-1");
+    assert_eq!(first(stream), third.to_string());
     http.ok("kv/compaction", &json!({"revision": revisions[0]}));
     assert_eq!(from(1).next()["compact_revision"], "2");
     http.ok("kv/compaction", &json!({"revision": revisions[1]}));
-    for revision in [-1, 1, 2] {
+    for revision in [1, 2] {
         let mut watch = from(revision);
         assert_eq!(watch.next()["compact_revision"], revisions[1].to_string());
         // Without watches, a progress request gets no response. The id is still in use.
@@ -294,10 +297,12 @@ fn etcd_last_survivor_deflects_a_call_once() {
         cluster.node(1).status().is_some_and(|status| status["health"]["cause"] == "cut_off")
     });
 
-    // The second put stands for the client's repetition. It waits for a leader.
+    // The second put stands for the retry of a distant client. It waits for a leader.
     let mut socket = connect_grpc(cluster.node(1).listen);
-    socket.write_all(&[put(1), put(3)].concat()).expect("it is open");
+    socket.write_all(&put(1)).expect("it is open");
     assert_eq!(next_of(&mut socket, RST_STREAM).1, REFUSED_STREAM);
+    let_time_pass(Duration::from_millis(300));
+    socket.write_all(&put(3)).expect("it is open");
     let check = head_of("/grpc.health.v1.Health/Check", 5, END_HEADERS);
     socket.write_all(&[check, frame(DATA, END_STREAM, 5, &[0; 5])].concat()).expect("it is open");
     assert_eq!(next_of(&mut socket, DATA), (5, b"\0\0\0\0\x02\x08\x02".to_vec()), "NOT_SERVING");
@@ -305,7 +310,19 @@ fn etcd_last_survivor_deflects_a_call_once() {
     // The C library would not repeat its call, so that waits at once.
     let mut python = connect_grpc(cluster.node(1).listen);
     let agent = [("user-agent", "grpc-python/1.51.1 grpc-c/29.0.0 (linux; chttp2)")];
-    python.write_all(&call("Put", 1, &agent)).expect("it is open");
+    python.write_all(&call("Range", 1, &agent)).expect("it is open");
+
+    // A client may know this node under a second address.
+    let mut alias = connect_grpc(cluster.node(1).listen);
+    alias.write_all(&put(1)).expect("it is open");
+
+    // A proxy would not retry, although it forwards the headers of a Go client.
+    let mut proxy = TcpStream::connect(cluster.node(1).listen).expect("beachd listens");
+    proxy.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    let no_push = frame(SETTINGS, 0, 0, b"\0\x02\0\0\0\0");
+    proxy
+        .write_all(&[PREFACE, &no_push, &call("DeleteRange", 1, &GO_CLIENT)].concat())
+        .expect("it is open");
 
     // Equal reads may come from different callers, so none of them stays here.
     let reads = [7, 9].map(|stream| call("Range", stream, &GO_CLIENT));
@@ -317,6 +334,8 @@ fn etcd_last_survivor_deflects_a_call_once() {
     cluster.spawn(2);
     assert_eq!(next_of(&mut socket, DATA).0, 3);
     assert_eq!(next_of(&mut python, DATA).0, 1);
+    assert_eq!(next_of(&mut alias, DATA).0, 1);
+    assert_eq!(next_of(&mut proxy, DATA).0, 1);
 }
 
 /// Guarantee: N14

@@ -1,9 +1,10 @@
 //! etcd's probes and metrics, on the client port and on the HTTP port.
 
 use super::{etcdctl, has_etcdctl};
+use serde_json::json;
 use std::net::SocketAddr;
 use testkit::cluster::Cluster;
-use testkit::gateway::Http;
+use testkit::gateway::{Http, b64};
 use testkit::small_disk::SmallDisk;
 use testkit::{Daemon, metric, netcat, or_skip, wait_until};
 
@@ -80,6 +81,35 @@ fn metrics_of_etcd_follow_the_calls() {
     assert!(value("etcd_disk_backend_commit_duration_seconds_count") >= 1.0);
     assert!(value("etcd_mvcc_db_total_size_in_use_in_bytes") >= 1_500_000.0);
     assert!(value("etcd_server_quota_backend_bytes") > value("etcd_mvcc_db_total_size_in_bytes"));
+}
+
+#[test]
+fn metrics_of_etcd_count_keys_and_watchers() {
+    let (_dir, daemon, mut http) = testkit::gateway::start();
+    let values = |names: [&str; 2]| names.map(|name| metric(&daemon, name));
+    let watches = ["etcd_debugging_mvcc_watch_stream_total", "etcd_debugging_mvcc_watcher_total"];
+    let mut stream = Http::watch(daemon.listen, &json!({"key": b64("x")}));
+    stream.request(&json!({"create_request": {"key": b64("y")}}));
+    wait_until("two watches count", || values(watches) == [1.0, 2.0]);
+    drop(stream);
+    wait_until("they have ended", || values(watches) == [0.0, 0.0]);
+
+    for key in ["a", "b", "c", "d", "a"] {
+        http.put(key, "v");
+    }
+    http.ok("kv/deleterange", &json!({"key": b64("b"), "range_end": b64("d")}));
+    http.ok("kv/range", &json!({"key": b64("a")}));
+    assert_eq!(values(["etcd_mvcc_put_total", "etcd_mvcc_delete_total"]), [5.0, 2.0]);
+    assert_eq!(values(["etcd_mvcc_range_total", "etcd_mvcc_txn_total"]), [1.0, 0.0]);
+    let keys = || metric(&daemon, "etcd_debugging_mvcc_keys_total");
+    assert_eq!(keys(), 2.0);
+
+    // After the compaction, the keys share a table with the rows of a lease.
+    http.ok("lease/grant", &json!({"ID": 1, "TTL": 600}));
+    http.ok("kv/put", &json!({"key": b64("a"), "lease": 1}));
+    http.ok("maintenance/defragment", &json!({}));
+    assert!(metric(&daemon, "beachd_flushes_total") > 0.0);
+    wait_until("the sample of the table", || keys() == 2.0);
 }
 
 #[test]

@@ -153,6 +153,50 @@ fn etcd_large_range_is_whole() {
     assert!(chunks.len() > 10 && chunks.iter().all(|c| c.header.is_none() && c.count == 0));
 }
 
+/// Guarantee: N2
+#[test]
+fn etcd_streamed_list_outlasts_a_pause_and_a_drain() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--frame-timeout", "1s", "--drain-timeout", "60s"]);
+    let mut wire = daemon.connect();
+    for n in 0..8 {
+        wire.put_patiently(key(n).as_bytes(), &vec![n as u8; VALUE_BYTES]).written();
+    }
+    drop(wire);
+    let mut stream = Grpc::begin(&daemon, "KV/RangeStream", &all_keys());
+    stream.receive(1).expect("the response begins");
+    testkit::let_time_pass(std::time::Duration::from_millis(2_500));
+    let at = daemon.listen;
+    let stopped = std::thread::spawn(move || daemon.terminate().0);
+    testkit::wait_until("the drain", || TcpStream::connect(at).is_err());
+
+    let mut stream = stream.open_window();
+    let chunks = std::iter::from_fn(|| stream.next::<RangeStreamResponse>()?.range_response);
+    let kvs = Vec::from_iter(chunks.flat_map(|chunk| chunk.kvs));
+    assert_eq!(numbers(&kvs), Vec::from_iter(0..8));
+    drop(stream);
+    assert!(stopped.join().expect("it ends").success());
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_defragment_returns_when_the_space_is_free() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--compression", "none"]);
+    let (mut http, mut wire) = (Http::connect(daemon.listen), daemon.connect());
+    for n in 0..4 * KEYS {
+        wire.put_patiently(key(n % KEYS).as_bytes(), &vec![n as u8; VALUE_BYTES]).written();
+    }
+    let revision = http.put("a", "last");
+    http.ok("kv/compaction", &json!({"revision": revision}));
+    http.ok("maintenance/defragment", &json!({}));
+    let size = testkit::gateway::number(&http.ok("maintenance/status", &json!({}))["dbSize"]);
+    assert_eq!(size as usize / VALUE_BYTES, KEYS);
+
+    // A client with little patience succeeds, too.
+    assert_eq!(http.post_with("maintenance/defragment", "Grpc-Timeout: 1S\r\n", "{}").0, 200);
+}
+
 #[test]
 #[ignore = "long"]
 fn etcd_large_response_survives_a_compaction() {

@@ -9,9 +9,10 @@ use beachdb::base::batch::WriteBatch;
 use beachdb_etcd::SnapshotFile;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
-use testkit::gateway::Http;
+use testkit::gateway::{Http, b64, number};
 use testkit::{Daemon, has_program, program, wait_until};
 
 /// Sockets in the working directory of the test.
@@ -80,10 +81,9 @@ fn etcd_is_restored_from_a_snapshot() {
         restored["kvs"] == saved["kvs"],
         "the keys, their versions, and their leases are equal"
     );
-    // The file lacks the deletes of its revision, so this revision must count as compacted.
     let revision = saved["header"]["revision"].as_u64().expect("a revision");
-    assert_eq!(restored["header"]["revision"], revision + 1);
-    let old = at_etcd(dir, &["get", "twice", "--rev", &revision.to_string()]);
+    assert_eq!(restored["header"]["revision"], revision);
+    let old = at_etcd(dir, &["get", "twice", "--rev", &(revision - 1).to_string()]);
     assert!(old.is_err_and(|why| why.contains("compacted")));
     let lives = at_etcd(dir, &["lease", "timetolive", lease, "--keys"]).expect("the lease");
     assert!(lives.contains("TTL(600s)") && lives.contains("[lock]"), "{lives}");
@@ -95,6 +95,64 @@ fn etcd_is_restored_from_a_snapshot() {
         .expect("a compaction");
     let rest = json(at_etcd(dir, &READ_ALL));
     assert_eq!((&rest["count"], &rest["kvs"][2]["version"]), (&3.into(), &3.into()));
+}
+
+/// The events of a watch of all keys at the etcd in `dir`, up to the put of `end`.
+fn events_at_etcd(dir: &Path, from: u64) -> Vec<(String, String)> {
+    let mut watch = Command::new("etcdctl");
+    watch.env("ETCDCTL_API", "3").args(["--endpoints", CLIENT_URL, "watch", "", "--prefix"]);
+    watch.arg(format!("--rev={from}")).current_dir(dir).stdout(Stdio::piped());
+    let mut watch = Running(watch.spawn().expect("etcdctl runs"));
+    let mut lines = BufReader::new(watch.0.stdout.take().expect("it is piped")).lines();
+    let mut line = || lines.next().expect("the watch continues").expect("text");
+    let events = std::iter::repeat_with(|| [line(), line(), line()]);
+    events.map(|[kind, key, _]| (kind, key)).take_while(|(_, key)| key != "end").collect()
+}
+
+#[test]
+#[ignore = "long"]
+fn etcd_serves_a_watch_from_the_revision_of_a_snapshot() {
+    if !has_program("etcd", "etcd-server") || !has_etcdctl() {
+        return;
+    }
+    // The keys of the larger range do not fit into one page of the node.
+    for in_range in [0, 3, 6_000] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = dir.path();
+        let daemon = Daemon::start(&dir.join("beachd"), &[]);
+        let mut http = Http::connect(daemon.listen);
+        http.put("single", "1");
+        let mut deleted = Vec::from_iter((0..in_range).map(|n| format!("k{n:0500}")));
+        for keys in deleted.chunks(500) {
+            let mut batch = WriteBatch::new();
+            keys.iter().for_each(|key| batch.put(key.as_bytes(), b"1").expect("it fits"));
+            daemon.connect().write(&batch).written();
+        }
+        let txn = serde_json::json!({"success": [
+            {"request_put": {"key": b64("new")}},
+            {"request_delete_range": {"key": b64("single")}},
+            {"request_delete_range": {"key": b64("k"), "range_end": b64("l")}},
+        ]});
+        let revision = number(&http.ok("kv/txn", &txn)["header"]["revision"]);
+        let file = download(&daemon, || ());
+        assert!(pairs_in(&file).into_keys().eq([b"new"]));
+        std::fs::write(dir.join("keys.db"), file).expect("it is written");
+
+        let _etcd = restore(dir);
+        let end = json(at_etcd(dir, &["put", "end", "1", "-w", "json"]));
+        assert_eq!(end["header"]["revision"], revision + 1);
+        deleted.push("single".to_owned());
+        let expected = deleted.into_iter().map(|key| ("DELETE".to_owned(), key));
+        let expected = Vec::from_iter(expected.chain([("PUT".to_owned(), "new".to_owned())]));
+        let mut events = events_at_etcd(dir, revision);
+        events.sort();
+        assert!(events == expected, "{} events, from {:?}", events.len(), events.first());
+
+        import(dir, "kept", &["--keep-revision"]).expect("it restores");
+        let kept = Daemon::start(&dir.join("kept"), &[]);
+        let found = json(etcdctl(kept.listen, &READ_ALL));
+        assert_eq!((&found["count"], &found["header"]["revision"]), (&1.into(), &revision.into()));
+    }
 }
 
 /// With these flags, the data of a test exceeds the cache and the memory for sorting.
@@ -137,8 +195,9 @@ fn download(daemon: &Daemon, meanwhile: impl FnOnce()) -> Vec<u8> {
 fn pairs_in(file: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut pairs = BTreeMap::new();
     let read = SnapshotFile::open(file).expect("it is whole").each_change::<String>(|change| {
-        let (_, value) = change.put.expect("a put");
-        assert!(pairs.insert(change.key.to_vec(), value.to_vec()).is_none());
+        if let Some((_, value)) = change.put {
+            assert!(pairs.insert(change.key.to_vec(), value.to_vec()).is_none());
+        }
         Ok(())
     });
     read.expect("the records are in order");
@@ -258,7 +317,7 @@ fn etcd_snapshot_keeps_its_revisions() {
     let revisions = events.iter().map(|event| event["kv"]["mod_revision"].as_str());
     assert!(revisions.eq(["3", "4", "5", "6", "7", "8", "9"].map(Some)), "{events:?}");
     assert_eq!(events[3]["type"], "DELETE");
-    assert_eq!(events[6]["prev_kv"]["value"], testkit::gateway::b64("mine"));
+    assert_eq!(events[6]["prev_kv"]["value"], b64("mine"));
 
     for (name, flags, revision) in [("jumped", &[][..], "8"), ("rewound", &["--at", "5"], "5")] {
         import(dir, name, flags).expect("it restores");

@@ -175,8 +175,13 @@ func (g *generator) txnRequest(depth int) *pb.TxnRequest {
 
 func (g *generator) watchRequest() *pb.WatchCreateRequest {
 	key, end := g.span()
+	// etcd refuses a negative start only in its newer releases, which BeachDB follows.
+	start := rarely(g, 2, g.someRevision())
+	if start < 0 {
+		start = 0
+	}
 	return &pb.WatchCreateRequest{
-		Key: key, RangeEnd: end, StartRevision: rarely(g, 2, g.someRevision()), WatchId: rarely(g, 4, g.number()),
+		Key: key, RangeEnd: end, StartRevision: start, WatchId: rarely(g, 4, g.number()),
 		ProgressNotify: g.oneIn(4), PrevKv: g.oneIn(2), Fragment: g.oneIn(4),
 		Filters: rarely(g, 3, pick(g, [][]pb.WatchCreateRequest_FilterType{{0}, {1}, {0, 1}, {1, 1}, {7}}...)),
 	}

@@ -80,9 +80,10 @@ pub(crate) fn boot_id() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-pub(crate) fn resident_bytes() -> Option<u64> {
+/// The virtual and the resident memory.
+pub(crate) fn memory_bytes() -> Option<[u64; 2]> {
     let text = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: u64 = text.split(' ').nth(1)?.parse().ok()?;
-    let page = sysconf(SysconfVar::PAGE_SIZE).ok()??;
-    Some(pages * u64::try_from(page).ok()?)
+    let page = u64::try_from(sysconf(SysconfVar::PAGE_SIZE).ok()??).ok()?;
+    let mut sizes = text.split(' ').map(|pages| Some(pages.parse::<u64>().ok()? * page));
+    Some([sizes.next()??, sizes.next()??])
 }

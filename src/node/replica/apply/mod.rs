@@ -51,6 +51,7 @@ use bytes::Bytes;
 use change_buffer::ChangeBuffer;
 use checksum::Checksum;
 use conditions::Conditions;
+use deleted_keys::DeletedKeys;
 use disk_wait::{DiskWait, Need};
 use history::History;
 use lease_clock::LeaseClock;
@@ -64,6 +65,7 @@ pub mod checksum;
 pub mod condition_keys;
 pub mod conditions;
 pub mod decoded;
+pub mod deleted_keys;
 pub mod disk_wait;
 pub mod dry_run;
 pub mod history;
@@ -110,6 +112,7 @@ pub(crate) struct Applier {
     pub recent_changes: ChangeBuffer,
     pub user_changes: UserChanges,
     pub checksum: Checksum,
+    pub deleted_keys: DeletedKeys,
 }
 
 /// How far the replay of the log is, for STATUS.
@@ -172,6 +175,7 @@ impl Applier {
             recent_changes: ChangeBuffer::new(core.config.change_buffer_bytes),
             user_changes: UserChanges::new(users_changed),
             checksum: Checksum::new(applied, core.machine.last_seq()),
+            deleted_keys: DeletedKeys::default(),
         };
         applier.begin_history(core);
         applier
@@ -621,6 +625,9 @@ impl Applier {
                 Outcome::Written(SessionOutcome { last_seq, .. }),
                 Judged::Txn { verdict: Ok(Decision { plan, .. }), .. },
             ) => {
+                if !plan.ranges.is_empty() {
+                    self.deleted_keys.add(core, &plan);
+                }
                 self.keys_changed(core, last_seq, plan.changes, plan.ranges);
                 Some(KeptTxn::Summary(Arc::new(plan.summary)))
             }

@@ -9,7 +9,7 @@ use super::{
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
 use beachdb_base::txn;
-use beachdb_base::usage::{Space, UsageCursor, UsagePage};
+use beachdb_base::usage::{KeyCounts, Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
@@ -494,6 +494,10 @@ impl Inspect for EngineMachine {
 
     fn space(&self) -> Space {
         self.engine.space()
+    }
+
+    fn key_counts(&self) -> KeyCounts {
+        self.engine.key_counts()
     }
 
     fn usage(&self, from: UsageCursor, end: Option<Vec<u8>>) -> crate::DiskRead<UsagePage> {

@@ -23,7 +23,7 @@
 
 use beachdb_base::batch::BatchRef;
 use beachdb_base::change::{Changes, ChangesOf};
-use beachdb_base::usage::{Space, UsageCursor, UsagePage};
+use beachdb_base::usage::{KeyCounts, Space, UsageCursor, UsagePage};
 use beachdb_base::{InternalOp, LogIndex, Membership, Nanos, SequenceNumber, Term, txn};
 use beachdb_engine::checkpoint::{CheckpointWork, Origin, PinnedTables};
 use beachdb_engine::{
@@ -318,6 +318,8 @@ pub(crate) trait Inspect {
     fn engine_stats(&self) -> Option<EngineStats>;
     /// The estimated live data, history, and garbage.
     fn space(&self) -> Space;
+    /// The estimated keys, and their changes since the start.
+    fn key_counts(&self) -> KeyCounts;
     /// The job that measures the first keys of a range without reserved keys.
     fn usage(&self, from: UsageCursor, end: Option<Vec<u8>>) -> DiskRead<UsagePage>;
 }

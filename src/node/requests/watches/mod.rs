@@ -31,6 +31,8 @@
 //!   They do not make others wait.
 //! - Permissions are checked again before every reply with changes, and soon after users have
 //!   changed.
+//! - A refusal cannot report progress, and the history floor may have passed the start of a watch
+//!   that has waited. Such a watch gets a [reply without changes](report_progress) first.
 //! - A node that is about to stop answers at once. Its clients continue at another node.
 
 use crate::FEATURE_HISTORY;
@@ -93,6 +95,8 @@ struct Watch {
     from: SequenceNumber,
     /// Whether `next` was once in the history.
     has_begun: bool,
+    /// Whether its client expects replies without changes. A poll may take one for the end.
+    takes_progress: bool,
     was_delayed: bool,
     needs_previous: bool,
     has_waited_for_previous: bool,
@@ -206,7 +210,8 @@ impl Watches {
         arrival: &Arrival,
         command: WatchCommand<'_>,
     ) -> Result<(), Refusal> {
-        let WatchCommand { from, wait_ms, max_bytes, start, end, with_previous } = command;
+        let WatchCommand { from, wait_ms, max_bytes, start, end, with_previous, has_begun } =
+            command;
         if let Some(lack) = cx.replica.lacks_replay() {
             return Err(cx.refuse_stale(arrival.opcode, lack));
         }
@@ -231,14 +236,15 @@ impl Watches {
         let received_at = arrival.received_at;
         let until = received_at.plus(wait_ns);
         // "From now on" means from its arrival on, even if there is no history yet.
-        let has_begun = from == SequenceNumber::ZERO;
-        let next = if has_begun { cx.replica.machine().last_seq().next() } else { from };
+        let is_from_now = from == SequenceNumber::ZERO;
+        let next = if is_from_now { cx.replica.machine().last_seq().next() } else { from };
         let watch = Watch {
             ticket,
             range,
             next,
             from: next,
-            has_begun,
+            has_begun: has_begun || is_from_now,
+            takes_progress: has_begun || wait_ms > 0,
             was_delayed: false,
             needs_previous: with_previous,
             has_waited_for_previous: false,
@@ -311,7 +317,7 @@ impl Watches {
             return cx.admission.finish(ticket);
         }
         if ticket.deadline <= cx.now {
-            return cx.end_expired(ticket);
+            return expire(cx, &watch);
         }
         if let Err(denied) =
             check_again(cx, &watch).and_then(|()| barrier::check(cx, ticket.opcode))
@@ -342,7 +348,8 @@ impl Watches {
         watch.has_begun = true;
         if watch.next > last {
             let has_waited = watch.until > watch.received_at && watch.until <= cx.now;
-            // After an error, the client would ask from `from` again, which may be gone by now.
+            // Progress would keep the client here for another wait. Without a leader the floor does
+            // not move, so the client may as well ask from `from` again.
             let can_repeat = watch.from >= first;
             if has_waited && can_repeat && !is_stopping && cx.replica.raft().leader().is_none() {
                 // It may have been removed or cut off. Another node may know of changes.
@@ -350,8 +357,8 @@ impl Watches {
                 return cx.end(ticket, refused);
             }
             let sends_away = cx.replica.lifecycle().sends_clients_away();
-            if sends_away && can_repeat && watch.until > watch.received_at {
-                return cx.end(ticket, cx.refuse_unhealthy(ticket.opcode));
+            if sends_away && watch.until > watch.received_at {
+                return refuse(cx, &watch, cx.refuse_unhealthy(ticket.opcode));
             }
             if is_stopping || sends_away || watch.until <= cx.now {
                 // A later number may still get changes.
@@ -378,8 +385,7 @@ impl Watches {
         }
         if is_stopping {
             // Another node can read them.
-            let refused = cx.refuse_stopping(ticket.opcode);
-            return cx.end(ticket, refused);
+            return refuse(cx, &watch, cx.refuse_stopping(ticket.opcode));
         }
         match cx.replica.machine().changes(&watch.question(last)) {
             Ok(Lookup::Ready(found)) => {
@@ -403,10 +409,11 @@ impl Watches {
         found: LinkedChanges,
         steps: &mut usize,
     ) {
-        if found.changes.changes.is_empty() {
+        let Some(first) = found.changes.changes.first() else {
             watch.next = watch.next.max(found.changes.through.next());
             return self.ready.extend([watch]);
-        }
+        };
+        watch.next = watch.next.max(first.seq);
         if !watch.needs_previous {
             return self.reply_or_wait(cx, watch, found.changes);
         }
@@ -416,8 +423,7 @@ impl Watches {
             Added::Reply(found) => self.reply_or_wait(cx, watch, found),
             Added::Wait => {
                 if cx.replica.is_stopping() {
-                    let refused = cx.refuse_stopping(watch.ticket.opcode);
-                    return cx.end(&watch.ticket, refused);
+                    return refuse(cx, &watch, cx.refuse_stopping(watch.ticket.opcode));
                 }
                 cx.admission.expects_deadline(watch.ticket.deadline);
                 // It has passed the pacing already.
@@ -429,10 +435,7 @@ impl Watches {
             }
             Added::Impossible => {
                 let why = "the previous values of the next changes do not fit in a reply";
-                cx.end(
-                    &watch.ticket,
-                    watch.ticket.refusal(ErrorCode::ReplyTooLarge, why.to_owned()),
-                );
+                refuse(cx, &watch, watch.ticket.refusal(ErrorCode::ReplyTooLarge, why.to_owned()));
             }
             Added::Failed(fault) => watch_failed(cx, &watch, &fault),
         }
@@ -440,8 +443,13 @@ impl Watches {
 
     /// Answers a watch, unless its reply is large and has no memory.
     fn reply_or_wait(&mut self, cx: &mut Context, watch: Watch, found: Changes) {
+        // While memory is short, the driver may replace any reply with changes by `BUSY`.
+        let has_room = cx.has_room_for(&watch.ticket);
+        if !has_room && report_progress(cx, &watch) {
+            return;
+        }
         let size = ReadSize::of_bytes(found.changes.iter().map(Change::size).sum());
-        if size == ReadSize::Small || cx.has_room_for(&watch.ticket) {
+        if size == ReadSize::Small || has_room {
             return end_watch(cx, &watch, found);
         }
 
@@ -546,7 +554,7 @@ impl Feature for Watches {
             self.searches.next_deadline().into_iter().chain(self.previous.next_deadline());
         let earliest = early.chain(reading).min().unwrap_or(Nanos::MAX);
         for watch in late {
-            cx.end_expired(&watch.ticket);
+            expire(cx, &watch);
         }
         earliest
     }
@@ -605,6 +613,30 @@ fn end_watch(cx: &mut Context, watch: &Watch, changes: Changes) {
     cx.end(&watch.ticket, response);
 }
 
+/// Answers a watch without changes, if it has advanced since its arrival. The client's next request
+/// then begins where this one has stopped.
+fn report_progress(cx: &mut Context, watch: &Watch) -> bool {
+    let has_progress = watch.takes_progress && watch.next > watch.from;
+    if has_progress {
+        end_watch(cx, watch, Changes { changes: Vec::new(), through: watch.next.prev() });
+    }
+    has_progress
+}
+
+/// Refuses a watch, unless it has progress to report first.
+fn refuse(cx: &mut Context, watch: &Watch, refusal: Refusal) {
+    if !report_progress(cx, watch) {
+        cx.end(&watch.ticket, refusal);
+    }
+}
+
+/// The same for a watch whose deadline has passed.
+fn expire(cx: &mut Context, watch: &Watch) {
+    if !report_progress(cx, watch) {
+        cx.end_expired(&watch.ticket);
+    }
+}
+
 fn watch_failed(cx: &mut Context, watch: &Watch, fault: &ReadFault) {
     let refused = match fault {
         ReadFault::SnapshotTooOld { oldest, .. } => {
@@ -615,5 +647,5 @@ fn watch_failed(cx: &mut Context, watch: &Watch, fault: &ReadFault) {
             watch.ticket.refusal(fault_code(fault), fault.to_string())
         }
     };
-    cx.end(&watch.ticket, refused);
+    refuse(cx, watch, refused);
 }

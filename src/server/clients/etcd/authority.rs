@@ -9,13 +9,12 @@ mod hpack;
 
 use super::frames::{
     CONTINUATION, END_HEADERS, END_STREAM, FrameHead, HEAD_BYTES, HEADERS, MAX_BODY_BYTES, PADDED,
-    PRIORITY,
+    PREFACE_BYTES, PRIORITY,
 };
 use bytes::BytesMut;
 use hpack::HeaderBlocks;
 use std::borrow::Cow;
 
-const PREFACE_BYTES: usize = 24;
 const PRIORITY_BYTES: usize = 5;
 /// `h2` closes the connection before a header block has this many frames.
 const MAX_BLOCK_FRAMES: usize = 8;

@@ -1,5 +1,7 @@
 //! The frames of HTTP/2 (RFC 9113, section 4), as far as the server reads them beside `h2`.
 
+/// The bytes that a client sends before its first frame.
+pub const PREFACE_BYTES: usize = 24;
 pub const HEAD_BYTES: usize = 9;
 /// `h2` refuses a longer frame.
 pub const MAX_BODY_BYTES: usize = 16 << 10;

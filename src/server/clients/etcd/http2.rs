@@ -12,6 +12,7 @@
 
 use super::authority::AuthorityFilter;
 use super::frames::ResetCounter;
+use super::peer::Peer;
 use super::response_memory::{Counted, SharedValues};
 use super::{Policy, Transport};
 use crate::clients::output::Output;
@@ -181,12 +182,15 @@ struct Stream {
     end: Option<Status>,
     /// `None` unless the call is a watch.
     shared: Option<Rc<SharedValues>>,
+    /// The call is a RangeStream.
+    is_list: bool,
 }
 
 /// The state of one HTTP/2 connection, with a stream for each open call.
 #[derive(Debug)]
 pub(super) struct Http2 {
     state: State,
+    peer: Peer,
     buffers: Rc<RefCell<Buffers>>,
     woken: Arc<Woken>,
     waker: Waker,
@@ -371,6 +375,7 @@ impl Http2 {
             .handshake(Pipe(Rc::clone(&buffers)));
         Self {
             state: State::Handshake(Box::pin(handshake)),
+            peer: Peer::default(),
             buffers,
             waker: Arc::clone(&woken).into(),
             woken,
@@ -452,6 +457,10 @@ impl Http2 {
         let content_type = routed.as_ref().map_or("text/plain", Opening::content_type);
         let (id, codec) = match routed {
             Ok(opening @ Opening { codec, .. }) => {
+                if let Some(all) = policy.deflections {
+                    calls.share_deflections(all);
+                }
+                let opening = if self.peer.is_go() { opening } else { opening.of_unknown_peer() };
                 (calls.open(self.accepted_at, opening), Some(codec))
             }
             Err(refusal) => (calls.refuse(refusal), None),
@@ -467,6 +476,7 @@ impl Http2 {
             written: 0,
             end: None,
             shared: policy.shared_values.filter(|_| parts.uri.path().ends_with("/Watch")).cloned(),
+            is_list: parts.uri.path().ends_with("/RangeStream"),
         };
         if let Some(shared) = &stream.shared {
             calls.share_events(Rc::clone(&shared.events));
@@ -501,6 +511,7 @@ impl Http2 {
 impl Transport for Http2 {
     fn feed(&mut self, bytes: &[u8]) {
         self.has_fresh_input |= !bytes.is_empty();
+        self.peer.feed(bytes);
         let Buffers { input, filter, .. } = &mut *self.buffers.borrow_mut();
         filter.filter(bytes, input);
     }
@@ -614,5 +625,10 @@ impl Transport for Http2 {
 
     fn blocked_bytes(&self) -> usize {
         self.blocked_bytes.get()
+    }
+
+    fn paused_list_bytes(&self) -> usize {
+        let lists = self.streams.values().filter(|stream| stream.is_list);
+        lists.flat_map(|stream| &stream.blocked).map(Counted::counted_bytes).sum()
     }
 }

@@ -77,6 +77,11 @@ impl Counted {
         Self(rope, Some(Rc::new(charge)))
     }
 
+    /// The bytes that its whole response adds to the total.
+    pub fn counted_bytes(&self) -> usize {
+        self.1.as_ref().map_or(0, |charge| charge.bytes)
+    }
+
     pub fn split_to(&mut self, len: usize) -> Self {
         Self(self.0.split_to(len), self.1.clone())
     }

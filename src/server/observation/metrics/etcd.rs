@@ -3,11 +3,12 @@
 use super::{BOUNDS, Durations, Info, Kind, Label, LabelValue, Sample, Scrape, TABLE, Value};
 use beachdb_base::NodeId;
 use beachdb_base::trace::Stage;
-use beachdb_etcd::internal::Version;
+use beachdb_base::usage::KeyCounts;
+use beachdb_etcd::internal::{Version, WatchFigure};
 use beachdb_etcd::{CallObserver, Code, GrpcMethod};
 use beachdb_node::Figures;
-use beachdb_raft::Role;
-use std::cell::{RefCell, RefMut};
+use beachdb_raft::{Raft, Role};
+use std::cell::{Cell, RefCell, RefMut};
 
 macro_rules! table {
     ($($metric:ident = $kind:ident $name:literal [$($label:literal),*] $help:literal;)+) => {
@@ -23,6 +24,8 @@ macro_rules! table {
 
 table! {
     Version = Gauge "etcd_server_version" ["server_version"] "Always 1; the label is the version of etcd that BeachDB reports.";
+    ClusterVersion = Gauge "etcd_cluster_version" ["cluster_version"] "Always 1; the label is the major and minor version of etcd that BeachDB reports.";
+    ServerId = Gauge "etcd_server_id" ["server_id"] "Always 1; the label is this node's number in hexadecimal.";
     HasLeader = Gauge "etcd_server_has_leader" [] "Whether this node knows a leader.";
     IsLeader = Gauge "etcd_server_is_leader" [] "Whether this node leads.";
     LeaderChanges = Counter "etcd_server_leader_changes_seen" [] "Leader changes that this node observed.";
@@ -31,6 +34,18 @@ table! {
     ProposalsCommitted = Counter "etcd_server_proposals_committed" [] "The commit index.";
     ProposalsApplied = Counter "etcd_server_proposals_applied" [] "The index of the last applied entry.";
     ProposalsPending = Gauge "etcd_server_proposals_pending" [] "Entries in this node's log that are not applied yet.";
+    SlowApplies = Counter "etcd_server_slow_apply" [] "Groups of entries that took over 100 ms to apply.";
+    LateHeartbeats = Counter "etcd_server_heartbeat_send_failures" [] "Heartbeats that this node sent more than one interval late.";
+    Keys = Gauge "etcd_debugging_mvcc_keys_total" [] "An estimate of the keys that have a value, from samples of the tables. Until \
+        the next flush, each native PUT counts as a new key, and a native range delete does not count.";
+    Puts = Counter "etcd_mvcc_put" [] "Puts that this node has applied since its start, including native puts and those sent to other nodes.";
+    Deletes = Counter "etcd_mvcc_delete" [] "Keys that this node has deleted since its start, except by native range deletes.";
+    Ranges = Counter "etcd_mvcc_range" [] "Range and RangeStream calls that have succeeded at this node.";
+    Txns = Counter "etcd_mvcc_txn" [] "Txn calls that have succeeded at this node.";
+    WatchStreams = Gauge "etcd_debugging_mvcc_watch_stream_total" [] "Open Watch calls.";
+    Watchers = Gauge "etcd_debugging_mvcc_watcher_total" [] "Watches in all open Watch calls.";
+    PendingEvents = Gauge "etcd_debugging_mvcc_pending_events_total" [] "Events in watch responses that clients have not \
+        read yet. Events that are not in a response yet do not count.";
     Quota = Gauge "etcd_server_quota_backend_bytes" [] "The size of the database at which puts would be refused: its present size plus \
         the free disk space beyond the reserve.";
     Size = Gauge "etcd_mvcc_db_total_size_in_bytes" [] "Bytes of tables and memtables, as in etcdctl endpoint status.";
@@ -47,11 +62,15 @@ table! {
     ClientSent = Counter "etcd_network_client_grpc_sent_bytes" [] "Bytes sent to clients of etcd's API.";
     ClientReceived = Counter "etcd_network_client_grpc_received_bytes" [] "Bytes received from clients of etcd's API.";
     Started = Counter "grpc_server_started" ["grpc_method", "grpc_service", "grpc_type"] "Calls of etcd's API that have begun.";
+    Received = Counter "grpc_server_msg_received" ["grpc_method", "grpc_service", "grpc_type"] "Requests in calls of etcd's API. A unary \
+        call counts when it begins.";
+    Sent = Counter "grpc_server_msg_sent" ["grpc_method", "grpc_service", "grpc_type"] "Responses in calls of etcd's API.";
     Handled = Counter "grpc_server_handled" ["grpc_code", "grpc_method", "grpc_service", "grpc_type"] "Calls of etcd's API that have \
         ended, in gRPC or JSON. Most series begin with their first call. A call that its client cancels at its \
         deadline counts as DeadlineExceeded. A Lock or Campaign call that reaches its deadline counts as Canceled.";
     HandlingTime = Histogram "grpc_server_handling_seconds" ["grpc_method", "grpc_service", "grpc_type"] "Time from the turn of the \
         event loop that receives a call to the turn that ends it. Lock and Campaign calls are not measured, because they wait for other clients.";
+    VirtualMemory = Gauge "process_virtual_memory_bytes" [] "Virtual memory, including reserved addresses that are not in use.";
 }
 
 /// The names of gRPC's status codes, by their numbers.
@@ -75,6 +94,8 @@ const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 const CANCELED: usize = 1;
+/// etcd's default for a slow apply step.
+const SLOW_APPLY_NS: u64 = 100_000_000;
 
 fn add(out: &mut Scrape, metric: EtcdMetric, values: &[LabelValue], value: Value) {
     debug_assert_eq!(values.len(), ETCD_TABLE[metric as usize].labels.len(), "{metric:?}");
@@ -104,9 +125,31 @@ pub fn add_node(out: &mut Scrape, figures: &Figures<'_>, reserve_bytes: u64, ver
         }
     }
     add(out, EtcdMetric::Version, &[LabelValue::Version(version)], Value::Whole(1));
+    add(
+        out,
+        EtcdMetric::ClusterVersion,
+        &[LabelValue::Release(version.release())],
+        Value::Whole(1),
+    );
+    let slow = figures.stages.split(Stage::Apply, &[SLOW_APPLY_NS])[1];
+    add(out, EtcdMetric::SlowApplies, &[], Value::Whole(slow));
     let counts = figures.stages.split(Stage::Sync, &BOUNDS);
     let sum_ns = figures.stages.sum_ns(Stage::Sync);
     add(out, EtcdMetric::LogSyncTime, &[], Value::Buckets { counts, sum_ns });
+}
+
+/// Adds the figures that [`Figures`] lacks.
+pub fn add_replica(out: &mut Scrape, raft: &Raft, keys: KeyCounts) {
+    add(out, EtcdMetric::ServerId, &[LabelValue::Hex(raft.id().node.0)], Value::Whole(1));
+    let mut set = |metric, value| add(out, metric, &[], Value::Whole(value));
+    set(EtcdMetric::LateHeartbeats, raft.late_heartbeats());
+    set(EtcdMetric::Keys, keys.keys);
+    set(EtcdMetric::Puts, keys.puts);
+    set(EtcdMetric::Deletes, keys.deletes);
+}
+
+pub fn add_virtual_memory(out: &mut Scrape, bytes: u64) {
+    add(out, EtcdMetric::VirtualMemory, &[], Value::Whole(bytes));
 }
 
 /// Adds the durations of the manifest's edits.
@@ -147,17 +190,35 @@ pub fn add_peer(
 struct MethodCounts {
     method: GrpcMethod,
     started: u64,
+    /// The messages of streams.
+    received: u64,
+    sent: u64,
     by_code: [u64; CODES.len()],
     durations: Durations,
 }
 
-/// The calls of all connections of a loop, by the index of their method.
+/// The calls of all connections of a loop.
 #[derive(Debug, Default)]
-pub struct CallCounts(RefCell<Vec<Option<MethodCounts>>>);
+pub struct CallCounts {
+    /// By the index of the method.
+    methods: RefCell<Vec<Option<MethodCounts>>>,
+    /// By [`WatchFigure`].
+    watches: [Cell<u64>; 3],
+}
 
 impl CallObserver for CallCounts {
     fn started(&self, method: GrpcMethod) {
         self.of(method).started += 1;
+    }
+
+    fn streamed(&self, method: GrpcMethod, received: u64, sent: u64) {
+        let mut counts = self.of(method);
+        counts.received += received;
+        counts.sent += sent;
+    }
+
+    fn add(&self, figure: WatchFigure, change: i64) {
+        self.watches[figure as usize].update(|count| count.saturating_add_signed(change));
     }
 
     fn handled(&self, method: GrpcMethod, mut code: Option<Code>, ns: u64) {
@@ -174,7 +235,7 @@ impl CallObserver for CallCounts {
 
 impl CallCounts {
     fn of(&self, method: GrpcMethod) -> RefMut<'_, MethodCounts> {
-        RefMut::map(self.0.borrow_mut(), |all| {
+        RefMut::map(self.methods.borrow_mut(), |all| {
             let index = method.index();
             if all.len() <= index {
                 all.resize_with(index + 1, || None);
@@ -182,6 +243,8 @@ impl CallCounts {
             all[index].get_or_insert_with(|| MethodCounts {
                 method,
                 started: 0,
+                received: 0,
+                sent: 0,
                 by_code: [0; CODES.len()],
                 durations: Durations::default(),
             })
@@ -194,12 +257,35 @@ impl CallCounts {
             self.of(method);
         }
 
+        let watches = [
+            (EtcdMetric::WatchStreams, WatchFigure::Streams),
+            (EtcdMetric::Watchers, WatchFigure::Watchers),
+            (EtcdMetric::PendingEvents, WatchFigure::PendingEvents),
+        ];
+        for (metric, figure) in watches {
+            add(out, metric, &[], Value::Whole(self.watches[figure as usize].get()));
+        }
+
+        let methods = self.methods.borrow();
+        let [ranges, streams, txns] = GrpcMethod::RANGE_AND_TXN.map(|method| {
+            let counts = methods.get(method.index()).and_then(Option::as_ref);
+            counts.map_or(0, |counts| counts.by_code[Code::Ok as usize])
+        });
+        add(out, EtcdMetric::Ranges, &[], Value::Whole(ranges + streams));
+        add(out, EtcdMetric::Txns, &[], Value::Whole(txns));
+
         let mut failed_proposals = 0;
-        for MethodCounts { method, started, by_code, durations } in self.0.borrow().iter().flatten()
-        {
+        for counts in methods.iter().flatten() {
+            let MethodCounts { method, started, by_code, durations, .. } = counts;
             let (service, name) = method.names();
             let [name, service, kind] = [name, service, method.kind()].map(word);
             add(out, EtcdMetric::Started, &[name, service, kind], Value::Whole(*started));
+            let (received, sent) = match method.kind() {
+                "unary" => (*started, by_code[Code::Ok as usize]),
+                _ => (counts.received, counts.sent),
+            };
+            add(out, EtcdMetric::Received, &[name, service, kind], Value::Whole(received));
+            add(out, EtcdMetric::Sent, &[name, service, kind], Value::Whole(sent));
 
             // The dashboard's sums of failures and of open streams need at least one series.
             let is_needed =

@@ -117,6 +117,8 @@ enum LabelValue {
     /// A member's id, as etcd shows it.
     Hex(u64),
     Version(beachdb_etcd::internal::Version),
+    /// A version without its patch number.
+    Release([u16; 2]),
 }
 
 impl EncodeLabelValue for LabelValue {
@@ -125,6 +127,7 @@ impl EncodeLabelValue for LabelValue {
             Self::Plain(label) => label.encode(encoder),
             Self::Hex(number) => write!(encoder, "{number:x}"),
             Self::Version(version) => write!(encoder, "{version}"),
+            Self::Release([major, minor]) => write!(encoder, "{major}.{minor}"),
         }
     }
 }

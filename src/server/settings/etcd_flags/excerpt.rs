@@ -13,9 +13,10 @@ pub fn excerpt(text: &str, max_bytes: usize) -> String {
     shorten(escape(text), max_bytes)
 }
 
-/// The same for a whole message, which may have several lines.
-pub fn of_message(message: &str) -> String {
-    shorten(Vec::from_iter(message.lines().map(escape)).join("\n"), MESSAGE_BYTES)
+/// The same for a whole message. Its line breaks stay only if no quoted value can have one.
+pub fn of_message(message: &str, may_quote_breaks: bool) -> String {
+    let separator = if may_quote_breaks { "\\n" } else { "\n" };
+    shorten(Vec::from_iter(message.lines().map(escape)).join(separator), MESSAGE_BYTES)
 }
 
 fn escape(text: &str) -> String {

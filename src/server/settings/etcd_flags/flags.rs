@@ -4,7 +4,7 @@
 //! follows `=`, or is the next word. A switch never takes the next word.
 
 use super::config_file;
-use super::excerpt::{REASON_BYTES, VALUE_BYTES, excerpt};
+use super::excerpt::{REASON_BYTES, VALUE_BYTES, excerpt, of_message};
 use super::table::{self, Rule};
 use super::words::Settings;
 use beachdb_base::nearest;
@@ -37,6 +37,8 @@ pub struct Flags {
     pub warnings: Vec<String>,
     problems: Vec<String>,
     pub has_config_file: bool,
+    /// A value contains a control character, such as a line break.
+    pub has_controls: bool,
 }
 
 /// The flag that a variable stands for: `data-dir` for `ETCD_DATA_DIR`.
@@ -151,6 +153,7 @@ impl Flags {
     }
 
     fn set(&mut self, name: &str, rule: Rule, origin: String, text: String) {
+        self.has_controls |= text.contains(char::is_control);
         if text.is_empty() {
             self.values.remove(name);
         } else {
@@ -239,7 +242,7 @@ impl Flags {
     /// Returns the flags and variables that were not used, or else all problems.
     pub fn finish(mut self) -> Result<Vec<String>, Vec<String>> {
         if !self.problems.is_empty() {
-            return Err(self.problems);
+            return Err(self.problems.iter().map(|problem| of_message(problem, true)).collect());
         }
         self.dropped.sort();
         let unused = self.values.into_values().filter(|value| !value.is_used);

@@ -9,7 +9,6 @@ pub const BY_REASON: &[(&str, &str)] = &[
         experimental-backend-bbolt-freelist-type experimental-bootstrap-defrag-threshold-megabytes
         experimental-stop-grpc-service-on-defrag experimental-txn-mode-write-with-shared-buffer",
     ),
-    ("The free disk space limits the data", "quota-backend-bytes"),
     (
         "The storage engine paces its own compactions",
         "compaction-batch-limit compaction-sleep-interval experimental-compaction-batch-limit

@@ -106,10 +106,10 @@ impl MemberFlags {
             if let Some(other) = entries.iter().find(|entry| entry.node == new.node) {
                 return Err(format!("{} and {name} need different URLs", other.name));
             }
+            if entries.len() == MAX_MEMBERS {
+                return Err(format!("a cluster has at most {MAX_MEMBERS} members"));
+            }
             entries.push(new);
-        }
-        if entries.len() > MAX_MEMBERS {
-            return Err(format!("a cluster has at most {MAX_MEMBERS} members"));
         }
         Ok(entries)
     }

@@ -46,6 +46,8 @@ const NO_DISCOVERY: Rule = refused(&[], "list the members in --initial-cluster")
 const ONLY_V3: &str = "only version 3 of the API is served, so clients of version 2 fail";
 const OWN_TOKENS: &str = "BeachDB issues its own login tokens, which work on every node and expire \
     after about an hour without use; it accepts no JWT";
+const NO_QUOTA: &str =
+    "BeachDB has no quota, and its data can fill the disk; limit the volume instead";
 
 const fn differs(harmless: &'static [&'static str], warning: &'static str) -> Rule {
     Rule::Differs { harmless, warning }
@@ -104,6 +106,7 @@ const RULES: &[(&str, Rule)] = &[
 
     ("auth-token", differs(&["simple"], OWN_TOKENS)),
     ("auth-token-ttl", differs(&[], OWN_TOKENS)),
+    ("quota-backend-bytes", differs(&["0"], NO_QUOTA)),
     ("enable-v2", differs(OFF, ONLY_V3)),
     ("experimental-enable-v2v3", differs(&[], ONLY_V3)),
     ("enable-log-rotation", differs(OFF, "BeachDB does not rotate its log files; use logrotate")),

@@ -268,6 +268,22 @@ fn auto_tls_replaces_the_certificates_of_etcd_once() {
 }
 
 #[test]
+fn bracketed_address_serves_and_the_quota_gets_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let [client, peer, http] = [(); 3].map(|()| reserve_address());
+    let line = format!(
+        "etcd --listen-client-urls=http://[{}]:{} --listen-peer-urls=http://{peer} \
+         --listen-metrics-urls=http://{http} --quota-backend-bytes=1000000",
+        client.ip(),
+        client.port()
+    );
+    let daemon = serve(beachd(dir.path(), &line), dir.path(), http);
+    assert!(daemon.log().contains("warning: --quota-backend-bytes has no effect"));
+    let status = testkit::beachctl(&["--endpoints", &client.to_string(), "--json", "status"], b"");
+    assert!(status.ok().replace(' ', "").contains(r#""etcd_flags":true"#));
+}
+
+#[test]
 fn refusal_of_a_translated_value_is_short_and_escaped() {
     let dir = tempfile::tempdir().unwrap();
     let value = r"\e[2J \u202e".repeat(1_000);

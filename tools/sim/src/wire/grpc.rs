@@ -109,7 +109,8 @@ impl GrpcConnection {
         let package = if method.starts_with('/') { "" } else { "/etcdserverpb." };
         let mut head = http::Request::post(format!("http://beachdb{package}{method}"))
             .header("content-type", "application/grpc")
-            .header("user-agent", "grpc-go/simulated");
+            .header("user-agent", "grpc-go/simulated")
+            .header("client-api-version", "3.6");
         if let Some((name, value)) = header {
             head = head.header(name, value);
         }
