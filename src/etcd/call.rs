@@ -7,7 +7,7 @@
 
 use crate::ask::Ask;
 use crate::codec::{Input, MessageLimits, error_json};
-use crate::deflection::{self, Attempt, Availability, DEFLECTED, Deflections, Retry};
+use crate::deflection::{self, Attempt, Availability, DEFLECTED, Deflections, Departures, Retry};
 use crate::internal::ApiSettings;
 use crate::login::{self, CallLogin, Logins};
 use crate::memory::NodeMemory;
@@ -173,6 +173,7 @@ pub(crate) struct Shared {
     pub is_winding_down: bool,
     pub settings: ApiSettings,
     pub deflections: Deflections,
+    pub departures: Departures,
     pub node_deflections: Rc<RefCell<Deflections>>,
     pub has_new_probe: bool,
     pub reports: CallReports,

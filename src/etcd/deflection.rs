@@ -16,18 +16,21 @@
 //! etcd's Go client retries a failed read 100 times. Such a read is therefore refused even in
 //! doubt, but only after a [wait](read_wait_ns) that makes these retries last long enough.
 //!
+//! Another client's read is refused in doubt only if the client [has another node](Departures).
+//! Otherwise all reads of a popular key would stay here.
+//!
 //! A node that sends its clients away also refuses unfinished calls with `REFUSED_STREAM`.
 //!
 //! Invariant: a call is refused only before it has changed anything, and only if its client is
 //! known to [retry](Retry). Only a connection that ends refuses the unstarted calls of any client.
 
-use crate::call::Call;
+use crate::call::{Call, Shared};
 use crate::outage::MAX_WAIT_NS;
 use crate::route::Method;
 use crate::{Code, Head, Status};
 use beachdb_base::Nanos;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The status for which the transport resets the stream.
 pub const DEFLECTED: Status =
@@ -69,6 +72,9 @@ const SHORT_MEMORY_NS: u64 = 1_000_000_000;
 const MIN_READ_WAIT_NS: u64 = 300_000_000;
 /// gRPC rounds a longer timeout to milliseconds.
 const PRECISE_TIMEOUT_NS: u64 = 100_000_000_000;
+/// A client has another node if this many of its calls have left within [`DEPARTED_NS`].
+const DEPARTURES: usize = 4;
+const DEPARTED_NS: u64 = 10_000_000_000;
 /// Most refusals that are remembered. Further calls wait.
 const MAX_REMEMBERED: usize = 65_536;
 
@@ -115,6 +121,15 @@ pub(crate) struct Attempt {
     pub timeout_ns: Option<u64>,
 }
 
+/// The path of a call's method, and the checksum of its body.
+type Key = (Option<&'static str>, u32);
+
+impl Attempt {
+    fn key(&self) -> Key {
+        (self.method.grpc().map(|(_, path)| path), self.checksum)
+    }
+}
+
 /// Fails if the client should retry this call at another node. It returns as soon as the node
 /// reaches its majority.
 pub(crate) async fn deflect(call: &Call, attempt: Attempt) -> Result<(), Status> {
@@ -123,13 +138,7 @@ pub(crate) async fn deflect(call: &Call, attempt: Attempt) -> Result<(), Status>
         return Ok(());
     }
 
-    // A client that retries often survives a second refusal. Its calls need not wait because
-    // other clients have made equal ones.
-    let planned = match attempt.retry {
-        Retry::Often => call.shared().deflections.plan(attempt),
-        _ => call.shared().node_deflections.borrow_mut().plan(attempt),
-    };
-    let Some(wait_ns) = planned else { return Ok(()) };
+    let Some(wait_ns) = plan(&mut call.shared(), attempt) else { return Ok(()) };
 
     if wait_ns > 0 {
         // The time of a turn is taken before its reads, so the wait begins in the next turn.
@@ -142,6 +151,46 @@ pub(crate) async fn deflect(call: &Call, attempt: Attempt) -> Result<(), Status>
         }
     }
     if call.shared().availability.is_cut_off() { Err(DEFLECTED) } else { Ok(()) }
+}
+
+fn plan(shared: &mut Shared, attempt: Attempt) -> Option<u64> {
+    // A client that retries often survives a second refusal. Its calls need not wait because other
+    // clients have made equal ones.
+    if attempt.retry == Retry::Often {
+        return shared.deflections.plan(attempt);
+    }
+    shared.departures.plan(&mut shared.node_deflections.borrow_mut(), attempt)
+}
+
+/// The refused calls of one connection that have not returned to the node.
+#[derive(Debug, Default)]
+pub(crate) struct Departures {
+    /// A few recent refusals, each the first of its kind.
+    observed: VecDeque<Attempt>,
+    /// The times of the last [`DEPARTURES`] refusals after which no equal call has arrived.
+    departed: VecDeque<Nanos>,
+}
+
+impl Departures {
+    fn plan(&mut self, node: &mut Deflections, attempt: Attempt) -> Option<u64> {
+        let now = attempt.at;
+        while let Some(old) = self.observed.pop_front_if(|it| now.since(it.at) >= SHORT_MEMORY_NS) {
+            if node.refusals.get(&old.key()).is_some_and(|refusals| !refusals.has_equal) {
+                self.departed.truncate(DEPARTURES - 1);
+                self.departed.push_front(old.at);
+            }
+        }
+
+        let is_first = !node.refusals.contains_key(&attempt.key());
+        let planned = node.plan(attempt);
+        if planned.is_some() && is_first && self.observed.len() < DEPARTURES {
+            self.observed.push_back(attempt);
+        }
+
+        let oldest = self.departed.get(DEPARTURES - 1);
+        let has_other_node = oldest.is_some_and(|at| now.since(*at) <= DEPARTED_NS);
+        planned.or((has_other_node && attempt.method == Method::Range).then_some(0))
+    }
 }
 
 /// How long a read of etcd's Go client waits if it may be a retry. `span_ns` is its timeout, or
@@ -159,13 +208,14 @@ struct Refusals {
     until: Nanos,
     /// No retry of these calls has a longer timeout.
     longest_retry_ns: u64,
+    /// An equal call has arrived since the first refusal.
+    has_equal: bool,
 }
 
 /// The recent refusals of one connection, or of all connections of a node.
 #[derive(Debug, Default)]
 pub struct Deflections {
-    /// By the path of the method, and the checksum of the body.
-    refusals: BTreeMap<(Option<&'static str>, u32), Refusals>,
+    refusals: BTreeMap<Key, Refusals>,
     expired_at: Nanos,
 }
 
@@ -173,13 +223,15 @@ impl Deflections {
     /// Returns the time after which a call is refused, and remembers that refusal. With `None`, the
     /// call waits for a leader.
     fn plan(&mut self, attempt: Attempt) -> Option<u64> {
-        let Attempt { at, method, checksum, retry, timeout_ns } = attempt;
+        let Attempt { at, method, retry, timeout_ns, .. } = attempt;
         self.expire(at);
         let precise_ns = timeout_ns.filter(|ns| *ns < PRECISE_TIMEOUT_NS);
-        let key = (method.grpc().map(|(_, path)| path), checksum);
+        let key = attempt.key();
         if self.refusals.get(&key).is_some_and(|earlier| earlier.until < at) {
             self.refusals.remove(&key);
         }
+
+        self.refusals.entry(key).and_modify(|earlier| earlier.has_equal = true);
 
         // The retry of a call without a precise timeout may have any long timeout, or none.
         let wait_ns = match self.refusals.get(&key) {
@@ -198,7 +250,7 @@ impl Deflections {
         let memory_ns = if retry == Retry::Often { SHORT_MEMORY_NS } else { MAX_WAIT_NS };
         let until = at.plus(wait_ns + memory_ns);
         let longest_retry_ns = precise_ns.map_or(u64::MAX, |ns| ns.saturating_sub(HOLD_NS));
-        let all = Refusals { since: at, until, longest_retry_ns };
+        let all = Refusals { since: at, until, longest_retry_ns, has_equal: false };
         let all = self.refusals.entry(key).or_insert(all);
         all.until = all.until.max(until);
         all.longest_retry_ns = all.longest_retry_ns.max(longest_retry_ns);
@@ -248,6 +300,27 @@ mod tests {
         let mut deflections = Deflections::default();
         for at_ms in (0..20_000).step_by(50) {
             assert_eq!(deflections.plan(put(at_ms, Some(5_000))), Some(HOLD_NS));
+        }
+    }
+
+    #[test]
+    fn equal_reads_leave_only_after_other_calls_have_left() {
+        for do_retries_return in [false, true] {
+            let (mut node, mut connection) = (Deflections::default(), Departures::default());
+            for checksum in 0..10 {
+                let other = Attempt { checksum: 100 + checksum, ..put(0, None) };
+                assert!(connection.plan(&mut node, other).is_some());
+                if do_retries_return {
+                    assert_eq!(node.plan(Attempt { at: Nanos::from_millis(900), ..other }), None);
+                }
+            }
+
+            let mut second = |method| {
+                let attempt = Attempt { method, ..put(2_000, None) };
+                connection.plan(&mut node, attempt).and(connection.plan(&mut node, attempt))
+            };
+            assert_eq!(second(Method::Range).is_some(), !do_retries_return);
+            assert_eq!(second(Method::Put), None);
         }
     }
 

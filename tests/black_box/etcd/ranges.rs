@@ -166,9 +166,9 @@ fn etcd_streamed_list_outlasts_a_pause_and_a_drain() {
     let mut stream = Grpc::begin(&daemon, "KV/RangeStream", &all_keys());
     stream.receive(1).expect("the response begins");
     testkit::let_time_pass(std::time::Duration::from_millis(2_500));
-    let at = daemon.listen;
+    let http = daemon.http;
     let stopped = std::thread::spawn(move || daemon.terminate().0);
-    testkit::wait_until("the drain", || TcpStream::connect(at).is_err());
+    testkit::wait_until("the drain", || testkit::http_get(http, "/readyz").contains(" 503 "));
 
     let mut stream = stream.open_window();
     let chunks = std::iter::from_fn(|| stream.next::<RangeStreamResponse>()?.range_response);
