@@ -1,7 +1,7 @@
 //! [`Ask`]: an operation that owns its bytes, so that it can wait in a queue.
 
 use crate::Status;
-use crate::internal::NodePort;
+use crate::internal::{NodePort, ScratchJob};
 use crate::token::Credentials;
 use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
@@ -44,6 +44,8 @@ pub(crate) enum Ask {
         password: Vec<u8>,
         salt: SlowSalt,
     },
+    /// Work on a temporary file, which the server runs.
+    Scratch(ScratchJob),
     /// The page `/metrics`, which the server writes.
     Metrics,
 }
@@ -118,6 +120,7 @@ impl Ask {
             | Self::Lease(_)
             | Self::Admin(_)
             | Self::Describe(_)
+            | Self::Scratch(_)
             | Self::Metrics => 0,
         };
         REQUEST_BYTES + contents
@@ -157,7 +160,9 @@ impl Ask {
             Self::Change(change, _) => Operation::Change(Box::new(Ok(*change))),
             Self::Admin(admin) => Operation::Admin(admin),
             Self::Describe(subject) => Operation::Describe(subject),
-            Self::Stretch { .. } | Self::Metrics => unreachable!("the server answers it"),
+            Self::Stretch { .. } | Self::Scratch(_) | Self::Metrics => {
+                unreachable!("the server answers it")
+            }
         };
         let user = Some(user);
         node.submit(Command { id, operation, user, is_stale, received_at: now, deadline, bytes });

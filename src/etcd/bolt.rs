@@ -25,7 +25,7 @@ const CHILD_BYTES: usize = 34;
 pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 const FORMAT_VERSION: u32 = 2;
 const FREE_LIST_PAGE: u64 = 2;
-const FIRST_DATA_PAGE: u64 = 3;
+pub(crate) const FIRST_DATA_PAGE: u64 = 3;
 
 // The kinds of pages.
 const BRANCH: u16 = 0x01;
@@ -44,8 +44,6 @@ pub(crate) struct PageSize(usize);
 
 impl PageSize {
     pub const USUAL: Self = Self(4_096);
-    /// etcdutl finds the checksum only if the length of the database is a multiple of this size.
-    pub const LEAST: Self = Self(512);
 
     pub const fn bytes(self) -> usize {
         self.0

@@ -25,8 +25,8 @@ use beachdb_base::access::SERVER_USER;
 use beachdb_base::checksum;
 use beachdb_base::limits::MAX_CONNECTION_IN_FLIGHT;
 use beachdb_base::{Nanos, RegionId, SequenceNumber};
-use beachdb_proto::Response;
 use beachdb_proto::internal::Reply;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Response};
 use bytes::Bytes;
 use slotmap::Key;
 use std::cell::RefCell;
@@ -312,6 +312,14 @@ impl Calls {
                 }
                 if let Ask::Stretch { password, salt } = &ask {
                     node.stretch(id, password, *salt, deadline);
+                } else if let Ask::Scratch(job) = ask {
+                    if !node.run_scratch_job(id, job) {
+                        shared.sent.remove(&id);
+                        self.working -= 1;
+                        let why = "this server has no temporary files";
+                        let error = ErrorReply::new(ErrorCode::Internal, Effect::None, why);
+                        shared.keep_reply(task, Response::Error(error).into(), true);
+                    }
                 } else {
                     let user = shared.logins.note_user(node, user);
                     ask.submit(node, id, user, now, deadline);

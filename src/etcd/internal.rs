@@ -4,6 +4,7 @@ pub use crate::deflection::{Availability, DEFLECTED, Deflections};
 pub use crate::encoded_events::EncodedEvents;
 pub use crate::memory::NodeMemory;
 pub use crate::observer::WatchFigure;
+pub use crate::scratch::{NewScratchFile, ScratchFile, ScratchJob};
 pub use crate::snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wal};
 pub use crate::version::Version;
 
@@ -34,6 +35,10 @@ pub trait NodePort: Accounts + Health {
     fn submit(&mut self, command: Command<'_>);
     /// Makes the node answer a watch now, even without a change.
     fn end_wait(&mut self, id: u64);
+    /// Runs a job outside the event loop, and returns whether a reply will follow.
+    fn run_scratch_job(&mut self, _id: u64, _job: ScratchJob) -> bool {
+        false
+    }
 }
 
 /// What logins need.

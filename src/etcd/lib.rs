@@ -69,6 +69,7 @@ mod probe;
 mod range;
 mod roles;
 mod route;
+mod scratch;
 mod snapshot;
 mod status;
 mod timeout;

@@ -22,12 +22,13 @@ mod members;
 mod own_logins;
 mod pinned;
 pub(crate) mod restored_wal;
-mod slots;
+mod run;
+mod spilled;
 #[cfg(test)]
 mod tests;
 mod tombstones;
 
-use crate::bolt::BoltWriter;
+use crate::bolt::{BoltWriter, PageSize};
 use crate::call::{Call, MemoryReservation};
 use crate::messages::{MemberListRequest, StoredLease};
 use crate::{Code, Status, lease, login, outage, watch};
@@ -37,7 +38,7 @@ use download::Download;
 use key_bucket::KeyBucket;
 use pinned::PinnedKeys;
 use prost::Message;
-use slots::Place;
+use run::Place;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use tombstones::Tombstones;
@@ -87,7 +88,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let revision = keys.revision();
     let mut others = OtherBuckets::read(call, revision).await?;
 
-    // Very many leases must not leave so little memory that the scans never end.
+    // Very many leases must not leave so little memory that the runs are tiny.
     let unused =
         share.saturating_sub(TRANSIT_BYTES + others.memory_bytes() + tombstones.memory_bytes());
     let sort_bytes = unused.max(share / 4).min(MAX_SORT_BYTES);
@@ -98,18 +99,20 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
             others.add_lease(id, ENDED_TTL_S);
         }
     };
-    let (bucket, mut counter) =
-        KeyBucket::plan(call, keys, tombstones, sort_bytes, note_lease).await?;
+    let bucket = KeyBucket::plan(call, keys, tombstones, sort_bytes, note_lease).await?;
+    drop(planning);
+    let mut counter = BoltWriter::counter(PageSize::USUAL);
+    bucket.write(&mut counter, None).await?;
     others.write(&mut counter, None).await;
     let file_bytes = counter.finish();
-    drop(planning);
 
     let by = login::user_name(call).unwrap_or_else(|| "no login".into());
     log::info!("snapshot: download begins revision={revision} bytes={file_bytes} by={by:?}");
 
-    let mut file = BoltWriter::new(bucket.page_size(), file_bytes);
+    let mut file = BoltWriter::new(PageSize::USUAL, file_bytes);
     let mut download = Download::new(call, revision, file_bytes);
-    bucket.write(&mut file, &mut download).await?;
+    bucket.write(&mut file, Some(&mut download)).await?;
+    drop(bucket);
     others.write(&mut file, Some(&mut download)).await;
     download.finish(file).await
 }

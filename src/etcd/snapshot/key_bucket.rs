@@ -2,42 +2,38 @@
 //!
 //! Only the tree must be in order, not its pages. A *large* record fills over half of a page. It
 //! gets a leaf of its own, which is sent as soon as a scan finds it. *Small* records share leaves,
-//! so they are sorted in memory, together with the page numbers of the large ones.
+//! so they are sorted, together with the page numbers of the large ones.
 //!
 //! ```text
-//!  plan    scan ─▶ sort the lengths ─▶ the page size, the file's length, and the parts
-//!  write   scan ─▶ all large records │ leaves and branches of part 1
-//!          scan ─▶                     leaves and branches of part 2 …
+//!  plan    scan ─▶ sort the items ─▶ the file's length
+//!  write   scan ─▶ all large records │ the sorted items ─▶ leaves and branches
 //! ```
 //!
-//! A *part* is a range of places that fits in memory. If there would be many parts, the file gets
-//! smaller pages, so that more records are large.
+//! Items that exceed the memory are sorted in a [temporary file](SpilledRuns). A full node must be
+//! able to save a snapshot, too. So without disk space, each scan selects the next items that fit.
 
 use super::download::Download;
 use super::pinned::PinnedKeys;
-use super::slots::{Earliest, Place, RUN_SLOTS, Slot, merge};
+use super::run::{Place, Run};
+use super::spilled::SpilledRuns;
 use super::tombstones::Tombstones;
 use super::{REVISION_KEY_BYTES, revision_key};
 use crate::Status;
-use crate::bolt::{BoltWriter, PageSize};
-use crate::call::Call;
+use crate::bolt::{BoltWriter, FIRST_DATA_PAGE, PageSize};
+use crate::call::{Call, MemoryReservation};
 use crate::messages::KeyValue;
 use beachdb_base::SequenceNumber;
 use prost::Message;
 
-/// Up to this many parts, a file keeps the usual page size.
-const FEW_PARTS: u64 = 3;
+/// The first byte of an item, before a small record or the page number of a large one.
+const SMALL: u8 = 0;
+const LARGE: u8 = 1;
 
-/// A slot with the page number of a large record, or with the offset of a small one in its part.
-type Located = (Slot, u64);
-
-/// The records from one place to the start of the next part.
-#[derive(Default)]
-struct Part {
-    start: Place,
-    records: usize,
-    /// The total length of its small records.
-    small_bytes: usize,
+/// Where the sorted items come from.
+enum Sorted<'a> {
+    InMemory(Run),
+    Spilled(SpilledRuns<'a>),
+    ByScans,
 }
 
 /// The plan of the bucket.
@@ -46,145 +42,82 @@ pub(super) struct KeyBucket<'a> {
     keys: PinnedKeys<'a>,
     tombstones: Tombstones,
     max_bytes: usize,
-    page_size: PageSize,
-    parts: Vec<Part>,
-    /// The revision of the last record.
-    last_change: SequenceNumber,
+    sorted: Sorted<'a>,
+    /// The pages of all large records.
+    large_pages: u64,
+    _held: MemoryReservation,
 }
 
 impl<'a> KeyBucket<'a> {
-    /// Plans parts of at most `max_bytes`, and reports the lease of each key. Also returns a writer
-    /// that has counted the bucket's pages.
+    /// Sorts the items in `max_bytes` of memory, and reports the lease of each key.
     pub async fn plan(
         call: &'a Call,
         keys: PinnedKeys<'a>,
         tombstones: Tombstones,
         max_bytes: usize,
         mut note_lease: impl FnMut(u64),
-    ) -> Result<(Self, BoltWriter), Status> {
-        // The first scan also finds out how much each page size would have to sort.
-        let mut earliest = Earliest::new(Place::default(), max_bytes);
-        let (mut usual_bytes, mut least_bytes) = (0, 0);
-        keys.scan(async |position, record| {
-            let slot = slot_of(position, &record);
-            earliest.offer(slot);
-            usual_bytes += memory_bytes(slot, PageSize::USUAL) as u64;
-            least_bytes += memory_bytes(slot, PageSize::LEAST) as u64;
-            note_lease(record.lease as u64);
-        })
-        .await?;
-
-        // Small pages can double the file, so they must at least halve the scans.
-        let is_usual = usual_bytes <= (FEW_PARTS * max_bytes as u64).max(2 * least_bytes);
-        let page_size = if is_usual { PageSize::USUAL } else { PageSize::LEAST };
-        let last_change = SequenceNumber::ZERO;
-        let mut bucket =
-            Self { call, keys, tombstones, max_bytes, page_size, parts: Vec::new(), last_change };
-
-        // The number of leaves depends on the order of the lengths.
-        let mut counter = BoltWriter::counter(page_size);
-        loop {
-            let (slots, next) = earliest.finish();
-            bucket.count(slots, &mut counter).await;
-
-            let Some(start) = next else { break };
-            earliest = Earliest::new(start, max_bytes);
-            bucket.keys.scan(async |at, record| earliest.offer(slot_of(at, &record))).await?;
-        }
-        bucket.end(&mut counter, None).await?;
-        Ok((bucket, counter))
-    }
-
-    /// Adds the next slots to the parts, and blank records of their lengths to `counter`.
-    async fn count(&mut self, slots: Vec<Slot>, counter: &mut BoltWriter) {
-        let blank = vec![0; self.page_size.bytes()];
-        for (slot, number) in sorted(self.call, slots, |slot| slot.place()).await.zip(1_usize..) {
-            let room = self.max_bytes.saturating_sub(memory_bytes(slot, self.page_size));
-            if self.parts.last().is_none_or(|part| part.memory_bytes() > room) {
-                self.parts.push(Part { start: slot.place(), ..Part::default() });
+    ) -> Result<Self, Status> {
+        let (mut run, mut spilled) = (Run::default(), Ok(SpilledRuns::new(call)));
+        let collect = async |place, item: &[u8], lease| {
+            note_lease(lease);
+            if run.memory_bytes() >= max_bytes {
+                spill(call, &mut run, &mut spilled).await;
             }
-            let part = self.parts.last_mut().expect("a part has room");
-            part.records += 1;
-            self.last_change = slot.revision;
-
-            let key = revision_key(slot.place());
-            if let Some(pages) = own_pages(slot, self.page_size) {
-                let page = counter.count_pages(pages);
-                counter.link_leaf(&key, page);
-            } else {
-                part.small_bytes += slot.bytes as usize;
-                counter.put(key, &blank[..slot.bytes as usize]);
+            if spilled.is_ok() {
+                run.push(place, item);
             }
+        };
+        let large_pages = scan_items(&keys, collect).await?;
 
-            if number.is_multiple_of(RUN_SLOTS) {
-                let_others_run(self.call).await;
-            }
-        }
-    }
-
-    pub const fn page_size(&self) -> PageSize {
-        self.page_size
-    }
-
-    /// Writes the bucket with one scan for each part.
-    pub async fn write(self, file: &mut BoltWriter, to: &mut Download<'_>) -> Result<(), Status> {
-        // The memory is reserved once, so that no other call takes it between two parts.
-        let _held = self.call.hold(self.parts.iter().map(Part::memory_bytes).max().unwrap_or(0));
-        let first_large_page = file.next_page();
-        for (number, part) in self.parts.iter().enumerate() {
-            let end = self.parts.get(number + 1).map(|next| next.start);
-            let mut slots = Vec::<Located>::with_capacity(part.records);
-            let mut small = Vec::with_capacity(part.small_bytes);
-
-            // Only the first scan sends the large records. The others derive the same page numbers.
-            let mut page = first_large_page;
-            let collect = async |position, record: KeyValue| {
-                let slot = slot_of(position, &record);
-                let place = slot.place();
-                let is_in_part = place >= part.start && end.is_none_or(|end| place < end);
-                if let Some(pages) = own_pages(slot, self.page_size) {
-                    if number == 0 {
-                        debug_assert_eq!(page, file.next_page());
-                        file.write_own_leaf(&revision_key(place), &record.encode_to_vec());
-                        to.send_batch(file).await;
-                    }
-                    if is_in_part {
-                        slots.push((slot, page));
-                    }
-                    page += pages;
-                } else if is_in_part {
-                    slots.push((slot, small.len() as u64));
-                    record.encode(&mut small).expect("a vector grows");
-                }
+        let (sorted, bytes) = if spilled.as_ref().is_ok_and(SpilledRuns::is_empty) {
+            run.sort(call).await;
+            let bytes = run.memory_bytes();
+            (Sorted::InMemory(run), bytes)
+        } else {
+            spill(call, &mut run, &mut spilled).await;
+            drop(run);
+            let reduce = async |mut runs: SpilledRuns<'a>| {
+                runs.reduce(max_bytes).await.map(|bytes| (Sorted::Spilled(runs), bytes))
             };
-            self.keys.scan(collect).await?;
-            if (slots.len(), small.len()) != (part.records, part.small_bytes) {
-                return Err(Status::reads_differ());
-            }
-
-            // The tree needs the records in the order of their places.
-            for (slot, at) in sorted(self.call, slots, |(slot, _)| slot.place()).await {
-                let key = revision_key(slot.place());
-                match own_pages(slot, self.page_size) {
-                    Some(_) => file.link_leaf(&key, at),
-                    None => file.put(key, &small[at as usize..][..slot.bytes as usize]),
-                }
-                to.send_batch(file).await;
-            }
-        }
-        self.end(file, Some(to)).await
+            async { reduce(spilled?).await }.await.unwrap_or_else(|Status { message, .. }| {
+                log::warn!("snapshot: sorting by repeated scans, which is slow reason={message:?}");
+                (Sorted::ByScans, max_bytes)
+            })
+        };
+        Ok(Self { call, keys, tombstones, max_bytes, sorted, large_pages, _held: call.hold(bytes) })
     }
 
-    /// Ends the bucket with the deletes of its revision.
-    async fn end(
+    /// Writes the first bucket of the file. Without a download, `file` only counts the pages.
+    pub async fn write(
         &self,
         file: &mut BoltWriter,
         mut to: Option<&mut Download<'_>>,
     ) -> Result<(), Status> {
-        // Their positions follow those of all keys.
+        self.write_large(file, to.as_deref_mut()).await?;
+
+        let (mut records, mut last_change) = (0, SequenceNumber::ZERO);
+        let mut add = async |place: Place, item: &[u8]| {
+            match item.split_first() {
+                Some((&LARGE, page)) => {
+                    let page = u64::from_be_bytes(page.try_into().expect("it is a page number"));
+                    file.link_leaf(&revision_key(place), page);
+                }
+                _ => file.put(revision_key(place), &item[1..]),
+            }
+            (records, last_change) = (records + 1, place.0);
+            if let Some(download) = &mut to {
+                download.send_batch(file).await;
+            }
+        };
+        match &self.sorted {
+            Sorted::InMemory(run) => run.visit(self.call, &mut add).await,
+            Sorted::Spilled(runs) => runs.visit(&mut add).await?,
+            Sorted::ByScans => self.visit_by_scans(&mut add).await?,
+        }
+
+        // The deletes of the last revision follow all keys.
         let revision = self.keys.revision();
-        let first = self.parts.iter().map(|part| part.records as u32).sum();
-        let mut position: u32 = first;
+        let mut position: u32 = records;
         let add = async |key| {
             let filed_under = [&revision_key((revision, position))[..], b"t"].concat();
             file.put(filed_under, KeyValue { key, ..KeyValue::default() }.encode_to_vec());
@@ -196,52 +129,95 @@ impl<'a> KeyBucket<'a> {
         self.tombstones.scan(&self.keys, add).await?;
 
         // etcdutl takes the file's revision from the last record, and itself writes an empty one.
-        if self.last_change < revision && position == first {
+        if last_change < revision && position == records {
             file.put(revision_key((revision, 0)), []);
         }
         file.end_bucket("key");
         Ok(())
     }
-}
 
-impl Part {
-    const fn memory_bytes(&self) -> usize {
-        self.records * size_of::<Located>() + self.small_bytes
+    async fn write_large(
+        &self,
+        file: &mut BoltWriter,
+        to: Option<&mut Download<'_>>,
+    ) -> Result<(), Status> {
+        let Some(download) = to.filter(|_| self.large_pages > 0) else {
+            file.count_pages(self.large_pages);
+            return Ok(());
+        };
+        let write = async |position, record: KeyValue| {
+            if own_pages(&record).is_some() {
+                let key = revision_key(place_of(position, &record));
+                file.write_own_leaf(&key, &record.encode_to_vec());
+                download.send_batch(file).await;
+            }
+        };
+        self.keys.scan(write).await?;
+        let is_as_planned = file.next_page() == FIRST_DATA_PAGE + self.large_pages;
+        if is_as_planned { Ok(()) } else { Err(Status::reads_differ()) }
+    }
+
+    async fn visit_by_scans(
+        &self,
+        visit: &mut impl AsyncFnMut(Place, &[u8]),
+    ) -> Result<(), Status> {
+        let (mut run, mut next) = (Run::default(), Some(Place::default()));
+        while let Some(start) = next.take() {
+            let select = async |place, item: &[u8], _| {
+                if place >= start && next.is_none_or(|end| place < end) {
+                    run.push(place, item);
+                    if run.memory_bytes() > self.max_bytes {
+                        next = Some(run.drop_latest());
+                    }
+                }
+            };
+            scan_items(&self.keys, select).await?;
+            run.sort(self.call).await;
+            run.visit(self.call, visit).await;
+            run.clear();
+        }
+        Ok(())
     }
 }
 
-/// Sorts the items by their places, in short steps.
-async fn sorted<T: Copy>(
-    call: &Call,
-    mut items: Vec<T>,
-    place: impl Fn(&T) -> Place,
-) -> impl Iterator<Item = T> {
-    for run in items.chunks_mut(RUN_SLOTS) {
-        run.sort_unstable_by_key(&place);
-        let_others_run(call).await;
+/// Moves a run to the temporary file. A failure removes that file.
+async fn spill(call: &Call, run: &mut Run, spilled: &mut Result<SpilledRuns<'_>, Status>) {
+    if let Ok(runs) = spilled {
+        run.sort(call).await;
+        if let Err(status) = runs.add(run).await {
+            *spilled = Err(status);
+        }
     }
-    merge(items, place)
+    run.clear();
 }
 
-/// Only a request returns control to the event loop. Its result does not matter.
-async fn let_others_run(call: &Call) {
-    _ = call.last_seq(true).await;
+/// Visits the item and the lease of each key. Returns the pages of the large records.
+async fn scan_items(
+    keys: &PinnedKeys<'_>,
+    mut visit: impl AsyncFnMut(Place, &[u8], u64),
+) -> Result<u64, Status> {
+    let (mut large_pages, mut item) = (0, Vec::new());
+    keys.scan(async |position, record| {
+        item.clear();
+        if let Some(pages) = own_pages(&record) {
+            item.push(LARGE);
+            item.extend((FIRST_DATA_PAGE + large_pages).to_be_bytes());
+            large_pages += pages;
+        } else {
+            item.push(SMALL);
+            record.encode(&mut item).expect("a vector grows");
+        }
+        visit(place_of(position, &record), &item, record.lease as u64).await;
+    })
+    .await?;
+    Ok(large_pages)
 }
 
-fn slot_of(position: u32, record: &KeyValue) -> Slot {
-    let bytes = record.encoded_len() as u32;
-    Slot { revision: SequenceNumber(record.mod_revision as u64), position, bytes }
+const fn place_of(position: u32, record: &KeyValue) -> Place {
+    (SequenceNumber(record.mod_revision as u64), position)
 }
 
 /// The pages of a large record's leaf; `None` for a small record.
-const fn own_pages(slot: Slot, page_size: PageSize) -> Option<u64> {
-    page_size.own_leaf_pages(REVISION_KEY_BYTES + slot.bytes as usize)
-}
-
-/// The memory of a record in its part.
-const fn memory_bytes(slot: Slot, page_size: PageSize) -> usize {
-    match own_pages(slot, page_size) {
-        Some(_) => size_of::<Located>(),
-        None => size_of::<Located>() + slot.bytes as usize,
-    }
+fn own_pages(record: &KeyValue) -> Option<u64> {
+    PageSize::USUAL.own_leaf_pages(REVISION_KEY_BYTES + record.encoded_len())
 }

@@ -1,6 +1,7 @@
 //! [`Context`]: the state with which every part of the loop works.
 
 use super::reloading::Limits;
+use super::scratch_jobs::ScratchJobs;
 use super::service::Service;
 use crate::clients::login_clock::LoginClock;
 use crate::clients::request_records::RequestRecords;
@@ -16,7 +17,7 @@ use crate::settings::config::exposure::allows_host;
 use crate::settings::reload::Reloader;
 use beachdb_base::{Nanos, NodeId};
 use beachdb_env::net::Network;
-use beachdb_env::{Clock, Env, Jobs};
+use beachdb_env::{Clock, Disk, Env, Jobs};
 use beachdb_etcd::Condition;
 use beachdb_node::Event;
 use beachdb_node::internal::Output;
@@ -57,6 +58,7 @@ pub struct Context {
     pub system: Rc<dyn System>,
     pub network: Rc<dyn Network>,
     pub clock: Arc<dyn Clock>,
+    pub disk: Arc<dyn Disk>,
     /// Declared before `service`, so that the jobs end before the node releases its lock.
     pub jobs: Arc<dyn Jobs>,
     pub service: Box<dyn Service>,
@@ -70,6 +72,7 @@ pub struct Context {
     pub calls: Rc<CallCounts>,
     pub records: RequestRecords,
     pub login_clock: LoginClock,
+    pub(super) scratch_jobs: ScratchJobs,
     /// When the process began, in nanoseconds since 1970.
     started: u64,
     /// When the timeouts of all connections are checked next.
@@ -93,6 +96,8 @@ impl Context {
             network: system.network(),
             system,
             clock: env.clock,
+            disk: env.disk,
+            scratch_jobs: ScratchJobs::default(),
             jobs: env.jobs,
             service,
             effects: Vec::new(),

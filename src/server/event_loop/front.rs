@@ -64,6 +64,11 @@ impl Intake for Front<'_> {
 }
 
 impl NodePort for Front<'_> {
+    fn run_scratch_job(&mut self, id: u64, job: beachdb_etcd::internal::ScratchJob) -> bool {
+        super::scratch_jobs::submit(self.cx, Origin { conn: self.conn, request_id: id }, job);
+        true
+    }
+
     fn view(&self) -> NodeView {
         let node = self.cx.service.node();
         NodeView {

@@ -55,6 +55,7 @@ mod reloading;
 mod reply_limits;
 mod request_limits;
 mod returning;
+mod scratch_jobs;
 mod sending;
 mod service;
 mod serving;
@@ -582,6 +583,7 @@ impl EventLoop {
             let Err(done) = reloading::certified(&mut self.cx, done) else { continue };
             let Err(done) = self.reloaded(done) else { continue };
             let Err(done) = self.stretched(self.cx.now, done) else { continue };
+            let Err(done) = scratch_jobs::finish(&mut self.cx, done) else { continue };
             let Err(done) = self.website.job_done(self.cx.now, done) else { continue };
             let Err(done) = self.recording.recorder.job_done(done) else { continue };
             self.cx.step(done_at, Event::JobDone(done));

@@ -13,7 +13,8 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use testkit::gateway::{Http, b64, number};
-use testkit::{Daemon, has_program, program, wait_until};
+use testkit::small_disk::SmallDisk;
+use testkit::{Daemon, has_program, or_skip, program, wait_until};
 
 /// Sockets in the working directory of the test.
 const CLIENT_URL: &str = "unix://client:0";
@@ -204,16 +205,12 @@ fn pairs_in(file: &[u8]) -> BTreeMap<Vec<u8>, Vec<u8>> {
     pairs
 }
 
-fn page_bytes(file: &[u8]) -> u32 {
-    u32::from_le_bytes(*file[24..].first_chunk().expect("a meta page"))
-}
-
 /// Guarantee: R5
 #[test]
 fn download_outlasts_a_compaction() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let daemon = Daemon::start(dir.path(), &LITTLE_MEMORY);
-    // The small records need two parts. The large ones fill the sockets before the last scan.
+    // The small records need a temporary file. The large ones fill the sockets during their scan.
     let pairs = scatter(&daemon, 8_000, &[0, 1_500, 1_900, 7_000]);
     let file = download(&daemon, || {
         let mut http = Http::connect(daemon.listen);
@@ -223,12 +220,11 @@ fn download_outlasts_a_compaction() {
         http.ok("maintenance/defragment", &serde_json::json!({}));
     });
     assert!(pairs_in(&file) == pairs);
-    assert_eq!(page_bytes(&file), 4_096);
 }
 
 #[test]
 #[ignore = "long"]
-fn many_records_need_few_reads_and_restore_from_small_pages() {
+fn many_records_need_few_reads() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let dir = dir.path();
     let daemon = Daemon::start(&dir.join("beachd"), &LITTLE_MEMORY);
@@ -244,7 +240,6 @@ fn many_records_need_few_reads_and_restore_from_small_pages() {
     let reads = reads() - before;
     assert!(reads < pairs.len() / 2, "{reads} reads");
     assert!(pairs_in(&file) == pairs);
-    assert_eq!(page_bytes(&file), 512);
 
     if !has_program("etcd", "etcd-server") || !has_etcdctl() {
         return;
@@ -254,14 +249,30 @@ fn many_records_need_few_reads_and_restore_from_small_pages() {
     let read = ["get", "k1", "--prefix", "-w", "json"];
     assert!(json(at_etcd(dir, &read))["kvs"] == json(etcdctl(daemon.listen, &read))["kvs"]);
 
-    // etcd can change this tree, and a defragmentation replaces its pages.
+    // etcd can change this tree.
     let deleted = json(at_etcd(dir, &["del", "k2", "l", "-w", "json"]));
     at_etcd(dir, &["compact", "--physical", &deleted["header"]["revision"].to_string()])
         .expect("a compaction");
     at_etcd(dir, &["defrag"]).expect("a defragmentation");
-    at_etcd(dir, &["snapshot", "save", "again.db"]).expect("it is saved");
-    assert!(page_bytes(&std::fs::read(dir.join("again.db")).expect("it exists")) >= 4_096);
     assert!(json(at_etcd(dir, &read))["kvs"] == json(etcdctl(daemon.listen, &read))["kvs"]);
+}
+
+/// Guarantee: F2
+#[test]
+#[ignore = "long"]
+fn full_node_saves_a_snapshot_without_a_temporary_file() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 256)) else { return };
+    let wrap = disk.wrap();
+    let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
+    let daemon = Daemon::start_under(&wrap, disk.at(), &LITTLE_MEMORY);
+    let pairs = scatter(&daemon, 20_000, &[10, 900, 1_500, 3_000]);
+    let file = download(&daemon, || ());
+    assert!(pairs_in(&file) == pairs && !daemon.log().contains("repeated scans"));
+
+    disk.fill(0);
+    assert!(download(&daemon, || ()) == file);
+    wait_until("the warning", || daemon.log().contains("repeated scans"));
 }
 
 /// Runs `beachd restore` from `keys.db` into the directory `name`, and returns what it prints.

@@ -1,0 +1,92 @@
+//! [`ScratchJobs`]: runs the work of etcd's calls on their temporary files.
+//!
+//! Invariant: such a file never makes the node full. It leaves twice the reserve free, so that
+//! writes have room while it exists.
+
+use super::Context;
+use beachdb_base::SequenceNumber;
+use beachdb_base::breakdown::Breakdown;
+use beachdb_env::{Completion, Disk, File, JobId, Lane, OpenMode};
+use beachdb_etcd::internal::{ScratchFile, ScratchJob};
+use beachdb_node::Origin;
+use beachdb_node::internal::Output;
+use beachdb_proto::{Effect, ErrorCode, ErrorReply, Opcode, Response};
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+/// The name of a file from its creation to its removal, which follows at once.
+const NAME: &str = "scratch.tmp";
+
+/// The running jobs, and who waits for each.
+#[derive(Default)]
+pub(super) struct ScratchJobs(BTreeMap<JobId, Origin>);
+
+#[derive(Clone)]
+struct Place {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    least_free_bytes: u64,
+    /// The free space of a volume in memory counts only files with names.
+    is_in_memory: bool,
+}
+
+struct Unnamed(Place, Arc<dyn File>);
+
+pub(super) fn submit(cx: &mut Context, origin: Origin, job: ScratchJob) {
+    let config = cx.service.node().config();
+    let sizes = cx.settings.reloader.as_ref().map(|it| it.config().sizes);
+    let place = Place {
+        disk: Arc::clone(&cx.disk),
+        dir: config.dir.clone(),
+        least_free_bytes: 2 * config.reserve_bytes,
+        is_in_memory: sizes.is_some_and(|sizes| sizes.capacity.is_some()),
+    };
+
+    // The lane is ordered, so no two jobs use the name at the same time.
+    let id = cx.jobs.submit(Lane::Maintenance, Box::new(move || Box::new(job(&|| place.create()))));
+    cx.scratch_jobs.0.insert(id, origin);
+}
+
+/// Takes the completion of such a job, and returns any other one.
+pub(super) fn finish(cx: &mut Context, done: Completion) -> Result<(), Completion> {
+    let Some(origin) = cx.scratch_jobs.0.remove(&done.id) else { return Err(done) };
+    let result = done.output.downcast::<Result<Vec<u8>, String>>();
+    let seq = SequenceNumber::ZERO;
+    let response = match *result.expect("the output of a scratch job") {
+        Ok(value) => Response::Value { seq, applied: seq, value: value.into() },
+        Err(why) => Response::Error(ErrorReply::new(ErrorCode::ReadError, Effect::None, why)),
+    };
+    let path = Breakdown::begun(cx.now, 0);
+    cx.effects.push(Output::Reply { origin, opcode: Opcode::Admin, reply: response.into(), path });
+    Ok(())
+}
+
+impl Place {
+    fn create(&self) -> Result<Box<dyn ScratchFile>, String> {
+        // A crash may have left the name behind.
+        let path = self.dir.join(NAME);
+        _ = self.disk.remove(&path);
+        let file = self.disk.open(&path, OpenMode::CreateNew).map_err(|e| e.to_string())?;
+        self.disk.remove(&path).map_err(|e| e.to_string())?;
+        Ok(Box::new(Unnamed(self.clone(), file)))
+    }
+}
+
+impl ScratchFile for Unnamed {
+    fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), String> {
+        let Self(place, file) = self;
+        let len = bytes.len() as u64;
+        let free = place.disk.free_bytes(&place.dir).map_err(|e| e.to_string())?;
+        let uncounted = if place.is_in_memory { offset } else { 0 };
+        if free < place.least_free_bytes + uncounted + len {
+            return Err("the disk has no room for a temporary file".to_owned());
+        }
+        let written = file.write_at(offset, bytes).and_then(|()| file.write_behind(offset, len));
+        written.map_err(|e| e.to_string())
+    }
+
+    fn read_at(&self, offset: u64, bytes: &mut [u8]) -> Result<(), String> {
+        self.1.read_exact_at(offset, bytes).map_err(|e| e.to_string())
+    }
+}
