@@ -162,6 +162,18 @@ impl ValueWriter {
     }
 }
 
+/// A length that most blocks of `raw_len` bytes do not exceed after their compression.
+fn likely_len(table: &Table, raw_len: u64) -> u64 {
+    let properties = table.properties();
+    let raw_bytes = properties.raw_key_bytes.saturating_add(properties.raw_value_bytes);
+    if table.compression() == Compression::None || raw_bytes == 0 {
+        return raw_len;
+    }
+    let average =
+        u128::from(raw_len) * u128::from(table.footer().data_end()) / u128::from(raw_bytes);
+    (average + average / 4).min(raw_len.into()) as u64
+}
+
 /// Fetches the value blocks of one sstable, and keeps the last one.
 #[derive(Default)]
 pub(super) struct ValueReader {
@@ -230,11 +242,12 @@ impl ValueReader {
             let fault = Fault::new(offset, Contents::Values.name(), expected, "a reference to it");
             return Err(fault.in_file(file.path()));
         };
-        // Only the block's header has its length, so the read covers the longest possible one.
+        // Only the block's header has its length, so the first read may be too long or too short.
         let longest = reference.longest_block(table);
         let most = BlockHandle { offset, len: longest.min(room).min(MAX_DATA_BYTES as u64) };
+        let likely = BlockHandle { offset, len: likely_len(table, most.len) };
         let gap = offset.checked_sub(self.read_to);
-        self.score = match gap.filter(|gap| *gap <= NEAR_BLOCKS * most.len) {
+        self.score = match gap.filter(|gap| *gap <= NEAR_BLOCKS * likely.len) {
             Some(_) => (self.score + 1).min(2 * WALK_SCORE),
             None => self.score.saturating_sub(2),
         };
@@ -242,13 +255,19 @@ impl ValueReader {
         if !is_walk {
             self.ahead.begin();
         }
-        let (mut stored, part_of): (Bytes, _) = if is_walk || self.ahead.has(most) {
-            self.ahead.read(file, most, end)?
-        } else {
-            (read_stored(file, most)?, most.len as usize)
+        let mut read = |handle: BlockHandle| -> Result<(Bytes, usize), TableError> {
+            if is_walk || self.ahead.has(handle) {
+                Ok(self.ahead.read(file, handle, end)?)
+            } else {
+                Ok((read_stored(file, handle)?, handle.len as usize))
+            }
         };
+        let (mut stored, mut part_of) = read(likely)?;
         let header = stored.first_chunk().expect("the read has a header");
         let len = u64::from(format::BlockHeader::decode(header).len).min(most.len);
+        if len > likely.len {
+            (stored, part_of) = read(BlockHandle { offset, len })?;
+        }
         stored.truncate(BLOCK_HEADER_BYTES + len as usize);
         let handle = BlockHandle { offset, len };
         let (payload, part_of) = table.unpack(Contents::Values, handle, stored, part_of)?;
