@@ -34,7 +34,7 @@ var (
 	seconds  = flag.Float64("seconds", 3, "length of each phase of paced writes or random gets")
 
 	phases      = flag.String("phases", "*", "compare: patterns of the phases to run")
-	updates     = flag.Float64("updates", 0.5, "compare: pod updates for each object")
+	updates     = flag.Float64("updates", 0.5, "compare, small: pod updates for each object")
 	watchedPuts = flag.Int("watched-puts", 2000, "compare: puts that the many watchers receive")
 	interval    = flag.Duration("interval", 5*time.Minute, "sustained: time between compactions")
 	intervals   = flag.Int("intervals", 6, "sustained: number of intervals")
@@ -50,6 +50,7 @@ var modes = map[string]func(){
 	"large":       large,
 	"crowd":       runCrowd,
 	"saturation":  saturation,
+	"small":       small,
 }
 
 // The client addresses of the members.
@@ -59,7 +60,7 @@ func main() {
 	flag.Parse()
 	mode := modes[flag.Arg(0)]
 	if mode == nil || flag.NArg() < 2 || *dir == "" {
-		log.Fatal("usage: kube -dir DIR [FLAG…] compare|sustained|large|crowd|saturation PROGRAM [FLAG…]")
+		log.Fatal("usage: kube -dir DIR [FLAG…] compare|sustained|large|crowd|saturation|small PROGRAM [FLAG…]")
 	}
 	if *objects < 1000 || *nodes < 100 {
 		log.Fatal("there must be at least 1,000 objects and 100 nodes")

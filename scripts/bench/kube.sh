@@ -26,6 +26,10 @@
 #   bash scripts/bench/kube.sh saturation
 #       More and more clients list 20 MiB, and then update pods. The fewest clients that reach 90 %
 #       of the best rate saturate the server. The last step has ten times as many.
+#   bash scripts/bench/kube.sh small
+#       Three members with TLS, each in a cgroup of 128 MiB, hold 500,000 objects (2 GB). They serve
+#       updates and watches, a paged list, a backup, a snapshot, the replacement of a member, and an
+#       overload. The run fails if a member is killed. It needs about 12 GB of disk space.
 #
 # Variables, with their defaults for compare, sustained, and large:
 #   OBJECTS       200000, 1000000, none     objects of 4 KiB
@@ -58,6 +62,10 @@ case $mode in
     flags=(-patience 1m "${flags[@]}")
     ;;
   saturation) : "${OBJECTS:=5120}" "${SERVERS:=beachd etcd}" "${SECONDS_EACH:=1.5}" ;;
+  small)
+    : "${OBJECTS:=500000}" "${MEMORY:=128M}" "${MEMBERS:=3}" "${TLS:=1}"
+    flags=(-patience 10m -updates 0.1 -beachctl "${B:-target/release}/beachctl" "${flags[@]}")
+    ;;
   *) usage ;;
 esac
 : "${SERVERS:=beachd}" "${ROUNDS:=1}" "${MEMORY:=none}" "${SECONDS_EACH:=3}" "${PHASES:=*}"
@@ -78,7 +86,7 @@ for server in "${servers[@]}"; do
 done
 if [ "$MEMORY" != none ]; then
   bytes=$(numfmt --from=iec "$MEMORY")
-  if [ "$mode" = crowd ]; then
+  if [[ $mode = crowd || $mode = small ]]; then
     for _ in $(seq "$MEMBERS"); do
       make_cgroup "$bytes" || cannot_run "this machine permits no memory cgroup"
     done
