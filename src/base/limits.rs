@@ -344,13 +344,17 @@ pub const MAX_ACCESS_CHANGE_BYTES: usize = 8
 /// The largest memory for requests and replies. With this value the limits of [`RequestMemory`]
 /// equal their constants.
 pub const MAX_REQUEST_MEMORY_BYTES: u64 = 2 << 30;
-/// The smallest memory for requests and replies: the largest request and the longest reply of each
-/// kind fit together.
+/// With this memory for requests and replies, the largest request and the longest reply of each
+/// kind fit together. Each region of a process with several needs it.
 pub const MIN_REQUEST_MEMORY_BYTES: u64 = 160 << 20;
+/// The smallest memory for requests and replies. Below [`MIN_REQUEST_MEMORY_BYTES`], very large
+/// requests and replies are still served, but may exceed the memory.
+#[doc(hidden)]
+pub const LEAST_REQUEST_MEMORY_BYTES: u64 = 32 << 20;
 
 /// The limits on the memory that clients can occupy on a node, by use. All follow from the setting
-/// `--request-memory`: each limit is the same fraction of its constant, but never too small for the
-/// largest request.
+/// `--request-memory`: most limits are the same fraction of their constants, and the largest
+/// request always fits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestMemory {
     /// Incomplete requests: [`MAX_INPUT_BYTES`].
@@ -378,12 +382,14 @@ pub struct RequestMemory {
 }
 
 impl RequestMemory {
-    /// The limits for a total of `bytes`, from [`MIN_REQUEST_MEMORY_BYTES`] to
-    /// [`MAX_REQUEST_MEMORY_BYTES`].
+    /// The limits for a total of `bytes`, from 32 MiB to [`MAX_REQUEST_MEMORY_BYTES`].
     #[must_use]
     pub fn of(bytes: u64) -> Self {
         let part = |whole: usize| (whole as u64 * bytes / MAX_REQUEST_MEMORY_BYTES) as usize;
-        let queued_bytes = part(MAX_QUEUED_BYTES).max(MAX_FRAME_BYTES);
+        // One request may exceed the limits on admitted ones, so these shrink further.
+        let small = bytes.min(MIN_REQUEST_MEMORY_BYTES);
+        let least = |whole: usize| (whole as u64 * small / MIN_REQUEST_MEMORY_BYTES) as usize;
+        let queued_bytes = part(MAX_QUEUED_BYTES).max(least(MAX_FRAME_BYTES));
         let output_bytes = part(MAX_OUTPUT_BYTES).max(MAX_TEXT_REPLY_BYTES);
         let most_beside_a_reply = CONNECTION_OUTPUT_HARD_BYTES - MAX_FRAME_BYTES;
         Self {
@@ -392,15 +398,31 @@ impl RequestMemory {
             input_bytes: part(MAX_INPUT_BYTES).max(2 * MAX_FRAME_BYTES),
             queued_bytes,
             // The largest batch need not wait until all others are committed.
-            uncommitted_bytes: (queued_bytes / 2).max(MAX_BATCH_BYTES + (1 << 20)),
+            uncommitted_bytes: (queued_bytes / 2).max(least(MAX_BATCH_BYTES + (1 << 20))),
             connection_queued_bytes: part(MAX_CONNECTION_IN_FLIGHT_BYTES),
             output_bytes,
             connection_output_bytes: most_beside_a_reply.min(output_bytes / 2),
-            scans: part(MAX_RUNNING_SCANS),
+            scans: part(MAX_RUNNING_SCANS).max(1),
             multi_get_bytes: part(MAX_PARKED_MULTI_GET_BYTES),
             untaken_bytes: part(MAX_UNTAKEN_READ_BYTES),
             unapplied_bytes: part(DEFAULT_MAX_UNAPPLIED_BYTES as usize) as u64,
         }
+    }
+
+    /// The memory of the watches that wait for changes. Those of etcd's API need about as much
+    /// again for their calls.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn watch_bytes(&self) -> usize {
+        (self.input_bytes / 8 * 5).max(self.queued_bytes.saturating_mul(2))
+    }
+
+    /// The memory for replies against which large reads are admitted. With little memory, the rest
+    /// of `output_bytes` only gives the longest reply room.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admitted_output_bytes(&self) -> usize {
+        self.output_bytes.min(self.queued_bytes.saturating_mul(MAX_OUTPUT_BYTES / MAX_QUEUED_BYTES))
     }
 }
 

@@ -25,7 +25,7 @@ use crate::range_delete::LiveRangeDeletes;
 use crate::{Applied, EngineStats, FrozenSize, changes};
 use beachdb_base::batch::{BatchRef, Op};
 use beachdb_base::internal_key::ValueKind;
-use beachdb_base::limits::{MAX_FROZEN_MEMTABLES, MAX_RANGE_DELETES};
+use beachdb_base::limits::{MAX_FROZEN_MEMTABLES, MAX_GROUP_BYTES, MAX_RANGE_DELETES};
 use beachdb_base::txn::{Change as TxnChange, DeletedRange};
 use beachdb_base::usage::KeyCounts;
 use beachdb_base::{InternalOp, KeyVersion, LogIndex, SequenceNumber, Term};
@@ -121,7 +121,11 @@ impl Memtables {
 
     /// Whether flushes are so far behind that the owner should stop accepting writes.
     pub fn are_full(&self) -> bool {
-        self.frozen.len() >= MAX_FROZEN_MEMTABLES && self.active_is_full()
+        // One entry may be much larger than a memtable, so their bytes count, too.
+        let most_bytes = self.max_bytes.saturating_mul(MAX_FROZEN_MEMTABLES).max(MAX_GROUP_BYTES);
+        self.active_is_full()
+            && (self.frozen.len() >= MAX_FROZEN_MEMTABLES
+                || self.frozen_bytes() >= most_bytes as u64)
     }
 
     /// The number of memtables. The active one counts by its used fraction.

@@ -176,6 +176,11 @@ pub trait Disk: Send + Sync {
     fn total_bytes(&self, _dir: &Path) -> IoResult<Option<u64>> {
         Ok(None)
     }
+    /// Whether the files in `dir` are kept in memory, as on a tmpfs.
+    #[doc(hidden)]
+    fn is_in_memory(&self, _dir: &Path) -> bool {
+        false
+    }
     /// How many more files the file system of `dir` can contain; `None` if only space limits the
     /// number.
     fn free_inodes(&self, _dir: &Path) -> IoResult<Option<u64>> {

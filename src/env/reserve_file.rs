@@ -40,6 +40,8 @@ pub struct ReservingDisk(Arc<ReserveFile>);
 struct ReserveFile {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
+    /// The size that the file system counts as, if it is larger.
+    capacity: Option<u64>,
     /// Locked during each change of the file.
     state: Mutex<State>,
 }
@@ -56,7 +58,15 @@ impl ReservingDisk {
     /// Uses the reserve file in `dir`. Only [`Disk::keep_reserve`] creates it.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
-        Self(Arc::new(ReserveFile { disk, dir, state: Mutex::default() }))
+        Self::within(disk, dir, None)
+    }
+
+    /// The same, but the disk counts as full when the files in `dir` have `capacity` bytes. A tmpfs
+    /// may be larger than the memory that the process may use.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn within(disk: Arc<dyn Disk>, dir: PathBuf, capacity: Option<u64>) -> Self {
+        Self(Arc::new(ReserveFile { disk, dir, capacity, state: Mutex::default() }))
     }
 }
 
@@ -84,8 +94,17 @@ impl ReserveFile {
             }
     }
 
+    /// The bytes of all files below `dir`. A directory that has just been removed has none.
+    fn used_bytes(&self, dir: &Path) -> u64 {
+        let bytes = |entry: DirEntry| match entry.is_dir {
+            true => self.used_bytes(&dir.join(entry.name)),
+            false => entry.len,
+        };
+        self.disk.list(dir).unwrap_or_default().into_iter().map(bytes).sum()
+    }
+
     fn within_share(&self, bytes: u64) -> IoResult<u64> {
-        let total_bytes = self.disk.total_bytes(&self.dir)?.unwrap_or(u64::MAX);
+        let total_bytes = self.capacity.or(self.disk.total_bytes(&self.dir)?).unwrap_or(u64::MAX);
         Ok(whole_blocks(bytes.min(total_bytes / DISK_SHARE)))
     }
 
@@ -200,7 +219,10 @@ impl Disk for ReservingDisk {
         let _state = self.0.state();
         let reserved =
             self.0.open(OpenMode::Read).and_then(|file| file.allocated_bytes()).unwrap_or(0);
-        Ok(self.0.disk.free_bytes(dir)?.saturating_add(reserved))
+        let free = self.0.disk.free_bytes(dir)?.saturating_add(reserved);
+        let left =
+            |capacity: u64| (capacity + reserved).saturating_sub(self.0.used_bytes(&self.0.dir));
+        Ok(free.min(self.0.capacity.map_or(u64::MAX, left)))
     }
 
     fn remove(&self, path: &Path) -> IoResult<()> {
@@ -251,7 +273,10 @@ impl Disk for ReservingDisk {
     }
 
     fn total_bytes(&self, dir: &Path) -> IoResult<Option<u64>> {
-        self.0.disk.total_bytes(dir)
+        match self.0.capacity {
+            Some(capacity) if self.0.serves(dir) => Ok(Some(capacity)),
+            _ => self.0.disk.total_bytes(dir),
+        }
     }
 
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {

@@ -49,6 +49,11 @@ slotmap::new_key_type! {
 /// The future of a task. If it fails, its call ends with this error.
 pub(crate) type Work<'a> = Pin<Box<dyn Future<Output = Result<(), Status>> + 'a>>;
 
+/// The approximate memory of a call with its first task.
+const CALL_BYTES: usize = 2 << 10;
+/// The same for a further task, in addition to its future: its entries in the tables of its call.
+const TASK_BYTES: usize = size_of::<Task>() + 192;
+
 pub(crate) struct Task {
     pub call: CallId,
     /// `None` while it is polled.
@@ -57,6 +62,8 @@ pub(crate) struct Task {
     pub reply: Option<(Reply, usize)>,
     /// The request id of the task's WATCH, while the node has not replied.
     pub watching: Option<u64>,
+    /// Its part of [`Shared::task_bytes`].
+    bytes: usize,
 }
 
 /// A request that awaits the node's reply.
@@ -172,6 +179,8 @@ pub(crate) struct Shared {
     /// The connection ends after its open calls.
     pub is_winding_down: bool,
     pub settings: ApiSettings,
+    /// The approximate memory of all tasks.
+    pub task_bytes: usize,
     pub deflections: Deflections,
     pub departures: Departures,
     pub node_deflections: Rc<RefCell<Deflections>>,
@@ -194,7 +203,11 @@ impl Shared {
     }
 
     pub fn add_task(&mut self, call: CallId, work: Work<'static>) -> TaskId {
-        let task = Task { call, work: Some(work), reply: None, watching: None };
+        // The first task also stands for its call.
+        let is_first = self.call(call).is_none_or(|state| state.first_task.is_null());
+        let bytes = if is_first { CALL_BYTES } else { size_of_val(&*work) + TASK_BYTES };
+        self.task_bytes += bytes;
+        let task = Task { call, work: Some(work), reply: None, watching: None, bytes };
         let id = self.tasks.insert(Box::new(task));
         self.ready.push_back(id);
         id
@@ -205,6 +218,7 @@ impl Shared {
     pub fn remove_task(&mut self, id: TaskId) -> Option<Box<Task>> {
         drop(self.take_reply(id));
         let task = self.tasks.remove(id)?;
+        self.task_bytes -= task.bytes;
         self.abandoned.extend(task.watching);
         self.sleepers.remove(&id);
         if let Some(call) = self.call(task.call) {

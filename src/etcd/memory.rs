@@ -34,9 +34,7 @@ pub struct NodeMemory {
 impl Shared {
     /// The memory of this connection's calls, without their replies.
     pub fn working_bytes(&self) -> usize {
-        /// The approximate memory of one task and its call.
-        const TASK_BYTES: usize = 2 << 10;
-        self.held_bytes - self.reply_bytes + self.counts.bytes() + self.tasks.len() * TASK_BYTES
+        self.held_bytes - self.reply_bytes + self.counts.bytes() + self.task_bytes
     }
 
     /// Whether all calls and `more` bytes fit in this many quarters of the limit.

@@ -414,6 +414,16 @@ impl Watch {
         self.has_begun = true;
         // If the events are compacted, the client continues after this revision.
         self.next = changes.changes.first().map_or(self.next, |first| first.seq.max(self.next));
+
+        // A node may have very many waiting watches, so the state of this step has its own box.
+        Box::pin(self.respond(changes, previous)).await
+    }
+
+    async fn respond(
+        &mut self,
+        changes: Changes,
+        previous: Option<Vec<Change>>,
+    ) -> Result<(), Status> {
         let (mut events, mut through) = events(&self.call, changes, previous, self.filter).await?;
         if events.is_in_memory() && self.call.is_sending_pieces() {
             // These events would occupy the memory that the other response needs to finish.

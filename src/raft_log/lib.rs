@@ -128,6 +128,7 @@ pub struct RaftLog {
     tail: VecDeque<Entry>,
     /// The sum of the payload lengths in `tail`.
     tail_bytes: usize,
+    max_tail_bytes: usize,
     /// The last entry that the owner has applied.
     applied: LogIndex,
     committed: Committed,
@@ -206,6 +207,7 @@ impl RaftLog {
             memberships,
             tail: VecDeque::new(),
             tail_bytes: 0,
+            max_tail_bytes: RAFT_LOG_MEMORY_BYTES,
             applied: shape.baseline().0,
             committed: Committed::found(commit_record, shape.baseline().0, last),
             commit_record: AppendId::default(),
@@ -270,11 +272,17 @@ impl RaftLog {
         self.tail.push_back(entry);
     }
 
+    /// Lowers the memory for entries that are applied and durable.
+    #[doc(hidden)]
+    pub fn limit_memory(&mut self, bytes: usize) {
+        self.max_tail_bytes = bytes.min(RAFT_LOG_MEMORY_BYTES);
+    }
+
     /// Evicts applied, durable entries from memory while the tail exceeds its budget.
     fn trim_tail(&mut self) {
         debug_assert!(self.tail_bytes == 0 || !self.tail.is_empty());
         let keep_from = self.durable_below.min(self.applied.next());
-        while self.tail_bytes > RAFT_LOG_MEMORY_BYTES {
+        while self.tail_bytes > self.max_tail_bytes {
             let Some(entry) = self.tail.pop_front_if(|entry| entry.index < keep_from) else {
                 return;
             };

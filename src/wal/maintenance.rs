@@ -13,6 +13,9 @@
 //! - The owner can report that space is short ([`Writer::allow_spares`]). The log then has no
 //!   spares until the owner allows them again, and new ones must fit in the allowed space.
 //!
+//! The first spare is short, and each further one is larger, up to the size of a segment. A log
+//! with few writes therefore stays small.
+//!
 //! A released segment is recycled only while there are fewer than
 //! [`Options::max_spares`](crate::Options::max_spares) spares. A recycled file keeps its old data
 //! until that is overwritten, so the owner can [retire](crate::internal::retire_segments) segments.
@@ -29,7 +32,7 @@ use super::error::WalError;
 use super::format::LogPos;
 use super::job::{Failure, RESERVE_NAME, discard, fill_with_zeros};
 use super::writer::{Segment, Writer};
-use beachdb_base::limits::LOG_RESERVE_BYTES;
+use beachdb_base::limits::{LOG_RESERVE_BYTES, LOG_SHORT_SEGMENT_BYTES};
 use beachdb_env::{Disk, File, IoError, OpenMode};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -37,6 +40,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The extension of spares.
 pub(super) const SPARE_EXTENSION: &str = "spare";
+
+/// The factor between the sizes of two new spares.
+const SPARE_GROWTH: u64 = 4;
 
 /// A file that is ready to become a segment.
 #[derive(Debug)]
@@ -57,6 +63,8 @@ impl Spare {
 pub(super) struct Spares {
     ready: Vec<Spare>,
     next_number: u64,
+    /// The size of the next new spare, unless a segment is smaller.
+    next_bytes: u64,
     filling: bool,
     releasing: bool,
     has_reserve: bool,
@@ -75,6 +83,7 @@ impl Spares {
         Self {
             ready: Vec::new(),
             next_number: 1,
+            next_bytes: LOG_SHORT_SEGMENT_BYTES,
             filling: false,
             releasing: false,
             has_reserve,
@@ -93,6 +102,7 @@ impl Spares {
     /// Takes a spare for a new segment.
     pub(super) fn take(&mut self) -> Option<Spare> {
         self.shed = false;
+        self.next_bytes = self.next_bytes.saturating_mul(SPARE_GROWTH);
         let at = self.ready.iter().rposition(|spare| !spare.has_data_below(self.retired_below))?;
         Some(self.ready.remove(at))
     }
@@ -348,7 +358,7 @@ impl Writer {
             return Some(MaintenanceJob { disk: Arc::clone(&self.disk), work });
         }
 
-        let bytes = self.options.segment_bytes;
+        let bytes = self.options.segment_bytes.min(self.spares.next_bytes);
         let in_time = !self.spares.shed || self.is_half_full();
         let spares = &mut self.spares;
         if !self.options.preallocate || spares.filling || spares.backing_off {
@@ -356,7 +366,11 @@ impl Writer {
         }
         let work = if !spares.has_reserve {
             let path = self.options.dir.join(RESERVE_NAME);
-            Work::Fill { path, bytes: LOG_RESERVE_BYTES.min(bytes), reserve: true }
+            Work::Fill {
+                path,
+                bytes: LOG_RESERVE_BYTES.min(self.options.segment_bytes),
+                reserve: true,
+            }
         } else if spares.ready.is_empty()
             && in_time
             && let Some(left) = spares.room.and_then(|room| room.checked_sub(bytes))

@@ -51,6 +51,7 @@ mod sessions;
 mod settings;
 mod signals;
 mod slow_disks;
+mod small_machines;
 mod stale_reads;
 mod start_memory;
 mod strangers;

@@ -268,6 +268,12 @@ impl Disk for OsDisk {
         Ok(Some((stat.blocks() as u64).saturating_mul(stat.fragment_size() as u64)))
     }
 
+    #[cfg(target_os = "linux")]
+    fn is_in_memory(&self, dir: &Path) -> bool {
+        use nix::sys::statfs::{TMPFS_MAGIC, statfs};
+        statfs(dir).is_ok_and(|stat| stat.filesystem_type() == TMPFS_MAGIC)
+    }
+
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {
         let stat = statvfs(dir)?;
         #[allow(clippy::useless_conversion, reason = "the fields' widths differ between platforms")]

@@ -384,6 +384,7 @@ impl Node<RaftLog, EngineMachine> {
             true => damaged("raft log", Box::new(error)),
             false => error.into(),
         })?;
+        log.limit_memory(config.raft.max_inflight_bytes);
         // 4. Remove *beginning* from IDENTITY. This follows the creation of the log, or a crash
         //    would look like a lost log. It precedes the first message, which may promise
         //    something. After this step, the flags no longer decide the members of a restore.

@@ -551,7 +551,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// Changes the settings that may change while the node runs.
     pub fn tune(&mut self, now: Nanos, tuning: Tuning) {
         self.router.cx.replica.tune(now, tuning);
-        self.router.cx.admission.set_max_bytes(tuning.request_memory.queued_bytes);
+        self.router.cx.admission.set_memory(&tuning.request_memory);
     }
 
     /// Compresses new dense sstables. Every release that reads them also reads LZ4.

@@ -1036,6 +1036,11 @@ impl Replica {
         space
     }
 
+    /// Whether the disk has room for a write of `bytes`, after the uncommitted ones.
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        self.space.has_room_for((bytes + self.core.raft.uncommitted_bytes()) as u64)
+    }
+
     pub fn key_counts(&self) -> usage::KeyCounts {
         self.apply.deleted_keys.key_counts(&self.core)
     }

@@ -62,12 +62,12 @@ impl Room for Context {
 impl Context {
     pub fn new(replica: Replica) -> Self {
         let config = replica.config();
+        let mut admission =
+            Admission::new(config.max_queued_requests, config.request_memory.queued_bytes);
+        admission.set_memory(&config.request_memory);
         Self {
             now: Nanos::ZERO,
-            admission: Admission::new(
-                config.max_queued_requests,
-                config.request_memory.queued_bytes,
-            ),
+            admission,
             replica,
             access: ConnectionAuth::default(),
             routers: Routers::default(),

@@ -152,7 +152,8 @@ fn watches_are_bounded_and_leave_the_queue_to_others() {
     assert!(watches[..3].iter().all(|watch| changes(world.reply(*watch)).0.len() == 3));
 
     let mut world = World::with(1, MapMachine::new(), |config| {
-        config.request_memory.queued_bytes = 40 << 10;
+        config.request_memory.input_bytes = 24 << 10;
+        config.request_memory.queued_bytes = 4 << 10;
     });
     world.driver.settle();
     let watches = [(); 20].map(|()| world.send(all(0, 60_000), 100));

@@ -12,9 +12,9 @@ use crate::offline::etcd_dir;
 use crate::offline::restore::RestoreArgs;
 use crate::settings::config::{Config, exposure, settings};
 use crate::settings::reload::Reloader;
-use beachdb_base::limits::MAX_FROZEN_MEMTABLES;
+use crate::settings::sizes::{LEAST_MEMORY, Sizes};
 use beachdb_base::units::show_bytes;
-use beachdb_env::{Env, memory_limit};
+use beachdb_env::Env;
 use beachdb_node::Logins;
 use region_loop::{Place, Process, RegionLoop, Unopened};
 use regions::Regions;
@@ -89,7 +89,7 @@ pub(crate) fn start(
     let (first, bound) = Unopened::bind(Rc::clone(&system), &reloader, &config.addresses())?;
     let advertised = config.advertised(&bound);
     first.certificates.warn_of_expiry(Duration::from_millis(env.clock.wall_ms().unwrap_or(0)));
-    warn_of_little_memory(config, memory_limit(&*disk));
+    report_sizes(&config.sizes);
     warn_of_open_ports(config);
     if cfg!(debug_assertions) {
         log::info!("start: this build is unoptimized and slow, build with --release for real use");
@@ -149,21 +149,20 @@ fn warn_of_open_ports(config: &Config) {
     }
 }
 
-/// Warns if the settings allow more memory than is available, because the node may then be killed.
-fn warn_of_little_memory(config: &Config, memory: Option<u64>) {
-    let written = config.get(&settings::MEMTABLE_SIZE) * (1 + MAX_FROZEN_MEMTABLES as u64);
-    let changes = crate::settings::budget::Budget::new(config, 1).change_buffer_bytes();
-    let wanted =
-        written + changes + config.get(&settings::CACHE) + config.get(&settings::REQUEST_MEMORY);
-    if let Some(memory) = memory.filter(|bytes| *bytes < wanted) {
-        log::warn!(
-            "start: the settings allow more memory than is available, lower --memtable-size, --cache, or --request-memory memory={} \
-             memtables={} cache={} requests={} changes={}",
-            show_bytes(memory),
-            show_bytes(written),
-            show_bytes(config.get(&settings::CACHE)),
-            show_bytes(config.get(&settings::REQUEST_MEMORY)),
-            show_bytes(changes)
-        );
-    }
+/// Also warns if the sizes exceed the memory, because the node may then be killed.
+fn report_sizes(sizes: &Sizes) {
+    log::info!("start: derived its sizes sizes={:?}", sizes.to_string());
+    let Some(memory) = sizes.resources.memory.filter(|bytes| *bytes < sizes.memory_bytes()) else {
+        return;
+    };
+    log::warn!(
+        "start: the settings allow more memory than is available, lower --memtable-size, --cache, or --request-memory, or give the \
+         node more memory memory={} needed={} memtables={} cache={} requests={} changes={}",
+        show_bytes(memory),
+        show_bytes(sizes.memory_bytes().max(LEAST_MEMORY)),
+        show_bytes(sizes.memtables_bytes()),
+        show_bytes(sizes.cache),
+        show_bytes(sizes.requests),
+        show_bytes(sizes.changes)
+    );
 }

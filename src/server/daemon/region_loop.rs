@@ -47,10 +47,12 @@ pub(crate) struct Process {
 
 impl Process {
     pub fn new(system: &dyn System, reloader: &Reloader) -> Self {
+        let config = reloader.config();
+        let disk = ReservingDisk::within(reloader.disk(), config.data_dir(), config.sizes.capacity);
         Self {
             descriptors: system.descriptor_limit(),
             on_terminal: io::stdin().is_terminal(),
-            disk: Arc::new(ReservingDisk::new(reloader.disk(), reloader.config().data_dir())),
+            disk: Arc::new(disk),
             compactions: LaneLimit::new(Lane::Compact, os::cores() / 2),
             lacks_ready_line: AtomicBool::new(false),
             is_stopping: Arc::default(),
@@ -361,7 +363,7 @@ fn open_node(
     // A lower limit applies only to etcd's API.
     let txn_ops = config.values().find(&settings::ETCD_MAX_TXN_OPS).unwrap_or(0);
     node.max_txn_ops = txn_ops.clamp(node.max_txn_ops, MAX_BATCH_OPS);
-    node.segment_bytes = budget.segment_bytes();
+    budget.set_fixed_sizes(&mut node);
     node.change_buffer_bytes = budget.change_buffer_bytes() as usize;
     let tuning = budget.tuning();
     node.reserve_bytes = tuning.reserve_bytes;

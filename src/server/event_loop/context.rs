@@ -80,6 +80,14 @@ pub struct Context {
 }
 
 impl Context {
+    /// The limit on incomplete requests and open calls. The watches of etcd's API have their own
+    /// limit, and never end, so their memory comes on top.
+    pub fn input_limit(&self) -> usize {
+        const WATCH_BYTES: usize = 1_280;
+        let memory = &self.limits.memory;
+        memory.input_bytes + (self.calls.watchers() * WATCH_BYTES).min(2 * memory.watch_bytes())
+    }
+
     pub fn new(
         system: Rc<dyn System>,
         env: Env,

@@ -136,7 +136,7 @@ impl Host for Front<'_> {
             names: self,
             availability: super::membership::availability(self.cx),
             memory: Some(NodeMemory {
-                limit: self.cx.limits.memory.input_bytes,
+                limit: self.cx.input_limit(),
                 others: self.gauges.input_bytes - self.own_input_bytes,
                 unsent: self.gauges.output_bytes,
             }),

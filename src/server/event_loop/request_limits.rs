@@ -67,7 +67,7 @@ impl RequestLimits {
 
     /// Refuses incomplete requests until there is room for the others.
     pub fn limit_input(&mut self, cx: &mut Context, clients: &mut Clients) {
-        let limit = cx.limits.memory.input_bytes;
+        let limit = cx.input_limit();
         let for_large = limit - limit / RESERVED_FRACTION;
         if clients.input_bytes() <= for_large
             || cx.now < self.next_search

@@ -157,7 +157,8 @@ impl EventLoop {
             Input::Socket if client.wants_read() && !client.skipped_read => {
                 // If the server already holds many bytes, every connection continues in small
                 // steps.
-                let is_much = gauges.input_bytes > front.cx.limits.memory.input_bytes / 2;
+                let is_much = gauges.input_bytes + front.cx.limits.memory.input_bytes / 2
+                    > front.cx.input_limit();
                 let budget = if is_much { SMALL_READ_BYTES } else { READ_BUDGET_BYTES };
                 (0, client.read(&mut self.scratch[..budget]))
             }

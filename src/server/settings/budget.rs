@@ -5,14 +5,11 @@
 
 use crate::settings::config::{Config, RESERVED_DESCRIPTORS, settings};
 use beachdb_base::limits::{
-    MAX_GROUP_BYTES, MAX_HOSTED_REGIONS, MAX_OPEN_TABLES, MAX_REQUEST_MEMORY_BYTES,
-    MIN_REQUEST_MEMORY_BYTES, RequestMemory,
+    MAX_HOSTED_REGIONS, MAX_OPEN_TABLES, MAX_REQUEST_MEMORY_BYTES, MIN_REQUEST_MEMORY_BYTES,
+    RequestMemory,
 };
 use beachdb_base::units::show_bytes;
-use beachdb_node::Tuning;
-
-/// This holds about half a minute of changes at the highest rates of Kubernetes.
-const MAX_CHANGE_BUFFER_BYTES: u64 = 256 << 20;
+use beachdb_node::{NodeConfig, Tuning};
 
 /// One region's share of the configured memory and log space.
 #[derive(Clone, Copy)]
@@ -44,14 +41,26 @@ impl<'a> Budget<'a> {
     }
 
     pub fn request_memory(self) -> RequestMemory {
-        let share = self.config.get(&settings::REQUEST_MEMORY) / self.regions;
-        RequestMemory::of(share.clamp(MIN_REQUEST_MEMORY_BYTES, MAX_REQUEST_MEMORY_BYTES))
+        let whole = self.config.get(&settings::REQUEST_MEMORY);
+        let least = MIN_REQUEST_MEMORY_BYTES.min(whole);
+        RequestMemory::of((whole / self.regions).clamp(least, MAX_REQUEST_MEMORY_BYTES))
     }
 
-    /// The memory for recent changes. It follows `request-memory`, whose default follows the memory
-    /// of the machine or cgroup.
-    pub fn change_buffer_bytes(self) -> u64 {
-        (self.config.get(&settings::REQUEST_MEMORY) / 4).min(MAX_CHANGE_BUFFER_BYTES) / self.regions
+    /// The memory for recent changes.
+    pub const fn change_buffer_bytes(self) -> u64 {
+        self.config.sizes.changes / self.regions
+    }
+
+    /// Sets the sizes that stay as they are while the node runs.
+    pub fn set_fixed_sizes(self, node: &mut NodeConfig) {
+        let sizes = &self.config.sizes;
+        node.segment_bytes = self.segment_bytes();
+        node.compaction.table_bytes = sizes.table;
+        node.compaction.base_bytes = sizes.base_level;
+        node.log_bytes_before_flush = sizes.unflushed_log;
+        node.max_held_log_bytes = sizes.held_log;
+        node.raft.max_inflight_bytes = sizes.window as usize;
+        node.raft.max_uncommitted_bytes = sizes.uncommitted as usize;
     }
 
     fn memtable_bytes(self) -> u64 {
@@ -67,11 +76,8 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// The free space that a restart of all regions may need. Each region needs room for a
-    /// memtable, and for either a segment or the largest group and its sstable.
     fn reserve_bytes(self) -> u64 {
-        self.regions
-            * (self.segment_bytes().max(2 * MAX_GROUP_BYTES as u64) + self.memtable_bytes())
+        self.config.sizes.reserve(self.regions, self.segment_bytes(), self.memtable_bytes())
     }
 
     /// The configured number of connections, or fewer if the descriptors do not suffice for them,

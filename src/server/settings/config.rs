@@ -40,10 +40,10 @@ use crate::offline::health::HealthArgs;
 use crate::offline::recover::RecoverArgs;
 use crate::offline::rejoin::RejoinArgs;
 use crate::offline::restore::{RestoreArgs, VerifyArgs};
+use crate::settings::sizes::{Chosen, Resources, Sizes};
 use crate::settings::start_plan::MemberSettings;
 use addresses::Resolve;
 use beachdb_base::NodeId;
-use beachdb_base::limits;
 use beachdb_base::units::show_duration;
 use beachdb_env::os::path_parser;
 use beachdb_node::RestoreOptions;
@@ -51,7 +51,8 @@ use beachdb_node::internal::handshake::Expectations;
 use form::{FromValue, Value};
 use settings::{
     ADVERTISE, ADVERTISE_PEER, AUTH, CACHE, ELECTION_TIMEOUT, HEARTBEAT, HTTP, HTTP_URLS, INSECURE,
-    Key, LISTEN, LISTEN_URLS, LOG, PEER_LISTEN, PEER_TLS_NAME, REQUEST_MEMORY,
+    Key, LISTEN, LISTEN_URLS, LOG, MEMORY, MEMTABLE_SIZE, PEER_LISTEN, PEER_TLS_NAME,
+    REQUEST_MEMORY, SEGMENT_SIZE,
 };
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -153,6 +154,7 @@ pub struct Config {
     /// All addresses as they were given. The public fields override the first ones.
     addresses: Addresses,
     pub(crate) tls_options: TlsOptions,
+    pub(crate) sizes: Sizes,
     warnings: Vec<String>,
     restore_options: RestoreOptions,
     purpose: Purpose,
@@ -238,13 +240,12 @@ impl Checks {
 }
 
 impl Config {
-    /// Fills in the defaults and checks every value. `memory` is the available memory, if it is
-    /// known.
+    /// Fills in the defaults and checks every value.
     fn new(
         given: &Values,
         purpose: Purpose,
         resolve: Resolve,
-        memory: Option<u64>,
+        resources: Resources,
     ) -> Result<Self, Vec<ConfigError>> {
         let mut settings = given.clone();
         let mut warnings = addresses::warnings(given);
@@ -254,8 +255,7 @@ impl Config {
         let heartbeat = s.get(&HEARTBEAT);
         let election_timeout = s.get(&ELECTION_TIMEOUT).max(4 * heartbeat);
         s.set_default(&ELECTION_TIMEOUT, Some(Value::Time(election_timeout)));
-        s.set_default(&CACHE, Some(Value::Number(cache(memory))));
-        s.set_default(&REQUEST_MEMORY, Some(Value::Number(request_memory(memory))));
+        let sizes = fit_sizes(s, resources);
         // The identity comes first among the problems, then the addresses, the timing, and the
         // rest.
         let is_timing = |name: &str| ["heartbeat", "election-timeout"].contains(&name);
@@ -347,6 +347,7 @@ impl Config {
             addresses: at,
             tls,
             tls_options,
+            sizes,
             formation,
             advertise,
             advertise_peer,
@@ -502,24 +503,30 @@ impl Config {
     }
 }
 
-/// The default is a sixteenth of the memory, in whole MiB. A cached block saves a job on another
-/// thread, even if the kernel has cached it too.
-fn cache(memory: Option<u64>) -> u64 {
-    const MOST: u64 = 1 << 30;
-    ((memory.unwrap_or_default() >> 24) << 20).clamp(limits::DEFAULT_CACHE_BYTES, MOST)
-}
-
 /// A size without a unit means bytes. The ranges of all other sizes exclude this mistake.
 fn tiny_cache_warning(given: &Values) -> Option<String> {
     let bytes = given.find(&CACHE).filter(|bytes| (1..=16 << 10).contains(bytes))?;
     Some(format!("the cache has only {bytes} bytes; if you mean mebibytes, write {bytes}MiB"))
 }
 
-/// The default is half of the memory, in whole MiB. The other half is for memtables, the cache, and
-/// the program.
-fn request_memory(memory: Option<u64>) -> u64 {
-    let half = memory.map_or(u64::MAX, |bytes| (bytes >> 21) << 20);
-    half.clamp(limits::MIN_REQUEST_MEMORY_BYTES, limits::MAX_REQUEST_MEMORY_BYTES)
+/// Derives the sizes, and makes them the defaults of their settings.
+fn fit_sizes(s: &mut Values, mut resources: Resources) -> Sizes {
+    resources.memory = s.find(&MEMORY).or(resources.memory);
+    let [memtable, cache, requests, segment] =
+        [&MEMTABLE_SIZE, &CACHE, &REQUEST_MEMORY, &SEGMENT_SIZE].map(|key| {
+            // A value outside its range is reported later, and must not overflow before.
+            s.find(key).map(|bytes| bytes.min(1 << 40))
+        });
+    let sizes = Sizes::derive(resources, Chosen { memtable, cache, requests, segment });
+    for (key, bytes) in [
+        (&MEMTABLE_SIZE, sizes.memtable),
+        (&CACHE, sizes.cache),
+        (&REQUEST_MEMORY, sizes.requests),
+        (&SEGMENT_SIZE, sizes.segment),
+    ] {
+        s.set_default(key, Some(Value::Number(bytes)));
+    }
+    sizes
 }
 
 #[cfg(test)]

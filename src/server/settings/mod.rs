@@ -5,4 +5,5 @@ pub mod config;
 pub mod etcd_flags;
 pub mod process;
 pub mod reload;
+pub(crate) mod sizes;
 pub mod start_plan;

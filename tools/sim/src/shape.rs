@@ -2,7 +2,9 @@
 //! Everything a run needs to know before it begins follows from [`RunOptions`] alone.
 
 use super::net::Quality;
-use beachdb_base::limits::{DEFAULT_CACHE_BYTES, DEFAULT_CHANGE_BUFFER_BYTES, DEFAULT_HISTORY_NS};
+use beachdb_base::limits::{
+    DEFAULT_CACHE_BYTES, DEFAULT_CHANGE_BUFFER_BYTES, DEFAULT_HISTORY_NS, DEFAULT_MEMTABLE_BYTES,
+};
 use beachdb_engine::CompactionOptions;
 use beachdb_env::sim::SimRandom;
 use beachdb_node::NodeConfig;
@@ -228,9 +230,12 @@ impl Shape {
 
     /// Gives a node the tiny limits, and makes it report what the rules need.
     pub(crate) fn shrink(&self, config: &mut NodeConfig) {
-        config.memtable_bytes = self.memtable_bytes;
+        // A node with little memory flushes at other entries than its peers, and forgets changes
+        // sooner.
+        let divisor = if config.memtable_bytes < DEFAULT_MEMTABLE_BYTES / 4 { 2 } else { 1 };
+        config.memtable_bytes = self.memtable_bytes / divisor;
         config.compaction = self.compaction;
-        config.cache_bytes = self.cache_bytes;
+        config.cache_bytes = self.cache_bytes.min(config.cache_bytes);
         config.segment_bytes = self.segment_bytes;
         config.log_bytes_before_flush = self.log_bytes_before_flush;
         config.log_tail_entries = self.log_tail_entries;
@@ -240,7 +245,7 @@ impl Shape {
         config.raft.max_append_bytes = self.max_append_bytes;
         config.raft.max_uncommitted_bytes = self.max_uncommitted_bytes;
         config.max_sessions = self.max_sessions;
-        config.change_buffer_bytes = self.change_buffer_bytes;
+        config.change_buffer_bytes = self.change_buffer_bytes / divisor;
         config.history_ns = self.history_ns.unwrap_or(0);
         config.snapshot_rate = self.snapshot_rate;
         config.max_held_log_bytes = self.max_held_log_bytes.unwrap_or(config.max_held_log_bytes);

@@ -14,7 +14,7 @@
 //! ```
 //!
 //! With `--history auto`, the floor follows the marks of ten minutes ago, but only as far as the
-//! [`Budget`] requires.
+//! [`Budget`] requires. It passes these marks if the history outgrows the free space.
 //!
 //! A cluster that an earlier version has created may have no floor yet. Its first transaction or
 //! lease begins the history, and so does the FLOOR that the leader proposes for the first WATCH.
@@ -81,6 +81,8 @@ pub(crate) struct History {
     budget: Budget,
     /// The size of the history while space is short.
     full_disk: Budget,
+    /// Its size while it may exceed the free space.
+    small_disk: Budget,
 }
 
 impl History {
@@ -129,6 +131,7 @@ impl History {
     pub fn job_done(&mut self, done: beachdb_env::Completion) {
         self.budget.job_done(&done);
         self.full_disk.job_done(&done);
+        self.small_disk.job_done(&done);
     }
 
     /// A watch waits for the first FLOOR.
@@ -211,9 +214,10 @@ impl History {
             None => self.is_awaited(core).then_some(SequenceNumber::ZERO),
             Some(_) if is_short => self.due(now, keep_ns, true).map(|next| next.min(early_limit)),
             Some(floor) if is_auto => {
-                let aged = self.due(now, keep_ns, false)?;
-                let needed = self.budget.floor(core, space, now);
-                Some(aged.min(needed)).filter(|next| *next > floor)
+                let aged = self.due(now, keep_ns, false);
+                let old = aged.map(|aged| aged.min(self.budget.floor(core, space, now)));
+                let crowding = self.small_disk.floor_for_room(core, space, now);
+                old.max(crowding).filter(|next| *next > floor)
             }
             Some(_) => self.due(now, keep_ns, false),
         };

@@ -1,6 +1,7 @@
 //! [`Budget`]: how far the floor must rise, so that the history fits a size.
 //!
-//! The leader measures an automatic history while a part of it is older than ten minutes. Any node
+//! The leader measures an automatic history while a part of it is older than ten minutes, or while
+//! the sstables are large compared with the free space. Any node
 //! measures while it is short of space. A measurement stays valid, because the history from a given
 //! floor on never shrinks.
 
@@ -17,6 +18,10 @@ use beachdb_env::{Completion, JobId, Lane};
 const MEASURE_EVERY_NS: u64 = 30_000_000_000;
 /// The same on a full disk.
 const FULL_MEASURE_EVERY_NS: u64 = 1_000_000_000;
+/// The same while the history may exceed the free space.
+const CROWDED_MEASURE_EVERY_NS: u64 = 250_000_000;
+/// The history takes one of this many parts of the free space. Its rewrite needs the other one.
+const ROOM_SHARE: u64 = 2;
 /// A full node keeps a history that is smaller than one of this many parts of its reserve.
 const RESERVE_SHARE: u64 = 64;
 /// Unit tests need a budget that few writes exceed.
@@ -39,10 +44,27 @@ pub(crate) struct Budget {
 impl Budget {
     /// The floor that an automatic history requires.
     pub fn floor(&mut self, core: &mut Core, space: &Space, now: Nanos) -> SequenceNumber {
-        // All regions may be on this disk.
-        let parts = DISK_SHARE * (core.replicated.regions().others().iter().count() as u64 + 1);
-        let share = space.total_bytes().map_or(u64::MAX, |bytes| bytes / parts);
-        self.floor_for(core, now, share.min(BUDGET_BYTES), MEASURE_EVERY_NS)
+        self.floor_for(core, now, usual_bytes(core, space), MEASURE_EVERY_NS)
+    }
+
+    /// The floor at which the history takes no more than the space that is left for writes, or its
+    /// usual size. A small disk would otherwise become full before the history is old.
+    pub fn floor_for_room(
+        &mut self,
+        core: &mut Core,
+        space: &Space,
+        now: Nanos,
+    ) -> Option<SequenceNumber> {
+        let room = space.free_bytes()?.saturating_sub(core.config.reserve_bytes) / ROOM_SHARE;
+        if self.job.is_some() || self.next_job <= now {
+            if core.machine.snapshot_bytes() > room {
+                let bytes = room.max(usual_bytes(core, space));
+                self.floor_for(core, now, bytes, CROWDED_MEASURE_EVERY_NS);
+            }
+            self.next_job = now.plus(CROWDED_MEASURE_EVERY_NS);
+        }
+        // Unreadable sstables are no reason to drop recent history.
+        Some(self.floor).filter(|floor| *floor != SequenceNumber::MAX)
     }
 
     /// The highest floor that is worth reaching on a full disk. A higher one frees almost nothing.
@@ -94,4 +116,11 @@ impl Budget {
             }
         }
     }
+}
+
+/// The size to which an old history is cut.
+fn usual_bytes(core: &Core, space: &Space) -> u64 {
+    // All regions may be on this disk.
+    let parts = DISK_SHARE * (core.replicated.regions().others().iter().count() as u64 + 1);
+    space.total_bytes().map_or(u64::MAX, |bytes| bytes / parts).min(BUDGET_BYTES)
 }

@@ -9,6 +9,7 @@
 //!
 //! The server keeps three quarters of the reserve in a file, which counts as free space. If other
 //! programs take all other space, the node is therefore low, but it can still flush and compact.
+//! Little data needs less space for that, so the file grows with the data.
 //!
 //! New sessions count as deletes, because a client may need one for its deletes. So do changes of
 //! users, because they can stop the user who fills the disk.
@@ -57,6 +58,9 @@ use std::path::Path;
 /// When a write refused for lack of space should be tried again.
 pub(crate) const RETRY_AFTER_MS: u32 = 1_000;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
+/// The part of the reserve that even an empty node needs. The largest write may arrive just after
+/// another program has filled the disk, and must be logged and flushed.
+const LEAST_NEEDED_BYTES: u64 = 32 << 20;
 const LOG_RETRY_NS: u64 = 100_000_000;
 /// After space has been low for this long, the node gives up all space that it can do without.
 const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
@@ -65,6 +69,8 @@ const LOW_FOR_LONG_NS: u64 = 5_000_000_000;
 #[derive(Debug)]
 pub(crate) struct Space {
     reserve: Reserve,
+    /// The most space that the data has needed to be rewritten since the start.
+    needed_bytes: u64,
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
     /// Whether a measurement was ever attempted.
@@ -127,6 +133,7 @@ impl Space {
     pub fn new(reserve_bytes: u64, data_dir: Option<DataDir>) -> Self {
         Self {
             reserve: Reserve::new(reserve_bytes),
+            needed_bytes: LEAST_NEEDED_BYTES,
             flush: false,
             was_checked: false,
             log_full: false,
@@ -169,9 +176,11 @@ impl Space {
     fn check_at(&self) -> Nanos {
         let reserve = self.reserve.usual_bytes();
         let room = self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(reserve));
+        let outgrows_file =
+            self.needed_bytes < reserve && self.logged_bytes > self.needed_bytes / 4;
         if self.check.is_some() {
             Nanos::MAX
-        } else if reserve > 0 && self.logged_bytes > (room / 4).max(reserve / 8) {
+        } else if outgrows_file || reserve > 0 && self.logged_bytes > (room / 4).max(reserve / 8) {
             Nanos::ZERO
         } else {
             self.next_check
@@ -202,7 +211,14 @@ impl Space {
     pub fn log_must_not_grow(&self) -> bool {
         let reserve = self.reserve.usual_bytes();
         self.free_bytes().is_some_and(|free| free < reserve / 2)
-            && self.logged_while_low > reserve / 8
+            && self.logged_while_low > reserve.min(self.needed_bytes) / 8
+    }
+
+    /// Whether `bytes` of further entries can be logged and flushed. The reserve of a small volume
+    /// does not cover the largest write.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        let needed = self.logged_bytes + 2 * bytes + self.reserve.usual_bytes() / 4;
+        self.reserve.usual_bytes() == 0 || self.free_bytes().is_none_or(|free| free >= needed)
     }
 
     /// Whether less than the reserve was free at the last measurement.
@@ -308,7 +324,17 @@ impl Space {
             let live = LiveFiles::of(core);
             self.data_dir.check_job(&dir, live)
         });
-        let protected_bytes = self.reserve.usual_bytes() / 4 * 3;
+
+        // A flush rewrites the log's data, and a compaction that of the sstables. The entries of a
+        // full node must not raise the amount, because the file cannot grow then.
+        let data_bytes = core.log.live_bytes() + core.machine.snapshot_bytes();
+        if core.replicated.regions().others().iter().next().is_some() {
+            // All regions share the file, and none knows the data of the others.
+            self.needed_bytes = u64::MAX;
+        } else if !self.is_low() {
+            self.needed_bytes = self.needed_bytes.max((4 * data_bytes).next_power_of_two());
+        }
+        let protected_bytes = self.reserve.usual_bytes().min(self.needed_bytes) / 4 * 3;
         let job = move || {
             disk.keep_reserve(protected_bytes);
             let data_dir = look.map(|look| look.run(&*disk));

@@ -38,8 +38,8 @@ use std::collections::BTreeMap;
 /// Election timeouts for which the log is kept for a follower that makes no progress after its
 /// snapshot. Its compaction may delay it.
 const HOLD_TIMEOUTS: u64 = 60;
-/// The most bytes in the tail.
-const TAIL_BYTES: u64 = 64 << 20;
+/// The tail has at most an eighth of the bytes that force a flush, within these bounds.
+const TAIL_BYTES: (u64, u64) = (1 << 20, 64 << 20);
 
 /// The log entries that are kept for followers.
 #[derive(Debug, Default)]
@@ -149,7 +149,8 @@ impl LogRetention {
 
         // Find the start of the tail.
         let by_entries = LogIndex(flushed.0.saturating_sub(core.config.log_tail_entries));
-        let by_bytes = core.log.index_before_bytes(flushed, TAIL_BYTES);
+        let tail_bytes = (core.config.log_bytes_before_flush / 8).clamp(TAIL_BYTES.0, TAIL_BYTES.1);
+        let by_bytes = core.log.index_before_bytes(flushed, tail_bytes);
         let mut to = by_entries.max(by_bytes).max(self.purge_to.min(flushed));
         let followers = core.raft.status().followers;
         if needs_space {

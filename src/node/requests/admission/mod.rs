@@ -327,6 +327,7 @@ pub(crate) struct Admission {
     // The limits, and the load that counts against them.
     max_requests: usize,
     max_bytes: usize,
+    max_watch_bytes: usize,
     requests: usize,
     bytes: usize,
     shares: Shares,
@@ -356,9 +357,10 @@ pub(crate) struct Admission {
 
 impl Admission {
     /// Changes the limit on the bytes of all requests.
-    pub const fn set_max_bytes(&mut self, max_bytes: usize) {
-        self.max_bytes = max_bytes;
-        self.shares.set_max_bytes(max_bytes);
+    pub fn set_memory(&mut self, memory: &beachdb_base::limits::RequestMemory) {
+        self.max_bytes = memory.queued_bytes;
+        self.max_watch_bytes = memory.watch_bytes();
+        self.shares.set_max_bytes(memory.queued_bytes);
     }
 
     pub fn new(max_requests: usize, max_bytes: usize) -> Self {
@@ -369,6 +371,7 @@ impl Admission {
             reply_memory: ReplyMemory::default(),
             max_requests,
             max_bytes,
+            max_watch_bytes: max_bytes / 2,
             requests: 0,
             bytes: 0,
             shares: Shares::new(max_requests, max_bytes),
@@ -528,7 +531,7 @@ impl Admission {
     }
 
     const fn max_watches(&self) -> Places {
-        Places { watches: self.max_requests, bytes: self.max_bytes / 2 }
+        Places { watches: self.max_requests, bytes: self.max_watch_bytes }
     }
 
     /// Whether watches use more than half of their limit, in number or in bytes.
@@ -556,9 +559,12 @@ impl Admission {
         let reserved = if bytes > SHORT_REQUEST_BYTES { max_bytes / SHORT_FRACTION } else { 0 };
         let exceeds_requests = self.requests / factor >= self.part_of(self.max_requests, user);
         let exceeds_bytes = (self.bytes + bytes) / factor > max_bytes - reserved;
-        // A request that exceeds the whole limit is admitted if it is alone. The size of a frame
-        // bounds it.
-        if exceeds_requests || (exceeds_bytes && self.requests > 0) {
+        // A request that exceeds the whole limit is admitted if it is alone. On a small node, that
+        // is an ordinary size, so it may also pass a few short requests. The size of a frame bounds
+        // it.
+        let is_alone = self.requests == 0
+            || bytes > max_bytes - reserved && self.bytes < reserved.min(bytes / SHORT_FRACTION);
+        if exceeds_requests || (exceeds_bytes && !is_alone) {
             let message =
                 format!("{} requests with {} bytes are queued", self.requests, self.bytes);
             return Err(self.busy(refused, BusyReason::Queue, 0, message));

@@ -74,7 +74,7 @@ impl ReplyMemory {
     ) -> bool {
         let of_user = self.users.get(&user).copied().unwrap_or(0);
         let is_light = size == ReadSize::Lookup || of_user == 0 && !self.users.is_empty();
-        let limit = limits.output_bytes / 8 * if is_light { 5 } else { 4 };
+        let limit = limits.admitted_output_bytes() / 8 * if is_light { 5 } else { 4 };
         let free = limit.saturating_sub(self.total.unwrap_or(0));
         let of_connection = match conn.and_then(|conn| self.connections.get(&conn)) {
             Some((_, bytes)) => *bytes,
@@ -87,7 +87,11 @@ impl ReplyMemory {
     /// The size of a page whose client asks for the next one by itself. Pages shrink long before
     /// memory is full, so that many slow readers fit.
     pub fn page_bytes(&self, limits: &RequestMemory) -> usize {
-        if self.total > Some(limits.output_bytes / 8) { SHORT_PAGE_BYTES } else { MAX_SCAN_BYTES }
+        if self.total > Some(limits.admitted_output_bytes() / 8) {
+            SHORT_PAGE_BYTES
+        } else {
+            MAX_SCAN_BYTES
+        }
     }
 
     /// Whether all large reads of some user have to wait.

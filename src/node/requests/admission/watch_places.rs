@@ -9,7 +9,7 @@ use beachdb_base::limits::reserve_for_others;
 use std::collections::BTreeMap;
 
 /// What a watch takes in memory, in addition to three times its request.
-const WATCH_BYTES: usize = 1 << 10;
+const WATCH_BYTES: usize = 640;
 /// A poll must leave only this fraction of the reserve.
 const POLL_FRACTION: usize = 4;
 

@@ -39,6 +39,13 @@ pub(super) struct SearchResults {
 }
 
 impl SearchResults {
+    /// Drops old results on a node whose memory allows less than [`MAX_BYTES`].
+    pub fn shrink_to(&mut self, max_bytes: usize) {
+        while self.bytes > max_bytes && self.results.len() > 1 {
+            self.forget_first();
+        }
+    }
+
     pub fn add(&mut self, now: Nanos, range: KeyRange, from: SequenceNumber, found: LinkedChanges) {
         let bytes = found.bytes();
         self.bytes += bytes;

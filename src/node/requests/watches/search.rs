@@ -83,6 +83,11 @@ pub(super) fn begin(
     Begun::Job(cx.replica.jobs().spawn(JobOwner::of::<Watches>(), Lane::Read, job))
 }
 
+/// The memory for the results of all searches. A tiny buffer of changes does not lower it further.
+pub(super) fn result_bytes(cx: &Context) -> usize {
+    (2 * cx.replica.config().change_buffer_bytes / SEARCH_SHARE).max(2 << 20)
+}
+
 fn probe(machine: &dyn Scanner, range: &KeyRange) -> Probe {
     if range.single_key().is_some() {
         return Probe::IsSmall;

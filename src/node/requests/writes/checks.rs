@@ -150,6 +150,10 @@ pub(super) fn check_space(
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
 ) -> Result<(), Refusal> {
+    /// The reserve has room for smaller writes.
+    const LARGE_WRITE_BYTES: usize = 1 << 20;
+    let bytes = batch.as_bytes().len();
+
     // An alarm stops only puts and new leases.
     let has_alarm =
         cx.replica.rows().alarms().is_raised() && (batch.internal().is_none() || batch.is_lease());
@@ -158,6 +162,10 @@ pub(super) fn check_space(
         _ if has_alarm => "a client has raised the alarm NOSPACE; reads and deletes still work. \
             Clear the alarm with etcdctl alarm disarm"
             .to_owned(),
+        _ if bytes >= LARGE_WRITE_BYTES && !cx.replica.has_room_for(bytes) => format!(
+            "the disk has no room to log and flush a write of {bytes} bytes; smaller writes, reads, \
+             and deletes still work"
+        ),
         _ => return Ok(()),
     };
 

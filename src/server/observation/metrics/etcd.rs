@@ -234,6 +234,10 @@ impl CallObserver for CallCounts {
 }
 
 impl CallCounts {
+    pub(crate) const fn watchers(&self) -> usize {
+        self.watches[WatchFigure::Watchers as usize].get() as usize
+    }
+
     fn of(&self, method: GrpcMethod) -> RefMut<'_, MethodCounts> {
         RefMut::map(self.methods.borrow_mut(), |all| {
             let index = method.index();

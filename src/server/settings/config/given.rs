@@ -10,11 +10,12 @@ use super::settings::{ALL, CLUSTER_ID};
 use super::{Cli, Command, Config, ConfigError, Origin, Purpose, Values};
 use crate::offline::{recover, restore};
 use crate::settings::etcd_flags::{self, MemberFlags};
+use crate::settings::sizes::Resources;
 use crate::settings::start_plan::{Directory, MemberSettings};
 use beachdb_base::character::{advice, show_character};
 use beachdb_base::text_reader::TextReader;
 use beachdb_base::{ignored_variables, nearest};
-use beachdb_env::{Disk, OpenMode, memory_limit};
+use beachdb_env::{Disk, OpenMode};
 use beachdb_node::RestoreOptions;
 use clap::{CommandFactory, FromArgMatches};
 use std::ffi::OsString;
@@ -240,7 +241,12 @@ impl Given {
             warnings = add_member(&mut settings, member);
         }
 
-        let checked = Config::new(&settings, purpose, resolve, memory_limit(disk));
+        let mut complete = settings.clone();
+        complete.add_defaults();
+        let log_dir = complete.find(&super::settings::RAFT_DIR);
+        let data_dir = complete.get(&super::settings::DATA_DIR);
+        let resources = Resources::measure(disk, &data_dir, log_dir.as_deref());
+        let checked = Config::new(&settings, purpose, resolve, resources);
         let (mut config, mut errors) =
             checked.map_or_else(|e| (None, e), |config| (Some(config), vec![]));
         if let Some(config) = &mut config {

@@ -228,28 +228,32 @@ settings! {
     IO_URING: bool = { name: "io-uring", form: Switch, metavar: "IO_URING", default: Fixed("true"),
         help: "Receive from many clients, and send to them, with one system call, if the kernel allows it. Connections with TLS do not use this",
         ..TUNING }
-    MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (MIN_MEMTABLE_BYTES, 2 << 30, "1MiB to 2GiB"), default: Fixed("64MiB"),
+    MEMORY: u64 = { name: "memory", range: (32 << 20, 1 << 50, "32MiB or more"), default: Computed("the memory of the machine or cgroup"),
+        help: "Memory of this node, from which it derives the sizes that are not set; beachd check-config prints them",
+        manual: "Memory of this node, from which it [derives its sizes](sizing.md#memory)", ..SIZE }
+    MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (MIN_MEMTABLE_BYTES, 2 << 30, "1MiB to 2GiB"),
+        default: Computed("1/32 of the memory or of the volume, at most 64MiB"),
         help: "Size at which recent writes are flushed from memory to an sstable", ..SIZE }
     CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,
-        default: Computed("1/16 of the memory of the machine or cgroup, from 64MiB to 1GiB"),
+        default: Computed("1/8 of the memory up to 64MiB, or 1/16 up to 1GiB"),
         help: "Memory for sstable blocks, and for the indexes and filters of open sstables; 0 to 1TiB", ..SIZE }
     HISTORY: Duration = { name: "history", form: Retention, metavar: "TIME|auto", default: Fixed("auto"),
         range: (0, 365 * 86_400_000, "0s to a year, or auto"), is_live: true,
         help: "How long the cluster keeps overwritten and deleted values for watches and historical reads; 0s for as short as possible. \
                With auto, they stay until a client compacts them, or until they exceed 2GiB or a tenth of the disk and are older than ten \
-               minutes. The leader's value counts",
+               minutes or take half of the free space. The leader's value counts",
         manual: "How long the cluster keeps [old values](concepts.md#data). The leader's value counts",
         ..TIME }
-    REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("half the memory of the machine or cgroup, at most 2GiB"),
-        range: (limits::MIN_REQUEST_MEMORY_BYTES, 64 << 30, "160MiB (enough for the largest requests) to 64GiB"),
-        help: "Memory for the requests and replies of all clients together, 160MiB to 64GiB; each region uses at most 2GiB of it, and a smaller value admits fewer requests at once",
+    REQUEST_MEMORY: u64 = { name: "request-memory", default: Computed("about half of the memory, at most 2GiB"),
+        range: (limits::LEAST_REQUEST_MEMORY_BYTES, 64 << 30, "32MiB to 64GiB"),
+        help: "Memory for the requests and replies of all clients together, 32MiB to 64GiB; each region uses at most 2GiB of it, and a smaller value admits fewer requests at once",
         ..SIZE }
     COMPRESSION: Compression = { name: "compression", form: Choice(|name| name.parse::<Compression>().map(drop)), metavar: "KIND",
         default: Fixed("lz4"),
         help: "Compression of new sstables: none or lz4. A node reads both kinds", ..TUNING }
-    SEGMENT_SIZE: u64 = { name: "segment-size", default: Fixed("64MiB"),
+    SEGMENT_SIZE: u64 = { name: "segment-size", default: Computed("1/32 of the volume, at most 64MiB"),
         range: (MIN_SEGMENT_BYTES, limits::MAX_SEGMENT_BYTES, "2MiB to 1GiB"),
-        help: "Size of a log file, 2MiB to 1GiB; each file is filled with zeros before it is used", ..SIZE }
+        help: "Largest size of a log file, 2MiB to 1GiB; the first files after a start are smaller, and each one is filled with zeros before it is used", ..SIZE }
     SNAPSHOT_RATE: u64 = { name: "snapshot-rate", form: Rate, metavar: "SIZE|off", default: Fixed("off"), is_live: true,
         range: (MIN_SNAPSHOT_RATE, 1 << 40, "64KiB to 1TiB, or off"),
         help: "Maximum rate at which a leader sends snapshots to all nodes together, in bytes per second, at least 64KiB; `off` for no \

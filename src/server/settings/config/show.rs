@@ -3,9 +3,11 @@
 
 use super::{Config, ConfigError, Given, Origin, Problem, Problems, Shown, Values};
 use crate::net::tls_config::TlsFiles;
+use crate::settings::sizes::Resources;
 use beachdb_env::Disk;
 use beachdb_env::os::path_parser;
 use beachdb_tls::TlsError;
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
@@ -52,13 +54,18 @@ pub fn check_config(
     let shown = config.shown();
     let set = shown.iter().filter(|setting| setting.origin != Origin::Default).count();
     if json {
-        writeln!(out, r#"{{"valid":true,"given":{set}}}"#)?;
+        let Resources { memory, volume, .. } = config.sizes.resources;
+        let given = [("memory", memory), ("volume", config.sizes.capacity.or(volume))];
+        let derived = config.sizes.named().map(|(name, bytes)| (name, Some(bytes)));
+        let sizes = serde_json::json!(BTreeMap::from_iter(given.into_iter().chain(derived)));
+        writeln!(out, r#"{{"valid":true,"given":{set},"sizes":{sizes}}}"#)?;
         return Ok(warnings);
     }
     match given.file() {
         Some(file) => writeln!(out, "{}: valid; settings given: {set}", file.display())?,
         None => writeln!(out, "valid; settings given: {set}, without a config file")?,
     }
+    writeln!(out, "sizes: {}", config.sizes)?;
     Ok(warnings)
 }
 

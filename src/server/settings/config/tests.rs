@@ -2,6 +2,7 @@
 
 use super::settings::*;
 use super::*;
+use beachdb_base::limits;
 use beachdb_env::sim;
 use clap::CommandFactory;
 use std::ffi::{OsStr, OsString};
@@ -35,7 +36,9 @@ fn load(args: &[&str], file: &str) -> Result<Config, Problems> {
 
 #[test]
 fn no_setting_at_all_works() {
-    let config = Config::new(&Values::default(), Purpose::Run, addresses::resolve, None).unwrap();
+    let config =
+        Config::new(&Values::default(), Purpose::Run, addresses::resolve, Resources::default())
+            .unwrap();
     assert_eq!(config.listen, "127.0.0.1:7400".parse().unwrap());
     assert_eq!(config.http, Some("127.0.0.1:7402".parse().unwrap()));
     assert_eq!(config.get(&DATA_DIR), Path::new("./beachd-data"));
@@ -83,7 +86,7 @@ fn a_config_file_whose_name_is_not_utf8_can_be_shown() {
     let mut checked = Vec::new();
     check_config(&given, false, &handles.disk, &mut checked).unwrap();
     let checked = String::from_utf8(checked).unwrap();
-    assert_eq!(checked, "/beachd-\u{fffd}.toml: valid; settings given: 1\n");
+    assert!(checked.starts_with("/beachd-\u{fffd}.toml: valid; settings given: 1\nsizes: "));
 }
 
 /// A pipe is refused as a config file, because it can be read only once.
@@ -115,7 +118,7 @@ fn the_flag_wins_over_the_file() {
 #[test]
 fn cache_grows_with_the_memory_of_the_machine() {
     let (given, handles) = given(&[], "");
-    for (kib, mib) in [(64 << 20, 1_024), (4_000_001, 244), (256 << 10, 64)] {
+    for (kib, mib) in [(64 << 20, 1_024), (4_000_001, 244), (512 << 10, 64), (128 << 10, 16)] {
         handles.disk.write_file("/proc/meminfo", format!("MemTotal: {kib} kB\n").as_bytes());
         assert_eq!(given.load(&handles.disk).unwrap().get(&CACHE), mib << 20, "{kib} KiB");
     }
@@ -126,12 +129,13 @@ fn requests_may_take_half_of_the_memory_there_is_unless_it_is_said() {
     let (given, handles) = given(&[], "");
     let memory = || given.load(&handles.disk).unwrap().get(&REQUEST_MEMORY);
     assert_eq!(memory(), limits::MAX_REQUEST_MEMORY_BYTES, "nobody says how much there is");
-    for (kib, mib) in [(64 << 20, 2_048), (1_000_001, 488), (128 << 10, 160)] {
+    for (kib, mib) in [(64 << 20, 2_048), (1_000_001, 488), (128 << 10, 40)] {
         let machine = format!("MemTotal: {kib} kB\n");
         handles.disk.write_file("/proc/meminfo", machine.as_bytes());
         assert_eq!(memory(), mib << 20, "{machine}");
     }
     assert_eq!(load(&["--request-memory", "1GiB"], "").unwrap().get(&REQUEST_MEMORY), 1 << 30);
+    assert_eq!(load(&["--memory", "512MiB"], "").unwrap().get(&REQUEST_MEMORY), 232 << 20);
 }
 
 #[test]
@@ -182,7 +186,8 @@ fn a_value_out_of_range_names_the_setting() {
         ["--segment-size", "1MiB"],
         ["--memtable-size", "1KiB"],
         ["--cache", "2000GiB"],
-        ["--request-memory", "159MiB"],
+        ["--request-memory", "31MiB"],
+        ["--memory", "128"],
         ["--listen", "nonsense"],
         ["--peer-listen", "nonsense"],
         ["--cluster-id", "two words"],

@@ -175,8 +175,6 @@ impl Flags {
         if self.deployment.has_low_limits {
             settings.push(("max-connections", MAX_CONNECTIONS.to_string()));
             settings.push(("request-memory", "160MiB".to_owned()));
-        } else {
-            settings.push(("request-memory", "2GiB".to_owned()));
         }
 
         let list = self.list.iter().map(|(slot, address)| format!("{}={address}", slot + 1));

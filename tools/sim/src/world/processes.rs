@@ -4,7 +4,7 @@ use super::machine::{Health, Loop, Process};
 use super::system::SimSystem;
 use super::{Certificates, CrashPlan, LocalClock, What, World, excuses, repair};
 use crate::hooks::{LoopId, StopKind, Verdict, broken};
-use crate::shape::{Begin, between};
+use crate::shape::{Begin, between, pick};
 use crate::sockets::Host;
 use beachdb_base::{Nanos, RegionId};
 use beachdb_env::net::Event;
@@ -18,6 +18,8 @@ use std::rc::Rc;
 
 /// The time of day at which the clocks of the nodes start.
 pub(super) const FIRST_DAY_MS: u64 = 1_800_000_000_000;
+/// The memory of a machine, from which its node derives its sizes.
+const MEMORY_MIB: [u64; 4] = [128, 384, 1 << 10, 16 << 10];
 /// The longest time until the service manager starts a process again that has ended by itself.
 const RESTART_MS: u64 = 500;
 /// The time until the thread of a further region runs.
@@ -138,6 +140,9 @@ impl World {
         self.next_life(slot);
         let machine = &mut self.machines[slot];
         machine.disk.restart();
+        // A pod may return with a different limit.
+        let memory_kib = pick(&mut self.random, &MEMORY_MIB) << 10;
+        machine.disk.write_file("/proc/meminfo", format!("MemTotal: {memory_kib} kB\n").as_bytes());
         if self.deployment.uses_tls {
             Certificates::get().install(slot, &machine.disk);
         }

@@ -1,0 +1,135 @@
+//! A node without flags fits its memory and its volume.
+
+use beachdb::base::limits::MAX_VALUE_BYTES;
+use serde_json::{Value, json};
+use std::path::Path;
+use testkit::cgroup::MemoryCgroup;
+use testkit::gateway::{Http, b64};
+use testkit::small_disk::SmallDisk;
+use testkit::{Daemon, metric, or_skip, program, wait_until};
+
+const MIB: u64 = 1 << 20;
+
+/// Rewrites ten keys with values that do not compress, `mib` MiB in all.
+fn rewrite(daemon: &Daemon, mib: u64, mut after_each_mib: impl FnMut()) {
+    let (mut client, mut state) = (daemon.connect(), 1_u64);
+    for _ in 0..mib {
+        for key in 0..10 {
+            let words = (0..13_000).map(|_| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                (state ^ state >> 32).to_le_bytes()
+            });
+            client.put_patiently(&[b'0' + key], &Vec::from_iter(words.flatten())).written();
+        }
+        after_each_mib();
+    }
+}
+
+fn used_bytes(dir: &Path) -> u64 {
+    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => used_bytes(&entry.path()),
+        found => found.map_or(0, |found| found.len()),
+    };
+    std::fs::read_dir(dir).expect("it exists").flatten().map(bytes).sum()
+}
+
+#[test]
+fn check_config_prints_the_sizes() {
+    let mut check = program(env!("CARGO_BIN_EXE_beachd"));
+    check.args(["check-config", "--json", "--memory", "128MiB", "--cache", "1MiB"]);
+    let printed: Value = serde_json::from_slice(&check.output().expect("it runs").stdout).unwrap();
+    let sizes = ["memory", "cache", "request-memory"].map(|name| printed["sizes"][name].as_u64());
+    assert_eq!(sizes, [128, 1, 40].map(|mib| Some(mib * MIB)));
+}
+
+#[test]
+fn files_grow_with_the_data() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--segment-size", "64MiB"]);
+    daemon.connect().put_patiently(b"k", b"v").written();
+    let reserve = || std::fs::metadata(dir.path().join("RESERVE")).map_or(0, |it| it.len());
+    wait_until("the reserve exists", || reserve() > 0);
+    assert!(used_bytes(dir.path()) < 32 * MIB);
+
+    rewrite(&daemon, 10, || ());
+    wait_until("the reserve has room for a flush and a compaction", || reserve() > 40 * MIB);
+}
+
+#[test]
+#[ignore = "long"]
+fn directory_of_a_large_machine_serves_in_128_mib() {
+    let Some(group) = or_skip(MemoryCgroup::new(128 * MIB)) else { return };
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let large = Daemon::start(dir.path(), &["--memory", "16GiB"]);
+    rewrite(&large, 120, || ());
+    drop(large);
+
+    let wrap = group.wrap();
+    let mut small = Daemon::start_under(&wrap.each_ref().map(String::as_str), dir.path(), &[]);
+    let _watch = Http::watch(small.listen, &json!({"key": b64("other")}));
+    rewrite(&small, 120, || ());
+    for key in 0..10 {
+        small.connect().put_patiently(&[key], &vec![key; MAX_VALUE_BYTES]).written();
+    }
+    small.assert_alive();
+    assert_eq!(group.killed(), Some(0));
+}
+
+#[test]
+#[ignore = "long"]
+fn volume_in_memory_counts_as_memory() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 2_048)) else { return };
+    let wrap = disk.wrap();
+    let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
+    let daemon = Daemon::start_under(&wrap, disk.at(), &["--memory", "256MiB"]);
+    rewrite(&daemon, 250, || assert!(2_048 * MIB - disk.free() < 150 * MIB));
+    assert!(metric(&daemon, "beachd_disk_free_bytes") < (150 * MIB) as f64);
+}
+
+#[test]
+#[ignore = "long"]
+fn history_yields_before_a_small_volume_is_full() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 64)) else { return };
+    let wrap = disk.wrap();
+    let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
+    let daemon = Daemon::start_under(&wrap, disk.at(), &[]);
+    rewrite(&daemon, 80, || testkit::let_time_pass(std::time::Duration::from_millis(400)));
+    assert!(!daemon.log().contains("writes are refused"), "{}", daemon.log());
+}
+
+/// Guarantee: F1
+#[test]
+#[ignore = "long"]
+fn large_write_never_blocks_the_deletes_of_a_small_volume() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 64)) else { return };
+    let wrap = disk.wrap();
+    let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
+    let daemon = Daemon::start_under(&wrap, disk.at(), &["--compression", "none"]);
+    let mut http = Http::connect(daemon.listen);
+    let value = b64(&"v".repeat(MAX_VALUE_BYTES));
+    let mut put =
+        |n: u32| http.post("kv/put", &json!({"key": b64(&n.to_string()), "value": value}));
+    let (_, refusal) = (0..8).map(&mut put).find(|(status, _)| *status != 200).expect("it is full");
+    assert!(refusal["message"].as_str().is_some_and(|it| it.contains("space")), "{refusal}");
+    http.ok("kv/deleterange", &json!({"key": b64("0"), "range_end": b64("9")}));
+}
+
+#[test]
+#[ignore = "long"]
+fn all_watches_of_a_small_node_leave_room_for_a_snapshot() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let daemon = Daemon::start(dir.path(), &["--memory", "128MiB"]);
+    let mut stream = Http::watch(daemon.listen, &json!({"key": b64("k")}));
+    for _ in 0..200 {
+        (0..100).for_each(|_| stream.request(&json!({"create_request": {"key": b64("k")}})));
+        (0..100).for_each(|_| assert_eq!(stream.next()["canceled"], Value::Null));
+    }
+
+    let mut snapshot = Http::connect(daemon.listen);
+    snapshot.begin("maintenance/snapshot", &json!({}));
+    assert_eq!(snapshot.response().0, 200);
+    assert!(snapshot.next()["blob"].is_string());
+}
