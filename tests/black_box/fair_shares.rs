@@ -118,12 +118,14 @@ fn small_transactions_overtake_long_counts() {
 fn one_user_cannot_take_all_watches() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = restarted(guarded(dir.path()), dir.path(), &["--request-memory", "160MiB"]);
+    // With long keys, a few thousand watches reach the limit.
+    let [start, end] = ["a", "b"].map(|letter| format!("his/{}", letter.repeat(1_000)));
     let watch = |wait_ms| Request::Watch {
         from: NOW,
         wait_ms,
         max_bytes: 0,
-        start: b"his/a",
-        end: b"his/b",
+        start: start.as_bytes(),
+        end: end.as_bytes(),
     };
     let mut other = logged_in(&daemon, "both");
     assert!(matches!(other.ask(&watch(0)).response, Response::Changes { .. }));

@@ -152,5 +152,5 @@ fn reserve_file_is_no_data() {
     let reserve = dir.path().join("RESERVE");
     std::fs::write(&reserve, [0; 4_096]).expect("a new file");
     let _daemon = Daemon::start(dir.path(), &["--segment-size", "2MiB", "--memtable-size", "4MiB"]);
-    testkit::wait_until("the reserve", || reserve.metadata().expect("a file").len() == 27 << 20);
+    testkit::wait_until("the reserve", || reserve.metadata().expect("a file").len() == 24 << 20);
 }

@@ -144,7 +144,8 @@ fn every_metric_is_described_counters_grow_and_histograms_are_cumulative() {
     for page in [&before, &after] {
         assert_eq!(page.help, page.types.keys().cloned().collect(), "HELP and TYPE of each");
         page.check_histograms();
-        for name in page.types.keys() {
+        // etcd has gauges whose names end like those of counters.
+        for name in page.types.keys().filter(|name| !name.starts_with("etcd_debugging_")) {
             let is_counter = page.types[name] == "counter";
             assert_eq!(name.ends_with("_total"), is_counter, "{name}");
         }
