@@ -1,0 +1,81 @@
+{{/* The names, labels, and addresses that several templates share. */}}
+
+{{/* It has at most 40 characters, so that the names of the Jobs fit. */}}
+{{- define "beachdb.name" -}}
+{{- $name := ternary .Release.Name (printf "%s-beachdb" .Release.Name) (contains "beachdb" .Release.Name) -}}
+{{- .Values.fullnameOverride | default $name | trunc 40 | trimSuffix "-" -}}
+{{- end -}}
+
+{{- define "beachdb.releaseLabels" -}}
+app.kubernetes.io/name: beachdb
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end -}}
+
+{{/* These labels select the members' pods and volumes, but not the pods of Jobs. */}}
+{{- define "beachdb.memberLabels" -}}
+{{ include "beachdb.releaseLabels" . }}
+app.kubernetes.io/component: member
+{{- end -}}
+
+{{/* The namespace and the labels of an object. The labels come last, so that a template can add more. */}}
+{{- define "beachdb.metadata" -}}
+namespace: {{ .Release.Namespace | quote }}
+labels:
+  {{- include "beachdb.releaseLabels" . | nindent 2 }}
+  app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
+  app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end -}}
+
+{{/* Member N has the host name NAME-N in this domain. */}}
+{{- define "beachdb.domain" -}}
+{{ include "beachdb.name" . }}-members.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end -}}
+
+{{/* The client addresses of the three members that always exist. */}}
+{{- define "beachdb.endpoints" -}}
+{{- $all := list -}}
+{{- range list 1 2 3 -}}
+{{- $all = append $all (printf "%s-%d.%s:7400" (include "beachdb.name" $) . (include "beachdb.domain" $)) -}}
+{{- end -}}
+{{- join "," $all -}}
+{{- end -}}
+
+{{/* All members, as N=HOST:PEERPORT, separated by commas. */}}
+{{- define "beachdb.members" -}}
+{{- $all := list -}}
+{{- range untilStep 1 (add1 .Values.replicas | int) 1 -}}
+{{- $all = append $all (printf "%d=%s-%d.%s:7401" . (include "beachdb.name" $) . (include "beachdb.domain" $)) -}}
+{{- end -}}
+{{- join "," $all -}}
+{{- end -}}
+
+{{- define "beachdb.nodeSecret" -}}
+{{- if eq .Values.tls.source "secret" -}}
+{{- required "tls.source=secret needs tls.nodeSecret" .Values.tls.nodeSecret -}}
+{{- else -}}
+{{- include "beachdb.name" . }}-node
+{{- end -}}
+{{- end -}}
+
+{{- define "beachdb.adminSecret" -}}
+{{- if eq .Values.tls.source "secret" -}}
+{{- required "tls.source=secret needs tls.adminSecret" .Values.tls.adminSecret -}}
+{{- else -}}
+{{- include "beachdb.name" . }}-client-admin
+{{- end -}}
+{{- end -}}
+
+{{/*
+The DNS names in the members' certificate, separated by commas. The peer port accepts only certificates with the first name.
+The wildcard lets the cluster grow without a new certificate.
+*/}}
+{{- define "beachdb.nodeNames" -}}
+{{- $name := include "beachdb.name" . -}}
+{{- $service := printf "%s.%s" $name .Release.Namespace -}}
+beachdb-node,*.{{ include "beachdb.domain" . }},{{ $name }},{{ $service }},{{ $service }}.svc,{{ $service }}.svc.{{ .Values.clusterDomain }},localhost
+{{- end -}}
+
+{{/* The clients that get a certificate, separated by commas. */}}
+{{- define "beachdb.clients" -}}
+{{- prepend .Values.tls.clients "admin" | uniq | join "," -}}
+{{- end -}}

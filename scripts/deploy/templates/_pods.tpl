@@ -1,0 +1,84 @@
+{{/* The parts that the members' pods and the Jobs' pods share. */}}
+
+{{- define "beachdb.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
+{{- range $field := list "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
+{{- with get $.Values $field }}
+{{ $field }}: {{ toJson . }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{- define "beachdb.restricted" -}}
+allowPrivilegeEscalation: false
+readOnlyRootFilesystem: true
+capabilities:
+  drop: [ALL]
+{{- end -}}
+
+{{- define "beachdb.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+securityContext: {{- include "beachdb.restricted" . | nindent 2 }}
+resources: {{- toYaml .Values.resources | nindent 2 }}
+terminationMessagePolicy: FallbackToLogsOnError
+{{- end -}}
+
+{{/* Prints a value. Helm would otherwise print a large number with an exponent. */}}
+{{- define "beachdb.text" -}}
+{{- if kindIs "float64" . }}{{ int64 . }}{{ else }}{{ . }}{{ end -}}
+{{- end -}}
+
+{{/* The variables for `settings`, and the two that a restored directory must share with its member. */}}
+{{- define "beachdb.settings" -}}
+- name: BEACHD_CLUSTER_ID
+  value: {{ printf "%s_%s" (include "beachdb.name" .) .Release.Namespace | trunc 64 }}
+- name: BEACHD_DATA_DIR
+  value: /data/beachd
+{{- range $name, $value := .Values.settings }}
+- name: BEACHD_{{ $name | upper | replace "-" "_" }}
+  value: {{ include "beachdb.text" $value | quote }}
+{{- end }}
+{{- end -}}
+
+{{- define "beachdb.claim" -}}
+accessModes: [ReadWriteOnce]
+{{- with .Values.storage.className }}
+storageClassName: {{ quote . }}
+{{- end }}
+resources:
+  requests:
+    storage: {{ .Values.storage.size }}
+{{- end -}}
+
+{{/*
+A pod that runs `beachctl init`. The command forms a cluster only if all members are empty. Otherwise it changes nothing,
+and succeeds only if exactly these members vote.
+*/}}
+{{- define "beachdb.initPod" -}}
+metadata:
+  labels: {{- include "beachdb.releaseLabels" . | nindent 4 }}
+spec:
+  {{- include "beachdb.pod" . | nindent 2 }}
+  restartPolicy: Never
+  containers:
+    - name: init
+      {{- include "beachdb.container" . | nindent 6 }}
+      command:
+        - beachctl
+        - --tls-ca=/tls/node/ca.crt
+        - --tls-cert=/tls/node/tls.crt
+        - --tls-key=/tls/node/tls.key
+        - init
+        - --wait={{ .wait }}
+        {{- range include "beachdb.members" . | splitList "," }}
+        - {{ . }}
+        {{- end }}
+      volumeMounts:
+        - {name: node-tls, mountPath: /tls/node, readOnly: true}
+  volumes:
+    - name: node-tls
+      secret: {secretName: {{ include "beachdb.nodeSecret" . | quote }}, defaultMode: 0440}
+{{- end -}}

@@ -1,0 +1,80 @@
+{{- /* Downloads a backup, verifies it, and then runs the user's container. Each step runs only if the previous one has succeeded. */ -}}
+
+{{/* The file has the name of its pod, because the image has no program that prints the date. */}}
+{{- define "beachdb.backupFile" -}}
+- name: POD_NAME
+  valueFrom:
+    fieldRef: {fieldPath: metadata.name}
+- {name: BACKUP_FILE, value: /backups/$(POD_NAME).backup}
+{{- end -}}
+
+{{- with .Values.backup -}}
+{{- if .enabled -}}
+{{- $hasCertificates := $.Values.tls.requireClientCertificates -}}
+{{- if not (or $hasCertificates .secret) -}}
+  {{- fail "Without client certificates, backups need backup.secret, with ca.crt, user, and token" -}}
+{{- end -}}
+{{- $secret := or .secret (include "beachdb.adminSecret" $) -}}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ include "beachdb.name" $ }}-backup
+  {{- include "beachdb.metadata" $ | nindent 2 }}
+spec:
+  schedule: {{ quote .schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      activeDeadlineSeconds: {{ int .deadlineSeconds }}
+      template:
+        metadata:
+          labels:
+            {{- include "beachdb.releaseLabels" $ | nindent 12 }}
+            app.kubernetes.io/component: backup
+        spec:
+          {{- include "beachdb.pod" $ | nindent 10 }}
+          restartPolicy: Never
+          initContainers:
+            - name: download
+              {{- include "beachdb.container" $ | nindent 14 }}
+              command: [beachctl, --timeout=1m, backup, $(BACKUP_FILE)]
+              env:
+                {{- include "beachdb.backupFile" $ | nindent 16 }}
+                - {name: BEACHCTL_ENDPOINTS, value: {{ include "beachdb.endpoints" $ | quote }}}
+                - {name: BEACHCTL_TLS_CA, value: /login/ca.crt}
+                {{- if $hasCertificates }}
+                - {name: BEACHCTL_TLS_CERT, value: /login/tls.crt}
+                - {name: BEACHCTL_TLS_KEY, value: /login/tls.key}
+                {{- else }}
+                - {name: BEACHCTL_TOKEN_FILE, value: /login/token}
+                - name: BEACHCTL_USER
+                  valueFrom:
+                    secretKeyRef: {name: {{ quote $secret }}, key: user}
+                {{- end }}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                - {name: login, mountPath: /login, readOnly: true}
+          {{- if not .afterwards }}
+          containers:
+          {{- end }}
+            - name: verify
+              {{- include "beachdb.container" $ | nindent 14 }}
+              command: [beachd, verify, $(BACKUP_FILE)]
+              env: {{- include "beachdb.backupFile" $ | nindent 16 }}
+              volumeMounts:
+                - {name: backups, mountPath: /backups, readOnly: true}
+          {{- with .afterwards }}
+          {{- $defaults := dict "name" "afterwards" "securityContext" (include "beachdb.restricted" $ | fromYaml) }}
+          {{- $container := mergeOverwrite $defaults (deepCopy .) }}
+          {{- $_ := set $container "env" (concat (include "beachdb.backupFile" $ | fromYamlArray) (.env | default list)) }}
+          {{- $_ := set $container "volumeMounts" (list (dict "name" "backups" "mountPath" "/backups")) }}
+          containers: {{- list $container | toYaml | nindent 12 }}
+          {{- end }}
+          volumes:
+            - name: backups
+              persistentVolumeClaim: {claimName: {{ required "backup.enabled needs backup.claim" .claim | quote }}}
+            - name: login
+              secret: {secretName: {{ quote $secret }}, defaultMode: 0440}
+{{- end }}
+{{- end }}

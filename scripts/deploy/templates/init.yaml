@@ -1,0 +1,25 @@
+{{- /*
+Forms the cluster. This Job is no hook, because `helm install --wait` runs hooks only after the members are ready.
+The first upgrade after its success removes it. An earlier upgrade replaces it, so that an upgrade can repair a failed installation.
+*/ -}}
+{{- $name := include "beachdb.name" . -}}
+{{- $isDue := and .Release.IsInstall (not .Values.restore.file) -}}
+{{- if .Release.IsUpgrade -}}
+  {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
+    {{- if and (regexMatch (printf "^%s-init-[0-9]+$" $name) .metadata.name) (not (dig "status" "succeeded" 0 .)) -}}
+      {{- $isDue = true -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+
+{{- if and $isDue .Values.formCluster -}}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A Job cannot be changed, so its replacement needs a new name.
+  name: {{ $name }}-init-{{ .Release.Revision }}
+  {{- include "beachdb.metadata" . | nindent 2 }}
+spec:
+  backoffLimit: 6
+  template: {{- include "beachdb.initPod" (set (omit .) "wait" "10m") | nindent 4 }}
+{{- end }}

@@ -1,0 +1,102 @@
+# The values of the chart. docs/kubernetes.md has the procedures, and values.schema.json checks the values.
+
+# 3 or 5. Three pods are a majority of both, so no change of this number costs the majority.
+replicas: 3
+
+image:
+  repository: beachdb
+  # The default is the chart's version.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# A member derives its sizes from its memory limit, which must be at least 128Mi. A CPU limit would pause it.
+resources:
+  requests:
+    cpu: 100m
+    memory: 512Mi
+  limits:
+    memory: 512Mi
+
+# Each member's volume. Kubernetes refuses to change these values after the installation.
+storage:
+  size: 10Gi
+  # The default is the cluster's default class.
+  className: ""
+
+# Further settings of beachd (docs/configuration.md), such as `history: 1h`.
+settings: {}
+
+# Whether an installation may form a cluster on empty volumes. `helm upgrade` never does, whatever this value is.
+# `helm template` treats every run as an installation, so its users set this to false once the cluster runs.
+formCluster: true
+
+tls:
+  # Who issues the certificates: chart, secret, or cert-manager.
+  source: chart
+  # With false, clients log in with tokens instead.
+  requireClientCertificates: true
+  # Each name gets the Secret NAME-client-CLIENT, as `admin` always does. The source `secret` ignores this list.
+  clients: []
+  # The lifetime of new certificates. A new CA lasts for twenty years.
+  days: 730
+  # For the source `secret`: your Secrets, each with ca.crt, tls.crt, and tls.key.
+  nodeSecret: ""
+  adminSecret: ""
+  # For the source `cert-manager`: your issuer, such as {kind: Issuer, name: ours}. By default, the chart creates a CA and an issuer.
+  issuerRef: {}
+
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  # Your PersistentVolumeClaim for the files.
+  claim: ""
+  # The login: a Secret with ca.crt, tls.crt, and tls.key. The default is the admin's.
+  # Without client certificates, it needs ca.crt, user, and token.
+  secret: ""
+  # A backup that takes longer fails, so that it cannot block the later ones.
+  deadlineSeconds: 7200
+  # Your container, which runs after the verification, to upload the file $(BACKUP_FILE) or to remove old files from /backups.
+  afterwards: {}
+
+# Begin with the data of this backup. Only `helm install` reads these values.
+restore:
+  claim: ""
+  file: ""
+  # Rewind the keys to this revision or time (docs/backup-and-recovery.md#undo-a-mistake).
+  at: ""
+
+monitoring:
+  # These two need the Prometheus operator.
+  podMonitor: false
+  alerts: false
+  # A ConfigMap for Grafana's sidecar.
+  dashboard: false
+  # The labels by which your Prometheus selects the PodMonitor and the alerts.
+  labels: {}
+
+# With `required`, a member stays pending unless it gets a zone or machine of its own.
+antiAffinity:
+  mode: preferred
+  topologyKey: kubernetes.io/hostname
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+podLabels: {}
+
+# Set the three ids to null on a platform that assigns them.
+podSecurityContext:
+  runAsUser: 7400
+  runAsGroup: 7400
+  fsGroup: 7400
+  fsGroupChangePolicy: OnRootMismatch
+  runAsNonRoot: true
+  seccompProfile:
+    type: RuntimeDefault
+
+clusterDomain: cluster.local
+# Use "[::]" if the pods have IPv6 addresses.
+listenAddress: 0.0.0.0
+# The name of the Service, and the prefix of all other names. The default is the release's name, with `-beachdb` unless it contains that.
+fullnameOverride: ""
