@@ -2,9 +2,10 @@
 #
 #   docker compose -f scripts/deploy/compose.yaml up --build
 #   docker compose -f scripts/deploy/compose.yaml exec beach1 beachctl --endpoints beach1:7400,beach2:7400,beach3:7400 status
+#   beachctl --endpoints 127.0.0.1:7420 member list
 #
-# The names beach1 to beach3 resolve only inside the compose network. From outside, every port serves reads and writes,
-# but a change of members must go to the leader's port. The live pages are on 7412, 7422, and 7432.
+# The nodes advertise their published ports, so every command works from this machine at each of them. The live pages are on
+# 7412, 7422, and 7432. A client in the compose network cannot follow these addresses, so give it all three names, as above.
 #
 # If the data matters, form the cluster with `init`, as in docs/cluster.md. Replace each --initial-cluster below with
 # --join and the node's own address, such as --advertise-peer=beach1:7401. After the first start, run:
@@ -25,17 +26,17 @@ services:
   beach1:
     <<: *beachd
     build: { context: ../.., dockerfile: scripts/deploy/Dockerfile }
-    command: [--node-id=1, --cluster-id=compose, --advertise=beach1:7400, "--initial-cluster=1=beach1:7401,2=beach2:7401,3=beach3:7401"]
+    command: [--node-id=1, --cluster-id=compose, --advertise=127.0.0.1:7410, "--initial-cluster=1=beach1:7401,2=beach2:7401,3=beach3:7401"]
     ports: ["127.0.0.1:7410:7400", "127.0.0.1:7412:7402"]
     volumes: ["beach1:/data"]
   beach2:
     <<: *beachd
-    command: [--node-id=2, --cluster-id=compose, --advertise=beach2:7400, "--initial-cluster=1=beach1:7401,2=beach2:7401,3=beach3:7401"]
+    command: [--node-id=2, --cluster-id=compose, --advertise=127.0.0.1:7420, "--initial-cluster=1=beach1:7401,2=beach2:7401,3=beach3:7401"]
     ports: ["127.0.0.1:7420:7400", "127.0.0.1:7422:7402"]
     volumes: ["beach2:/data"]
   beach3:
     <<: *beachd
-    command: [--node-id=3, --cluster-id=compose, --advertise=beach3:7400, "--initial-cluster=1=beach1:7401,2=beach2:7401,3=beach3:7401"]
+    command: [--node-id=3, --cluster-id=compose, --advertise=127.0.0.1:7430, "--initial-cluster=1=beach1:7401,2=beach2:7401,3=beach3:7401"]
     ports: ["127.0.0.1:7430:7400", "127.0.0.1:7432:7402"]
     volumes: ["beach3:/data"]
 
