@@ -16,6 +16,7 @@ case $#:${3:-} in
   *) usage ;;
 esac
 out=$(realpath -m "$2")
+v_tag=${tag%:*}:v$VERSION # etcd's operator puts a `v` before the version
 make_work_dir "${TMPDIR:-/tmp}"
 install -D -t "$WORK_DIR/context/target/release" "$1"/bin/{beachd,beachctl}
 ln -s beachd "$WORK_DIR/context/target/release/etcd"
@@ -51,10 +52,14 @@ manifest=$(blob index.json '.manifests[0]')
 edit "$(blob "$manifest" .config)" ".config.Healthcheck = $health_check | del(.history[].comment)"
 rehash "$manifest" .config
 # Without containerd, `docker load` reads this file instead of index.json.
-blob "$manifest" '.layers[]' | jq -Rnc --arg config "$(blob "$manifest" .config)" --arg tag "$tag" \
-  '[{Config: $config, RepoTags: [$tag], Layers: [inputs]}]' > manifest.json
+blob "$manifest" '.layers[]' | jq -Rnc --arg config "$(blob "$manifest" .config)" --arg tag "$tag" --arg v_tag "$v_tag" \
+  '[{Config: $config, RepoTags: [$tag, $v_tag], Layers: [inputs]}]' > manifest.json
 rehash index.json '.manifests[0]'
 # containerd stores this name as it is, but `docker run` expands a short name before it searches.
 edit index.json ".manifests[0].annotations[\"io.containerd.image.name\"] = \"$full_name\""
+# Here, each tag needs an entry of its own. The first image keeps one entry, because `oci-archive:FILE` refuses to choose between several.
+if [ "$stage" = etcd ]; then
+  edit index.json ".manifests += [.manifests[0] | .annotations[] = \"$v_tag\"]"
+fi
 
 reproducible_tar --mode=u=rwX,go=rX -- * > "$out"

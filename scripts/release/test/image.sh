@@ -26,6 +26,14 @@ stop_node() { # with SIGTERM for the node itself, as from an engine
 name=$(tar -xOf "$file" index.json | jq -r '.manifests[0].annotations["io.containerd.image.name"]')
 [ "$name" = "docker.io/library/beachdb:$VERSION" ] || fail_with_logs "the image's name for containerd is $name"
 
+for pair in "$IMAGE $IMAGE_TAG" "$ETCD_IMAGE $ETCD_IMAGE_TAG"; do
+  read -r archive tag <<< "$pair"
+  tags=$(tar -xOf "${file%/*}/$archive" manifest.json | jq -r '.[0].RepoTags | join(" ")')
+  [ "$tags" = "$tag ${tag%:*}:v$VERSION" ] || fail_with_logs "$archive has the tags $tags"
+done
+names=$(tar -xOf "${file%/*}/$ETCD_IMAGE" index.json | jq -r '[.manifests[].annotations["io.containerd.image.name"]] | join(" ")')
+[ "$names" = "$tags" ] || fail_with_logs "the names of etcd's replacement for containerd are $names"
+
 # Read as Docker's format, the archive must have the health check.
 config=$(store inspect --type image "$(store pull --quiet "docker-archive:$file")" | jq .Docker.config)
 jq -e '.User == "7400:7400" and .Healthcheck.Test[0] == "CMD"' <<< "$config" > /dev/null || fail_with_logs "wrong settings: $config"
