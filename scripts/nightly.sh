@@ -23,6 +23,7 @@
 # dist      the files of a release are built, and each way to install BeachDB is tested (as root, in a clean checkout)
 # kube      a Kubernetes cluster moves from etcd to BeachDB, through faults and a restore, and back; then kube-apiserver runs alone
 # kubeadm   kubeadm and real kubelets use the image that dist has built (as root)
+# chart     Helm and real kubelets follow docs/kubernetes.md with the image that dist has built (as root)
 # storage   the storage tests of Kubernetes
 # clients   real gRPC libraries and applications, through restarts, with etcd as the control
 # patroni   Patroni moves from etcd to BeachDB, and PostgreSQL fails over (as root)
@@ -41,7 +42,7 @@ export PATH="$PATH:$HOME/.cargo/bin:/usr/local/sbin:/usr/sbin:/sbin" # cron sets
 . "$(dirname "$0")/lib/test-skips.sh"
 cd "$ROOT" || exit 1
 
-ALL=(kill power swarm soak fuzz socket mutants histories limits miri endurance arm64 dist kube kubeadm storage clients patroni coverage)
+ALL=(kill power swarm soak fuzz socket mutants histories limits miri endurance arm64 dist kube kubeadm chart storage clients patroni coverage)
 ON_REQUEST=(faults planted wire exercises extras browser)
 declare -A SHARE=([kill]=10 [power]=10 [swarm]=30 [soak]=20 [fuzz]=15 [socket]=5 [mutants]=10) # percent of the time
 CRASH_CYCLES=${CRASH_CYCLES:-50} # cycles of the engine, and the same number of the daemon, on the same files
@@ -145,6 +146,7 @@ part_dist() {
 }
 part_kube() { ci_parts kubernetes_full && execute env -u OUT python3 -B scripts/compat/kube-apiserver.py; }
 part_kubeadm() { execute bash scripts/compat/kubeadm.sh; }
+part_chart() { execute python3 -B scripts/compat/chart-kubelets.py; }
 part_storage() { execute bash scripts/compat/kube-storage.sh; }
 part_clients() { execute env OUT=target/client-matrix bash scripts/compat/client-matrix.sh; }
 part_patroni() { execute env -u OUT python3 -B scripts/compat/patroni.py --from-etcd; }

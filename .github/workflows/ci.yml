@@ -66,7 +66,7 @@ jobs:
       - name: Every part could run
         run: if grep -E '^SKIPPED \w+. needs ' target/skips.log; then exit 1; fi
 
-  # A job may take six hours. The part kubeadm is missing, because it needs cgroups of version 1.
+  # A job may take six hours. The parts kubeadm and chart are missing, because they need cgroups of version 1.
   nightly:
     if: github.event_name == 'schedule'
     runs-on: ubuntu-24.04

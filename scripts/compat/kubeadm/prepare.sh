@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
-# prepare.sh: unpacks Kubernetes, containerd, and etcd into the directory $K, and writes their images. ../kubeadm.sh calls it.
+# prepare.sh: unpacks Kubernetes, Helm, CoreDNS, containerd, and etcd into the directory $K, and writes their images. ../kubeadm.sh and
+# ../chart-kubelets.py call it.
 set -euo pipefail
 . "$(dirname "$0")/../../lib/script.sh"
 mkdir -p "$K"/{bin,images}
 cd "$K"
 
 rm -rf conda # micromamba refuses the remains of an interrupted installation
-micromamba create -q -y -p "$K/conda" -c conda-forge kubernetes-{server,node,client}=1.34
+micromamba create -q -y -p "$K/conda" -c conda-forge kubernetes-{server,node,client}=1.34 kubernetes-helm=4 coredns
 bash "$ROOT/scripts/lib/debian-unpack.sh" bookworm 'containerd runc containernetworking-plugins' debs
 bash "$ROOT/scripts/lib/debian-unpack.sh" trixie 'etcd-server etcd-client' debs
-ln -sf "$K"/conda/bin/kube{adm,let,ctl} "$K"/debs/usr/bin/* "$K/debs/usr/sbin/runc" bin/
+ln -sf "$K"/conda/bin/{kube{adm,let,ctl,-proxy},helm,coredns} "$K"/debs/usr/bin/* "$K/debs/usr/sbin/runc" bin/
 
 cc -static -x c -o pause - <<'END'
 #include <signal.h>

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# world.sh: hosts with containerd for kubeadm, in user, mount, pid, cgroup, and network namespaces. ../kubeadm.sh calls it, and sets K.
+# world.sh: hosts with containerd for kubeadm, in user, mount, pid, cgroup, and network namespaces. Its callers set K.
 #
 #   world.sh up              creates the namespaces and a bridge; they end after an hour
 #   world.sh host N          boots the host nN with the address 192.0.2.N, and writes /etc/init.yaml and /etc/join.yaml
@@ -42,7 +42,10 @@ case $1 in
     mount --make-rshared /
     echo root:x:0:0::/var/root:/bin/sh > /etc/passwd; echo root:x:0: > /etc/group; printf '%032d\n' "$n" > /etc/machine-id
     printf '127.0.0.1 localhost\n192.0.2.%s n%s\n' "$n" "$n" > /etc/hosts; echo 'nameserver 127.0.0.1' > /etc/resolv.conf
-    echo "{\"cniVersion\": \"0.4.0\", \"name\": \"pods\", \"type\": \"ptp\", \"ipam\": {\"type\": \"host-local\", \"subnet\": \"198.51.100.$((n * 32))/27\"}}" > /etc/cni/net.d/pods.conf
+    cat > /etc/cni/net.d/pods.conf <<END
+{"cniVersion": "0.4.0", "name": "pods", "type": "ptp", "ipam": {"type": "host-local", "subnet": "198.51.100.$((n * 32))/27",
+  "routes": [{"dst": "192.0.2.0/24"}, {"dst": "198.51.100.0/24"}, {"dst": "10.96.0.0/12"}]}}
+END
     cat > /etc/containerd.toml <<END
 version = 2
 disabled_plugins = ["io.containerd.snapshotter.v1.aufs"]

@@ -1,0 +1,1 @@
+"""The parts of chart-kubelets.py and chart-commands.py."""

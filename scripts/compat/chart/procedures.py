@@ -1,0 +1,222 @@
+"""The procedures of docs/kubernetes.md, and the mistakes that the chart must survive. Each one leaves a serving cluster."""
+
+import re
+import time
+
+from lib.manual import Page, replace
+
+from .world import HOSTS, check, get, refused, repeat, run, volume_of
+from .writer import Writer
+
+PAGE = Page("kubernetes.md")
+MEMBERS = "-l app.kubernetes.io/instance=beachdb,app.kubernetes.io/component=member"
+UPGRADE = "helm upgrade beachdb scripts/deploy -f my-values.yaml"
+INSTALL = "helm install beachdb scripts/deploy -f my-values.yaml --wait"
+
+
+def wait_for_voters(count: int, release: str = "beachdb") -> None:
+    repeat(f"kubectl exec {release}-1 -- beachctl member list | grep -c voter | grep -x {count}")
+    repeat(f"kubectl get statefulset {release} -o jsonpath='{{.status.readyReplicas}} {{.status.replicas}}' | grep -x '{count} {count}'")
+
+
+def containers() -> set[str]:
+    """They change with each restart of a member."""
+    return {pod["status"]["containerStatuses"][0]["containerID"] for pod in get(f"pods {MEMBERS}")["items"]}
+
+
+def secrets() -> dict[str, dict[str, str]]:
+    return {secret["metadata"]["name"]: secret["data"] for secret in get("secrets -l app.kubernetes.io/instance=beachdb")["items"]}
+
+
+def run_repeating(block: str) -> None:
+    """The page lets the reader repeat a command that cannot reach a new pod."""
+    for line in block.splitlines():
+        repeat(line, limit_s=90)
+
+
+def install(version: str) -> None:
+    """The first attempt names an image that does not exist, and an upgrade repairs it."""
+    run(replace(PAGE["Install"].block("cat >"), {"REPOSITORY": "beachdb"}))
+    run("helm install beachdb-repaired scripts/deploy --set image.tag=missing,image.pullPolicy=Never")
+    run("helm upgrade beachdb-repaired scripts/deploy --reset-values")
+    run("kubectl delete pods -l app.kubernetes.io/instance=beachdb-repaired")
+    wait_for_voters(3, "beachdb-repaired")
+    run("helm uninstall beachdb-repaired; kubectl delete pvc,secret -l app.kubernetes.io/instance=beachdb-repaired")
+
+    status = run(PAGE["Install"].block("helm install"))
+    check(status.count(" leader ") == 1 and status.count(" follower ") == 2, f"the status is {status}")
+    hosts = {pod["spec"]["nodeName"] for pod in get(f"pods {MEMBERS}")["items"]}
+    check(len(hosts) == 3, f"the members run only on {hosts}")
+
+    run(PAGE["Connect"].block("user add"))
+    run(replace(PAGE["Connect"].block("kind: Pod"), {"REPOSITORY:VERSION": f"beachdb:{version}"}))
+    run("kubectl exec beachdb-2 -- beachctl get app/hello | grep -x world")
+
+
+def delete_all_pods(_: Writer) -> None:
+    run(f"kubectl delete pods {MEMBERS}")
+    wait_for_voters(3)
+    # The same without a clean shutdown.
+    for host in HOSTS:
+        run("kill -KILL $(pgrep -x beachd)", host)
+    time.sleep(5)
+    wait_for_voters(3)
+
+
+def drain(_: Writer) -> None:
+    """The volumes are local, so an evicted member stays down until its host returns."""
+    first, second = (get(f"pod beachdb-{number}")["spec"]["nodeName"] for number in [2, 3])
+    run(f"kubectl drain {first} --pod-selector app.kubernetes.io/component=member")
+    refused(f"kubectl drain {second} --pod-selector app.kubernetes.io/component=member --timeout 8s", "disruption budget")
+    run(f"kubectl uncordon {first} {second}")
+    wait_for_voters(3)
+
+
+def outlast_lost_majority(_: Writer) -> None:
+    probe = get("pod beachdb-1")["spec"]["containers"][0]["livenessProbe"]
+    run("kubectl cordon n1 n2 n3; kubectl delete pod beachdb-2 beachdb-3; kubectl wait --for condition=ready=false pod/beachdb-1")
+    survivor = get("pod beachdb-1")["status"]["containerStatuses"][0]["containerID"]
+    time.sleep(probe["periodSeconds"] * (probe["failureThreshold"] + 2))
+    run(replace(PAGE["Restore"].inline("kubectl exec"), {"beachdb-N": "beachdb-1", "FILE": "stale.backup"}) + "; beachd verify stale.backup")
+    run("kubectl uncordon n1 n2 n3")
+    wait_for_voters(3)
+    check(survivor in containers(), "Kubernetes has restarted the member that lacked a majority")
+
+
+def upgrade(_: Writer) -> None:
+    old_containers, old_secrets = containers(), secrets()
+    run(PAGE["Upgrade"].block("before-upgrade"))
+    image = get("pod beachdb-1")["spec"]["containers"][0]["image"]
+    for host in HOSTS:
+        run(f"ctr -n k8s.io images tag docker.io/library/{image} docker.io/library/beachdb:next", host)
+    run("sed -i 's/^image:/&\\n  tag: next/' my-values.yaml")
+    run(PAGE["Upgrade"].block("helm upgrade"))
+    check(not containers() & old_containers, "the upgrade has not restarted every member")
+    check(secrets() == old_secrets, "the upgrade has changed a certificate")
+    check(not get("jobs")["items"], "the Job that forms a cluster still exists")
+
+
+def survive_bad_upgrade(_: Writer) -> None:
+    old_containers = containers()
+    refused(f"{UPGRADE} --set settings.history=nonsense --wait --timeout 45s", "UPGRADE FAILED")
+    check(len(containers() & old_containers) == 2, "the bad setting has not stopped exactly one member")
+    run(PAGE["Upgrade"].block("helm upgrade"))
+
+
+def renew(_: Writer) -> None:
+    old_containers, old_secrets = containers(), secrets()
+    run(PAGE["Certificates"].block("kubectl delete secret"))
+    kept = [name for name, data in secrets().items() if data == old_secrets[name]]
+    check(kept == ["beachdb-ca"], f"the renewal has kept {kept}")
+
+    run("kubectl get secret beachdb-node -o 'go-template={{index .data \"tls.crt\" | base64decode}}' | openssl x509 > renewed.crt")
+    for number in [1, 2, 3]:
+        address = f"beachdb-{number}.beachdb-members.default.svc.cluster.local:7400"
+        repeat(f"(openssl s_client -connect {address} -cert login/tls.crt -key login/tls.key || true) | openssl x509 | cmp - renewed.crt")
+    check(containers() == old_containers, "the renewal has restarted a member")
+
+
+def grow_and_shrink(_: Writer) -> None:
+    old_containers = containers()
+    run("echo 'replicas: 5' >> my-values.yaml")
+    run(PAGE["Grow"].block("helm upgrade"))
+    run_repeating(PAGE["Grow"].block("member add"))
+    wait_for_voters(5)
+
+    refused(f"{UPGRADE} --set replicas=1", "replicas")
+    refused(f"{UPGRADE} --set replicas=3", "beachdb-remove-members-first")
+    wait_for_voters(5)
+
+    run(PAGE["Shrink"].block("member remove"))
+    run("sed -i 's/^replicas: 5/replicas: 3/' my-values.yaml")
+    run(PAGE["Shrink"].block("helm upgrade"))
+    wait_for_voters(3)
+    check(containers() == old_containers, "a change of the size has restarted a member")
+
+
+def lose_volume(_: Writer, number: int = 3) -> None:
+    def adapted(words: str) -> str:
+        block = PAGE["A lost volume"].block(words).replace("exec beachdb-1", f"exec beachdb-{number % 3 + 1}")
+        return re.sub(r"(beachdb-|replace )3\b", rf"\g<1>{number}", block) if number != 3 else block
+
+    old_volume = volume_of(f"data-beachdb-{number}")
+    run(adapted("member list"))
+    run(adapted("delete pvc"))
+    check(volume_of(f"data-beachdb-{number}") != old_volume, "the member has its old volume")
+    check_only_joins(number)
+    run_repeating(adapted("member replace"))
+    wait_for_voters(3)
+
+
+def check_only_joins(number: int) -> None:
+    time.sleep(5)
+    status = repeat(f"kubectl get --raw /api/v1/namespaces/default/pods/beachdb-{number}:7402/proxy/status")
+    check(re.search(r'"state": ?"joining"', status) is not None, f"the empty member {number} does not wait: {status}")
+
+
+def reinstall(_: Writer) -> None:
+    ca = secrets()["beachdb-ca"]
+    run(PAGE["Uninstall"].block())
+    check(secrets() == {"beachdb-ca": ca}, "uninstalling has not left exactly the CA")
+    refused(f"{INSTALL} --set restore.claim=backups,restore.file=any", "never overwrites data")
+    run(INSTALL)
+    wait_for_voters(3)
+
+
+def back_up_and_restore(writer: Writer) -> None:
+    run(PAGE["Back up"].block("PersistentVolumeClaim"))
+    run(PAGE["Back up"].block("cat >>"))
+    saved = len(writer.pause())
+    file = re.findall(r"/backups/(\S+) is .* no damage", run(PAGE["Back up"].block("kubectl create job")))[0]
+    writer.resume()
+
+    # The next backup must remove only the old file.
+    host, directory = volume_of("backups")
+    run(f"touch -d '8 days ago' {directory}/beachdb-old.backup", host)
+    run(PAGE["Back up"].block("kubectl create job").replace("first", "second"))
+    files = run(f"cd {directory}; ls *.backup", host).split()
+    check(len(files) == 2 and file in files, f"the volume has the backups {files}")
+    run("kubectl delete job beachdb-first-backup beachdb-second-backup")
+
+    keys = run(replace(PAGE["Restore"].block("beachdb-trial"), {"FILE": file}))
+    check("app/hello" in keys, f"the trial has the keys {keys}")
+
+    writer.rewound = {write.number for write in writer.pause()[saved:]}
+    remove, restore = PAGE["Restore"].block("helm uninstall beachdb\n"), PAGE["Restore"].block("helm install beachdb ")
+    run(remove)
+    refused(replace(restore, {"FILE": "missing.backup"}), "beachdb-restore")
+    run(PAGE["Restore"].inline("kubectl logs") + " | grep missing.backup; kubectl delete job beachdb-restore")
+    run(remove)
+    run(replace(restore, {"FILE": file}))
+    wait_for_voters(3)
+    writer.resume()
+
+
+def lose_restored_volume(writer: Writer) -> None:
+    """The restore values are still set."""
+    run("helm upgrade beachdb scripts/deploy --reuse-values; helm get values beachdb | grep restore:")
+    lose_volume(writer, 1)
+
+
+def lose_all_volumes() -> None:
+    """This ends the cluster."""
+    run(f"kubectl delete pvc {MEMBERS} --wait=false; kubectl delete pods {MEMBERS}; helm upgrade beachdb scripts/deploy --reuse-values")
+    for number in [1, 2, 3]:
+        repeat(f"kubectl exec beachdb-{number} -- beachd health")
+    time.sleep(30)  # Until then, DNS may hide the members from each other.
+    for number in [1, 2, 3]:
+        check_only_joins(number)
+    run(PAGE["Uninstall"].block() + PAGE["Uninstall"].inline("kubectl delete"))
+    check(not secrets() and not get(f"pvc {MEMBERS}")["items"], "a Secret or a claim is left")
+
+
+def use_own_secrets_and_tokens() -> None:
+    run(PAGE["Certificates"].block("beachctl cert"))
+    run("helm install beachdb scripts/deploy --wait --set tls.source=secret,tls.nodeSecret=own-node,tls.adminSecret=own-admin")
+    run("kubectl exec beachdb-1 -- beachctl put a b")
+    run(PAGE["Uninstall"].block() + PAGE["Uninstall"].inline("kubectl delete"))
+
+    run("helm install beachdb scripts/deploy --wait --wait-for-jobs --set tls.requireClientCertificates=false")
+    run("kubectl logs job/beachdb-init-1 | grep -v ' ' > admin.token")
+    refused("kubectl exec beachdb-1 -- beachctl put a b", "log in")
+    run(f"kubectl exec -i beachdb-1 -- beachctl put a b {PAGE['Connect'].inline('--user')}")
