@@ -81,11 +81,18 @@ spec:
             {{- if $hasCertificates }}
             - {name: BEACHCTL_TLS_CERT, value: /tls/admin/tls.crt}
             - {name: BEACHCTL_TLS_KEY, value: /tls/admin/tls.key}
+            {{- else }}
+            - {name: BEACHCTL_USER, value: admin}
+            - {name: BEACHCTL_TOKEN_FILE, value: /tls/admin/token}
             {{- end }}
           ports:
             - {name: client, containerPort: 7400}
             - {name: peer, containerPort: 7401}
             - {name: http, containerPort: 7402}
+          # The member serves until kube-proxy has stopped sending new connections to it.
+          lifecycle:
+            preStop:
+              sleep: {seconds: 3}
           # /healthz needs no majority, because a restart would not bring one back.
           startupProbe:
             httpGet: {path: /healthz, port: http}
@@ -105,16 +112,17 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: node-tls, mountPath: /tls/node, readOnly: true}
-            {{- if $hasCertificates }}
-            - {name: admin-tls, mountPath: /tls/admin, readOnly: true}
-            {{- end }}
+            - {name: admin, mountPath: /tls/admin, readOnly: true}
       volumes:
         - name: node-tls
           secret: {secretName: {{ include "beachdb.nodeSecret" . | quote }}, defaultMode: 0440}
-        {{- if $hasCertificates }}
-        - name: admin-tls
+        - name: admin
+          {{- if $hasCertificates }}
           secret: {secretName: {{ include "beachdb.adminSecret" . | quote }}, defaultMode: 0440}
-        {{- end }}
+          {{- else }}
+          # The user creates this Secret after `init` has printed the token.
+          secret: {secretName: {{ $name }}-admin-token, defaultMode: 0440, optional: true}
+          {{- end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
