@@ -181,12 +181,16 @@ def restore(helm: Helm, pods: Pods) -> None:
 
 def use_tokens(helm: Helm, pods: Pods) -> None:
     pods.apply(helm.render(f"tls.requireClientCertificates=false,{BACKUP},backup.secret=login"))
+    pods.objects["Secret/beachdb-admin-token"] = {"data": {}}
     start_on_empty_volumes(pods, MEMBERS)
     token = succeeds(pods.run_job(pods.objects["Job/beachdb-init-1"]), "init").splitlines()[0]
-    check(pods.exec(1, "beachctl", "--timeout=15s", "put", "a", "b").returncode == 1, "no login is needed")
+    anonymous = ["--timeout=15s", "--endpoints=beachdb:7400", f"--tls-ca={pods.secret('beachdb-node')}/ca.crt", "put", "a", "b"]
+    check("UNAUTHENTICATED" in attempt(*pods.hosts[2].enter, BIN / "beachctl", *anonymous).stderr, "no login is needed")
 
     login = {key: base64.b64encode(value.encode()) for key, value in [("user", "admin"), ("token", token)]}
     pods.objects["Secret/login"] = {"data": {**login, "ca.crt": pods.objects["Secret/beachdb-node"]["data"]["ca.crt"]}}
+    pods.objects["Secret/beachdb-admin-token"] = {"data": {"token": login["token"]}}
+    succeeds(pods.exec(1, "beachctl", "--timeout=15s", "put", "a", "b"), "the admin's put")
     back_up(pods, "tuesday")
 
 

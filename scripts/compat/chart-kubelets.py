@@ -7,7 +7,7 @@ The script runs every block of commands on that page. It also deletes all pods a
 the chart must refuse. Meanwhile, a client writes through the Service. After each step, every member must have each acknowledged write, and no refused one.
 
 The three hosts are namespaces without a route out (kubeadm/world.sh). Their kubelets create no cgroups, so memory limits have no effect. The script needs
-root, cgroups of version 1, micromamba, nftables, openssl, and about 8 GB of memory. It installs nothing.
+root, cgroups of version 1, micromamba, nftables, openssl, and about 8 GB of memory. It takes about 20 minutes, and installs nothing.
 
 Variables: DIST (target/dist), and K (/srv/beachdb-kubeadm), a directory for the downloads that all users can read.
 """
@@ -48,11 +48,13 @@ def follow_page(version: str) -> None:
     report("install")
     writer = Writer()
     for step, allows_outage in STEPS:
+        world.erase_released_volumes()
         step(writer)
         report(f"{step.__name__}: {writer.verify(allows_outage)}")
 
     writer.pause()
     for last_step in [procedures.lose_all_volumes, procedures.use_own_secrets_and_tokens]:
+        world.erase_released_volumes()
         last_step()
         report(last_step.__name__)
     world.check(not procedures.PAGE.blocks_not_taken(), f"these commands have not run: {procedures.PAGE.blocks_not_taken()}")

@@ -5,7 +5,7 @@ import time
 
 from lib.manual import Page, replace
 
-from .world import HOSTS, check, get, refused, repeat, run, volume_of
+from .world import HOSTS, check, erase_released_volumes, get, refused, repeat, run, volume_of
 from .writer import Writer
 
 PAGE = Page("kubernetes.md")
@@ -184,6 +184,7 @@ def back_up_and_restore(writer: Writer) -> None:
     writer.rewound = {write.number for write in writer.pause()[saved:]}
     remove, restore = PAGE["Restore"].block("helm uninstall beachdb\n"), PAGE["Restore"].block("helm install beachdb ")
     run(remove)
+    erase_released_volumes()
     refused(replace(restore, {"FILE": "missing.backup"}), "beachdb-restore")
     run(PAGE["Restore"].inline("kubectl logs") + " | grep missing.backup; kubectl delete job beachdb-restore")
     run(remove)
@@ -217,6 +218,5 @@ def use_own_secrets_and_tokens() -> None:
     run(PAGE["Uninstall"].block() + PAGE["Uninstall"].inline("kubectl delete"))
 
     run("helm install beachdb scripts/deploy --wait --wait-for-jobs --set tls.requireClientCertificates=false")
-    run("kubectl logs job/beachdb-init-1 | grep -v ' ' > admin.token")
-    refused("kubectl exec beachdb-1 -- beachctl put a b", "log in")
-    run(f"kubectl exec -i beachdb-1 -- beachctl put a b {PAGE['Connect'].inline('--user')}")
+    run(PAGE["Without client certificates"].block())
+    repeat("kubectl exec beachdb-1 -- beachctl put a b", limit_s=120)

@@ -126,7 +126,19 @@ def create_volumes(host: int) -> None:
     run(f"kubectl apply -f - <<'END'\n{json.dumps({'apiVersion': 'v1', 'kind': 'List', 'items': objects})}\nEND")
 
 
-def volume_of(claim: str) -> tuple[int, str]:
-    """The host and the directory of a claim."""
-    host, number = get(f"pvc {claim}")["spec"]["volumeName"].removeprefix("n").split("-")
+def locate(volume: str) -> tuple[int, str]:
+    """The host and the directory of a volume."""
+    host, number = volume.removeprefix("n").split("-")
     return int(host), f"/var/volumes/{number}"
+
+
+def volume_of(claim: str) -> tuple[int, str]:
+    return locate(get(f"pvc {claim}")["spec"]["volumeName"])
+
+
+def erase_released_volumes() -> None:
+    """The hosts' files are in memory, which would otherwise fill up."""
+    for volume in get("pv")["items"]:
+        if volume["status"]["phase"] == "Released":
+            host, directory = locate(volume["metadata"]["name"])
+            run(f"rm -rf {directory}/beachd", host)

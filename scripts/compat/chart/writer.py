@@ -56,7 +56,7 @@ class Writer:
 
         recent, self.checked = writes[self.checked:], len(writes)
         times = [write.ended for write in recent if write.code == ACKNOWLEDGED]
-        longest = max(later - earlier for earlier, later in zip(times, times[1:]))
+        longest = max(later - earlier for earlier, later in zip([recent[0].ended, *times], times))
         check(allows_outage or longest < LONGEST_PAUSE_S, f"no write succeeded for {longest:.1f} s: {run('tail errors')}")
         return f"{len(times)} of {len(recent)} writes were acknowledged, with pauses of at most {longest:.1f} s"
 
