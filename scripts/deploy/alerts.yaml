@@ -81,7 +81,8 @@ groups:
           action: "/status shows the reason in read_only or alarms. Clear an alarm with etcdctl alarm disarm. If the disk is full, remove old checkpoints first, because they keep deleted data. beachctl delete-range also still works. Puts resume when there is space."
       - alert: BeachdDiskFillsUp
         # A day is foretold by six hours: before that, a node that was added and got its data would seem to go on like this.
-        expr: beachd_disk_free_bytes < 4 * 2^30 or beachd_disk_free_bytes and beachd_disk_free_bytes offset 6h and predict_linear(beachd_disk_free_bytes[6h], 86400) < 0
+        # A small volume never has 4 GiB free. It is nearly full only if its data exceeds its free space.
+        expr: beachd_disk_free_bytes < 4 * 2^30 unless beachd_disk_free_bytes > sum without (kind) (beachd_space_bytes) + 2^24 or beachd_disk_free_bytes and beachd_disk_free_bytes offset 6h and predict_linear(beachd_disk_free_bytes[6h], 86400) < 0
         for: 15m
         labels: { severity: ticket }
         annotations:

@@ -38,6 +38,8 @@ tests:
     interval: 1m
     input_series:
       - { series: 'beachd_disk_free_bytes{job="shore",instance="low"}', values: "3e9x400" }
+      - { series: 'beachd_disk_free_bytes{job="shore",instance="small"}', values: "9e8x400" }
+      - { series: 'beachd_space_bytes{job="shore",instance="small",kind="live"}', values: "1e7x400" }
       - { series: 'beachd_disk_free_bytes{job="shore",instance="fills"}', values: "100e9-1e8x400" }
       - { series: 'beachd_disk_free_bytes{job="shore",instance="roomy"}', values: "100e9x400" }
       # Bug: a new node's disk was to be full within a day. Cause: the minutes in which it got its data were all that was known of it.

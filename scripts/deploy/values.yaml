@@ -27,7 +27,7 @@ storage:
 # Further settings of beachd (docs/configuration.md), such as `history: 1h`.
 settings: {}
 
-# Whether an installation may form a cluster on empty volumes. `helm upgrade` never does, whatever this value is.
+# Whether an installation may form a cluster on empty volumes. `helm upgrade` only completes a failed first installation.
 # `helm template` treats every run as an installation, so its users set this to false once the cluster runs.
 formCluster: true
 

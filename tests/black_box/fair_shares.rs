@@ -119,7 +119,7 @@ fn one_user_cannot_take_all_watches() {
     let dir = tempfile::tempdir().unwrap();
     let daemon = restarted(guarded(dir.path()), dir.path(), &["--request-memory", "160MiB"]);
     // With long keys, a few thousand watches reach the limit.
-    let [start, end] = ["a", "b"].map(|letter| format!("his/{}", letter.repeat(1_000)));
+    let [start, end] = ["a", "b"].map(|letter| format!("his/{}", letter.repeat(400)));
     let watch = |wait_ms| Request::Watch {
         from: NOW,
         wait_ms,
@@ -129,10 +129,10 @@ fn one_user_cannot_take_all_watches() {
     };
     let mut other = logged_in(&daemon, "both");
     assert!(matches!(other.ask(&watch(0)).response, Response::Changes { .. }));
-    let watches: Vec<u8> = (1..=2_000).flat_map(|id| frame_of(&watch(60_000), id)).collect();
-    let mut flood: Vec<Wire> = (0..4).map(|_| logged_in(&daemon, "reader")).collect();
+    let watches: Vec<u8> = (1..=1_000).flat_map(|id| frame_of(&watch(60_000), id)).collect();
+    let mut flood: Vec<Wire> = (0..11).map(|_| logged_in(&daemon, "reader")).collect();
     flood.iter_mut().for_each(|wire| wire.send_raw(&watches));
-    wait_until("all watches", || metric(&daemon, "beachd_wire_requests_total") > 8_000.0);
+    wait_until("all watches", || metric(&daemon, "beachd_wire_requests_total") > 11_000.0);
     assert_eq!(logged_in(&daemon, "reader").ask(&watch(0)).error(), ErrorCode::Busy);
     assert!(matches!(other.ask(&watch(0)).response, Response::Changes { .. }));
 }

@@ -17,7 +17,7 @@ fn a_full_disk_refuses_writes_serves_reads_and_heals_by_itself() {
     let wrap = disk.wrap();
     let wrap: Vec<&str> = wrap.iter().map(String::as_str).collect();
     let data = disk.at().join("data");
-    let args = ["--segment-size", "32MiB", "--memtable-size", "4MiB"];
+    let args = ["--segment-size", "32MiB", "--memtable-size", "4MiB", "--compression", "none"];
     let daemon = Daemon::start_under(&wrap, &data, &args);
     let mut client = daemon.connect();
     let value = vec![7_u8; 64 << 10];

@@ -7,8 +7,8 @@
 {{- with lookup "v1" "Secret" $namespace (printf "%s-ca" $name) -}}
   {{- $ca = buildCustomCert (get .data "tls.crt") (get .data "tls.key") -}}
 {{- else -}}
-  {{- if lookup "v1" "Secret" $namespace (include "beachdb.nodeSecret" .) -}}
-    {{- fail (printf "The Secret %s-ca is missing, and a new CA would lock out all members and clients. Restore that Secret, or use tls.source=secret" $name) -}}
+  {{- if or (lookup "apps/v1" "StatefulSet" $namespace $name) (lookup "v1" "Secret" $namespace (include "beachdb.nodeSecret" .)) -}}
+    {{- fail (printf "The Secret %s-ca is missing, and a new CA would lock out all members and clients. Restore that Secret. If you have your own certificates, set tls.source again. To keep those of the chart without their CA, first copy their Secrets to new names, and then use tls.source=secret" $name) -}}
   {{- end -}}
   {{- $ca = genCAWithKey (printf "%s CA" $name) 7300 (genPrivateKey "ecdsa") -}}
 {{- end -}}

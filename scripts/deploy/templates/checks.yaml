@@ -5,7 +5,7 @@
 {{- /* With a cluster, even an empty list has fields. Without one, `lookup` returns an empty map. */ -}}
 {{- if not (lookup "apps/v1" "StatefulSet" $namespace "") -}}
   {{- if eq .Values.tls.source "chart" -}}
-    {{- fail "Helm cannot read the cluster, as under `helm template`, so each run would replace the CA. Supply a Secret (tls.source=secret), or use tls.source=cert-manager. For a preview, add --dry-run=server" -}}
+    {{- fail "Helm cannot read the cluster, as under `helm template`, so each run would replace the CA. Supply a Secret (tls.source=secret), or use tls.source=cert-manager. For a preview, run helm install or helm upgrade with --dry-run=server --hide-secret" -}}
   {{- end -}}
   {{- if .Values.restore.file -}}
     {{- fail "A restore needs `helm install`, because it must check that no volume exists" -}}

@@ -1,13 +1,15 @@
 {{- /*
 Forms the cluster. This Job is no hook, because `helm install --wait` runs hooks only after the members are ready.
 The first upgrade after its success removes it. An earlier upgrade replaces it, so that an upgrade can repair a failed installation.
+On volumes from an earlier installation, the Job may fail although a cluster exists. No upgrade repeats such a Job.
 */ -}}
 {{- $name := include "beachdb.name" . -}}
 {{- $isDue := and .Release.IsInstall (not .Values.restore.file) -}}
+{{- $hasOldVolumes := and .Release.IsInstall (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name)) -}}
 {{- if .Release.IsUpgrade -}}
   {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
     {{- if and (regexMatch (printf "^%s-init-[0-9]+$" $name) .metadata.name) (not (dig "status" "succeeded" 0 .)) -}}
-      {{- $isDue = true -}}
+      {{- $isDue = or $isDue (not (dig "metadata" "annotations" "beachdb/old-volumes" "" .)) -}}
     {{- end -}}
   {{- end -}}
 {{- end -}}
@@ -19,6 +21,9 @@ metadata:
   # A Job cannot be changed, so its replacement needs a new name.
   name: {{ $name }}-init-{{ .Release.Revision }}
   {{- include "beachdb.metadata" . | nindent 2 }}
+  {{- if $hasOldVolumes }}
+  annotations: {beachdb/old-volumes: "true"}
+  {{- end }}
 spec:
   backoffLimit: 6
   template: {{- include "beachdb.initPod" (set (omit .) "wait" "10m") | nindent 4 }}
