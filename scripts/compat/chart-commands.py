@@ -91,7 +91,8 @@ def check_refusals(helm: Helm, installed: dict[str, Json]) -> None:
     helm.refuses("never overwrites data", RESTORE, [claim(2)])
     helm.refuses("may have five members", existing=[claim(4)])
     helm.refuses("beachdb-ca is missing", existing=[installed["Secret/beachdb-node"]], is_upgrade=True)
-    helm.refuses("can shrink only", existing=[five_members(ready=2)], is_upgrade=True)
+    helm.refuses("beachdb-ca is missing", "replicas=5", [five_members(ready=5)], is_upgrade=True)
+    helm.refuses("can shrink only", existing=[five_members(ready=2), installed["Secret/beachdb-ca"]], is_upgrade=True)
 
 
 def check_upgrade(helm: Helm, installed: dict[str, Json]) -> None:
@@ -106,6 +107,8 @@ def check_upgrade(helm: Helm, installed: dict[str, Json]) -> None:
     check(templates[0] == templates[1], "a change of replicas or restore restarts the members")
 
     check(bool(of_kind(helm.render("", [*secrets, job], is_upgrade=True), "Job")), "an upgrade drops the unfinished init")
+    on_old_volumes = helm.render("", [*secrets, claim(1)])["Job/beachdb-init-1"]
+    check(not of_kind(helm.render("", [*secrets, on_old_volumes], is_upgrade=True), "Job"), "an upgrade repeats the init of a reinstallation")
 
 
 def succeeds(done: subprocess.CompletedProcess[str], what: str) -> str:
@@ -152,7 +155,7 @@ def check_ports(pods: Pods) -> None:
 
 def check_shrink(helm: Helm, pods: Pods) -> None:
     """The Job must pass exactly if members 1 to 3 are the voters."""
-    job = helm.render("", [five_members(ready=3)], is_upgrade=True)["Job/beachdb-remove-members-first"]
+    job = helm.render("", [five_members(ready=3), pods.objects["Secret/beachdb-ca"]], is_upgrade=True)["Job/beachdb-remove-members-first"]
     succeeds(pods.run_job(job), "the check before shrinking")
     succeeds(pods.exec(1, "beachctl", "--timeout=15s", "member", "remove", "3"), "member remove")
     check(pods.run_job(job).returncode == 1, "the check before shrinking accepts other voters")

@@ -125,8 +125,10 @@ def main() -> None:
         use_from_host()
         # Inside, the three names lead to the leader, although its advertised address does not.
         inside = ["beachctl", "--timeout=15s", "--endpoints=beach1:7400,beach2:7400,beach3:7400", "transfer-leader"]
-        for node in "231":
-            run(LAUNCHER, *services["beach1"].command_line([*inside, node]))
+        node = json.loads(beachctl(CLIENT_PORTS[0], "--json", "member", "list"))["leader"]
+        for _ in CLIENT_PORTS:
+            node = node % 3 + 1
+            run(LAUNCHER, *services["beach1"].command_line([*inside, str(node)]))
         for port in PAGE_PORTS:
             page = run(LAUNCHER, "curl", "--fail", "--noproxy", "*", "--header", "Accept: text/html", f"http://localhost:{port}/")
             check("<html" in page, f"port {port} does not serve the live page")

@@ -220,8 +220,8 @@ impl Disk for ReservingDisk {
         let reserved =
             self.0.open(OpenMode::Read).and_then(|file| file.allocated_bytes()).unwrap_or(0);
         let free = self.0.disk.free_bytes(dir)?.saturating_add(reserved);
-        let left =
-            |capacity: u64| (capacity + reserved).saturating_sub(self.0.used_bytes(&self.0.dir));
+        // No write fails at the capacity, so the file never shrinks for it, and counts as used.
+        let left = |capacity: u64| capacity.saturating_sub(self.0.used_bytes(&self.0.dir));
         Ok(free.min(self.0.capacity.map_or(u64::MAX, left)))
     }
 

@@ -186,7 +186,7 @@ def back_up_and_restore(writer: Writer) -> None:
     run(remove)
     erase_released_volumes()
     refused(replace(restore, {"FILE": "missing.backup"}), "beachdb-restore")
-    run(PAGE["Restore"].inline("kubectl logs") + " | grep missing.backup; kubectl delete job beachdb-restore")
+    run(PAGE["Restore"].inline("kubectl logs job/beachdb-restore") + " | grep missing.backup; kubectl delete job beachdb-restore")
     run(remove)
     run(replace(restore, {"FILE": file}))
     wait_for_voters(3)

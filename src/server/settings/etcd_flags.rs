@@ -77,7 +77,8 @@ pub struct CommandLine {
     /// The command takes only etcd's flags.
     pub(crate) is_etcd: bool,
     /// The values come from etcd's config file, which may contain any text.
-    has_config_file: bool,
+    #[doc(hidden)]
+    pub has_config_file: bool,
     /// A value contains a control character, such as a line break.
     has_controls: bool,
 }

@@ -230,12 +230,12 @@ settings! {
         ..TUNING }
     MEMORY: u64 = { name: "memory", range: (32 << 20, 1 << 50, "32MiB or more"), default: Computed("the memory of the machine or cgroup"),
         help: "Memory of this node, from which it derives the sizes that are not set; beachd check-config prints them",
-        manual: "Memory of this node, from which it [derives its sizes](sizing.md#memory)", ..SIZE }
+        manual: "Memory of this node, from which it [derives its sizes](sizing.md#two-numbers)", ..SIZE }
     MEMTABLE_SIZE: u64 = { name: "memtable-size", range: (MIN_MEMTABLE_BYTES, 2 << 30, "1MiB to 2GiB"),
-        default: Computed("1/32 of the memory or of the volume, at most 64MiB"),
+        default: Computed("1/32 of the memory or of the volume, whichever is less; at most 64MiB"),
         help: "Size at which recent writes are flushed from memory to an sstable", ..SIZE }
     CACHE: u64 = { name: "cache", range: (0, 1 << 40, "0 to 1TiB"), is_live: true,
-        default: Computed("1/8 of the memory up to 64MiB, or 1/16 up to 1GiB"),
+        default: Computed("1/8 of the memory, at most 64MiB; with over 1GiB of memory, 1/16, at most 1GiB"),
         help: "Memory for sstable blocks, and for the indexes and filters of open sstables; 0 to 1TiB", ..SIZE }
     HISTORY: Duration = { name: "history", form: Retention, metavar: "TIME|auto", default: Fixed("auto"),
         range: (0, 365 * 86_400_000, "0s to a year, or auto"), is_live: true,
