@@ -79,7 +79,9 @@ fn directory_of_a_large_machine_serves_in_128_mib() {
 #[ignore = "long"]
 fn volume_in_memory_counts_as_memory() {
     let dir = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 2_048)) else { return };
+    let Some(disk) = or_skip(SmallDisk::in_memory(&dir.path().join("small"), 2_048)) else {
+        return;
+    };
     let wrap = disk.wrap();
     let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
     let daemon = Daemon::start_under(&wrap, disk.at(), &["--memory", "256MiB"]);

@@ -38,6 +38,12 @@ impl SmallDisk {
         .map_err(|_| Ability::Mounts.lacking("neither ext4 nor tmpfs can be mounted"))
     }
 
+    /// The same, but always a tmpfs.
+    pub fn in_memory(at: &Path, mib: u32) -> Result<Self, Lack> {
+        Self::mounted_by("mount -t tmpfs -o size=\"$2\"m small \"$0\"", at, mib)
+            .map_err(|_| Ability::Mounts.lacking("no tmpfs can be mounted"))
+    }
+
     /// The same with the file system that this command makes of a file, and no other.
     pub fn formatted(mkfs: &str, needs: Ability, at: &Path, mib: u32) -> Result<Self, Lack> {
         let script = format!(

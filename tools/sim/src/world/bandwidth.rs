@@ -51,6 +51,8 @@ mod tests {
         let mut world = World::new(&options, Vec::new(), false, None).with_one_cluster();
         // The guarantee allows a handover, which this test could not distinguish.
         world.machines.iter_mut().for_each(|machine| machine.flags.moves_leader = false);
+        // With a tiny limit, the writes of the other clients could get the large one refused.
+        world.shape.max_uncommitted_bytes = 64 << 20;
         let state_after = |world: &mut World, timeouts: u64| {
             world.run_until(world.now.plus(timeouts * world.shape.election_timeout_ns)).unwrap();
             let mut marks = Marks::default();
