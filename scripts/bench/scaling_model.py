@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A model of regions on more machines than this one. docs/sizing.md#what-fails-first has its limits.
+"""A model of regions on more machines than this one. docs/internals/measurements.md#what-fails-first has its limits.
 
     python3 scripts/bench/scaling_model.py [COSTS]       default: scripts/bench/region-costs.json
 
