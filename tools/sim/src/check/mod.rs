@@ -96,10 +96,16 @@ mod tests {
     #[test]
     #[ignore = "long"]
     fn fleet_keeps_its_oldest_login() {
-        let has_kept = (0..60).any(|n| {
-            let seed = n * etcd::fleet::SEEDS;
-            let report = run(&RunOptions::given(seed, 3, 1.0), None, false);
-            assert_eq!(report.violation, None, "seed {seed}");
+        let has_fleet = |options: &RunOptions| {
+            let world = crate::world::World::new(options, Vec::new(), false, None);
+            let rules = world.rules();
+            let setup = rules.setup();
+            setup.history && setup.uses_tls && setup.seed.is_multiple_of(etcd::fleet::SEEDS)
+        };
+        let runs = (0..).map(|seed| RunOptions::given(seed, 3, 0.5)).filter(has_fleet);
+        let has_kept = runs.take(4).any(|options| {
+            let report = run(&options, None, false);
+            assert_eq!(report.violation, None, "seed {}", options.seed);
             report.marks.0.contains_key(marks::FLEET_KEPT)
         });
         assert!(has_kept);

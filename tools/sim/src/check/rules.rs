@@ -48,6 +48,11 @@ impl Rules {
         }
     }
 
+    #[cfg(test)]
+    pub const fn setup(&self) -> &Setup {
+        &self.setup
+    }
+
     /// The clients of a run with one cluster.
     pub fn clients(&self) -> Box<dyn Clients> {
         let (setup, history) = (&self.setup, || Rc::clone(&self.history));
