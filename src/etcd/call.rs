@@ -468,7 +468,7 @@ impl Call {
         self.pause(|shared, task| _ = shared.sleepers.insert(task)).await;
     }
 
-    /// The same, but the tick comes at this time at the latest. A tick visits every connection, so
+    /// The same, but the tick arrives no later than `at`. A tick visits every connection, so
     /// only rare calls may use this.
     pub async fn sleep_until(&self, at: Nanos) {
         let earlier = self.shared().tick_by;

@@ -81,7 +81,7 @@ pub struct Context {
 
 impl Context {
     /// The limit on incomplete requests and open calls. The watches of etcd's API have their own
-    /// limit, and never end, so their memory comes on top.
+    /// limit, and never end, so their memory is added to this limit.
     pub fn input_limit(&self) -> usize {
         const WATCH_BYTES: usize = 1_280;
         let memory = &self.limits.memory;
