@@ -18,10 +18,13 @@ pub use reader::Source;
 
 use std::collections::BTreeMap;
 
+const PAGE_BYTES: usize = 4_096;
 const PAGE_HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 /// The room for one child in a branch. It suits etcd's keys of 17 bytes.
 const CHILD_BYTES: usize = 34;
+/// The children of a full branch.
+const FANOUT: usize = PAGE_BYTES / CHILD_BYTES;
 pub(crate) const MAGIC: u32 = 0xED0C_DAED;
 const FORMAT_VERSION: u32 = 2;
 const FREE_LIST_PAGE: u64 = 2;
@@ -38,35 +41,18 @@ const IS_BUCKET: u32 = 0x01;
 /// The first key of a page, and its number.
 type Child = (Vec<u8>, u64);
 
-/// The size of a file's pages. bbolt reads it from the first page.
-#[derive(Clone, Copy)]
-pub(crate) struct PageSize(usize);
+/// The pages of a leaf with only this pair; `None` if two such pairs fit in one page.
+pub(crate) const fn own_leaf_pages(pair_bytes: usize) -> Option<u64> {
+    let bytes = ELEMENT_BYTES + pair_bytes;
+    if fits_in_page(2 * bytes) { None } else { Some(pages_for(bytes)) }
+}
 
-impl PageSize {
-    pub const USUAL: Self = Self(4_096);
+const fn fits_in_page(body_bytes: usize) -> bool {
+    PAGE_HEADER_BYTES + body_bytes <= PAGE_BYTES
+}
 
-    pub const fn bytes(self) -> usize {
-        self.0
-    }
-
-    /// The pages of a leaf with only this pair; `None` if two such pairs fit in one page.
-    pub const fn own_leaf_pages(self, pair_bytes: usize) -> Option<u64> {
-        let bytes = ELEMENT_BYTES + pair_bytes;
-        if self.fits(2 * bytes) { None } else { Some(self.pages(bytes)) }
-    }
-
-    const fn fits(self, body_bytes: usize) -> bool {
-        PAGE_HEADER_BYTES + body_bytes <= self.0
-    }
-
-    const fn pages(self, body_bytes: usize) -> u64 {
-        (PAGE_HEADER_BYTES + body_bytes).div_ceil(self.0) as u64
-    }
-
-    /// The children of a full branch.
-    const fn fanout(self) -> usize {
-        self.0 / CHILD_BYTES
-    }
+const fn pages_for(body_bytes: usize) -> u64 {
+    (PAGE_HEADER_BYTES + body_bytes).div_ceil(PAGE_BYTES) as u64
 }
 
 /// The pairs of a leaf that is not written yet.
@@ -91,7 +77,6 @@ impl Leaf {
 
 /// Writes a bbolt file sequentially, one bucket after the other.
 pub(crate) struct BoltWriter {
-    page_size: PageSize,
     /// `None` if it only counts the pages.
     output: Option<Vec<u8>>,
     next_page: u64,
@@ -104,16 +89,16 @@ pub(crate) struct BoltWriter {
 
 impl BoltWriter {
     /// The writer of the first pass, which has no output.
-    pub fn counter(page_size: PageSize) -> Self {
+    pub fn counter() -> Self {
         let (leaf, levels, buckets) = Default::default();
-        Self { page_size, output: None, next_page: FIRST_DATA_PAGE, leaf, levels, buckets }
+        Self { output: None, next_page: FIRST_DATA_PAGE, leaf, levels, buckets }
     }
 
     /// `file_bytes` is the length that [`BoltWriter::finish`] has returned in the first pass.
-    pub fn new(page_size: PageSize, file_bytes: u64) -> Self {
-        let mut file = Self { output: Some(Vec::new()), next_page: 0, ..Self::counter(page_size) };
+    pub fn new(file_bytes: u64) -> Self {
+        let mut file = Self { output: Some(Vec::new()), next_page: 0, ..Self::counter() };
         for number in 0..FREE_LIST_PAGE {
-            file.write_page(META, 0, &[&meta(page_size, file_bytes, number)]);
+            file.write_page(META, 0, &[&meta(file_bytes, number)]);
         }
         file.write_page(FREE_LIST, 0, &[]);
         file
@@ -122,7 +107,7 @@ impl BoltWriter {
     /// Adds a pair to the current bucket. Keys must ascend.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         let (key, value) = (key.as_ref(), value.as_ref());
-        if !self.page_size.fits(self.leaf.bytes() + ELEMENT_BYTES + key.len() + value.len()) {
+        if !fits_in_page(self.leaf.bytes() + ELEMENT_BYTES + key.len() + value.len()) {
             self.end_leaf();
         }
         self.leaf.push(key, value);
@@ -177,7 +162,7 @@ impl BoltWriter {
         self.buckets.iter().for_each(|(name, root)| buckets.push(name.as_bytes(), &bucket(*root)));
         let number = self.write_leaf(&buckets, IS_BUCKET);
         assert_eq!(number + 1, self.next_page, "the list of buckets is the last page");
-        self.next_page * self.page_size.bytes() as u64
+        self.next_page * PAGE_BYTES as u64
     }
 
     /// The bytes that were written since the last call.
@@ -208,8 +193,8 @@ impl BoltWriter {
         let children = &mut self.levels[level];
         children.push(child);
         // Two children are kept, because the next branch needs at least two.
-        if children.len() == self.page_size.fanout() + 2 {
-            let full = children.drain(..self.page_size.fanout()).collect();
+        if children.len() == FANOUT + 2 {
+            let full = children.drain(..FANOUT).collect();
             self.write_branch(level + 1, full);
         }
     }
@@ -236,11 +221,11 @@ impl BoltWriter {
 
     /// Writes a page, and overflow pages if the body is long. Returns its number.
     fn write_page(&mut self, kind: u16, elements: usize, body: &[&[u8]]) -> u64 {
-        let pages = self.page_size.pages(body.iter().map(|piece| piece.len()).sum());
+        let pages = pages_for(body.iter().map(|piece| piece.len()).sum());
         let number = self.count_pages(pages);
         let Some(output) = &mut self.output else { return number };
 
-        let bytes = pages as usize * self.page_size.bytes();
+        let bytes = pages as usize * PAGE_BYTES;
         let end = output.len() + bytes;
         output.reserve(bytes);
         output.extend(number.to_le_bytes());
@@ -270,9 +255,9 @@ fn bucket(root: u64) -> Vec<u8> {
     [root, 0].map(u64::to_le_bytes).concat()
 }
 
-fn meta(PageSize(page_bytes): PageSize, file_bytes: u64, transaction: u64) -> Vec<u8> {
-    let pages = file_bytes / page_bytes as u64;
-    let mut body = [MAGIC, FORMAT_VERSION, page_bytes as u32, 0].map(u32::to_le_bytes).concat();
+fn meta(file_bytes: u64, transaction: u64) -> Vec<u8> {
+    let pages = file_bytes / PAGE_BYTES as u64;
+    let mut body = [MAGIC, FORMAT_VERSION, PAGE_BYTES as u32, 0].map(u32::to_le_bytes).concat();
     body.extend(bucket(pages.saturating_sub(1)));
     body.extend([FREE_LIST_PAGE, pages, transaction].map(u64::to_le_bytes).concat());
     body.extend(fnv1a(&body).to_le_bytes());
@@ -287,9 +272,6 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    const PAGE_BYTES: usize = PageSize::USUAL.bytes();
-    const FANOUT: usize = PageSize::USUAL.fanout();
 
     type Pair = (Vec<u8>, Vec<u8>);
 
@@ -322,7 +304,7 @@ mod tests {
             // Each pair fills a leaf, and some need two pages.
             let pair = |n: usize| (n.to_be_bytes().to_vec(), vec![n as u8; 2_100 + n % 21 * 100]);
             let write = |file_bytes| {
-                let mut writer = BoltWriter::new(PageSize::USUAL, file_bytes);
+                let mut writer = BoltWriter::new(file_bytes);
                 (0..count).map(pair).for_each(|(key, value)| writer.put(key, value));
                 writer.end_bucket("key");
                 (writer.finish(), writer.take_output())

@@ -28,7 +28,7 @@ mod spilled;
 mod tests;
 mod tombstones;
 
-use crate::bolt::{BoltWriter, PageSize};
+use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};
 use crate::messages::{MemberListRequest, StoredLease};
 use crate::{Code, Status, lease, login, outage, watch};
@@ -101,7 +101,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     };
     let bucket = KeyBucket::plan(call, keys, tombstones, sort_bytes, note_lease).await?;
     drop(planning);
-    let mut counter = BoltWriter::counter(PageSize::USUAL);
+    let mut counter = BoltWriter::counter();
     bucket.write(&mut counter, None).await?;
     others.write(&mut counter, None).await;
     let file_bytes = counter.finish();
@@ -109,7 +109,7 @@ pub(crate) async fn stream(call: &Call) -> Result<(), Status> {
     let by = login::user_name(call).unwrap_or_else(|| "no login".into());
     log::info!("snapshot: download begins revision={revision} bytes={file_bytes} by={by:?}");
 
-    let mut file = BoltWriter::new(PageSize::USUAL, file_bytes);
+    let mut file = BoltWriter::new(file_bytes);
     let mut download = Download::new(call, revision, file_bytes);
     bucket.write(&mut file, Some(&mut download)).await?;
     drop(bucket);

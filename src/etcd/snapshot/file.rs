@@ -282,7 +282,7 @@ fn change(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::bolt::{BoltWriter, PageSize};
+    use crate::bolt::BoltWriter;
     use proptest::prelude::*;
 
     type Entries = Vec<(Vec<u8>, Vec<u8>)>;
@@ -296,7 +296,7 @@ mod tests {
     /// an empty record, and the value `deleted` for a delete.
     fn database(entries: &[(Vec<u8>, Vec<u8>)]) -> Vec<u8> {
         let write = |file_bytes| {
-            let mut file = BoltWriter::new(PageSize::USUAL, file_bytes);
+            let mut file = BoltWriter::new(file_bytes);
             for ((key, value), revision) in entries.iter().zip(2_i64..) {
                 let (key, value) = (key.clone().into(), value.clone().into());
                 let kv = KeyValue {

@@ -19,7 +19,7 @@ use super::spilled::SpilledRuns;
 use super::tombstones::Tombstones;
 use super::{REVISION_KEY_BYTES, revision_key};
 use crate::Status;
-use crate::bolt::{BoltWriter, FIRST_DATA_PAGE, PageSize};
+use crate::bolt::{BoltWriter, FIRST_DATA_PAGE, own_leaf_pages};
 use crate::call::{Call, MemoryReservation};
 use crate::messages::KeyValue;
 use beachdb_base::SequenceNumber;
@@ -219,5 +219,5 @@ const fn place_of(position: u32, record: &KeyValue) -> Place {
 
 /// The pages of a large record's leaf; `None` for a small record.
 fn own_pages(record: &KeyValue) -> Option<u64> {
-    PageSize::USUAL.own_leaf_pages(REVISION_KEY_BYTES + record.encoded_len())
+    own_leaf_pages(REVISION_KEY_BYTES + record.encoded_len())
 }

@@ -356,7 +356,7 @@ pub(crate) struct Admission {
 }
 
 impl Admission {
-    /// Changes the limit on the bytes of all requests.
+    /// Changes the limits on the bytes of all requests, and of all watches.
     pub fn set_memory(&mut self, memory: &beachdb_base::limits::RequestMemory) {
         self.max_bytes = memory.queued_bytes;
         self.max_watch_bytes = memory.watch_bytes();

@@ -491,8 +491,7 @@ impl Watches {
         watches.iter_mut().for_each(|watch| watch.ticket.path.until(Stage::ReadJob, cx.now));
         match found {
             Ok(found) => {
-                self.results.add(cx.now, range.clone(), from, found);
-                self.results.shrink_to(search::result_bytes(cx));
+                self.results.add(cx.now, range.clone(), from, found, search::result_bytes(cx));
             }
             // Some of them may begin after the start of the history.
             Err(ReadFault::SnapshotTooOld { .. }) => {}
