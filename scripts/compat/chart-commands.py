@@ -76,6 +76,8 @@ def check_options(helm: Helm) -> None:
     backup = objects["CronJob/beachdb-backup"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
     check([it["name"] for it in backup["initContainers"]] == ["download", "verify"], "the user's container does not wait for the verification")
 
+    check(of_kind(objects, "ConfigMap") == ["beachdb-dashboard"], "without a cluster, the chart has the hooks of init")
+
     objects = helm.render(f"{OWN_SECRETS},formCluster=false", existing=None)
     check(not of_kind(objects, "Secret") and not of_kind(objects, "Job"), f"with own Secrets and without formCluster, the chart has {list(objects)}")
 
@@ -125,8 +127,21 @@ def start_on_empty_volumes(pods: Pods, numbers: list[int]) -> None:
         pods.start(number)
     for number in numbers:
         LAUNCHER.wait_until_ready(f"beachdb-{number}", lambda: pods.passes(number, "startupProbe") and pods.passes(number, "livenessProbe"))
-        status = succeeds(attempt("curl", "--noproxy", "*", f"http://{NETWORK}.{number}:7402/status"), "curl")
-        check(json.loads(status)["state"] == "joining" and not pods.passes(number, "readinessProbe"), f"the empty member {number} does not wait")
+        check_only_joins(pods, number)
+
+
+def check_only_joins(pods: Pods, number: int) -> None:
+    status = succeeds(attempt("curl", "--noproxy", "*", f"http://{NETWORK}.{number}:7402/status"), "curl")
+    check(json.loads(status)["state"] == "joining" and not pods.passes(number, "readinessProbe"), f"the empty member {number} does not wait")
+
+
+def roll_back(helm: Helm, pods: Pods, installed: dict[str, Json]) -> None:
+    """The first revision's Job must leave empty members alone."""
+    pods.apply(helm.render("", [it for it in installed.values() if it["kind"] == "Secret"], is_rollback=True))
+    succeeds(pods.run_job(pods.objects["Job/beachdb-init-1"]), "init after a rollback")
+    for number in MEMBERS:
+        check_only_joins(pods, number)
+    pods.apply(installed)
 
 
 def wait_until_ready(pods: Pods) -> None:
@@ -215,6 +230,7 @@ def main() -> None:
         pods = Pods(LAUNCHER)
         pods.apply(installed)
         start_on_empty_volumes(pods, MEMBERS)
+        roll_back(helm, pods, installed)
         succeeds(pods.run_job(installed["Job/beachdb-init-1"]), "init")
         wait_until_ready(pods)
         check_ports(pods)

@@ -53,6 +53,8 @@ class Pods:
                 variables[variable["name"]] = expand(variable["value"])
             elif reference := variable["valueFrom"].get("secretKeyRef"):
                 variables[variable["name"]] = (self.secret(reference["name"]) / reference["key"]).read_text()
+            elif reference := variable["valueFrom"].get("configMapKeyRef"):
+                variables[variable["name"]] = self.objects[f"ConfigMap/{reference['name']}"]["data"][reference["key"]]
             else:
                 variables[variable["name"]] = fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
 

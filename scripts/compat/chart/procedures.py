@@ -41,7 +41,8 @@ def install(version: str) -> None:
     run("helm upgrade beachdb-repaired scripts/deploy --reset-values")
     run("kubectl delete pods -l app.kubernetes.io/instance=beachdb-repaired")
     wait_for_voters(3, "beachdb-repaired")
-    run("helm uninstall beachdb-repaired; kubectl delete pvc,secret -l app.kubernetes.io/instance=beachdb-repaired")
+    roll_back_on_empty_volumes("beachdb-repaired", 2)
+    run("helm uninstall beachdb-repaired; kubectl delete pvc,secret,configmap -l app.kubernetes.io/instance=beachdb-repaired")
 
     status = run(PAGE["Install"].block("helm install"))
     check(status.count(" leader ") == 1 and status.count(" follower ") == 2, f"the status is {status}")
@@ -51,6 +52,18 @@ def install(version: str) -> None:
     run(PAGE["Connect"].block("user add"))
     run(replace(PAGE["Connect"].block("kind: Pod"), {"REPOSITORY:VERSION": f"beachdb:{version}"}))
     run("kubectl exec beachdb-2 -- beachctl get app/hello | grep -x world")
+
+
+def roll_back_on_empty_volumes(release: str, revision: int) -> None:
+    """That revision has formed the cluster, and must not form another one."""
+    members = MEMBERS.replace("=beachdb,", f"={release},")
+    run(f"kubectl wait --for condition=complete job/{release}-init-{revision} --timeout 2m; helm upgrade {release} scripts/deploy")
+    run(f"kubectl delete pvc {members} --wait=false; kubectl delete pods {members}")
+    for number in [1, 2, 3]:
+        repeat(f"kubectl exec {release}-{number} -- beachd health")
+    run(f"helm rollback {release} {revision}; kubectl wait --for condition=complete job/{release}-init-{revision} --timeout 2m")
+    for number in [1, 2, 3]:
+        check_only_joins(number, release)
 
 
 def delete_all_pods(_: Writer) -> None:
@@ -148,9 +161,9 @@ def lose_volume(_: Writer, number: int = 3) -> None:
     wait_for_voters(3)
 
 
-def check_only_joins(number: int) -> None:
+def check_only_joins(number: int, release: str = "beachdb") -> None:
     time.sleep(5)
-    status = repeat(f"kubectl get --raw /api/v1/namespaces/default/pods/beachdb-{number}:7402/proxy/status")
+    status = repeat(f"kubectl get --raw /api/v1/namespaces/default/pods/{release}-{number}:7402/proxy/status")
     check(re.search(r'"state": ?"joining"', status) is not None, f"the empty member {number} does not wait: {status}")
 
 

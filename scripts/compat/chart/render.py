@@ -13,7 +13,7 @@ from lib.launch import Launcher
 
 # The kinds that Helm must find, by the path of their API.
 KINDS = {
-    "/api/v1": ["PersistentVolumeClaim", "Secret", "Service"],
+    "/api/v1": ["ConfigMap", "PersistentVolumeClaim", "Secret", "Service"],
     "/apis/apps/v1": ["StatefulSet"],
     "/apis/batch/v1": ["CronJob", "Job"],
     "/apis/policy/v1": ["PodDisruptionBudget"],
@@ -70,11 +70,16 @@ class Helm:
         flags = [] if existing is None else ["--dry-run=server", "--disable-openapi-validation", "--take-ownership"]
         return self.attempt("template", "beachdb", DEPLOY, "--set", values, f"--is-upgrade={is_upgrade}", *flags)
 
-    def render(self, values: str = "", existing: Sequence[Json] | None = (), is_upgrade: bool = False) -> dict[str, Json]:
-        """Returns the objects by KIND/NAME."""
+    def render(self, values: str = "", existing: Sequence[Json] | None = (), is_upgrade: bool = False, is_rollback: bool = False) -> dict[str, Json]:
+        """Returns the objects by KIND/NAME. A rollback to this revision has its own hooks."""
         done = self.template(values, existing, is_upgrade)
         self.launcher.check(done.returncode == 0, f"Helm refuses `{values}`: {done.stderr}")
-        return {f"{it['kind']}/{it['metadata']['name']}": it for it in read_yaml(done.stdout)}
+        objects = {}
+        for it in read_yaml(done.stdout):
+            hook = it["metadata"].get("annotations", {}).get("helm.sh/hook")
+            if hook is None or (hook == "pre-rollback") == is_rollback:
+                objects[f"{it['kind']}/{it['metadata']['name']}"] = it
+        return objects
 
     def refuses(self, reason: str, values: str = "", existing: Sequence[Json] | None = (), is_upgrade: bool = False) -> None:
         done = self.template(values, existing, is_upgrade)

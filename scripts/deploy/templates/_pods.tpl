@@ -72,7 +72,7 @@ spec:
         - --tls-cert=/tls/node/tls.crt
         - --tls-key=/tls/node/tls.key
         - init
-        - --wait={{ .wait }}
+        - {{ .flag }}
         {{- range include "beachdb.members" . | splitList "," }}
         - {{ . }}
         {{- end }}

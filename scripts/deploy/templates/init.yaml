@@ -2,6 +2,9 @@
 Forms the cluster. This Job is no hook, because `helm install --wait` runs hooks only after the members are ready.
 The first upgrade after its success removes it. An earlier upgrade replaces it, so that an upgrade can repair a failed installation.
 On volumes from an earlier installation, the Job may fail although a cluster exists. No upgrade repeats such a Job.
+
+`helm rollback` creates the Jobs of an old revision again, and renders nothing. However, it runs that revision's hooks.
+The Job therefore takes one flag from a ConfigMap, which a hook replaces. After a rollback, it only prints its help.
 */ -}}
 {{- $name := include "beachdb.name" . -}}
 {{- $isDue := and .Release.IsInstall (not .Values.restore.file) -}}
@@ -15,6 +18,24 @@ On volumes from an earlier installation, the Job may fail although a cluster exi
 {{- end -}}
 
 {{- if and $isDue .Values.formCluster -}}
+{{- $pod := include "beachdb.initPod" (set (omit .) "flag" "--wait=10m") | fromYaml -}}
+{{- /* `helm template` has no rollbacks, and its users would apply both hooks. */ -}}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" -}}
+{{- $source := dict "configMapKeyRef" (dict "name" (printf "%s-init" $name) "key" "flag") -}}
+{{- $pod = include "beachdb.initPod" (set (omit .) "flag" "$(FLAG)") | fromYaml -}}
+{{- $_ := set (first $pod.spec.containers) "env" (list (dict "name" "FLAG" "valueFrom" $source)) -}}
+{{- range $hook, $flag := dict "pre-install,pre-upgrade" "--wait=10m" "pre-rollback" "--help" }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}-init
+  {{- include "beachdb.metadata" $ | nindent 2 }}
+  annotations: {helm.sh/hook: {{ quote $hook }}}
+data:
+  flag: {{ quote $flag }}
+---
+{{- end }}
+{{- end }}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -26,5 +47,5 @@ metadata:
   {{- end }}
 spec:
   backoffLimit: 6
-  template: {{- include "beachdb.initPod" (set (omit .) "wait" "10m") | nindent 4 }}
+  template: {{- toYaml $pod | nindent 4 }}
 {{- end }}

@@ -18,5 +18,5 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 0
-  template: {{- include "beachdb.initPod" (set (omit .) "wait" "20s") | nindent 4 }}
+  template: {{- include "beachdb.initPod" (set (omit .) "flag" "--wait=20s") | nindent 4 }}
 {{- end }}
