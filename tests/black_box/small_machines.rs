@@ -1,11 +1,13 @@
 //! A node without flags fits its memory and its volume.
 
-use beachdb::base::limits::MAX_VALUE_BYTES;
+use beachdb::base::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
 use serde_json::{Value, json};
 use std::path::Path;
 use testkit::cgroup::MemoryCgroup;
+use testkit::cluster::{Cluster, Place};
 use testkit::gateway::{Http, b64};
 use testkit::small_disk::SmallDisk;
+use testkit::wire::batch_of;
 use testkit::{Daemon, metric, or_skip, program, wait_until};
 
 const MIB: u64 = 1 << 20;
@@ -134,4 +136,71 @@ fn all_watches_of_a_small_node_leave_room_for_a_snapshot() {
     snapshot.begin("maintenance/snapshot", &json!({}));
     assert_eq!(snapshot.response().0, 200);
     assert!(snapshot.next()["blob"].is_string());
+}
+
+/// A value of the largest size that does not compress.
+fn largest_value(seed: u64) -> Vec<u8> {
+    let word =
+        |n: u64| beachdb::base::hash::key_hash(&(seed << 32 | n).to_be_bytes()).to_be_bytes();
+    (0..MAX_VALUE_BYTES as u64 / 8).flat_map(word).collect()
+}
+
+#[test]
+#[ignore = "long"]
+fn small_follower_applies_the_largest_entries_of_a_large_leader() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 64)) else { return };
+    let mut cluster = Cluster::at([vec![], vec![], disk.wrap()].map(Place::wrapped));
+    cluster.nodes[2].data = disk.at().to_owned();
+    cluster.nodes[2].own = ["--memory", "128MiB"].map(str::to_owned).to_vec();
+    cluster.be_patient();
+    cluster.form();
+    if cluster.leader() == 3 {
+        assert_eq!(cluster.ctl(&["transfer-leader", "1"]).code, 0);
+    }
+
+    // Together, the entries and their history exceed the follower's volume.
+    let mut leader = cluster.node(cluster.leader()).connect();
+    for round in 0..8 {
+        let value = largest_value(round);
+        let rest = &value[..MAX_BATCH_BYTES - MAX_VALUE_BYTES - 1_024];
+        let batch = batch_of(&[(b"a", &value), (b"b", rest)]);
+        leader.patiently(|wire| wire.write(&batch)).written();
+        cluster.settle();
+    }
+    assert!(cluster.get(3, b"a") == Some(largest_value(7)));
+}
+
+/// Guarantee: F2
+#[test]
+#[ignore = "long"]
+fn small_reserve_survives_a_burst_on_a_disk_that_was_just_filled() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 1_024)) else { return };
+    let wrap = disk.wrap();
+    let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
+    let daemon = Daemon::start_under(&wrap, disk.at(), &[]);
+    daemon.connect().put_patiently(b"k", b"v").written();
+    wait_until("the reserve exists", || disk.outside("RESERVE").exists());
+
+    // The burst is larger than the file, and arrives before the node has measured the disk again.
+    let values = Vec::from_iter((0..8).map(largest_value));
+    disk.fill(0);
+    std::thread::scope(|scope| {
+        for (key, value) in (0..).zip(&values) {
+            let mut wire = daemon.connect();
+            scope.spawn(move || wire.put(&[b'0' + key], value));
+        }
+    });
+    drop(daemon);
+
+    let daemon = Daemon::start_under(&wrap, disk.at(), &[]);
+    let mut wire = daemon.connect();
+    for key in b"01234567k" {
+        wire.patiently(|wire| wire.delete(&[*key])).written();
+    }
+    assert!(wire.dump().is_empty());
+    wait_until("the space returns", || {
+        metric(&daemon, "beachd_disk_free_bytes") > (16 * MIB) as f64
+    });
 }
