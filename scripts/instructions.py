@@ -5,29 +5,47 @@
     python3 scripts/instructions.py [BEACHD]     default: target/release/beachd
 
 Unlike a time, this count hardly depends on the machine or on its load. One client sends a fixed sequence of requests, 64 at a time, to a
-node under callgrind. The count includes all threads, but not the kernel. The exit code is 1 if a count is a tenth above the stored one, and
-3 without valgrind. After an intended change, update STORED. `callgrind_annotate target/instructions/get.out` shows where the instructions are.
+node under callgrind. It then sends lone requests, back to back, to the leader of three such nodes. Their instructions, messages, and turns are
+the sums of all three. The counts include all threads, but not the kernel.
+
+The exit code is 1 if a count is a tenth above the stored one, and 3 without valgrind. After an intended change, update STORED.
+`callgrind_annotate target/instructions/get.out` shows where the instructions are, and lone-NODE.out.N has those of the Nth kind of lone request.
 """
 
+import json
+import re
 import shutil
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import tempfile
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
 from lib.grpc import Caller, field
-from lib.launch import Launcher
+from lib.launch import Launcher, free_ports, member_flags
 from lib.script import TARGET, help_if_asked, need
 
 # For CI's build, which has no link-time optimization, and with a history.
-STORED = {"put": 11_460, "get": 6_400, "txn": 66_220, "range": 49_050}
+STORED: dict[str, dict[str, float]] = {
+    "put": {"instructions": 11_460},
+    "get": {"instructions": 6_400},
+    "txn": {"instructions": 66_220},
+    "range": {"instructions": 49_050},
+    "lone put": {"instructions": 200_000, "messages": 8, "turns": 15},
+    "lone get": {"instructions": 77_000, "messages": 4, "turns": 5},
+    "lone txn": {"instructions": 270_000, "messages": 8, "turns": 16},
+}
 ALLOWED_RATIO = 1.1
 REQUESTS = 12_800
 BURST = 64
+LONE_REQUESTS = 400
+NODES = [1, 2, 3]
+QUIET = ["--slow-log=off", "--p99-bound=off", "--log=error"]
 VALUE = bytes(range(100))
 GET, WRITE = 3, 6
 NO_CRC = 1
@@ -67,9 +85,9 @@ def txn(number: int) -> bytes:
     return field(1, compare) + field(2, field(2, field(1, key) + field(2, VALUE))) + field(3, field(1, field(1, key)))
 
 
-def send(server: socket.socket, kind: str) -> None:
+def send(server: socket.socket, kind: str, numbers: range = range(REQUESTS), at_once: int = BURST) -> None:
     """Sends all requests of one kind."""
-    bursts = [range(at, at + BURST) for at in range(0, REQUESTS, BURST)]
+    bursts = [range(at, at + at_once) for at in numbers[::at_once]]
     if kind in ("put", "get"):
         for burst in bursts:
             ask(server, list(map(put if kind == "put" else get, burst)))
@@ -83,13 +101,24 @@ def send(server: socket.socket, kind: str) -> None:
                 sys.exit(f"instructions.py: a call has failed: {response!r}")
 
 
+def work_dir() -> tempfile.TemporaryDirectory[str]:
+    """It is in memory if possible: on a slow disk, a node would run its timers more often."""
+    return tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT)
+
+
+def callgrind(profile: Path) -> list[str]:
+    return ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={profile}"]
+
+
+def instructions_in(profile: Path) -> int:
+    return next(int(line.split()[1]) for line in profile.read_text().splitlines() if line.startswith(("totals:", "summary:")))
+
+
 def count(beachd: str, kinds: tuple[str, ...]) -> int:
     """The instructions of a whole run with the requests of these kinds."""
     profile = OUT / f"{kinds[-1] if kinds else 'start'}.out"
-    # In memory if possible: on a slow disk, the node would run its timers more often.
-    with tempfile.TemporaryDirectory(dir="/dev/shm" if shutil.disk_usage("/dev/shm").free > 1 << 30 else OUT) as work, Launcher(Path(work)) as launcher:
-        valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={profile}"]
-        address = launcher.start_beachd("beachd", *valgrind, beachd, "--slow-log=off", "--p99-bound=off", "--log=error")
+    with work_dir() as work, Launcher(Path(work)) as launcher:
+        address = launcher.start_beachd("beachd", *callgrind(profile), beachd, *QUIET)
         # An earlier release begins its history only at the first transaction.
         with socket.create_connection(address) as server:
             server.sendall(b"TXN put history on\n")
@@ -101,7 +130,58 @@ def count(beachd: str, kinds: tuple[str, ...]) -> int:
             with socket.create_connection(address) as server:
                 send(server, kind)
         launcher.stop("beachd", signal.SIGTERM)  # callgrind writes the profile at the exit
-    return next(int(line.split()[1]) for line in profile.read_text().splitlines() if line.startswith(("totals:", "summary:")))
+    return instructions_in(profile)
+
+
+class Cluster:
+    """Three nodes under callgrind. Their timers are slower than usual, because their code is slower too."""
+
+    def __init__(self, launcher: Launcher, beachd: str) -> None:
+        self.launcher = launcher
+        self.clients, peers, self.http = (dict(zip(NODES, free_ports(len(NODES)))) for _ in range(3))
+        for node in NODES:
+            flags = member_flags("beachd", node, f"127.0.0.1:{self.clients[node]}", [f"127.0.0.1:{port}" for port in peers.values()])
+            flags += [f"--data-dir={launcher.logs / str(node)}", f"--http=127.0.0.1:{self.http[node]}", "--heartbeat=1s", "--election-timeout=4s", *QUIET]
+            launcher.start(str(node), *callgrind(OUT / f"lone-{node}.out"), beachd, *flags)
+        for node in NODES:
+            launcher.wait_until_ready(str(node), lambda: self.get(node, "readyz"))
+        self.leader = next(node for node in NODES if json.loads(self.get(node, "status"))["role"] == "leader")
+
+    def get(self, node: int, path: str) -> str:
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{self.http[node]}/{path}", timeout=60) as response:
+            return str(response.read().decode())
+
+    def counters(self) -> dict[str, int]:
+        metrics = "".join(self.get(node, "metrics") for node in NODES)
+        names = {"messages": "beachd_peer_messages_sent_total", "turns": "beachd_loop_turns_total"}
+        return {unit: sum(map(int, re.findall(rf"^{name} (\d+)$", metrics, re.MULTILINE))) for unit, name in names.items()}
+
+    def control(self, command: str) -> None:
+        pids = [str(process.pid) for process in self.launcher.processes.values()]
+        controls = [subprocess.Popen(["vgdb", f"--pid={pid}", command], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) for pid in pids]
+        self.launcher.check(not any([control.wait() for control in controls]), f"vgdb cannot send `{command}`")
+
+    def send(self, kind: str, numbers: range) -> None:
+        with socket.create_connection(("127.0.0.1", self.clients[self.leader])) as server:
+            send(server, kind, numbers, at_once=1)
+
+
+def count_lone(beachd: str) -> dict[str, dict[str, float]]:
+    """The costs of one lone request of each kind."""
+    costs = {}
+    with work_dir() as work, Launcher(Path(work), passing_errors=(OSError,)) as launcher:
+        cluster = Cluster(launcher, beachd)
+        # These writes also outlast the followers' first pulses, which report that they have no clients.
+        cluster.send("put", range(REQUESTS, REQUESTS + LONE_REQUESTS))
+        for dump, (kind, first) in enumerate([("put", 0), ("get", 0), ("txn", LONE_REQUESTS)], 1):
+            before = cluster.counters()
+            cluster.control("zero")
+            cluster.send(kind, range(first, first + LONE_REQUESTS))
+            cluster.control("dump")
+            totals = {"instructions": sum(instructions_in(OUT / f"lone-{node}.out.{dump}") for node in NODES)}
+            totals |= {unit: total - before[unit] for unit, total in cluster.counters().items()}
+            costs[f"lone {kind}"] = {unit: total / LONE_REQUESTS for unit, total in totals.items()}
+    return costs
 
 
 def main() -> int:
@@ -115,12 +195,15 @@ def main() -> int:
     with ThreadPoolExecutor(2) as pool:
         totals = dict(zip(runs, pool.map(lambda kinds: count(beachd, kinds), runs)))
 
+    # Each run repeats a shorter one and adds requests, so their difference is the cost of these requests.
+    costs = {kinds[-1]: {"instructions": (totals[kinds] - totals[kinds[:-1]]) / REQUESTS} for kinds in reversed(runs[:-1])}
+
     has_risen = False
-    for kinds in reversed(runs[:-1]):
-        # Each run repeats a shorter one and adds requests, so their difference is the cost of these requests.
-        name, each = kinds[-1], (totals[kinds] - totals[kinds[:-1]]) // REQUESTS
-        print(f"{name}: {each} instructions, {each / STORED[name]:.3f} of the stored {STORED[name]}")
-        has_risen |= each > ALLOWED_RATIO * STORED[name]
+    for name, counts in (costs | count_lone(beachd)).items():
+        for unit, each in counts.items():
+            stored = STORED[name][unit]
+            print(f"{name}: {each:,.1f} {unit}, {each / stored:.3f} of the stored {stored:,}")
+            has_risen |= each > ALLOWED_RATIO * stored
     return int(has_risen)
 
 
