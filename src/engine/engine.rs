@@ -791,6 +791,7 @@ impl Engine {
     /// regularly.
     pub fn tick(&mut self, now: Nanos) {
         self.cx.unused.sweep(&self.cx.dir, &self.cx.versions, &self.cx.jobs);
+        self.cx.unused.shrink(now, &self.cx.dir, &self.cx.jobs);
         self.compaction.picker.tick(self.last_seq(), now);
         let released = self.cx.history.take_released();
         if self.is_installing() {

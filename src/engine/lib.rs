@@ -79,6 +79,7 @@ mod estimate;
 mod flush;
 mod frozen_state;
 mod gc;
+mod gradual_removal;
 mod history;
 mod jobs;
 mod level_iter;

@@ -6,6 +6,8 @@
 //!
 //! The engine's thread must not wait for the disk. A get therefore searches only what is in memory,
 //! and returns a [`GetJob`] if it needs more. The caller can run that job on another thread.
+//! The page cache does not count as memory, because even a read with `RWF_NOWAIT` can wait for the
+//! disk: on a miss, the kernel starts the read, and ext4 first loads the file's extents.
 //!
 //! ```text
 //!  get ─▶ active memtable ─▶ frozen ones, newest first ─▶ sstables around the key, newest first

@@ -3,11 +3,13 @@
 //! Invariant: an sstable's file stays while a version, a snapshot, or a read holds the sstable.
 
 use crate::EngineStats;
+use crate::gradual_removal::{GradualRemoval, STEP_NS};
 use crate::jobs::Jobs;
 use crate::manifest::{remove_or_warn, tmp};
 use crate::table_dir::TableDir;
 use crate::version::LiveTable;
 use crate::versions::Versions;
+use beachdb_base::Nanos;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Weak};
@@ -26,6 +28,10 @@ pub(crate) struct UnusedFiles {
     /// Unreferenced files that an open on a full disk did not remove, because a power loss could
     /// make them necessary again.
     orphans: Vec<PathBuf>,
+    /// The sstables that have lost their names. Each job that works on them has a reference.
+    removed: Arc<GradualRemoval>,
+    /// When these last shrank, or were all free.
+    shrunk_at: Nanos,
 }
 
 impl UnusedFiles {
@@ -49,6 +55,10 @@ impl UnusedFiles {
     /// Removes files that are no longer in use. Must be cheap, because every tick and completion
     /// calls it.
     pub fn sweep(&mut self, dir: &TableDir, versions: &Versions, jobs: &Jobs) {
+        if self.obsolete.is_empty() && self.received.is_empty() && self.orphans.is_empty() {
+            return;
+        }
+
         let obsolete = &mut self.obsolete;
         let looked_at = obsolete.len().min(SWEPT_AT_ONCE);
         // No version contains these sstables, so no new user can appear: a count of one remains
@@ -59,7 +69,7 @@ impl UnusedFiles {
         obsolete.rotate_left(looked_at - free.len());
         free.iter().for_each(|sstable| sstable.give_up());
 
-        let mut paths: Vec<_> = free.iter().map(|sstable| dir.file(sstable.meta.number)).collect();
+        let mut paths = Vec::new();
         for (_, numbers) in self.received.extract_if(.., |(guard, _)| guard.strong_count() == 0) {
             for number in numbers.filter(|n| !versions.durable().tables.contains_key(n)) {
                 let path = dir.file(number);
@@ -69,16 +79,36 @@ impl UnusedFiles {
         if versions.has_manifest() {
             paths.append(&mut self.orphans);
         }
-        if paths.is_empty() {
+        if free.is_empty() && paths.is_empty() {
             return;
         }
 
-        let disk = Arc::clone(&dir.disk);
+        let (dir, removed) = (dir.clone(), Arc::clone(&self.removed));
         jobs.release(move || {
-            // Close the files first, so that the reserve can take their space at the removal.
-            free.into_iter().for_each(|sstable| sstable.forget_blocks());
-            paths.iter().for_each(|path| remove_or_warn(&*disk, path));
+            for sstable in free {
+                // Close the file first, so that the reserve can take its space at the removal.
+                let (path, len) = (dir.file(sstable.meta.number), sstable.meta.bytes);
+                sstable.forget_blocks();
+                drop(sstable);
+                removed.remove(&*dir.disk, &dir.path, &path, len);
+            }
+            paths.iter().for_each(|path| remove_or_warn(&*dir.disk, path));
         });
+    }
+
+    /// Frees some space of the removed sstables. A late call frees more.
+    pub fn shrink(&mut self, now: Nanos, dir: &TableDir, jobs: &Jobs) {
+        if self.removed.bytes() == 0 {
+            self.shrunk_at = now;
+            return;
+        }
+
+        let steps = now.since(self.shrunk_at) / STEP_NS;
+        if steps > 0 && Arc::strong_count(&self.removed) == 1 {
+            self.shrunk_at = now;
+            let (dir, removed) = (dir.clone(), Arc::clone(&self.removed));
+            jobs.release(move || removed.shrink(&*dir.disk, &dir.path, steps));
+        }
     }
 
     pub fn report(&self, stats: &mut EngineStats) {

@@ -181,6 +181,12 @@ pub trait Disk: Send + Sync {
     fn is_in_memory(&self, _dir: &Path) -> bool {
         false
     }
+    /// Whether the file system of `dir` is known to count the names of a file exactly, so that
+    /// [`File::is_removed`] is never wrong. Some network file systems do not.
+    #[doc(hidden)]
+    fn counts_links(&self, _dir: &Path) -> bool {
+        false
+    }
     /// How many more files the file system of `dir` can contain; `None` if only space limits the
     /// number.
     fn free_inodes(&self, _dir: &Path) -> IoResult<Option<u64>> {

@@ -279,6 +279,10 @@ impl Disk for ReservingDisk {
         }
     }
 
+    fn counts_links(&self, dir: &Path) -> bool {
+        self.0.disk.counts_links(dir)
+    }
+
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {
         self.0.disk.free_inodes(dir)
     }

@@ -274,6 +274,14 @@ impl Disk for OsDisk {
         statfs(dir).is_ok_and(|stat| stat.filesystem_type() == TMPFS_MAGIC)
     }
 
+    #[cfg(target_os = "linux")]
+    fn counts_links(&self, dir: &Path) -> bool {
+        // A tmpfs is missing on purpose: a file that is kept open there would take memory.
+        use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
+        let known = [BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC];
+        statfs(dir).is_ok_and(|stat| known.contains(&stat.filesystem_type()))
+    }
+
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {
         let stat = statvfs(dir)?;
         #[allow(clippy::useless_conversion, reason = "the fields' widths differ between platforms")]

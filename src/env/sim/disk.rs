@@ -568,6 +568,10 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
+    fn counts_links(&self, _: &Path) -> bool {
+        true
+    }
+
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>> {
         let op = if mode == OpenMode::CreateNew { OpKind::Create } else { OpKind::Open };
         let (inode, epoch) = self.named(op, path, |machine, name| {
