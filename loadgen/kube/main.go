@@ -25,6 +25,7 @@ var (
 	dir         = flag.String("dir", "", "parent of the members' data directories")
 	cgroupFile  = flag.String("cgroup-usage", "", "file with the memory use of the server's cgroup")
 	patience    = flag.Duration("patience", 3*time.Minute, "longest wait for a reply or an event")
+	stopsGently = flag.Bool("stops-gently", false, "end the members with SIGTERM, so that they can write a profile")
 
 	objects  = flag.Int("objects", 0, "objects of 4 KiB")
 	isJSON   = flag.Bool("json", false, "write pods in JSON instead of random bytes")
@@ -78,8 +79,12 @@ func main() {
 		go sampleMemory()
 	}
 	mode()
+	signal := syscall.SIGKILL
+	if *stopsGently {
+		signal = syscall.SIGTERM
+	}
 	for _, p := range processes {
-		p.stop(syscall.SIGKILL)
+		p.stop(signal)
 	}
 }
 

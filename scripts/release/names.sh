@@ -7,6 +7,7 @@ ARCHITECTURE=${BEACH_ARCH:-$(dpkg --print-architecture)}
 
 ARCHIVE=beachdb-$VERSION-linux-$ARCHITECTURE.tar.gz
 PACKAGE=beachdb_${DEBIAN_VERSION}_$ARCHITECTURE.deb
+PROFILE=beachd-$VERSION-linux-$ARCHITECTURE.profdata
 IMAGE=beachdb-$VERSION-linux-$ARCHITECTURE.oci.tar
 IMAGE_TAG=beachdb:$VERSION
 ETCD_IMAGE=etcd-beachdb-$VERSION-linux-$ARCHITECTURE.image.tar # scripts may find the first image as *.oci.tar
