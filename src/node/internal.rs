@@ -83,3 +83,13 @@ pub fn stored_identity(
     let file = IdentityFile::read(disk, &dir.join(NAME)).ok()?;
     (!file.removed && !file.restoring).then_some(file.identity)
 }
+
+/// A summary that changes whenever the members, their addresses, or the node's state change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MembersStamp {
+    /// The entry of the newest membership. A new leader may replace it with another one.
+    pub(crate) membership: (beachdb_base::LogIndex, Option<beachdb_base::Term>),
+    /// The last entry or snapshot that may have changed the roster.
+    pub(crate) roster: beachdb_base::LogIndex,
+    pub(crate) state: crate::NodeState,
+}

@@ -453,6 +453,7 @@ impl Raft {
             entries.push(Entry { index: self.last.0, term, payload });
         }
         self.lead.uncommitted.push(self.last.0, bytes);
+        self.lead.cadence.appended(ctx.now, self.settings.heartbeat_ns);
         self.persist(None, entries, ctx);
         first
     }

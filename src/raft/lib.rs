@@ -45,6 +45,7 @@
 //! | `failover` | an election without the timeout, after the leader's process has died | |
 //! | `tie_breakers` | voters with a long election timeout, which lead only if no other can | |
 //! | `replication` | appends, the commit index, check-quorum | §5.3, §5.4.2, thesis 6.2, 10.2 |
+//! | `announcing` | commits that no further entry carries to a follower | |
 //! | `disks` | slow disks, and hung ones | |
 //! | `progress` | one follower as its leader sees it | thesis 4.2.1, 10.2.1 |
 //! | `reads` | ReadIndex, read lease, reads on followers | §8, thesis 6.4 |
@@ -124,6 +125,7 @@
 //! - *A non-member's request is answered*, as in the paper, because the receiver's membership may
 //!   be outdated. A non-member receives only replies, and its own replies do not count.
 
+mod announcing;
 mod api;
 mod context;
 mod core;

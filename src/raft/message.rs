@@ -179,7 +179,8 @@ pub struct Append {
     /// another session are ignored (pitfall 11).
     pub session: u64,
     /// The leader's confirmation round, rising within a term: a reply confirms reads of rounds up
-    /// to this (pitfall 33).
+    /// to this (pitfall 33). With 0, the append only announces the commit index, and a follower
+    /// that accepts it does not reply.
     pub round: u64,
     /// The entry before the first one.
     pub prev: (LogIndex, Term),
@@ -195,7 +196,7 @@ pub struct Append {
 pub struct AppendReply {
     /// The session of the append.
     pub session: u64,
-    /// The round of the append. No append has round 0; it only reports that a part of one arrived.
+    /// The round of the append. With 0, the reply only shows that the follower is alive.
     pub round: u64,
     /// Whether the append was accepted.
     pub outcome: AppendOutcome,

@@ -183,6 +183,10 @@ pub(super) struct Progress {
     pub round: u64,
     /// The highest commit index it was sent.
     pub commit_sent: LogIndex,
+    /// See [`announcing`](super::announcing).
+    pub is_idle: bool,
+    /// When the announcement that the leader holds is due.
+    pub held_until: Option<Nanos>,
     pub catch_up: CatchUp,
 }
 
@@ -208,6 +212,8 @@ impl Progress {
             heard: now,
             round: 0,
             commit_sent: LogIndex::ZERO,
+            is_idle: false,
+            held_until: None,
             catch_up: CatchUp::begin(now, last),
         }
     }

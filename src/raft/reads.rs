@@ -225,6 +225,7 @@ impl Raft {
     /// Handles a follower's request for a read index.
     pub(super) fn read_asked(&mut self, from: ReplicaId, read: ReadId, ctx: &mut Context<'_>) {
         let reader = Reader { read, from: Some(from) };
+        self.set_idle(from, false);
         let is_member = self.memberships.current().replica(from).is_some();
         if self.role == Role::Leader && is_member && self.lead.reads.len() < MAX_WAITING_READS {
             self.read_as_leader(reader, ctx);
@@ -295,9 +296,11 @@ impl Raft {
 
     /// Answers what a majority has confirmed.
     pub(super) fn confirm_reads(&mut self, ctx: &mut Context<'_>) {
-        if self.role != Role::Leader {
+        let LeaderReads { rounds, offered, .. } = &self.lead.reads;
+        if self.role != Role::Leader || (rounds.is_empty() && offered.is_none()) {
             return;
         }
+
         let newest = self.lead.reads.round;
         let rounds = self.memberships.voters().iter().map(|voter| {
             if *voter == self.id() {

@@ -27,6 +27,7 @@
 //!
 //! "§" refers to the Raft paper, and "pitfall" to `docs/internals/bug-classes.md`.
 
+use super::announcing::{Cadence, NO_ROUND};
 use super::context::Context;
 use super::message::{Append, AppendOutcome, AppendReply, Body};
 use super::progress::{Progress, ProgressState};
@@ -60,6 +61,7 @@ pub(super) struct Leading {
     pub no_op: LogIndex,
     pub followers: BTreeMap<ReplicaId, Progress>,
     pub reads: LeaderReads,
+    pub cadence: Cadence,
     pub uncommitted: Uncommitted,
     pub transfer: Option<Transfer>,
 }
@@ -180,6 +182,9 @@ impl Raft {
     /// Commits the entries that a majority of the voters has synced (§5.3, §5.4.2).
     pub(super) fn advance_commit(&mut self, ctx: &mut Context<'_>) {
         debug_assert_eq!(self.role, Role::Leader);
+        if self.commit == self.last.0 {
+            return;
+        }
 
         // Find the highest index that a majority has synced. For match indexes 9, 7, and 4, it is
         // 7.
@@ -196,6 +201,7 @@ impl Raft {
 
         // Commit that entry, and with it all earlier ones.
         self.lead.uncommitted.committed(majority_index);
+        self.lead.cadence.committed(ctx.now);
         let commits_change =
             (self.commit.next()..=majority_index).contains(&self.memberships.index());
         self.commit_to(majority_index, ctx);
@@ -246,7 +252,7 @@ impl Raft {
         if self.lead.followers.is_empty() {
             return Nanos::MAX;
         }
-        self.timers.heartbeat.min(self.wanted_round_at())
+        self.timers.heartbeat.min(self.wanted_round_at()).min(self.next_announcement())
     }
 
     /// How often this replica has led, and has missed a whole heartbeat interval.
@@ -299,6 +305,11 @@ impl Raft {
 
     /// Sends an append without entries, even if the window is full (pitfall 12).
     pub(super) fn send_heartbeat(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
+        self.send_empty_append(to, self.lead.reads.round(), ctx);
+    }
+
+    /// Sends a heartbeat or an [announcement](super::announcing).
+    pub(super) fn send_empty_append(&mut self, to: ReplicaId, round: u64, ctx: &mut Context<'_>) {
         let Some(progress) = self.lead.followers.get_mut(&to) else { return };
 
         // The follower has already synced its match index, so the reply waits for no sync. If that
@@ -311,8 +322,8 @@ impl Raft {
 
         let commit = self.commit;
         progress.commit_sent = progress.commit_sent.max(commit.min(progress.matched));
-        let session = progress.session;
-        self.send_append(to, session, prev, Vec::new(), commit, ctx);
+        let append = Append { session: progress.session, round, prev, entries: Vec::new(), commit };
+        self.send(to, Body::Append(append), ctx);
     }
 
     const fn reply_timeout_ns(&self) -> u64 {
@@ -377,6 +388,8 @@ impl Raft {
 
     /// Sends as many entries as the follower's state and window allow.
     fn send_entries(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
+        // A hold continues only if this step finds the announcement due again.
+        let held_until = self.lead.followers.get_mut(&to).and_then(|it| it.held_until.take());
         while let Some(progress) = self.lead.followers.get(&to) {
             debug_assert!(progress.matched < progress.next, "matched entries are not sent again");
             if progress.state == ProgressState::Snapshot
@@ -396,7 +409,7 @@ impl Raft {
                 return self.need_snapshot(to, ctx);
             };
             if lo > hi {
-                return self.send_commit_or_probe(to, ctx);
+                return self.send_commit_or_probe(to, held_until, ctx);
             }
 
             // Take as much as the window allows. Entries that have left memory must first be read
@@ -416,17 +429,24 @@ impl Raft {
 
     /// Serves a follower for which there are no entries to send. It may still need a probe, or a
     /// new commit index if no recent append is in flight.
-    fn send_commit_or_probe(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
+    fn send_commit_or_probe(
+        &mut self,
+        to: ReplicaId,
+        held_until: Option<Nanos>,
+        ctx: &mut Context<'_>,
+    ) {
         let Some(progress) = self.lead.followers.get(&to) else { return };
         let has_new_commit = self.commit.min(progress.matched) > progress.commit_sent;
-        let is_due = self.is_append_due(progress, ctx.now);
-        let is_probing = progress.state == ProgressState::Probe;
+        let is_due = has_new_commit && self.is_append_due(progress, ctx.now);
 
-        if (is_probing && progress.next.prev() == progress.matched) || (has_new_commit && is_due) {
-            self.send_heartbeat(to, ctx);
-        }
-        if is_probing {
+        if progress.state == ProgressState::Probe {
+            if is_due || progress.next.prev() == progress.matched {
+                self.send_heartbeat(to, ctx);
+            }
             self.send_probe(to, ctx);
+        } else if is_due {
+            let held_until = self.announce(to, held_until, ctx);
+            self.lead.followers.entry(to).and_modify(|progress| progress.held_until = held_until);
         }
     }
 
@@ -580,10 +600,11 @@ impl Raft {
             return;
         }
 
-        // Reply, so that the leader hears this follower too. Round 0 acknowledges nothing.
+        // Reply, so that the leader hears this follower too. This acknowledges nothing.
         self.heard_leader(ctx.now);
         let outcome = AppendOutcome::Accepted { matched: LogIndex::ZERO };
-        let reply = AppendReply { session: self.followed_in, round: 0, outcome, pressure: 0 };
+        let reply =
+            AppendReply { session: self.followed_in, round: NO_ROUND, outcome, pressure: 0 };
         self.send(peer, Body::AppendReply(reply), ctx);
     }
 
@@ -591,6 +612,7 @@ impl Raft {
     pub(super) fn append_from(&mut self, from: ReplicaId, append: Append, ctx: &mut Context<'_>) {
         debug_assert_eq!((self.role, self.leader), (Role::Follower, Some(from)));
         let Append { session, round, prev, entries, commit } = append;
+        let is_announcement = round == NO_ROUND && entries.is_empty();
         self.followed_in = session;
 
         // Every leader has all committed entries, so a conflict with one is fatal.
@@ -620,6 +642,10 @@ impl Raft {
             }
             Err(conflict) => AppendOutcome::Rejected { prev: prev.0, conflict },
         };
+
+        if is_announcement && matches!(outcome, AppendOutcome::Accepted { .. }) {
+            return;
+        }
 
         // The leader will count an acknowledgement as a durable copy, so it must wait until the
         // entries are synced. A rejection waits only for the term and the vote.
@@ -754,11 +780,11 @@ impl Raft {
             return;
         }
 
-        // Any reply shows that the follower is alive. Round 0 only reports that a part of a large
-        // entry has arrived.
+        // Any reply shows that the follower is alive. One without a round reports no more: a part
+        // of a large entry has arrived, or an older version answers an announcement.
         let was_silent = ctx.now.since(progress.heard) >= reply_timeout_ns;
         progress.heard = ctx.now;
-        if reply.round == 0 {
+        if reply.round == NO_ROUND {
             progress.moved_at = ctx.now;
             return;
         }

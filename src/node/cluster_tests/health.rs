@@ -320,3 +320,31 @@ fn sick_node_forwards_the_cleanup_of_a_call() {
         assert_eq!(cluster.get(leader, "lock/waiter").is_none(), is_cleanup);
     }
 }
+
+#[test]
+fn only_an_idle_follower_waits_for_the_announcement_of_a_commit() {
+    let (mut cluster, leader) = Cluster::watched(3, false);
+    let [idle, watching] = cluster.others(leader)[..] else { panic!("two followers") };
+    let from = beachdb_base::SequenceNumber::ZERO;
+    let watch = Request::Watch { from, wait_ms: 60_000, max_bytes: 0, start: b"w", end: b"x" };
+    cluster.driver(watching).request(Origin { conn: 77, request_id: 1 }, watch, 10_000);
+    cluster.pass(1_000);
+
+    // Time stands still meanwhile, so the writes follow each other closely.
+    let write_twice = |cluster: &mut Cluster, at| {
+        for _ in 0..2 {
+            let put = cluster.send_put(at, "k", "v");
+            cluster.settle();
+            assert!(matches!(cluster.reply(at, put), Some(Response::Written { .. })));
+        }
+    };
+    let has_all =
+        |cluster: &Cluster, node| cluster.node(node).applied() == cluster.node(leader).applied();
+    write_twice(&mut cluster, leader);
+    assert!(has_all(&cluster, watching) && !has_all(&cluster, idle));
+    cluster.pass(10);
+    assert!(has_all(&cluster, idle));
+
+    // A write of its own client does not wait for the follower's next pulse.
+    write_twice(&mut cluster, idle);
+}

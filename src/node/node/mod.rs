@@ -5,7 +5,7 @@ use crate::cluster::claims;
 use crate::cluster::listed::{self, Listed};
 use crate::cluster::{Cluster, formation, inquiry, survey};
 use crate::identity::{Claim, IdentityFile};
-use crate::internal::{OutgoingPulse, Output, ProbeKind, TcpQuality};
+use crate::internal::{MembersStamp, OutgoingPulse, Output, ProbeKind, TcpQuality};
 use crate::replica::Phase;
 use crate::replica::handshake::{self, Call, Receiver, Remarks};
 use crate::replica::lifecycle::Cause;
@@ -331,6 +331,7 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     pub fn receive_pulse(&mut self, now: Nanos, from: ReplicaId, pulse: Pulse, is_returned: bool) {
         self.router.health.receive(now, from, pulse, is_returned);
         self.router.cx.replica.set_timeout_of(from, pulse.election_timeout_ns);
+        self.router.cx.replica.set_idle(from, pulse.is_idle);
         if let Some(digest) = pulse.digest {
             self.router.cluster.comparison.receive(&mut self.router.cx.replica, from, digest);
         }
@@ -419,6 +420,14 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
     /// `--initial-cluster` while no members are known.
     pub fn wants_links(&self) -> impl Iterator<Item = (NodeId, &str)> {
         formation::wants_links(&self.router.cx.replica)
+    }
+
+    /// Changes whenever [`Node::wants_links`] or [`Node::claims`] may have changed. It is `None`
+    /// while the node catches up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn members_stamp(&self) -> Option<MembersStamp> {
+        self.router.cx.replica.members_stamp()
     }
 
     /// A checksum of the node numbers in `--initial-cluster`, while this node is blank and may form

@@ -17,7 +17,7 @@ use self::raft::RaftIo;
 use self::raft::fetch::Fetches;
 use self::raft::peers::{Lack, Peers};
 use crate::config::Tuning;
-use crate::internal::Output;
+use crate::internal::{MembersStamp, Output};
 use crate::replica::log_store::Log;
 use crate::types::{FatalError, Observed, RAFT};
 use crate::{Action, Identity, Logins, NodeConfig, Parts, PeerFacts, Tally};
@@ -123,6 +123,8 @@ pub(crate) struct Replica {
     session_offset: SessionOffset,
     dating: Dating,
     sole_voter: SoleVoter,
+    /// The last entry or snapshot that may have changed the roster.
+    roster_changed_at: LogIndex,
     pub sender: Sender,
     receiver: Receiver,
     retention: LogRetention,
@@ -182,6 +184,7 @@ impl Replica {
             session_offset: SessionOffset::default(),
             dating: Dating::default(),
             sole_voter: SoleVoter::default(),
+            roster_changed_at: applied,
             sender: Sender::new(core.config.snapshot_rate),
             receiver: Receiver::default(),
             retention: LogRetention::default(),
@@ -339,6 +342,7 @@ impl Replica {
             dating: _,
             neighbors: _,
             sole_voter: _,
+            roster_changed_at: _,
         } = self;
         let timeout = core.config.raft.election_timeout_ns;
         let is_open = core.phase != Phase::Closing;
@@ -505,6 +509,7 @@ impl Replica {
                 let installed = core.replicated.installed(membership.clone(), &rows);
                 installed.map_err(|e| FatalError::new("an installed snapshot", e))?;
                 self.apply.installed(core, step.now, index);
+                self.roster_changed_at = index;
                 return Ok(Stored::Installed { at: (index, term), membership });
             }
             MachineOutcome::InstallFailed { reason } => {
@@ -600,6 +605,11 @@ impl Replica {
         let mut applied = Vec::with_capacity(entries.len());
         let is_installing = self.receiver.is_installing();
         let result = self.apply.apply(&mut self.core, now, entries, is_installing, &mut applied);
+        // Clients' writes never change the roster.
+        let is_write = |entry: &Applied| matches!(entry.outcome, rows::Outcome::Written(_));
+        if let Some(entry) = applied.iter().rfind(|entry| !is_write(entry)) {
+            self.roster_changed_at = entry.index;
+        }
         (applied, result)
     }
 
@@ -729,6 +739,11 @@ impl Replica {
 
     pub fn set_timeout_of(&mut self, peer: ReplicaId, timeout_ns: Option<u64>) {
         self.core.raft.set_timeout_of(peer, timeout_ns);
+    }
+
+    /// See [`Raft::set_idle`].
+    pub fn set_idle(&mut self, follower: ReplicaId, is_idle: bool) {
+        self.core.raft.set_idle(follower, is_idle);
     }
 
     /// This blank node becomes one of the first members of a new cluster.
@@ -869,6 +884,16 @@ impl Replica {
     pub fn membership_index(&self) -> LogIndex {
         let newest = self.core.raft.membership_at(LogIndex(u64::MAX));
         newest.map_or(LogIndex::ZERO, |(set_at, _)| *set_at)
+    }
+
+    /// `None` while the node catches up.
+    pub fn members_stamp(&self) -> Option<MembersStamp> {
+        if !self.has_caught_up() {
+            return None;
+        }
+        let set_at = self.core.raft.membership_index();
+        let membership = (set_at, self.core.log.term(set_at));
+        Some(MembersStamp { membership, roster: self.roster_changed_at, state: self.state() })
     }
 
     /// Whether the node is about to stop, or may have to.

@@ -198,6 +198,7 @@ impl Requests {
         let sender = (message.from, message.term);
         match message.body {
             Body::Propose(proposal) => {
+                cx.replica.set_idle(message.from, false);
                 let first = cx.out.len();
                 let Some(mut decision) = self.writes.decide_proposal(cx, sender, &proposal) else {
                     return;

@@ -6,6 +6,7 @@ use beachdb_base::txn::{Txn, TxnOp};
 use beachdb_proto::AdminRequest;
 use beachdb_raft::LogView;
 
+mod catch_up;
 mod pacing;
 mod previous;
 mod searches;

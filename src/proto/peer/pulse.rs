@@ -16,6 +16,8 @@ pub const FEATURE_DIGESTS: u64 = 1 << 27;
 pub const FEATURE_STRAIN: u64 = 1 << 28;
 /// The bit in HELLO by which a node accepts a pulse with an election timeout.
 pub const FEATURE_TIMEOUTS: u64 = 1 << 30;
+/// The bit in HELLO by which a node accepts a pulse with [`Pulse::is_idle`].
+pub const FEATURE_IDLE: u64 = 1 << 31;
 
 /// The worst conditions that a follower's clients have recently had.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -89,6 +91,9 @@ pub struct Pulse {
     pub may_lead: bool,
     /// Parts of a large frame from the receiver are arriving.
     pub is_receiving: bool,
+    /// No client has waited for its state since its last pulse. Only a node with [`FEATURE_IDLE`]
+    /// sends or receives it.
+    pub is_idle: bool,
     /// Only a node with [`FEATURE_DIGESTS`] sends or receives it.
     pub digest: Option<Digest>,
     /// Only a node with [`FEATURE_STRAIN`] sends or receives it.
@@ -112,7 +117,8 @@ impl Pulse {
             self.chosen_term.0,
             u64::from(self.serves)
                 | u64::from(self.may_lead) << 1
-                | u64::from(self.is_receiving) << 2,
+                | u64::from(self.is_receiving) << 2
+                | u64::from(self.is_idle) << 3,
         ];
         let open = frame::begin(out, OPCODE, 0, 0, 0);
         out.extend_from_slice(rows.map(u64::to_be_bytes).as_flattened());
@@ -164,7 +170,7 @@ impl Pulse {
             distance_ns,
             rest_ns,
             term,
-            flags @ 0..8,
+            flags @ 0..16,
         ] = rows.map(u64::from_be_bytes)
         else {
             return None;
@@ -182,6 +188,7 @@ impl Pulse {
             serves: flags & 1 != 0,
             may_lead: flags & 2 != 0,
             is_receiving: flags & 4 != 0,
+            is_idle: flags & 8 != 0,
             digest,
             strain,
             election_timeout_ns,
@@ -208,20 +215,21 @@ mod tests {
             serves: false,
             may_lead: true,
             is_receiving: true,
+            is_idle: true,
             digest: None,
             strain: None,
             election_timeout_ns: None,
         };
         let mut bytes = Vec::new();
         pulse.encode(&mut bytes).unwrap();
-        let rows = [1, 2, 3, 4, 5, 6, 7, 8, 9, 6].map(u64::to_be_bytes);
+        let rows = [1, 2, 3, 4, 5, 6, 7, 8, 9, 14].map(u64::to_be_bytes);
         assert_eq!(&bytes[HEADER_BYTES..], rows.as_flattened());
         assert_eq!(Pulse::decode(&bytes), Some(pulse));
 
         for len in 0..bytes.len() {
             assert_eq!(Pulse::decode(&bytes[..len]), None);
         }
-        *bytes.last_mut().unwrap() = 8;
+        *bytes.last_mut().unwrap() = 16;
         assert_eq!(Pulse::decode(&bytes), None);
     }
 

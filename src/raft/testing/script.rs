@@ -63,6 +63,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ),
     ("restart N", "it comes up with what its disk has"),
     ("unreachable N M", "node N hears that its connection to M broke"),
+    ("idle N M", "leader N hears that no client waits at follower M"),
     ("cold N I", "entries below I of node N's log must be read from the disk"),
     ("compact N I", "its applied state is on its disk, its log forgets what is up to I"),
     ("resend N M", "the piece of a snapshot that has no answer is sent again"),
@@ -303,6 +304,11 @@ impl Script {
                 let id = self.world().node(node(peer)).id;
                 self.world().step(node(at), Event::PeerUnreachable(id));
             }
+            ("idle", [at, follower]) => {
+                let id = self.world().node(node(follower)).id;
+                let raft = self.world().node_mut(node(at)).raft.as_mut().expect("it is up");
+                raft.set_idle(id, true);
+            }
             ("cold", [at, below]) => {
                 self.world().node_mut(node(at)).log.cold_below = LogIndex(number(below));
             }
@@ -479,7 +485,7 @@ scripts! {
     election split_vote conflict_hints figure_7 figure_8_d figure_8_e
     pre_vote check_quorum stickiness transfer transfer_gives_up
     membership removed_leader changes_refused
-    read_index stale_read late_answer
+    read_index stale_read late_answer announcements
     snapshot snapshot_conflict aba sync_order full_window hung_disk crash_torn
 }
 

@@ -185,7 +185,8 @@ impl RegionLoop {
                 | beachdb_proto::internal::FEATURE_NOTICES
                 | beachdb_proto::internal::FEATURE_DIGESTS
                 | beachdb_proto::internal::FEATURE_STRAIN
-                | beachdb_proto::internal::FEATURE_TIMEOUTS,
+                | beachdb_proto::internal::FEATURE_TIMEOUTS
+                | beachdb_proto::internal::FEATURE_IDLE,
             expectations: place.opening.expectations.clone(),
         };
         let jobs = Arc::clone(&env.jobs);

@@ -167,8 +167,13 @@ pub struct EventLoop {
     last_turn: (Nanos, Nanos),
     /// When the next turn is due without an event. `None` means never.
     due: Option<Nanos>,
+    /// When the node needs a tick, as of the end of the last turn. If the input of a turn makes
+    /// work due, the end of that turn does it, or else the next turn follows at once.
+    tick_due: Option<Nanos>,
     /// The last turn had no time for all ready connections.
     is_behind: bool,
+    /// The node has received requests after the end of its last turn, so it needs another one.
+    has_late_requests: bool,
 }
 
 impl EventLoop {
@@ -203,7 +208,9 @@ impl EventLoop {
             completions: Vec::new(),
             last_turn: (cx.now, cx.now),
             due: Some(cx.now),
+            tick_due: cx.service.next_wakeup(),
             is_behind: false,
+            has_late_requests: false,
             cx,
         }
     }
@@ -319,7 +326,7 @@ impl EventLoop {
         //    group. Both steps read the clock again. The requests of this turn must not look newer
         //    than a change of users that is applied now. The read lease and the age of stale reads
         //    must include any pause since the turn began.
-        if self.cx.service.next_wakeup().is_some_and(|at| at <= now) {
+        if self.tick_due.is_some_and(|at| at <= now) {
             self.cx.step(self.cx.clock.now(), Event::Tick);
         }
         self.cx.step(self.cx.clock.now(), Event::EndOfTurn);
@@ -394,6 +401,9 @@ impl EventLoop {
         // Everything is encoded first, so that each connection needs only one write.
         self.carry_out()?;
         self.cx.peers.flush(self.cx.now);
+        let requests = self.cx.counters.requests;
+        self.continue_calls();
+        self.has_late_requests = self.cx.counters.requests > requests;
         sending::send_all(&mut self.cx, &mut self.clients);
         let ns = self.cx.clock.now().since(begin);
         self.cx.service.node_mut().stages_mut().record(Stage::Respond, ns);
@@ -402,7 +412,12 @@ impl EventLoop {
 
     /// When the next turn is due without an event, but not before `now`.
     fn next_wakeup(&mut self, now: Nanos) -> Option<Nanos> {
-        let has_work = !self.clients.ready.is_empty()
+        // This is the only place that asks the node and the peers for their timers.
+        self.tick_due = self.cx.service.next_wakeup();
+        let peers_due = self.cx.peers.plan_wakeup();
+
+        let has_work = std::mem::take(&mut self.has_late_requests)
+            || !self.clients.ready.is_empty()
             || !self.clients.dirty.is_empty()
             || !self.cx.effects.is_empty()
             || self.has_more_http();
@@ -412,8 +427,8 @@ impl EventLoop {
 
         // Otherwise the loop sleeps until the earliest timer of any part.
         let wakeups = [
-            self.cx.service.next_wakeup(),
-            self.cx.peers.next_wakeup(),
+            self.tick_due,
+            peers_due,
             self.handshakes.next_wakeup(&self.cx, &self.clients),
             self.logins.next_wakeup(),
             self.cx.next_sweep(),
@@ -698,7 +713,7 @@ impl EventLoop {
         record.reply_bytes = client.connection.output().held_bytes() - unsent;
         self.cx.records.answered(origin.conn, &client.caller, &record);
 
-        // The reply to a call of etcd's API is encoded in a later turn, if at all.
+        // The reply to a call of etcd's API is encoded later, if at all.
         if record.reply_bytes == 0 || !client.connection.output_mut().follow(&record) {
             self.cx.records.finished(origin.conn, &client.caller, &record);
         }

@@ -40,10 +40,14 @@ pub(super) fn has_room(cx: &Context, clients: &Clients, to: &Client, response: &
     fits || beachdb_base::planted!(OutputIsUnbounded)
 }
 
+pub(super) fn is_exceeded(cx: &Context, clients: &Clients) -> bool {
+    clients.output_bytes() > cx.limits.memory.output_bytes
+}
+
 /// Even errors and documents take memory. So above the limit, a connection is not served while it
 /// has output. Its next write queues it again.
 pub(super) fn pause_slow_readers(cx: &Context, clients: &mut Clients) {
-    if clients.output_bytes() <= cx.limits.memory.output_bytes {
+    if !is_exceeded(cx, clients) {
         return;
     }
 

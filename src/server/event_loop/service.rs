@@ -5,8 +5,8 @@ use crate::peers::Standing;
 use beachdb_base::ReplicaId;
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{Nanos, NodeId};
-use beachdb_node::internal::Output;
 use beachdb_node::internal::handshake::{Receiver, Remarks};
+use beachdb_node::internal::{MembersStamp, Output};
 use beachdb_node::{EngineMachine, Event, NodeState, Tuning};
 use beachdb_proto::Opcode;
 use beachdb_proto::internal::Command;
@@ -116,6 +116,10 @@ impl Standing for Node {
 
     fn claims(&self, node: NodeId, address: &str) -> bool {
         self.claims(node, address)
+    }
+
+    fn stamp(&self) -> Option<MembersStamp> {
+        self.members_stamp()
     }
 
     fn has_members(&self) -> bool {

@@ -88,6 +88,32 @@ impl EventLoop {
         self.clients.ready = waiting;
     }
 
+    /// Lets the calls of etcd's API use the replies of this turn, so that their responses need no
+    /// further turn. Those that exceed the turn's budget continue in the next one.
+    pub(super) fn continue_calls(&mut self) {
+        if self.is_behind || reply_limits::is_exceeded(&self.cx, &self.clients) {
+            return;
+        }
+
+        for place in 0..self.clients.dirty.len() {
+            let key = self.clients.dirty[place];
+            // A queued connection keeps its place.
+            let can_continue = self.clients.get(key).is_some_and(|client| {
+                let connection = &client.connection;
+                client.queued.is_none() && connection.speaks_etcd() && connection.can_resume()
+            });
+            if !can_continue {
+                continue;
+            }
+
+            let at = self.cx.clock.now();
+            if at.since(self.cx.now) >= TURN_BUDGET {
+                return;
+            }
+            self.serve(at, key, Input::Nothing);
+        }
+    }
+
     /// Reads for the first of these connections in one batch, if at least two can. All of them must
     /// be served next, so a loop that is behind reads one by one, and keeps its budget.
     fn read_together(&mut self, keys: &[ClientKey]) -> Vec<io::Result<usize>> {

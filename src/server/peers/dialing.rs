@@ -267,6 +267,13 @@ impl Peer {
         self.astray(is_other, is_elsewhere)
     }
 
+    /// Whether [`Peer::set_stated`] would change nothing with the same arguments as last time.
+    fn is_settled(&self) -> bool {
+        let is_same =
+            |(reported, _): &(ReplicaId, String)| [0, reported.incarnation].contains(&self.known);
+        self.stated.is_some() && self.reported.as_ref().is_none_or(is_same)
+    }
+
     /// Returns the connections to a different replica, and those without a known replica that are
     /// being opened to a different address.
     fn astray(&self, is_other: impl Fn(ReplicaId) -> bool, is_elsewhere: bool) -> Vec<usize> {
@@ -374,6 +381,14 @@ impl Peers {
 
     /// Updates the list of peers to the nodes that the node needs to reach.
     pub(super) fn follow(&mut self, now: Nanos, standing: &dyn Standing) {
+        // Nothing changes while the members stay the same, and only they are connected.
+        let stamp = standing.stamp();
+        let is_known = std::mem::replace(&mut self.followed, stamp) == stamp && stamp.is_some();
+        if is_known && self.peers.values().all(Peer::is_settled) {
+            debug_assert!(self.has_followed(standing), "the stamp has missed a change");
+            return;
+        }
+
         let mut wanted = 0;
         let mut astray = Vec::new();
         standing.each_wanted(&mut |node, address| {
@@ -405,6 +420,22 @@ impl Peers {
         for node in gone {
             self.drop_peer(now, node);
         }
+    }
+
+    /// Whether the peers agree with the node.
+    fn has_followed(&self, standing: &dyn Standing) -> bool {
+        let mut equal = 0;
+        let mut wanted = 0;
+        standing.each_wanted(&mut |node, address| {
+            wanted += 1;
+            equal += usize::from(self.peers.get(&node).is_some_and(|peer| {
+                peer.stated.as_deref() == Some(address)
+                    && peer.known == standing.known(node)
+                    && peer.proven == standing.proven_address(node)
+                    && peer.is_claimed == standing.claims(node, address)
+            }));
+        });
+        equal == wanted && wanted == self.peers.len()
     }
 
     fn drop_peer(&mut self, now: Nanos, node: NodeId) {

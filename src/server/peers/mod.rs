@@ -82,6 +82,7 @@ use crate::peers::link::{Broken, Class, NotTaken, PeerLink, Received};
 use beachdb_base::{ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId};
 use beachdb_env::net::{self, Network};
 use beachdb_env::{Jobs, Random};
+use beachdb_node::internal::MembersStamp;
 use beachdb_node::internal::handshake::{self, Receiver, Remarks, Report};
 use beachdb_node::{Event, NodeState, PeerFacts, wire};
 use beachdb_proto::ErrorReply;
@@ -120,6 +121,11 @@ pub trait Standing {
     fn has_members(&self) -> bool;
     /// Calls `visit` with each node that this one should reach, and with its known address.
     fn each_wanted(&self, visit: &mut dyn FnMut(NodeId, &str));
+    /// Changes whenever the wanted nodes, their incarnations, or their claims may have changed.
+    /// With `None`, they may change in any turn.
+    fn stamp(&self) -> Option<MembersStamp> {
+        None
+    }
     /// The node's relation to its cluster.
     fn state(&self) -> NodeState {
         NodeState::Serving
@@ -242,6 +248,10 @@ pub struct Peers {
     list_of_start: BTreeMap<NodeId, String>,
     /// Whether the node has not found its cluster since it started, as of this turn.
     is_searching: bool,
+    /// The stamp of the members that `peers` has followed last.
+    followed: Option<MembersStamp>,
+    /// When a link or a dial needs a tick, as of the end of the last turn.
+    tick_due: Nanos,
     introductions: BTreeMap<u64, Introduction>,
     introduced: u64,
     names: Names,
@@ -279,6 +289,8 @@ impl Peers {
             peers: BTreeMap::new(),
             list_of_start: BTreeMap::new(),
             is_searching: false,
+            followed: None,
+            tick_due: Nanos::ZERO,
             introductions: BTreeMap::new(),
             introduced: 0,
             names: Names::default(),
@@ -388,14 +400,24 @@ impl Peers {
     }
 
     /// When [`Peers::turn`] must be called next. The time may be in the past.
-    pub fn next_wakeup(&self) -> Option<Nanos> {
-        let more = !self.ready.is_empty() || !self.happened.is_empty();
-        let links = self.sockets.values().map(|socket| socket.link.next_deadline());
-        let times = [more.then_some(Nanos::ZERO), self.listener.next_wakeup(), self.next_dial()];
-        times.into_iter().flatten().chain(links).min().filter(|at| *at != Nanos::MAX)
+    pub fn plan_wakeup(&mut self) -> Option<Nanos> {
+        self.tick_due = self.next_dial().unwrap_or(Nanos::MAX);
+        for socket in self.sockets.values() {
+            self.tick_due = self.tick_due.min(socket.link.next_deadline());
+        }
+
+        if !self.ready.is_empty() || !self.happened.is_empty() {
+            return Some(Nanos::ZERO);
+        }
+        let due = self.tick_due.min(self.listener.next_wakeup().unwrap_or(Nanos::MAX));
+        Some(due).filter(|at| *at != Nanos::MAX)
     }
 
     fn tick(&mut self, now: Nanos, standing: &dyn Standing) {
+        if std::mem::take(&mut self.tick_due) > now {
+            return;
+        }
+
         let due: Vec<usize> = self
             .sockets
             .iter()

@@ -80,6 +80,8 @@ pub(crate) struct Health {
     distances: Samples<RECENT_PULSES>,
     /// The leader under which `delays` and `losses` were measured.
     measured_leader: Option<ReplicaId>,
+    /// The number of requests that were admitted until the last pulse.
+    admitted: u64,
 }
 
 /// The field `health` of STATUS.
@@ -203,6 +205,7 @@ impl Health {
         // 2. Decide, and report the result. A pulse that may not arrive takes both connections.
         self.judge(cx, requests);
         let own = self.own_pulse(cx, own_sync_ns);
+        self.admitted = cx.admission.admitted();
         let outgoing = self.contacts.iter_mut().map(|(to, contact)| OutgoingPulse {
             to: *to,
             needs_return_path: contact.is_sending || contact.unanswered_ns(now) > 3 * period_ns,
@@ -447,6 +450,7 @@ impl Health {
             reach: replica.raft().membership().voters().filter(is_reached).count() as u64,
             distance_ns,
             serves,
+            is_idle: cx.admission.admitted() == self.admitted && !cx.admission.anybody_waits(),
             may_lead: keeps_up && !has_stalled && !replica.is_stopping() && !replica.is_read_only(),
             election_timeout_ns: Some(timeout_ns),
             digest: Some(replica.apply.checksum.digest()),

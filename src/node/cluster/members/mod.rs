@@ -51,6 +51,8 @@ pub(crate) struct Members {
     probes: Probes,
     announcements: Announcements,
     next_round: Nanos,
+    /// This turn has a tick. Only such a turn looks for work, because work always causes a tick.
+    has_tick: bool,
     /// The promotions and removals in the roster, and since when this node knows them.
     requested: Vec<((ReplicaId, Pending), Nanos)>,
 }
@@ -151,7 +153,7 @@ impl Members {
 
     /// Runs a round if one is due.
     pub fn end_turn(&mut self, cx: &mut Context, requests: &mut Requests) {
-        if self.next_round > cx.now || !self.has_work(cx) {
+        if !std::mem::take(&mut self.has_tick) || self.next_round > cx.now || !self.has_work(cx) {
             return;
         }
         self.next_round = cx.now.plus(ROUND_NS);
@@ -388,6 +390,10 @@ fn propose(cx: &mut Context, requests: &mut Requests, proposal: Event) {
 impl Feature for Members {
     fn next_wakeup(&self, cx: &Context) -> Option<Nanos> {
         self.has_work(cx).then_some(self.next_round)
+    }
+
+    fn tick(&mut self, _: &mut Context) {
+        self.has_tick = true;
     }
 
     fn expire(&mut self, cx: &mut Context) -> Nanos {

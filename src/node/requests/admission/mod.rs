@@ -316,6 +316,9 @@ impl Arrival {
     }
 }
 
+/// See [`Admission::has_many_writes`].
+const MANY_WRITES: usize = 16;
+
 /// The queue of admitted requests: its limits, its load, and its counters.
 #[derive(Debug)]
 pub(crate) struct Admission {
@@ -530,6 +533,11 @@ impl Admission {
         self.waits[MEDIUM_READ_QUEUE].stands() || self.waits[LARGE_READ_QUEUE].stands()
     }
 
+    /// Whether so many writes wait that other work should leave time for them.
+    pub const fn has_many_writes(&self) -> bool {
+        self.waits[WRITE_QUEUE].queued >= MANY_WRITES
+    }
+
     const fn max_watches(&self) -> Places {
         Places { watches: self.max_requests, bytes: self.max_watch_bytes }
     }
@@ -728,6 +736,11 @@ impl Admission {
     /// Whether a client waits for any reply.
     pub fn anybody_waits(&self) -> bool {
         !self.unanswered.is_empty()
+    }
+
+    /// The number of requests and watches that were admitted since the start.
+    pub const fn admitted(&self) -> u64 {
+        self.next_number
     }
 
     /// A connection is gone; its requests need no answer.

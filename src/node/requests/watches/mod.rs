@@ -14,6 +14,7 @@
 //! |---|---|
 //! | `waiting`, `ranges` | the watches that wait for a change, by key and range |
 //! | `pacing` | the watches whose reply is delayed, so that it carries more changes |
+//! | `catch_up` | the watches that lag far behind, and wait for their share |
 //! | `searches` | the watches that wait for a search, and which search is next |
 //! | `search`, `linked` | runs one search; reads the previous values of its changes |
 //! | `results` | the results of the last searches |
@@ -60,6 +61,7 @@ use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_env::{Completion, Lane};
 use beachdb_proto::internal::{Refusal, WatchCommand};
 use beachdb_proto::{self as proto, ErrorCode, Response};
+use catch_up::CatchUp;
 use linked::LinkedChanges;
 use pacing::Pacing;
 use previous::{Added, Previous};
@@ -71,6 +73,7 @@ use searches::Size;
 use std::collections::BTreeSet;
 use waiting::Waiting;
 
+mod catch_up;
 mod linked;
 mod pacing;
 mod previous;
@@ -143,6 +146,7 @@ pub(crate) struct Watches {
     results: SearchResults,
     waiting: Waiting,
     pacing: Pacing,
+    catch_up: CatchUp,
     previous: Previous,
     /// The watches whose wait was ended before it began.
     impatient: BTreeSet<crate::Origin>,
@@ -252,7 +256,7 @@ impl Watches {
             received_at,
             until,
         };
-        self.ready.extend([watch]);
+        self.ready.extend(self.catch_up.admit(cx.now, watch));
         Ok(())
     }
 
@@ -272,6 +276,9 @@ impl Watches {
             self.ready.extend(self.waiting.take_ended(cx.now));
             self.ready.extend(std::iter::from_fn(|| self.pacing.take_due(cx.now)));
         }
+        let has_many_writes = cx.admission.has_many_writes() && !cx.replica.is_stopping();
+        let last = cx.replica.machine().last_seq();
+        self.ready.extend(self.catch_up.take_due(cx.now, last, has_many_writes));
         self.results.forget_old(cx.now);
         self.previous.forget_old(cx.now);
         if !self.early.is_empty() {
@@ -293,10 +300,11 @@ impl Watches {
             turn_bytes += bytes;
         }
         if self.ready.is_empty() {
-            let Self { impatient, searches, previous, early, .. } = self;
+            let Self { impatient, searches, previous, early, catch_up, .. } = self;
             impatient.retain(|origin| {
                 searches.has(origin)
                     || previous.has(origin)
+                    || catch_up.has(origin)
                     || early.iter().any(|watch| watch.ticket.origin == *origin)
             });
         }
@@ -450,6 +458,7 @@ impl Watches {
         }
         let size = ReadSize::of_bytes(found.changes.iter().map(Change::size).sum());
         if size == ReadSize::Small || has_room {
+            self.catch_up.replied(cx.now, &watch, found.through, cx.replica.machine().last_seq());
             return end_watch(cx, &watch, found);
         }
 
@@ -534,7 +543,10 @@ impl Feature for Watches {
         if self.has_runnable(cx) {
             return Some(Nanos::ZERO);
         }
-        self.waiting.next_end().into_iter().chain(self.pacing.next_due()).min()
+        [self.waiting.next_end(), self.pacing.next_due(), self.catch_up.next_due()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn tick(&mut self, cx: &mut Context) {

@@ -40,7 +40,14 @@ pub(super) struct SearchResults {
 
 impl SearchResults {
     /// Adds a result, and drops old ones until all fit in `max_bytes`.
-    pub fn add(&mut self, now: Nanos, range: KeyRange, from: SequenceNumber, found: LinkedChanges, max_bytes: usize) {
+    pub fn add(
+        &mut self,
+        now: Nanos,
+        range: KeyRange,
+        from: SequenceNumber,
+        found: LinkedChanges,
+        max_bytes: usize,
+    ) {
         let bytes = found.bytes();
         self.bytes += bytes;
         self.results.push_back(SearchResult { range, from, found, bytes, found_at: now });
@@ -123,7 +130,13 @@ mod tests {
     #[test]
     fn found_changes_answer_questions_of_the_same_range_until_they_end() {
         let mut found = SearchResults::default();
-        found.add(Nanos(0), range("a"), SequenceNumber(5), changes(&[6, 8, 8, 9], 1, 20), MAX_BYTES);
+        found.add(
+            Nanos(0),
+            range("a"),
+            SequenceNumber(5),
+            changes(&[6, 8, 8, 9], 1, 20),
+            MAX_BYTES,
+        );
         assert_eq!(read(&found, "a", 5, 1), Some((vec![6], 7)));
         assert_eq!(read(&found, "a", 8, 1), Some((vec![8, 8], 8)), "a number is never split");
         assert_eq!(read(&found, "a", 7, 1 << 20), Some((vec![8, 8, 9], 20)));
@@ -141,14 +154,26 @@ mod tests {
     fn found_changes_are_bounded() {
         let mut found = SearchResults::default();
         for n in 0..100 {
-            found.add(Nanos(0), range(&n.to_string()), SequenceNumber(1), changes(&[1], 1, 1), MAX_BYTES);
+            found.add(
+                Nanos(0),
+                range(&n.to_string()),
+                SequenceNumber(1),
+                changes(&[1], 1, 1),
+                MAX_BYTES,
+            );
         }
         assert_eq!(found.results.len(), MAX_RESULTS);
         let large = || changes(&[1], MAX_BYTES * 2 / 3, 1);
         found.add(Nanos(0), range("a"), SequenceNumber(1), large(), MAX_BYTES);
         found.add(Nanos(0), range("b"), SequenceNumber(1), large(), MAX_BYTES);
         assert!(found.bytes <= MAX_BYTES && found.results.len() == 1);
-        found.add(Nanos(0), range("c"), SequenceNumber(1), changes(&[1], 2 * MAX_BYTES, 1), MAX_BYTES);
+        found.add(
+            Nanos(0),
+            range("c"),
+            SequenceNumber(1),
+            changes(&[1], 2 * MAX_BYTES, 1),
+            MAX_BYTES,
+        );
         assert!(read(&found, "c", 1, 1).is_some(), "a transaction of any size has an answer");
     }
 }

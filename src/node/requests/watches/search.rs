@@ -85,7 +85,8 @@ pub(super) fn begin(
 
 /// The memory for the results of all searches. A tiny buffer of changes does not lower it further.
 pub(super) fn result_bytes(cx: &Context) -> usize {
-    (2 * cx.replica.config().change_buffer_bytes / SEARCH_SHARE).clamp(2 << 20, super::results::MAX_BYTES)
+    (2 * cx.replica.config().change_buffer_bytes / SEARCH_SHARE)
+        .clamp(2 << 20, super::results::MAX_BYTES)
 }
 
 fn probe(machine: &dyn Scanner, range: &KeyRange) -> Probe {

@@ -36,6 +36,7 @@ use crate::replica::Replica;
 use crate::replica::pace::Pace;
 use crate::requests::admission::{Arrival, BusyReason};
 use crate::requests::context::Context;
+use beachdb_base::limits::MAX_MEMBERS;
 use beachdb_base::{Nanos, ReplicaId, Term};
 use beachdb_engine::{MAX_WRITE_STALL_NS, Pressure, StallReason, WriteRoom};
 use beachdb_proto as proto;
@@ -116,6 +117,14 @@ impl Throttle {
         }
         let reports = &mut self.reports;
         reports.insert(from, (cx.now, pressure));
+        // A report without pressure cannot raise the result.
+        if pressure == 0
+            && self.followers == Pressure::of_followers(0)
+            && reports.len() <= MAX_MEMBERS
+        {
+            return;
+        }
+
         let members = cx.replica.raft().membership();
         let timeout_ns = cx.replica.config().raft.election_timeout_ns;
         reports.retain(|of, (at, _)| members.is_voter(*of) && cx.now.since(*at) < timeout_ns);

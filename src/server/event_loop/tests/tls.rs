@@ -309,7 +309,7 @@ fn what_a_node_sends_is_read_in_one_turn() {
     await_delivery();
     // It is no frame.
     turning.until("a refusal", &mut node, |_, node| !node.got.is_empty());
-    assert_ne!(turning.it.cx.peers.next_wakeup(), Some(Nanos::ZERO), "there is more to read");
+    assert_ne!(turning.it.cx.peers.plan_wakeup(), Some(Nanos::ZERO), "there is more to read");
 }
 
 /// Guarantee: M4

@@ -68,7 +68,7 @@ impl Confirmed {
     /// A message leaves.
     pub fn message(&mut self, now: Nanos, message: &Message) {
         match message.body {
-            // With round 0 it says only that a part of an append has arrived.
+            // A reply with round 0 confirms nothing.
             Body::AppendReply(ref reply) if reply.round > 0 => {
                 self.answered.insert((message.term, message.from), now);
                 if self.answered.len() > MAX_ANSWERS {
