@@ -5,7 +5,8 @@
 //! stays open after its name is removed, and then shrinks. The end of the process frees the rest.
 //!
 //! Invariants:
-//! - Only a file without any name shrinks. A checkpoint or another region may have a link to it.
+//! - Only a file without any name or reader shrinks. A checkpoint or another region may have a link
+//!   to it, and a read-only `Db` or a check of the files may have it open.
 //! - The files keep their space only while far more is free. A step that finds less frees them all.
 
 use crate::manifest::remove_or_warn;
@@ -42,16 +43,14 @@ impl GradualRemoval {
     /// Removes the name of a file in `dir` that no reader uses. It has `len` bytes.
     pub fn remove(&self, disk: &dyn Disk, dir: &Path, path: &Path, len: u64) {
         let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let may_wait = len > STEP_BYTES
-            && files.len() < MAX_FILES
-            && disk.counts_links(dir)
-            && has_room(disk, dir, self.bytes() + len);
+        let may_wait =
+            len > STEP_BYTES && files.len() < MAX_FILES && has_room(disk, dir, self.bytes() + len);
         let file = if may_wait { disk.open(path, OpenMode::ReadWrite).ok() } else { None };
         remove_or_warn(disk, path);
 
-        // A file without a name can never get one again.
+        // A file without a name gets no further names or readers.
         if let Some(file) = file
-            && file.is_removed().unwrap_or(false)
+            && file.is_last_handle()
         {
             files.push((file, len));
             self.bytes.fetch_add(len, Ordering::Relaxed);
@@ -121,6 +120,15 @@ mod tests {
         disk.hard_link("/d/1".as_ref(), "/d/checkpoint".as_ref()).unwrap();
         remove(&disk).shrink(&disk, "/d".as_ref(), 1);
         assert_eq!(disk.read_file("/d/checkpoint").unwrap().len() as u64, LEN);
+    }
+
+    /// Guarantee: B8
+    #[test]
+    fn file_with_a_reader_stays_whole() {
+        let disk = disk_with_file(100 * LEN);
+        let reader = disk.open("/d/1".as_ref(), OpenMode::Read).unwrap();
+        remove(&disk).shrink(&disk, "/d".as_ref(), 1);
+        assert_eq!(reader.len().unwrap(), LEN);
     }
 
     #[test]

@@ -181,12 +181,6 @@ pub trait Disk: Send + Sync {
     fn is_in_memory(&self, _dir: &Path) -> bool {
         false
     }
-    /// Whether the file system of `dir` is known to count the names of a file exactly, so that
-    /// [`File::is_removed`] is never wrong. Some network file systems do not.
-    #[doc(hidden)]
-    fn counts_links(&self, _dir: &Path) -> bool {
-        false
-    }
     /// How many more files the file system of `dir` can contain; `None` if only space limits the
     /// number.
     fn free_inodes(&self, _dir: &Path) -> IoResult<Option<u64>> {
@@ -267,6 +261,12 @@ pub trait File: Send + Sync + fmt::Debug {
     /// Whether the file has no name any more. Its contents are then lost when the process ends.
     fn is_removed(&self) -> IoResult<bool> {
         Ok(false)
+    }
+    /// Whether it is certain that the file is on a disk, has no name, and is open nowhere else, in
+    /// any process. Changing it then affects no reader.
+    #[doc(hidden)]
+    fn is_last_handle(&self) -> bool {
+        false
     }
     /// Reads exactly `buf.len()` bytes from `offset`, or fails with `UnexpectedEof`.
     fn read_exact_at(&self, offset: u64, buf: &mut [u8]) -> IoResult<()> {

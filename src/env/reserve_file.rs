@@ -279,10 +279,6 @@ impl Disk for ReservingDisk {
         }
     }
 
-    fn counts_links(&self, dir: &Path) -> bool {
-        self.0.disk.counts_links(dir)
-    }
-
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {
         self.0.disk.free_inodes(dir)
     }
@@ -355,6 +351,10 @@ impl File for WritableFile {
 
     fn is_removed(&self) -> IoResult<bool> {
         self.file.is_removed()
+    }
+
+    fn is_last_handle(&self) -> bool {
+        self.file.is_last_handle()
     }
 }
 

@@ -9,6 +9,7 @@
 //!   entry.
 //! - `allocate`: on Linux `fallocate`; on macOS it writes zeros.
 //! - `is_removed`: on Linux `statx(STATX_NLINK)`.
+//! - `is_last_handle`: on Linux also `fstatfs`, and `fcntl(F_SETLEASE)`.
 //! - `sync_dir`: `fsync` of the directory (macOS: `F_FULLFSYNC`).
 //! - `hard_link`, `remove_dir`: `link`, `rmdir`.
 //! - `lock`: `flock(LOCK_EX | LOCK_NB)`, which is released however the process ends. A process
@@ -274,14 +275,6 @@ impl Disk for OsDisk {
         statfs(dir).is_ok_and(|stat| stat.filesystem_type() == TMPFS_MAGIC)
     }
 
-    #[cfg(target_os = "linux")]
-    fn counts_links(&self, dir: &Path) -> bool {
-        // A tmpfs is missing on purpose: a file that is kept open there would take memory.
-        use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, statfs};
-        let known = [BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC];
-        statfs(dir).is_ok_and(|stat| known.contains(&stat.filesystem_type()))
-    }
-
     fn free_inodes(&self, dir: &Path) -> IoResult<Option<u64>> {
         let stat = statvfs(dir)?;
         #[allow(clippy::useless_conversion, reason = "the fields' widths differ between platforms")]
@@ -383,6 +376,26 @@ impl File for OsFile {
 
     fn is_removed(&self) -> IoResult<bool> {
         Ok(links(&self.file).map_err(|e| error("stat", &self.path, None, e))? == 0)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn is_last_handle(&self) -> bool {
+        /// ext4, XFS, and btrfs. Some network file systems do not count the names of a file.
+        const LOCAL: [u32; 3] = [0xef53, 0x5846_5342, 0x9123_683e];
+        const F_SETSIG: libc::c_int = 10;
+        let kind = nix::sys::statfs::fstatfs(&self.file).map(|it| it.filesystem_type().0 as u32);
+        if !kind.is_ok_and(|kind| LOCAL.contains(&kind)) || !self.is_removed().unwrap_or(false) {
+            return false;
+        }
+
+        // Only a file's last descriptor gets a write lease. An `open` during the lease sends a
+        // signal. SIGURG is ignored by default, whereas the usual one would end the process.
+        let fd = self.file.as_raw_fd();
+        // SAFETY: the descriptor is open; no memory is involved.
+        let set = |command, value: libc::c_int| unsafe { libc::fcntl(fd, command, value) } == 0;
+        set(F_SETSIG, libc::SIGURG)
+            && set(libc::F_SETLEASE, libc::F_WRLCK)
+            && set(libc::F_SETLEASE, libc::F_UNLCK)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> IoResult<usize> {
@@ -526,6 +539,17 @@ mod tests {
         drop(OsLock { path: path.clone(), file, process: std::process::id() });
         drop(OsDisk::new().lock(&path).expect("free again"));
         drop(inherited);
+    }
+
+    #[test]
+    fn handle_is_not_the_last_while_a_name_or_a_reader_remains() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("file");
+        let file = OsDisk::new().open(&path, OpenMode::CreateNew).expect("create");
+        assert!(!file.is_last_handle());
+        let _reader = fs::File::open(&path).expect("open");
+        fs::remove_file(&path).expect("remove");
+        assert!(!file.is_last_handle());
     }
 
     /// A pipe is refused, because its length is 0 and it would be read as an empty file.

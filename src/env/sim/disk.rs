@@ -568,10 +568,6 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
-    fn counts_links(&self, _: &Path) -> bool {
-        true
-    }
-
     fn open(&self, path: &Path, mode: OpenMode) -> IoResult<Arc<dyn File>> {
         let op = if mode == OpenMode::CreateNew { OpKind::Create } else { OpKind::Open };
         let (inode, epoch) = self.named(op, path, |machine, name| {
@@ -793,6 +789,13 @@ impl File for SimFile {
             let unlinked = machine.files[&self.inode].unlinked;
             Ok(unlinked && !machine.names.visible().contains(&self.inode))
         })
+    }
+
+    fn is_last_handle(&self) -> bool {
+        let handles = self.operate(OpKind::Stat, None, Detail::None, |machine, _| {
+            Ok(machine.files[&self.inode].handles)
+        });
+        handles.is_ok_and(|handles| handles == 1) && self.is_removed().unwrap_or(false)
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> IoResult<usize> {
