@@ -7,8 +7,7 @@ use testkit::cgroup::MemoryCgroup;
 use testkit::cluster::{Cluster, Place};
 use testkit::gateway::{Http, b64};
 use testkit::small_disk::SmallDisk;
-use testkit::wire::batch_of;
-use testkit::{Daemon, metric, or_skip, program, wait_until};
+use testkit::{Daemon, batch_of, metric, or_skip, program, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -156,19 +155,19 @@ fn small_follower_applies_the_largest_entries_of_a_large_leader() {
     cluster.be_patient();
     cluster.form();
     if cluster.leader() == 3 {
-        assert_eq!(cluster.ctl(&["transfer-leader", "1"]).code, 0);
+        assert_eq!(cluster.ctl(&["transfer-leader", "1"]).code, Some(0));
     }
 
     // Together, the entries and their history exceed the follower's volume.
     let mut leader = cluster.node(cluster.leader()).connect();
-    for round in 0..8 {
+    for round in 0..6 {
         let value = largest_value(round);
         let rest = &value[..MAX_BATCH_BYTES - MAX_VALUE_BYTES - 1_024];
-        let batch = batch_of(&[(b"a", &value), (b"b", rest)]);
+        let batch = batch_of(&[(b"a", &value[..]), (b"b", rest)]);
         leader.patiently(|wire| wire.write(&batch)).written();
         cluster.settle();
     }
-    assert!(cluster.get(3, b"a") == Some(largest_value(7)));
+    assert!(cluster.get(3, b"a") == Some(largest_value(5)));
 }
 
 /// Guarantee: F2

@@ -45,7 +45,7 @@ use bytes::Bytes;
 use dating::Dating;
 use disk::data_dir::DataDir;
 use disk::read_faults::ReadFaults;
-use disk::space::Space;
+use disk::space::{LARGE_WRITE_BYTES, Space};
 use jobs::{JobOwner, OwnedJobs};
 use lifecycle::{Lifecycle, NodeState};
 use machine::{Machine, MachineOutcome};
@@ -833,7 +833,8 @@ impl Replica {
         self.io.counters_mut().received += 1;
         match &message.body {
             Body::Append(append)
-                if !append.entries.is_empty() && self.has_no_room_for(&append.entries) =>
+                if !append.entries.is_empty()
+                    && self.has_no_room_for(message.term, &append.entries) =>
             {
                 self.io.counters_mut().dropped_no_room += 1;
                 false
@@ -853,20 +854,40 @@ impl Replica {
     /// waits and retries. Heartbeats pass, so the leader stays.
     ///
     /// This happens if apply cannot continue and the unapplied entries have reached their limit. It
-    /// also happens to puts while the log must leave the last disk space to the engine.
-    fn has_no_room_for(&mut self, entries: &[Entry]) -> bool {
+    /// also happens to puts while the log must leave the last disk space to the engine, and to a large
+    /// put that could not be flushed.
+    fn has_no_room_for(&mut self, term: Term, entries: &[Entry]) -> bool {
+        if self.leads() {
+            return false;
+        }
+
         let is_stopped = self.apply.is_paused(&self.core, self.receiver.is_installing())
             || self.apply.split.is_waiting()
             || self.apply.stuck().is_some();
         let is_behind = is_stopped
             && self.core.log.stats().memory_bytes > self.core.config.request_memory.unapplied_bytes;
-        let puts = |entry: &Entry| match self.apply.decoded_txns_mut().look_ahead(entry) {
+        let mut puts = |entry: &Entry| match self.apply.decoded_txns_mut().look_ahead(entry) {
             Some(txn) => txn.has_puts(),
             None => BatchRef::parse(&entry.payload)
                 .is_ok_and(|batch| batch.internal().is_none() && !batch.needs_no_space()),
         };
-        self.core.raft.role() != Role::Leader
-            && (is_behind || self.space.log_must_not_grow() && entries.iter().any(puts))
+        if is_behind || self.space.log_must_not_grow() && entries.iter().any(&mut puts) {
+            return true;
+        }
+
+        // A deposed leader must not make the node wait for room, and neither must an entry that
+        // the log already has.
+        let is_new = |entry: &Entry| {
+            term >= self.core.raft.term() && self.core.log.term(entry.index) != Some(entry.term)
+        };
+        let is_large_put =
+            |it: &&Entry| it.payload.len() >= LARGE_WRITE_BYTES && is_new(it) && puts(it);
+        let Some(large) = entries.iter().find(is_large_put) else { return false };
+        let bytes_of = |all: &[Entry]| all.iter().map(|it| it.payload.len() as u64).sum::<u64>();
+        let engine = self.core.machine.engine_stats();
+        let unflushed = bytes_of(&raft::unapplied_entries(&self.core))
+            + engine.map_or(0, |stats| stats.memtable_bytes + stats.frozen_bytes);
+        !self.space.await_room(term, large, bytes_of(entries), unflushed)
     }
 }
 

@@ -104,7 +104,7 @@ impl Members {
         Ok(())
     }
 
-    /// Takes a PROPOSE without a number. A member's name or address is proposed in this turn.
+    /// Takes a PROPOSE without a number. A member's name or address is proposed at once.
     pub fn take_announcement(
         &mut self,
         cx: &Context,

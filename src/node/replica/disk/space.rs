@@ -28,6 +28,9 @@
 //! when it has used half of the reserve, because it needs the rest to free space. Open scans keep
 //! old versions, so their snapshots are released whenever the low free space has halved again.
 //!
+//! The reserve of a small volume does not cover the largest write. Without room to log and flush a
+//! large put, a leader refuses it. A follower drops it, and counts as low until it has that room.
+//!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
 //! Reads continue in all three states, and each state ends without a restart. Entries that were
@@ -49,14 +52,16 @@ use crate::replica::disk::data_dir::{DataDir, DirReport};
 use crate::replica::jobs::JobOwner;
 use crate::replica::log_store::Log;
 use crate::{Action, FatalError};
-use beachdb_base::Nanos;
 use beachdb_base::recorder::TraceEvent;
+use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
-use beachdb_raft::IoId;
+use beachdb_raft::{Entry, IoId};
 use std::path::Path;
 
 /// When a write refused for lack of space should be tried again.
 pub(crate) const RETRY_AFTER_MS: u32 = 1_000;
+/// The reserve has room for smaller writes.
+pub(crate) const LARGE_WRITE_BYTES: usize = 1 << 20;
 const CHECK_EVERY_NS: u64 = 1_000_000_000;
 /// The part of the reserve that even an empty node needs. The largest write may arrive just after
 /// another program has filled the disk, and must be logged and flushed.
@@ -71,6 +76,8 @@ pub(crate) struct Space {
     reserve: Reserve,
     /// The most space that the data has needed to be rewritten since the start.
     needed_bytes: u64,
+    /// The large entry for which this follower lacks room.
+    awaited: Option<Awaited>,
     /// Whether the applied data should be flushed, because that may free space.
     flush: bool,
     /// Whether a measurement was ever attempted.
@@ -99,6 +106,14 @@ pub(crate) struct Space {
     has_data_dir: bool,
     /// The job that measures the space also checks the directory.
     pub data_dir: DataDir,
+}
+
+/// An entry that the leader of `term` has sent, and the free space that it needs.
+#[derive(Clone, Copy, Debug)]
+struct Awaited {
+    term: Term,
+    entry: (LogIndex, Term),
+    bytes: u64,
 }
 
 /// What a file system has left.
@@ -134,6 +149,7 @@ impl Space {
         Self {
             reserve: Reserve::new(reserve_bytes),
             needed_bytes: LEAST_NEEDED_BYTES,
+            awaited: None,
             flush: false,
             was_checked: false,
             log_full: false,
@@ -193,6 +209,9 @@ impl Space {
         if self.is_low_for_long {
             self.reserve.forget_added();
         }
+        if let Some(awaited) = self.awaited {
+            self.reserve.add(awaited.bytes.saturating_sub(self.reserve.bytes()));
+        }
         self.reserve.measured(bytes);
         self.reserve.measured_inodes(inodes);
         self.flush = self.is_low();
@@ -219,6 +238,21 @@ impl Space {
     pub fn has_room_for(&self, bytes: u64) -> bool {
         let needed = self.logged_bytes + 2 * bytes + self.reserve.usual_bytes() / 4;
         self.reserve.usual_bytes() == 0 || self.free_bytes().is_none_or(|free| free >= needed)
+    }
+
+    /// Whether a follower can log an append of `bytes` that has this large entry, and flush it
+    /// after the `unflushed` bytes. If not, it frees space as if its reserve had that size.
+    pub fn await_room(&mut self, term: Term, entry: &Entry, bytes: u64, unflushed: u64) -> bool {
+        let bytes = 2 * bytes + unflushed;
+        let free =
+            self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(self.logged_bytes));
+        if free >= bytes || self.reserve.usual_bytes() == 0 {
+            return true;
+        }
+
+        self.awaited = Some(Awaited { term, entry: (entry.index, entry.term), bytes });
+        self.next_check = Nanos::ZERO;
+        false
     }
 
     /// Whether less than the reserve was free at the last measurement.
@@ -309,6 +343,15 @@ impl Space {
 
     /// Called every tick: measures the free space once a second.
     pub fn tick(&mut self, core: &mut Core, now: Nanos) {
+        // The entry has arrived, or a new leader may have replaced it.
+        let is_over = |&mut Awaited { term, entry: (index, entry_term), .. }: &mut Awaited| {
+            term < core.raft.term()
+                || index <= core.raft.commit()
+                || core.log.term(index) == Some(entry_term)
+        };
+        if self.awaited.take_if(is_over).is_some() {
+            self.reserve.forget_added();
+        }
         self.note_read_only(core, now);
         if now >= self.check_at() {
             self.submit_check(core);

@@ -183,7 +183,7 @@ impl RaftIo {
 }
 
 /// The entries after the last applied one, as far as they are in memory.
-fn unapplied_entries(core: &Core) -> Vec<Entry> {
+pub(super) fn unapplied_entries(core: &Core) -> Vec<Entry> {
     let mut next = core.machine.applied().0.next();
     let last = core.log.last().0;
     let mut entries = Vec::new();

@@ -3,6 +3,7 @@
 
 use super::proposals::Load;
 use super::throttle::{STALL_RETRY_MS_MIN, Throttle};
+use crate::replica::disk::space::LARGE_WRITE_BYTES;
 use crate::replica::rows::users::features_of;
 use crate::requests::admission::fair_queue::UserId;
 use crate::requests::admission::session_pace::Registrant;
@@ -150,8 +151,6 @@ pub(super) fn check_space(
     batch: &BatchRef<'_>,
     txn: Option<&Txn>,
 ) -> Result<(), Refusal> {
-    /// The reserve has room for smaller writes.
-    const LARGE_WRITE_BYTES: usize = 1 << 20;
     let bytes = batch.as_bytes().len();
 
     // An alarm stops only puts and new leases.
