@@ -109,6 +109,8 @@ def check_upgrade(helm: Helm, installed: dict[str, Json]) -> None:
     check(templates[0] == templates[1], "a change of replicas or restore restarts the members")
 
     check(bool(of_kind(helm.render("", [*secrets, job], is_upgrade=True), "Job")), "an upgrade drops the unfinished init")
+    disarmed = helm.render("", secrets, is_rollback=True)["ConfigMap/beachdb-init"]
+    check(not of_kind(helm.render("", [*secrets, job, disarmed], is_upgrade=True), "Job"), "an upgrade repeats the init of a rollback")
     on_old_volumes = helm.render("", [*secrets, claim(1)])["Job/beachdb-init-1"]
     check(not of_kind(helm.render("", [*secrets, on_old_volumes], is_upgrade=True), "Job"), "an upgrade repeats the init of a reinstallation")
 

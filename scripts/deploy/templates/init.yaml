@@ -9,7 +9,8 @@ The Job therefore takes one flag from a ConfigMap, which a hook replaces. After 
 {{- $name := include "beachdb.name" . -}}
 {{- $isDue := and .Release.IsInstall (not .Values.restore.file) -}}
 {{- $hasOldVolumes := and .Release.IsInstall (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name)) -}}
-{{- if .Release.IsUpgrade -}}
+{{- $isRolledBack := eq (dig "data" "flag" "" (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-init" $name))) "--help" -}}
+{{- if and .Release.IsUpgrade (not $isRolledBack) -}}
   {{- range (lookup "batch/v1" "Job" .Release.Namespace "").items -}}
     {{- if and (regexMatch (printf "^%s-init-[0-9]+$" $name) .metadata.name) (not (dig "status" "succeeded" 0 .)) -}}
       {{- $isDue = or $isDue (not (dig "metadata" "annotations" "beachdb/old-volumes" "" .)) -}}
