@@ -30,9 +30,7 @@ if is_cross_build; then dist+=-$ARCHITECTURE; fi
 rm -rf target/staging
 mkdir -p target/staging/dist
 out=target/staging/dist
-# The profile may be among the old files.
 [ -z "$given_profile" ] || cp "$given_profile" "$out/$PROFILE"
-rm -rf "$dist"
 tree=target/staging/${ARCHIVE%.tar.gz}
 
 # The book is the same for each architecture, so this machine's simulator records its lessons. BIN
@@ -51,6 +49,7 @@ bash scripts/release/image.sh "$tree" "$out/$IMAGE"
 bash scripts/release/image.sh "$tree" "$out/$ETCD_IMAGE" etcd
 (cd $out && sha256sum "${files[@]}" | tee SHA256SUMS)
 
-# A failed run leaves no partial release.
+# A failed run leaves no partial release, and keeps the old one with its profile.
+rm -rf "$dist"
 mv -T $out "$dist"
 say "the files are in $dist"

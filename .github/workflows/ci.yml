@@ -155,7 +155,7 @@ jobs:
     steps:
       - *checkout
       - *trust
-      - run: apt-get update && apt-get install -y --no-install-recommends buildah debootstrap iproute2 jq procps python3 systemd-container
+      - run: apt-get update && apt-get install -y --no-install-recommends buildah debootstrap golang-etcd-server-dev golang-go iproute2 jq llvm-22 openssl procps python3 systemd-container
       - run: bash scripts/release.sh
       - run: bash scripts/release/test.sh
       - uses: actions/upload-artifact@v4
