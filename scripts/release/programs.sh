@@ -26,7 +26,8 @@ flags+=('--cfg=getrandom_backend="linux_getrandom"')
 cache=target/static
 case ${BEACH_PROFILE:-} in
   '') ;;
-  record) cache+=-recording flags+=(-Cprofile-generate) ;;
+  # A recording program would keep its unused functions, some of which need a shared C library.
+  record) cache+=-recording flags+=(-Cprofile-generate '-Clink-arg=-Wl,--gc-sections') ;;
   *)
     # Cargo compiles a dependency again only if the flags change, so the file's name must show its content.
     cache+=-optimized
