@@ -854,8 +854,8 @@ impl Replica {
     /// waits and retries. Heartbeats pass, so the leader stays.
     ///
     /// This happens if apply cannot continue and the unapplied entries have reached their limit. It
-    /// also happens to puts while the log must leave the last disk space to the engine, and to a large
-    /// put that could not be flushed.
+    /// also happens to puts while the log must leave the last disk space to the engine, and to a
+    /// large put that could not be flushed.
     fn has_no_room_for(&mut self, term: Term, entries: &[Entry]) -> bool {
         if self.leads() {
             return false;
