@@ -21,12 +21,12 @@ beachd=$WORK_DIR/bin/beachd
 export LLVM_PROFILE_FILE=$WORK_DIR/counts/%p.profraw
 
 load() { # TARGET WORKLOAD CLIENTS ARGUMENT…
-  # The run counts even if the load generator doubts its figures.
+  # The profile needs no valid figures, so an INVALID run is no failure.
   "$bin/beach-loadgen" --target "$1" --workload "$2" --clients "$3" --endpoints "$ENDPOINTS" --keys 200000 --duration 2s --warmup 0s --no-probe "${@:4}" \
     > "$WORK_DIR/load.log" 2>&1 || grep -q INVALID "$WORK_DIR/load.log" || fail_with_logs "$(cat "$WORK_DIR/load.log")"
 }
 
-# Lone requests and bursts, through both protocols. The small sizes bring flushes, compactions, and reads of sstables.
+# Lone requests and bursts, through both protocols. The small sizes cause flushes, compactions, and reads of sstables.
 for nodes in 1 3; do
   start_cluster beachd $nodes "$WORK_DIR" "$WORK_DIR/data$nodes" "$beachd" --memtable-size 8MiB --cache 32MiB
   load beachd a 64 --pipeline 4 --preload

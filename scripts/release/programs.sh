@@ -4,7 +4,7 @@
 #   bash scripts/release/programs.sh DIRECTORY [PROGRAM…]    copy these programs, or all, to DIRECTORY; the build is cached in target/static*
 #
 # BEACH_ARCH=arm64 cross-compiles them. BEACH_PROFILE=FILE optimizes them for a profile, and BEACH_PROFILE=record makes them record one (profile.sh).
-# The programs contain no path of this machine, so every checkout of a commit gives the same bytes with the same compiler and C library.
+# The programs contain no path of this machine, so every checkout of a commit gives the same bytes with the same compiler, C library, and profile.
 set -euo pipefail
 . "$(dirname "$0")/../lib/script.sh"
 . "$(dirname "$0")/../cross/toolchain.sh"
@@ -29,7 +29,7 @@ case ${BEACH_PROFILE:-} in
   # A recording program would keep its unused functions, some of which need a shared C library.
   record) cache+=-recording flags+=(-Cprofile-generate '-Clink-arg=-Wl,--gc-sections') ;;
   *)
-    # Cargo compiles a dependency again only if the flags change, so the file's name must show its content.
+    # Cargo compiles a dependency again only if the flags change, so the file's name must change with its content.
     cache+=-optimized
     profile=$ROOT/$cache/$(sha256sum < "$BEACH_PROFILE" | cut -c 1-16).profdata
     [ -e "$profile" ] || { rm -rf "$cache" && install -D -m 644 "$BEACH_PROFILE" "$profile"; }

@@ -1,7 +1,7 @@
 //! [`GradualRemoval`]: frees the space of removed sstables in small steps.
 //!
 //! A file system that frees a large file at once can delay every sync for a tenth of a second,
-//! above all if it discards the blocks. A compaction removes many such files together. So a file
+//! especially if it discards the blocks. A compaction removes many such files together. So a file
 //! stays open after its name is removed, and then shrinks. The end of the process frees the rest.
 //!
 //! Invariants:
@@ -17,11 +17,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The shortest time between two steps.
 pub(crate) const STEP_NS: u64 = 60_000_000;
-/// The slowest pace. A file that is no larger is freed at once.
+/// Each step frees at least this much. A file of at most this size is freed at once.
 const STEP_BYTES: u64 = 2 << 20;
-/// Each step frees at least this fraction of all bytes, so the pace keeps up with any compaction.
+/// Each step frees at least the remaining bytes divided by this, to keep up with compactions.
 const STEPS_FOR_ALL: u64 = 256;
-/// The free space must be this many times that of the files.
+/// The free space must be at least this many times the size of the files.
 const ROOM_FACTOR: u64 = 16;
 /// Each file takes a descriptor.
 const MAX_FILES: usize = 64;

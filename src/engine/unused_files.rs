@@ -30,7 +30,7 @@ pub(crate) struct UnusedFiles {
     orphans: Vec<PathBuf>,
     /// The sstables that have lost their names. Each job that works on them has a reference.
     removed: Arc<GradualRemoval>,
-    /// When these last shrank, or were all free.
+    /// When the removed sstables last shrank, or when none was left.
     shrunk_at: Nanos,
 }
 

@@ -262,8 +262,8 @@ pub trait File: Send + Sync + fmt::Debug {
     fn is_removed(&self) -> IoResult<bool> {
         Ok(false)
     }
-    /// Whether it is certain that the file is on a disk, has no name, and is open nowhere else, in
-    /// any process. Changing it then affects no reader.
+    /// Whether it is certain that the file is on a local file system, has no name, and is open
+    /// nowhere else, in any process. Changing it then affects no reader.
     #[doc(hidden)]
     fn is_last_handle(&self) -> bool {
         false

@@ -4,8 +4,8 @@
 //! *announcement*: an append without entries, whose round is [`NO_ROUND`]. Its reply would confirm
 //! no read and acknowledge nothing new, so a follower that accepts it does not reply.
 //!
-//! A client that writes back to back soon brings the next entry, which makes the announcement
-//! needless. The leader therefore holds it briefly, but only if both conditions hold:
+//! If a client writes back to back, the next entry follows soon and carries the commit index. The
+//! leader therefore holds the announcement briefly, under two conditions:
 //!
 //! - The last entry has arrived shortly after the commit before it.
 //! - The follower is *idle*: it has reported that no client waits for its state, and it has not
@@ -20,7 +20,7 @@ use beachdb_base::{Nanos, ReplicaId};
 
 /// Real rounds begin at 1.
 pub(super) const NO_ROUND: u64 = 0;
-/// A hold lasts this fraction of the heartbeat interval, which is 2 ms by default.
+/// A hold lasts the heartbeat interval divided by this. By default, a hold takes 2 ms.
 const HOLDS_PER_HEARTBEAT: u64 = 50;
 
 /// Whether a leader's entries follow each other closely.
@@ -42,8 +42,8 @@ impl Cadence {
 }
 
 impl Raft {
-    /// Reports whether no client waits for the state of a follower. A held announcement for a
-    /// follower that is no longer idle leaves in the next step.
+    /// Records whether a follower is idle. A held announcement for a follower that is no longer
+    /// idle leaves in the next step.
     #[doc(hidden)]
     pub fn set_idle(&mut self, follower: ReplicaId, is_idle: bool) {
         if let Some(progress) = self.lead.followers.get_mut(&follower) {
@@ -55,7 +55,8 @@ impl Raft {
     }
 
     /// Sends the new commit index to a follower, unless the next entry will probably carry it.
-    /// Returns the end of the hold if it does not. `held_until` is the result of the last step.
+    /// Returns the end of the hold if nothing was sent. `held_until` is the result of the last
+    /// step.
     pub(super) fn announce(
         &mut self,
         to: ReplicaId,

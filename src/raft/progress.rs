@@ -183,7 +183,7 @@ pub(super) struct Progress {
     pub round: u64,
     /// The highest commit index it was sent.
     pub commit_sent: LogIndex,
-    /// See [`announcing`](super::announcing).
+    /// Whether the leader may hold its [announcements](super::announcing) for this follower.
     pub is_idle: bool,
     /// When the announcement that the leader holds is due.
     pub held_until: Option<Nanos>,

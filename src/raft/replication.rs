@@ -388,7 +388,7 @@ impl Raft {
 
     /// Sends as many entries as the follower's state and window allow.
     fn send_entries(&mut self, to: ReplicaId, ctx: &mut Context<'_>) {
-        // A hold continues only if this step finds the announcement due again.
+        // A hold ends here, unless this step holds the announcement again.
         let held_until = self.lead.followers.get_mut(&to).and_then(|it| it.held_until.take());
         while let Some(progress) = self.lead.followers.get(&to) {
             debug_assert!(progress.matched < progress.next, "matched entries are not sent again");
@@ -780,8 +780,8 @@ impl Raft {
             return;
         }
 
-        // Any reply shows that the follower is alive. One without a round reports no more: a part
-        // of a large entry has arrived, or an older version answers an announcement.
+        // Any reply shows that the follower is alive. A reply with round 0 shows nothing else. It
+        // reports a part of a large entry, or is an older version's reply to an announcement.
         let was_silent = ctx.now.since(progress.heard) >= reply_timeout_ns;
         progress.heard = ctx.now;
         if reply.round == NO_ROUND {

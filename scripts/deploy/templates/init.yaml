@@ -4,7 +4,7 @@ The first upgrade after its success removes it. An earlier upgrade replaces it, 
 On volumes from an earlier installation, the Job may fail although a cluster exists. No upgrade repeats such a Job.
 
 `helm rollback` creates the Jobs of an old revision again, and renders nothing. However, it runs that revision's hooks.
-The Job therefore takes one flag from a ConfigMap, which a hook replaces. After a rollback, it only prints its help.
+The Job therefore takes one flag from a ConfigMap, which a hook replaces. After a rollback, the Job only prints beachctl's help, and no upgrade repeats it.
 */ -}}
 {{- $name := include "beachdb.name" . -}}
 {{- $isDue := and .Release.IsInstall (not .Values.restore.file) -}}
@@ -20,7 +20,7 @@ The Job therefore takes one flag from a ConfigMap, which a hook replaces. After 
 
 {{- if and $isDue .Values.formCluster -}}
 {{- $pod := include "beachdb.initPod" (set (omit .) "flag" "--wait=10m") | fromYaml -}}
-{{- /* `helm template` has no rollbacks, and its users would apply both hooks. */ -}}
+{{- /* This lookup is empty only under `helm template`, which has no rollbacks, and whose users would apply both hooks. */ -}}
 {{- if lookup "apps/v1" "StatefulSet" .Release.Namespace "" -}}
 {{- $source := dict "configMapKeyRef" (dict "name" (printf "%s-init" $name) "key" "flag") -}}
 {{- $pod = include "beachdb.initPod" (set (omit .) "flag" "$(FLAG)") | fromYaml -}}

@@ -389,7 +389,7 @@ impl File for OsFile {
         }
 
         // Only a file's last descriptor gets a write lease. An `open` during the lease sends a
-        // signal. SIGURG is ignored by default, whereas the usual one would end the process.
+        // signal. SIGURG is ignored by default, whereas the usual SIGIO would end the process.
         let fd = self.file.as_raw_fd();
         // SAFETY: the descriptor is open; no memory is involved.
         let set = |command, value: libc::c_int| unsafe { libc::fcntl(fd, command, value) } == 0;

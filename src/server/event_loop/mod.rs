@@ -167,8 +167,8 @@ pub struct EventLoop {
     last_turn: (Nanos, Nanos),
     /// When the next turn is due without an event. `None` means never.
     due: Option<Nanos>,
-    /// When the node needs a tick, as of the end of the last turn. If the input of a turn makes
-    /// work due, the end of that turn does it, or else the next turn follows at once.
+    /// When the node needs a tick, as of the end of the last turn. Work that becomes due during a
+    /// turn is done at the end of that turn, or at once in the next one.
     tick_due: Option<Nanos>,
     /// The last turn had no time for all ready connections.
     is_behind: bool,
@@ -412,7 +412,7 @@ impl EventLoop {
 
     /// When the next turn is due without an event, but not before `now`.
     fn next_wakeup(&mut self, now: Nanos) -> Option<Nanos> {
-        // This is the only place that asks the node and the peers for their timers.
+        // Each turn asks the node and the peers for their timers only here.
         self.tick_due = self.cx.service.next_wakeup();
         let peers_due = self.cx.peers.plan_wakeup();
 

@@ -80,7 +80,7 @@ pub(crate) struct Health {
     distances: Samples<RECENT_PULSES>,
     /// The leader under which `delays` and `losses` were measured.
     measured_leader: Option<ReplicaId>,
-    /// The number of requests that were admitted until the last pulse.
+    /// The number of requests that were admitted before the last pulse.
     admitted: u64,
 }
 

@@ -241,7 +241,8 @@ impl Space {
     }
 
     /// Whether a follower can log an append of `bytes` that has this large entry, and flush it
-    /// after the `unflushed` bytes. If not, it frees space as if its reserve had that size.
+    /// after the `unflushed` bytes. If not, it raises its reserve to the needed space, so that it
+    /// counts as low and frees space.
     pub fn await_room(&mut self, term: Term, entry: &Entry, bytes: u64, unflushed: u64) -> bool {
         let bytes = 2 * bytes + unflushed;
         let free =

@@ -316,7 +316,7 @@ impl Arrival {
     }
 }
 
-/// See [`Admission::has_many_writes`].
+/// From this number of waiting writes, lagging watches leave time for them.
 const MANY_WRITES: usize = 16;
 
 /// The queue of admitted requests: its limits, its load, and its counters.

@@ -1,12 +1,12 @@
 //! [`CatchUp`]: gives the watches that lag far behind a bounded share, while many writes wait.
 //!
-//! Such a watch gets a full reply in every turn, and so takes most of the node's time. Its client
-//! then asks for the next changes. That request is held until the node has applied half as many
-//! changes as the reply has covered.
+//! Without a limit, such a watch would get a full reply in every turn, and take most of the node's
+//! time. The request that continues a reply is therefore held until the node has applied half as
+//! many changes as the reply has covered.
 //!
 //! Invariants:
-//! - A watch that is held still advances twice as fast as the writes, so it catches up. The writes
-//!   count from its last reply, so the round trip of a distant client shortens the hold.
+//! - Despite its holds, a watch advances at least twice as fast as the writes, so it catches up.
+//!   The writes count from its last reply, so the round trip of a distant client shortens the hold.
 //! - A hold ends as soon as few writes wait, and lasts at most [`MAX_HOLD_NS`].
 
 use super::Watch;
@@ -39,7 +39,7 @@ pub(super) struct CatchUp {
 }
 
 impl CatchUp {
-    /// A watch gets the changes up to `through`, while the node has those up to `last`.
+    /// Remembers a reply that ends at `through`, if that is far behind the node's `last` change.
     pub fn replied(
         &mut self,
         now: Nanos,
@@ -63,7 +63,7 @@ impl CatchUp {
         });
     }
 
-    /// Returns a new watch, or holds it if it continues such a reply.
+    /// Returns a new watch, or holds it if it continues a remembered reply.
     pub fn admit(&mut self, now: Nanos, watch: Watch) -> Option<Watch> {
         while self.shares.pop_front_if(|share| share.until <= now).is_some() {}
         let continues = |it: &Share| it.conn == watch.ticket.origin.conn && it.next == watch.next;

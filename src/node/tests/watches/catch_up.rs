@@ -8,7 +8,7 @@ fn short(from: u64) -> Request<'static> {
     Request::Watch { from, wait_ms: 5_000, max_bytes: 10_000, start: b"", end: b"" }
 }
 
-/// Answers a watch that lags by `behind` changes, and sends its next request behind `writes` puts
+/// Answers a watch that lags by `behind` changes, and sends its next request after `writes` puts
 /// that wait for the log.
 fn continue_behind(behind: usize, writes: usize) -> (World, Origin) {
     let (mut world, last) = with_history();
