@@ -381,16 +381,13 @@ impl Replica {
             self.release_log(&mut step);
         }
         self.run_raft(&mut step, None);
-        if let Some(entry) = self.new_rules.due(&self.core, &self.peers, now) {
-            self.propose_own(&mut step, entry);
-        }
         self.propose_due_floor(&mut step);
         self.receiver.tick(&self.core, now);
         step.consequences
     }
 
-    /// Proposes the entries for which clients of this turn may wait: lease renewals, and the first
-    /// history floor. A time mark shares the sync of these entries.
+    /// Proposes the entries that requests make due, and that cannot wait for a tick: lease
+    /// renewals, new rules, and urgent history floors. A time mark shares their sync.
     pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
         let lacks_space = || self.space.is_read_only(&self.core);
@@ -399,7 +396,10 @@ impl Replica {
         {
             self.apply.lease_clock.proposed(now, self.core.log.last().0);
         }
-        if self.apply.history.is_awaited(&self.core) {
+        if let Some(entry) = self.new_rules.due(&self.core, &self.peers, now) {
+            self.propose_own(&mut step, entry);
+        }
+        if self.apply.history.is_urgent(&self.core) {
             self.propose_due_floor(&mut step);
         }
         if let Some(entry) = self.dating.due(&self.core, &self.space, &self.peers, now)

@@ -140,7 +140,7 @@ impl History {
     }
 
     /// Whether the first FLOOR is to be proposed.
-    pub fn is_awaited(&self, core: &Core) -> bool {
+    fn is_awaited(&self, core: &Core) -> bool {
         self.is_wanted && core.replicated.floor().is_none()
     }
 
@@ -175,6 +175,11 @@ impl History {
         Some(to)
     }
 
+    /// Whether requests may have made a floor due, so that it cannot wait for a tick.
+    pub fn is_urgent(&self, core: &Core) -> bool {
+        self.is_awaited(core) || has_many_deletes(core)
+    }
+
     /// Returns the floor that this node is to propose now. If Raft refuses it, it is due again
     /// later.
     pub fn due_floor(
@@ -194,8 +199,7 @@ impl History {
         if floor.is_some() && space.is_read_only(core) {
             useful = self.full_disk.useful_floor(core, now);
         }
-        let has_many_deletes = core.machine.range_deletes() >= MAX_RANGE_DELETES / 2;
-        let early_limit = if has_many_deletes { SequenceNumber::MAX } else { useful };
+        let early_limit = if has_many_deletes(core) { SequenceNumber::MAX } else { useful };
         let is_short = floor.is_some_and(|floor| floor < early_limit);
         if let Some(floor) = floor {
             self.mark(now, keep_ns, floor, is_short);
@@ -226,6 +230,10 @@ impl History {
         // The apply step would round a number inside a batch down, and free too little.
         Some(WriteBatch::floor(core.replicated.timeline().whole_after(next)))
     }
+}
+
+fn has_many_deletes(core: &Core) -> bool {
+    core.machine.range_deletes() >= MAX_RANGE_DELETES / 2
 }
 
 #[cfg(test)]
