@@ -1,6 +1,8 @@
 //! A node without flags fits its memory and its volume.
 
+use beachdb::base::batch::WriteBatch;
 use beachdb::base::limits::{MAX_BATCH_BYTES, MAX_VALUE_BYTES};
+use beachdb::proto::Response;
 use serde_json::{Value, json};
 use std::path::Path;
 use testkit::cgroup::MemoryCgroup;
@@ -144,30 +146,68 @@ fn largest_value(seed: u64) -> Vec<u8> {
     (0..MAX_VALUE_BYTES as u64 / 8).flat_map(word).collect()
 }
 
-#[test]
-#[ignore = "long"]
-fn small_follower_applies_the_largest_entries_of_a_large_leader() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 64)) else { return };
+fn largest_batch(seed: u64) -> WriteBatch {
+    let value = largest_value(seed);
+    let rest = &value[..MAX_BATCH_BYTES - MAX_VALUE_BYTES - 1_024];
+    batch_of(&[(b"a", &value[..]), (b"b", rest)])
+}
+
+/// Node 1 leads, and node 3 has this disk.
+fn cluster_with_small_follower(disk: &SmallDisk) -> Cluster {
     let mut cluster = Cluster::at([vec![], vec![], disk.wrap()].map(Place::wrapped));
     cluster.nodes[2].data = disk.at().to_owned();
     cluster.nodes[2].own = ["--memory", "128MiB"].map(str::to_owned).to_vec();
     cluster.be_patient();
     cluster.form();
-    if cluster.leader() == 3 {
+    if cluster.leader() != 1 {
         assert_eq!(cluster.ctl(&["transfer-leader", "1"]).code, Some(0));
     }
+    cluster
+}
 
-    // Together, the entries and their history exceed the follower's volume.
-    let mut leader = cluster.node(cluster.leader()).connect();
-    for round in 0..6 {
-        let value = largest_value(round);
-        let rest = &value[..MAX_BATCH_BYTES - MAX_VALUE_BYTES - 1_024];
-        let batch = batch_of(&[(b"a", &value[..]), (b"b", rest)]);
+#[test]
+#[ignore = "long"]
+fn small_follower_applies_the_largest_entries_of_a_large_leader() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 64)) else { return };
+    let cluster = cluster_with_small_follower(&disk);
+
+    // Together, the entries and their history exceed the follower's volume. The last ones follow
+    // each other at once.
+    let mut leader = cluster.node(1).connect();
+    for round in 0..8 {
+        let batch = largest_batch(round);
         leader.patiently(|wire| wire.write(&batch)).written();
-        cluster.settle();
+        if round < 5 {
+            cluster.settle();
+        }
     }
-    assert!(cluster.get(3, b"a") == Some(largest_value(5)));
+    cluster.settle();
+    assert!(cluster.get(3, b"a") == Some(largest_value(7)));
+}
+
+#[test]
+#[ignore = "long"]
+fn small_follower_that_the_majority_needs_does_not_stop_the_writes() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 64)) else { return };
+    let mut cluster = cluster_with_small_follower(&disk);
+    cluster.kill(2);
+
+    // With its reserve file, the node has 20 MiB. It is not full, but it lacks room to log and
+    // flush the entry.
+    let reserved = || disk.outside("RESERVE").metadata().map_or(0, |file| file.len());
+    wait_until("the reserve is complete", || reserved() == 12 * MIB);
+    disk.fill(8 * MIB);
+    let free = || metric(cluster.node(3), "beachd_disk_free_bytes") as u64;
+    wait_until("the node has measured its disk", || free() < 23 * MIB);
+    assert!(free() > 16 * MIB, "{}", free());
+
+    // The follower first tries to make room, so these writes may time out.
+    let mut leader = cluster.node(1).connect();
+    leader.write(&largest_batch(0));
+    wait_until("a delete commits", || !matches!(leader.delete(b"a").response, Response::Error(_)));
+    assert!(metric(cluster.node(1), "beachd_last_sequence") >= 3.0, "the large write is missing");
 }
 
 /// Guarantee: F2

@@ -36,7 +36,7 @@ use beachdb_base::{
     ClusterUid, LogIndex, Membership, Nanos, NodeId, ReplicaId, SequenceNumber, Term,
 };
 use beachdb_env::{Completion, Env};
-use beachdb_raft::message::Body;
+use beachdb_raft::message::{Append, Body};
 use beachdb_raft::{
     Action as RaftAction, Entry, Event, HardState, LogOutcome, Message, ProposeError, Raft, Role,
     Start,
@@ -833,8 +833,7 @@ impl Replica {
         self.io.counters_mut().received += 1;
         match &message.body {
             Body::Append(append)
-                if !append.entries.is_empty()
-                    && self.has_no_room_for(message.term, &append.entries) =>
+                if !append.entries.is_empty() && self.has_no_room_for(message.term, append) =>
             {
                 self.io.counters_mut().dropped_no_room += 1;
                 false
@@ -856,11 +855,12 @@ impl Replica {
     /// This happens if apply cannot continue and the unapplied entries have reached their limit. It
     /// also happens to puts while the log must leave the last disk space to the engine, and to a
     /// large put that could not be flushed.
-    fn has_no_room_for(&mut self, term: Term, entries: &[Entry]) -> bool {
+    fn has_no_room_for(&mut self, term: Term, append: &Append) -> bool {
         if self.leads() {
             return false;
         }
 
+        let entries = &append.entries;
         let is_stopped = self.apply.is_paused(&self.core, self.receiver.is_installing())
             || self.apply.split.is_waiting()
             || self.apply.stuck().is_some();
@@ -878,16 +878,14 @@ impl Replica {
         // A deposed leader must not make the node wait for room, and neither must an entry that
         // the log already has.
         let is_new = |entry: &Entry| {
-            term >= self.core.raft.term() && self.core.log.term(entry.index) != Some(entry.term)
+            term >= self.core.raft.term()
+                && entry.index > self.core.raft.commit()
+                && self.core.log.term(entry.index) != Some(entry.term)
         };
         let is_large_put =
             |it: &&Entry| it.payload.len() >= LARGE_WRITE_BYTES && is_new(it) && puts(it);
         let Some(large) = entries.iter().find(is_large_put) else { return false };
-        let bytes_of = |all: &[Entry]| all.iter().map(|it| it.payload.len() as u64).sum::<u64>();
-        let engine = self.core.machine.engine_stats();
-        let unflushed = bytes_of(&raft::unapplied_entries(&self.core))
-            + engine.map_or(0, |stats| stats.memtable_bytes + stats.frozen_bytes);
-        !self.space.await_room(term, large, bytes_of(entries), unflushed)
+        !self.space.await_room(&self.core, term, append, large)
     }
 }
 
@@ -948,6 +946,7 @@ impl Replica {
         !self.leads()
             && !self.space.log_is_full()
             && !self.space.log_must_not_grow()
+            && !self.space.awaits_room_for_long()
             && !self.space.data_dir.is_in_doubt()
             && self.core.machine.read_only_reason().is_none()
     }

@@ -30,6 +30,7 @@
 //!
 //! The reserve of a small volume does not cover the largest write. Without room to log and flush a
 //! large put, a leader refuses it. A follower drops it, and counts as low until it has that room.
+//! After five seconds, it logs the entry anyway if that has not been committed without it.
 //!
 //! A file system may run out of inodes before it runs out of space: then it is *low*, too.
 //!
@@ -51,10 +52,12 @@ use crate::replica::core::Core;
 use crate::replica::disk::data_dir::{DataDir, DirReport};
 use crate::replica::jobs::JobOwner;
 use crate::replica::log_store::Log;
+use crate::replica::raft::unapplied_entries;
 use crate::{Action, FatalError};
 use beachdb_base::recorder::TraceEvent;
 use beachdb_base::{LogIndex, Nanos, Term};
 use beachdb_env::{Completion, Disk, IoResult, JobId, Lane, Reserve};
+use beachdb_raft::message::Append;
 use beachdb_raft::{Entry, IoId};
 use std::path::Path;
 
@@ -90,6 +93,12 @@ pub(crate) struct Space {
     next_check: Nanos,
     /// Bytes that the log has written since the last measurement began.
     logged_bytes: u64,
+    /// Bytes that the log has written since the start.
+    all_logged_bytes: u64,
+    /// [`Space::written_bytes`] when the last check began.
+    written_before_check: u64,
+    /// The same for the check that has measured the free space.
+    written_before_measurement: u64,
     /// When the present series of low measurements began.
     low_since: Option<Nanos>,
     is_low_for_long: bool,
@@ -158,6 +167,9 @@ impl Space {
             check: None,
             next_check: Nanos::ZERO,
             logged_bytes: 0,
+            all_logged_bytes: 0,
+            written_before_check: 0,
+            written_before_measurement: 0,
             low_since: None,
             is_low_for_long: false,
             logged_while_low: 0,
@@ -206,6 +218,7 @@ impl Space {
     /// Takes a measurement.
     fn measured(&mut self, now: Nanos, Free { bytes, inodes, total_bytes }: Free) {
         self.total_bytes = total_bytes;
+        self.written_before_measurement = self.written_before_check;
         if self.is_low_for_long {
             self.reserve.forget_added();
         }
@@ -240,20 +253,44 @@ impl Space {
         self.reserve.usual_bytes() == 0 || self.free_bytes().is_none_or(|free| free >= needed)
     }
 
-    /// Whether a follower can log an append of `bytes` that has this large entry, and flush it
-    /// after the `unflushed` bytes. If not, it raises its reserve to the needed space, so that it
-    /// counts as low and frees space.
-    pub fn await_room(&mut self, term: Term, entry: &Entry, bytes: u64, unflushed: u64) -> bool {
-        let bytes = 2 * bytes + unflushed;
-        let free =
-            self.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(self.logged_bytes));
-        if free >= bytes || self.reserve.usual_bytes() == 0 {
+    /// Whether a follower can log and flush an append that has this `large` entry. If not, it
+    /// raises its reserve to the needed space, so that it counts as low and frees space.
+    pub fn await_room(&mut self, core: &Core, term: Term, append: &Append, large: &Entry) -> bool {
+        let Some(measured) = self.free_bytes().filter(|_| self.reserve.usual_bytes() > 0) else {
+            return true;
+        };
+        let written = self.written_bytes(core).saturating_sub(self.written_before_measurement);
+        let free = measured.saturating_sub(written);
+
+        let bytes_of = |all: &[Entry]| all.iter().map(|it| it.payload.len() as u64).sum::<u64>();
+        let engine = core.machine.engine_stats();
+        let unflushed = bytes_of(&unapplied_entries(core))
+            + engine.map_or(0, |stats| stats.memtable_bytes + stats.frozen_bytes);
+        let logged = bytes_of(&append.entries);
+        let bytes = 2 * logged + unflushed;
+        if free >= bytes {
             return true;
         }
 
-        self.awaited = Some(Awaited { term, entry: (entry.index, entry.term), bytes });
+        // If the majority needs this node, all later writes wait too, and so do the deletes that
+        // could make room.
+        if self.awaits_room_for_long() && large.index > append.commit && free >= logged {
+            return true;
+        }
+
+        self.awaited = Some(Awaited { term, entry: (large.index, large.term), bytes });
         self.next_check = Nanos::ZERO;
         false
+    }
+
+    /// Whether a follower has freed all the space that it can, and still lacks room for an entry.
+    pub const fn awaits_room_for_long(&self) -> bool {
+        self.awaited.is_some() && self.is_low_for_long
+    }
+
+    /// The bytes that the log and the flushes have written since the start.
+    fn written_bytes(&self, core: &Core) -> u64 {
+        self.all_logged_bytes + core.machine.engine_stats().map_or(0, |stats| stats.flushed_bytes)
     }
 
     /// Whether less than the reserve was free at the last measurement.
@@ -278,6 +315,7 @@ impl Space {
     /// The log wrote a group of `bytes`, which completes everything up to `through`.
     pub fn log_has_space(&mut self, through: Option<IoId>, bytes: u64) {
         self.logged_bytes += bytes;
+        self.all_logged_bytes += bytes;
         self.logged_while_low = if self.is_low() { self.logged_while_low + bytes } else { 0 };
         self.log_full = false;
         self.hard_state.take_if(|io| Some(*io) <= through);
@@ -362,6 +400,7 @@ impl Space {
     /// Submits the job that measures the free space and checks the data directory.
     pub fn submit_check(&mut self, core: &mut Core) {
         self.logged_bytes = 0;
+        self.written_before_check = self.written_bytes(core);
         let disk = core.env.disk.clone();
         let dir = core.config.dir.clone();
         let look = self.has_data_dir.then(|| {
