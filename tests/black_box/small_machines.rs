@@ -197,9 +197,9 @@ fn small_follower_that_the_majority_needs_does_not_stop_the_writes() {
     // With its reserve file, the node has 20 MiB. It is not full, but it lacks room to log and
     // flush the entry.
     let reserved = || disk.outside("RESERVE").metadata().map_or(0, |file| file.len());
-    wait_until("the reserve is complete", || reserved() == 12 * MIB);
-    disk.fill(8 * MIB);
-    let free = || metric(cluster.node(3), "beachd_disk_free_bytes") as u64;
+    wait_until("the reserve is complete", || reserved() > 10 * MIB);
+    disk.fill(20 * MIB - reserved());
+    let free = || metric(cluster.daemon(3), "beachd_disk_free_bytes") as u64;
     wait_until("the node has measured its disk", || free() < 23 * MIB);
     assert!(free() > 16 * MIB, "{}", free());
 
@@ -207,7 +207,7 @@ fn small_follower_that_the_majority_needs_does_not_stop_the_writes() {
     let mut leader = cluster.node(1).connect();
     leader.write(&largest_batch(0));
     wait_until("a delete commits", || !matches!(leader.delete(b"a").response, Response::Error(_)));
-    assert!(metric(cluster.node(1), "beachd_last_sequence") >= 3.0, "the large write is missing");
+    assert!(metric(cluster.daemon(1), "beachd_last_sequence") >= 3.0, "the large write is missing");
 }
 
 /// Guarantee: F2
