@@ -140,8 +140,9 @@ impl World {
         self.next_life(slot);
         let machine = &mut self.machines[slot];
         machine.disk.restart();
-        // A pod may return with a different limit.
-        let memory_kib = pick(&mut self.random, &MEMORY_MIB) << 10;
+        // A pod may return with a different limit. Only the largest has room for all regions.
+        let smallest = if self.begin == Begin::Regions { MEMORY_MIB.len() - 1 } else { 0 };
+        let memory_kib = pick(&mut self.random, &MEMORY_MIB[smallest..]) << 10;
         machine.disk.write_file("/proc/meminfo", format!("MemTotal: {memory_kib} kB\n").as_bytes());
         if self.deployment.uses_tls {
             Certificates::get().install(slot, &machine.disk);
