@@ -87,12 +87,21 @@ func (w *watcher) start(r *resource, from int64) {
 }
 
 func (w *watcher) follow(ctx context.Context, responses clientv3.WatchChan) {
+	var notified int64
 	for response := range responses {
 		if ctx.Err() != nil {
 			return
 		}
 		must(response.Err())
+		if response.IsProgressNotify() {
+			notified = response.Header.Revision
+		}
 		for _, event := range response.Events {
+			// After a reconnect, Debian's client asks for the notified revision again
+			// (docs/etcd.md). If this event is new, the count shows it as lost.
+			if event.Kv.ModRevision == notified {
+				continue
+			}
 			eventTimes.add(ageOf(event.Kv.Value))
 			w.accept(event, true)
 		}
