@@ -231,9 +231,13 @@ impl Shape {
     /// Gives a node the tiny limits, and makes it report what the rules need.
     pub(crate) fn shrink(&self, config: &mut NodeConfig) {
         // A node with little memory flushes at other entries than its peers, and forgets changes
-        // sooner.
+        // sooner. Below 32 KiB, one entry fills a memtable. Each entry then takes a block of the
+        // disk, so that a small disk cannot even hold the live data.
         let divisor = if config.memtable_bytes < DEFAULT_MEMTABLE_BYTES / 4 { 2 } else { 1 };
-        config.memtable_bytes = self.memtable_bytes / divisor;
+        config.memtable_bytes = self.memtable_bytes;
+        if self.memtable_bytes / divisor >= 32 << 10 {
+            config.memtable_bytes /= divisor;
+        }
         config.compaction = self.compaction;
         config.cache_bytes = self.cache_bytes.min(config.cache_bytes);
         config.segment_bytes = self.segment_bytes;
