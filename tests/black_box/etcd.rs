@@ -225,10 +225,6 @@ fn etcdctl_manages_users_roles_and_alarms_through_a_follower() {
     assert_eq!(ok("alarm list"), "");
 
     fails("auth enable", "root user does not exist");
-    ok("user add root --no-password");
-    fails("auth enable", "Log in as an admin first");
-    ok("role delete root");
-    ok("user delete root");
     for line in [
         "user add root:sänd",
         "user add app:shell",

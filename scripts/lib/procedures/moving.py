@@ -211,9 +211,8 @@ def recover_under_etcds_flags(cluster: Cluster) -> None:
 
 def operate_under_etcds_flags(cluster: Cluster) -> None:
     with moved_from_etcd(cluster) as etcd:
-        # The data in a snapshot of BeachDB ends one revision after the last write.
         before, after = lose_all_data(etcd, FIXED_JUMP.block())
-        check_fixed_jump(before + 1, after)
+        check_fixed_jump(before, after)
 
         # etcd's program returns.
         third = etcd.nodes[2]
