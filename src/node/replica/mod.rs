@@ -387,7 +387,7 @@ impl Replica {
     }
 
     /// Proposes the entries that requests make due, and that cannot wait for a tick: lease
-    /// renewals, new rules, and urgent history floors. A time mark shares their sync.
+    /// renewals, new rules, and history floors. A time mark shares their sync.
     pub fn end_turn(&mut self, now: Nanos, out: &mut Vec<Output>) -> Consequences {
         let mut step = Step::new(now, out);
         let lacks_space = || self.space.is_read_only(&self.core);
@@ -399,7 +399,7 @@ impl Replica {
         if let Some(entry) = self.new_rules.due(&self.core, &self.peers, now) {
             self.propose_own(&mut step, entry);
         }
-        if self.apply.history.is_urgent(&self.core) {
+        if self.apply.history.may_be_due(&self.core) {
             self.propose_due_floor(&mut step);
         }
         if let Some(entry) = self.dating.due(&self.core, &self.space, &self.peers, now)

@@ -66,6 +66,8 @@ pub(crate) struct History {
     is_wanted: bool,
     /// The last sequence number that a client's write got.
     changed: SequenceNumber,
+    /// The value of `changed` at the last check for a due floor.
+    checked: SequenceNumber,
     /// Samples of `changed`, with their times. Both ascend, and all numbers are above the floor.
     marks: VecDeque<(Nanos, SequenceNumber)>,
     /// The time of the last mark that the floor has reached; `None` if this node does not know it.
@@ -175,9 +177,10 @@ impl History {
         Some(to)
     }
 
-    /// Whether requests may have made a floor due, so that it cannot wait for a tick.
-    pub fn is_urgent(&self, core: &Core) -> bool {
-        self.is_awaited(core) || has_many_deletes(core)
+    /// Whether requests may have made a floor due. Fast writes can fill a small disk, or reach the
+    /// limit of range deletes, before the next tick.
+    pub fn may_be_due(&self, core: &Core) -> bool {
+        self.is_awaited(core) || self.checked < self.changed
     }
 
     /// Returns the floor that this node is to propose now. If Raft refuses it, it is due again
@@ -189,6 +192,7 @@ impl History {
         peers: &Peers,
         now: Nanos,
     ) -> Option<WriteBatch> {
+        self.checked = self.changed;
         let is_auto = core.config.history_ns == AUTO_HISTORY_NS;
         let keep_ns = if is_auto { DEFAULT_HISTORY_NS } else { core.config.history_ns };
         let floor = core.replicated.floor();
@@ -199,7 +203,8 @@ impl History {
         if floor.is_some() && space.is_read_only(core) {
             useful = self.full_disk.useful_floor(core, now);
         }
-        let early_limit = if has_many_deletes(core) { SequenceNumber::MAX } else { useful };
+        let has_many_deletes = core.machine.range_deletes() >= MAX_RANGE_DELETES / 2;
+        let early_limit = if has_many_deletes { SequenceNumber::MAX } else { useful };
         let is_short = floor.is_some_and(|floor| floor < early_limit);
         if let Some(floor) = floor {
             self.mark(now, keep_ns, floor, is_short);
@@ -230,10 +235,6 @@ impl History {
         // The apply step would round a number inside a batch down, and free too little.
         Some(WriteBatch::floor(core.replicated.timeline().whole_after(next)))
     }
-}
-
-fn has_many_deletes(core: &Core) -> bool {
-    core.machine.range_deletes() >= MAX_RANGE_DELETES / 2
 }
 
 #[cfg(test)]
