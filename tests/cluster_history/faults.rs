@@ -9,7 +9,8 @@ use testkit::cluster::{Cluster, Node};
 use testkit::{PATIENCE, Ran, let_time_pass, wait_for, wait_until};
 
 /// What one [`piece`] adds to the log.
-const PIECE: usize = 1 << 20;
+/// Less than a large write, which a follower without room would drop instead of logging it.
+const PIECE: usize = 1_000 << 10;
 
 /// Entries that a node misses with each [`piece`], and more than one at a time.
 const SMALL: usize = 32;
