@@ -30,15 +30,15 @@ from lib.grpc import Caller, field
 from lib.launch import Launcher, free_ports, member_flags
 from lib.script import TARGET, help_if_asked, need
 
-# For CI's build, which has no link-time optimization, and with a history.
+# For CI's build, which has no link-time optimization, and with a history. Heartbeats and pulses add a fraction to a lone request's messages.
 STORED: dict[str, dict[str, float]] = {
     "put": {"instructions": 11_460},
     "get": {"instructions": 6_400},
     "txn": {"instructions": 66_220},
     "range": {"instructions": 49_050},
-    "lone put": {"instructions": 200_000, "messages": 8, "turns": 15},
-    "lone get": {"instructions": 77_000, "messages": 4, "turns": 5},
-    "lone txn": {"instructions": 270_000, "messages": 8, "turns": 16},
+    "lone put": {"instructions": 210_000, "messages": 4.3, "turns": 7.5},
+    "lone get": {"instructions": 104_000, "messages": 4.1, "turns": 4.4},
+    "lone txn": {"instructions": 300_000, "messages": 4.3, "turns": 7.9},
 }
 ALLOWED_RATIO = 1.1
 REQUESTS = 12_800
