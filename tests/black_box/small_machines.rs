@@ -71,8 +71,9 @@ fn directory_of_a_large_machine_serves_in_128_mib() {
     let mut small = Daemon::start_under(&wrap.each_ref().map(String::as_str), dir.path(), &[]);
     let _watch = Http::watch(small.listen, &json!({"key": b64("other")}));
     rewrite(&small, 120, || ());
-    // Several such values need further memory in a compaction (docs/sizing.md).
-    small.connect().put_patiently(b"large", &vec![1; MAX_VALUE_BYTES]).written();
+    for key in 0..10 {
+        small.connect().put_patiently(&[key], &vec![key; MAX_VALUE_BYTES]).written();
+    }
     small.assert_alive();
     assert_eq!(group.killed(), Some(0));
 }
