@@ -240,7 +240,10 @@ pub(super) fn compress_block(
     }
     let payload = &out[start + BLOCK_HEADER_BYTES..];
     let room = lz4_flex::block::get_maximum_output_size(payload.len());
-    scratch.resize(room.max(scratch.len()), 0);
+    if scratch.len() < room {
+        // Unlike a resized buffer, a new one takes memory only where it is written.
+        *scratch = vec![0; room];
+    }
     let Ok(len) = lz4_flex::block::compress_into(payload, scratch) else { return COMPRESSION_NONE };
     if len + 4 > payload.len() - payload.len() / 8 {
         return COMPRESSION_NONE;

@@ -406,6 +406,9 @@ impl SectionIter {
         &mut self,
         step: impl FnOnce(&mut Cursor) -> Result<bool, Fault>,
     ) -> Result<bool, TableError> {
+        if let Some(value) = self.loaded.take() {
+            self.values.leave(value);
+        }
         let cursor = self.cursor.as_mut().expect("a block is open");
         step(cursor).map_err(|fault| {
             self.valid = false;
@@ -420,10 +423,6 @@ impl SectionIter {
         let checked = check_entry(cursor.block(), &cursor.value_range(), cursor.key().1);
         self.valid = checked.is_ok();
         checked.map_err(|fault| fault.in_file(self.table.file().path()))?;
-        if !cursor.is_reference() {
-            return Ok(());
-        }
-        self.loaded = None;
-        if self.is_lazy { Ok(()) } else { self.load() }
+        if self.is_lazy || !cursor.is_reference() { Ok(()) } else { self.load() }
     }
 }

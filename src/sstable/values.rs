@@ -37,6 +37,9 @@ const NEAR_BLOCKS: u64 = 3;
 /// A reader reads ahead from this score on. A near read adds 1, up to twice this number, and any
 /// other read subtracts 2. Scattered reads thus rarely read more than their blocks.
 const WALK_SCORE: u8 = 3;
+/// A reader does not keep a longer value. A merge has a reader for each of its sstables, so their
+/// values would add up.
+const MAX_KEPT_BYTES: usize = 256 << 10;
 
 /// The longest payload of a value block with several values. Watches and gets need scattered
 /// values, so the blocks are short, unless they are compressed.
@@ -192,6 +195,15 @@ impl ValueReader {
     /// The block that [`ValueReader::fetch`] has returned last.
     pub fn block(&self) -> &Block {
         &self.last.as_ref().expect("a value block was fetched").1
+    }
+
+    /// The iterator has moved away from this value of the last block.
+    #[inline]
+    pub fn leave(&mut self, value: Range<usize>) {
+        if value.len() > MAX_KEPT_BYTES {
+            self.last = None;
+            self.ahead = ReadAhead::default();
+        }
     }
 
     /// The end of the last block that was read from the disk.

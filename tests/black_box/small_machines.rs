@@ -9,7 +9,7 @@ use testkit::cgroup::MemoryCgroup;
 use testkit::cluster::{Cluster, Place};
 use testkit::gateway::{Http, b64};
 use testkit::small_disk::SmallDisk;
-use testkit::{Daemon, batch_of, metric, or_skip, program, wait_until};
+use testkit::{Daemon, batch_of, beachctl, metric, or_skip, program, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -74,6 +74,11 @@ fn directory_of_a_large_machine_serves_in_128_mib() {
     for key in 0..10 {
         small.connect().put_patiently(&[key], &vec![key; MAX_VALUE_BYTES]).written();
     }
+    for key in 0..10 {
+        small.connect().put_patiently(&[key], &largest_value(key.into())).written();
+    }
+    let endpoint = small.listen.to_string();
+    beachctl(&["--endpoints", &endpoint, "--timeout", "60s", "compact"], b"").ok();
     small.assert_alive();
     assert_eq!(group.killed(), Some(0));
 }

@@ -149,6 +149,21 @@ fn scattered_values_cost_about_their_size() {
 }
 
 #[test]
+fn iterator_frees_each_very_large_value_that_it_leaves() {
+    let mut model = Model::new();
+    (1..=6).for_each(|n| put(&mut model, &[n], n.into(), Some(&vec![n; 1 << 20])));
+    let file = MemFile::with(build_as(&model, &BuildOptions::default(), Some(0)));
+    let mut iter = Arc::new(Table::open(file, 1).unwrap()).iter().lazy();
+    iter.seek_to_first().unwrap();
+    for n in 1..=6 {
+        iter.load_value().unwrap();
+        let value = iter.value_bytes();
+        iter.next().unwrap();
+        assert!(value.is_unique() && value[0] == n, "{n}");
+    }
+}
+
+#[test]
 fn get_caches_its_value_block() {
     let cache = BlockCache::new(1 << 20);
     let (_, table) = open_cached(large_values().1, 1, &cache);
