@@ -116,7 +116,9 @@ impl SmallDisk {
         let bytes = self.free().saturating_sub(but.max(1 << 20));
         let mut fallocate = Command::new("fallocate");
         let took = fallocate.args(["-l", &bytes.to_string()]).arg(&balloon).status();
-        assert!(took.expect("fallocate is there").success(), "{bytes} bytes for the balloon");
+        // It also fails if the daemon has just taken some of the space. Writes then take the rest.
+        let has_all = took.expect("fallocate is there").success();
+        assert!(has_all || but == 0, "{bytes} bytes for the balloon");
         if but == 0 {
             let mut rest = fs::OpenOptions::new().append(true).open(&balloon).expect("ours");
             while rest.write_all(&[1; PIECE]).is_ok() {}
