@@ -64,7 +64,9 @@ pub fn deletes_one_key(change: &Change) -> bool {
     match &change.kind {
         ChangeKind::Put { .. } => false,
         ChangeKind::Delete => true,
-        ChangeKind::DeleteRange { end } => end.strip_suffix(b"\0") == Some(&change.key[..]),
+        ChangeKind::DeleteRange { end } => {
+            !change.key.is_empty() && end.strip_suffix(b"\0") == Some(&change.key[..])
+        }
     }
 }
 
