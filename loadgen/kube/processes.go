@@ -65,9 +65,13 @@ func (p *process) awaitReady() { must(p.AwaitReady(p.probe, *patience)) }
 // markRunning ends a restart.
 func (p *process) markRunning() { p.pid.Store(int64(p.Pid())) }
 
+// The number of times that a member was stopped.
+var stopCount atomic.Int64
+
 // stop returns when the process has ended.
 func (p *process) stop(signal syscall.Signal) {
 	p.pid.Store(0)
+	stopCount.Add(1)
 	p.Stop(signal)
 }
 

@@ -87,7 +87,7 @@ func (w *watcher) start(r *resource, from int64) {
 }
 
 func (w *watcher) follow(ctx context.Context, responses clientv3.WatchChan) {
-	var notified int64
+	var notified, repeats int64
 	for response := range responses {
 		if ctx.Err() != nil {
 			return
@@ -97,9 +97,10 @@ func (w *watcher) follow(ctx context.Context, responses clientv3.WatchChan) {
 			notified = response.Header.Revision
 		}
 		for _, event := range response.Events {
-			// After a reconnect, Debian's client asks for the notified revision again
+			// After a member's stop, Debian's client asks for the notified revision again
 			// (docs/etcd.md). If this event is new, the count shows it as lost.
-			if event.Kv.ModRevision == notified {
+			if event.Kv.ModRevision == notified && repeats < stopCount.Load() {
+				repeats++
 				continue
 			}
 			eventTimes.add(ageOf(event.Kv.Value))
