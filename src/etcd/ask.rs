@@ -4,11 +4,12 @@ use crate::Status;
 use crate::internal::{NodePort, ScratchJob};
 use crate::token::Credentials;
 use beachdb_base::access::{AccessEntry, Secret, SlowSalt};
+use beachdb_base::batch::{BatchRef, WriteBatch};
 use beachdb_base::limits::MAX_ADDRESS_BYTES;
 use beachdb_base::txn::{Txn, TxnOp, TxnRef};
 use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::internal::{Command, History, Operation, Subject, TxnCommand, WatchCommand};
-use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest};
+use beachdb_proto::{AdminRequest, AuthRequest, LeaseIds, LeaseRequest, Opcode};
 use std::rc::Rc;
 
 /// The bytes that are counted for a request in addition to its keys and values.
@@ -24,6 +25,8 @@ pub(crate) enum Ask {
     LastSeq {
         is_stale: bool,
     },
+    /// A write that takes a revision, and changes no key.
+    EmptyRevision,
     Watch {
         from: SequenceNumber,
         wait_ms: u32,
@@ -100,6 +103,7 @@ impl Ask {
                 self,
                 Self::Txn { .. }
                     | Self::LastSeq { .. }
+                    | Self::EmptyRevision
                     | Self::Lease(_)
                     | Self::Renew(_)
                     | Self::Change(..)
@@ -117,6 +121,7 @@ impl Ask {
                 password.len()
             }
             Self::LastSeq { .. }
+            | Self::EmptyRevision
             | Self::Lease(_)
             | Self::Admin(_)
             | Self::Describe(_)
@@ -137,9 +142,17 @@ impl Ask {
     pub fn submit(self, node: &mut dyn NodePort, id: u64, user: u64, now: Nanos, deadline: Nanos) {
         let bytes = self.wire_bytes();
         let is_stale = self.is_stale();
+        let mut batch;
         let operation = match self {
             Self::Txn { txn, .. } => Operation::Txn(txn),
             Self::LastSeq { .. } => Operation::LastSeq,
+            Self::EmptyRevision => {
+                // No key is below this bound, and a native delete always takes a revision.
+                batch = WriteBatch::new();
+                batch.delete_range(b"", b"\0").expect("the range is valid");
+                let batch = BatchRef::parse(batch.as_bytes()).expect("the batch is valid");
+                Operation::Write { opcode: Opcode::Write, batch }
+            }
             Self::Watch { from, wait_ms, max_bytes, ref range, with_previous, has_begun } => {
                 let (start, end) = &**range;
                 Operation::Watch(WatchCommand {

@@ -132,6 +132,8 @@ pub(crate) struct CallState {
 pub(crate) struct Shared {
     pub now: Nanos,
     pub view: NodeView,
+    /// See [`NodePort::history_from`](crate::internal::NodePort::history_from).
+    pub history_from: SequenceNumber,
     /// `None`: the call has ended, but its id is still in use.
     pub calls: SlotMap<CallId, Option<Box<CallState>>>,
     pub tasks: SlotMap<TaskId, Box<Task>>,

@@ -262,6 +262,7 @@ impl Calls {
             shared.now = now;
             shared.barrier = barrier;
             shared.view = node.view();
+            shared.history_from = node.history_from();
             shared.decoded_bytes = 0;
             if std::mem::take(&mut shared.has_new_probe) {
                 shared.condition = node.condition();

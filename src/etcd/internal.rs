@@ -9,8 +9,8 @@ pub use crate::snapshot::restored_wal::{DamagedWal, RestoredMembers, is_empty_wa
 pub use crate::version::Version;
 
 use crate::{CallObserver, Condition, LoginInputs, NodeView};
-use beachdb_base::Nanos;
 use beachdb_base::access::{Account, AccountKey, SlowSalt};
+use beachdb_base::{Nanos, SequenceNumber};
 use beachdb_proto::internal::Command;
 use std::rc::Rc;
 
@@ -31,6 +31,10 @@ pub struct ApiSettings {
 pub trait NodePort: Accounts + Health {
     /// Its state now.
     fn view(&self) -> NodeView;
+    /// The revision to which a restore or a recovery has jumped, or zero. It has no changes.
+    fn history_from(&self) -> SequenceNumber {
+        SequenceNumber::ZERO
+    }
     /// Sends a command. Its reply comes through [`Calls::deliver`](crate::Calls::deliver).
     fn submit(&mut self, command: Command<'_>);
     /// Makes the node answer a watch now, even without a change.

@@ -28,10 +28,11 @@ mod spilled;
 mod tests;
 mod tombstones;
 
+use crate::ask::Ask;
 use crate::bolt::BoltWriter;
 use crate::call::{Call, MemoryReservation};
 use crate::messages::{MemberListRequest, StoredLease};
-use crate::{Code, Status, lease, login, outage, watch};
+use crate::{Code, NodeView, Status, lease, login, outage, watch};
 use access::StoredAccess;
 use beachdb_base::SequenceNumber;
 use download::Download;
@@ -129,17 +130,50 @@ async fn pin(call: &Call) -> Result<(PinnedKeys<'_>, Tombstones), Status> {
             Err(status) if status == Status::COMPACTED && call.view().last_seq > revision => {
                 keys = PinnedKeys::new(call).await?;
             }
-            // This node serves no watch from the revision, for example after a restore. That must
-            // not prevent a backup.
-            Err(status) => {
-                let why = status.message;
-                log::info!(
-                    "snapshot: the file omits the deletes of its last revision revision={revision} reason={why:?}"
-                );
+            Err(_) if is_before_history(call, revision) => {
                 return Ok((keys, Tombstones::none(call)));
+            }
+            Err(status) if status == Status::COMPACTED => {
+                drop(keys);
+                add_empty_revision(call, revision).await?;
+                keys = PinnedKeys::new(call).await?;
+            }
+            Err(Status { code, message }) => {
+                let why = format!("the changes of revision {revision} cannot be read ({message})");
+                return Err(not_saved(code, &why));
             }
         }
     }
+}
+
+/// Whether no member has ever served a watch from this revision, so that none can be resumed there.
+fn is_before_history(call: &Call, revision: SequenceNumber) -> bool {
+    // A floor is above the last revision only when the history has just begun.
+    let NodeView { floor, last_seq, .. } = call.view();
+    floor.is_none_or(|floor| floor > last_seq) || revision <= call.shared().history_from
+}
+
+/// Moves the cluster past a revision whose changes this node has dropped to free space. A file of
+/// that revision would hide its deletes from watchers. If the file only claimed the next revision,
+/// a restore that adds the later changes would skip one.
+async fn add_empty_revision(call: &Call, dropped: SequenceNumber) -> Result<(), Status> {
+    let explain = |status: Status| {
+        let is_closed = status == Status::NO_LEADER && call.view().has_leader;
+        let why = if is_closed { "it forwards no writes" } else { &status.message };
+        let why = format!(
+            "this node has dropped the changes of revision {dropped} to free space, and cannot \
+             add a revision ({why})"
+        );
+        not_saved(status.code, &why)
+    };
+    call.ask(Ask::EmptyRevision).await.map_err(explain)?;
+    log::info!("snapshot: added an empty revision, as the last one was dropped revision={dropped}");
+    call.catch_up().await.map_err(explain)
+}
+
+fn not_saved(code: Code, why: &str) -> Status {
+    let advice = "save the snapshot at another member, or use beachctl backup --stale";
+    Status::own(code, format!("no snapshot was saved, because {why}; {advice}"))
 }
 
 fn revision_key((revision, position): Place) -> [u8; REVISION_KEY_BYTES] {

@@ -711,6 +711,13 @@ impl<L: LogStore, S: StateMachine> Node<L, S> {
         self.router.cx.replica.rows().floor()
     }
 
+    /// The sequence number to which a restore or a recovery has jumped, or zero.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn history_from(&self) -> SequenceNumber {
+        self.router.cx.replica.rows().history_from()
+    }
+
     /// Whether only changes of keys take sequence numbers.
     #[must_use]
     pub const fn numbers_keys_only(&self) -> bool {

@@ -13,7 +13,7 @@ use crate::observation::counters::Gauges;
 use crate::observation::limit_hits::Limit;
 use beachdb_base::breakdown::Breakdown;
 use beachdb_base::trace::Stage;
-use beachdb_base::{Nanos, RegionId};
+use beachdb_base::{Nanos, RegionId, SequenceNumber};
 use beachdb_etcd::internal::{Health, NodeMemory, NodePort};
 use beachdb_etcd::{CallObserver, Condition, NodeView};
 use beachdb_node::internal::Output;
@@ -64,6 +64,10 @@ impl Intake for Front<'_> {
 }
 
 impl NodePort for Front<'_> {
+    fn history_from(&self) -> SequenceNumber {
+        self.cx.service.node().history_from()
+    }
+
     fn run_scratch_job(&mut self, id: u64, job: beachdb_etcd::internal::ScratchJob) -> bool {
         super::scratch_jobs::submit(self.cx, Origin { conn: self.conn, request_id: id }, job);
         true

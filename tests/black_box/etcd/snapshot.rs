@@ -275,6 +275,33 @@ fn full_node_saves_a_snapshot_without_a_temporary_file() {
     wait_until("the warning", || daemon.log().contains("repeated scans"));
 }
 
+/// Guarantee: F2
+#[test]
+#[ignore = "long"]
+fn snapshot_never_ends_at_a_revision_whose_deletes_were_dropped() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let Some(disk) = or_skip(SmallDisk::new(&dir.path().join("small"), 256)) else { return };
+    let wrap = disk.wrap();
+    let wrap = Vec::from_iter(wrap.iter().map(String::as_str));
+    let daemon = Daemon::start_under(&wrap, disk.at(), &["--compression", "none"]);
+    scatter(&daemon, 2_000, &[10_000]);
+    let mut http = Http::connect(daemon.listen);
+    let revision_of = |file: Vec<u8>| {
+        let file = SnapshotFile::open(&file[..]).expect("it is a snapshot");
+        file.read_history::<String>(|_| Ok(())).expect("it is whole").end().0
+    };
+
+    disk.fill(0);
+    let all = serde_json::json!({"key": "AA==", "range_end": "AA=="});
+    let deleted = number(&http.ok("kv/deleterange", &all)["header"]["revision"]);
+    let dropped = format!("drops its history before sequence={}", deleted + 1);
+    wait_until("the node drops the delete", || daemon.log().contains(&dropped));
+
+    let saved = revision_of(download(&daemon, || ()));
+    assert!(saved > deleted, "{saved}");
+    assert_eq!(number(&http.ok("kv/range", &all)["header"]["revision"]), saved);
+}
+
 /// Runs `beachd restore` from `keys.db` into the directory `name`, and returns what it prints.
 fn import(dir: &Path, name: &str, flags: &[&str]) -> Result<String, String> {
     let mut restore = program(env!("CARGO_BIN_EXE_beachd"));
@@ -337,6 +364,10 @@ fn etcd_snapshot_keeps_its_revisions() {
         assert!(found["kvs"] == json(at_etcd(dir, &at(revision)))["kvs"], "{name}");
         assert!(found["header"]["revision"].as_u64() > Some(1 << 40), "{name}");
         assert!(etcdctl(daemon.listen, &at("8")).is_err_and(|why| why.contains("compacted")));
+
+        download(&daemon, || ());
+        let after = json(etcdctl(daemon.listen, &READ_ALL));
+        assert_eq!(after["header"]["revision"], found["header"]["revision"], "{name}");
     }
 }
 
