@@ -3,12 +3,12 @@
 //! The operator writes at each node while the fault lasts. These rules must hold after a few
 //! election timeouts:
 //!
-//! - `sick-node-sends-clients-away`: each node either acknowledges the write within two election
-//!   timeouts, sends its clients away, or knows that it is cut off.
+//! - `sick-node-sends-clients-away`: within two election timeouts, each node acknowledges the
+//!   write, sends its clients away, or knows that it is cut off.
 //! - `healthy-nodes-keep-clients`: at most one node sends its clients away or is cut off.
 //! - `leadership-moves`: a leader that is far away or has lost a link hands over within a minute.
 
-use crate::hooks::{SimNode, Verdict, Violation};
+use crate::hooks::{Verdict, Violation};
 use crate::shape::pick;
 use crate::world::World;
 use crate::world::operator::Errand;
@@ -41,10 +41,6 @@ enum Sickness {
     CutLink,
     /// The leader is a fifth of an election timeout away.
     FarLeader,
-}
-
-fn has_no_clients(node: &SimNode) -> bool {
-    node.sends_clients_away() || node.is_cut_off()
 }
 
 impl World {
@@ -147,17 +143,29 @@ impl World {
                 break;
             }
         }
+        self.check_each_node(sickness)
+    }
 
+    fn has_no_clients(&self, slot: usize) -> bool {
+        self.machines[slot].node().is_some_and(|it| it.sends_clients_away() || it.is_cut_off())
+    }
+
+    fn check_each_node(&mut self, sickness: Sickness) -> Verdict {
+        let patience_ns = 2 * self.shape.election_timeout_ns;
         let mut closed = 0;
         for slot in 0..self.machines.len() {
-            if self.machines[slot].node().is_some_and(has_no_clients) {
-                closed += 1;
-            } else if !self.serves(slot, self.now.plus(2 * timeout_ns))? {
+            if !self.has_no_clients(slot) && self.serves(slot, self.now.plus(patience_ns))? {
+                continue;
+            }
+            // The others drop their links to a mute node one after the other. In between, it knows
+            // no better follower, but is not cut off yet.
+            if !self.has_no_clients(slot) {
                 let reply = self.operator.probed.values().next_back();
                 let what =
                     format!("{sickness:?}: n{} got {reply:?}: {}", slot + 1, self.describe());
                 return Err(Violation::new("sick-node-sends-clients-away", what));
             }
+            closed += 1;
         }
         if closed > 1 {
             let what = format!("{sickness:?}: {closed} nodes have no clients: {}", self.describe());
@@ -210,6 +218,21 @@ mod tests {
         assert!(!world.are_all_linked());
         world.run_until(world.now.plus(RELINK_NS)).unwrap();
         assert!(world.are_all_linked());
+    }
+
+    #[test]
+    fn mute_node_may_lose_its_links_one_after_the_other() {
+        let mut world = cluster(3);
+        world.run_until(world.calm_at).unwrap();
+        let leader = world.leader().unwrap();
+        let (sick, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        world.infect(Sickness::Mute, sick, leader);
+        assert_eq!(world.wait_for(NOTICE_TIMEOUTS, |it| it.has_no_clients(sick)), Ok(true));
+
+        world.infect(Sickness::CutLink, sick, other);
+        assert_eq!(world.wait_for(NOTICE_TIMEOUTS, |it| !it.has_no_clients(sick)), Ok(true));
+        world.infect(Sickness::Isolated, sick, leader);
+        assert_eq!(world.check_each_node(Sickness::Mute), Ok(()));
     }
 
     #[test]
