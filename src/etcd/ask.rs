@@ -147,7 +147,7 @@ impl Ask {
             Self::Txn { txn, .. } => Operation::Txn(txn),
             Self::LastSeq { .. } => Operation::LastSeq,
             Self::EmptyRevision => {
-                // No key is below this bound, and a native delete always takes a revision.
+                // This range contains no key, but a native delete always takes a revision.
                 batch = WriteBatch::new();
                 batch.delete_range(b"", b"\0").expect("the range is valid");
                 let batch = BatchRef::parse(batch.as_bytes()).expect("the batch is valid");

@@ -146,16 +146,16 @@ async fn pin(call: &Call) -> Result<(PinnedKeys<'_>, Tombstones), Status> {
     }
 }
 
-/// Whether no member has ever served a watch from this revision, so that none can be resumed there.
+/// Whether the history begins after this revision, as after a restore. No watch can resume there.
 fn is_before_history(call: &Call, revision: SequenceNumber) -> bool {
     // A floor is above the last revision only when the history has just begun.
     let NodeView { floor, last_seq, .. } = call.view();
     floor.is_none_or(|floor| floor > last_seq) || revision <= call.shared().history_from
 }
 
-/// Moves the cluster past a revision whose changes this node has dropped to free space. A file of
-/// that revision would hide its deletes from watchers. If the file only claimed the next revision,
-/// a restore that adds the later changes would skip one.
+/// Commits an empty revision, because this node has dropped the changes of the last one. A snapshot
+/// of the dropped revision would hide its deletes from watchers. The new revision must be real:
+/// otherwise a restore that replays the later changes would skip the write that takes its number.
 async fn add_empty_revision(call: &Call, dropped: SequenceNumber) -> Result<(), Status> {
     let explain = |status: Status| {
         let is_closed = status == Status::NO_LEADER && call.view().has_leader;
@@ -167,7 +167,7 @@ async fn add_empty_revision(call: &Call, dropped: SequenceNumber) -> Result<(), 
         not_saved(status.code, &why)
     };
     call.ask(Ask::EmptyRevision).await.map_err(explain)?;
-    log::info!("snapshot: added an empty revision, as the last one was dropped revision={dropped}");
+    log::info!("snapshot: added an empty revision after a dropped one dropped={dropped}");
     call.catch_up().await.map_err(explain)
 }
 

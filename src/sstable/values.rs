@@ -197,7 +197,7 @@ impl ValueReader {
         &self.last.as_ref().expect("a value block was fetched").1
     }
 
-    /// The iterator has moved away from this value of the last block.
+    /// Frees the last block if the iterator has just left a very large value in it.
     #[inline]
     pub fn leave(&mut self, value: Range<usize>) {
         if value.len() > MAX_KEPT_BYTES {
