@@ -3,8 +3,7 @@
 //! Writes, reads, takes a snapshot, flushes, closes, and opens again. Run it twice with the same
 //! directory: the visits of the first run are still there.
 
-use beachdb::base::batch::WriteBatch;
-use beachdb::engine::{Db, DbOptions, WriteOptions};
+use beachdb::engine::{Db, DbOptions, WriteBatch, WriteOptions};
 use std::error::Error;
 use std::path::PathBuf;
 

@@ -37,7 +37,7 @@ prints_block() { # NUMBER COMMAND…: runs the command against the node, and com
 }
 same_as_page python 1 examples/first_program.py
 same_as_page go 1 examples/go/main.go
-same_as_page rust 3 examples/secure.rs
+same_as_page rust 1 examples/secure.rs
 
 make_work_dir target
 export GOPATH=/usr/share/gocode GO111MODULE=off no_proxy=127.0.0.1

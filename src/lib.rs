@@ -1,9 +1,10 @@
-//! **BeachDB** is a Raft-replicated key-value database. Programs use it in two ways:
+//! **BeachDB** is a Raft-replicated key-value database. Programs use it in three ways:
 //!
 //! - [`engine::Db`] is an embedded database: a directory on this machine, opened by this process.
 //! - [`client::Client`] speaks to a `beachd`, or to a cluster of them, and follows its leader. It
 //!   has transactions, watches, [leases](client::Lease), [locks](client::Lock), and
 //!   [elections](client::Election).
+//! - [`server::Server`] runs a node inside this process, alone or as a member of a cluster.
 //!
 //! ```no_run
 //! use beachdb::engine::{Db, DbOptions};
@@ -77,9 +78,9 @@ pub mod raft {
 /// The server: its event loop, settings, and metrics.
 pub mod server {
     pub use beachdb_server::{
-        Cli, Config, ConfigError, Logging, Pages, Reloader, ServerError, config, connection,
-        end_by_signals, etcd_dir, etcd_flags, health, http_answer, keep_files_from_others, metrics,
-        recover, rejoin, restore, run, tls_config,
+        Cli, Config, ConfigError, EmbeddedError, Logging, Pages, Reloader, Server, ServerConfig,
+        ServerError, config, connection, end_by_signals, etcd_dir, etcd_flags, health, http_answer,
+        keep_files_from_others, metrics, recover, rejoin, restore, run, tls_config,
     };
     // The names of version 0.1.0.
     #[doc(hidden)]

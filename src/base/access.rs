@@ -12,6 +12,8 @@
 
 mod bcrypt;
 mod entry;
+#[cfg(feature = "full")]
+mod hashing;
 mod login;
 mod refusal;
 mod role;
@@ -34,7 +36,6 @@ use crate::limits::{
 };
 use crate::reader::Reader;
 use byteorder::{BigEndian, ByteOrder};
-use ring::hmac;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -124,18 +125,6 @@ impl SlowSalt {
         salt[..Self::MARK.len()].copy_from_slice(Self::MARK);
         Self::Argon2(salt)
     }
-
-    /// The verifier of a password that was stretched with this salt.
-    #[must_use]
-    pub fn verifier(self, stretched: &[u8]) -> Verifier {
-        match self {
-            Self::Argon2(salt) => Verifier::salted(salt, stretched),
-            Self::Bcrypt(cost, salt) => {
-                let hash = std::array::from_fn(|at| stretched.get(at).copied().unwrap_or(0));
-                BcryptHash { cost, salt, hash }.into()
-            }
-        }
-    }
 }
 
 /// A salted hash that verifies a token without revealing it.
@@ -155,18 +144,6 @@ impl Verifier {
     /// A verifier that matches no existing token. Checking it takes as long as checking a real one.
     pub const NOBODY: Self = Self { salt: [0; SALT_BYTES], hash: [0; HASH_BYTES] };
 
-    /// Creates the verifier of `token`, with a new salt.
-    pub fn new(token: &Token, random: impl FnMut() -> u64) -> Self {
-        Self::of_password(token.0.as_bytes(), random)
-    }
-
-    /// The same for a token that a person has chosen, and that may have any bytes.
-    pub fn of_password(password: &[u8], mut random: impl FnMut() -> u64) -> Self {
-        let mut salt = [0; SALT_BYTES];
-        salt.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random().to_be_bytes()));
-        Self::salted(salt, password)
-    }
-
     /// The salt with which a password must be stretched before [`Verifier::fits`]; `None` if the
     /// verifier is fast.
     #[must_use]
@@ -174,35 +151,6 @@ impl Verifier {
         match self.bcrypt() {
             Some(BcryptHash { cost, salt, .. }) => Some(SlowSalt::Bcrypt(cost, salt)),
             None => self.salt.starts_with(SlowSalt::MARK).then_some(SlowSalt::Argon2(self.salt)),
-        }
-    }
-
-    fn salted(salt: [u8; SALT_BYTES], token: &[u8]) -> Self {
-        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &salt), token);
-        let mut hash = [0; HASH_BYTES];
-        hash.copy_from_slice(tag.as_ref());
-        Self { salt, hash }
-    }
-
-    /// Whether `token` matches. The time of the check does not depend on how many bytes are
-    /// correct.
-    #[must_use]
-    pub fn fits(&self, token: &[u8]) -> bool {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.salt);
-        match self.bcrypt() {
-            Some(stored) => hmac::verify(&key, token, hmac::sign(&key, &stored.hash).as_ref()),
-            None => hmac::verify(&key, token, &self.hash),
-        }
-        .is_ok()
-    }
-
-    /// Encrypts or decrypts `bytes` with a key stream that depends on the verifier and on
-    /// `context`. A context must never be used to encrypt two different texts.
-    pub fn mask(&self, context: &[u8], bytes: &mut [u8]) {
-        let key = hmac::Key::new(hmac::HMAC_SHA256, &self.hash);
-        for (part, number) in bytes.chunks_mut(HASH_BYTES).zip(0_u64..) {
-            let stream = hmac::sign(&key, &[&number.to_be_bytes(), context].concat());
-            part.iter_mut().zip(stream.as_ref()).for_each(|(byte, mask)| *byte ^= mask);
         }
     }
 }

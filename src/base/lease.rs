@@ -15,6 +15,7 @@ use crate::limits::{
 };
 use crate::reader::Reader;
 use crate::{LeaseId, varint};
+#[cfg(feature = "full")]
 use ring::digest;
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -193,6 +194,7 @@ pub fn id_base(batch: &BatchRef<'_>) -> Option<u64> {
 
 /// The name of the row that attaches `key` to a lease, without [`RESERVED_KEY_PREFIX`]. The value
 /// of the row is the key.
+#[cfg(feature = "full")]
 #[must_use]
 pub fn link_name(id: LeaseId, key: &[u8]) -> Vec<u8> {
     let hash = digest::digest(&digest::SHA256, key);

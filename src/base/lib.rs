@@ -41,13 +41,16 @@ macro_rules! planted {
 }
 
 pub mod access;
+#[cfg(feature = "full")]
 pub mod address;
 #[doc(hidden)]
 pub mod backoff;
 pub mod backup;
 pub mod batch;
+#[cfg(feature = "full")]
 pub mod breakdown;
 pub mod change;
+#[cfg(feature = "full")]
 pub mod character;
 pub mod checksum;
 mod compat;
@@ -64,6 +67,7 @@ pub mod limits;
 pub mod membership;
 mod membership_history;
 pub mod memory;
+#[cfg(feature = "full")]
 mod nearest;
 #[doc(hidden)]
 pub mod new_history;
@@ -78,11 +82,13 @@ pub mod shell;
 pub mod text_reader;
 #[doc(hidden)]
 pub mod timeline;
+#[cfg(feature = "full")]
 pub mod trace;
 pub mod txn;
 pub mod units;
 #[doc(hidden)]
 pub mod usage;
+#[cfg(feature = "full")]
 mod variables;
 pub mod varint;
 
@@ -94,7 +100,9 @@ pub use internal_op::InternalOp;
 pub use key_version::KeyVersion;
 pub use membership::{Member, MemberRole, Membership, MembershipError};
 pub use membership_history::MembershipHistory;
+#[cfg(feature = "full")]
 pub use nearest::nearest;
+#[cfg(feature = "full")]
 pub use variables::ignored_variables;
 
 /// The version of the programs and the library.

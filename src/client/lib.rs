@@ -1,14 +1,21 @@
 //! The blocking client library of BeachDB. Start with [`Client`].
 //!
-//! ```no_run
-//! use beachdb_client::Client;
+//! ```
+//! use beachdb_client::{Client, Expect};
 //!
-//! let mut client = Client::connect("127.0.0.1:7400")?;
+//! # let server = beachdb_server::Server::temporary()?;
+//! # let endpoint = &server.client_address().to_string();
+//! let mut client = Client::connect(endpoint)?; // such as "127.0.0.1:7400"
 //! client.put(b"beach", b"sand")?; // durable when this returns Ok
 //! let found = client.get(b"beach")?.expect("just written");
-//! assert_eq!(&found.value[..], b"sand");
-//! # Ok::<(), beachdb_client::ClientError>(())
+//! assert_eq!(found.value, "sand");
+//!
+//! // This fails if another client has changed the key since the read.
+//! client.put_if(b"beach", b"pebbles", Expect::Seq(found.seq))?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! Your tests can get a node from `Server::temporary()` in the crate `beachdb-server`.
 //!
 //! # Tasks
 //!
@@ -131,10 +138,14 @@ pub mod watch;
 
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
+pub use beachdb_base::batch::{BatchError, WriteBatch};
+pub use beachdb_base::conditions::Expect;
+pub use beachdb_base::{LeaseId, SequenceNumber};
 pub use beachdb_proto::{
     AdminRequest, ClientFilter, Effect, ErrorCode, ErrorReply, HelloReply, LeaseInfo,
     RegionRequest, RegionsReply, ScanEntry, ScanReply, Staleness,
 };
+pub use bytes::Bytes;
 pub use election::{Election, Leader, Observer};
 pub use endpoints::Endpoints;
 pub use error::ClientError;
@@ -153,18 +164,16 @@ pub use beachdb_tls::{ClientTls, Identity, TlsError};
 
 use beachdb_base::access::{AccessChange, Secret};
 use beachdb_base::backoff::Backoff;
-use beachdb_base::batch::{BatchError, BatchRef, WriteBatch};
-use beachdb_base::conditions::Expect;
+use beachdb_base::batch::BatchRef;
 use beachdb_base::limits::MAX_KEY_BYTES;
 use beachdb_base::query::Query;
-use beachdb_base::{LogIndex, Nanos, SequenceNumber};
+use beachdb_base::{LogIndex, Nanos};
 use beachdb_env::Random;
 use beachdb_env::os::{OsClock, OsDisk, OsRandom, pause};
 use beachdb_proto::internal::named_leader;
 use beachdb_proto::{
     KeyList, MonitorRequest, MultiGetReply, Opcode, Request, Response, ScanRequest, TraceRequest,
 };
-use bytes::Bytes;
 use connect::Subject;
 use connection::{Broken, Connection, left};
 use deadline::Progress;

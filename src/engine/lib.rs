@@ -1,5 +1,32 @@
-//! L3: the LSM engine. Batches go into a memtable; full memtables become sstables; reads merge
-//! both.
+//! An embedded key-value database: sorted keys in a directory, with atomic and durable writes.
+//! Start with [`Db`].
+//!
+//! ```
+//! use beachdb_engine::{Db, DbOptions, WriteBatch, WriteOptions};
+//!
+//! # let dir = tempfile::tempdir()?;
+//! # let path = dir.path().join("db");
+//! let db = Db::open(path, DbOptions::default())?;
+//! db.put(b"beach", b"sand")?; // durable when it returns
+//! assert_eq!(db.get(b"beach")?.as_deref(), Some(&b"sand"[..]));
+//!
+//! let mut batch = WriteBatch::new(); // all or nothing
+//! batch.put(b"tide/1", b"low")?;
+//! batch.put(b"tide/2", b"high")?;
+//! db.write(batch, WriteOptions { sync: false })?;
+//! db.sync()?; // now it is durable, too
+//!
+//! let newest = db.scan_prefix(b"tide/").next_back().expect("there are two")?;
+//! assert_eq!(newest.value, "high");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! [`Db`] works with `default-features = false`. This crate then needs no C compiler, and
+//! [`base`] omits the parts that the embedded database does not use.
+//!
+//! # Inside
+//! This crate is L3 of BeachDB, the LSM engine. Batches go into a memtable; full memtables become
+//! sstables; reads merge both.
 //!
 //! ```text
 //!  apply ─▶ active memtable ─freeze─▶ frozen memtables ─flush─▶ level 0 ─compaction─▶ levels 1-6
@@ -113,7 +140,12 @@ mod walk;
 
 /// Ids, batches, and conditions, which calls of this crate take.
 pub use beachdb_base as base;
+pub use beachdb_base::SequenceNumber;
+pub use beachdb_base::batch::{BatchError, WriteBatch};
+pub use beachdb_base::conditions::{Expect, FailedCondition};
+pub use beachdb_sstable::Compression;
 pub use bulk::BulkLoad;
+pub use bytes::Bytes;
 pub use changes::{ChangesJob, ChangesRead};
 pub use compaction::{
     CompactionOptions, MAX_WRITE_STALL_NS, Pressure, RunningCompaction, StallReason,
@@ -135,9 +167,8 @@ pub use snapshot::{FileSnapshot, InstallFault, SnapshotFiles};
 pub use stats::{EngineStats, FrozenSize, LevelStats, StallStats, Work};
 pub use superseded::HistorySample;
 
-use beachdb_base::{LogIndex, SequenceNumber, Term};
+use beachdb_base::{LogIndex, Term};
 use beachdb_env::Completion;
-use bytes::Bytes;
 
 /// How long a flush waits for a retry after the disk was full.
 const RETRY_NS: u64 = 1_000_000_000;

@@ -25,6 +25,7 @@ pub mod net;
 pub mod os;
 mod reserve;
 mod reserve_file;
+#[cfg(feature = "full")]
 pub mod sim;
 
 pub use memory::memory_limit;
@@ -477,4 +478,10 @@ pub struct Env {
     pub disk: Arc<dyn Disk>,
     /// The background jobs.
     pub jobs: Arc<dyn Jobs>,
+}
+
+impl fmt::Debug for Env {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Env").finish_non_exhaustive()
+    }
 }

@@ -1,5 +1,60 @@
-//! L2: the Raft algorithm, as a state machine without I/O.
+//! The Raft algorithm, as a state machine without I/O. Here a lone voter elects itself, and commits
+//! an entry:
 //!
+//! ```
+//! use beachdb_raft::base::{LogIndex, Membership, Nanos, NodeId, ReplicaId, Term};
+//! use beachdb_raft::{Action, Config, Entry, Event, HardState, LogView, Raft, Role, Start};
+//! use std::collections::VecDeque;
+//!
+//! struct Log(Vec<Entry>);
+//!
+//! impl LogView for Log {
+//!     fn first_index(&self) -> LogIndex {
+//!         LogIndex(1)
+//!     }
+//!     fn last(&self) -> (LogIndex, Term) {
+//!         self.0.last().map_or((LogIndex::ZERO, Term::ZERO), |last| (last.index, last.term))
+//!     }
+//!     fn term(&self, index: LogIndex) -> Option<Term> {
+//!         let Some(slot) = index.0.checked_sub(1) else { return Some(Term::ZERO) };
+//!         Some(self.0.get(slot as usize)?.term)
+//!     }
+//!     fn entries(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> Option<Vec<Entry>> {
+//!         let entries = self.0.get(lo.0 as usize - 1..hi.0 as usize)?;
+//!         Some(beachdb_raft::take_entries(entries.iter(), max_bytes))
+//!     }
+//! }
+//!
+//! let me = ReplicaId { node: NodeId(1), incarnation: 0 };
+//! let memberships = vec![(LogIndex::ZERO, Membership::of_voters([me]))];
+//! let start = Start { hard_state: HardState::default(), applied: LogIndex::ZERO, memberships };
+//! let mut log = Log(Vec::new());
+//! let mut raft = Raft::new(&Config::new(me, 7), start, &log);
+//!
+//! let (mut events, mut committed) = (VecDeque::from([Event::Tick]), LogIndex::ZERO);
+//! while let Some(event) = events.pop_front() {
+//!     let mut actions = Vec::new();
+//!     raft.step(Nanos::ZERO, event, &log, &mut actions);
+//!     for action in actions {
+//!         match action {
+//!             // A real driver also stores the vote, truncates the log, and syncs first.
+//!             Action::Persist(persist) => {
+//!                 log.0.extend(persist.entries);
+//!                 events.push_back(Event::Persisted(persist.io));
+//!             }
+//!             Action::RoleChange { role: Role::Leader, .. } => {
+//!                 events.push_back(Event::Propose(vec!["sand".into()]));
+//!             }
+//!             Action::Apply { through } => committed = through,
+//!             _ => {} // A driver with other replicas also sends messages.
+//!         }
+//!     }
+//! }
+//! assert_eq!(log.0[committed.0 as usize - 1].payload, "sand");
+//! ```
+//!
+//! # Events and actions
+//! This crate is L2 of BeachDB.
 //! [`Raft::step`] takes the time, one [`Event`], and a view of the log, and appends [`Action`]s. It
 //! reads no clock and draws its random numbers from a seed, so the same events give the same
 //! actions. A *driver* supplies the events and carries out the actions: the node is one driver, and
@@ -154,6 +209,8 @@ mod cluster_tests;
 
 pub use self::core::Raft;
 pub use api::{Action, Change, Config, Event, Parameters, ProposeError, ReadId, Role, Start};
+/// Ids, times, and memberships, which calls of this crate take.
+pub use beachdb_base as base;
 pub use log::take_entries;
 pub use log::{DurableGroup, LogOutcome, LogStats, LogStore, LogView, MemLog, ReadEntries};
 pub use message::Message;

@@ -4,6 +4,7 @@
 //! | Module | Content |
 //! |---|---|
 //! | `daemon` | The start and the end of the process, with one loop for each region |
+//! | `embedded` | [`Server`]: the same loops inside another program |
 //! | `event_loop` | The loop: turns, fairness, limits, timers, signals |
 //! | `clients` | A client [`connection`], the transports of etcd's API, logins, request records |
 //! | `peers` | The links to the other nodes, and the messages on them |
@@ -21,6 +22,7 @@
 mod clients;
 mod compat;
 mod daemon;
+mod embedded;
 mod event_loop;
 #[doc(hidden)]
 pub mod internal;
@@ -33,6 +35,7 @@ mod settings;
 pub use clients::connection;
 pub use compat::http::http_answer;
 pub use daemon::run;
+pub use embedded::{EmbeddedError, Server, ServerConfig};
 pub use net::tls_config;
 pub use observation::http::Pages;
 pub use observation::logging::Logging;

@@ -25,6 +25,7 @@ mod daemon;
 mod demo;
 mod disk_limits;
 mod door;
+mod embedded;
 mod etcd;
 mod explained;
 mod export;

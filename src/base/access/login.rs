@@ -6,6 +6,7 @@
 use super::{AccessError, FIXED_BYTES, FLAG_ON, FLAG_TOKEN, VERSION, Verifier, array, bad, name};
 use crate::limits::MAX_USER_NAME_BYTES;
 use crate::reader::Reader;
+#[cfg(feature = "full")]
 use ring::digest;
 
 pub(super) const TOKEN_USE: u8 = 12;
@@ -40,6 +41,7 @@ pub fn common_name_mark(user: &str) -> String {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TokenHash(pub [u8; 32]);
 
+#[cfg(feature = "full")]
 impl TokenHash {
     /// Hashes a token.
     #[must_use]

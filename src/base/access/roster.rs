@@ -4,11 +4,12 @@
 //! Layout: `proto-spec/batch.md`, *Roster*.
 
 use super::{AccessError, FIXED_BYTES, Secret, VERSION, array, bad, short, text};
+#[cfg(feature = "full")]
 use crate::address::Address;
 use crate::batch::WriteBatch;
 use crate::limits::MAX_ADDRESS_BYTES;
 use crate::reader::Reader;
-use crate::{NodeId, ReplicaId, checksum};
+use crate::{NodeId, ReplicaId};
 use std::fmt;
 
 pub(super) const ROSTER: u8 = 13;
@@ -47,9 +48,10 @@ pub enum RosterStep {
 impl RosterChange {
     /// The node number that follows from a peer address. A node and the leader can both compute it
     /// before they have met.
+    #[cfg(feature = "full")]
     #[must_use]
     pub fn node_at(address: &Address<'_>) -> NodeId {
-        NodeId(u64::from(checksum::crc32c(address.normal().as_bytes())).max(1))
+        NodeId(u64::from(crate::checksum::crc32c(address.normal().as_bytes())).max(1))
     }
 
     /// Whether a member may have this name.

@@ -100,11 +100,20 @@ struct Running {
     horizon: SequenceNumber,
     /// The file numbers for its sstables.
     numbers: Range<u64>,
-    progress: Arc<Progress>,
+    progress: CancelOnDrop,
     /// Cleared when a snapshot has replaced the inputs.
     wanted: bool,
     /// What a rewrite that frees space is expected to write.
     live_bytes: Option<u64>,
+}
+
+/// Cancels the compaction when dropped, so that dropping the engine does not wait for it.
+struct CancelOnDrop(Arc<Progress>);
+
+impl Drop for CancelOnDrop {
+    fn drop(&mut self) {
+        self.0.cancelled.store(true, Ordering::Relaxed);
+    }
 }
 
 /// A compaction that has only to be installed.
@@ -227,6 +236,7 @@ impl Compaction {
         let job = cx.jobs.submit(Lane::Compact, move || {
             if is_survey { Output::Surveyed(work.survey()) } else { Output::Compacted(work.run()) }
         });
+        let progress = CancelOnDrop(progress);
         let running = Running { pick, horizon, numbers, progress, wanted: true, live_bytes };
         Stage::Running(job, Box::new(running))
     }
@@ -261,7 +271,7 @@ impl Compaction {
             (Stage::Running(_, running), output) => (*running, output),
             _ => unreachable!("the compaction awaits this job"),
         };
-        let used = running.progress.numbers_used.load(Ordering::Relaxed);
+        let used = running.progress.0.numbers_used.load(Ordering::Relaxed);
         cx.versions.return_numbers(running.numbers.start + used..running.numbers.end);
 
         match output {
@@ -414,7 +424,7 @@ impl Compaction {
     /// Asks a running job to end.
     pub fn cancel(&self) {
         if let Stage::Running(_, running) = &self.stage {
-            running.progress.cancelled.store(true, Ordering::Relaxed);
+            running.progress.0.cancelled.store(true, Ordering::Relaxed);
         }
     }
 
@@ -461,7 +471,7 @@ impl Compaction {
             output: pick.output,
             inputs: pick.inputs().count() as u64,
             input_bytes: pick.bytes(),
-            merged_bytes: progress.merged_bytes.load(Ordering::Relaxed),
+            merged_bytes: progress.0.merged_bytes.load(Ordering::Relaxed),
         });
     }
 }

@@ -107,13 +107,17 @@ impl Failure {
         }
     }
 
-    /// The outcome for one batch of the failed group.
-    fn outcome(&self) -> Outcome {
-        Err(match self.clone() {
+    fn into_error(self) -> DbError {
+        match self {
             Self::NoSpace(reason, effect) => DbError::NoSpace { reason, effect },
             Self::Busy => DbError::Busy { retry_after: BUSY_RETRY },
             Self::Stopped(first, effect) => DbError::Stopped { first, effect },
-        })
+        }
+    }
+
+    /// The outcome for one batch of the failed group.
+    fn outcome(&self) -> Outcome {
+        Err(self.clone().into_error())
     }
 
     /// The outcomes for all batches of the failed group.
@@ -325,6 +329,31 @@ impl Inner {
         }
     }
 
+    /// See [`Db::sync`](super::Db::sync).
+    pub(super) fn sync(&self) -> Result<(), DbError> {
+        let effect = Effect::Unknown;
+        let lead = self.lead();
+        self.check_open()?;
+        if let Some(first) = self.commit.lock().stopped.clone() {
+            return Err(DbError::Stopped { first, effect });
+        }
+        lead.check_directory();
+        if let Some(reason) = self.directory().refusal() {
+            return Err(DbError::NoSpace { reason, effect });
+        }
+
+        let mut log = lead.log();
+        lead.write_what_was_left(&mut log, effect).map_err(Failure::into_error)?;
+        match log.write_out(&*self.env.disk, true) {
+            (_, None) => Ok(()),
+            // No batch waits for space, so the next write may well succeed.
+            (_, Some(full @ WalError::DiskFull { .. })) => {
+                Err(DbError::NoSpace { reason: full.to_string(), effect })
+            }
+            (_, Some(error)) => Err(lead.failed(&error, effect).into_error()),
+        }
+    }
+
     /// Waits until all frozen memtables are in sstables, or wait for disk space. The wait is
     /// limited in case the disk hangs.
     ///
@@ -445,7 +474,7 @@ impl Lead<'_> {
         if !log.in_log.is_empty() && group.iter().all(|w| needs_no_space(&w.batch)) {
             log.writer.use_reserve();
         }
-        if let Err(failure) = self.write_what_was_left(&mut log) {
+        if let Err(failure) = self.write_what_was_left(&mut log, Effect::NotApplied) {
             outcomes.extend(failure.outcomes(&group));
             return outcomes;
         }
@@ -486,8 +515,8 @@ impl Lead<'_> {
     }
 
     /// Writes and applies the batches that a full disk left in the log. Their writers have already
-    /// received an error.
-    fn write_what_was_left(&self, log: &mut Log) -> Result<(), Failure> {
+    /// received an error. `effect` is what a failure means for the caller.
+    fn write_what_was_left(&self, log: &mut Log, effect: Effect) -> Result<(), Failure> {
         if log.in_log.is_empty() {
             return Ok(());
         }
@@ -495,7 +524,7 @@ impl Lead<'_> {
         // No writer waits for these.
         self.apply(log, written, &mut Vec::new());
         if let Some(error) = error {
-            return Err(self.failed(&error, Effect::NotApplied));
+            return Err(self.failed(&error, effect));
         }
         self.inner.commit.lock().log_full = None;
         Ok(())

@@ -7,6 +7,7 @@ use beachdb_base::batch::{RESERVED_KEY_END, RESERVED_KEY_PREFIX, prefix_end};
 use beachdb_base::limits::MAX_SNAPSHOTS;
 use beachdb_base::{KeyVersion, SequenceNumber};
 use bytes::Bytes;
+use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -78,7 +79,8 @@ impl Snapshot {
 
     pub(super) fn into_scan(self, start: &[u8], end: Option<&[u8]>) -> DbIter {
         let cursor = self.into_cursor(start, end);
-        DbIter { cursor, from: None, backward: false, keys_only: false, next: Next::Seek }
+        let (front, back) = (Bound::Unbounded, Bound::Unbounded);
+        DbIter { cursor, front, back, backward: false, keys_only: false, place: Place::Nowhere }
     }
 
     pub(super) fn into_cursor(self, start: &[u8], end: Option<&[u8]>) -> DbCursor {
@@ -296,26 +298,36 @@ impl std::fmt::Debug for DbCursor {
     }
 }
 
-/// An [`Iterator`] over a range, by ascending key or [`backward`](DbIter::backward). Each entry is
-/// a copy. Use a [`DbCursor`] to avoid the copies or to change direction.
+/// An [`Iterator`] over a range, by ascending key. [`rev`](Iterator::rev) and
+/// [`backward`](DbIter::backward) reverse it. Each entry is a copy. Use a [`DbCursor`] to avoid the
+/// copies or to move back and forth.
 ///
 /// The iterator ends after an error; [`DbIter::seek`] starts it again.
 #[derive(Debug)]
 pub struct DbIter {
     cursor: DbCursor,
-    /// Where the iterator starts, if not at the beginning of its range.
-    from: Option<Vec<u8>>,
+    /// The bounds of the remaining entries. The end that has the cursor is `Unbounded`.
+    front: Bound<Vec<u8>>,
+    back: Bound<Vec<u8>>,
+    /// Whether the front has the greatest key.
     backward: bool,
     keys_only: bool,
-    next: Next,
+    place: Place,
 }
 
-/// The move that leads to the next entry.
+/// Where the cursor of a [`DbIter`] is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Next {
-    Seek,
-    Step,
-    Nothing,
+enum Place {
+    Nowhere,
+    /// At the entry that this end has returned last.
+    At(End),
+    Finished,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum End {
+    Front,
+    Back,
 }
 
 impl DbIter {
@@ -326,17 +338,21 @@ impl DbIter {
     }
 
     /// Continues at the first entry at or after `key` (backward: at the last one at or before it).
-    /// The bounds of the range do not change.
+    /// The bounds of the range do not change, and `next_back` restarts at the far end.
     pub fn seek(&mut self, key: &[u8]) {
-        self.from = Some(key.to_vec());
-        self.next = Next::Seek;
+        self.restart(Bound::Included(key.to_vec()));
     }
 
-    /// Iterates by descending key, from the end of the range.
+    /// Iterates by descending key, from the end of the range. Unlike with
+    /// [`rev`](Iterator::rev), you can still call [`seek`](DbIter::seek).
     #[must_use]
     pub fn backward(mut self) -> Self {
         self.backward = true;
-        self.next = Next::Seek;
+        let sought = match std::mem::replace(&mut self.front, Bound::Unbounded) {
+            Bound::Included(key) => Bound::Included(key),
+            Bound::Excluded(_) | Bound::Unbounded => Bound::Unbounded,
+        };
+        self.restart(sought);
         self
     }
 
@@ -347,17 +363,67 @@ impl DbIter {
         self
     }
 
-    fn advance(&mut self) -> Result<(), DbError> {
-        let cursor = &mut self.cursor;
-        match (self.next, self.backward, self.from.take()) {
-            (Next::Nothing, ..) => Ok(()),
-            (Next::Step, false, _) => cursor.next(),
-            (Next::Step, true, _) => cursor.prev(),
-            (Next::Seek, false, None) => cursor.first(),
-            (Next::Seek, true, None) => cursor.last(),
-            (Next::Seek, false, Some(key)) => cursor.seek(&key),
-            (Next::Seek, true, Some(key)) => cursor.seek_for_prev(&key),
+    fn restart(&mut self, front: Bound<Vec<u8>>) {
+        self.front = front;
+        self.back = Bound::Unbounded;
+        self.place = Place::Nowhere;
+    }
+
+    #[inline]
+    fn take_from(&mut self, end: End) -> Option<Result<ScanEntry, DbError>> {
+        let descends = self.backward == (end == End::Front);
+        let moved = match self.place {
+            Place::Finished => return None,
+            Place::At(at) if at == end => self.cursor.step(descends),
+            Place::At(_) | Place::Nowhere => self.move_to(end, descends),
+        };
+        let is_at_entry = self.cursor.valid() && !self.has_met_other_end(end, descends);
+        self.place = if is_at_entry { Place::At(end) } else { Place::Finished };
+        match moved {
+            Ok(()) => is_at_entry.then(|| Ok(self.entry())),
+            Err(error) => Some(Err(error)),
         }
+    }
+
+    /// Seeks to the next entry of `end`. If the cursor leaves the other end, it saves that bound.
+    fn move_to(&mut self, end: End, descends: bool) -> Result<(), DbError> {
+        let (own, other) = match end {
+            End::Front => (&mut self.front, &mut self.back),
+            End::Back => (&mut self.back, &mut self.front),
+        };
+        let cursor = &mut self.cursor;
+        if self.place != Place::Nowhere {
+            *other = Bound::Excluded(cursor.key().to_vec());
+        }
+        match (std::mem::replace(own, Bound::Unbounded), descends) {
+            (Bound::Unbounded, false) => cursor.first(),
+            (Bound::Unbounded, true) => cursor.last(),
+            (Bound::Included(key), false) => cursor.seek(&key),
+            (Bound::Included(key), true) => cursor.seek_for_prev(&key),
+            (Bound::Excluded(key), false) => cursor.seek(&[&key, &[0][..]].concat()),
+            (Bound::Excluded(key), true) => cursor.seek_before(Some(&key)),
+        }
+    }
+
+    #[inline]
+    fn has_met_other_end(&self, end: End, descends: bool) -> bool {
+        let is_beyond = |limit: &[u8]| {
+            if descends { self.cursor.key() < limit } else { self.cursor.key() > limit }
+        };
+        match if end == End::Front { &self.back } else { &self.front } {
+            Bound::Unbounded => false,
+            Bound::Included(limit) => is_beyond(limit),
+            Bound::Excluded(limit) => self.cursor.key() == limit || is_beyond(limit),
+        }
+    }
+
+    fn entry(&self) -> ScanEntry {
+        let cursor = &self.cursor;
+        let value = if self.keys_only { Bytes::new() } else { cursor.value_bytes() };
+        let KeyVersion { version, created, modified: seq, lease } = cursor.walk.visible().version();
+        let key = cursor.key().to_vec();
+        let is_of_txn = cursor.walk.visible().is_of_txn();
+        ScanEntry { key, seq, value, version, created, lease, is_of_txn }
     }
 }
 
@@ -365,22 +431,12 @@ impl Iterator for DbIter {
     type Item = Result<ScanEntry, DbError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.next == Next::Nothing {
-            return None;
-        }
-        let moved = self.advance();
-        self.next = if self.cursor.valid() { Next::Step } else { Next::Nothing };
-        if let Err(e) = moved {
-            return Some(Err(e));
-        }
-        let cursor = &self.cursor;
-        cursor.valid().then(|| {
-            let value = if self.keys_only { Bytes::new() } else { cursor.value_bytes() };
-            let KeyVersion { version, created, modified: seq, lease } =
-                cursor.walk.visible().version();
-            let key = cursor.key().to_vec();
-            let is_of_txn = cursor.walk.visible().is_of_txn();
-            Ok(ScanEntry { key, seq, value, version, created, lease, is_of_txn })
-        })
+        self.take_from(End::Front)
+    }
+}
+
+impl DoubleEndedIterator for DbIter {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.take_from(End::Back)
     }
 }

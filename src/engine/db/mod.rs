@@ -1,8 +1,7 @@
 //! [`Db`]: the engine as a library, with a write-ahead log of its own.
 //!
 //! ```
-//! use beachdb_engine::{Db, DbOptions, WriteOptions};
-//! use beachdb_base::batch::WriteBatch;
+//! use beachdb_engine::{Db, DbOptions, WriteBatch, WriteOptions};
 //!
 //! # let dir = tempfile::tempdir()?;
 //! # let path = dir.path().join("db");
@@ -36,8 +35,8 @@
 //! - A write with [`WriteOptions::sync`] (the default) is on the disk when it returns, together
 //!   with all earlier writes of all threads.
 //! - A write without `sync` is in the operating system when it returns. It survives a crash of this
-//!   process. A power loss before a later sync, [`Db::flush`], or close may lose it as a whole
-//!   batch, together with every later write.
+//!   process. A power loss before a later synced write, [`Db::sync`], [`Db::flush`], or close may
+//!   lose it as a whole batch, together with every later write.
 //! - A batch is atomic for readers and across crashes, with either option.
 //! - When a write fails, [`DbError::effect`] returns whether it was applied. `Unknown` means that
 //!   the log write itself failed: the batch may exist after a reopen. A failed sync is never
@@ -137,7 +136,7 @@ pub const NODE_FILE: &str = "IDENTITY";
 ///
 /// Sizes that have their default value shrink on a small disk. A memtable and an sstable then take
 /// 1/32 of the disk each, a log segment 1/128, and the reserve 1/8.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct DbOptions {
     /// The clock, disk, and background jobs; `None` = those of the operating system, with threads
     /// for this database. No other open database may use the same [`Env::jobs`].
@@ -457,8 +456,7 @@ impl Db {
     /// checked in the order of all writes. If one does not hold, nothing is applied.
     ///
     /// ```
-    /// # use beachdb_base::{batch::WriteBatch, conditions::Expect};
-    /// # use beachdb_engine::{Db, DbError, DbOptions, WriteOptions};
+    /// # use beachdb_engine::{Db, DbError, DbOptions, Expect, WriteBatch, WriteOptions};
     /// # let dir = tempfile::tempdir()?;
     /// # let db = Db::open(dir.path().join("db"), DbOptions::default())?;
     /// let seq = db.put(b"stock", b"7")?;
@@ -538,6 +536,16 @@ impl Db {
     #[must_use]
     pub fn cursor(&self, start: &[u8], end: Option<&[u8]>) -> DbCursor {
         self.snapshot().into_cursor(start, end)
+    }
+
+    /// Makes all earlier writes durable, including those without [`WriteOptions::sync`]. This costs
+    /// at most one sync of the log, and is much cheaper than [`Db::flush`].
+    ///
+    /// # Errors
+    /// After an error, a power loss may still lose the writes that had no sync. After
+    /// [`DbError::NoSpace`] you can repeat the call, but [`DbError::Stopped`] needs a reopen.
+    pub fn sync(&self) -> Result<(), DbError> {
+        self.inner.sync()
     }
 
     /// Writes all data in memory to sstables, and waits until they are durable. This includes

@@ -136,8 +136,16 @@ impl ReadOnlyDb {
             seq: Some(engine.last_seq()),
             ..ScanOptions::default()
         };
-        let slice = Vec::new().into_iter();
-        ReadOnlyIter { db: self, engine, options, slice, begun: false, done: false }
+        let slices = Default::default();
+        ReadOnlyIter {
+            db: self,
+            engine,
+            options,
+            slices,
+            backward: false,
+            begun: false,
+            done: false,
+        }
     }
 
     /// The entries whose keys begin with `prefix`, by ascending key.
@@ -176,15 +184,17 @@ impl std::fmt::Debug for ReadOnlyDb {
     }
 }
 
-/// An iterator over a range of a [`ReadOnlyDb`], by ascending key or
-/// [`backward`](ReadOnlyIter::backward). It reads in slices, and ends after an error.
+/// An iterator over a range of a [`ReadOnlyDb`], by ascending key. [`rev`](Iterator::rev) and
+/// [`backward`](ReadOnlyIter::backward) reverse it. It reads in slices, and ends after an error.
 pub struct ReadOnlyIter<'a> {
     db: &'a ReadOnlyDb,
     /// The state that the iterator reads.
     engine: Arc<Engine>,
-    /// The options of the next slice.
+    /// The options of the next slice. Their range is the part that no slice has read.
     options: ScanOptions,
-    slice: std::vec::IntoIter<ScanEntry>,
+    /// The remaining entries of the last ascending slice, and of the last descending one.
+    slices: [std::vec::IntoIter<ScanEntry>; 2],
+    backward: bool,
     /// Whether a slice was read.
     begun: bool,
     done: bool,
@@ -198,7 +208,7 @@ impl ReadOnlyIter<'_> {
     #[must_use]
     pub fn backward(mut self) -> Self {
         assert!(!self.begun, "the direction is chosen before the first entry");
-        self.options.reverse = true;
+        self.backward = true;
         self
     }
 
@@ -208,37 +218,51 @@ impl ReadOnlyIter<'_> {
         self.options.keys_only = true;
         self
     }
-}
 
-impl Iterator for ReadOnlyIter<'_> {
-    type Item = Result<ScanEntry, DbError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
+    fn take_from_end(&mut self, descends: bool) -> Option<Result<ScanEntry, DbError>> {
+        // A checkpoint of a node contains internal rows.
+        let is_key = |entry: &ScanEntry| !entry.key.starts_with(RESERVED_KEY_PREFIX);
+        let (own, other) = (usize::from(descends), usize::from(!descends));
         loop {
-            // A checkpoint of a node contains internal rows.
-            if let Some(entry) = self.slice.find(|e| !e.key.starts_with(RESERVED_KEY_PREFIX)) {
+            if let Some(entry) = self.slices[own].find(is_key) {
                 return Some(Ok(entry));
             }
             if self.done {
-                return None;
+                return self.slices[other].rfind(is_key).map(Ok);
             }
             self.begun = true;
+            self.options.reverse = descends;
             let options = &self.options;
             let slice = self.db.patiently(&mut self.engine, |engine| engine.scan(options)?.run());
             match slice {
                 Ok(slice) => {
-                    self.slice = slice.entries.into_iter();
+                    self.slices[own] = slice.entries.into_iter();
                     match slice.resume {
                         Some(resume) => self.options.go_on(resume),
                         None => self.done = true,
                     }
                 }
                 Err(error) => {
+                    self.slices = Default::default();
                     self.done = true;
                     return Some(Err(error));
                 }
             }
         }
+    }
+}
+
+impl Iterator for ReadOnlyIter<'_> {
+    type Item = Result<ScanEntry, DbError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.take_from_end(self.backward)
+    }
+}
+
+impl DoubleEndedIterator for ReadOnlyIter<'_> {
+    fn next_back(&mut self) -> Option<Self::Item> {
+        self.take_from_end(!self.backward)
     }
 }
 

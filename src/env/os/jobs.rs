@@ -8,7 +8,9 @@
 //! - The jobs of a lane run one at a time, in the order of submission. An
 //!   [unordered](Lane::is_unordered) lane runs a few at once.
 //! - A lane never waits for another.
-//! - Every submitted job runs, even if the `OsJobs` is dropped first.
+//! - Unless a job panics, every submitted job runs, even if the `OsJobs` is dropped first.
+//! - After a job has panicked, no further job begins. The process is aborted, unless the lanes are
+//!   [unwinding](OsJobs::unwinding).
 //!
 //! The queues are unbounded, because each submitter has its own limit. One log group and one flush
 //! run at a time, and parked reads are limited by their number and the size of their results.
@@ -18,9 +20,9 @@ use crate::{Clock, Completion, Job, JobId, Jobs, Lane, Timer, TimerWork};
 use beachdb_base::Nanos;
 use std::collections::VecDeque;
 use std::io::Write;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -55,6 +57,9 @@ struct Shared {
     ready: AtomicUsize,
     /// Submitted and not yet polled.
     outstanding: AtomicUsize,
+    /// Whether a failure unwinds the owner's thread, instead of aborting the process.
+    unwinds: bool,
+    failure: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -89,6 +94,18 @@ impl OsJobs {
     /// must not block.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, wake: Arc<dyn Fn() + Send + Sync>) -> Self {
+        Self::with(clock, wake, false)
+    }
+
+    /// Lanes that never abort the process. If a job panics or a thread cannot start, the owner's
+    /// next `poll` or `wait` unwinds, with the reason as a `String`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn unwinding(clock: Arc<dyn Clock>, wake: Arc<dyn Fn() + Send + Sync>) -> Self {
+        Self::with(clock, wake, true)
+    }
+
+    fn with(clock: Arc<dyn Clock>, wake: Arc<dyn Fn() + Send + Sync>, unwinds: bool) -> Self {
         Self {
             shared: Arc::new(Shared {
                 clock,
@@ -98,6 +115,8 @@ impl OsJobs {
                 waiting: AtomicUsize::new(0),
                 ready: AtomicUsize::new(0),
                 outstanding: AtomicUsize::new(0),
+                unwinds,
+                failure: OnceLock::new(),
             }),
             lanes: std::array::from_fn(|_| Arc::default()),
             next_id: AtomicU64::new(1),
@@ -115,24 +134,33 @@ impl OsJobs {
             } else {
                 format!("lane-{}-{n}", lane.name())
             };
-            let thread = std::thread::Builder::new()
-                .name(name)
-                .spawn(move || run_lane(lane, &queue, &shared))
-                .unwrap_or_else(|e| {
-                    // Without its lanes the process can neither write nor stop cleanly.
-                    stop(format_args!("cannot start the thread of lane {}: {e}", lane.name()))
-                });
-            lock(&self.threads).push(thread);
+            let run = move || run_lane(lane, &queue, &shared);
+            match std::thread::Builder::new().name(name).spawn(run) {
+                Ok(thread) => lock(&self.threads).push(thread),
+                // Without its lanes the owner can neither write nor stop cleanly.
+                Err(e) => {
+                    let why = format!("cannot start the thread of lane {}: {e}", lane.name());
+                    return self.shared.fail(why);
+                }
+            }
         }
     }
-}
 
-/// Aborts the process, and writes the reason to standard error.
-fn stop(why: std::fmt::Arguments<'_>) -> ! {
-    // Not `eprintln`, which panics if standard error is closed; the panic might end only this
-    // thread.
-    drop(writeln!(std::io::stderr(), "beachdb: {why}"));
-    std::process::abort()
+    /// Runs all queued jobs, and waits for the end of the threads.
+    #[doc(hidden)]
+    pub fn close(&self) {
+        for lane in &self.lanes {
+            lock(&lane.state).closing = true;
+            lane.changed.notify_all();
+        }
+        let threads = std::mem::take(&mut *lock(&self.threads));
+        for thread in threads {
+            // A lane's thread catches the panics of its jobs.
+            if thread.join().is_err() {
+                eprintln!("beachdb: a background thread panicked");
+            }
+        }
+    }
 }
 
 /// Runs the jobs of a lane until its queue is empty and closing.
@@ -140,12 +168,14 @@ fn run_lane(lane: Lane, queue: &LaneQueue, shared: &Shared) {
     // Writes wait for the log lane, so only that lane gets short time slices.
     #[cfg(target_os = "linux")]
     super::take_turns(lane == Lane::Log);
-    while let Some(Queued { id, job, submitted_at }) = queue.next() {
+    while let Some(Queued { id, job, submitted_at }) = queue.next()
+        && shared.failure.get().is_none()
+    {
         let started_at = shared.clock.now();
         // A job works on data that others will trust. If it panicked, nothing after it may run (the
         // panic hook has printed the message and the place).
         let Ok(output) = catch_unwind(AssertUnwindSafe(job)) else {
-            stop(format_args!("a job of lane {} panicked; the process stops", lane.name()))
+            return shared.fail(format!("a job of lane {} panicked", lane.name()));
         };
         let finished_at = shared.clock.now();
         shared.finish(Completion { id, lane, output, submitted_at, started_at, finished_at });
@@ -171,6 +201,29 @@ impl LaneQueue {
 }
 
 impl Shared {
+    /// Ends the work of all lanes.
+    fn fail(&self, why: String) {
+        if !self.unwinds {
+            // Not `eprintln`, which panics if standard error is closed; the panic might end only
+            // this thread.
+            drop(writeln!(std::io::stderr(), "beachdb: {why}; the process stops"));
+            std::process::abort();
+        }
+
+        // Under the lock, so that a caller of `wait` either sees the failure or is woken.
+        let finished = lock(&self.finished);
+        self.failure.get_or_init(|| why);
+        drop(finished);
+        self.finished_changed.notify_all();
+        (self.wake)();
+    }
+
+    fn unwind_after_failure(&self) {
+        if let Some(why) = self.failure.get() {
+            resume_unwind(Box::new(why.clone()));
+        }
+    }
+
     fn finish(&self, completion: Completion) {
         let mut finished = lock(&self.finished);
         finished.push(completion);
@@ -208,6 +261,7 @@ impl Jobs for OsJobs {
         if !self.has_completions() {
             return;
         }
+        self.shared.unwind_after_failure();
         let mut finished = lock(&self.shared.finished);
         self.shared.outstanding.fetch_sub(finished.len(), Ordering::Relaxed);
         out.append(&mut finished);
@@ -219,6 +273,7 @@ impl Jobs for OsJobs {
         let deadline = Instant::now().checked_add(timeout);
         let mut finished = lock(&self.shared.finished);
         loop {
+            self.shared.unwind_after_failure();
             if !finished.is_empty() {
                 return true;
             }
@@ -252,7 +307,7 @@ impl Jobs for OsJobs {
     }
 
     fn has_completions(&self) -> bool {
-        self.shared.ready.load(Ordering::Acquire) > 0
+        self.shared.ready.load(Ordering::Acquire) > 0 || self.shared.failure.get().is_some()
     }
 
     fn outstanding(&self) -> usize {
@@ -263,16 +318,7 @@ impl Jobs for OsJobs {
 impl Drop for OsJobs {
     /// Runs all queued jobs and joins the threads; completions that were not polled are dropped.
     fn drop(&mut self) {
-        for lane in &self.lanes {
-            lock(&lane.state).closing = true;
-            lane.changed.notify_all();
-        }
-        for thread in lock(&self.threads).drain(..) {
-            // A lane's thread aborts the process instead of panicking.
-            if thread.join().is_err() {
-                eprintln!("beachdb: a background thread panicked");
-            }
-        }
+        self.close();
     }
 }
 
@@ -287,6 +333,21 @@ mod tests {
     use super::*;
     use crate::os::OsClock;
     use std::sync::mpsc;
+
+    #[test]
+    fn panic_of_a_job_unwinds_the_owner_and_ends_the_lanes() {
+        let jobs = OsJobs::unwinding(Arc::new(OsClock::new()), Arc::new(|| {}));
+        let (ran, has_run) = mpsc::channel();
+        jobs.submit(Lane::Log, Box::new(|| panic!("on purpose")));
+        let why = catch_unwind(AssertUnwindSafe(|| jobs.wait(Duration::MAX))).unwrap_err();
+        assert_eq!(why.downcast_ref::<String>().unwrap(), "a job of lane log panicked");
+        assert!(jobs.has_completions());
+        assert!(catch_unwind(AssertUnwindSafe(|| jobs.poll(&mut Vec::new()))).is_err());
+
+        jobs.submit(Lane::Compact, Box::new(move || Box::new(ran.send(()))));
+        jobs.close();
+        assert!(has_run.try_recv().is_err());
+    }
 
     fn jobs(wake: Arc<dyn Fn() + Send + Sync>) -> OsJobs {
         OsJobs::new(Arc::new(OsClock::new()), wake)

@@ -2,6 +2,7 @@
 //! several event loops.
 
 use crate::{Completion, Job, JobId, Jobs, Lane};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
@@ -46,10 +47,11 @@ impl LaneLimit {
         drop(self.ended.wait_while(tickets, |(_, first_waiting)| mine >= *first_waiting));
         WAITING.fetch_sub(1, Ordering::Relaxed);
 
-        let output = work();
+        // The jobs of other lanes must not wait forever for one that has panicked.
+        let output = catch_unwind(AssertUnwindSafe(work));
         lock().1 += 1;
         self.ended.notify_all();
-        output
+        output.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 

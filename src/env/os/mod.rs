@@ -14,7 +14,9 @@
 mod allocator;
 mod backlog;
 mod disk;
+mod guest_disk;
 mod held_dir;
+#[cfg(feature = "full")]
 mod home;
 #[cfg(target_os = "linux")]
 mod in_place;
@@ -23,6 +25,8 @@ mod lane_limit;
 mod name_lookup;
 #[doc(hidden)]
 pub mod platform;
+#[cfg(feature = "full")]
+mod random;
 #[doc(hidden)]
 pub mod special_files;
 mod timer;
@@ -33,23 +37,25 @@ mod usage;
 pub use allocator::{CachingAllocator, release_large_blocks};
 pub use backlog::deepen_backlog;
 pub use disk::OsDisk;
+#[doc(hidden)]
+pub use guest_disk::GuestDisk;
+#[cfg(feature = "full")]
 pub use home::{expand_home, path_parser};
 pub use jobs::OsJobs;
 pub use lane_limit::LaneLimit;
 pub use name_lookup::use_builtin_name_lookup;
+#[cfg(feature = "full")]
+pub use random::OsRandom;
 #[cfg(target_os = "linux")]
 pub use turns::take_turns;
 #[doc(hidden)]
 pub use usage::virtual_bytes;
 pub use usage::{Usage, boot_id, usage, wall_clock};
 
-use super::{Clock, Env, Random};
+use super::{Clock, Env};
 use beachdb_base::Nanos;
 use nix::sys::signal::{SIGXFSZ, SigHandler, signal};
 use nix::time::ClockId;
-use rand::Rng;
-use rand::rngs::StdRng;
-use std::fmt;
 use std::sync::Arc;
 
 /// A clock that never decreases and also counts while the machine is suspended. Linux's
@@ -104,37 +110,6 @@ fn read_clock() -> Nanos {
     Nanos(time.tv_sec() as u64 * 1_000_000_000 + time.tv_nsec() as u64)
 }
 
-/// Random numbers from a generator that the operating system seeded.
-pub struct OsRandom {
-    generator: StdRng,
-}
-
-impl OsRandom {
-    /// Seeds a generator from the operating system.
-    #[must_use]
-    pub fn new() -> Self {
-        Self { generator: rand::make_rng() }
-    }
-}
-
-impl Default for OsRandom {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl fmt::Debug for OsRandom {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("OsRandom")
-    }
-}
-
-impl Random for OsRandom {
-    fn next_u64(&mut self) -> u64 {
-        self.generator.next_u64()
-    }
-}
-
 /// Blocks the calling thread. Used by the blocking client's back-off and by tools; the event loop
 /// never sleeps.
 pub fn pause(duration: std::time::Duration) {
@@ -187,7 +162,24 @@ pub fn abort_after(
 
 /// Runs `work` in a new thread with this name. Nothing waits for the thread.
 pub fn spawn(name: String, work: impl FnOnce() + Send + 'static) -> std::io::Result<()> {
-    std::thread::Builder::new().name(name).spawn(work).map(drop)
+    Thread::start(name, work).map(drop)
+}
+
+/// A thread whose end can be awaited.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Thread(std::thread::JoinHandle<()>);
+
+impl Thread {
+    /// Runs `work` in a new thread with this name.
+    pub fn start(name: String, work: impl FnOnce() + Send + 'static) -> std::io::Result<Self> {
+        std::thread::Builder::new().name(name).spawn(work).map(Self)
+    }
+
+    /// Waits for its end. The panic hook has reported any panic.
+    pub fn join(self) {
+        drop(self.0.join());
+    }
 }
 
 /// The cores that this process may use.
@@ -226,13 +218,6 @@ mod tests {
             assert!(now >= last);
             last = now;
         }
-    }
-
-    #[test]
-    fn two_generators_differ() {
-        let mut a = OsRandom::new();
-        let mut b = OsRandom::new();
-        assert_ne!((a.next_u64(), a.next_u64()), (b.next_u64(), b.next_u64()));
     }
 
     #[test]

@@ -24,6 +24,12 @@ fn with_original_umask(file: &fs::Metadata, mode: u32) -> Permissions {
     Permissions::from_mode(file.permissions().mode() | (mode & WITHHELD.load(Ordering::Relaxed)))
 }
 
+/// The permissions of a directory that only its owner may use.
+#[must_use]
+pub fn owner_only() -> Permissions {
+    Permissions::from_mode(0o700)
+}
+
 /// Gives a new socket the permissions that the original umask allows.
 pub fn share_socket(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, with_original_umask(&fs::metadata(path)?, 0o777))

@@ -4,7 +4,7 @@
 use crate::ServerError;
 use crate::daemon::region_loop::{Place, RegionLoop, Unopened};
 use crate::daemon::regions::Regions;
-use crate::daemon::system::{OsSystem, System};
+use crate::daemon::system::System;
 use crate::net::listeners::Endpoint;
 use crate::settings::config::{Addresses, Advertised, settings};
 use crate::settings::reload::Reloader;
@@ -54,18 +54,23 @@ impl FurtherRegion {
         self.id
     }
 
-    /// Runs the region in this thread, on the real system.
-    pub(crate) fn run(self) {
+    /// Runs the region in this thread. The argument of `new_system` is whether to try io_uring.
+    pub(crate) fn run<S: System + 'static>(self, new_system: impl Fn(bool) -> io::Result<Rc<S>>) {
         crate::observation::logging::tag_thread(self.id);
         let mut next = Some(self);
         while let Some(mut region) = next {
-            let result = region.run_once();
+            let system = new_system(region.reloader.config().get(&settings::IO_URING));
+            let result = system.map_err(ServerError::from).and_then(|it| region.run_once(it));
             next = region.end(result);
         }
     }
 
-    fn run_once(&mut self) -> Result<(), ServerError> {
-        let system = OsSystem::new(self.reloader.config().get(&settings::IO_URING))?;
+    /// The state that it shares with the other regions.
+    pub(crate) fn regions(&self) -> Arc<Regions> {
+        Arc::clone(&self.regions)
+    }
+
+    fn run_once(&mut self, system: Rc<dyn System>) -> Result<(), ServerError> {
         loop {
             match self.attempt(system.clone())? {
                 Attempt::Opened(region_loop) => return region_loop.run(),

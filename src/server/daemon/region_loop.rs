@@ -294,12 +294,18 @@ impl RegionLoop {
         if self.ends_alone() {
             return self.delete();
         }
-        let Self { event_loop, regions, last_look, .. } = self;
+        let Self { event_loop, system, regions, last_look, .. } = self;
         regions.stop();
-        // A drop would wait for the helper threads. One may run a long compaction whose result is
-        // no longer needed, or be stuck in the kernel or a resolver. The end of the process stops
-        // them, which harms the data no more than a kill does.
-        std::mem::forget(event_loop);
+        // A drop waits for the helper threads, and one may be stuck in the kernel or a resolver.
+        // The end of the process stops them, which harms the data no more than a kill does.
+        if system.ends_process() {
+            std::mem::forget(event_loop);
+        } else {
+            let jobs = event_loop.jobs();
+            drop(event_loop);
+            // Without a new thread, this one waits.
+            drop(system.spawn("old-lanes", Box::new(move || drop(jobs))));
+        }
         result.map_err(|error| match error {
             ServerError::Region { .. } => error,
             _ => {

@@ -115,6 +115,10 @@ impl Regions {
         self.change(|table| table.records.insert(from, record));
     }
 
+    pub fn has_failure(&self) -> bool {
+        self.table().failure.is_some()
+    }
+
     /// Takes the error with which a region has ended.
     pub fn take_failure(&self) -> Option<ServerError> {
         self.table().failure.take()

@@ -54,6 +54,10 @@ pub trait System {
     fn start_region(&self, region: FurtherRegion) -> io::Result<()>;
     /// Writes the flight recorder if the process panics.
     fn write_on_panic(&self, _dumper: Dumper) {}
+    /// Whether the process exits after the loops have ended.
+    fn ends_process(&self) -> bool {
+        true
+    }
 }
 
 /// The real system.
@@ -136,7 +140,7 @@ impl System for OsSystem {
     }
 
     fn start_region(&self, region: FurtherRegion) -> io::Result<()> {
-        os::spawn(format!("region-{}", region.id()), || region.run())
+        os::spawn(format!("region-{}", region.id()), || region.run(Self::new))
     }
 
     fn write_on_panic(&self, dumper: Dumper) {

@@ -14,7 +14,7 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use socket2::{Domain, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 use std::cell::RefCell;
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice, PipeReader, PipeWriter, Read, Write};
 use std::net::{Ipv6Addr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
@@ -47,16 +47,20 @@ pub struct OsNetwork {
 impl OsNetwork {
     /// With `tries_io_uring`, batches are on if the kernel allows them.
     pub fn new(tries_io_uring: bool) -> io::Result<Self> {
+        Self::with_wake_failure(tries_io_uring, |e| {
+            eprintln!("beachd: cannot wake the event loop: {e}");
+            std::process::abort();
+        })
+    }
+
+    /// Calls `fail` if a wakeup fails. It must end the loop, which could otherwise sleep forever.
+    pub fn with_wake_failure(
+        tries_io_uring: bool,
+        fail: impl Fn(io::Error) + Send + Sync + 'static,
+    ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let waker = mio::Waker::new(poll.registry(), Token(WAKE_TOKEN))?;
-        let wake = move || {
-            if let Err(e) = waker.wake() {
-                // The loop would sleep forever beside finished work. Abort instead, so that the
-                // failure is visible.
-                eprintln!("beachd: cannot wake the event loop: {e}");
-                std::process::abort();
-            }
-        };
+        let wake = move || waker.wake().unwrap_or_else(&fail);
 
         let batch = if tries_io_uring { SocketBatch::open() } else { SocketBatch::default() };
         Ok(Self {
@@ -70,6 +74,13 @@ impl OsNetwork {
     /// Reports under `token` when a source other than a connection becomes readable.
     pub fn register(&self, source: &mut impl Source, token: usize) -> io::Result<()> {
         self.poll.borrow().registry().register(source, Token(token), Interest::READABLE)
+    }
+
+    /// Returns both ends of a pipe, whose reader reports under `token`.
+    pub fn pipe(&self, token: usize) -> io::Result<(PipeReader, PipeWriter)> {
+        let (reader, writer) = io::pipe()?;
+        self.register(&mut SourceFd(&reader.as_raw_fd()), token)?;
+        Ok((reader, writer))
     }
 }
 

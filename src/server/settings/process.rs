@@ -1,6 +1,7 @@
 //! The settings that the process requests from the kernel.
 
 use nix::sys::resource::{Resource::RLIMIT_NOFILE, getrlimit, setrlimit};
+use nix::sys::signal::{SIGPIPE, SIGXFSZ, SigSet};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::io;
@@ -11,6 +12,14 @@ fn describe(error: nix::Error) -> String {
     io::Error::from(error).to_string()
 }
 
+/// The usual soft open-file limit.
+const USUAL_DESCRIPTORS: u64 = 1_024;
+
+/// The soft open-file limit.
+pub fn descriptor_limit() -> u64 {
+    getrlimit(RLIMIT_NOFILE).map_or(USUAL_DESCRIPTORS, |(soft, _)| soft)
+}
+
 /// Raises the soft open-file limit to the hard limit, and returns the resulting limit. Each
 /// connection needs a descriptor. The common soft limit of 1,024 exists only for programs that use
 /// `select`.
@@ -19,7 +28,7 @@ pub fn raise_descriptor_limit() -> u64 {
         Ok(limits) => limits,
         Err(e) => {
             log::warn!("start: cannot read the limit of open files error={:?}", describe(e));
-            return 1_024;
+            return USUAL_DESCRIPTORS;
         }
     };
     let highest = beachdb_env::os::platform::highest_open_file_limit(hard);
@@ -35,6 +44,12 @@ pub fn raise_descriptor_limit() -> u64 {
 /// log files are meant for other programs, so only the original umask applies to them.
 pub fn keep_files_from_others() {
     beachdb_env::os::special_files::tighten_umask();
+}
+
+/// Keeps a closed socket or the file size limit from ending the process, if this thread or one that
+/// it starts is the writer. The write returns an error instead. Other threads are not affected.
+pub fn block_signals_of_failed_writes() {
+    SigSet::from_iter([SIGPIPE, SIGXFSZ]).thread_block().expect("the signals are valid");
 }
 
 /// Makes SIGTERM and SIGINT end this process, even if it is the first process of a container, where

@@ -94,6 +94,8 @@ pub(crate) struct Sizes {
     pub uncommitted: u64,
     /// The most that the files may take, if the memory has less room than the volume.
     pub capacity: Option<u64>,
+    /// The data is removed with the node, so it needs no reserve for a restart.
+    pub is_temporary: bool,
 }
 
 /// One of `parts` equal parts, in whole MiB.
@@ -150,6 +152,7 @@ impl Sizes {
             held_log: share(log_volume, 8, 4 * MIB, GIB),
             uncommitted: share(log_volume, 16, 2 * MIB, 64 * MIB),
             capacity: None,
+            is_temporary: false,
         }
     }
 
@@ -163,6 +166,9 @@ impl Sizes {
     /// A quarter of a small volume is enough, because the leader refuses a large write that does
     /// not fit.
     pub fn reserve(&self, regions: u64, segment: u64, memtable: u64) -> u64 {
+        if self.is_temporary {
+            return 0;
+        }
         let usual = regions * (segment.max(2 * MAX_GROUP_BYTES as u64) + memtable);
         let least = regions * (segment + memtable) + 2 * self.table;
         usual.min(least.max(self.volume() / 4))

@@ -38,7 +38,7 @@ pub use daemon::{
 };
 pub use files::{copy_dir, files};
 pub use http::{http_get, metric, try_http_get};
-pub use ports::{raise_open_file_limit, reserve_address, reserve_address_on};
+pub use ports::{raise_open_file_limit, reserve_address, reserve_address_on, reserve_for_regions};
 pub use program::{beachctl_program, beachd_program, program, signal};
 pub use requests::{admin, client};
 pub use skip::{Ability, Lack, has_program, is_root, or_skip, skip};

@@ -44,7 +44,7 @@ pub fn reserve_address_on(host: Ipv4Addr) -> SocketAddr {
 }
 
 /// Reserves three ports until this process ends, and the corresponding ports of further regions.
-pub(crate) fn reserve_for_regions() -> [SocketAddr; 3] {
+pub fn reserve_for_regions() -> [SocketAddr; 3] {
     // No other test has this host, because it contains the number of a reserved port.
     let [high, low] = reserve_address().port().to_be_bytes();
     let own_host = Ipv4Addr::new(127, high, low, 1);

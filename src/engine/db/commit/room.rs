@@ -27,7 +27,7 @@ impl Lead<'_> {
         // Retry the leftover batches here, because a caller that waits for space does not write.
         // Their flush may free space. Write them first, because a running flush could use the last
         // free space.
-        drop(self.write_what_was_left(&mut self.log()));
+        drop(self.write_what_was_left(&mut self.log(), Effect::NotApplied));
         inner.engine_mut().set_short_of_space(low.is_some());
         if low.is_some() {
             let mut engine = inner.engine_mut();

@@ -666,3 +666,50 @@ fn range_deletes_are_taken_again_when_what_held_the_old_ones_is_gone() {
     drop(held);
     assert!((0..50).any(|_| write().is_ok()), "refused for ever: {:#?}", db.stats());
 }
+
+/// Both ends of each iterator are taken in a random order.
+#[test]
+fn both_ends_of_an_iterator_meet_like_those_of_a_map() {
+    type Entries<'a> = Box<dyn DoubleEndedIterator<Item = Result<crate::ScanEntry, DbError>> + 'a>;
+
+    let rig = Rig::new(1);
+    let mut model = Map::new();
+    // The read-only iterator needs several slices for these values.
+    for n in 0..40_u8 {
+        let (key, value) = ([vec![n / 2], vec![0; usize::from(n % 2)]].concat(), vec![n; 100_000]);
+        rig.db().put(&key, &value).unwrap();
+        model.insert(key, value);
+    }
+    for key in [vec![3], vec![7, 0], vec![19, 0]] {
+        rig.db().delete(&key).unwrap();
+        model.remove(&key);
+    }
+    let reader = Db::open_read_only("db", options(&rig.env)).unwrap();
+
+    let mut random = sim::SimRandom::new(91);
+    for round in 0..40 {
+        let (start, end) = (vec![random.below(5) as u8], vec![5 + random.below(20) as u8]);
+        let mut keys = Vec::from_iter(model.range(start.clone()..end.clone()).map(|(key, _)| key));
+        let (own, other) = (rig.db().scan(&start, Some(&end)), reader.scan(&start, Some(&end)));
+        let mut iters: [Entries<'_>; 2] = if round % 2 == 0 {
+            [Box::new(own), Box::new(other)]
+        } else {
+            keys.reverse();
+            [Box::new(own.backward()), Box::new(other.backward())]
+        };
+
+        let (steps, mut keys) = (keys.len() + 3, keys.into_iter());
+        for _ in 0..steps {
+            let is_back = random.below(5) < round % 6;
+            let expected = if is_back { keys.next_back() } else { keys.next() };
+            for iter in &mut iters {
+                let found = if is_back { iter.next_back() } else { iter.next() };
+                assert_eq!(found.map(|entry| entry.unwrap().key).as_ref(), expected, "{round}");
+            }
+        }
+    }
+
+    let mut iter = rig.db().iter();
+    iter.seek(&[18, 0]);
+    assert!(iter.rev().map(|entry| entry.unwrap().key).eq([vec![19], vec![18, 0]]));
+}

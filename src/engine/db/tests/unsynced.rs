@@ -34,7 +34,10 @@ fn workload(env: &Env, sim: &SimHandles, outcomes: &mut Outcomes) -> Result<(), 
         let sync = i % 23 == 22;
         db.write(batch(&[(&key, Some(&value))]), WriteOptions { sync })?;
         outcomes.acknowledged = i + 1;
-        if sync {
+        if i % 31 == 9 {
+            db.sync()?;
+        }
+        if sync || i % 31 == 9 {
             outcomes.synced = i + 1;
         }
         // In bursts, so that some rotations find a spare and others do not.
@@ -127,6 +130,28 @@ fn a_failure_at_every_change_loses_nothing_that_was_synced() {
                 // A failed sync may have taken what was only written.
                 check(&env, &outcomes, outcomes.synced, &format!("{context}, {kind:?}"));
             }
+        }
+    }
+}
+
+#[test]
+fn sync_makes_earlier_writes_durable_and_reports_a_failure() {
+    for seed in 0..20 {
+        let mut rig = Rig::new(seed);
+        let write = |db: &Db| db.write(batch(&[(b"k", Some(b"v"))]), WriteOptions { sync: false });
+        write(rig.db()).unwrap();
+        rig.db().sync().unwrap();
+        let operations = rig.sim.disk.op_count();
+        rig.db().sync().unwrap();
+        assert_eq!(rig.sim.disk.op_count(), operations, "nothing is left to sync");
+        rig.crash(CrashKind::PowerLoss);
+        rig.open().unwrap();
+        assert_eq!(contents(rig.db()).unwrap().len(), 1, "seed {seed}");
+
+        write(rig.db()).unwrap();
+        rig.sim.disk.fail_next_sync(".wal");
+        for _ in 0..2 {
+            assert!(matches!(rig.db().sync(), Err(DbError::Stopped { .. })));
         }
     }
 }
