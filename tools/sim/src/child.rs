@@ -37,7 +37,7 @@ pub struct Job {
 #[derive(Debug)]
 pub struct Worker {
     process: Option<Process>,
-    /// Wall time after which a run counts as hung.
+    /// The processor time after which a run counts as hung. Without `/proc`, it is the wall time.
     pub patience: Duration,
     /// The planted bug that is awake in the child, by name.
     planted: Option<&'static str>,
@@ -79,7 +79,7 @@ impl Worker {
         line.push('\n');
         let sent = process.stdin.write_all(line.as_bytes()).and_then(|()| process.stdin.flush());
         let answer = match sent {
-            Ok(()) => process.lines.recv_timeout(self.patience),
+            Ok(()) => await_line(&process.lines, self.patience, || cpu_time(&process.child)),
             Err(_) => Err(RecvTimeoutError::Disconnected),
         };
         match answer {
@@ -103,6 +103,34 @@ impl Worker {
             }
         }
     }
+}
+
+/// Waits until the child has used `patience` of processor time, or has stopped using any. A busy
+/// machine therefore delays the verdict, but does not change it.
+fn await_line(
+    lines: &Receiver<String>,
+    patience: Duration,
+    mut cpu_time: impl FnMut() -> Option<Duration>,
+) -> Result<String, RecvTimeoutError> {
+    let (began, mut used) = (cpu_time(), Duration::ZERO);
+    loop {
+        let answer = lines.recv_timeout((patience - used).max(patience / 4));
+        if answer != Err(RecvTimeoutError::Timeout) {
+            return answer;
+        }
+        match cpu_time().zip(began).map(|(now, began)| now.saturating_sub(began)) {
+            Some(now) if used < now && now < patience => used = now,
+            _ => return answer,
+        }
+    }
+}
+
+fn cpu_time(child: &Child) -> Option<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).ok()?;
+    // After the program's name, the 12th and 13th fields count hundredths of a second.
+    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    let ticks: Option<u64> = times.map(|ticks| ticks.parse::<u64>().ok()).sum();
+    Some(Duration::from_millis(10 * ticks?))
 }
 
 /// The name of the bug that `--planted` has enabled.
@@ -191,4 +219,20 @@ pub fn serve() -> io::Result<()> {
 #[must_use]
 pub fn elapsed(clock: &OsClock, since: beachdb_base::Nanos) -> Duration {
     Duration::from_nanos(clock.now().since(since))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn child_hangs_by_its_processor_time() {
+        // Each case has the child's processor times in ms, all of which must be asked for.
+        for times in [&[5, 7, 9, 14, 15][..], &[5, 7, 7], &[5, 5]] {
+            let ((_sender, lines), mut left) = (channel(), times.iter());
+            let cpu_time = || Some(Duration::from_millis(*left.next().expect("it has given up")));
+            let answer = await_line(&lines, Duration::from_millis(10), cpu_time);
+            assert_eq!((answer, left.len()), (Err(RecvTimeoutError::Timeout), 0), "{times:?}");
+        }
+    }
 }

@@ -30,8 +30,8 @@ pub const GAVE_UP_AT_MOST_ONE_IN: u64 = 1_000;
 /// One of this many seeds is run twice, and the hashes must be equal. It shares no factor with the
 /// periods of [`nodes_of`] and [`begin_of`], so that every kind of cluster has its turn.
 const TWICE_EVERY: u64 = 7;
-/// A run hangs if it takes longer than this, in wall time for each virtual minute. This is many
-/// times the usual time, even on a busy machine.
+/// A run hangs if it takes more processor time than this for each virtual minute. This is many
+/// times the usual time of an optimized build.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Failures after which a swarm gives up: there is enough to look at.
 const MAX_FAILURES: usize = 10;

@@ -17,7 +17,7 @@ use std::time::Duration;
 mod seeds;
 pub mod stored;
 
-/// A run that takes longer than this, in wall time, hangs.
+/// A run that takes more processor time than this hangs.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// All bugs except two that the simulator misses. `scripts/planted.sh --wire` finds them.
